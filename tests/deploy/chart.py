@@ -112,6 +112,18 @@ class Manual(unittest.TestCase):
         fields = {name for name, value in pods(render(SIDECAR))["Deployment"]["spec"].items() if value} - {"containers"}
         self.assertLessEqual(fields | {"fsGroup"}, set(re.findall(r"`(\w+)`", section)))
 
+    def test_a_sidecar_with_a_token_gets_nothing_of_the_nodes(self) -> None:
+        app = SIDECAR["app"] | {"tokenSecretName": "shop", "tls": True, "push": {"t/c": {"url": "http://127.0.0.1:1/"}}}
+        of_nodes = {"extraVolumes": [{"name": "tokens"}], "extraEnv": [{"name": "BRUIT_TOKEN", "value": "admin"}]}
+        pod = pods(render({"mode": "sidecar", "app": app} | of_nodes))["Deployment"]
+        self.assertEqual([volume["secret"]["secretName"] for volume in pod["spec"]["volumes"]], ["shop"])
+        self.assertNotIn("BRUIT_TOKEN", json.dumps(pod))
+        self.assertEqual(node(pod)["args"][:2], ["sidecar", "--node=https://queue-consumers:4152"])
+        self.assertIn("--push=t/c=http://127.0.0.1:1/ concurrency=16", node(pod)["args"])
+
+    def test_values_without_a_token_keep_their_members(self) -> None:
+        self.assertIn("--drain-on-stop=true", node(pods(render(SIDECAR))["Deployment"])["args"])
+
     def test_only_sidecars_push(self) -> None:
         options = {"concurrency": 4, "health": "/ready", "content-type": "text/csv; charset=utf-8"}
         push = {"orders/billing": {"url": "http://127.0.0.1:8080/orders", **options}}

@@ -63,3 +63,6 @@ pub use size::{InvalidSize, parse_size, show_size};
 pub use text::{Encoding, NotText, Utf16, decode_text};
 pub use tls::TlsSession;
 pub use topic_key::TopicKey;
+
+/// Begins the user agent of the connection by which a sidecar shows itself among a node's clients.
+pub const SIDECAR_AGENT: &str = "bruit-sidecar/";

@@ -3,9 +3,31 @@
 //! Consumers and nsqadmin read them. nsqadmin fails with an index error if a node's lists of topics and
 //! tombstones differ in length, so both are filled together.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::TopicName;
+
+/// The answer to bruit's own `/mesh/entrances`: where a client can go if its node fails.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Entrances {
+    /// The node that has answered.
+    pub node: Entrance,
+    /// A few others, those in the client's zone first.
+    pub others: Vec<Entrance>,
+}
+
+/// Where a node takes clients. A port that it lacks is 0.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Entrance {
+    pub host: String,
+    pub tcp_port: u16,
+    pub http_port: u16,
+    /// Known of other nodes only if it was asked for.
+    pub https_port: u16,
+    pub zone: String,
+}
 
 /// A node that consumers may connect to, as `/lookup` names it. This shape must not have a `topics` key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

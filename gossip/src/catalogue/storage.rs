@@ -22,6 +22,7 @@ const HOLDS_COPIES: u8 = 1;
 const HAS_FAILED: u8 = 2;
 const IS_NEW: u8 = 4;
 const MISSES_SEED: u8 = 8;
+const IS_TRANSIENT: u8 = 16;
 
 /// What a node says about its disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,6 +31,8 @@ pub struct Storage {
     pub holds_copies: bool,
     /// Whether its disk has stopped working, so that its replicas have to serve its messages.
     pub has_failed: bool,
+    /// Whether its disk goes with its process, as a pod's does, so that nobody waits for it to come back.
+    pub is_transient: bool,
     /// Whether the names on it can stand for the mesh's.
     pub seniority: Seniority,
 }
@@ -93,6 +96,7 @@ impl Catalogue {
         };
         let flags = (u8::from(storage.holds_copies) * HOLDS_COPIES)
             | (u8::from(storage.has_failed) * HAS_FAILED)
+            | (u8::from(storage.is_transient) * IS_TRANSIENT)
             | seniority;
         let value = [&generation.to_le_bytes()[..], &[flags], &capabilities.to_bytes(), &interest.to_bytes()]
             .concat();
@@ -127,7 +131,12 @@ impl Catalogue {
             (true, false) => Seniority::New,
             (true, true) => Seniority::MissesSeed,
         };
-        let storage = Storage { holds_copies: has(HOLDS_COPIES), has_failed: has(HAS_FAILED), seniority };
+        let storage = Storage {
+            holds_copies: has(HOLDS_COPIES),
+            has_failed: has(HAS_FAILED),
+            is_transient: has(IS_TRANSIENT),
+            seniority,
+        };
         let (capabilities, interest) = match rest.split_first_chunk() {
             Some((capabilities, rest)) => (Capabilities::from_bytes(*capabilities), Interest::parse(rest)),
             None => (Capabilities::OF_0_2, Interest::default()),
@@ -184,7 +193,8 @@ mod tests {
         assert_eq!(seen(&hearer, 3, Some("0.10.0")), [true, true, false]);
 
         let mut teller = Catalogue::new(node, 3, About::default());
-        let storage = Storage { holds_copies: true, has_failed: false, seniority: Seniority::New };
+        let storage =
+            Storage { holds_copies: true, has_failed: false, is_transient: false, seniority: Seniority::New };
         hearer.hear_note(NOW, &teller.announce_storage(NOW, 3, storage).unwrap().1);
         assert_eq!(seen(&hearer, 3, None), [true, true, false]);
         assert_eq!(seen(&hearer, 4, Some("0.1.0")), [false, false, true], "it was rolled back");
@@ -200,7 +210,12 @@ mod tests {
         let node = NodeId::new(1);
         let channels = (0..150).map(|number| crate::ChannelHash::of("orders", &format!("c{number}")));
         let interest = Interest::new(1, channels);
-        let storage = |has_failed| Storage { holds_copies: true, has_failed, seniority: Seniority::New };
+        let storage = |has_failed| Storage {
+            holds_copies: true,
+            has_failed,
+            is_transient: false,
+            seniority: Seniority::New,
+        };
         let mut teller = Catalogue::new(node, 3, About::default());
         assert_eq!(teller.announce_interest(NOW, 3, interest.clone()), None);
         teller.announce_storage(NOW, 3, storage(false)).unwrap();
@@ -215,7 +230,12 @@ mod tests {
     fn a_note_holds_for_one_generation_and_goes_with_its_node() {
         let (node, storage) = (
             NodeId::new(1),
-            Storage { holds_copies: false, has_failed: true, seniority: Seniority::MissesSeed },
+            Storage {
+                holds_copies: false,
+                has_failed: true,
+                is_transient: true,
+                seniority: Seniority::MissesSeed,
+            },
         );
         let mut teller = Catalogue::new(node, 3, About::default());
         let mut hearer = Catalogue::new(NodeId::new(2), 1, About::default());

@@ -452,11 +452,15 @@ impl Broker {
         self.shared.admission.exit();
     }
 
-    /// The connections that have published.
+    /// The connections that have published, and those of sidecars.
     pub fn producers(&self) -> Vec<ClientStats> {
         let clients = self.clients.lock();
         let stats = clients.values().map(|client| client.stats());
-        stats.filter(|client| !client.pub_counts.is_empty()).collect()
+        stats
+            .filter(|client| {
+                !client.pub_counts.is_empty() || client.user_agent.starts_with(bruit_wire::SIDECAR_AGENT)
+            })
+            .collect()
     }
 
     /// Check that the last write to the journal succeeded, and that publishes are not refused for lack of space.

@@ -21,6 +21,7 @@ use crate::{
     ledger::{Id, Ledger},
     message::Message,
     plan::{Plan, topic_of},
+    sidecars::Sidecars,
 };
 
 pub(crate) struct Board {
@@ -29,6 +30,7 @@ pub(crate) struct Board {
     pub(crate) env: Env,
     pub(crate) now: Mutex<Conditions>,
     pub(crate) ledger: Mutex<Ledger>,
+    pub(crate) sidecars: Mutex<Sidecars>,
     changed: Notify,
 }
 
@@ -55,6 +57,8 @@ pub(crate) struct Conditions {
     pub(crate) udp_ports: BTreeMap<u16, usize>,
     /// The node that announces each TCP port.
     pub(crate) tcp_ports: BTreeMap<u16, usize>,
+    /// The same for HTTP.
+    pub(crate) http_ports: BTreeMap<u16, usize>,
     /// Where each node really accepts NSQ connections.
     pub(crate) listening: BTreeMap<usize, SocketAddr>,
     /// Open connections, by number.
@@ -115,7 +119,14 @@ impl Board {
     pub(crate) fn new(plan: Plan, env: Env) -> Self {
         let mut ledger = Ledger::default();
         ledger.evidence = plan.is_audited.then(Default::default);
-        Self { plan, env, now: Mutex::default(), ledger: ledger.into(), changed: Notify::new() }
+        Self {
+            plan,
+            env,
+            now: Mutex::default(),
+            ledger: ledger.into(),
+            sidecars: Mutex::default(),
+            changed: Notify::new(),
+        }
     }
 
     /// Start a task that outlives the nodes' processes.

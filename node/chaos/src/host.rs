@@ -62,6 +62,7 @@ struct Process {
 impl Node {
     pub(crate) fn new(position: usize, config: Config, host: Box<dyn Host>, board: Arc<Board>) -> Self {
         board.now.lock().tcp_ports.insert(config.tcp_address.port(), position);
+        board.now.lock().http_ports.extend(config.http_address.map(|address| (address.port(), position)));
         Self { position, config, board, host, process: None }
     }
 

@@ -61,6 +61,7 @@ mod report;
 #[cfg(test)]
 mod scene;
 mod schedule;
+mod sidecars;
 mod socket;
 mod sqs;
 mod sqs_client;

@@ -287,6 +287,14 @@ impl Nemesis {
         Valve::connect_http(&self.board, self.position_of(node)?, client)
     }
 
+    /// The settings of a `bruit-client` that is given one of the plan's nodes, and finds the others.
+    ///
+    /// # Errors
+    /// The plan has no such node.
+    pub fn client(&self, client: &str, node: &str) -> io::Result<bruit_client::Builder> {
+        Ok(Valve::client(&self.board, self.position_of(node)?, client))
+    }
+
     fn position_of(&self, node: &str) -> io::Result<usize> {
         let position = self.board.plan.nodes.iter().position(|(name, _)| name == node);
         position

@@ -1,9 +1,10 @@
 //! Every connection of a client passes a valve, which refuses it or opens a [`Passage`] to its node.
 
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
+use bruit_client::Builder;
 use bruit_env::Conn;
-use tokio::io::duplex;
+use tokio::{io::duplex, time::sleep};
 
 use crate::{
     board::{Board, Client, Conditions},
@@ -38,7 +39,45 @@ impl Valve {
         Self { board: Arc::clone(board), node, is_http: false }.connect_with(name, usize::MAX)
     }
 
+    /// The settings of a `bruit-client` that begins with a node, and reaches all nodes through their valves.
+    pub(crate) fn client(board: &Arc<Board>, node: usize, name: &str) -> Builder {
+        let port =
+            board.now.lock().http_ports.iter().find(|(_, it)| **it == node).map_or(0, |(port, _)| *port);
+        // The board has the sidecars, which must not keep it alive.
+        let (builder, board, name) =
+            (Builder::new(&format!("127.0.0.1:{port}")).name(name), Arc::downgrade(board), name.to_owned());
+        builder.connect_with(move |_, port| {
+            let (board, name) = (board.upgrade(), name.clone());
+            async move {
+                // Without this, a loop that reconnects at once would stop the clock.
+                sleep(Duration::from_millis(1)).await;
+                let valve = board
+                    .and_then(|board| Self::at_port(board, port))
+                    .ok_or(io::ErrorKind::ConnectionRefused)?;
+                let conn = valve.open(&name, CHUNK)?;
+                Ok(tokio::io::join(conn.reader, conn.writer))
+            }
+        })
+    }
+
+    fn at_port(board: Arc<Board>, port: u16) -> Option<Self> {
+        let (node, is_http) = {
+            let now = board.now.lock();
+            (*now.tcp_ports.get(&port).or(now.http_ports.get(&port))?, now.http_ports.contains_key(&port))
+        };
+        Some(Self { board, node, is_http })
+    }
+
     fn connect_with(&self, name: &str, unread_max: usize) -> io::Result<Conn> {
+        let Self { board, node, is_http } = self;
+        if !board.plan.has_sidecar(name) {
+            return self.open(name, unread_max);
+        }
+        let builder = Self::client(board, *node, name);
+        board.sidecars.lock().connect(&board.env, (name, *node), *is_http, builder)
+    }
+
+    fn open(&self, name: &str, unread_max: usize) -> io::Result<Conn> {
         if !self.accepts(&self.board.now.lock()) {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }

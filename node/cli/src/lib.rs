@@ -30,7 +30,7 @@ use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use self::{
     client::{AccessArgs, node},
-    daemon::{config, dev, nsqadmin, serve, simulate},
+    daemon::{config, dev, nsqadmin, serve, sidecar, simulate},
     offline::{backup, journal},
     operate::{
         change, dead, debug, definitions, doctor, drain, events, health, history, join, key, lookup, members,
@@ -73,6 +73,8 @@ struct Cli {
 enum Command {
     /// Run a node
     Serve(serve::ServeArgs),
+    /// Serve an application on loopback, with a token and without a disk
+    Sidecar(sidecar::SidecarArgs),
     /// Run a node with nsqd's command line, as a link named nsqd does
     Nsqd(serve::ServeArgs),
     /// Answer lookups only, with nsqlookupd's command line, as a link named nsqlookupd does
@@ -253,6 +255,7 @@ fn start(cli: Cli, asks: bool) -> anyhow::Result<ExitCode> {
 fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Serve(args) => serve::run(Persona::Bruit, &args),
+        Command::Sidecar(args) => block_on(sidecar::run(&args)),
         Command::Nsqd(args) => serve::run(Persona::Nsqd, &args),
         Command::Nsqadmin(args) => nsqadmin::run(&args),
         Command::Nsqlookupd(args) => serve::run(Persona::Nsqlookupd, &args),

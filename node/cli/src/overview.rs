@@ -13,7 +13,10 @@ struct Group {
 
 /// Every command is in exactly one group. What is used most comes first.
 const GROUPS: [Group; 8] = [
-    Group { task: "Everyday", commands: &["serve", "dev", "pub", "tail", "top", "doctor", "help"] },
+    Group {
+        task: "Everyday",
+        commands: &["serve", "sidecar", "dev", "pub", "tail", "top", "doctor", "help"],
+    },
     Group {
         task: "Manage topics and channels",
         commands: &["topics", "channels", "topic", "channel", "policy", "route", "export", "import"],

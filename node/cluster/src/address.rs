@@ -18,6 +18,8 @@ const WORLD: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 /// How often to look for a route while there is none.
 const RETRY: Duration = Duration::from_millis(500);
+/// How often to look whether the machine still has its address.
+const CHECK: Duration = Duration::from_secs(2);
 /// How long the preferred address family may lag behind the other one while the network comes up.
 const SETTLE: Duration = Duration::from_secs(10);
 
@@ -35,6 +37,24 @@ pub async fn choose_address(config: &mut Config, env: &Env) {
         config.mesh.mesh_address.set_ip(any);
     }
     config.mesh.announced_ip = Some(ip);
+}
+
+/// Resolves with the machine's new address once it has lost the one that the node has `announced`, and which it chose by itself.
+pub async fn address_change(config: &Config, env: &Env, announced: IpAddr) -> IpAddr {
+    let is_here = || env.net.interfaces().contains(&announced);
+    // An address behind NAT is never among the interfaces.
+    let bound = config.mesh.gossip_address.filter(|bound| bound.ip().is_unspecified() && is_here());
+    let Some(bound) = bound else { return std::future::pending().await };
+    loop {
+        sleep(CHECK).await;
+        // While the machine has no network, the node goes on taking messages.
+        if !is_here()
+            && let Some(new) =
+                find(config, env, bound).await.filter(|new| *new != announced && !new.is_loopback())
+        {
+            return new;
+        }
+    }
 }
 
 async fn wait_for_network(config: &Config, env: &Env, bound: SocketAddr) -> IpAddr {

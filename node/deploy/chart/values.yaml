@@ -1,6 +1,6 @@
 # statefulset: a cluster of nodes, each with a volume.
 # daemonset:   a node on every host, for the pods of that host.
-# sidecar:     the cluster, and your application with a node in each of its pods.
+# sidecar:     the cluster, and your application with a sidecar in each of its pods. See `bruit help sidecars`.
 mode: statefulset
 
 image:
@@ -43,6 +43,11 @@ hostPath: /var/lib/bruit
 # For sidecar: the Deployment of your application, which finds its node at 127.0.0.1:4150.
 app:
   replicas: 1
+  # A Secret whose key `token` is the application's token. With it the sidecar is `bruit sidecar`, and without it a member of the mesh.
+  tokenSecretName: ""
+  # For `bruit sidecar`: whether it uses TLS, with the authority in that Secret's key `ca.crt`, and more flags.
+  tls: false
+  sidecarArgs: []
   podLabels: {}
   podSpec: {}
   # Channels that each sidecar posts to its application, such as `orders/billing: {url: "http://127.0.0.1:8080/orders"}`.

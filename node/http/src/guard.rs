@@ -3,12 +3,12 @@
 //!
 //! Each API says which [`Right`] each path requires. Browsers keep the token in a `cookie`.
 
-use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
+use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc, time::Duration};
 
 use bruit_access::auth::{self, Auth, Caller, Decision, HttpGuard, Optional, Undecided, Via};
 use bruit_cluster::MeshHandle;
 use bruit_config::Config;
-use bruit_env::Env;
+use bruit_env::{BoxFut, Env};
 use bruit_layers::Layered;
 use bruit_wire::auth::{Grant, Scope};
 use http::{
@@ -18,11 +18,16 @@ use http::{
 };
 use parking_lot::Mutex;
 use ring::digest;
+use tokio::time::sleep;
 
-use super::{cookie::Cookies, query::Query, reply::ApiError, serve::ClientAddress};
+use super::{cookie::Cookies, own::Own, query::Query, reply::ApiError, serve::ClientAddress};
 
 /// Most decisions of servers that are remembered. Each is a grant, and most are small.
 const REMEMBERED: usize = 1024;
+
+/// How often the token of a request that waits is checked again.
+const RECHECK: Duration = Duration::from_secs(1);
+pub const REVOKED: &str = "the token has lost its right while the request waited";
 
 /// Admits or refuses requests.
 pub struct Guard {
@@ -73,8 +78,21 @@ impl Guard {
     /// # Errors
     /// The answer to send instead.
     pub async fn admit(&self, request: &Parts, right: Right) -> Result<Option<Arc<Grant>>, ApiError> {
+        self.admit_or_team(request, right, None).await
+    }
+
+    /// The same for a request that a token without that right may make about its `own` names.
+    ///
+    /// # Errors
+    /// The answer to send instead.
+    pub async fn admit_or_team(
+        &self,
+        request: &Parts,
+        right: Right,
+        own: Option<Own>,
+    ) -> Result<Option<Arc<Grant>>, ApiError> {
         let only_reads = matches!(right, Right::Token | Right::LookUp | Right::Read | Right::Screen);
-        let secret = bearer(request).map(<[u8]>::to_vec).or_else(|| self.cookies.token(&request.headers));
+        let secret = self.token_of(request);
         if right == Right::Anyone || (only_reads && !self.all) {
             let shown = secret.filter(|_| right == Right::Screen);
             let Some(secret) = shown else { return Ok(None) };
@@ -85,7 +103,7 @@ impl Guard {
             None => Err(UNAUTHORIZED.because(auth::NO_TOKEN)),
         };
         let (grant, refusal) = match known {
-            Ok(grant) => match lacking(&grant, right, &Query::lenient(&request.uri)) {
+            Ok(grant) => match lacking_also(&grant, right, own, &Query::lenient(&request.uri)) {
                 None => return Ok(Some(grant)),
                 Some(why) => (Some(grant), ApiError::new(StatusCode::FORBIDDEN, "FORBIDDEN").because(why)),
             },
@@ -95,6 +113,48 @@ impl Guard {
             true => Ok(grant),
             false => Err(refusal),
         }
+    }
+
+    fn token_of(&self, request: &Parts) -> Option<Vec<u8>> {
+        bearer(request).map(<[u8]>::to_vec).or_else(|| self.cookies.token(&request.headers))
+    }
+
+    /// Resolves once the token of a request that waits has lost its `right`. It keeps nothing of the request's buffers.
+    pub fn until_refused(&self, request: &Parts, right: Right) -> BoxFut<'static, ApiError> {
+        let query = Query::lenient(&request.uri);
+        let revoked = self.until_revoked(request, None, move |grant| lacking(grant, right, &query).is_none());
+        Box::pin(async move {
+            revoked.await;
+            UNAUTHORIZED.because(REVOKED)
+        })
+    }
+
+    /// Resolves once a token no longer `allows` a request. That is the request's own, unless it was `signed` with one.
+    pub fn until_revoked(
+        &self,
+        request: &Parts,
+        signed: Option<&str>,
+        allows: impl Fn(&Grant) -> bool + Send + 'static,
+    ) -> BoxFut<'static, ()> {
+        let secret = signed.map(|token| token.as_bytes().to_vec()).or_else(|| self.token_of(request));
+        let Some((secret, asker)) = secret.filter(|_| self.is_enforced()).zip(asker(request)) else {
+            return Box::pin(std::future::pending());
+        };
+        let auth = Arc::clone(&self.auth);
+        Box::pin(async move {
+            let mut last = None;
+            loop {
+                sleep(RECHECK).await;
+                if last.as_ref().is_some_and(|decision| auth.is_current(decision)) {
+                    continue;
+                }
+                // A server that does not answer has revoked nothing.
+                last = Box::pin(auth.decide(&asker, &secret)).await.ok();
+                if last.as_ref().is_some_and(|decision| !allows(&decision.grant)) {
+                    return;
+                }
+            }
+        })
     }
 
     /// Whether reading needs a token too.
@@ -142,13 +202,7 @@ impl Guard {
         if let Some(decision) = self.auth.decide_alone(secret) {
             return Ok(decision);
         }
-        let Some(ClientAddress(peer)) = request.extensions.get::<ClientAddress>().copied() else {
-            return Err(Undecided);
-        };
-        let session = request.extensions.get::<Layered>().and_then(Layered::session);
-        let tls = session.is_some();
-        let common_name = session.map(|session| session.common_name).unwrap_or_default();
-        let asker = auth::Asker { ip: peer.ip(), tls, common_name };
+        let asker = asker(request).ok_or(Undecided)?;
         let mut digest = digest::Context::new(&digest::SHA256);
         digest.update(format!("{asker:?} ").as_bytes());
         digest.update(secret);
@@ -169,6 +223,28 @@ impl Guard {
             known.insert(key, decision.clone());
         }
         Ok(decision)
+    }
+}
+
+/// What an authorisation server is told of a request's client.
+fn asker(request: &Parts) -> Option<auth::Asker> {
+    let ClientAddress(peer) = request.extensions.get()?;
+    let session = request.extensions.get::<Layered>().and_then(Layered::session);
+    let tls = session.is_some();
+    Some(auth::Asker {
+        ip: peer.ip(),
+        tls,
+        common_name: session.map(|it| it.common_name).unwrap_or_default(),
+    })
+}
+
+/// What `grant` lacks for `right`, unless the request is about its `own` names.
+fn lacking_also(grant: &Grant, right: Right, own: Option<Own>, query: &Query) -> Option<String> {
+    let why = lacking(grant, right, query)?;
+    match own.map(|own| own.check(grant, query)) {
+        Some(Ok(())) => None,
+        Some(Err(names)) if grant.is_manager() => Some(names),
+        _ => Some(why),
     }
 }
 

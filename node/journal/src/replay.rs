@@ -30,7 +30,7 @@ use super::{
 };
 
 /// Appended to a channel's name, it names the channel of its dead letters.
-pub const DEAD_SUFFIX: &str = ".dead";
+pub const DEAD_SUFFIX: &str = bruit_wire::auth::DEAD_SUFFIX;
 
 /// The state of topics and channels while records are applied.
 #[derive(Debug, Default)]

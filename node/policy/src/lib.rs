@@ -293,9 +293,9 @@ impl Policy {
 }
 
 /// The topic in which nodes record the events of the mesh.
-pub const EVENTS: &str = "bruit.events";
+pub const EVENTS: &str = bruit_wire::auth::EVENTS;
 /// The topic in which nodes record what applications have said about dead letters.
-pub const ERRORS: &str = "bruit.errors";
+pub const ERRORS: &str = bruit_wire::auth::ERRORS;
 /// What each node keeps of either, unless a policy names that very topic.
 const EVENTS_KEEP: Keep = Keep { age: Some(30 * 86_400_000), bytes: Some(16 << 20) };
 

@@ -8,12 +8,13 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering::SeqCst},
 };
 
-use bruit_broker::Broker;
 use bytes::Bytes;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
+use crate::source::Source;
+
 pub(crate) struct Budget {
-    broker: Arc<Broker>,
+    source: Arc<dyn Source>,
     places: Arc<Semaphore>,
     /// Bytes of messages that were taken, and not yet written to the application.
     unsent: AtomicUsize,
@@ -31,9 +32,9 @@ struct Unsent {
 }
 
 impl Budget {
-    pub(crate) fn new(broker: &Arc<Broker>, places: usize, unsent_max: usize) -> Arc<Self> {
-        let (broker, places) = (Arc::clone(broker), Arc::new(Semaphore::new(places)));
-        Arc::new(Self { broker, places, unsent: AtomicUsize::new(0), unsent_max, sent: Notify::new() })
+    pub(crate) fn new(source: &Arc<dyn Source>, places: usize, unsent_max: usize) -> Arc<Self> {
+        let (source, places) = (Arc::clone(source), Arc::new(Semaphore::new(places)));
+        Arc::new(Self { source, places, unsent: AtomicUsize::new(0), unsent_max, sent: Notify::new() })
     }
 
     /// How many messages may be taken now, without a turn.
@@ -65,7 +66,7 @@ impl Budget {
     /// Count a message for as long as any part of the result lives.
     pub(crate) fn count(self: &Arc<Self>, frame: Bytes) -> Bytes {
         self.unsent.fetch_add(frame.len(), SeqCst);
-        self.broker.track_output(0, frame.len());
+        self.source.track_output(0, frame.len());
         Bytes::from_owner(Unsent { frame, budget: Arc::clone(self) })
     }
 }
@@ -91,7 +92,7 @@ impl AsRef<[u8]> for Unsent {
 impl Drop for Unsent {
     fn drop(&mut self) {
         let Self { frame, budget } = self;
-        budget.broker.track_output(frame.len(), 0);
+        budget.source.track_output(frame.len(), 0);
         if budget.unsent.fetch_sub(frame.len(), SeqCst) >= budget.unsent_max {
             budget.sent.notify_waiters();
         }

@@ -1,16 +1,17 @@
 //! Takes a channel's messages for its pusher, within the [`budget`](crate::budget).
 
-use std::{future::poll_fn, pin::pin, task::Poll, time::Duration};
+use std::{future::poll_fn, task::Poll, time::Duration};
 
-use bruit_pull::{Leased, Pull, Queue, Via};
+use bruit_pull::{Leased, Queue};
 use tokio::time::sleep;
 
-use crate::{Shared, application::Application, budget::Place};
+use crate::{
+    Shared,
+    application::Application,
+    budget::Place,
+    source::{Pulled, Wanted},
+};
 
-/// A lease is this much longer than its request may take, in ms, so that the answer still counts.
-pub(crate) const LEASE_MARGIN: u32 = 5_000;
-/// Roughly the most bytes in one pull.
-const PULL_BYTES: usize = 1 << 20;
 /// How long one pull waits. Another follows it, and reads the policies again.
 const PULL_WAIT: Duration = Duration::from_secs(1);
 /// The delay after a pull was refused.
@@ -32,9 +33,7 @@ pub(crate) async fn take(
     count: usize,
 ) -> Vec<Taken> {
     // A pull creates its topic, and a pattern must not bring back one that was deleted a moment ago.
-    let topic = queue.topic.as_str();
-    let is_missing = application.target.topic.contains('*') && shared.broker.topic(topic).is_none();
-    if is_missing && !shared.mesh.current_view().await.knows(topic) {
+    if application.target.topic.contains('*') && !shared.source.knows(&queue.topic).await {
         sleep(RETRY).await;
         return Vec::new();
     }
@@ -43,31 +42,25 @@ pub(crate) async fn take(
     let mut turn = if budget.room() == 0 { budget.turn().await } else { None };
     let own = usize::from(turn.is_some());
     let count = count.min(own + budget.room()).max(1);
-    let time_limit = shared.pulls.lease(queue);
-    let pull = Pull {
-        messages: count as u64,
-        bytes: PULL_BYTES,
-        // An idle topic must not sit on a place that others wait for.
-        wait: if turn.is_some() { Duration::ZERO } else { PULL_WAIT },
-        lease: time_limit + LEASE_MARGIN,
-        whole_keys: false,
-    };
+    // An idle topic must not sit on a place that others wait for.
+    let wanted =
+        Wanted { messages: count as u64, wait: if turn.is_some() { Duration::ZERO } else { PULL_WAIT } };
 
     // All pushers run on one thread, so none takes the room between this look and the counting below.
-    let mut pulling = pin!(shared.pulls.pull(queue, Via::Push, pull));
+    let mut pulling = shared.source.pull(queue, wanted);
     let pulled = poll_fn(|cx| match budget.is_full() || own + budget.room() < count {
         true => Poll::Ready(None),
         false => pulling.as_mut().poll(cx).map(Some),
     });
-    let (leased, rest) = match pulled.await {
+    let (Pulled { leased, time_limit }, rest) = match pulled.await {
         None => return Vec::new(),
-        Some(Ok(leased)) if leased.is_empty() && turn.is_some() => (leased, PULL_WAIT),
-        Some(Ok(leased)) => (leased, Duration::ZERO),
+        Some(Ok(pulled)) if pulled.leased.is_empty() && turn.is_some() => (pulled, PULL_WAIT),
+        Some(Ok(pulled)) => (pulled, Duration::ZERO),
         Some(Err(why)) => {
             if shared.refusals.due().is_some() {
                 tracing::warn!("cannot push {queue}: {why}");
             }
-            (Vec::new(), RETRY)
+            (Pulled::default(), RETRY)
         }
     };
     if !rest.is_zero() {

@@ -1,7 +1,7 @@
 //! HTTP push: the node posts each message of a channel to the application beside it.
 //!
 //! Each entry of the settings is an [`application`], with its [`connections`] and its [`budget`]. Each of its topics has a
-//! [`pusher`], which takes messages, posts them, and forms a [`verdict`] on each answer. The pusher's [`breaker`] decides how many
+//! [`pusher`], which takes messages from a [`source`], posts them, and forms a [`verdict`] on each answer. The pusher's [`breaker`] decides how many
 //! requests are open, and whether a failure is the message's fault or the application's. This module keeps one pusher for each
 //! channel that the settings name.
 //!
@@ -17,6 +17,7 @@ mod page;
 mod pusher;
 mod report;
 mod request;
+mod source;
 mod verdict;
 
 use std::{
@@ -35,14 +36,15 @@ use bruit_config::{Config, PushTarget};
 use bruit_env::{Env, LogThrottle, Rising, exit::Exiting};
 use bruit_journal::matches;
 use bruit_pull::{Pulls, Queue};
-use bruit_wire::{TopicName, show_duration};
+use bruit_wire::{ChannelName, TopicName, show_duration};
 use futures_util::future::join;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-use self::{application::Application, budget::Budget, pusher::Pusher};
+use self::{application::Application, budget::Budget, pusher::Pusher, source::OwnNode};
 pub use self::{
     report::{PushFigures, TroubledPush},
+    source::{Pulled, Source, Terms, Wanted},
     verdict::Status,
 };
 
@@ -59,14 +61,19 @@ pub struct Pushes {
     pushers: Mutex<Option<BTreeMap<Queue, Arc<Pusher>>>>,
 }
 
+/// What to push, and what all entries together may take.
+#[derive(Debug, Clone, Copy)]
+pub struct Setup<'a> {
+    pub targets: &'a [PushTarget],
+    pub requests_max: usize,
+    /// Bytes of messages that applications have yet to read.
+    pub unsent_max: usize,
+}
+
 /// What all pushers need.
 struct Shared {
     env: Env,
-    broker: Arc<Broker>,
-    mesh: MeshHandle,
-    pulls: Arc<Pulls>,
-    /// `--max-req-timeout`.
-    longest_delay: Duration,
+    source: Arc<dyn Source>,
     refusals: LogThrottle,
     /// How many [`Held`] live.
     holds: AtomicUsize,
@@ -95,33 +102,46 @@ impl Pushes {
         pulls: &Arc<Pulls>,
         exit: &Exiting,
     ) -> Arc<Self> {
+        let (broker, pulls, longest_delay) =
+            (Arc::clone(broker), Arc::clone(pulls), config.limits.max_req_timeout);
+        // The other half is for other consumers: an application that does not read may keep its part for a whole lease.
+        let unsent_max = config.limits.max_waiting_output / 2;
+        let setup = Setup { targets: &config.push, requests_max: config.max_push_requests, unsent_max };
+        Self::from_source(
+            setup,
+            env,
+            Arc::new(OwnNode { broker, mesh: mesh.clone(), pulls, longest_delay }),
+            exit,
+        )
+    }
+
+    /// Begin to push the messages of any `source`.
+    pub fn from_source(setup: Setup<'_>, env: &Env, source: Arc<dyn Source>, exit: &Exiting) -> Arc<Self> {
         let shared = Arc::new(Shared {
             env: env.clone(),
-            broker: Arc::clone(broker),
-            mesh: mesh.clone(),
-            pulls: Arc::clone(pulls),
-            longest_delay: config.limits.max_req_timeout,
+            source,
             refusals: LogThrottle::default(),
             holds: AtomicUsize::new(0),
             news: News::default(),
         });
-        let applications = applications(config, &shared, exit);
+        let applications = applications(setup, &shared, exit);
         let pushes = Arc::new(Self { shared, applications, pushers: Mutex::new(Some(BTreeMap::new())) });
         pushes.reconcile(&[]);
-        if config.push.iter().any(|target| target.topic.contains('*')) {
-            env.spawn_until(exit, Arc::clone(&pushes).follow_topics());
+        let patterns = setup.targets.iter().filter(|target| target.topic.contains('*'));
+        let channels = Vec::from_iter(patterns.map(|target| target.channel.clone()));
+        if !channels.is_empty() {
+            env.spawn_until(exit, Arc::clone(&pushes).follow_topics(channels));
         }
         pushes
     }
 
-    async fn follow_topics(self: Arc<Self>) {
-        let mesh = &self.shared.mesh;
+    async fn follow_topics(self: Arc<Self>, channels: Vec<ChannelName>) {
+        let mut seen = None;
         loop {
-            // Read the count before the view, so that no newer view is missed.
-            let shown = mesh.views_shown();
-            self.reconcile(&mesh.view().topics());
+            let (number, topics) = self.shared.source.topics(&channels, seen).await;
+            self.reconcile(&topics);
+            seen = Some(number);
             sleep(MATCH_EVERY).await;
-            mesh.view_after(shown).await;
         }
     }
 
@@ -233,17 +253,15 @@ impl Drop for Held {
 }
 
 /// One application for each entry, with its share of the budgets.
-fn applications(config: &Config, shared: &Arc<Shared>, exit: &Exiting) -> Vec<Arc<Application>> {
+fn applications(setup: Setup<'_>, shared: &Arc<Shared>, exit: &Exiting) -> Vec<Arc<Application>> {
     let client = Arc::new(HttpClient::new(&shared.env, Default::default()));
-    let wants = Vec::from_iter(config.push.iter().map(PushTarget::requests_max));
-    // The other half is for other consumers: an application that does not read may keep its part for a whole lease.
-    let bytes = (config.limits.max_waiting_output / 2 / wants.len().max(1)).max(1);
-
-    let entries = config.push.iter().zip(budget::shares(config.max_push_requests, &wants));
+    let wants = Vec::from_iter(setup.targets.iter().map(PushTarget::requests_max));
+    let bytes = (setup.unsent_max / wants.len().max(1)).max(1);
+    let entries = setup.targets.iter().zip(budget::shares(setup.requests_max, &wants));
     let applications = entries.map(|(target, places)| {
         // If its concurrency is all that limits an entry, messages from which to choose a probe need no connection.
         let places = if places == target.requests_max() { places + breaker::PROBE_CHOICE } else { places };
-        let application = Application::new(target, &client, Budget::new(&shared.broker, places, bytes));
+        let application = Application::new(target, &client, Budget::new(&shared.source, places, bytes));
         let (tended, client, shared, exit) =
             (Arc::clone(&application), Arc::clone(&client), Arc::clone(shared), exit.clone());
         // A socket belongs to the runtime that opened it.

@@ -11,7 +11,7 @@ use std::{
 use bruit_access::http_client::{Bounds, RequestError};
 use bruit_broker::{Backoff, millis};
 use bruit_env::{BoxFut, Rising};
-use bruit_pull::{Fate, Leased, Outcome, Queue, Receipt, Via};
+use bruit_pull::{Leased, Outcome, Queue, Receipt};
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
@@ -25,9 +25,10 @@ use crate::{
     application::{ANSWER_MAX, Application, CONNECT_TIMEOUT, Health},
     breaker::{Action, Answer, Breaker, Delivery, Facts},
     budget::Place,
-    intake::{self, LEASE_MARGIN, Taken},
+    intake::{self, Taken},
     report::{Standing, TroubledPush},
     request,
+    source::LEASE_MARGIN,
     verdict::Verdict,
 };
 
@@ -176,28 +177,14 @@ impl Pusher {
 
     /// Answer for messages. `error` is kept beside those that become dead letters.
     async fn settle(&self, mut receipts: Vec<Receipt>, outcome: Outcome, error: Option<String>) {
-        let (pulls, began) = (&self.shared.pulls, Instant::now());
-        let answer = bruit_pull::Answer::new(&self.queue, Via::Push, outcome);
+        let (source, began) = (&self.shared.source, Instant::now());
         loop {
-            let fates =
-                Vec::from_iter(receipts.iter().copied().zip(pulls.answer(answer, &receipts).await.fates));
-            if let Some(error) = &error {
-                for (receipt, _) in fates.iter().filter(|(_, fate)| *fate == Fate::Done) {
-                    pulls.errors.record(
-                        &self.queue,
-                        receipt,
-                        matches!(outcome, Outcome::Reject { .. }),
-                        error,
-                    );
-                }
-            }
-
             // The application cannot answer again, so this waits for an owner that is slow to return. A message whose lease
             // is over comes again anyway, and a renewal is followed by the next.
-            receipts =
-                fates.into_iter().filter(|(_, fate)| !fate.is_final()).map(|(receipt, _)| receipt).collect();
+            receipts = source.answer(&self.queue, &receipts, outcome, error.as_deref()).await;
             let is_in_time = || {
-                millis(began.elapsed()) < u64::from(pulls.lease(&self.queue)) && self.ends_at.lock().is_none()
+                millis(began.elapsed()) < u64::from(source.terms(&self.queue).time_limit)
+                    && self.ends_at.lock().is_none()
             };
             if receipts.is_empty() || matches!(outcome, Outcome::Extend { .. }) || !is_in_time() {
                 return;
@@ -207,12 +194,10 @@ impl Pusher {
 
     /// How long a failed message waits, in ms.
     fn delay(&self, receipt: &Receipt, verdict: &Verdict) -> u64 {
-        let backoff = || {
-            let policy =
-                self.shared.broker.policies().backoff(self.queue.topic.as_str(), self.queue.channel.as_str());
-            policy.unwrap_or(BACKOFF).delay(receipt.owners_id().sequence(), receipt.attempts)
-        };
-        let asked = verdict.retry_after.map(|asked| millis(asked.min(self.shared.longest_delay)));
+        let terms = self.shared.source.terms(&self.queue);
+        let backoff =
+            || terms.backoff.unwrap_or(BACKOFF).delay(receipt.owners_id().sequence(), receipt.attempts);
+        let asked = verdict.retry_after.map(|asked| millis(asked.min(terms.longest_delay)));
         asked.unwrap_or_else(backoff).max(DELAY_MIN)
     }
 
@@ -297,7 +282,7 @@ impl<'a> Work<'a> {
         let Some(message) = self.messages.get_mut(&delivery) else { return };
         let Some((frame, place)) = message.unposted.take() else { return };
         // Meanwhile it may have been removed, or have gone to another consumer.
-        if message.has_waited && !pusher.shared.pulls.holds(&pusher.queue, Via::Push, &message.receipt) {
+        if message.has_waited && !pusher.shared.source.holds(&pusher.queue, &message.receipt) {
             return self.breaker.withheld(delivery);
         }
         let leased = Leased { frame, receipt: message.receipt };

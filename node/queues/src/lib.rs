@@ -24,6 +24,7 @@ mod pull;
 mod queues;
 mod recent_changes;
 mod routing;
+mod sqs_name;
 mod sums;
 mod survey;
 
@@ -40,6 +41,7 @@ pub use self::{
     publish::{Published, Publisher, Taken},
     queues::Queues,
     routing::{MESSAGE_OVERHEAD, Message, ROUTED_GROUP_MAX, Routed, Router, stores},
+    sqs_name::topic_of_sqs,
     sums::Sums,
     survey::{Absent, Survey},
 };

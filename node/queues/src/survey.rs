@@ -51,7 +51,7 @@ pub struct Absent {
     pub(crate) is_awaited: bool,
     /// How old that backlog is.
     as_of_ms: Option<u64>,
-    pub(crate) topics: Vec<TopicRow>,
+    pub topics: Vec<TopicRow>,
 }
 
 impl Absent {

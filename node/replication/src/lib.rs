@@ -56,6 +56,8 @@ pub struct Replication {
     mesh: MeshHandle,
     dir: PathBuf,
     min_free: u64,
+    /// Whether the node is set up as a sidecar: it keeps no copies, and drains at every stop.
+    is_transient: bool,
     clock: AwakeClock,
     state: Mutex<State>,
     /// Asks for a step.
@@ -104,6 +106,7 @@ impl Replication {
             mesh: mesh.clone(),
             dir: config.data_path.clone(),
             min_free: config.journal.min_free_bytes,
+            is_transient: config.drain_on_stop && !copies.hold,
             clock: AwakeClock::start(),
             state: Mutex::new(State::new(control, broker.policies())),
             woken: Notify::new(),

@@ -36,6 +36,7 @@ pub use self::{
     form::{address, log_level},
     mesh::{parse_secret, read_secret},
     persona::Persona,
+    push::push_targets,
 };
 
 /// Longest settings file, bytes.

@@ -50,6 +50,14 @@ impl Form<Vec<PushTarget>> for PushTargets {
     }
 }
 
+/// Parse the values of `--push`.
+///
+/// # Errors
+/// What is wrong with which entry. It quotes no URL.
+pub fn push_targets(values: &[String]) -> Result<Vec<PushTarget>, String> {
+    PushTargets.parse(&values.join(","))
+}
+
 fn entries(text: &str) -> Vec<String> {
     if text.ends_with(ENTRY_END) {
         return text.split_terminator(ENTRY_END).map(str::to_owned).collect();

@@ -19,6 +19,8 @@ pub(crate) struct Identity {
     pub(crate) grant: Arc<Grant>,
     /// `None` if it has shown the token itself.
     pub(crate) access_key: Option<String>,
+    /// The token with which it has signed.
+    pub(crate) signed_with: Option<Arc<str>>,
 }
 
 /// What an action needs.
@@ -30,7 +32,12 @@ pub(crate) enum Right<'a> {
     Look(&'a QueueName),
     /// Any valid token.
     Token,
-    Read,
+    /// The scope for reading, or the permission `manage` for the queue's topic.
+    Inspect(&'a QueueName),
+    /// The scope `admin`, or that permission.
+    Manage(&'a QueueName),
+    /// To have messages of the first queue moved to the second.
+    PassOn(&'a QueueName, &'a QueueName),
     Admin,
 }
 
@@ -60,11 +67,15 @@ impl Claim {
 
     pub(crate) fn verify(self, api: &Api, request: &Parts, body: &[u8]) -> Result<Identity> {
         match self {
-            Self::Bearer(grant) => Ok(Identity { grant, access_key: None }),
+            Self::Bearer(grant) => Ok(Identity { grant, access_key: None, signed_with: None }),
             Self::Signed(signature, signer) => {
                 let now = (api.node().env.wall_ms() / 1000) as i64;
                 signature.verify(request, body, has_tls(request), &signer.secret, now)?;
-                Ok(Identity { grant: signer.grant, access_key: Some(signature.access_key) })
+                Ok(Identity {
+                    grant: signer.grant,
+                    access_key: Some(signature.access_key),
+                    signed_with: Some(signer.secret),
+                })
             }
         }
     }
@@ -72,23 +83,38 @@ impl Claim {
 
 impl Right<'_> {
     pub(crate) const fn only_reads(self) -> bool {
-        matches!(self, Self::Look(_) | Self::Token | Self::Read)
+        matches!(self, Self::Look(_) | Self::Token | Self::Inspect(_))
     }
 
     /// Fail unless a token allows it.
     pub(crate) fn check(self, grant: &Grant) -> Result<()> {
         let may_receive = |name: &QueueName| grant.may_subscribe(name.topic(), name.channel());
+        let manages = |name: &QueueName| grant.manages(name.topic(), None);
+        let lacks_both = |scope, name: &QueueName| match grant.is_manager() {
+            true => lacks("manage", name.topic(), None),
+            false => format!("the token lacks the scope {scope}"),
+        };
         let why = match self {
             Self::Send(name) if !grant.may_publish(name.topic()) => lacks("publish", name.topic(), None),
             Self::Receive(name) if !may_receive(name) => {
                 lacks("subscribe", name.topic(), Some(name.channel()))
             }
             Self::Look(name)
-                if !grant.may_publish(name.topic()) && !may_receive(name) && !grant.may(Scope::Read) =>
+                if !grant.may_publish(name.topic())
+                    && !may_receive(name)
+                    && !grant.may(Scope::Read)
+                    && !manages(name) =>
             {
                 lacks("publish or subscribe", name.topic(), Some(name.channel()))
             }
-            Self::Read if !grant.may(Scope::Read) => "the token lacks the scope read".to_owned(),
+            Self::Inspect(name) if !grant.may(Scope::Read) && !manages(name) => lacks_both("read", name),
+            Self::Manage(name) if !grant.may(Scope::Admin) && !manages(name) => lacks_both("admin", name),
+            Self::PassOn(source, target) if !grant.may_pass_on(source.topic(), target.topic()) => {
+                match grant.may_consume(source.topic()) {
+                    true => lacks("publish", target.topic(), None),
+                    false => lacks("subscribe", source.topic(), None),
+                }
+            }
             Self::Admin if !grant.may(Scope::Admin) => "the token lacks the scope admin".to_owned(),
             _ => return Ok(()),
         };

@@ -87,7 +87,7 @@ pub(crate) async fn count(call: &Call, name: &QueueName) -> Result<Counts> {
 /// SetQueueAttributes
 pub(crate) async fn write(mut call: Call) -> Answer {
     let request: QueueRequest = call.read()?;
-    let name = catalogue::named(&call, request.queue_url.as_deref(), |_| Right::Admin).await?;
+    let name = catalogue::named(&call, request.queue_url.as_deref(), |name| Right::Manage(name)).await?;
     let attributes = request.attributes.0.all("attributes")?;
     if attributes.is_empty() {
         return Err(Error::missing("Attribute.Name"));
@@ -95,7 +95,7 @@ pub(crate) async fn write(mut call: Call) -> Answer {
     let before = Settings::of(&call.api.node().broker.policies(), &name);
     let after = before.with(&name, &attributes)?;
     if after.redrive != before.redrive {
-        check_target(&call.api, &name, &after).await?;
+        check_target(&call, &name, &after).await?;
     }
 
     let policies = after.policies(&before, &name);
@@ -107,13 +107,14 @@ pub(crate) async fn write(mut call: Call) -> Answer {
 }
 
 /// Fail if the settings name a dead-letter queue that cannot be one.
-pub(crate) async fn check_target(api: &Api, name: &QueueName, settings: &Settings) -> Result<()> {
+pub(crate) async fn check_target(call: &Call, name: &QueueName, settings: &Settings) -> Result<()> {
     let Some(target) = settings.redrive.as_ref().map(|redrive| &redrive.target) else { return Ok(()) };
+    call.require(Right::PassOn(name, target))?;
     let reason = if target.topic() == name.topic() {
         "A queue cannot be its own dead-letter queue"
     } else if target.is_fifo() != name.is_fifo() {
         "Dead-letter queue must be same type of queue as the source"
-    } else if !catalogue::exists(api, target).await? {
+    } else if !catalogue::exists(&call.api, target).await? {
         "Dead letter target does not exist"
     } else {
         return Ok(());

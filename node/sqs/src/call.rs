@@ -1,13 +1,15 @@
 //! What every action gets, and how it answers.
 
-use std::sync::Arc;
+use std::{future::pending, sync::Arc};
 
 use axum::{body::Body, response::Response};
 use bruit_cluster::ask::Missing;
-use bruit_http::{body::Received, reply::naming_late_nodes, serve::scheme};
+use bruit_env::BoxFut;
+use bruit_http::{body::Received, reply::naming_late_nodes, serve::scheme, sidecar};
 use bruit_queues::Author;
+use bruit_wire::auth::Grant;
 use http::{
-    HeaderValue, StatusCode,
+    HeaderName, HeaderValue, StatusCode,
     header::{CONNECTION, CONTENT_TYPE, HOST},
     request::Parts,
 };
@@ -117,12 +119,27 @@ impl Call {
         self.identity.as_ref()?.as_ref().ok()
     }
 
-    /// The region for which the request is signed.
+    /// Resolves once the client's token may no longer receive from a queue.
+    pub(crate) fn until_revoked(&self, name: &QueueName) -> BoxFut<'static, ()> {
+        let Some((guard, known)) = self.api.front.guard().zip(self.known()) else {
+            return Box::pin(pending());
+        };
+        let name = name.clone();
+        let allows = move |grant: &Grant| Right::Receive(&name).check(grant).is_ok();
+        guard.until_revoked(&self.request, known.signed_with.as_deref(), allows)
+    }
+
+    fn header(&self, name: HeaderName) -> Option<&str> {
+        self.request.headers.get(name)?.to_str().ok()
+    }
+
+    /// The region for which the request is signed, or was before a sidecar has put its token in that place.
     pub(crate) fn region(&self) -> String {
         let signature = Signature::of(&self.request).and_then(Result::ok);
         signature
             .as_ref()
             .map(Signature::region)
+            .or_else(|| self.header(sidecar::REGION))
             .filter(|it| is_word(it, 64))
             .unwrap_or(USUAL_REGION)
             .to_owned()
@@ -131,13 +148,10 @@ impl Call {
     /// A queue's URL, with the host by which the client has reached this node.
     pub(crate) fn url_of(&self, name: &QueueName) -> String {
         // A thousand URLs repeat it, so it must not be longer than any host is.
-        let host = self
-            .request
-            .headers
-            .get(HOST)
-            .and_then(|host| host.to_str().ok())
-            .filter(|host| host.len() <= 261);
-        format!("{}://{}/{ACCOUNT}/{name}", scheme(&self.request), host.unwrap_or("localhost"))
+        let of_sidecar = self.header(sidecar::HOST);
+        let host = of_sidecar.or_else(|| self.header(HOST)).filter(|host| host.len() <= 261);
+        let scheme = if of_sidecar.is_some() { "http" } else { scheme(&self.request) };
+        format!("{scheme}://{}/{ACCOUNT}/{name}", host.unwrap_or("localhost"))
     }
 
     /// Who makes a change. The URL lacks its query, where a signature would let others repeat the request.

@@ -34,11 +34,14 @@ const EMPTY_AFTER: Duration = Duration::from_secs(1);
 /// StartMessageMoveTask
 pub(crate) async fn start(mut call: Call) -> Answer {
     let request: MoveRequest = call.read()?;
-    call.require(Right::Admin)?;
     let api = &call.api;
-    let source = found(api, required(&request.source_arn, "SourceArn")?, "SourceArn").await?;
+    let source = allowed_source(&call, &request, |name| Right::Manage(name)).await?;
     let destination = match request.destination_arn.as_deref().filter(|arn| !arn.is_empty()) {
-        Some(arn) => Some(found(api, arn, "DestinationArn").await?),
+        Some(arn) => {
+            let destination = of_arn(arn, "DestinationArn")?;
+            call.require(Right::PassOn(&source, &destination))?;
+            Some(found(api, destination, "DestinationArn").await?)
+        }
         None => None,
     };
     let per_second = within(
@@ -60,7 +63,7 @@ pub(crate) async fn start(mut call: Call) -> Answer {
     let to_move = attributes::count(&call, &source).await?.waiting;
     let (elsewhere, _) = tasks_elsewhere(api, &source).await;
     let task = Task {
-        handle: format!("{}-{}", api.node().mesh.node_id(), &*api.next_request_id()),
+        handle: format!("{}-{}:{source}", api.node().mesh.node_id(), &*api.next_request_id()),
         source: source.to_string(),
         destination: destination.as_ref().map(QueueName::to_string),
         per_second,
@@ -89,9 +92,23 @@ pub(crate) async fn start(mut call: Call) -> Answer {
     answer
 }
 
-async fn found(api: &Api, arn: &str, parameter: &str) -> Result<QueueName> {
-    let name =
-        QueueName::of_arn(arn).ok_or_else(|| Error::invalid(parameter, arn, "It is no ARN of a queue"))?;
+fn of_arn(arn: &str, parameter: &str) -> Result<QueueName> {
+    QueueName::of_arn(arn).ok_or_else(|| Error::invalid(parameter, arn, "It is no ARN of a queue"))
+}
+
+/// The queue that `SourceArn` names, if the client has the `right` to it.
+async fn allowed_source(
+    call: &Call,
+    request: &MoveRequest,
+    right: fn(&QueueName) -> Right<'_>,
+) -> Result<QueueName> {
+    call.require(Right::Token)?;
+    let source = of_arn(required(&request.source_arn, "SourceArn")?, "SourceArn")?;
+    call.require(right(&source))?;
+    found(&call.api, source, "SourceArn").await
+}
+
+async fn found(api: &Api, name: QueueName, parameter: &str) -> Result<QueueName> {
     let why = format!("The resource that you specified for the {parameter} parameter doesn't exist.");
     catalogue::exists(api, &name).await?.then_some(name).ok_or_else(|| Kind::ResourceNotFound.because(why))
 }
@@ -161,7 +178,7 @@ impl Run {
         Ok(())
     }
 
-    /// Any publisher can write the header that names a source, so only a real source of this queue counts.
+    /// Without tokens any publisher can write the header that names a source, so only a real source of this queue counts.
     fn target_of(&self, leased: &Leased) -> Option<QueueName> {
         self.destination.clone().or_else(|| {
             let named = QueueName::parse(own(MessageView::parse_frame(&leased.frame)?.headers, SOURCE)?)?;
@@ -179,7 +196,10 @@ impl Run {
 /// CancelMessageMoveTask
 pub(crate) async fn cancel(mut call: Call) -> Answer {
     let request: MoveRequest = call.read()?;
-    call.require(Right::Admin)?;
+    // A handle ends with its task's source, and only the whole of it finds the task.
+    let source =
+        request.task_handle.as_deref().and_then(|handle| QueueName::parse(handle.split_once(':')?.1));
+    call.require(source.as_ref().map_or(Right::Admin, Right::Manage))?;
     let handle = required(&request.task_handle, "TaskHandle")?;
     let node = handle.split('-').next().and_then(|node| node.parse().ok());
     let node = node.ok_or_else(|| Error::invalid("TaskHandle", handle, "It is no handle of a task"))?;
@@ -219,8 +239,7 @@ impl Question for Cancel {
 /// ListMessageMoveTasks
 pub(crate) async fn list(mut call: Call) -> Answer {
     let request: MoveRequest = call.read()?;
-    call.require(Right::Read)?;
-    let source = found(&call.api, required(&request.source_arn, "SourceArn")?, "SourceArn").await?;
+    let source = allowed_source(&call, &request, |name| Right::Inspect(name)).await?;
     let most = within(request.max_results, "MaxResults", 1..=LISTED_MAX as u64)?.unwrap_or(1);
     let (mut tasks, is_partial) = tasks_elsewhere(&call.api, &source).await;
     tasks.extend(call.api.tasks.lock().of(&source.to_string()).cloned());

@@ -4,10 +4,10 @@ use std::fmt;
 
 use bruit_gossip::Name;
 use bruit_pull::Queue;
-use bruit_wire::{ChannelName, TopicName};
-use ring::digest::{SHA256, digest};
+use bruit_queues::topic_of_sqs;
+use bruit_wire::ChannelName;
 
-use crate::{checksum::hex, requests::is_word};
+use crate::requests::is_word;
 
 /// The channel that is the queue of a topic.
 pub(crate) const CHANNEL: &str = "sqs";
@@ -17,8 +17,6 @@ pub(crate) const ACCOUNT: &str = "000000000000";
 pub(crate) const FULL_NAME: &str = "sqs-name";
 pub(crate) const QUEUE_NAME_MAX: usize = 80;
 const FIFO_SUFFIX: &str = ".fifo";
-/// A name that is too long for a topic keeps this many characters, and gets this many bytes of its hash.
-const SHORTENED: (usize, usize) = (43, 10);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct QueueName {
@@ -38,19 +36,8 @@ impl QueueName {
     /// `NAME` or `NAME/CHANNEL`. Any lasting topic and channel may be meant, since other protocols make those too.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (name, channel) = text.split_once('/').unwrap_or((text, CHANNEL));
-        let shortened = || {
-            let (kept, hashed) = SHORTENED;
-            let beginning = name.get(..kept).filter(|_| name.len() <= QUEUE_NAME_MAX)?;
-            TopicName::new(&format!(
-                "{beginning}.{}",
-                hex(&digest(&SHA256, name.as_bytes()).as_ref()[..hashed])
-            ))
-            .ok()
-        };
-        let queue = Queue {
-            topic: TopicName::new(name).ok().or_else(shortened)?,
-            channel: ChannelName::new(channel).ok()?,
-        };
+        let topic = topic_of_sqs(name).filter(|_| name.len() <= QUEUE_NAME_MAX)?;
+        let queue = Queue { topic, channel: ChannelName::new(channel).ok()? };
         (!text.contains('#')).then(|| Self { name: name.to_owned(), queue })
     }
 

@@ -42,7 +42,7 @@ pub(crate) async fn create(mut call: Call) -> Answer {
     })?;
     // Some clients create their queues at every start, with a token that may only use them.
     if !call.may(Right::Look(&name)) {
-        call.require(Right::Admin)?;
+        call.require(Right::Manage(&name))?;
     }
 
     let exists = catalogue::exists(&call.api, &name).await?;
@@ -55,19 +55,19 @@ pub(crate) async fn create(mut call: Call) -> Answer {
         let mut missing = Vec::new();
         // The channel may have been made in another way, or its first CreateQueue was cut short.
         if !policies.is_empty() {
-            call.require(Right::Admin)?;
+            call.require(Right::Manage(&name))?;
             missing =
                 catalogue::change(&call, &name, policies, &format!("completed the queue {name}")).await?;
         }
         // It may have been deleted beyond a partition. Only a client that could make the channel again may overrule that.
-        if call.may(Right::Admin) || call.may(Right::Receive(&name)) {
+        if call.may(Right::Manage(&name)) || call.may(Right::Receive(&name)) {
             missing.extend(call.api.queues().confirm(&name.in_mesh()).await);
         }
         return call.reply_naming(missing, &json!({ "QueueUrl": call.url_of(&name) }));
     }
 
-    call.require(Right::Admin)?;
-    check_target(&call.api, &name, &after).await?;
+    call.require(Right::Manage(&name))?;
+    check_target(&call, &name, &after).await?;
     // Without it, an abandoned queue would fill the disk.
     after.retention.get_or_insert(USUAL_RETENTION);
     policies.extend(after.policies(&before, &name));
@@ -134,7 +134,7 @@ pub(crate) async fn url(mut call: Call) -> Answer {
 /// PurgeQueue
 pub(crate) async fn purge(mut call: Call) -> Answer {
     let request: QueueRequest = call.read()?;
-    let name = catalogue::named(&call, request.queue_url.as_deref(), |_| Right::Admin).await?;
+    let name = catalogue::named(&call, request.queue_url.as_deref(), |name| Right::Manage(name)).await?;
     let missing = remove(&call, name.in_mesh(), Action::Empty).await?;
     call.reply_naming(missing, &Nothing {})
 }
@@ -142,7 +142,7 @@ pub(crate) async fn purge(mut call: Call) -> Answer {
 /// DeleteQueue
 pub(crate) async fn delete(mut call: Call) -> Answer {
     let request: QueueRequest = call.read()?;
-    let name = catalogue::named(&call, request.queue_url.as_deref(), |_| Right::Admin).await?;
+    let name = catalogue::named(&call, request.queue_url.as_deref(), |name| Right::Manage(name)).await?;
     let view = call.api.node().mesh.current_view().await;
     let dead = dead_letter_channel(&name.queue.topic, &name.queue.channel);
     let (own, others): (Vec<_>, Vec<_>) = view
@@ -204,7 +204,7 @@ pub(crate) async fn list(mut call: Call) -> Answer {
 /// ListDeadLetterSourceQueues
 pub(crate) async fn list_sources(mut call: Call) -> Answer {
     let request: QueueRequest = call.read()?;
-    let name = catalogue::named(&call, request.queue_url.as_deref(), |_| Right::Read).await?;
+    let name = catalogue::named(&call, request.queue_url.as_deref(), |name| Right::Inspect(name)).await?;
     let Page { urls, next_token } =
         page(&call, &request, catalogue::sources_of(&call.api, &name).into_iter())?;
     let mut answer = json!({ "queueUrls": urls });

@@ -4,6 +4,8 @@ use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bruit_broker::Gate;
+use bruit_env::BoxFut;
+use bruit_http::guard::REVOKED;
 use bruit_pull::{Leased, Outcome, Pull, Receipt, Via};
 use bruit_wire::nsq::MessageView;
 use bytes::Bytes;
@@ -19,7 +21,7 @@ use crate::{
     content::{
         self, Attribute, DEDUPE, FIRST_ID, FIRST_SENT, GROUP, NAME_MAX, RECEIVES, SENDER, SOURCE, TRACE, own,
     },
-    error::Result,
+    error::{Kind, Result},
     name::{ACCOUNT, QueueName},
     requests::{BATCH_MAX, ReceiveRequest, within},
     send::checked_id,
@@ -81,17 +83,22 @@ struct AttributeValue<'a> {
 
 /// ReceiveMessage
 pub(crate) async fn receive(call: Call) -> Answer {
-    let receive = Box::pin(Receive::of(call)).await?;
+    let (receive, revoked) = Box::pin(Receive::of(call)).await?;
     let leased = match receive.repeated() {
         Some(leased) => leased,
-        None => receive.take().await?,
+        None => tokio::select! {
+            biased;
+            taken = receive.take() => taken?,
+            () = revoked => return Err(Kind::AccessDenied.because(REVOKED)),
+        },
     };
     let messages = leased.iter().filter_map(|leased| receive.message(leased)).collect();
     Ok(receive.writer.answer(&receive.api, &Received { messages }))
 }
 
 impl Receive {
-    async fn of(mut call: Call) -> Result<Self> {
+    /// The second result resolves if the client's token is revoked.
+    async fn of(mut call: Call) -> Result<(Self, BoxFut<'static, ()>)> {
         let request: ReceiveRequest = call.read()?;
         let name = catalogue::named(&call, request.queue_url.as_deref(), |name| Right::Receive(name)).await?;
         let policies = call.api.node().broker.policies();
@@ -121,16 +128,8 @@ impl Receive {
         ];
         let system_names = Vec::from_iter(system_names.into_iter().flat_map(names));
         let region = if system_names.is_empty() { String::new() } else { call.region() };
-        Ok(Self {
-            api: call.api,
-            writer: call.writer,
-            name,
-            pull,
-            attempt_id,
-            attribute_names,
-            system_names,
-            region,
-        })
+        let (revoked, Call { api, writer, .. }) = (call.until_revoked(&name), call);
+        Ok((Self { api, writer, name, pull, attempt_id, attribute_names, system_names, region }, revoked))
     }
 
     async fn take(&self) -> Result<Vec<Leased>> {

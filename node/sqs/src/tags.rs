@@ -34,7 +34,7 @@ const VALUE_MAX: usize = 256;
 /// TagQueue
 pub(crate) async fn add(mut call: Call) -> Answer {
     let request: QueueRequest = call.read()?;
-    let name = catalogue::named(&call, request.queue_url.as_deref(), |_| Right::Admin).await?;
+    let name = catalogue::named(&call, request.queue_url.as_deref(), |name| Right::Manage(name)).await?;
     if request.tags.0.count == 0 {
         return Err(Error::missing("Tags"));
     }
@@ -46,7 +46,7 @@ pub(crate) async fn add(mut call: Call) -> Answer {
 /// UntagQueue
 pub(crate) async fn remove(mut call: Call) -> Answer {
     let request: QueueRequest = call.read()?;
-    let name = catalogue::named(&call, request.queue_url.as_deref(), |_| Right::Admin).await?;
+    let name = catalogue::named(&call, request.queue_url.as_deref(), |name| Right::Manage(name)).await?;
     let keys = request.tag_keys.all("tag keys")?;
     if keys.is_empty() {
         return Err(Error::missing("TagKeys"));
@@ -61,7 +61,7 @@ pub(crate) async fn remove(mut call: Call) -> Answer {
 /// ListQueueTags
 pub(crate) async fn list(mut call: Call) -> Answer {
     let request: QueueRequest = call.read()?;
-    let name = catalogue::named(&call, request.queue_url.as_deref(), |_| Right::Read).await?;
+    let name = catalogue::named(&call, request.queue_url.as_deref(), |name| Right::Inspect(name)).await?;
     let tags = tags_of(&call.api.node().broker.policies(), &name);
     if tags.is_empty() { call.reply(&Nothing {}) } else { call.reply(&json!({ "Tags": tags })) }
 }

@@ -210,6 +210,16 @@ impl Net {
         spawn_local(task)
     }
 
+    /// The settings of a `bruit_client::Client` that is given one of the plan's nodes, by its name, and finds the others. Its tasks
+    /// end with the program.
+    ///
+    /// # Panics
+    /// The plan has no such node.
+    pub fn client(&self, node: &str) -> bruit_client::Builder {
+        let builder = self.mesh.0.nemesis.client(&self.name, node).unwrap_or_else(|why| panic!("{why}"));
+        builder.spawn_with(|task| drop(spawn_local(task)))
+    }
+
     /// Connect to the NSQ port of one of the plan's nodes, by its name.
     ///
     /// # Errors

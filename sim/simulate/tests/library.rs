@@ -103,6 +103,29 @@ fn faults_kill_handlers_and_programs_and_start_them_again() {
 }
 
 #[test]
+fn a_program_with_the_rust_client_is_killed_and_goes_on() {
+    simulate("tests/kills.toml", 1, |mesh| async move {
+        let billed = Rc::new(RefCell::new(Vec::new()));
+        let log = billed.clone();
+        mesh.host("shop", move |net| {
+            let log = log.clone();
+            async move {
+                let client = net.client("n1").connect().await.unwrap();
+                let mut orders = client.subscribe("orders", "billing").await.unwrap();
+                client.publish("orders", format!("after {}", log.borrow().len())).await.unwrap();
+                while let Some(order) = orders.next().await {
+                    let order = order.unwrap();
+                    log.borrow_mut().push(order.body().clone());
+                    order.ack();
+                }
+            }
+        });
+        mesh.settled().await;
+        assert_eq!(*billed.borrow(), ["after 0", "after 1"]);
+    });
+}
+
+#[test]
 fn tests_that_prove_nothing_or_never_end_fail() {
     let plan = "tests/kills.toml";
     assert_fails(|| simulate("missing.toml", 1, async |_| {}), &["cannot read missing.toml"]);

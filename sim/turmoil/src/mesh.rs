@@ -155,6 +155,12 @@ impl Nodes {
         }
     }
 
+    /// The settings of a `bruit_client::Client` on one of your hosts. It is given the node `name`, and finds the others.
+    pub fn client(&self, name: &str) -> bruit_client::Builder {
+        bruit_client::Builder::new(name)
+            .connect_with(|host, port| async move { turmoil::net::TcpStream::connect((host, port)).await })
+    }
+
     /// Crash a node, and give it an empty disk. [`Sim::bounce`] starts it again.
     ///
     /// # Panics

@@ -78,6 +78,7 @@ pub(crate) fn draw(seed: u64, size: Size, hosts: Hosts, older: Option<&Path>) ->
         draft.long_jobs(&mut dice.fork(5));
         draft.routes_and_sorting(&mut dice.fork(7));
         draft.throttled(&mut dice.fork(8));
+        draft.sidecars(&mut dice.fork(9));
     }
 
     let mut faults = faults::draw(&draft.targets, length_s * 1000, size, is_mixed, dice.fork(2));
@@ -408,6 +409,17 @@ impl Draft {
         self.lines.push(format!(
             "consumers.mails-worker = {{ channel = \"mails/send\", protocol = {protocol:?}, count = 4, takes = \"800ms\", ready = 1 }}"
         ));
+    }
+
+    /// A topic whose clients reach the mesh through sidecars.
+    fn sidecars(&mut self, dice: &mut Dice) {
+        if self.is_large() || !dice.chance(300) {
+            return;
+        }
+        let protocol = ["nsq", "http"][dice.index(2)];
+        self.set("topics.pods.channels", ["work"]);
+        self.lines.push(format!("producers.pods-web = {{ topic = \"pods\", rate = \"2/s\", protocol = {protocol:?}, sidecar = true }}"));
+        self.lines.push("consumers.pods-worker = { channel = \"pods/work\", count = 2, takes = \"20ms\", sidecar = true }".to_owned());
     }
 
     /// The run goes on until the last of these messages is due.

@@ -1,5 +1,7 @@
 //! A shop's own turmoil simulation, with bruit nodes among its hosts.
 
+mod with_client;
+
 use std::{
     cell::RefCell,
     collections::BTreeSet,

@@ -3,6 +3,7 @@
 //! The server may be wrong, broken or an impostor. A reply is refused as a whole unless all of it is valid, and
 //! the memory it can claim is bounded.
 
+mod cover;
 mod pattern;
 mod reply;
 
@@ -18,6 +19,13 @@ use serde::{Deserialize, Serialize};
 /// Longest reply that is read, bytes. nsqd has no limit.
 pub const REPLY_MAX: usize = 256 * 1024;
 
+/// The topic in which nodes keep what applications have said about the dead letters of all channels.
+pub const ERRORS: &str = "bruit.errors";
+/// The topic in which nodes keep their events.
+pub const EVENTS: &str = "bruit.events";
+/// Ends the name of the channel that has another one's dead letters.
+pub const DEAD_SUFFIX: &str = ".dead";
+
 /// What the owner of a secret may do with the messages of some topics.
 #[derive(Clone, Debug)]
 pub struct Authorization {
@@ -25,6 +33,7 @@ pub struct Authorization {
     channels: Vec<Pattern>,
     publish: bool,
     subscribe: bool,
+    manage: bool,
 }
 
 /// A permission that NSQ knows.
@@ -73,11 +82,44 @@ impl Authorization {
     /// Allow `permissions` on the topics and channels that match.
     pub fn new(topic: Pattern, channels: Vec<Pattern>, permissions: &[Permission]) -> Self {
         let has = |permission| permissions.contains(&permission);
-        Self { topic, channels, publish: has(Permission::Publish), subscribe: has(Permission::Subscribe) }
+        let (publish, subscribe) = (has(Permission::Publish), has(Permission::Subscribe));
+        Self { topic, channels, publish, subscribe, manage: false }
+    }
+
+    /// The same from the names of the permissions: `publish`, `subscribe`, and bruit's own `manage`.
+    ///
+    /// # Errors
+    /// The first name that is none of these.
+    pub fn named(topic: Pattern, channels: Vec<Pattern>, permissions: &[String]) -> Result<Self, String> {
+        let mut allowed = Self::new(topic, channels, &[]);
+        for permission in permissions {
+            *match permission.as_str() {
+                "publish" => &mut allowed.publish,
+                "subscribe" => &mut allowed.subscribe,
+                "manage" => &mut allowed.manage,
+                _ => return Err(permission.clone()),
+            } = true;
+        }
+        Ok(allowed)
     }
 
     fn allows(&self, topic: &str, channel: &str) -> bool {
         self.topic.matches(topic) && self.channels.iter().any(|pattern| pattern.matches(channel))
+    }
+
+    /// Whether it is for all channels that a name, or a pattern with `*`, stands for. A manager's channels include their dead letters.
+    fn has_channels(&self, channels: &str) -> bool {
+        let source = channels.strip_suffix(DEAD_SUFFIX).filter(|_| self.manage);
+        self.channels.iter().any(|it| it.covers(channels) || source.is_some_and(|source| it.covers(source)))
+    }
+
+    /// Whether it allows to consume some channel of all topics that a name, or a pattern with `*`, stands for.
+    fn reads(&self, topics: &str) -> bool {
+        // That topic quotes the applications of every team, so a pattern must not match it by chance.
+        let is_meant = || {
+            self.topic.expression().contains("bruit") || (self.topic.covers("*") && self.has_channels("*"))
+        };
+        self.subscribe && self.topic.covers(topics) && (topics != ERRORS || is_meant())
     }
 }
 
@@ -97,12 +139,43 @@ impl Grant {
 
     /// Whether the owner may consume `channel` of `topic`.
     pub fn may_subscribe(&self, topic: &str, channel: &str) -> bool {
-        self.authorizations.iter().any(|allowed| allowed.subscribe && allowed.allows(topic, channel))
+        self.authorizations.iter().any(|allowed| allowed.reads(topic) && allowed.has_channels(channel))
     }
 
-    /// Whether the owner may consume some channel of `topic`.
+    /// Whether the owner may consume some channel of `topic`. A pattern with `*` stands for all its names, also future ones.
     pub fn may_consume(&self, topic: &str) -> bool {
-        self.authorizations.iter().any(|allowed| allowed.subscribe && allowed.topic.matches(topic))
+        self.authorizations.iter().any(|allowed| allowed.reads(topic))
+    }
+
+    /// Whether the owner has the permission `manage` for a channel, or else for a topic with all its channels. Both may be patterns
+    /// with `*`. The scope `admin` does not count here.
+    pub fn manages(&self, topic: &str, channel: Option<&str>) -> bool {
+        self.managed(topic).any(|allowed| allowed.has_channels(channel.unwrap_or("*")))
+    }
+
+    /// Whether the owner manages `topic`, or some of its channels.
+    pub fn manages_part_of(&self, topic: &str) -> bool {
+        self.managed(topic).next().is_some()
+    }
+
+    /// Whether the owner manages any name.
+    pub fn is_manager(&self) -> bool {
+        self.authorizations.iter().any(|allowed| allowed.manage)
+    }
+
+    /// The nodes' own topics belong to no team.
+    fn managed(&self, topics: &str) -> impl Iterator<Item = &Authorization> {
+        let is_of_nodes = [ERRORS, EVENTS].contains(&topics);
+        self.authorizations.iter().filter(move |it| it.manage && !is_of_nodes && it.topic.covers(topics))
+    }
+
+    /// Whether the owner may have messages of the `source` moved or copied to the topic `target`. An administrator may, unless that
+    /// would let it read them. Others need the rights to do it by hand.
+    pub fn may_pass_on(&self, source: &str, target: &str) -> bool {
+        match self.may(Scope::Admin) {
+            true => self.may_consume(source) || !self.may_consume(target),
+            false => self.may_consume(source) && self.may_publish(target),
+        }
     }
 
     /// Whether the owner may look up the producers of `topic`: those who may consume it, or look at everything.

@@ -68,6 +68,26 @@ impl Pattern {
         }
     }
 
+    /// Whether the pattern matches every name that `glob` stands for, in which `*` is any characters.
+    pub(super) fn covers(&self, glob: &str) -> bool {
+        if glob.contains('*') { super::cover::covers(&self.expression(), glob) } else { self.matches(glob) }
+    }
+
+    /// The pattern as a regular expression.
+    pub(super) fn expression(&self) -> String {
+        match &self.0 {
+            Form::Text { begins, ends, text } => {
+                format!(
+                    "{}{}{}",
+                    if *begins { "^" } else { "" },
+                    regex::escape(text),
+                    if *ends { "$" } else { "" }
+                )
+            }
+            Form::Expression(expression) => expression.as_str().to_owned(),
+        }
+    }
+
     /// Whether the pattern needs a compiled expression, which is what costs memory.
     pub(super) const fn is_compiled(&self) -> bool {
         matches!(self.0, Form::Expression(_))

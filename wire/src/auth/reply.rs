@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Authorization, Grant, InvalidPattern, Pattern, Permission, REPLY_MAX, Scope};
+use super::{Authorization, Grant, InvalidPattern, Pattern, REPLY_MAX, Scope};
 use crate::go_json::go_object;
 
 /// Most patterns in one reply.
@@ -23,7 +23,7 @@ pub enum GrantError {
     Json(String),
     #[error("the reply has a ttl of {0}; it must be above 0")]
     Ttl(i64),
-    #[error("the reply has a permission {0:?}, expected subscribe or publish")]
+    #[error("the reply has a permission {0:?}, expected subscribe or publish, or manage")]
     Permission(String),
     #[error(transparent)]
     Pattern(#[from] InvalidPattern),
@@ -75,18 +75,11 @@ struct Budget {
 
 impl Budget {
     fn authorization(&mut self, entry: Entry) -> Result<Authorization, GrantError> {
-        let mut permissions = Vec::with_capacity(2);
-        for permission in entry.permissions.unwrap_or_default() {
-            permissions.push(match permission.as_str() {
-                "publish" => Permission::Publish,
-                "subscribe" => Permission::Subscribe,
-                _ => return Err(GrantError::Permission(permission)),
-            });
-        }
         let topic = self.pattern(&entry.topic.unwrap_or_default())?;
         let channels = entry.channels.unwrap_or_default();
         let channels = channels.iter().map(|channel| self.pattern(channel)).collect::<Result<_, _>>()?;
-        Ok(Authorization::new(topic, channels, &permissions))
+        Authorization::named(topic, channels, &entry.permissions.unwrap_or_default())
+            .map_err(GrantError::Permission)
     }
 
     fn pattern(&mut self, text: &str) -> Result<Pattern, GrantError> {

@@ -16,6 +16,9 @@ pub const HEADER_NAME_MAX: usize = 256;
 /// The bytes in front of a published header block, which say its length.
 pub const HEADER_LENGTH_LEN: usize = 4;
 
+/// The headers in which nodes tell SQS's consumers who has sent a message, and where it has been.
+const VOUCHED: [&str; 5] = ["aws.id", "aws.receives", "aws.sender", "aws.sent", "aws.source"];
+
 const ENTRY_HEAD: usize = 6;
 
 /// A header block that consists of whole entries.
@@ -88,6 +91,18 @@ impl<'a> Headers<'a> {
     /// The value of the header with this name, in any case.
     pub fn get(self, name: &str) -> Option<&'a [u8]> {
         self.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+    }
+
+    /// These headers without those for which nodes vouch. `None` if there are no such ones.
+    pub fn without_vouched(self) -> Option<HeaderBlock> {
+        let is_vouched = |name: &str| VOUCHED.iter().any(|it| it.eq_ignore_ascii_case(name));
+        self.iter().find(|(name, _)| is_vouched(name))?;
+
+        let mut block = HeaderBlock::default();
+        self.iter()
+            .filter(|(name, _)| !is_vouched(name))
+            .for_each(|(name, value)| block.add_unchecked(name, value));
+        Some(block)
     }
 
     /// Whether there is no header.

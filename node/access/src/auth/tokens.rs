@@ -17,7 +17,7 @@ use std::{
 
 use bruit_env::{Disk, Env, Open, exit::Exiting};
 use bruit_wire::{
-    auth::{Authorization, Grant, Pattern, Permission, Scope},
+    auth::{Authorization, Grant, Pattern, Scope},
     decode_text,
 };
 use bytes::Bytes;
@@ -241,7 +241,7 @@ struct Allowed {
     topic: Pattern,
     /// All channels, if none are named.
     channels: Option<Vec<Pattern>>,
-    permissions: Vec<Permission>,
+    permissions: Vec<String>,
 }
 
 impl TryFrom<Written> for Entry {
@@ -261,9 +261,10 @@ impl TryFrom<Written> for Entry {
         }
         let all = Pattern::new("").map_err(|error| error.to_string())?;
         let allowed = authorizations.into_iter().map(|Allowed { topic, channels, permissions }| {
-            Authorization::new(topic, channels.unwrap_or_else(|| vec![all.clone()]), &permissions)
+            Authorization::named(topic, channels.unwrap_or_else(|| vec![all.clone()]), &permissions)
         });
-        let authorizations = allowed.collect();
+        let unknown = |name| format!("{name:?} is no permission: write publish, subscribe or manage");
+        let authorizations = allowed.collect::<Result<_, _>>().map_err(unknown)?;
         let grant = Grant { identity, identity_url, ttl: Duration::MAX, authorizations, scopes };
         Ok(Self { digest, grant, signs_as })
     }

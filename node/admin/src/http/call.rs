@@ -16,7 +16,7 @@ use bruit_http::{
     serve::ClientAddress,
 };
 use bruit_queues::{Author, Queues};
-use bruit_wire::auth::Grant;
+use bruit_wire::auth::{Grant, Scope};
 use http::{StatusCode, request::Parts};
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
@@ -74,6 +74,16 @@ impl Call {
     /// What the client's token allows, if it showed one.
     pub(super) fn grant(&self) -> Option<&Grant> {
         self.request.extensions.get::<Arc<Grant>>().map(|grant| &**grant)
+    }
+
+    /// The client's token, if it may see only the topics that it manages.
+    pub(super) fn team(&self) -> Option<Arc<Grant>> {
+        let is_guarded = self.state.front.guard().is_some_and(|it| it.is_enforced() && it.guards_reading());
+        self.request
+            .extensions
+            .get::<Arc<Grant>>()
+            .filter(|grant| is_guarded && !grant.may(Scope::Read))
+            .cloned()
     }
 
     pub(super) fn client(&self) -> Option<SocketAddr> {

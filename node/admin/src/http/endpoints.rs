@@ -4,6 +4,7 @@
 
 use bruit_http::{
     guard::Right::{Admin, Anyone, Consume, LookUp, Publish, Read, Screen, Token},
+    own::Own,
     reply,
 };
 use bruit_queues::Action;
@@ -11,8 +12,9 @@ use bruit_queues::Action;
 use super::{
     HttpState,
     handlers::{
-        change, dismiss, errors, events, history, info, keys, leases, lookup, mesh, names, nodes, options,
-        ping, policies, probes, publish, pull, queues, read, routes, stats, tail, unauthorized, usage,
+        change, dismiss, entrances, errors, events, history, info, keys, leases, lookup, mesh, names, nodes,
+        options, ping, policies, probes, publish, pull, queues, read, routes, stats, tail, unauthorized,
+        usage,
     },
     openapi,
     parameters::{Parameter, flag, number, optional_number, text},
@@ -61,22 +63,40 @@ fn nsqd() -> Vec<Route> {
 /// Changes to queues, as in nsqd, and to policies and routes.
 fn changes() -> Vec<Route> {
     let routes = [
-        post("/topic/create", Admin, change::create_topic).never_dry(),
-        post("/topic/delete", Admin, |call| change::apply(call, Action::Delete)).drops_all(),
-        post("/topic/empty", Admin, |call| change::apply(call, Action::Empty)).drops_all(),
-        post("/topic/pause", Admin, |call| change::apply(call, Action::Pause)).never_dry(),
-        post("/topic/unpause", Admin, |call| change::apply(call, Action::Resume)).never_dry(),
-        post("/channel/create", Admin, change::create_channel).never_dry(),
-        post("/channel/delete", Admin, |call| change::apply(call, Action::Delete)).drops_all(),
-        post("/channel/empty", Admin, |call| change::apply(call, Action::Empty)).drops_all(),
-        post("/channel/pause", Admin, |call| change::apply(call, Action::Pause)).never_dry(),
-        post("/channel/unpause", Admin, |call| change::apply(call, Action::Resume)).never_dry(),
+        post("/topic/create", Admin, change::create_topic).or_own(Own::Topic).never_dry(),
+        post("/topic/delete", Admin, |call| change::apply(call, Action::Delete))
+            .or_own(Own::Topic)
+            .drops_all(),
+        post("/topic/empty", Admin, |call| change::apply(call, Action::Empty)).or_own(Own::Topic).drops_all(),
+        post("/topic/pause", Admin, |call| change::apply(call, Action::Pause)).or_own(Own::Topic).never_dry(),
+        post("/topic/unpause", Admin, |call| change::apply(call, Action::Resume))
+            .or_own(Own::Topic)
+            .never_dry(),
+        post("/channel/create", Admin, change::create_channel).or_own(Own::Channel).never_dry(),
+        post("/channel/delete", Admin, |call| change::apply(call, Action::Delete))
+            .or_own(Own::Channel)
+            .drops_all(),
+        post("/channel/empty", Admin, |call| change::apply(call, Action::Empty))
+            .or_own(Own::Channel)
+            .drops_all(),
+        post("/channel/pause", Admin, |call| change::apply(call, Action::Pause))
+            .or_own(Own::Channel)
+            .never_dry(),
+        post("/channel/unpause", Admin, |call| change::apply(call, Action::Resume))
+            .or_own(Own::Channel)
+            .never_dry(),
         post("/policies/set", Admin, policies::set)
+            .or_own(Own::Pattern("pattern"))
             .takes(&["pattern", "key", "value", "by"].map(text))
             .takes(&[flag("force")]),
-        post("/policies/unset", Admin, policies::unset).takes(&["pattern", "key", "by"].map(text)),
-        post("/routes/add", Admin, routes::add).takes(&ROUTE).takes(&[flag("force")]),
-        post("/routes/remove", Admin, routes::remove).takes(&ROUTE),
+        post("/policies/unset", Admin, policies::unset)
+            .or_own(Own::Pattern("pattern"))
+            .takes(&["pattern", "key", "by"].map(text)),
+        post("/routes/add", Admin, routes::add)
+            .or_own(Own::Pattern("source"))
+            .takes(&ROUTE)
+            .takes(&[flag("force")]),
+        post("/routes/remove", Admin, routes::remove).or_own(Own::Pattern("source")).takes(&ROUTE),
     ];
     routes.map(Route::audited_below).into()
 }
@@ -85,7 +105,7 @@ fn changes() -> Vec<Route> {
 fn workers() -> Vec<Route> {
     vec![
         post("/publish", Publish, publish::publish_with_headers).takes(&["topic", "delay", "at"].map(text)),
-        post("/pull", Consume, pull::pull).takes(&[
+        post("/pull", Consume, pull::pull).waiting().takes(&[
             text("topic"),
             text("channel"),
             number("n"),
@@ -96,18 +116,24 @@ fn workers() -> Vec<Route> {
         post("/nack", Consume, leases::nack).takes(&RECEIPTS).takes(&[
             text("delay"),
             flag("dead"),
+            flag("unseen"),
             text("error"),
         ]),
         post("/extend", Consume, leases::extend).takes(&RECEIPTS).takes(&[text("lease")]),
-        post("/read", Consume, read::read).takes(&[text("topic"), text("from"), number("n"), text("wait")]),
+        post("/read", Consume, read::read).waiting().takes(&[
+            text("topic"),
+            text("from"),
+            number("n"),
+            text("wait"),
+        ]),
     ]
 }
 
 fn discovery() -> Vec<Route> {
     vec![
         get("/lookup", LookUp, lookup::lookup).cheap(),
-        get("/topics", Read, lookup::topics).lenient(),
-        get("/channels", Read, lookup::channels).cheap(),
+        get("/topics", Read, lookup::topics).or_own(Own::Consumed).lenient(),
+        get("/channels", Read, lookup::channels).or_own(Own::Part).cheap(),
         get("/nodes", Read, nodes::nodes).lenient(),
         get("/debug", Read, nodes::debug).lenient(),
         post("/topic/tombstone", Admin, nodes::tombstone).never_dry(),
@@ -141,14 +167,19 @@ fn bruit() -> Vec<Route> {
         get("/metrics", Read, stats::metrics),
         get("/health/safe", Read, probes::safe).takes(&[]),
         get("/ui/", Anyone, ui::page).lenient(),
-        get("/ui/data", Screen, ui::data),
+        get("/ui/data", Screen, ui::data).or_own(Own::Listed),
         post("/ui/login", Anyone, ui::login).lenient(),
         post("/ui/logout", Anyone, ui::logout).lenient(),
         get("/ui/{*file}", Anyone, ui::file).lenient(),
         get("/messages", Consume, history::peek).takes(&SELECTION).takes(&[text("state"), number("n")]),
         get("/messages/errors", Consume, errors::errors).takes(&["topic", "channel"].map(text)),
-        post("/messages/finish", Admin, history::skip).expensive().takes(&SELECTION).takes(&[flag("dry")]),
+        post("/messages/finish", Admin, history::skip)
+            .or_own(Own::Channel)
+            .expensive()
+            .takes(&SELECTION)
+            .takes(&[flag("dry")]),
         post("/messages/give", Admin, history::redeliver)
+            .or_own(Own::Channel)
             .expensive()
             .takes(&SELECTION)
             .takes(&[text("out_of"), number("rate")])
@@ -159,18 +190,22 @@ fn bruit() -> Vec<Route> {
         get("/events", Read, events::events)
             .takes(&["from", "to", "zone", "contains"].map(text))
             .takes(&[number("n")]),
-        get("/usage", Read, usage::usage).takes(&[text("topic")]),
-        get("/policies", Read, policies::list).takes(&[text("topic"), text("channel")]),
+        get("/usage", Read, usage::usage).or_own(Own::Part).takes(&[text("topic")]),
+        get("/policies", Read, policies::list).or_own(Own::Listed).takes(&[text("topic"), text("channel")]),
         get("/policies/losses", Screen, policies::losses)
+            .or_own(Own::Pattern("pattern"))
             .takes(&["pattern", "key", "value"].map(text))
             .takes(&[flag("force")]),
-        get("/routes", Read, routes::list).takes(&[text("topic")]),
-        post("/routes/explain", Read, routes::explain).takes(&[text("topic")]),
+        get("/routes", Read, routes::list).or_own(Own::Listed).takes(&[text("topic")]),
+        post("/routes/explain", Read, routes::explain).or_own(Own::Part).takes(&[text("topic")]),
         get("/mesh/keys", Read, keys::offer).lenient().takes(&[]),
         post("/mesh/keys", Admin, keys::change).lenient().takes(&[]),
         get("/mesh/members", Read, mesh::members).lenient().takes(&[]),
+        get("/mesh/entrances", Token, entrances::entrances).takes(&[text("zone"), flag("tls")]).cheap(),
         get("/mesh/topics", Read, mesh::topics).lenient().takes(&[]),
-        get("/mesh/queues", Read, queues::queues).takes(&[text("topic"), flag("waiting")]),
+        get("/mesh/queues", Read, queues::queues)
+            .or_own(Own::Listed)
+            .takes(&[text("topic"), flag("waiting")]),
         get("/mesh/copies", Read, mesh::copies).takes(&[]),
         get("/mesh/unauthorized", Read, unauthorized::unauthorized).takes(&[]),
         get("/mesh/ping", Read, ping::ping).takes(&[]).cheap(),

@@ -68,6 +68,7 @@ impl Listeners {
         exiting: &Exiting,
     ) -> Vec<oneshot::Receiver<()>> {
         let https_port = self.https_address().map_or(0, |address| address.port());
+        state.https_port.get_or_init(|| https_port);
         let is_required = state.config.tls.required == TlsRequired::Everywhere;
         let refusing = |which| is_required.then_some((which, https_port));
         let full = || app(state.clone()).extended(extension.cloned());

@@ -26,7 +26,11 @@ mod shortcut;
 mod states;
 mod ui;
 
-use std::{future::Future, ops::Deref, sync::Arc};
+use std::{
+    future::Future,
+    ops::Deref,
+    sync::{Arc, OnceLock},
+};
 
 use bruit_config::Ports;
 use bruit_http::{front::Front, reply::ApiError};
@@ -71,6 +75,8 @@ pub use self::handlers::{
 pub struct HttpState {
     front: Front,
     ports: Ports,
+    /// Set once the listeners are served.
+    https_port: Arc<OnceLock<u16>>,
     options: Arc<LiveOptions>,
     snapshots: ui::SnapshotCache,
 }
@@ -95,6 +101,7 @@ impl HttpState {
         let log = &node.config.log;
         Self {
             ports,
+            https_port: Arc::default(),
             options: Arc::new(LiveOptions::new(log.level.clone(), Arc::clone(&log.set), lookups)),
             snapshots: ui::SnapshotCache::default(),
             front: Front::new(Arc::new(Queues::new(node))),

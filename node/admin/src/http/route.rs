@@ -13,6 +13,7 @@ use bruit_http::{
     extension::{Extension, FromPeer},
     guard::Right,
     origin::Origins,
+    own::Own,
     page::protect,
     query::Query,
     reply::{self, ApiError},
@@ -40,6 +41,10 @@ pub(super) struct Route {
     /// The last segment may be a placeholder for one segment (`/config/{opt}`) or for several (`/ui/{*file}`).
     pub(super) path: &'static str,
     pub(super) right: Right,
+    /// Which names a token without that right has to manage instead.
+    own: Option<Own>,
+    /// Whether it may wait for messages, and so outlast its token.
+    waits: bool,
     handler: Handler,
     /// `None` ignores unknown parameters, as NSQ does.
     pub(super) parameters: Option<Vec<Parameter>>,
@@ -224,10 +229,12 @@ impl App {
         // The guard has to see the query that the handler gets, but a stranger learns nothing about parameters.
         let checked = route.check(&mut parts, is_from_peer);
         let is_admitted = is_from_peer || parts.extensions.get::<Admitted>().is_some();
+        let mut refused = None;
         if let Some(guard) = self.state.front.guard().filter(|_| !is_admitted)
-            && let Some(grant) = Box::pin(guard.admit(&parts, route.right)).await?
+            && let Some(grant) = Box::pin(guard.admit_or_team(&parts, route.right, route.own)).await?
         {
             parts.extensions.insert(grant);
+            refused = route.waits.then(|| guard.until_refused(&parts, route.right));
         }
         let hint = checked.map_err(ApiError::invalid)?;
 
@@ -239,7 +246,15 @@ impl App {
             Ok(call) => (route.handler)(call),
             Err(wrong) => Box::pin(ready(wrong.into_response())),
         };
-        Ok((work, hint))
+        let Some(refused) = refused else { return Ok((work, hint)) };
+        let work = async move {
+            tokio::select! {
+                biased;
+                answer = work => answer,
+                refusal = refused => refusal.into_response(),
+            }
+        };
+        Ok((Box::pin(work), hint))
     }
 
     /// The work of a route that is forwarded, audited, or done on the thread for expensive requests.
@@ -360,6 +375,8 @@ impl Route {
             method,
             path,
             right,
+            own: None,
+            waits: false,
             handler,
             parameters,
             refused: Vec::new(),
@@ -369,6 +386,16 @@ impl Route {
             is_lenient: false,
             is_expensive,
         }
+    }
+
+    /// Also admit a token with the permission `manage` for the names that the request is about.
+    pub(super) fn or_own(self, own: Own) -> Self {
+        Self { own: Some(own), ..self }
+    }
+
+    /// End the request if its token is revoked while it waits. The handler must be safe to cancel.
+    pub(super) fn waiting(self) -> Self {
+        Self { waits: true, ..self }
     }
 
     /// Call the handler even if the query cannot be decoded. NSQ only notices that where it reads the query.

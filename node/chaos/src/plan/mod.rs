@@ -119,6 +119,8 @@ pub(crate) struct Producer {
     pub(crate) repeats: u64,
     /// The nodes that it runs beside. `None` if it uses all nodes from afar.
     pub(crate) beside: Option<Vec<usize>>,
+    /// Whether it reaches the nodes through sidecars.
+    pub(crate) has_sidecar: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -134,6 +136,8 @@ pub(crate) struct Consumer {
     pub(crate) fails: u64,
     pub(crate) protocol: Protocol,
     pub(crate) down: Down,
+    /// Whether it reaches the nodes through sidecars.
+    pub(crate) has_sidecar: bool,
 }
 
 impl Consumer {
@@ -149,12 +153,20 @@ impl Consumer {
             reconnect: Duration::from_secs(1),
             fails: 0,
             down: Down::Refuses,
+            has_sidecar: false,
             protocol: Protocol::Nsq,
         }
     }
 }
 
 impl Plan {
+    /// Whether the client of this name has a sidecar. A consumer's name ends with its number in its group.
+    pub(crate) fn has_sidecar(&self, client: &str) -> bool {
+        let group = client.rsplit_once(' ').map_or(client, |(group, _)| group);
+        self.producers.iter().any(|it| it.has_sidecar && it.name == client)
+            || self.consumers.iter().any(|it| it.has_sidecar && it.name == group)
+    }
+
     /// Whether the plan destroys a data directory, or some of what is in it.
     pub fn destroys_data(&self) -> bool {
         let harms =

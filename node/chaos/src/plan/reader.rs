@@ -305,7 +305,7 @@ impl<'a> Reader<'a> {
     }
 
     fn producer(&mut self, name: &str, value: &'a Value<'a>, topics: &Table<'a>) {
-        let table = self.table(Some(value), "topic rate size file defer at protocol repeats via");
+        let table = self.table(Some(value), "topic rate size file defer at protocol repeats via sidecar");
         let topic = table.get("topic").map_or("", |topic| self.text_of(topic)).to_owned();
         if !topics.contains_key(topic.as_str()) {
             self.complain(value, format!("{name} needs a topic that the plan has under [topics]"));
@@ -373,7 +373,9 @@ impl<'a> Reader<'a> {
             _ => Ok(text.to_owned()),
         };
         let via = self.field(&table, "via", entrance).unwrap_or_else(|| topic.clone());
+        let has_sidecar = self.field(&table, "sidecar", switch).unwrap_or(false);
         self.plan.producers.push(Producer {
+            has_sidecar,
             via,
             repeats,
             protocol,
@@ -388,7 +390,8 @@ impl<'a> Reader<'a> {
     }
 
     fn consumer(&mut self, name: &str, value: &'a Value<'a>) {
-        let table = self.table(Some(value), "channel count takes ready reconnect fails protocol down");
+        let table =
+            self.table(Some(value), "channel count takes ready reconnect fails protocol down sidecar");
         let queue = table.get("channel").map_or("", |channel| self.text_of(channel)).to_owned();
         if !self.plan.channels.contains(&queue) {
             self.complain(
@@ -406,8 +409,16 @@ impl<'a> Reader<'a> {
             "sqs" => Ok(Protocol::Sqs),
             _ => Err("write \"nsq\", \"http\" to pull, \"push\" or \"sqs\"".to_owned()),
         };
+        let protocol = self.field(&table, "protocol", protocol).unwrap_or(usual.protocol);
+        let sidecar = |text: &str| match switch(text)? {
+            true if protocol != Protocol::Nsq => {
+                Err("only consumers with the protocol \"nsq\" can have one in a plan".to_owned())
+            }
+            has_one => Ok(has_one),
+        };
         let consumer = Consumer {
-            protocol: self.field(&table, "protocol", protocol).unwrap_or(usual.protocol),
+            protocol,
+            has_sidecar: self.field(&table, "sidecar", sidecar).unwrap_or(false),
             count: self.field(&table, "count", number(1..=1000)).unwrap_or(usual.count),
             takes: self.field(&table, "takes", time).unwrap_or_default(),
             ready: self.field(&table, "ready", number(1..=2500)).unwrap_or(usual.ready),

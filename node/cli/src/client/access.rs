@@ -5,20 +5,15 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use anyhow::{Context, bail};
-use bruit_env::{Conn, real};
-use bruit_layers::{
-    Layered, Stack, certificates::FlagFile, certificates::Trust, certificates::client_config, wrap,
-};
-use bruit_wire::{Endpoint, compress::Compression};
+use bruit_client::connection::DEFLATE_LEVEL;
+use bruit_env::real;
+use bruit_fetch::Dialer;
+use bruit_layers::certificates::{FlagFile, Trust};
+use bruit_wire::compress::Compression;
 use clap::{Args, ValueEnum};
-use rustls::{ClientConfig, ClientConnection, pki_types::ServerName};
-use tokio::{runtime::Handle, sync::OnceCell};
+use tokio::runtime::Handle;
 
 use super::token;
-
-/// The deflate level that NSQ's clients ask for.
-pub(super) const LEVEL: u32 = 6;
 
 /// The access chosen on the command line, once per process.
 static CHOSEN: OnceLock<Access> = OnceLock::new();
@@ -76,6 +71,7 @@ impl AccessArgs {
         let cert = named("tls-cert-file", self.tls_cert_file);
         let access = Access {
             token: token::find(self.token_file.as_deref())?,
+            token_file: self.token_file,
             tls: self.tls,
             trust: Trust {
                 authorities: named("tls-ca-file", self.tls_ca_file),
@@ -84,9 +80,9 @@ impl AccessArgs {
             },
             compression: self.compress.map(|compress| match compress {
                 Compress::Snappy => Compression::Snappy,
-                Compress::Deflate => Compression::Deflate { level: LEVEL },
+                Compress::Deflate => Compression::Deflate { level: DEFLATE_LEVEL },
             }),
-            config: Arc::default(),
+            dialer: Arc::default(),
         };
         // Only the first choice counts, and there is only one.
         let _ = CHOSEN.set(access);
@@ -99,13 +95,14 @@ impl AccessArgs {
 pub(crate) struct Access {
     /// The token for nodes that ask for one.
     pub(crate) token: Option<String>,
+    token_file: Option<PathBuf>,
     /// Whether connections of NSQ's protocol use TLS, and the token is kept off plain HTTP.
     pub(crate) tls: bool,
     pub(crate) trust: Trust,
     /// How connections of NSQ's protocol are compressed.
     pub(crate) compression: Option<Compression>,
-    /// The TLS configuration made from [`Self::trust`], loaded once.
-    config: Arc<OnceCell<Arc<ClientConfig>>>,
+    /// Made from [`Self::trust`] by the first connection, on the runtime of that.
+    dialer: Arc<OnceLock<Dialer>>,
 }
 
 impl Access {
@@ -119,25 +116,20 @@ impl Access {
         Self { token: None, ..Self::chosen() }
     }
 
-    /// The same access with other TLS files.
-    pub(crate) fn trusting(self, trust: Trust) -> Self {
-        Self { trust, config: Arc::default(), ..self }
+    /// The token as its file has it now. `None` if it is from no file.
+    pub(crate) fn reread_token(&self) -> Option<anyhow::Result<Option<String>>> {
+        Some(token::find(Some(self.token_file.as_ref()?)))
     }
 
-    /// Start TLS with the node at `address`. The handshake happens with the first bytes.
-    ///
-    /// # Errors
-    /// A named file is unusable, or the host cannot be a name in a certificate.
-    pub(crate) async fn encrypt(&self, conn: Conn, address: &Endpoint) -> anyhow::Result<(Conn, Layered)> {
-        let handle = Handle::current();
-        let load = || async { client_config(&self.trust, &real::env(handle.clone(), handle)).await };
-        let config = self.config.get_or_try_init(load).await.context("cannot use TLS")?;
-        let host = address.host();
-        let Ok(name) = ServerName::try_from(host.to_owned()) else {
-            bail!("{host:?} is not a valid name for a certificate: write a host name or an address")
-        };
-        let tls = ClientConnection::new(Arc::clone(config), name).context("cannot start TLS")?;
-        Ok(wrap(conn, Stack::tls(tls)))
+    /// The same access with other TLS files.
+    pub(crate) fn trusting(self, trust: Trust) -> Self {
+        Self { trust, dialer: Arc::default(), ..self }
+    }
+
+    pub(super) fn dialer(&self) -> &Dialer {
+        self.dialer.get_or_init(|| {
+            Dialer::new(&real::env(Handle::current(), Handle::current()), self.trust.clone(), None)
+        })
     }
 }
 

@@ -8,10 +8,11 @@ use std::{
 
 use anyhow::{anyhow, bail};
 use bruit_access::http_client::HttpServer;
+use bruit_client::node_address as address;
 use bruit_wire::Endpoint;
 use clap::Args;
 
-use super::http::{self, HTTP_PORT, Http};
+use super::http::{HTTP_PORT, Http};
 use crate::text::plain;
 
 /// Environment variable that names the node, unless the flag does.
@@ -76,6 +77,11 @@ impl NodeArgs {
     }
 }
 
+/// The node that the environment names.
+pub(crate) fn of_variable() -> Option<&'static HttpServer> {
+    NAMED.get()
+}
+
 /// Read the node that the environment names.
 ///
 /// # Errors
@@ -90,22 +96,6 @@ pub(crate) fn read_variable() -> anyhow::Result<()> {
         let _ = NAMED.set(server);
     }
     Ok(())
-}
-
-/// Parse the address of a node: a host with or without the port for HTTP, or a URL.
-///
-/// # Errors
-/// The text is not an address. The error completes a sentence that begins with the text.
-fn address(text: &str) -> Result<HttpServer, String> {
-    if let Some(endpoint) = Endpoint::unix(text) {
-        return Ok(HttpServer::plain(endpoint));
-    }
-    if text.contains("://") {
-        return http::address(text);
-    }
-    let endpoint = Endpoint::parse(text, Some(HTTP_PORT)).map_err(|error| error.to_string())?;
-    // People who know NSQ write the port for clients.
-    Ok(beside(&endpoint).unwrap_or(HttpServer::plain(endpoint)))
 }
 
 /// The HTTP side of the node where clients connect to `address`. `None` if that is not the usual port, so that the

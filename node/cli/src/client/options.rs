@@ -3,11 +3,12 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{anyhow, bail};
+use bruit_client::connection::DEFLATE_LEVEL;
 use bruit_layers::{certificates::FlagFile, certificates::Trust};
 use bruit_wire::{compress::Compression, parse_duration};
 use serde_json::Value;
 
-use super::{Access, access::LEVEL};
+use super::Access;
 
 /// Known options without effect: what they set is handled differently here, or not at all.
 const WITHOUT_EFFECT: [&str; 12] = [
@@ -157,8 +158,9 @@ impl Options {
         if let Some(secret) = self.text("auth_secret") {
             access.token = Some(secret.to_owned());
         }
-        let level =
-            self.number("deflate_level")?.map_or(LEVEL, |level| u32::try_from(level).unwrap_or(LEVEL));
+        let level = self
+            .number("deflate_level")?
+            .map_or(DEFLATE_LEVEL, |level| u32::try_from(level).unwrap_or(DEFLATE_LEVEL));
         match (self.flag("snappy")?.unwrap_or(false), self.flag("deflate")?.unwrap_or(false)) {
             (true, true) => bail!("snappy and deflate do not go together: choose one"),
             (true, false) => access.compression = Some(Compression::Snappy),

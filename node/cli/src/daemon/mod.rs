@@ -5,5 +5,6 @@ pub(crate) mod descriptors;
 pub(crate) mod dev;
 pub(crate) mod nsqadmin;
 pub(crate) mod serve;
+pub(super) mod sidecar;
 pub(crate) mod simulate;
 pub(crate) mod systemd;

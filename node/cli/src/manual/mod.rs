@@ -35,7 +35,7 @@ macro_rules! page {
     };
 }
 
-const PAGES: [Page; 42] = [
+const PAGES: [Page; 44] = [
     page!("concepts", "Topics, channels, owners and replicas, and what is lost when"),
     page!("choosing", "When to choose bruit, beside NSQ, Kafka, RabbitMQ, Redis and SQS"),
     page!("installing", "Packages, tarball, container image, and from source"),
@@ -43,6 +43,7 @@ const PAGES: [Page; 42] = [
     page!("nsq", "Replacing nsqd and nsqlookupd, and what differs"),
     page!("consuming", "Topics and channels, client libraries, consumers on any node"),
     page!("sidecar", "Consume over HTTP, without a client library"),
+    page!("rust", "The client for Rust, and a node inside your tests"),
     page!("push", "Have the node post messages to your application"),
     page!("sqs", "Amazon SQS's API, for its SDKs and the programs that use them"),
     page!("headers", "Publish with headers, or for a later time"),
@@ -63,6 +64,7 @@ const PAGES: [Page; 42] = [
     page!("security", "Tokens, TLS, and the secret of a mesh"),
     page!("deploying", "systemd, Compose, discovery, Unix sockets, health probes, logs"),
     page!("kubernetes", "The Helm chart: StatefulSet, DaemonSet or sidecar"),
+    page!("sidecars", "With a token or as a member: which to choose, and how to run it"),
     page!("service-meshes", "Running beside Istio or Linkerd"),
     page!("sizing", "How much CPU, memory and disk a node needs"),
     page!("settings", "Every setting with its default, and where to set it"),

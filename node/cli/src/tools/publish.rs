@@ -25,7 +25,7 @@ use tokio::{select, sync::mpsc, time::Instant};
 
 use self::input::Input;
 use super::lines::{Chunk, Format, TooLong};
-use crate::client::{self, Client, Introduction, Options, Reply, headers::header_block, node::NodeArgs};
+use crate::client::{self, Connection, Introduction, Options, Reply, headers::header_block, node::NodeArgs};
 
 /// Most unacknowledged messages in flight.
 const WINDOW: usize = 4096;
@@ -132,7 +132,7 @@ pub(crate) async fn run(args: &PublishArgs) -> anyhow::Result<ExitCode> {
         Some(address) => address.clone(),
         None => args.node.tcp_address().await?,
     };
-    let client = Client::connect(&address, &introduction).await?;
+    let client = introduction.connect(&address).await?;
     if !args.headers.is_empty() && !client.has_headers {
         bail!(
             "the node at {address} is an nsqd or an earlier release, and would lose the headers: upgrade it, or leave out -H"
@@ -207,7 +207,7 @@ fn progress_bar(size: Option<u64>) -> ProgressBar {
 }
 
 struct Publisher {
-    client: Client,
+    client: Connection,
     topic: TopicName,
     headers: HeaderBlock,
     batch: usize,

@@ -4,6 +4,7 @@
 //! client cannot tell whether the server saw that request, so it sends the request once more, over a new
 //! connection. A request that must not arrive twice needs a [`Connection`] of its caller's.
 
+mod dialer;
 pub mod message_headers;
 mod redirect;
 mod url;
@@ -20,9 +21,8 @@ use std::{
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bruit_env::Env;
 use bruit_layers::{
-    Layered, Stack,
-    certificates::{TlsError, Trust, client_config},
-    wrap,
+    Layered,
+    certificates::{TlsError, Trust},
 };
 use bruit_wire::Endpoint;
 use bytes::Bytes;
@@ -35,10 +35,13 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
-use rustls::{ClientConfig, ClientConnection, pki_types::ServerName};
-use tokio::{sync::OnceCell, time::timeout};
+use rustls::ClientConfig;
+use tokio::time::timeout;
 
-pub use self::url::{Url, without_secrets};
+pub use self::{
+    dialer::{Dial, Dialer},
+    url::{Url, without_secrets},
+};
 
 /// Most idle connections kept per server: as many as `bruit to-http` has requests in progress by default.
 const KEPT_MAX: usize = 100;
@@ -59,6 +62,8 @@ pub struct HttpServer {
     pub secure: bool,
     /// The user and password from the URL, as an `Authorization` header.
     login: Option<HeaderValue>,
+    /// The name in its certificate, if that is not its host.
+    certified_as: Option<Box<str>>,
 }
 
 /// Limits on the time and size of an answer.
@@ -116,7 +121,19 @@ impl HttpServer {
     /// A server that speaks HTTP without TLS.
     #[must_use]
     pub const fn plain(endpoint: Endpoint) -> Self {
-        Self { endpoint, secure: false, login: None }
+        Self { endpoint, secure: false, login: None, certified_as: None }
+    }
+
+    /// The same server, with a certificate that is for another `host`.
+    #[must_use]
+    pub fn certified_as(self, host: &str) -> Self {
+        Self { certified_as: Some(host.into()), ..self }
+    }
+
+    /// The host that its certificate has to be for.
+    #[must_use]
+    pub fn certified_host(&self) -> &str {
+        self.certified_as.as_deref().unwrap_or(self.endpoint.host())
     }
 
     /// Split a URL into the server, and the path with its query. `None` if the URL does not begin with http:// or
@@ -136,7 +153,7 @@ impl HttpServer {
         };
         let endpoint = Endpoint::parse(address, Some(usual_port(secure))).ok()?;
         let target = uri.path_and_query().map_or_else(|| "/".to_owned(), ToString::to_string);
-        Some((Self { endpoint, secure, login }, target))
+        Some((Self { endpoint, secure, login, certified_as: None }, target))
     }
 
     /// The value of the `Host` header.
@@ -171,10 +188,7 @@ impl Display for HttpServer {
 
 /// Sends requests to any number of servers.
 pub struct HttpClient {
-    env: Env,
-    trust: Trust,
-    /// The configuration made from `trust` on first use.
-    tls: OnceCell<Arc<ClientConfig>>,
+    dialer: Dialer,
     /// Idle connections, the most recently used last.
     kept: Mutex<BTreeMap<HttpServer, Vec<Connection>>>,
 }
@@ -188,7 +202,7 @@ pub struct Connection {
 
 impl fmt::Debug for HttpClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("HttpClient").field("trust", &self.trust).finish_non_exhaustive()
+        f.debug_struct("HttpClient").field("dialer", &self.dialer).finish_non_exhaustive()
     }
 }
 
@@ -196,7 +210,23 @@ impl HttpClient {
     /// Create a client that trusts servers according to `trust`.
     #[must_use]
     pub fn new(env: &Env, trust: Trust) -> Self {
-        Self { env: env.clone(), trust, tls: OnceCell::new(), kept: Mutex::default() }
+        Self::over(Dialer::new(env, trust, None))
+    }
+
+    /// Create a client that connects with `dialer`.
+    #[must_use]
+    pub fn over(dialer: Dialer) -> Self {
+        Self { dialer, kept: Mutex::default() }
+    }
+
+    /// The way to the same servers for another protocol.
+    pub const fn dialer(&self) -> &Dialer {
+        &self.dialer
+    }
+
+    /// Close the idle connections to a server. They may lead to a host that is gone.
+    pub fn forget(&self, server: &HttpServer) {
+        self.kept.lock().remove(server);
     }
 
     /// Read the files that say which servers to trust. Otherwise, the first HTTPS request reads them.
@@ -204,7 +234,7 @@ impl HttpClient {
     /// # Errors
     /// A file cannot be read, or has the wrong content.
     pub async fn read_trust(&self) -> Result<&Arc<ClientConfig>, TlsError> {
-        self.tls.get_or_try_init(|| client_config(&self.trust, &self.env)).await
+        self.dialer.read_trust().await
     }
 
     /// Send a request whose URI is a path with its query, and return the whole answer.
@@ -263,22 +293,12 @@ impl HttpClient {
     /// # Errors
     /// The server cannot be reached, or TLS cannot be set up.
     pub async fn connect(&self, server: &HttpServer, bounds: Bounds) -> Result<Connection, RequestError> {
-        let HttpServer { endpoint, secure, .. } = server;
-        let connecting = match endpoint.path() {
-            Some(path) => self.env.net.connect_unix(path),
-            None => Box::pin(self.env.connect(endpoint.host(), endpoint.port())),
-        };
-        let connecting = timeout(bounds.connect, connecting).await;
+        let connecting = timeout(bounds.connect, self.dialer.open(&server.endpoint)).await;
         let conn = connecting.map_err(|_| RequestError::ConnectTimeout(bounds.connect))?;
         let mut conn = conn.map_err(RequestError::Unreachable)?;
         let mut layered = None;
-        if *secure {
-            let config = Arc::clone(self.read_trust().await?);
-            let setup_failed = |reason: String| TlsError::Setup { reason };
-            let name = ServerName::try_from(endpoint.host().to_owned());
-            let name = name.map_err(|error| setup_failed(error.to_string()))?;
-            let tls = ClientConnection::new(config, name).map_err(|error| setup_failed(error.to_string()))?;
-            let wrapped = wrap(conn, Stack::tls(tls));
+        if server.secure {
+            let wrapped = self.dialer.encrypt(conn, server.certified_host()).await?;
             (conn, layered) = (wrapped.0, Some(wrapped.1));
         }
         let io = TokioIo::new(tokio::io::join(conn.reader, conn.writer));
@@ -288,7 +308,7 @@ impl HttpClient {
         // Otherwise each connection keeps a buffer of the size of its largest request.
         builder.writev(true);
         let (sender, connection) = builder.handshake(io).await.map_err(failed)?;
-        self.env.background.spawn(Box::pin(async move {
+        self.dialer.env.background.spawn(Box::pin(async move {
             // An error here also fails the request, which reports it.
             let _ = connection.await;
         }));

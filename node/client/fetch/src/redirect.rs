@@ -48,7 +48,10 @@ fn next_hop(
     answer: &Response<Bytes>,
 ) -> Result<Option<(HttpServer, Uri)>, RequestError> {
     if let Some(endpoint) = https_endpoint(server, answer) {
-        return Ok(Some((HttpServer { endpoint, secure: true, login: None }, request.uri().clone())));
+        return Ok(Some((
+            HttpServer { endpoint, secure: true, login: None, certified_as: None },
+            request.uri().clone(),
+        )));
     }
     let status = answer.status().as_u16();
     let location = answer.headers().get(LOCATION).and_then(|location| location.to_str().ok());

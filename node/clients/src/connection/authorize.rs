@@ -10,8 +10,8 @@ use std::{
 use bruit_access::auth::{self, Asker, Auth, Caller, Decision, Optional, Presence, Undecided, Via};
 use bruit_broker::Identity;
 use bruit_wire::{
-    auth::Grant,
-    nsq::{ClientError, Command, Decoder, FrameType, Need},
+    auth::{Grant, Scope},
+    nsq::{ClientError, Command, Content, Decoder, FrameType, HeaderBlock, Need},
 };
 use tokio::sync::oneshot;
 
@@ -149,6 +149,17 @@ impl Connection {
             }
             Verdict::Refuse(offence) => self.judge(offence).inspect(|error| self.fail(error)).is_none(),
         }
+    }
+
+    /// The headers to store in place of those that claim what only nodes and administrators may, by the place of their message.
+    pub(super) fn unforged(&self, messages: &[Content<'_>]) -> Vec<(usize, HeaderBlock)> {
+        let grant = self.authorization.decision.as_ref().map(|decision| &decision.grant);
+        if grant.is_none_or(|grant| grant.may(Scope::Admin)) {
+            return Vec::new();
+        }
+        let unforged =
+            |(place, message): (usize, &Content<'_>)| Some((place, message.headers.without_vouched()?));
+        messages.iter().enumerate().filter_map(unforged).collect()
     }
 
     /// The error for an offence. While tokens are optional there is none, and the client is listed.

@@ -261,6 +261,11 @@ impl Connection {
         let read = || bodies.clone().map(Content::published).collect::<Result<Vec<_>, _>>();
         let with_headers = self.session.has_headers.then(read).transpose();
         let with_headers = with_headers.map_err(|why| ClientError::bad_headers(command, &why))?;
+        let unforged = self.unforged(with_headers.as_deref().unwrap_or_default());
+        let mut with_headers = with_headers;
+        for (place, block) in &unforged {
+            with_headers.iter_mut().for_each(|messages| messages[*place].headers = block.headers());
+        }
 
         let topic = self.topic(name).map_err(failed)?;
         if topic.is_routed() || topic.has_home() {

@@ -145,6 +145,44 @@ volumeMounts:
   {{- end }}
 {{- end }}
 
+{{/* The container of `bruit sidecar`. Takes the chart's context as `root`, the entries to `push`, and the container of a `member`. */}}
+{{- define "bruit.tokenSidecar" -}}
+{{- $app := .root.Values.app -}}
+{{- $service := printf "%s-consumers" .root.Release.Name -}}
+name: bruit
+image: {{ quote .member.image }}
+restartPolicy: Always
+args:
+  - sidecar
+  {{- if $app.tls }}
+  - --node=https://{{ $service }}:4152
+  - --tls-ca-file=/token/ca.crt
+  {{- else }}
+  - --node={{ $service }}:4151
+  {{- end }}
+  - --token-file=/token/token
+  - --topology-zone=$(POD_ZONE)
+  {{- range .push }}
+  - {{ printf "--push=%s" . | quote }}
+  {{- end }}
+  {{- range $app.sidecarArgs }}
+  - {{ quote . }}
+  {{- end }}
+env:
+  - name: POD_ZONE
+    valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+{{- /* It listens on loopback, which the kubelet cannot reach. */}}
+startupProbe:
+  exec: {command: [bruit, health]}
+  periodSeconds: 1
+  failureThreshold: 600
+resources:
+  requests: {cpu: 10m, memory: 16Mi}
+securityContext: {{ toJson .member.securityContext }}
+volumeMounts:
+  - {name: bruit-token, mountPath: /token, readOnly: true}
+{{- end }}
+
 {{/* What the pods of all modes share. It ends with the volumes, so that a mode can add its own. */}}
 {{- define "bruit.pod" -}}
 enableServiceLinks: false

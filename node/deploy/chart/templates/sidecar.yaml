@@ -18,8 +18,14 @@
 {{- /* A node that refuses publishes must not take the application out of its own Services. */}}
 {{- $_ := unset $sidecar "readinessProbe" }}
 {{- $pod := include "bruit.pod" . | fromYaml }}
+{{- $volumes := append $pod.volumes (dict "name" "bruit-data" "emptyDir" dict) }}
+{{- with .Values.app.tokenSecretName }}
+{{- $sidecar = include "bruit.tokenSidecar" (dict "root" $ "push" $push "member" $sidecar) | fromYaml }}
+{{- /* None of the nodes' volumes: extraVolumes has everybody's tokens, and the key of their certificate. */}}
+{{- $volumes = list (dict "name" "bruit-token" "secret" (dict "secretName" . "defaultMode" 288)) }}
+{{- end }}
 {{- $_ := set $app "initContainers" (prepend ($app.initContainers | default list) $sidecar) }}
-{{- $_ := set $app "volumes" (concat $pod.volumes ($app.volumes | default list) (list (dict "name" "bruit-data" "emptyDir" dict))) }}
+{{- $_ := set $app "volumes" (concat (initial $volumes) ($app.volumes | default list) (list (last $volumes))) }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:

@@ -26,6 +26,7 @@ pub mod report;
 mod restores;
 pub mod rows;
 mod rules;
+mod sidecars;
 pub mod snapshot;
 mod vanished;
 
@@ -133,6 +134,7 @@ impl Watch {
             () = self.follow_members() => {}
             () = self.follow_neighbours() => {}
             () = self.follow_vanished() => {}
+            () = self.clear_dead_sidecars() => {}
             () = self.follow_restores() => {}
         }
     }

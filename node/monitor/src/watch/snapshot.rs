@@ -180,6 +180,51 @@ pub(super) fn disambiguate(nodes: &mut [NodeRow]) {
 }
 
 impl Snapshot {
+    /// Leave out all but the topics that are `shown`, and the names and states of the nodes. A field that is added later is left out too.
+    pub fn keep_topics(&mut self, is_shown: impl Fn(&str) -> bool) {
+        let Self {
+            now_ms,
+            chart,
+            nodes,
+            topic_count,
+            found,
+            mut topics,
+            mut clients,
+            mut letters,
+            mut findings,
+            unanswered,
+            ..
+        } = std::mem::take(self);
+        topics.retain(|row| is_shown(&row.topic));
+        clients.retain(|row| !row.topic.is_empty() && is_shown(&row.topic));
+        letters.retain(|row| is_shown(&row.topic));
+        findings.retain(|it| matches!(&it.at[..], [place, topic, ..] if place != "mesh" && is_shown(topic)));
+        let bare = |NodeRow { id, host, state, zone, http, why, topic, .. }| NodeRow {
+            id,
+            host,
+            state,
+            zone,
+            http,
+            why,
+            topic,
+            ..NodeRow::default()
+        };
+        let nodes = nodes.into_iter().map(bare).collect();
+        *self = Self {
+            now_ms,
+            chart,
+            nodes,
+            topic_count,
+            found,
+            topics,
+            clients,
+            letters,
+            findings,
+            unanswered,
+            ..Self::default()
+        };
+    }
+
     /// Add up the reports of `nodes`; those without one say why. The node `shown` keeps its own charts.
     pub fn of(
         wanted: &ReportQuery,

@@ -13,8 +13,12 @@ use crate::*;
 
 const ME: NodeId = NodeId::new(1);
 const OWNER: NodeId = NodeId::new(99);
-const WORKS: Storage =
-    Storage { holds_copies: true, has_failed: false, seniority: bruit_gossip::Seniority::Established };
+const WORKS: Storage = Storage {
+    holds_copies: true,
+    has_failed: false,
+    is_transient: false,
+    seniority: bruit_gossip::Seniority::Established,
+};
 
 struct Scene {
     control: Control,

@@ -18,7 +18,7 @@ pub(crate) async fn ack(call: Call) -> Answer {
     settle(call, Outcome::Finish).await
 }
 
-/// `POST /nack?topic=&channel=&receipt=&delay=&dead=&error=`
+/// `POST /nack?topic=&channel=&receipt=&delay=&dead=&error=&unseen=`
 pub(crate) async fn nack(call: Call) -> Answer {
     // The node that the worker has asked has applied its own limit.
     let longest = if call.is_from_peer() { Duration::MAX } else { call.state.config.limits.max_req_timeout };
@@ -26,7 +26,7 @@ pub(crate) async fn nack(call: Call) -> Answer {
     let delay = delay.map_err(|error| error.because("--max-req-timeout sets the longest delay"))?;
     // A delay of 0 wins over the backoff, like any other that a worker names.
     let delay = delay.map_or(0, |delay| millis(delay).max(1));
-    if call.is_from_peer() && call.query.flag("unseen", false) {
+    if call.query.flag("unseen", false) {
         return settle(call, Outcome::Unseen).await;
     }
     let is_dead = call.query.flag("dead", false);

@@ -57,9 +57,19 @@ pub(crate) async fn lookup(call: Call) -> Answer {
     Ok(document(head, producers.into_iter(), "]}"))
 }
 
-/// `GET /topics`: every name, including topics that no node holds any more.
-pub(crate) async fn topics(Call { state, .. }: Call) -> Response {
-    let topics = Directory::now(&state).await.topics();
+/// `GET /topics?channel=`: every name, including topics that no node holds any more. With a channel, only those in which the token
+/// may consume that.
+pub(crate) async fn topics(call: Call) -> Response {
+    let mut topics = Directory::now(&call.state).await.topics();
+    let guard = call.state.front.guard().filter(|guard| guard.is_enforced());
+    if let Some((channel, guard)) = call.query.text("channel").zip(guard) {
+        let shown = guard.grant_of_bearer(&call.request).await.and_then(Result::ok);
+        if let Some(grant) = shown.or_else(|| call.team()) {
+            topics.retain(|topic| grant.may_subscribe(topic.as_str(), &channel));
+        }
+    } else if let Some(team) = call.team() {
+        topics.retain(|topic| team.manages_part_of(topic.as_str()));
+    }
     document(b"{\"topics\":[".to_vec(), topics.into_iter().map(|topic| item(&topic)), "]}")
 }
 

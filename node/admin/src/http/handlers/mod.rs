@@ -3,6 +3,7 @@
 pub(super) mod change;
 pub(super) mod directory;
 pub(super) mod dismiss;
+pub(super) mod entrances;
 pub(super) mod errors;
 pub(super) mod events;
 pub(super) mod filter;

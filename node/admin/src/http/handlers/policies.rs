@@ -1,9 +1,9 @@
 //! `/policies`: mesh-wide settings for the topics and channels that match a pattern.
 
-use bruit_access::http_client::escaped;
+use bruit_access::{auth::lacks, http_client::escaped};
 use bruit_broker::{
-    Broker, DEAD_TO, ERRORS, EVENTS, HOME, KEYS, Loss, Policies, Policy, SQS_HOME, STORE, Sifted,
-    dead_letter_channel, glob_for, is_route,
+    Broker, DEAD_TO, HOME, KEYS, Loss, Policies, Policy, SQS_HOME, STORE, Sifted, dead_letter_channel,
+    glob_for, is_route,
 };
 use bruit_cluster::{
     ask::{At, Missing, NodeName, SCAN, Who},
@@ -23,6 +23,9 @@ use serde_json::json;
 
 use super::sifting::{self, Lost};
 use crate::http::call::Call;
+
+/// The policy that stands for SQS's RedrivePolicy.
+const SQS_REDRIVE: &str = "sqs-redrive";
 
 const UNSAVED: &str =
     "The change is not saved on this node yet, so a restart may undo it. Check the node's disk.\n";
@@ -106,7 +109,8 @@ struct Key {
 }
 
 /// `GET /policies?topic=&channel=`: all policies, or those about a queue, of which the first for each key holds.
-pub(crate) async fn list(Call { state, query, .. }: Call) -> Answer {
+pub(crate) async fn list(call: Call) -> Answer {
+    let Call { state, query, .. } = &call;
     let view = state.mesh.view();
     let configured = &state.config.policies;
     let shared = view.policies().map(|policy| {
@@ -120,6 +124,9 @@ pub(crate) async fn list(Call { state, query, .. }: Call) -> Answer {
     let mut all: Vec<PolicyRow> = shared.chain(own).collect();
     let keys = KEYS.iter().map(|(key, says)| Key { key, says }).collect();
     let Some(topic) = query.text("topic") else {
+        if let Some(team) = call.team() {
+            all.retain(|policy| team.manages_part_of(topics_of(&policy.pattern)));
+        }
         return Ok(reply::json(&Document { policies: all, keys, home: None }));
     };
     let channel = query.text("channel");
@@ -322,8 +329,11 @@ async fn change(call: &Call, value: Option<String>) -> Answer {
 
 /// Set a policy, or unset it if there is no value.
 pub(super) async fn apply(call: &Call, (pattern, key): (&str, &str), value: Option<&str>) -> Answer {
-    if value.is_some() && (is_route(key) || key == DEAD_TO) {
-        check_may_read(call, pattern)?;
+    if let Some(value) = value {
+        check_may_pass_on(
+            call,
+            &Policy { pattern: pattern.to_owned(), key: key.to_owned(), value: value.to_owned() },
+        )?;
     }
     let is_forced = call.query.flag("force", false);
     let PolicyChange { is_saved, missing } =
@@ -340,21 +350,32 @@ pub(super) async fn apply(call: &Call, (pattern, key): (&str, &str), value: Opti
     })
 }
 
-/// Whoever sends messages on to another topic could read them there.
-fn check_may_read(call: &Call, pattern: &str) -> Result<(), ApiError> {
+/// The part of a pattern that is about topics.
+fn topics_of(pattern: &str) -> &str {
+    pattern.split('/').next().unwrap_or_default()
+}
+
+/// Whoever sends messages on to another topic could read them there, and writes to it.
+fn check_may_pass_on(call: &Call, Policy { pattern, key, value }: &Policy) -> Result<(), ApiError> {
     let Some(grant) = call.grant().filter(|_| !call.state.is_open()) else { return Ok(()) };
-    let source = Policy { pattern: pattern.to_owned(), key: String::new(), value: String::new() };
-    let topics = pattern.split('/').next().unwrap_or_default();
-    // A pattern also stands for the topics that are yet to come. A token that covers these odd names is meant to cover them all.
-    let future = ["q", "7.Z_-x"].map(|any| topics.replace('*', any));
-    let known = call.state.mesh.view().topics().into_iter().map(|topic| topic.to_string());
-    let known = known.filter(|topic| source.matches_topic(topic) && topic != EVENTS && topic != ERRORS);
-    if known.chain(future).all(|topic| grant.may_consume(&topic)) {
+    let (sources, is_of_sqs) = (topics_of(pattern), key == SQS_REDRIVE);
+    let of_sqs = bruit_queues::topic_of_sqs(topics_of(value.trim()));
+    let target = match key.as_str() {
+        DEAD_TO => value.trim(),
+        SQS_REDRIVE => of_sqs.as_ref().map_or("", |topic| topic.as_str()),
+        key if is_route(key) => key.split(':').nth(1).unwrap_or_default(),
+        _ => return Ok(()),
+    };
+    // The exports of 0.2.0 have SQS's policy, and an administrator has to import them as before.
+    if grant.may_pass_on(sources, target) && (is_of_sqs || grant.may_consume(sources)) {
         return Ok(());
     }
-    let why = format!(
-        "that would pass on the messages of {topics}: use a token that may also subscribe to all of them"
-    );
+    let why = match grant.may_consume(sources) {
+        true => lacks("publish", target, None),
+        false => format!(
+            "that would pass on the messages of {sources}: use a token that may also subscribe to all of them"
+        ),
+    };
     Err(ApiError::new(StatusCode::FORBIDDEN, "FORBIDDEN").because(why))
 }
 

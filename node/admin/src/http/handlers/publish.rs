@@ -10,7 +10,7 @@ use bruit_http::{
     reply::{self, Answer, ApiError},
 };
 use bruit_queues::{Published, Taken};
-use bruit_wire::{TopicName, nsq::Content, show_duration};
+use bruit_wire::{TopicName, auth::Scope, nsq::Content, show_duration};
 use http::StatusCode;
 use serde_json::json;
 
@@ -69,6 +69,8 @@ pub(crate) async fn publish_with_headers(call: Call) -> Answer {
     let (state, limits) = (&call.state, &call.state.config.limits);
     let topic: TopicName = call.query.name("topic")?;
     let block = message_headers::from_http(&call.request.headers).map_err(ApiError::invalid)?;
+    let is_trusted = call.grant().is_none_or(|grant| grant.may(Scope::Admin));
+    let block = block.headers().without_vouched().filter(|_| !is_trusted).unwrap_or(block);
     let headers = block.headers();
     let too_big = || {
         let why =

@@ -6,6 +6,7 @@ use bruit_broker::{LEASE_MAX, millis};
 use bruit_http::{
     query::Query,
     reply::{self, Answer, ApiError},
+    sidecar::{PUSHES, Terms},
 };
 use bruit_pull::{Leased, Pull, Queue};
 use bruit_queues::Error;
@@ -13,7 +14,7 @@ use bruit_wire::nsq::MessageView;
 use serde::Serialize;
 
 use super::message::Message;
-use crate::http::call::Call;
+use crate::http::{HttpState, call::Call};
 
 /// Most messages in one answer, and receipts in one request.
 pub(crate) const BATCH_MAX: u64 = 100;
@@ -26,6 +27,8 @@ pub(super) const JSON_OVERHEAD: usize = 160;
 #[derive(Serialize)]
 struct Pulled {
     messages: Vec<Message>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    terms: Option<Terms>,
 }
 
 /// `POST /pull?topic=&channel=&n=&wait=&lease=`
@@ -41,6 +44,7 @@ pub(crate) async fn pull(call: Call) -> Answer {
     };
     // The server notices that a client has hung up only once it has read the whole request.
     call.refuse_body().await?;
+    let terms = call.request.headers.contains_key(PUSHES).then(|| terms(state, &queue));
     // The request's head would keep a read buffer alive for as long as the pull waits.
     let state = call.into_state();
     let leased = match state.front.queues.pull(&queue, pull).await {
@@ -50,8 +54,17 @@ pub(crate) async fn pull(call: Call) -> Answer {
 
     let messages = leased.iter().filter_map(|leased| message(&queue, leased)).collect();
     let mut json = Vec::with_capacity(leased.iter().map(|leased| leased.frame.len() + JSON_OVERHEAD).sum());
-    serde_json::to_writer(&mut json, &Pulled { messages }).map_err(|_| ApiError::internal())?;
+    serde_json::to_writer(&mut json, &Pulled { messages, terms }).map_err(|_| ApiError::internal())?;
     Ok(reply::json_bytes(state.front.output(json)))
+}
+
+fn terms(state: &HttpState, queue: &Queue) -> Terms {
+    let backoff = state.broker.policies().backoff(queue.topic.as_str(), queue.channel.as_str());
+    Terms {
+        lease: state.pulls.lease(queue),
+        backoff: backoff.map(|it| (it.first, it.longest)),
+        longest_delay: millis(state.config.limits.max_req_timeout),
+    }
 }
 
 fn message(queue: &Queue, Leased { frame, receipt }: &Leased) -> Option<Message> {

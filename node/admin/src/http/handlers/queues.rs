@@ -11,7 +11,7 @@
 //! The last two grow with the number of topics, so their rows are made one at a time. This file only words the answers: what is
 //! summed, and which nodes count as missing, is decided by [`Queues::survey`](bruit_queues::Queues::survey).
 
-use std::sync::Arc;
+use std::{future::ready, sync::Arc};
 
 use axum::{
     Extension,
@@ -73,14 +73,17 @@ async fn own_queues(call: &Call, topic: Option<&String>) -> Response {
 
 /// The queues of the mesh, and what the nodes that are away were last known to hold.
 async fn all_queues(call: &Call, topic: Option<String>) -> Answer {
-    let Survey { sums, missing, .. } = call.queues().survey(topic).await?;
+    let Survey { sums, mut missing, .. } = call.queues().survey(topic).await?;
+    let team = call.team();
+    let is_shown = move |row: &TopicRow| team.as_ref().is_none_or(|team| team.manages_part_of(&row.topic));
+    missing.iter_mut().for_each(|absent| absent.topics.retain(&is_shown));
     // The rows of other nodes stay in memory until a slow client has read their sums.
     let holds = Holds(Holds::topics(sums.own_topics()).0 + sums.bytes_of_others());
 
     // Only a sum can be diagnosed: a backlog on one node may have its consumers on another.
     let config = Arc::clone(&call.state.config);
     let rows = stream::unfold(sums, |mut sums| async { Some((sums.next().await?, sums)) });
-    let rows = rows.map(move |mut row| {
+    let rows = rows.filter(move |row| ready(is_shown(row))).map(move |mut row| {
         row.diagnose(&config.alarms);
         row
     });

@@ -4,7 +4,7 @@ use bruit_access::message_headers;
 use bruit_broker::{Policy, Route, TARGETS_MAX, When, is_route};
 use bruit_cluster::policies::uncovered;
 use bruit_http::reply::{self, Answer, ApiError};
-use bruit_wire::{TopicName, nsq::Content};
+use bruit_wire::{TopicName, auth::Grant, nsq::Content};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 
@@ -67,13 +67,19 @@ fn shared(call: &Call) -> Vec<(Route, bruit_gossip::Policy)> {
 
 /// `GET /routes?topic=`: all routes, or those that lead to or from a topic.
 pub(crate) async fn list(call: Call) -> Answer {
-    let (view, topic) = (call.state.mesh.view(), call.query.text("topic"));
+    let (view, topic, team) = (call.state.mesh.view(), call.query.text("topic"), call.team());
     let shared = shared(&call).into_iter().map(|(route, policy)| (route, policy.by, Some(policy.set_ms)));
     let own = uncovered(&view, &call.state.config.policies).filter_map(|policy| Route::of(policy).ok());
     let routes = shared
         .chain(own.map(|route| (route, "settings of this node".to_owned(), None)))
         .filter(|(route, ..)| {
             topic.as_ref().is_none_or(|topic| route.leaves(topic) || route.target.as_str() == topic)
+        })
+        .filter(|(route, ..)| {
+            let is_its = |team: &Grant| {
+                team.manages_part_of(&route.source) || team.manages_part_of(route.target.as_str())
+            };
+            topic.is_some() || team.as_deref().is_none_or(is_its)
         })
         .map(|(route, by, set_ms)| RouteRow { by, set_ms, ..RouteRow::of(route) });
     Ok(reply::json(&Routes { routes: routes.collect() }))

@@ -16,7 +16,7 @@ use bruit_monitor::watch::{
     report::{NodeReport, ReportQuery, top},
     snapshot::{NodeRow, Snapshot},
 };
-use bruit_wire::auth::Scope;
+use bruit_wire::auth::{Grant, Scope};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::{sync::OnceCell, time::Instant};
@@ -51,6 +51,10 @@ struct User {
     /// Whether everybody who reaches the port may change everything.
     open: bool,
     admin: bool,
+    /// Whether it manages the queue on the screen, or any if there is none.
+    manages: bool,
+    /// Whether it sees only the topics that it manages.
+    team: bool,
 }
 
 /// How long a snapshot is reused.
@@ -93,11 +97,17 @@ pub(in crate::http) async fn data(call: Call) -> Answer {
         ));
     }
     // After a change, the page bypasses the cache to show its effect.
-    let snapshot = &match query.flag("fresh", false) {
+    let snapshot = &match query.flag("fresh", false) || call.team().is_some() {
         true => Arc::new(snapshot(&call).await),
         false => state.snapshots.cached(call.peer_query.replace("&again=1", ""), snapshot(&call)).await,
     };
+    let manages = |grant: &Grant| match query.text("topic") {
+        Some(topic) => grant.manages(&topic, query.text("channel").as_deref()),
+        None => grant.is_manager(),
+    };
     let who = User {
+        manages: call.grant().is_some_and(manages),
+        team: call.team().is_some(),
         name: call.grant().map(|grant| grant.identity.clone()).unwrap_or_default(),
         known: call.grant().is_some(),
         open: state.is_open(),
@@ -131,11 +141,15 @@ async fn snapshot(call: &Call) -> Snapshot {
     let mut round = Round::new(call, &view, timeout, if wanted.fresh { timeout } else { SILENT_TIMEOUT });
     let mut names = view.topics();
     names.retain(|name| !state.broker.is_reserved(name.as_str()) || !view.channels(name.as_str()).is_empty());
+    let team = call.team();
+    let is_shown = |topic: &str| team.as_ref().is_none_or(|team| team.manages_part_of(topic));
+    names.retain(|name| is_shown(name.as_str()));
     let topic_count = names.len() as u64;
     if wanted.topics.is_empty() && rows > 0 {
         names.retain(|name| wanted.finds(&view, name.as_str()));
         if let Some(sort) = query.text("sort").filter(|sort| sort != "name" && names.len() > rows) {
             wanted.topics = round.top_topics(&wanted, &sort, rows).await;
+            wanted.topics.retain(|topic| is_shown(topic));
             (wanted.sums, wanted.fresh) = (false, false);
         }
         // Idle topics fill the remaining rows.
@@ -151,6 +165,9 @@ async fn snapshot(call: &Call) -> Snapshot {
     // Other screens have only some of the queues, and so cannot say what holds.
     if !query.is("sort", "both") || rows == 0 || !wanted.find.is_empty() || query.first("topic").is_some() {
         snapshot.conditions.clear();
+    }
+    if team.is_some() {
+        snapshot.keep_topics(is_shown);
     }
     snapshot
 }

@@ -10,7 +10,7 @@ use bruit_wire::{Endpoint, TopicName, nsq};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    client::{Client, Delivery, Introduction, Reply, http::Http},
+    client::{Connection, Introduction, Received, Reply, http::Http},
     operate::{
         lookup::{lookup, producers},
         members::members,
@@ -110,7 +110,7 @@ async fn receive(address: &Endpoint, topic: &TopicName, body: &[u8]) -> anyhow::
     nsq::put_ready(client.out(), 1);
     loop {
         match client.next().await? {
-            Reply::Message(Delivery { id, body: received, .. }) => {
+            Reply::Message(Received { id, body: received, .. }) => {
                 nsq::put_finish(client.out(), &id);
                 if received == body {
                     break;
@@ -120,9 +120,9 @@ async fn receive(address: &Endpoint, topic: &TopicName, body: &[u8]) -> anyhow::
             other => bail!("the node answered the subscription with {other:?}"),
         }
     }
-    client.close().await
+    Ok(client.close().await?)
 }
 
-async fn connect(address: &Endpoint) -> anyhow::Result<Client> {
-    Client::connect(address, &Introduction::new(concat!("bruit-dev/", env!("CARGO_PKG_VERSION")))).await
+async fn connect(address: &Endpoint) -> anyhow::Result<Connection> {
+    Introduction::new(concat!("bruit-dev/", env!("CARGO_PKG_VERSION"))).connect(address).await
 }

@@ -194,14 +194,14 @@ mod tests {
     };
 
     use super::{super::super::serve, *};
-    use crate::client::{Client, Introduction, Reply};
+    use crate::client::{Connection, Introduction, Reply};
 
-    async fn connect(node: &Ready) -> Client {
-        Client::connect(&node.tcp_address.into(), &Introduction::new("test")).await.unwrap()
+    async fn connect(node: &Ready) -> Connection {
+        Introduction::new("test").connect(&node.tcp_address.into()).await.unwrap()
     }
 
     /// Take one message of the first node through a link, finish it when `may_finish` says so, and stay connected.
-    async fn consume(node: &Ready, topic: &str, may_finish: &Rising) -> Client {
+    async fn consume(node: &Ready, topic: &str, may_finish: &Rising) -> Connection {
         let mut client = connect(node).await;
         nsq::put_subscribe(client.out(), topic, "c");
         nsq::put_ready(client.out(), 1);

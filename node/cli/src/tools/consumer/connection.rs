@@ -14,7 +14,7 @@ use super::{
     Answer, Message,
     pace::{Pace, READY_MAX},
 };
-use crate::client::{Client, Delivery, Introduction, Reply};
+use crate::client::{Connection, Introduction, Received, Reply};
 
 /// Factor by which unanswered messages may exceed the requested number. A message that times out no longer counts
 /// at the node, but counts here until it is answered.
@@ -48,7 +48,7 @@ impl Drop for PaceEntry<'_> {
 /// # Errors
 /// Why the connection ended.
 pub(super) async fn run(address: &Endpoint, topic: &TopicName, shared: &Shared) -> anyhow::Result<()> {
-    let mut client = Client::connect(address, &shared.introduction).await?;
+    let mut client = shared.introduction.connect(address).await?;
     nsq::put_subscribe(client.out(), topic.as_str(), shared.channel.as_str());
     match client.next().await? {
         Reply::Ok => {}
@@ -59,7 +59,7 @@ pub(super) async fn run(address: &Endpoint, topic: &TopicName, shared: &Shared) 
     let pace = &shared.pace;
     let place = PaceEntry { pace, number: pace.join() };
     let (mut ready, mut in_flight, mut most) = (0, 0_u64, 0);
-    let mut follow = |client: &mut Client, most: &mut u64| {
+    let mut follow = |client: &mut Connection, most: &mut u64| {
         let share = pace.share(place.number).min(READY_MAX);
         if share != ready {
             nsq::put_ready(client.out(), share);
@@ -74,14 +74,14 @@ pub(super) async fn run(address: &Endpoint, topic: &TopicName, shared: &Shared) 
         let answer_by = Instant::now() + client.msg_timeout / 2;
         while let Some(reply) = client.take()? {
             match reply {
-                Reply::Message(Delivery { id, attempts, .. }) if pace.retries.gives_up(attempts) => {
+                Reply::Message(Received { id, attempts, .. }) if pace.retries.gives_up(attempts) => {
                     let shown = id.escape_ascii();
                     eprintln!(
                         "bruit: message {shown} of {topic} is dropped at attempt {attempts}, as max_attempts says"
                     );
                     nsq::put_finish(client.out(), &id);
                 }
-                Reply::Message(Delivery { id, attempts, headers, body }) => {
+                Reply::Message(Received { id, attempts, headers, body }) => {
                     in_flight += 1;
                     if in_flight > OVERRUN_FACTOR * most {
                         bail!("the node delivers more than was asked for");
@@ -116,15 +116,16 @@ pub(super) async fn run(address: &Endpoint, topic: &TopicName, shared: &Shared) 
 }
 
 /// Send the pending answers, and wait until the node has seen them. Unanswered messages go back.
-async fn close(mut client: Client, mut answered: mpsc::UnboundedReceiver<Answer>) -> anyhow::Result<()> {
+async fn close(mut client: Connection, mut answered: mpsc::UnboundedReceiver<Answer>) -> anyhow::Result<()> {
     while let Ok(answer) = answered.try_recv() {
         put(&mut client, answer, &mut 0);
     }
     let grace = timeout(GRACE_PERIOD, client.close());
-    grace.await.map_err(|_| anyhow!("the node does not confirm that the messages are finished"))?
+    grace.await.map_err(|_| anyhow!("the node does not confirm that the messages are finished"))??;
+    Ok(())
 }
 
-fn put(client: &mut Client, answer: Answer, in_flight: &mut u64) {
+fn put(client: &mut Connection, answer: Answer, in_flight: &mut u64) {
     match answer {
         Answer::Finish(id) => nsq::put_finish(client.out(), &id),
         Answer::Requeue(id, delay) => {

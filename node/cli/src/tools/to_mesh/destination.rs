@@ -15,7 +15,7 @@ use tokio::{
     time::sleep,
 };
 
-use crate::client::{Client, Introduction, Reply};
+use crate::client::{Connection, Introduction, Reply};
 
 /// How long to wait before reconnecting, at first and at most.
 const BACKOFF: Backoff = Backoff::millis(100, 10_000);
@@ -58,7 +58,7 @@ impl Destination {
 async fn keep(address: Endpoint, introduction: Introduction, mut requests: mpsc::UnboundedReceiver<Request>) {
     let mut delay = BACKOFF.first;
     loop {
-        let why = match Client::connect(&address, &introduction).await {
+        let why = match introduction.connect(&address).await {
             Ok(client) => {
                 delay = BACKOFF.first;
                 match publish(client, &mut requests).await {
@@ -86,7 +86,10 @@ async fn keep(address: Endpoint, introduction: Introduction, mut requests: mpsc:
 }
 
 /// Publish the wanted messages in order, until the [`Destination`] is dropped.
-async fn publish(mut client: Client, requests: &mut mpsc::UnboundedReceiver<Request>) -> anyhow::Result<()> {
+async fn publish(
+    mut client: Connection,
+    requests: &mut mpsc::UnboundedReceiver<Request>,
+) -> anyhow::Result<()> {
     let mut waiting: VecDeque<oneshot::Sender<Result<(), String>>> = VecDeque::new();
     let mut has_warned = false;
     loop {

@@ -19,14 +19,15 @@ import { leave, toggle } from './tail.js'
 
 /**
  * The places of the sidebar: name, key after `g`, and the screens below it, by how many names follow. A screen has `ask`, the
- * parameters of `/ui/data` that it needs, and `draw`, which makes a tree of the answer.
+ * parameters of `/ui/data` that it needs, and `draw`, which makes a tree of the answer. A token that sees only its own topics gets
+ * the places that are `ofTeams`.
  */
 const places = {
   overview: { name: 'Overview', key: 'o', screens: [overview] },
-  topics: { name: 'Topics', key: 't', screens: [topics, topic, channel] },
-  letters: { name: 'Dead letters', key: 'd', screens: [deadLetters, null, deadLetters] },
+  topics: { name: 'Topics', key: 't', screens: [topics, topic, channel], ofTeams: true },
+  letters: { name: 'Dead letters', key: 'd', screens: [deadLetters, null, deadLetters], ofTeams: true },
   clients: { name: 'Clients', key: 'c', screens: [clients] },
-  policies: { name: 'Policies', key: 'p', screens: [policies] },
+  policies: { name: 'Policies', key: 'p', screens: [policies], ofTeams: true },
   mesh: { name: 'Mesh', key: 'm', screens: [mesh, node] },
   activity: { name: 'Activity', key: 'a', screens: [activity] },
 }
@@ -123,7 +124,7 @@ const frame = (place) => [
     h(
       'nav',
       { 'aria-label': 'Main', onclick: () => set({ menu: false }) },
-      Object.entries(places).map(([id, { name }]) =>
+      Object.entries(places).filter(([, { ofTeams }]) => ofTeams || !shown?.data.who.team).map(([id, { name }]) =>
         h(
           'a',
           { href: `#/${id}`, 'aria-current': place === id && 'page' },
@@ -174,6 +175,16 @@ const absence = () =>
 const enter = (wanted) => {
   login = wanted
   set({ fault: null })
+}
+
+/** The token may not see this screen. From another team's topic it goes back to its own, and otherwise another token is needed. */
+function refuse({ message }) {
+  if (here().names.length > 0) {
+    location.replace('#/topics')
+    return set({ said: message })
+  }
+  if (login !== 'needed') set({ fault: message })
+  login = 'needed'
 }
 
 async function signOut() {
@@ -258,6 +269,7 @@ refresh = keepAsking(
     return { range: state.range, ...screen?.ask(state, names), path: here().path }
   },
   (data, { path, topic }) => {
+    if (data.who.team && !places[here().place]?.ofTeams) return location.replace('#/topics')
     clearTimeout(turning)
     shown = { path, data }
     if (!topic) dead = data.letters.reduce((sum, one) => sum + one.count, 0)
@@ -267,6 +279,7 @@ refresh = keepAsking(
   },
   (error) => {
     if (error instanceof Refused && error.status === 401) login = 'needed'
+    else if (error instanceof Refused && error.status === 403) refuse(error)
     else gone ??= Date.now()
     set({})
   },

@@ -44,7 +44,10 @@ export const panel = ({ title, note, tools, ...attributes }, ...children) =>
 export const facts = (rows) => h('dl.facts', rows.filter(Boolean).map(([name, value]) => [h('dt', name), h('dd', value)]))
 
 /** Disables a button for somebody who may not change anything, and says why. */
-export const may = ({ who }) => (who.admin ? {} : { disabled: true, title: 'Needs a token with the scope admin' })
+export const may = ({ who }) => (who.admin || who.manages ? {} : { disabled: true, title: 'Needs the scope admin, or the permission manage' })
+
+/** The same for what concerns nodes and connections. */
+export const mayAdminister = ({ who }) => (who.admin ? {} : { disabled: true, title: 'Needs a token with the scope admin' })
 
 /** Where copies of a node's messages lie, or who hands them out while it is away. */
 export function copies(node, { nodes }) {

@@ -2,7 +2,7 @@ import { closing } from '../dialogs.js'
 import { h } from '../dom.js'
 import { count, rate, span } from '../format.js'
 import { aside } from '../live.js'
-import { button, heading, link, listing, may } from '../parts.js'
+import { button, heading, link, listing, mayAdminister } from '../parts.js'
 
 /** One row for each host and program, and the connections of the one that is chosen. */
 export const clients = {
@@ -83,6 +83,6 @@ const connections = (all, data, set, tools) =>
       { name: 'Wire', small: true, cell: (row) => h('span.soft', [row.tls && 'TLS', row.compression].filter(Boolean).join(', ') || 'plain') },
       { name: 'Identity', small: true, cell: (row) => row.identity },
       { name: 'Connected', number: true, small: true, cell: (row) => span((data.now_ms - row.since_ms) / 1000) },
-      { name: h('span.hidden', 'Do'), number: true, cell: (row) => button('Close…', () => set({ dialog: closing(tools, row) }), { ...may(data), class: 'plain' }) },
+      { name: h('span.hidden', 'Do'), number: true, cell: (row) => button('Close…', () => set({ dialog: closing(tools, row) }), { ...mayAdminister(data), class: 'plain' }) },
     ],
   })

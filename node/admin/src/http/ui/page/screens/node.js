@@ -4,7 +4,7 @@ import { dismissing, draining, forgetting } from '../dialogs.js'
 import { h } from '../dom.js'
 import { bytes, count, counted, rate, span } from '../format.js'
 import { aside, post } from '../live.js'
-import { button, choice, copies, crumbs, facts, figures, findings, heading, listing, may, panel, ranges } from '../parts.js'
+import { button, choice, copies, crumbs, facts, figures, findings, heading, listing, mayAdminister, panel, ranges } from '../parts.js'
 import { disk, states } from './mesh.js'
 
 export const node = {
@@ -14,7 +14,7 @@ export const node = {
     const node = [...data.nodes, ...(data.stopped ?? [])].find((one) => one.id === id)
     const found = data.findings.filter(({ at }) => at[1] === id)
     const past = found.find((one) => one.dismissible)
-    const allowed = may(data)
+    const allowed = mayAdminister(data)
     const dismiss = past && button('Dismiss…', () => set({ dialog: dismissing(tools, past) }), allowed)
     if (!node) return [crumbs(['mesh']), heading(past?.what ?? 'Gone', h('span.space'), dismiss), findings(found), panel({}, h('p.empty', 'The mesh has forgotten this node, or never knew it.'))]
     const { sums, figures: own } = node

@@ -3,7 +3,7 @@ import { creating, hiding, publishing, ruling } from '../dialogs.js'
 import { h } from '../dom.js'
 import { bytes, count, counted, rate } from '../format.js'
 import { replaying, skipping } from '../history.js'
-import { ailment, badge, button, copies, crumbs, figures, finder, findings, heading, link, listing, may, panel, ranges } from '../parts.js'
+import { ailment, badge, button, copies, crumbs, figures, finder, findings, heading, link, listing, may, mayAdminister, panel, ranges } from '../parts.js'
 import { liveTail } from '../tail.js'
 import { holding } from './policies.js'
 import { routing } from './routes.js'
@@ -36,7 +36,7 @@ function numbers(topic, data, state, set, tools) {
   const name = topic.topic
   const holders = data.nodes.filter((node) => node.topic)
   const size = topic.message_count > 0 ? topic.message_bytes / topic.message_count : 0
-  const own = may(data)
+  const own = mayAdminister(data)
   return [
     figures([
       { name: 'Published', value: rate(topic.published_per_s), note: `${bytes(topic.published_per_s * size)}/s` },

@@ -1,0 +1,162 @@
+//! `bruit sidecar`: serve an application on loopback, with a token in place of the mesh's secret.
+
+use std::{process::ExitCode, time::Duration};
+
+use anyhow::Context;
+use bruit_client::{Builder, node_address, nodes::Nodes};
+use bruit_env::real;
+use bruit_fetch::HttpServer;
+use bruit_sidecar::{Address, Settings, Sidecar, listen};
+use bruit_wire::{Endpoint, parse_duration, parse_size};
+use clap::Args;
+use tokio::{runtime::Handle, select, time::sleep};
+
+use super::systemd;
+use crate::{
+    client::{Access, node},
+    log,
+    settings::{self, SettingsError},
+    system::{StopSignals, hostname},
+};
+
+/// How often the file with the token is read again.
+const REREAD: Duration = Duration::from_secs(2);
+
+/// Arguments of `bruit sidecar`.
+#[derive(Debug, Args)]
+#[command(after_help = "bruit sidecar --node https://bruit:4152 --token-file /token/token\n\n\
+    The application uses 127.0.0.1 as if a node ran there, and needs neither token nor TLS. The sidecar stores nothing and is no \
+    member of the mesh. See `bruit help sidecars`.")]
+pub(crate) struct SidecarArgs {
+    /// Any node of the mesh, with its HTTP port if that is not 4151; https://HOST:4152 encrypts everything. May be repeated [env: BRUIT_NODE]
+    #[arg(long, value_name = "HOST[:PORT]", value_parser = node_address, value_delimiter = ',')]
+    node: Vec<HttpServer>,
+    /// Where the application connects in NSQ's protocol, or a Unix socket
+    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:4150", value_parser = address)]
+    tcp_address: Address,
+    /// Where it uses HTTP and SQS, or a Unix socket
+    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:4151", value_parser = address)]
+    http_address: Address,
+    /// Post a channel's messages to the application, as a node's --push does; may be repeated
+    #[arg(long, value_name = "TOPIC/CHANNEL=URL")]
+    push: Vec<String>,
+    /// Listen beyond loopback. Whoever reaches those addresses has the token's rights
+    #[arg(long)]
+    allow_remote: bool,
+    /// Its name among the nodes' clients [default: the host's name]
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    /// Prefer the nodes of this zone
+    #[arg(long, value_name = "ZONE")]
+    topology_zone: Option<String>,
+    /// How long a request waits while no node is in reach
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
+    node_timeout: Duration,
+    /// How long open pushes may take when it stops
+    #[arg(long, value_name = "TIME", default_value = "20s", value_parser = parse_duration)]
+    stop_timeout: Duration,
+    /// Largest body of a request
+    #[arg(long, value_name = "SIZE", default_value = "8MiB", value_parser = parse_size)]
+    max_body_size: u64,
+}
+
+fn address(text: &str) -> Result<Address, String> {
+    let socket = Endpoint::unix(text).and_then(|endpoint| endpoint.path().map(Into::into));
+    socket.map_or_else(|| settings::address(text).map(Address::Tcp), |path| Ok(Address::Unix(path)))
+}
+
+/// Serve until a signal comes.
+///
+/// # Errors
+/// The flags are wrong, or an address cannot be listened on.
+pub(crate) async fn run(args: &SidecarArgs) -> anyhow::Result<ExitCode> {
+    let (access, env) = (Access::chosen(), real::env(Handle::current(), Handle::current()));
+    let wrong = |why: String| SettingsError(vec![why]);
+    let (settings, builder) = (args.settings().map_err(wrong)?, args.builder(&access).map_err(wrong)?);
+    log::start(&bruit_node::LogControl::default())?;
+    let mut signals = StopSignals::listen()?;
+
+    let nodes = builder.start(env.clone()).map_err(|why| wrong(why.to_string()))?;
+    let (tcp, http) = (
+        listen(&env, args.tcp_address.clone(), "tcp").await?,
+        listen(&env, args.http_address.clone(), "http").await?,
+    );
+    let shown = |listener: &dyn bruit_env::Listener, asked: &Address| match asked {
+        Address::Tcp(_) => listener.local_addr().map(Address::Tcp).context("cannot tell where it listens"),
+        Address::Unix(_) => Ok(asked.clone()),
+    };
+    let (version, name) = (env!("CARGO_PKG_VERSION"), &settings.name);
+    let (tcp_address, http_address) = (shown(&*tcp, &args.tcp_address)?, shown(&*http, &args.http_address)?);
+    log::print(&format!(
+        "bruit {version} sidecar {name}\nTCP: listening on {tcp_address}\nHTTP: listening on {http_address}\n"
+    ));
+    let sidecar = Sidecar::start(&settings, &env, &nodes, tcp, http);
+    systemd::ready();
+
+    select! {
+        biased;
+        _ = signals.next() => tracing::info!("stopping; a second signal stops at once"),
+        () = follow_token(&access, &nodes) => {}
+    }
+    select! {
+        biased;
+        () = sidecar.stop(args.stop_timeout) => Ok(ExitCode::SUCCESS),
+        code = signals.next() => Ok(ExitCode::from(code as u8)),
+    }
+}
+
+/// Show the token that the file has now, for good. While that is unusable, as in the middle of a change, the last one stays.
+async fn follow_token(access: &Access, nodes: &Nodes) {
+    loop {
+        sleep(REREAD).await;
+        if let Some(Ok(token)) = access.reread_token() {
+            nodes.set_token(token);
+        }
+    }
+}
+
+impl SidecarArgs {
+    fn settings(&self) -> Result<Settings, String> {
+        let named = [("tcp", &self.tcp_address), ("http", &self.http_address)];
+        let remote = named
+            .into_iter()
+            .find(|(_, address)| matches!(address, Address::Tcp(it) if !it.ip().is_loopback()));
+        if let Some((flag, address)) = remote.filter(|_| !self.allow_remote) {
+            return Err(format!(
+                "--{flag}-address {address} can be reached from other machines, which would all have the token's rights: write \
+                 127.0.0.1, or add --allow-remote"
+            ));
+        }
+        Ok(Settings {
+            name: self.name.clone().unwrap_or_else(hostname),
+            push: settings::push_targets(&self.push).map_err(|why| format!("--push: {why}"))?,
+            body_max: usize::try_from(self.max_body_size).unwrap_or(usize::MAX),
+            is_remote: self.allow_remote,
+        })
+    }
+
+    fn builder(&self, access: &Access) -> Result<Builder, String> {
+        let seeds = if self.node.is_empty() {
+            Vec::from_iter(node::of_variable().cloned())
+        } else {
+            self.node.clone()
+        };
+        let Some(first) = seeds.first() else { return Err("name a node of the mesh with --node".to_owned()) };
+        let has_tls_flags = access.tls || access.trust.authorities.is_some() || access.trust.shown.is_some();
+        if has_tls_flags && !first.secure {
+            return Err(format!(
+                "--node {} is not encrypted: write https://HOST:4152, with the node's port for HTTPS",
+                first.endpoint
+            ));
+        }
+
+        let mut builder = Builder::of_servers(seeds).trust(access.trust.clone()).patience(self.node_timeout);
+        if let Some(token) = &access.token {
+            builder = builder.token(token);
+        }
+        Ok(match self.topology_zone.as_ref().filter(|zone| !zone.is_empty()) {
+            Some(zone) => builder.zone(zone),
+            None => builder,
+        })
+    }
+}

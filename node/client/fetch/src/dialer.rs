@@ -1,0 +1,71 @@
+//! Opens connections to servers, and encrypts them.
+
+use std::{fmt, io, sync::Arc};
+
+use bruit_env::{BoxFut, Conn, Env};
+use bruit_layers::{
+    Layered, Stack,
+    certificates::{TlsError, Trust, client_config},
+    wrap,
+};
+use bruit_wire::Endpoint;
+use rustls::{ClientConfig, ClientConnection, pki_types::ServerName};
+use tokio::sync::OnceCell;
+
+/// Opens a stream in place of the environment's network.
+pub type Dial = Arc<dyn Fn(Endpoint) -> BoxFut<'static, io::Result<Conn>> + Send + Sync>;
+
+/// The way to servers, and which of them to trust.
+pub struct Dialer {
+    pub(crate) env: Env,
+    dial: Option<Dial>,
+    trust: Trust,
+    /// The configuration made from `trust` on first use.
+    tls: OnceCell<Arc<ClientConfig>>,
+}
+
+impl Dialer {
+    /// Connect with `dial` if there is one, and otherwise over the network of `env`.
+    #[must_use]
+    pub fn new(env: &Env, trust: Trust, dial: Option<Dial>) -> Self {
+        Self { env: env.clone(), dial, trust, tls: OnceCell::new() }
+    }
+
+    /// Open a stream. The caller sets the timeout.
+    ///
+    /// # Errors
+    /// The host has no address, or does not accept the connection.
+    pub async fn open(&self, endpoint: &Endpoint) -> io::Result<Conn> {
+        match (&self.dial, endpoint.path()) {
+            (Some(dial), _) => dial(endpoint.clone()).await,
+            (None, Some(path)) => self.env.net.connect_unix(path).await,
+            (None, None) => self.env.connect(endpoint.host(), endpoint.port()).await,
+        }
+    }
+
+    /// Start TLS with a server whose certificate has to be for `host`. The handshake happens with the first bytes.
+    ///
+    /// # Errors
+    /// A file is unusable, or the host cannot be a name in a certificate.
+    pub async fn encrypt(&self, conn: Conn, host: &str) -> Result<(Conn, Layered), TlsError> {
+        let config = Arc::clone(self.read_trust().await?);
+        let name = ServerName::try_from(host.to_owned()).map_err(|_| TlsError::Setup {
+            reason: format!(
+                "{host:?} is not a valid name for a certificate: write a host name or an address"
+            ),
+        })?;
+        let tls = ClientConnection::new(config, name)
+            .map_err(|error| TlsError::Setup { reason: error.to_string() })?;
+        Ok(wrap(conn, Stack::tls(tls)))
+    }
+
+    pub(crate) async fn read_trust(&self) -> Result<&Arc<ClientConfig>, TlsError> {
+        self.tls.get_or_try_init(|| client_config(&self.trust, &self.env)).await
+    }
+}
+
+impl fmt::Debug for Dialer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Dialer").field("trust", &self.trust).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,230 @@
+//! The settings of a client.
+
+use std::{fmt, io, path::PathBuf, sync::Arc, time::Duration};
+
+use bruit_env::{BoxFut, Conn, Env, Spawn, real};
+use bruit_fetch::{Dial, Dialer, HttpClient, HttpServer};
+use bruit_layers::certificates::{FlagFile, Trust};
+use bruit_wire::Endpoint;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    runtime::Handle,
+    time::{Instant, sleep},
+};
+
+use crate::{
+    client::Client,
+    error::{Error, ErrorKind},
+    nodes::{Nodes, Setup},
+};
+
+/// A node's usual ports for HTTP, and for NSQ's protocol.
+const HTTP_PORT: u16 = 4151;
+const TCP_PORT: u16 = 4150;
+const PATIENCE: Duration = Duration::from_secs(15);
+/// Longer times would overflow the clock.
+const PATIENCE_MAX: Duration = Duration::from_secs(365 * 86_400);
+const RETRY: Duration = Duration::from_millis(200);
+
+/// Collects the settings of a [`Client`].
+///
+/// ```no_run
+/// # async fn example() -> Result<(), bruit_client::Error> {
+/// let client = bruit_client::Builder::new("https://bruit.example:4152")
+///     .token("4f0c...a9")
+///     .tls_ca_file("ca.pem")
+///     .zone("eu-west-1a")
+///     .name("billing-7d9f")
+///     .connect()
+///     .await?;
+/// # Ok(()) }
+/// ```
+#[derive(Clone)]
+#[must_use]
+pub struct Builder {
+    seeds: Vec<Result<HttpServer, String>>,
+    token: Option<String>,
+    zone: Option<String>,
+    name: Option<String>,
+    trust: Trust,
+    patience: Duration,
+    dial: Option<Dial>,
+    spawn: Option<Arc<dyn Spawn>>,
+}
+
+/// Parse the address of a node: a host with or without the port for HTTP, a URL, or the path of a Unix socket.
+///
+/// # Errors
+/// The text is not an address. The error completes a sentence that begins with the text.
+pub fn node_address(text: &str) -> Result<HttpServer, String> {
+    if let Some(endpoint) = Endpoint::unix(text) {
+        return Ok(HttpServer::plain(endpoint));
+    }
+    if text.contains("://") {
+        let found = HttpServer::parse(text).filter(|(_, path)| path == "/").map(|(server, _)| server);
+        return found
+            .ok_or_else(|| "is not a valid address: write host:port or https://host:port".to_owned());
+    }
+    let endpoint = Endpoint::parse(text, Some(HTTP_PORT)).map_err(|error| error.to_string())?;
+    // People who know NSQ write the port for clients.
+    let meant = Endpoint::new(endpoint.host(), HTTP_PORT).filter(|_| endpoint.port() == TCP_PORT);
+    Ok(HttpServer::plain(meant.unwrap_or(endpoint)))
+}
+
+impl Builder {
+    /// Begin with any node of the mesh: `host`, `host:4151` with its port for HTTP, or `https://host:4152` to encrypt everything.
+    pub fn new(node: &str) -> Self {
+        Self::of_servers([]).node(node)
+    }
+
+    /// The same from addresses that are parsed already.
+    #[doc(hidden)]
+    pub fn of_servers(servers: impl IntoIterator<Item = HttpServer>) -> Self {
+        let (token, zone, name, trust, dial, spawn) = Default::default();
+        Self {
+            seeds: servers.into_iter().map(Ok).collect(),
+            token,
+            zone,
+            name,
+            trust,
+            patience: PATIENCE,
+            dial,
+            spawn,
+        }
+    }
+
+    /// Name a further node, in case the first one is away at the start.
+    pub fn node(mut self, node: &str) -> Self {
+        self.seeds.push(node_address(node).map_err(|why| format!("{node:?} {why}")));
+        self
+    }
+
+    /// Show this token. White space around it is left out, so the content of a file will do.
+    pub fn token(self, token: impl AsRef<str>) -> Self {
+        Self { token: Some(token.as_ref().trim().to_owned()), ..self }
+    }
+
+    /// Prefer the nodes with this `--topology-zone`.
+    pub fn zone(self, zone: impl Into<String>) -> Self {
+        Self { zone: Some(zone.into()), ..self }
+    }
+
+    /// Appear under this name among the nodes' clients.
+    pub fn name(self, name: impl Into<String>) -> Self {
+        Self { name: Some(name.into()), ..self }
+    }
+
+    /// Look for a node for this long before a call fails. The default is 15 seconds.
+    pub fn patience(self, patience: Duration) -> Self {
+        Self { patience: patience.min(PATIENCE_MAX), ..self }
+    }
+
+    /// Trust the authorities in this PEM file, in place of the system's.
+    pub fn tls_ca_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.trust.authorities = Some(FlagFile { flag: "tls-ca-file", path: path.into() });
+        self
+    }
+
+    /// Present the certificate in these PEM files to nodes that ask for one.
+    pub fn tls_identity(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
+        let file = |flag, path: PathBuf| FlagFile { flag, path };
+        self.trust.shown =
+            Some((file("tls-cert-file", certificate.into()), file("tls-key-file", key.into())));
+        self
+    }
+
+    #[doc(hidden)]
+    pub fn trust(self, trust: Trust) -> Self {
+        Self { trust, ..self }
+    }
+
+    /// Open all streams with `connect`, which gets a host and a port. This is how a client runs in a simulation.
+    pub fn connect_with<S, F>(self, connect: impl Fn(String, u16) -> F + Send + Sync + 'static) -> Self
+    where
+        S: AsyncRead + AsyncWrite + Send + Sync + 'static,
+        F: Future<Output = io::Result<S>> + Send + 'static,
+    {
+        let dial: Dial = Arc::new(move |endpoint| {
+            let stream = connect(endpoint.host().to_owned(), endpoint.port());
+            Box::pin(async move {
+                let (reader, writer) = tokio::io::split(stream.await?);
+                Ok(Conn { reader: Box::new(reader), writer: Box::new(writer) })
+            })
+        });
+        Self { dial: Some(dial), ..self }
+    }
+
+    /// Start the client's tasks with `spawn`, in place of the current runtime.
+    pub fn spawn_with(self, spawn: impl Fn(BoxFut<'static, ()>) + Send + Sync + 'static) -> Self {
+        Self { spawn: Some(Arc::new(Spawner(spawn))), ..self }
+    }
+
+    /// Wait until a node has answered.
+    ///
+    /// # Errors
+    /// An address, the token or a certificate is wrong, or no node answers within the [patience](Self::patience).
+    ///
+    /// # Panics
+    /// This is called outside of a tokio runtime.
+    pub async fn connect(self) -> Result<Client, Error> {
+        let (name, nodes) = (self.name.clone(), self.start(real::env(Handle::current(), Handle::current()))?);
+        let deadline = Instant::now() + nodes.patience();
+        loop {
+            match nodes.discover().await {
+                Err(why) if why.is_transient() && Instant::now() < deadline => sleep(RETRY).await,
+                found => return found.map(|()| Client::over(nodes, name)),
+            }
+        }
+    }
+
+    /// The nodes alone, without waiting for any.
+    #[doc(hidden)]
+    pub fn start(self, mut env: Env) -> Result<Nodes, Error> {
+        let Self { seeds, token, zone, trust, patience, dial, spawn, .. } = self;
+        let seeds: Vec<HttpServer> =
+            seeds.into_iter().collect::<Result<_, _>>().map_err(|why| Error::new(ErrorKind::Invalid, why))?;
+        if seeds.windows(2).any(|pair| pair[0].secure != pair[1].secure) {
+            let why = "write https:// before all nodes or before none: the token must not depend on which one answers";
+            return Err(Error::new(ErrorKind::Invalid, why));
+        }
+        if let Some(spawn) = spawn {
+            (env.spawn, env.background) = (Arc::clone(&spawn), spawn);
+        }
+        let http = HttpClient::over(Dialer::new(&env, trust, dial));
+        Ok(Nodes::start(Setup { env, http, seeds, token, zone, patience }))
+    }
+}
+
+struct Spawner<F>(F);
+
+impl<F: Fn(BoxFut<'static, ()>) + Send + Sync + 'static> Spawn for Spawner<F> {
+    fn spawn(&self, task: BoxFut<'static, ()>) {
+        (self.0)(task);
+    }
+}
+
+impl<F> fmt::Debug for Spawner<F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Spawner")
+    }
+}
+
+impl fmt::Debug for Builder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The token must not appear in logs.
+        f.debug_struct("Builder")
+            .field("seeds", &self.seeds)
+            .field("zone", &self.zone)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Client {
+    /// Connect with the usual settings. A [`Builder`] has the others.
+    ///
+    /// # Errors
+    /// As [`Builder::connect`].
+    pub async fn connect(node: &str) -> Result<Self, Error> {
+        Builder::new(node).connect().await
+    }
+}

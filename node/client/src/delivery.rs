@@ -1,0 +1,155 @@
+//! A delivered message, and the way back for its answer.
+
+use std::{
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bruit_wire::nsq::{self, Headers};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::connection::Received;
+
+/// The messages that one connection has delivered, and the answers that it has yet to send.
+#[derive(Default)]
+pub(crate) struct Leases {
+    state: Mutex<State>,
+    /// Tells the connection that there are answers.
+    pub(crate) answered: Notify,
+    is_over: AtomicBool,
+}
+
+#[derive(Default)]
+struct State {
+    /// The ids of the messages without an answer. Each keeps its slot, and the free ones are used again.
+    slots: Vec<Option<[u8; 16]>>,
+    free: Vec<usize>,
+    answers: Vec<u8>,
+}
+
+impl Leases {
+    /// Turn messages into deliveries.
+    pub(crate) fn hold(self: &Arc<Self>, messages: impl Iterator<Item = Received>) -> Vec<Delivery> {
+        let mut state = self.state.lock();
+        let hold = |message: Received| {
+            let slot = state.free.pop().unwrap_or(state.slots.len());
+            if slot == state.slots.len() {
+                state.slots.push(None);
+            }
+            state.slots[slot] = Some(message.id);
+            Delivery { message, slot, leases: Arc::clone(self), is_finished: false, delay_ms: 0 }
+        };
+        messages.map(hold).collect()
+    }
+
+    pub(crate) fn take_answers(&self, out: &mut Vec<u8>) {
+        out.append(&mut self.state.lock().answers);
+    }
+
+    /// Ask for more time for all messages without an answer.
+    pub(crate) fn extend(&self, out: &mut Vec<u8>) {
+        self.state.lock().slots.iter().flatten().for_each(|id| nsq::put_touch(out, id));
+    }
+
+    /// Note that the connection has ended, so that its messages come again.
+    pub(crate) fn end(&self) {
+        self.is_over.store(true, Relaxed);
+    }
+}
+
+/// A message that this consumer has to answer for. Its lease is extended until then, up to the nodes' `--max-msg-timeout`.
+///
+/// Dropping it, as in a panic, is a [`nack`](Self::nack).
+#[must_use = "a delivery that is dropped comes again"]
+pub struct Delivery {
+    message: Received,
+    slot: usize,
+    leases: Arc<Leases>,
+    /// The answer that is sent when it is dropped.
+    is_finished: bool,
+    delay_ms: u64,
+}
+
+impl Delivery {
+    /// 16 hexadecimal digits.
+    #[must_use]
+    pub fn id(&self) -> &str {
+        str::from_utf8(&self.message.id).unwrap_or_default()
+    }
+
+    #[must_use]
+    pub const fn body(&self) -> &Bytes {
+        &self.message.body
+    }
+
+    /// How often it has been delivered, this time included.
+    #[must_use]
+    pub const fn attempts(&self) -> u16 {
+        self.message.attempts
+    }
+
+    /// The value of the header with this name, in any case.
+    #[must_use]
+    pub fn header(&self, name: &str) -> Option<&[u8]> {
+        Headers::stored(&self.message.headers).get(name)
+    }
+
+    /// Names and values, in the order in which they were published.
+    pub fn headers(&self) -> impl Iterator<Item = (&str, &[u8])> {
+        Headers::stored(&self.message.headers).iter()
+    }
+
+    /// Whether its connection has ended. An answer then has no effect, and the message comes again.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        self.leases.is_over.load(Relaxed)
+    }
+
+    /// Finish the message. The answer is sent in the background: [close](crate::Subscription::close) the subscription before
+    /// the program ends.
+    pub fn ack(mut self) {
+        self.is_finished = true;
+    }
+
+    /// Have the message delivered again, after the channel's `backoff`.
+    pub fn nack(self) {}
+
+    /// Have the message delivered again after a time, of up to the nodes' `--max-req-timeout`.
+    pub fn nack_after(mut self, delay: Duration) {
+        // With 0, the channel would add its own backoff.
+        self.delay_ms = delay.as_millis().clamp(1, u32::MAX.into()) as u64;
+    }
+}
+
+impl Drop for Delivery {
+    fn drop(&mut self) {
+        if self.is_lost() {
+            return;
+        }
+        let mut state = self.leases.state.lock();
+        state.slots[self.slot] = None;
+        state.free.push(self.slot);
+        if state.answers.is_empty() {
+            self.leases.answered.notify_one();
+        }
+        match self.is_finished {
+            true => nsq::put_finish(&mut state.answers, &self.message.id),
+            false => nsq::put_requeue(&mut state.answers, &self.message.id, self.delay_ms),
+        }
+    }
+}
+
+impl fmt::Debug for Delivery {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Delivery")
+            .field("id", &self.id())
+            .field("attempts", &self.attempts())
+            .finish_non_exhaustive()
+    }
+}

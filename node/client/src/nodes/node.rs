@@ -1,0 +1,112 @@
+//! What a client knows of one node.
+
+use bruit_fetch::HttpServer;
+use bruit_wire::{Endpoint, lookup::Entrance};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::error::Error;
+
+/// One node of the mesh, or an address that leads to several.
+#[derive(Debug)]
+pub struct Node {
+    /// Whether the user has named it. It is then never dropped.
+    pub(super) is_seed: bool,
+    state: Mutex<State>,
+    /// Held while it is asked whether it lives. When that has last failed, and why.
+    pub(super) probing: tokio::sync::Mutex<Option<(Instant, Error)>>,
+}
+
+#[derive(Debug)]
+struct State {
+    server: HttpServer,
+    /// A mesh's certificate is often for the name of its service, and not for each node. This is the other name to try.
+    other_name: Option<String>,
+    tcp: Option<Endpoint>,
+    zone: String,
+    has_failed: bool,
+    heard: Instant,
+}
+
+impl Node {
+    pub(super) fn seed(server: HttpServer) -> std::sync::Arc<Self> {
+        Self::new(server, true, None).into()
+    }
+
+    /// A node that the one at `teller` has named. `None` if it cannot be reached in the same way.
+    pub(super) fn named(entrance: &Entrance, teller: &HttpServer) -> Option<Self> {
+        let port = if teller.secure { entrance.https_port } else { entrance.http_port };
+        let mut server =
+            HttpServer::plain(Endpoint::new(&entrance.host, port)?).certified_as(teller.certified_host());
+        server.secure = teller.secure;
+        let node = Self::new(server, false, Some(entrance.host.clone()));
+        node.describe(Endpoint::new(&entrance.host, entrance.tcp_port), &entrance.zone);
+        Some(node)
+    }
+
+    fn new(server: HttpServer, is_seed: bool, other_name: Option<String>) -> Self {
+        let state = State {
+            server,
+            other_name,
+            tcp: None,
+            zone: String::new(),
+            has_failed: false,
+            heard: Instant::now(),
+        };
+        Self { is_seed, state: state.into(), probing: Default::default() }
+    }
+
+    /// Where it takes HTTP.
+    pub fn server(&self) -> HttpServer {
+        self.state.lock().server.clone()
+    }
+
+    /// Note that something has come from it.
+    pub fn hear(&self) {
+        self.hear_since(Instant::now());
+    }
+
+    pub(crate) fn hear_since(&self, heard: Instant) {
+        let mut state = self.state.lock();
+        state.heard = state.heard.max(heard);
+    }
+
+    pub(super) fn heard(&self) -> Instant {
+        self.state.lock().heard
+    }
+
+    pub(super) fn describe(&self, tcp: Option<Endpoint>, zone: &str) {
+        let mut state = self.state.lock();
+        (state.tcp, state.zone) = (tcp, zone.to_owned());
+    }
+
+    pub(super) fn tcp_address(&self) -> Option<Endpoint> {
+        self.state.lock().tcp.clone()
+    }
+
+    pub(super) fn forget_tcp_address(&self) {
+        self.state.lock().tcp = None;
+    }
+
+    pub(super) fn is_in(&self, zone: &str) -> bool {
+        self.state.lock().zone == zone
+    }
+
+    /// Whether other nodes are preferred until it is ready again.
+    pub fn has_failed(&self) -> bool {
+        self.state.lock().has_failed
+    }
+
+    /// Return what held before.
+    pub(super) fn set_failed(&self, has_failed: bool) -> bool {
+        std::mem::replace(&mut self.state.lock().has_failed, has_failed)
+    }
+
+    pub(super) fn try_other_name(&self) {
+        let mut state = self.state.lock();
+        if let Some(name) = state.other_name.take() {
+            state.other_name = Some(state.server.certified_host().to_owned());
+            state.server = state.server.clone().certified_as(&name);
+        }
+    }
+}

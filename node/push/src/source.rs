@@ -1,0 +1,156 @@
+//! Where pushers get their messages: from this node, or in a sidecar from the nodes of its mesh.
+
+use std::{sync::Arc, time::Duration};
+
+use bruit_broker::{Backoff, Broker};
+use bruit_cluster::MeshHandle;
+use bruit_env::BoxFut;
+use bruit_pull::{Answer, Fate, Leased, Outcome, Pull, Pulls, Queue, Receipt, Via};
+use bruit_wire::{ChannelName, TopicName};
+
+/// A lease is this much longer than its request may take, in ms, so that the answer still counts.
+pub(crate) const LEASE_MARGIN: u32 = 5_000;
+
+/// What pushing needs of a mesh.
+pub trait Source: Send + Sync + 'static {
+    /// Take messages of a channel, and create it if it is missing. Safe to cancel. The error is for the log.
+    fn pull<'a>(&'a self, queue: &'a Queue, wanted: Wanted) -> BoxFut<'a, Result<Pulled, String>>;
+
+    /// Answer for messages. `error` is kept beside those that become dead letters. Return those for which that has to be repeated.
+    fn answer<'a>(
+        &'a self,
+        queue: &'a Queue,
+        receipts: &'a [Receipt],
+        outcome: Outcome,
+        error: Option<&'a str>,
+    ) -> BoxFut<'a, Vec<Receipt>>;
+
+    /// Whether a message is still this consumer's.
+    fn holds(&self, queue: &Queue, receipt: &Receipt) -> bool;
+
+    fn terms(&self, queue: &Queue) -> Terms;
+
+    /// Whether a topic exists.
+    fn knows<'a>(&'a self, topic: &'a TopicName) -> BoxFut<'a, bool>;
+
+    /// The topics in which some of the `channels` could be consumed, once they may differ from those with the number `seen`.
+    /// Return their number too.
+    fn topics<'a>(
+        &'a self,
+        channels: &'a [ChannelName],
+        seen: Option<u64>,
+    ) -> BoxFut<'a, (u64, Vec<TopicName>)>;
+
+    /// Note that the bytes which wait for applications have changed from one figure to another.
+    fn track_output(&self, _before: usize, _after: usize) {}
+}
+
+/// How many messages a pusher has room for, and how long it waits for the first.
+#[derive(Debug, Clone, Copy)]
+pub struct Wanted {
+    pub messages: u64,
+    pub wait: Duration,
+}
+
+#[derive(Debug, Default)]
+pub struct Pulled {
+    pub leased: Vec<Leased>,
+    /// How long the request for each may take, in ms.
+    pub time_limit: u32,
+}
+
+/// What the policies and limits say about a channel.
+#[derive(Debug, Clone, Copy)]
+pub struct Terms {
+    /// How long a request may take, in ms.
+    pub time_limit: u32,
+    pub backoff: Option<Backoff>,
+    /// `--max-req-timeout`.
+    pub longest_delay: Duration,
+}
+
+/// Roughly the most bytes in one pull.
+const PULL_BYTES: usize = 1 << 20;
+
+/// The node that the pushers run in.
+pub(crate) struct OwnNode {
+    pub(crate) broker: Arc<Broker>,
+    pub(crate) mesh: MeshHandle,
+    pub(crate) pulls: Arc<Pulls>,
+    pub(crate) longest_delay: Duration,
+}
+
+impl Source for OwnNode {
+    fn pull<'a>(
+        &'a self,
+        queue: &'a Queue,
+        Wanted { messages, wait }: Wanted,
+    ) -> BoxFut<'a, Result<Pulled, String>> {
+        Box::pin(async move {
+            let time_limit = self.pulls.lease(queue);
+            let pull = Pull {
+                messages,
+                bytes: PULL_BYTES,
+                wait,
+                lease: time_limit + LEASE_MARGIN,
+                whole_keys: false,
+            };
+            let leased = self.pulls.pull(queue, Via::Push, pull).await.map_err(|why| why.to_string())?;
+            Ok(Pulled { leased, time_limit })
+        })
+    }
+
+    fn answer<'a>(
+        &'a self,
+        queue: &'a Queue,
+        receipts: &'a [Receipt],
+        outcome: Outcome,
+        error: Option<&'a str>,
+    ) -> BoxFut<'a, Vec<Receipt>> {
+        Box::pin(async move {
+            let fates = self.pulls.answer(Answer::new(queue, Via::Push, outcome), receipts).await.fates;
+            let with_fates = || receipts.iter().zip(&fates);
+            if let Some(error) = error {
+                for (receipt, _) in with_fates().filter(|(_, fate)| **fate == Fate::Done) {
+                    self.pulls.errors.record(
+                        queue,
+                        receipt,
+                        matches!(outcome, Outcome::Reject { .. }),
+                        error,
+                    );
+                }
+            }
+            with_fates().filter(|(_, fate)| !fate.is_final()).map(|(receipt, _)| *receipt).collect()
+        })
+    }
+
+    fn holds(&self, queue: &Queue, receipt: &Receipt) -> bool {
+        self.pulls.holds(queue, Via::Push, receipt)
+    }
+
+    fn terms(&self, queue: &Queue) -> Terms {
+        let backoff = self.broker.policies().backoff(queue.topic.as_str(), queue.channel.as_str());
+        Terms { time_limit: self.pulls.lease(queue), backoff, longest_delay: self.longest_delay }
+    }
+
+    fn knows<'a>(&'a self, topic: &'a TopicName) -> BoxFut<'a, bool> {
+        Box::pin(async move {
+            self.broker.topic(topic.as_str()).is_some()
+                || self.mesh.current_view().await.knows(topic.as_str())
+        })
+    }
+
+    fn topics<'a>(&'a self, _: &'a [ChannelName], seen: Option<u64>) -> BoxFut<'a, (u64, Vec<TopicName>)> {
+        Box::pin(async move {
+            if let Some(seen) = seen {
+                self.mesh.view_after(seen).await;
+            }
+            // Read the count before the view, so that no newer view is missed.
+            (self.mesh.views_shown(), self.mesh.view().topics())
+        })
+    }
+
+    fn track_output(&self, before: usize, after: usize) {
+        self.broker.track_output(before, after);
+    }
+}

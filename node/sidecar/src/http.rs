@@ -1,0 +1,232 @@
+//! HTTP: passes on what applications ask of a node, and answers probes and lookups itself.
+//!
+//! A request is read whole, since it may have to be sent to a second node.
+
+use std::{
+    net::IpAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+};
+
+use axum::{
+    body::Body,
+    extract::Request,
+    response::{IntoResponse, Response},
+};
+use bruit_client::nodes::Nodes;
+use bruit_config::{BRUIT_VERSION, Limits, NSQ_VERSION};
+use bruit_env::BoxFut;
+use bruit_http::{
+    body::{Bodies, Received},
+    reply::{self, Answer, ApiError},
+    sidecar,
+};
+use bytes::Bytes;
+use http::{
+    HeaderMap, HeaderValue, Method, StatusCode,
+    header::{AUTHORIZATION, HOST, ORIGIN},
+    request::Parts,
+};
+use serde_json::json;
+
+use crate::{OUTPUT_MAX, Settings, presence::Presence};
+
+/// The POSTs that are passed on beside SQS's. None does harm if a node gets it twice, apart from a repeated message.
+const PASSED: [&str; 10] = [
+    "/pub",
+    "/mpub",
+    "/publish",
+    "/pull",
+    "/ack",
+    "/nack",
+    "/extend",
+    "/read",
+    "/topic/create",
+    "/channel/create",
+];
+/// Headers that are about one connection.
+const OF_CONNECTION: [&str; 7] =
+    ["connection", "keep-alive", "proxy-connection", "te", "transfer-encoding", "upgrade", "expect"];
+/// Most bytes in the bodies of all requests.
+const BODIES_MAX: usize = 64 << 20;
+
+pub(crate) struct Front {
+    nodes: Nodes,
+    presence: Arc<Presence>,
+    settings: Settings,
+    /// For NSQ's protocol and for HTTP.
+    ports: [u16; 2],
+    bodies: Bodies,
+    /// Bytes of answers that applications have yet to read.
+    unread: Arc<AtomicUsize>,
+}
+
+/// A body that counts against its budget for as long as any part of it lives.
+struct Sent(Received);
+struct Unread(Bytes, Arc<AtomicUsize>);
+
+impl Front {
+    pub(crate) fn new(settings: &Settings, nodes: &Nodes, presence: Arc<Presence>, ports: [u16; 2]) -> Self {
+        let limits =
+            Limits { max_http_bodies: BODIES_MAX, max_body_size: settings.body_max, ..Limits::default() };
+        Self {
+            nodes: nodes.clone(),
+            presence,
+            settings: settings.clone(),
+            ports,
+            bodies: Bodies::new(&limits),
+            unread: Arc::default(),
+        }
+    }
+
+    pub(crate) fn answer(self: Arc<Self>, request: Request) -> BoxFut<'static, Response> {
+        Box::pin(async move { self.route(request).await.into_response() })
+    }
+
+    async fn route(&self, request: Request) -> Answer {
+        let (request, body) = request.into_parts();
+        let (method, path) = (&request.method, request.uri.path());
+        match path {
+            "/ping" => return Ok(reply::bare_text(StatusCode::OK, "OK")),
+            // A restart would mend nothing.
+            "/health/live" => return Ok(self.health(false)),
+            "/health/ready" | "/health/startup" => return Ok(self.health(true)),
+            _ => self.refuse_pages(&request)?,
+        }
+        match (method, path) {
+            (&Method::GET, "/info") => Ok(reply::json(&self.describe(&request))),
+            // Any node brings the messages of all, so the one producer of every topic is this sidecar.
+            (&Method::GET, "/lookup") => {
+                Ok(reply::json(&json!({ "channels": [], "producers": [self.describe(&request)] })))
+            }
+            (&Method::POST, _) if PASSED.contains(&path) => self.pass_on(request, body).await,
+            _ if is_for_sqs(&request) => self.pass_on(request, body).await,
+            _ => Err(ApiError::absent("NOT_FOUND").because(format!(
+                "a sidecar takes SQS's requests, and a POST to {}: ask a node for the rest",
+                PASSED.join(", ")
+            ))),
+        }
+    }
+
+    fn health(&self, needs_node: bool) -> Response {
+        let trouble = self.presence.trouble().filter(|_| needs_node);
+        let status = if trouble.is_some() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
+        let reasons = Vec::from_iter(trouble.map(|it| json!({ "code": it.code, "message": it.message })));
+        (status, reply::json(&json!({ "ok": reasons.is_empty(), "reasons": reasons }))).into_response()
+    }
+
+    /// Any site can have a browser on this host send requests here, and each would get the token.
+    fn refuse_pages(&self, request: &Parts) -> Result<(), ApiError> {
+        let why = if request.headers.contains_key(ORIGIN) || request.headers.contains_key("sec-fetch-site") {
+            "a sidecar takes no requests from web pages"
+        } else if !self.settings.is_remote && !host_of(request).is_none_or(is_local) {
+            // A site may let its own name lead to loopback.
+            "write 127.0.0.1 or localhost as the sidecar's host"
+        } else {
+            return Ok(());
+        };
+        Err(ApiError::new(StatusCode::FORBIDDEN, why))
+    }
+
+    /// The sidecar as nsqd's `/info` and nsqlookupd's `/lookup` would describe it.
+    fn describe(&self, request: &Parts) -> serde_json::Value {
+        json!({
+            "version": NSQ_VERSION,
+            "broadcast_address": host_of(request).unwrap_or("127.0.0.1"),
+            "hostname": self.settings.name,
+            "tcp_port": self.ports[0],
+            "http_port": self.ports[1],
+            "bruit_version": BRUIT_VERSION,
+        })
+    }
+
+    async fn pass_on(&self, mut request: Parts, body: Body) -> Answer {
+        let body = self.bodies.take(&request.headers, body, self.settings.body_max, "BODY_TOO_BIG").await?;
+        let takes_messages = matches!(request.uri.path(), "/pull" | "/read") || is_for_sqs(&request);
+        if takes_messages && self.unread.load(Relaxed) >= OUTPUT_MAX {
+            return Err(
+                ApiError::unavailable("TOO_BUSY").because("the application has yet to read large answers")
+            );
+        }
+
+        let mut passed = http::Request::new(Bytes::from_owner(Sent(body)));
+        *passed.headers_mut() = headers_for_node(&mut request);
+        *passed.uri_mut() = request.uri.path_and_query().cloned().map(Into::into).unwrap_or_default();
+        *passed.method_mut() = request.method;
+        let answer = self.nodes.ask(&passed).await;
+        if answer.as_ref().ok().is_none_or(|answer| answer.status() == StatusCode::UNAUTHORIZED) {
+            self.presence.doubted.notify_one();
+        }
+        let unserved =
+            |why| ApiError::sentence(StatusCode::SERVICE_UNAVAILABLE, format!("no node is in reach: {why}"));
+        let (mut head, body) = answer.map_err(unserved)?.into_parts();
+
+        OF_CONNECTION.iter().for_each(|name| drop(head.headers.remove(*name)));
+        self.unread.fetch_add(body.len(), Relaxed);
+        Ok(Response::from_parts(head, Bytes::from_owner(Unread(body, Arc::clone(&self.unread))).into()))
+    }
+}
+
+/// The application's headers, without its credentials. Of an SQS request, keep what the answer depends on.
+fn headers_for_node(request: &mut Parts) -> HeaderMap {
+    let is_for_sqs = is_for_sqs(request);
+    let mut headers = std::mem::take(&mut request.headers);
+    let (host, signature) = (headers.remove(HOST), headers.remove(AUTHORIZATION));
+    OF_CONNECTION.iter().chain(&["cookie", "content-length"]).for_each(|name| drop(headers.remove(*name)));
+    if is_for_sqs {
+        let scope = signature.as_ref().and_then(|it| it.to_str().ok()?.split_once("Credential="));
+        let region = scope.and_then(|(_, scope)| HeaderValue::try_from(scope.split('/').nth(2)?).ok());
+        headers.extend(
+            host.map(|host| (sidecar::HOST, host)).into_iter().chain(region.map(|it| (sidecar::REGION, it))),
+        );
+        // A node without tokens takes a GET only with some such header. A token replaces it.
+        headers.extend(signature.map(|_| (AUTHORIZATION, HeaderValue::from_static("Sidecar"))));
+    }
+    headers
+}
+
+/// SQS's requests go to the root, or to the URL of a queue, which begins with an account's number.
+fn is_for_sqs(request: &Parts) -> bool {
+    let first = request.uri.path().split('/').nth(1).unwrap_or_default();
+    // An image on any page makes a GET, but none with that header.
+    let is_of_program = request.method == Method::POST
+        || (request.method == Method::GET && request.headers.contains_key(AUTHORIZATION));
+    is_of_program && first.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// The host in a request's `Host`, without port and brackets.
+fn host_of(request: &Parts) -> Option<&str> {
+    let authority = request.headers.get(HOST)?.to_str().unwrap_or("?");
+    let has_port = |(_, port): &(&str, &str)| port.bytes().all(|byte| byte.is_ascii_digit());
+    Some(
+        authority
+            .rsplit_once(':')
+            .filter(has_port)
+            .map_or(authority, |(host, _)| host)
+            .trim_matches(['[', ']']),
+    )
+}
+
+fn is_local(host: &str) -> bool {
+    host.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok()
+}
+
+impl AsRef<[u8]> for Sent {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl AsRef<[u8]> for Unread {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Drop for Unread {
+    fn drop(&mut self) {
+        self.1.fetch_sub(self.0.len(), Relaxed);
+    }
+}

@@ -1,0 +1,99 @@
+//! `bruit sidecar`: what an application uses of a node, on loopback, by a process that is no member of the mesh.
+//!
+//! It has a token, and no secret, disk or gossip. [`nsq`] and [`http`] pass the application's requests on to whichever node
+//! [`Nodes`] chooses, [`source`] feeds the node's own code for pushing, and [`presence`] says whether all that can work.
+//!
+//! **Invariants:** a success is a node's success, since nothing is kept here. No right is checked here, so a changed sidecar gains
+//! nothing.
+
+mod http;
+mod nsq;
+mod presence;
+mod source;
+
+use std::{sync::Arc, time::Duration};
+
+use bruit_client::nodes::Nodes;
+use bruit_config::PushTarget;
+use bruit_env::{
+    Env, Listener,
+    exit::{self, Exit},
+};
+pub use bruit_http::listen::{Address, ListenError, listen};
+use bruit_http::serve::{Prelude, serve_with};
+use bruit_push::{Pushes, Setup};
+use tokio::{sync::oneshot, time::timeout};
+
+use self::{presence::Presence, source::Remote};
+
+/// Most connections of applications on each port, and most open pushes.
+pub const CONNECTIONS_MAX: u32 = 1_000;
+/// Most bytes of messages that applications have yet to read, for HTTP and for pushes each.
+pub const OUTPUT_MAX: usize = 64 << 20;
+/// How long the last answers may take to reach a node when the sidecar stops.
+const LAST_ANSWERS: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Clone)]
+pub struct Settings {
+    /// How it appears among the nodes' clients.
+    pub name: String,
+    pub push: Vec<PushTarget>,
+    /// Largest body of a request, in bytes.
+    pub body_max: usize,
+    /// Whether it listens beyond loopback, and so is reached by names that it cannot know.
+    pub is_remote: bool,
+}
+
+/// A sidecar that runs until it is stopped or dropped.
+pub struct Sidecar {
+    pushes: Arc<Pushes>,
+    served: oneshot::Receiver<()>,
+    exit: Exit,
+}
+
+impl Sidecar {
+    /// Serve NSQ's protocol on `tcp` and HTTP on `http`, and begin to push. This waits for no node.
+    pub fn start(
+        settings: &Settings,
+        env: &Env,
+        nodes: &Nodes,
+        tcp: Box<dyn Listener>,
+        http: Box<dyn Listener>,
+    ) -> Self {
+        let (exit, exiting) = exit::channel();
+        let presence = Arc::new(Presence::new(nodes, &settings.name));
+        env.spawn_until(&exiting, Arc::clone(&presence).keep());
+
+        let ports = [&tcp, &http].map(|listener| listener.local_addr().map_or(0, |address| address.port()));
+        let front = Arc::new(http::Front::new(settings, nodes, presence, ports));
+        let service = Arc::new(move |request| Arc::clone(&front).answer(request));
+        let served =
+            serve_with(http, Prelude::None, service, env.requests(), exiting.clone(), CONNECTIONS_MAX);
+        env.spawn_until(
+            &exiting,
+            nsq::serve(tcp, env.clone(), nodes.clone(), settings.name.clone(), exiting.clone()),
+        );
+
+        let setup =
+            Setup { targets: &settings.push, requests_max: CONNECTIONS_MAX as usize, unsent_max: OUTPUT_MAX };
+        let source = Remote::new(env, nodes);
+        if !settings.push.is_empty() {
+            env.spawn_until(&exiting, source.clone().extend_leases());
+        }
+        Self { pushes: Pushes::from_source(setup, env, Arc::new(source), &exiting), served, exit }
+    }
+
+    /// Wait up to `patience` for open pushes, and then briefly for open requests.
+    pub async fn stop(self, patience: Duration) {
+        // Everything else goes on meanwhile: a running job may publish its result.
+        let _ = timeout(patience.saturating_add(LAST_ANSWERS), self.pushes.stop(patience)).await;
+        self.exit.tell();
+        let _ = timeout(LAST_ANSWERS, self.served).await;
+    }
+}
+
+impl std::fmt::Debug for Sidecar {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Sidecar").finish_non_exhaustive()
+    }
+}

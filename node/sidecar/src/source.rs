@@ -1,0 +1,335 @@
+//! The messages that a sidecar pushes. It pulls them like any worker, so their receipts work at every node.
+//!
+//! Its leases are short, and it extends them for as long as it has a message. So what a killed sidecar had comes again within seconds,
+//! and nobody has to notice its death.
+//!
+//! **Invariant:** a message that was pulled reaches a pusher or is given back unseen, wherever the pusher stops waiting.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use bruit_broker::Backoff;
+use bruit_client::{Error, nodes::Nodes};
+use bruit_env::{BoxFut, Env};
+use bruit_fetch::escaped;
+use bruit_http::sidecar;
+use bruit_pull::{Leased, Outcome, Queue, Receipt, Settled};
+use bruit_push::{Pulled, Source, Terms, Wanted};
+use bruit_wire::{
+    ChannelName, MessageId, TopicName,
+    nsq::{Content, HeaderBlock, put_message_with_headers},
+};
+use bytes::{Bytes, BytesMut};
+use futures_util::future::join_all;
+use http::{Method, Request};
+use parking_lot::Mutex;
+use serde::{Deserialize, de::DeserializeOwned};
+use tokio::{sync::oneshot, time::sleep};
+
+/// The lease in ms, and how often it is extended. The difference is time enough to leave a node that has fallen silent.
+const LEASE: u32 = 7_000;
+const EXTEND_EVERY: Duration = Duration::from_millis(1_500);
+/// Most messages or receipts in one request.
+const BATCH_MAX: usize = 100;
+/// A pull that waits at all waits this long. A node answers it at once when it has a message.
+const WAIT: Duration = Duration::from_secs(5);
+/// How often the topics are listed for a pattern.
+const LIST_EVERY: Duration = Duration::from_secs(2);
+/// What a node of 0.2.0 is taken to mean, since it does not say.
+const USUAL_TERMS: sidecar::Terms = sidecar::Terms { lease: 60_000, backoff: None, longest_delay: 3_600_000 };
+
+#[derive(Clone)]
+pub(crate) struct Remote(Arc<Shared>);
+
+struct Shared {
+    env: Env,
+    nodes: Nodes,
+    channels: Mutex<BTreeMap<Queue, Channel>>,
+}
+
+struct Channel {
+    terms: sidecar::Terms,
+    /// The messages that have no answer yet.
+    held: BTreeSet<Receipt>,
+    is_extending: bool,
+}
+
+/// Messages on their way to a pusher. If they are dropped instead, they go back.
+struct Unclaimed {
+    remote: Remote,
+    queue: Queue,
+    leased: Vec<Leased>,
+}
+
+#[derive(Deserialize)]
+struct PullAnswer {
+    messages: Vec<Message>,
+    terms: Option<sidecar::Terms>,
+}
+
+#[derive(Deserialize)]
+struct Message {
+    id: String,
+    timestamp: i64,
+    #[serde(default)]
+    headers: BTreeMap<String, String>,
+    #[serde(default)]
+    headers_base64: BTreeMap<String, String>,
+    body: Option<String>,
+    body_base64: Option<String>,
+    receipt: String,
+}
+
+#[derive(Deserialize)]
+struct Topics {
+    topics: Vec<TopicName>,
+}
+
+/// Why a request has failed.
+struct Failure {
+    why: String,
+    /// Whether a node has refused it for good.
+    is_final: bool,
+}
+
+impl Remote {
+    pub(crate) fn new(env: &Env, nodes: &Nodes) -> Self {
+        Self(Arc::new(Shared { env: env.clone(), nodes: nodes.clone(), channels: Mutex::default() }))
+    }
+
+    /// Keep the leases of all messages that have no answer yet, for good. A channel whose owner is away holds up no other.
+    pub(crate) async fn extend_leases(self) {
+        loop {
+            sleep(EXTEND_EVERY).await;
+            for (queue, channel) in &mut *self.0.channels.lock() {
+                if !channel.held.is_empty() && !std::mem::replace(&mut channel.is_extending, true) {
+                    let extending =
+                        self.clone().extend(queue.clone(), Vec::from_iter(channel.held.iter().copied()));
+                    self.0.env.spawn.spawn(Box::pin(extending));
+                }
+            }
+        }
+    }
+
+    async fn extend(self, queue: Queue, receipts: Vec<Receipt>) {
+        let more = format!("&lease={LEASE}ms");
+        let answers = join_all(
+            receipts.chunks(BATCH_MAX).map(|receipts| self.settle(&queue, "/extend", receipts, &more)),
+        )
+        .await;
+        let expired = answers.into_iter().flatten().flat_map(|settled| settled.expired);
+        self.with_channel(&queue, |channel| {
+            channel.is_extending = false;
+            expired
+                .filter_map(|text| Receipt::parse(&text, &queue).ok())
+                .for_each(|receipt| _ = channel.held.remove(&receipt));
+        });
+    }
+
+    fn with_channel<T>(&self, queue: &Queue, action: impl FnOnce(&mut Channel) -> T) -> T {
+        let new = || Channel { terms: USUAL_TERMS, held: BTreeSet::new(), is_extending: false };
+        action(self.0.channels.lock().entry(queue.clone()).or_insert_with(new))
+    }
+
+    async fn ask<T: DeserializeOwned>(&self, method: Method, target: String) -> Result<T, Failure> {
+        let failed = |why: &dyn std::fmt::Display, is_final| Failure { why: why.to_string(), is_final };
+        let request =
+            Request::builder().method(method).uri(target).header(sidecar::PUSHES, "true").body(Bytes::new());
+        let answer = self
+            .0
+            .nodes
+            .ask(&request.map_err(|why| failed(&why, true))?)
+            .await
+            .map_err(|why| failed(&why, false))?;
+        if !answer.status().is_success() {
+            return Err(failed(&Error::of_answer(&answer), answer.status().is_client_error()));
+        }
+        serde_json::from_slice(answer.body()).map_err(|why| failed(&why, true))
+    }
+
+    async fn settle(
+        &self,
+        queue: &Queue,
+        path: &str,
+        receipts: &[Receipt],
+        more: &str,
+    ) -> Result<Settled, Failure> {
+        let receipts = Vec::from_iter(receipts.iter().map(|receipt| receipt.to_text(queue))).join(",");
+        self.ask(Method::POST, format!("{path}?{}&receipt={receipts}{more}", query(queue))).await
+    }
+
+    async fn fetch(self, queue: Queue, Wanted { messages, wait }: Wanted) -> Result<Unclaimed, String> {
+        let (count, wait) =
+            (messages.min(BATCH_MAX as u64), if wait.is_zero() { 0 } else { WAIT.as_millis() });
+        let target = format!("/pull?{}&n={count}&wait={wait}ms&lease={LEASE}ms", query(&queue));
+        let PullAnswer { messages, terms } =
+            self.ask(Method::POST, target).await.map_err(|failure| failure.why)?;
+        let leased = Vec::from_iter(messages.into_iter().filter_map(|message| message.leased(&queue)));
+        self.with_channel(&queue, |channel| {
+            channel.terms = terms.unwrap_or(channel.terms);
+            channel.held.extend(leased.iter().map(|it| it.receipt));
+        });
+        Ok(Unclaimed { remote: self, queue, leased })
+    }
+
+    /// The path and the further parameters of an answer. `None` if nothing has to be sent.
+    fn wording(
+        &self,
+        queue: &Queue,
+        outcome: Outcome,
+        error: Option<&str>,
+    ) -> Option<(&'static str, String)> {
+        let longest = self.with_channel(queue, |channel| channel.terms.longest_delay);
+        // Nodes keep 500 bytes of it.
+        let error = error
+            .map(|text| format!("&error={}", escaped(String::from_iter(text.chars().take(500)))))
+            .unwrap_or_default();
+        Some(match outcome {
+            Outcome::Finish => ("/ack", String::new()),
+            Outcome::Unseen => ("/nack", "&unseen=true".to_owned()),
+            Outcome::Requeue { delay } => ("/nack", format!("&delay={}ms{error}", delay.min(longest))),
+            Outcome::Reject { or_delay } => {
+                ("/nack", format!("&dead=true&delay={}ms{error}", or_delay.min(longest)))
+            }
+            Outcome::Extend { .. } => return None,
+        })
+    }
+
+    async fn list(&self, channel: &ChannelName) -> Result<Vec<TopicName>, Failure> {
+        let listed: Topics =
+            self.ask(Method::GET, format!("/topics?channel={}", escaped(channel.as_str()))).await?;
+        Ok(listed.topics)
+    }
+}
+
+impl Source for Remote {
+    fn pull<'a>(&'a self, queue: &'a Queue, wanted: Wanted) -> BoxFut<'a, Result<Pulled, String>> {
+        Box::pin(async move {
+            // In a task of its own: hanging up could cost the messages that are on their way an attempt.
+            let ((done, fetched), fetching) = (oneshot::channel(), self.clone().fetch(queue.clone(), wanted));
+            self.0.env.spawn.spawn(Box::pin(async move { drop(done.send(fetching.await)) }));
+            let mut unclaimed = fetched.await.map_err(|_| "the sidecar is stopping".to_owned())??;
+            Ok(Pulled {
+                leased: std::mem::take(&mut unclaimed.leased),
+                time_limit: self.terms(queue).time_limit,
+            })
+        })
+    }
+
+    fn answer<'a>(
+        &'a self,
+        queue: &'a Queue,
+        receipts: &'a [Receipt],
+        outcome: Outcome,
+        error: Option<&'a str>,
+    ) -> BoxFut<'a, Vec<Receipt>> {
+        Box::pin(async move {
+            let Some((path, more)) = self.wording(queue, outcome, error) else { return Vec::new() };
+            // From here on the lease runs out, so a message whose answer is given up comes again.
+            self.with_channel(queue, |channel| {
+                receipts.iter().for_each(|receipt| _ = channel.held.remove(receipt))
+            });
+            let mut left = Vec::new();
+            for receipts in receipts.chunks(BATCH_MAX) {
+                match self.settle(queue, path, receipts, &more).await {
+                    Ok(_) => {}
+                    Err(Failure { why, is_final: true }) => {
+                        tracing::debug!("an answer for {queue} is refused: {why}")
+                    }
+                    Err(_) => left.extend(receipts),
+                }
+            }
+            if !left.is_empty() {
+                sleep(EXTEND_EVERY).await;
+            }
+            left
+        })
+    }
+
+    fn holds(&self, queue: &Queue, receipt: &Receipt) -> bool {
+        self.with_channel(queue, |channel| channel.held.contains(receipt))
+    }
+
+    fn terms(&self, queue: &Queue) -> Terms {
+        let sidecar::Terms { lease, backoff, longest_delay } =
+            self.with_channel(queue, |channel| channel.terms);
+        let backoff = backoff.map(|(first, longest)| Backoff { first, longest });
+        Terms { time_limit: lease, backoff, longest_delay: Duration::from_millis(longest_delay) }
+    }
+
+    fn knows<'a>(&'a self, topic: &'a TopicName) -> BoxFut<'a, bool> {
+        Box::pin(async move {
+            let found = self.ask::<serde::de::IgnoredAny>(
+                Method::GET,
+                format!("/lookup?topic={}", escaped(topic.as_str())),
+            );
+            found.await.is_ok()
+        })
+    }
+
+    fn topics<'a>(
+        &'a self,
+        channels: &'a [ChannelName],
+        seen: Option<u64>,
+    ) -> BoxFut<'a, (u64, Vec<TopicName>)> {
+        Box::pin(async move {
+            let mut pause = seen.map(|_| LIST_EVERY).unwrap_or_default();
+            loop {
+                sleep(std::mem::replace(&mut pause, LIST_EVERY)).await;
+                // A list that could not be had says nothing about any topic.
+                match join_all(channels.iter().map(|channel| self.list(channel)))
+                    .await
+                    .into_iter()
+                    .collect::<Result<Vec<_>, _>>()
+                {
+                    Ok(lists) => return (0, lists.concat()),
+                    Err(Failure { why, .. }) => tracing::debug!("cannot list the topics to push: {why}"),
+                }
+            }
+        })
+    }
+}
+
+impl Drop for Unclaimed {
+    fn drop(&mut self) {
+        let receipts = Vec::from_iter(self.leased.iter().map(|leased| leased.receipt));
+        if !receipts.is_empty() {
+            let (remote, queue) = (self.remote.clone(), self.queue.clone());
+            self.remote.0.env.spawn.spawn(Box::pin(async move {
+                drop(remote.answer(&queue, &receipts, Outcome::Unseen, None).await)
+            }));
+        }
+    }
+}
+
+impl Message {
+    /// The message as a node stores it. `None` if it is malformed.
+    fn leased(self, queue: &Queue) -> Option<Leased> {
+        let receipt = Receipt::parse(&self.receipt, queue).ok()?;
+        let body =
+            self.body.map(String::into_bytes).or_else(|| BASE64_STANDARD.decode(self.body_base64?).ok())?;
+        let mut block = HeaderBlock::default();
+        self.headers.iter().for_each(|(name, value)| block.add_unchecked(name, value.as_bytes()));
+        for (name, value) in &self.headers_base64 {
+            block.add_unchecked(name, &BASE64_STANDARD.decode(value).ok()?);
+        }
+
+        let (id, mut frame) = (MessageId::from_hex(self.id.as_bytes().try_into().ok()?)?, BytesMut::new());
+        put_message_with_headers(
+            &mut frame,
+            self.timestamp,
+            receipt.attempts,
+            id,
+            Content { headers: block.headers(), body: &body },
+        );
+        Some(Leased { frame: frame.freeze(), receipt })
+    }
+}
+
+fn query(queue: &Queue) -> String {
+    format!("topic={}&channel={}", escaped(queue.topic.as_str()), escaped(queue.channel.as_str()))
+}

@@ -1,0 +1,440 @@
+//! Starts the parts of a node in order, and stops them.
+
+use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
+
+use bruit_access::auth::{Auth, AuthError, HttpGuard};
+use bruit_admin::http::{self, HttpState};
+use bruit_broker::{Broker, Location, Opening, Tasks};
+use bruit_clients::{Parts, ServerFacts};
+use bruit_cluster::{MeshError, MeshHandle, MeshReady, policies};
+use bruit_config::{Config, NSQ_VERSION, Ports, Role, TlsRequired};
+use bruit_env::{
+    BoxFut, Env, Listener,
+    exit::{self, Exit, Exiting},
+};
+use bruit_gossip::NodeId;
+use bruit_homes::Homes;
+use bruit_http::listen::{Address, ListenError, listen, listen_in_background};
+use bruit_journal::{OpenError, RecoveryReport};
+use bruit_layers::{TlsAcceptor, certificates::TlsError, follow_certificate};
+use bruit_lookupd::Registry;
+use bruit_monitor::{figures::Sources, health, statsd, watch::Watch};
+use bruit_replication::{
+    Replication,
+    drain::{self, Retiring},
+};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout, timeout_at},
+};
+
+use crate::{
+    data::{self, DataDirectory, DataError},
+    leaving::Deliveries,
+    nsqd_import,
+};
+
+/// How long connections may take to close when the node stops.
+const CLOSING: Duration = Duration::from_millis(100);
+/// How long HTTP requests in progress may then take to finish.
+const GRACE_PERIOD: Duration = Duration::from_secs(2);
+
+/// What a node reports once it serves.
+#[derive(Debug, Clone)]
+pub struct Ready {
+    /// Where clients connect; port 0 if the node accepts none.
+    pub tcp_address: SocketAddr,
+    /// Where HTTP is served, if at all.
+    pub http_address: Option<SocketAddr>,
+    /// Where HTTPS is served, if at all.
+    pub https_address: Option<SocketAddr>,
+    /// Where nsqlookupd's HTTP API is served on its own, if at all.
+    pub lookup_http_address: Option<SocketAddr>,
+    /// Where classic nsqds register, if at all.
+    pub registry_address: Option<SocketAddr>,
+    /// The node's permanent id.
+    pub node_id: NodeId,
+    /// How long the start took.
+    pub took: Duration,
+    /// What recovery found in the data directory.
+    pub recovery: RecoveryReport,
+    /// The node's addresses in the mesh, if it takes part.
+    pub mesh: Option<MeshReady>,
+    /// Whether there may be other nodes, which keep copies.
+    pub has_others: bool,
+}
+
+/// Why a node did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum RunError {
+    /// The data directory cannot be used.
+    #[error(transparent)]
+    Data(#[from] DataError),
+    /// The journal cannot be used.
+    #[error(transparent)]
+    Journal(#[from] OpenError),
+    /// The certificates for clients cannot be used.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    /// The settings of authorisation cannot be used.
+    #[error(transparent)]
+    Auth(#[from] AuthError),
+    /// The node cannot take part in the mesh.
+    #[error(transparent)]
+    Mesh(#[from] MeshError),
+    /// An address cannot be listened on.
+    #[error(transparent)]
+    Listen(#[from] ListenError),
+    /// The commit loop ended by itself, which only a bug causes. The node stops at once instead of running without
+    /// it; everything acknowledged is on disk.
+    #[error(
+        "the commit loop has ended unexpectedly; the log says why. Start the node again: nothing that was acknowledged is lost"
+    )]
+    CommitLoop,
+}
+
+/// Run a node until `shutdown` resolves, then stop gracefully: refuse new connections, close the open ones, and
+/// write what was received. `ready` is called once, when the node serves.
+///
+/// Polled on the data plane's runtime. Simulation and production call only this function.
+///
+/// # Errors
+/// The data directory or an address cannot be used, or a bug ended the commit loop.
+pub fn run<'a>(
+    config: Config,
+    env: Env,
+    shutdown: impl Future<Output = ()> + Send + 'a,
+    ready: impl FnOnce(&Ready) + Send + 'a,
+) -> BoxFut<'a, Result<(), RunError>> {
+    run_boxed(config, env, Box::pin(shutdown), Box::new(ready))
+}
+
+/// Neither generic nor `async`, or the node's tasks would be compiled again in every crate that runs one.
+#[inline(never)]
+fn run_boxed<'a>(
+    mut config: Config,
+    env: Env,
+    mut shutdown: BoxFut<'a, ()>,
+    ready: Box<dyn FnOnce(&Ready) + Send + 'a>,
+) -> BoxFut<'a, Result<(), RunError>> {
+    Box::pin(async move {
+        tokio::select! {
+            biased;
+            () = bruit_cluster::choose_address(&mut config, &env) => {}
+            () = &mut shutdown => return Ok(()),
+        }
+        let (mut node, says) = start(config, env).await?;
+        ready(&says);
+        let died = tokio::select! {
+            biased;
+            _ = &mut node.tasks.committed => true,
+            () = shutdown => false,
+            Ok(()) = &mut node.retired => false,
+        };
+        node.stop(died).await
+    })
+}
+
+/// A running node, with what is needed to stop it.
+struct Running {
+    deliveries: Deliveries,
+    homes: Arc<Homes>,
+    tasks: Tasks,
+    /// Resolve when the HTTP listeners have ended.
+    served: Vec<oneshot::Receiver<()>>,
+    /// Resolve when the tasks of the mesh have ended.
+    parted: [oneshot::Receiver<()>; 3],
+    exit: Exit,
+    /// Ends the mesh and replication, which the last publishes still need.
+    mesh_exit: Exit,
+    commit_exit: Exit,
+    data: DataDirectory,
+    /// Resolves once the node was asked to retire, and has nothing left that others lack.
+    retired: oneshot::Receiver<()>,
+    /// Answers other nodes while it is kept.
+    _peers: Arc<http::App>,
+}
+
+/// Assemble a node, starting with the parts that others depend on.
+async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunError> {
+    let began = Instant::now();
+    let data = data::open(&env, &config.data_path).await?;
+    let node_id = data.identity.id;
+    let ((exit, exiting), (mesh_exit, mesh_exiting)) = (exit::channel(), exit::channel());
+    let auth = Auth::open(&config.auth, config.tls.root_ca.as_deref(), &env, exiting.clone()).await?;
+    let (tcp, tcp_address) = listen_to_clients(&config, &env).await?;
+    let acceptor = TlsAcceptor::open(&config.tls, &env).await?;
+    let http = http::Listeners::bind(&config, &env, acceptor.as_ref()).await?;
+    let (http_address, https_address) = (http.http_address(), http.https_address());
+    let lookup_http_address = http.lookup_http_address();
+    let registry = listen_in_background(&env, config.classic.listen, "lookupd-listen-tcp").await?;
+    let unreadable = |error| DataError::Unusable { path: config.data_path.clone(), error };
+    let opening = broker_opening(&config, &env, &data).await.map_err(unreadable)?;
+    let (commit_exit, commit_exiting) = exit::channel();
+    let (broker, tasks, recovery) = Broker::open(opening, commit_exiting).await?;
+    nsqd_import::run(&env, &config.data_path, &broker).await?;
+    let joining = bruit_cluster::Opening {
+        config: &config,
+        env: &env,
+        identity: data.identity,
+        broker: &broker,
+        tcp: tcp_address,
+        http: http_address,
+        retired: stays_retired(&config, &env).await.map_err(unreadable)?,
+    };
+    let bruit_cluster::Started { handle: mesh, ready: mesh_ready, broadcast_addresses, ended: parted } =
+        bruit_cluster::start_after(joining, data.previous_generation, &mesh_exiting).await?;
+    drain::resume(&env, &config.data_path, &broker, &mesh).await.map_err(unreadable)?;
+    config.broadcast_addresses = broadcast_addresses;
+    let ports = Ports { tcp: tcp_address.port(), http: http_address.map_or(0, |address| address.port()) };
+    warn_of_open_http(&config, http_address.or(lookup_http_address), mesh_ready.as_ref());
+    // Before anybody can consume.
+    follow_policies(&config, &env, &broker, &mesh, &exiting).await;
+    let replication = Replication::start(&config, &env, &broker, &mesh, mesh_exiting).await;
+    let replication = replication.map_err(unreadable)?;
+    let has_others = mesh_ready.is_some() && (config.mesh.has_seeds() || !replication.is_alone());
+    let homes = Homes::start(&config.limits, &env, &broker, &mesh, &replication, &exiting);
+    let deliveries = Deliveries::start(&config, &env, &broker, &mesh, &replication, &exiting);
+    let lookups = bruit_lookupd::start(&config, &env, &broker, &mesh, ports, &exiting);
+    let config = Arc::new(config);
+    let figures = Sources {
+        started: env.wall.now(),
+        started_at: Instant::now(),
+        env: env.clone(),
+        watch: Watch::start(&env, &config, &broker, &mesh, &replication, &deliveries.pushes, exiting.clone()),
+        config,
+        broker: Arc::clone(&broker),
+        mesh: mesh.clone(),
+        relays: Arc::clone(&deliveries.relays),
+        pulls: Arc::clone(&deliveries.pulls),
+        replication,
+        homes: Arc::clone(&homes),
+        auth,
+    };
+    let retired = retire_on_request(&figures, &exiting);
+    let lookup_port = lookup_http_address.or(http_address).map_or(0, |address| address.port());
+    let registry_address = registry.and_then(|tcp| serve_registry(&figures, tcp, lookup_port, &exiting));
+    renew_certificate(&figures, acceptor.clone(), &exiting);
+    let facts = server_facts(&figures, acceptor);
+    health::supervise(&figures, &exiting);
+    statsd::start(&figures, ports.http, &exiting);
+    let (peers, served) = serve_http(http, HttpState::new(figures, lookups, ports), &exiting).await;
+    if let Some(tcp) = tcp {
+        let relays = Arc::clone(&deliveries.relays);
+        env.spawn.spawn(Box::pin(bruit_clients::serve(
+            tcp,
+            Parts { broker, relays, mesh, homes: Arc::clone(&homes) },
+            facts,
+            env.clone(),
+            exiting,
+        )));
+    }
+    let says = Ready {
+        tcp_address,
+        http_address,
+        https_address,
+        lookup_http_address,
+        registry_address,
+        node_id,
+        took: began.elapsed(),
+        recovery,
+        mesh: mesh_ready,
+        has_others,
+    };
+    let node = Running {
+        deliveries,
+        homes,
+        tasks,
+        served,
+        parted,
+        exit,
+        mesh_exit,
+        commit_exit,
+        data,
+        retired,
+        _peers: peers,
+    };
+    Ok((node, says))
+}
+
+/// Answer other nodes while the first result is kept. Once the node has heard of routes and homes, answer clients until it exits.
+async fn serve_http(
+    listeners: http::Listeners,
+    state: HttpState,
+    exiting: &Exiting,
+) -> (Arc<http::App>, Vec<oneshot::Receiver<()>>) {
+    let sqs = (state.config.role == Role::Node).then(|| bruit_sqs::start(&state, exiting));
+    let queues = Arc::clone(&state.as_ref().queues);
+    state
+        .env
+        .spawn_until(exiting, Arc::clone(&queues).move_dead_letters(Arc::new(bruit_queues::DeadTo(queues))));
+    let peers = http::answer_peers(&state, sqs.clone());
+
+    state.mesh.hear_policies().await;
+    (peers, listeners.serve(&state, sqs.as_ref(), exiting))
+}
+
+/// What the broker needs to open the data directory.
+async fn broker_opening(config: &Config, env: &Env, data: &DataDirectory) -> std::io::Result<Opening> {
+    Ok(Opening {
+        env: env.clone(),
+        dir: config.data_path.clone(),
+        node: data.identity.id.tag(),
+        limits: config.limits.clone(),
+        journal: config.journal.clone(),
+        latency: config.latency.clone(),
+        copies: config.copies.clone(),
+        numbering: bruit_replication::numbering(config, env, data.identity).await?,
+    })
+}
+
+impl Running {
+    /// Hand over what consumers have and stop whatever brings messages in, then the mesh, then the commit loop, so that everything received is written,
+    /// copied and answered. `died` means that the commit loop has already ended because of a bug.
+    async fn stop(self, died: bool) -> Result<(), RunError> {
+        let Self {
+            deliveries,
+            homes,
+            mut tasks,
+            served,
+            parted,
+            exit,
+            mesh_exit,
+            commit_exit,
+            data,
+            retired: _,
+            _peers,
+        } = self;
+        if !died {
+            homes.hand_over().await;
+        }
+        deliveries.stop(&exit).await;
+        let broker = deliveries.broker;
+        broker.close_clients();
+        let died = died
+            || tokio::select! {
+                biased;
+                _ = &mut tasks.committed => true,
+                () = drain::flush(&broker) => false,
+            };
+        homes.parted().await;
+        mesh_exit.tell();
+        // Closed connections put back their messages in flight, so the last checkpoint contains them. The commit
+        // loop still runs, so publishers get their answers first.
+        let _ = timeout(CLOSING, broker.drained()).await;
+        // Requests in progress get their answer, unless they take too long.
+        let grace = Instant::now() + GRACE_PERIOD;
+        for served in served {
+            let _ = timeout_at(grace, served).await;
+        }
+        if died {
+            commit_exit.tell();
+            return Err(RunError::CommitLoop);
+        }
+        // The mesh saves its names one last time, and needs a commit for that.
+        for task in parted {
+            let _ = task.await;
+        }
+        commit_exit.tell();
+        // An error means that the commit loop is gone: nothing more is written.
+        let ended = tasks.committed.await;
+        // On a slow disk, publishers whose messages are in the last batch are answered only now.
+        let _ = timeout(CLOSING, broker.drained()).await;
+        for helper in tasks.helpers {
+            // A helper that panicked has ended as well.
+            let _ = helper.await;
+        }
+        drop(data);
+        ended.map_err(|_| RunError::CommitLoop)
+    }
+}
+
+/// Apply the policies now, and again whenever they change.
+async fn follow_policies(
+    config: &Config,
+    env: &Env,
+    broker: &Arc<Broker>,
+    mesh: &MeshHandle,
+    exiting: &Exiting,
+) {
+    let followed = policies::apply(mesh, broker, &config.policies);
+    policies::warn_of_patterns(config, broker);
+    broker.recover_dedupe().await;
+    let (mesh, broker, own) = (mesh.clone(), Arc::clone(broker), config.policies.clone());
+    env.spawn_until(exiting, policies::follow(mesh, broker, own, followed));
+}
+
+/// Read the certificate for clients again whenever the node is told to.
+fn renew_certificate(node: &Sources, acceptor: Option<Arc<TlsAcceptor>>, exiting: &Exiting) {
+    let Some(acceptor) = acceptor else { return };
+    node.env.background.spawn(Box::pin(follow_certificate(
+        acceptor,
+        node.config.reload.clone(),
+        exiting.clone(),
+    )));
+}
+
+/// What clients are told, and what they may do.
+fn server_facts(node: &Sources, acceptor: Option<Arc<TlsAcceptor>>) -> Arc<ServerFacts> {
+    let Sources { config, env, auth, .. } = node;
+    Arc::new(ServerFacts {
+        limits: config.limits.clone(),
+        version: NSQ_VERSION,
+        location: Location { region: config.topology_region.clone(), zone: config.topology_zone.clone() },
+        auth: auth.clone(),
+        acceptor,
+        threads: env.client_threads.clone(),
+        tls_required: config.tls.required != TlsRequired::No,
+    })
+}
+
+/// Whether the node retired before this start, and is to stay out of the mesh.
+async fn stays_retired(config: &Config, env: &Env) -> std::io::Result<bool> {
+    if !config.remember_drain {
+        drain::forget(env, &config.data_path).await?;
+    }
+    drain::has_retired(env, &config.data_path).await
+}
+
+/// Have the node retire once it is asked to. The result tells that it has.
+fn retire_on_request(node: &Sources, exiting: &Exiting) -> oneshot::Receiver<()> {
+    let (done, retired) = oneshot::channel();
+    let Sources { config, env, broker, mesh, replication, .. } = node.clone();
+    let retiring = Retiring { env, broker, mesh, replication };
+    let (dir, asked) = (Arc::from(config.data_path.as_path()), config.retire.clone());
+    node.env.background.spawn(Box::pin(retiring.run(dir, asked, exiting.clone(), done)));
+    retired
+}
+
+/// NSQ's tools show no tokens, so none is asked for by default, also where it would be wise.
+fn warn_of_open_http(config: &Config, http: Option<SocketAddr>, mesh: Option<&MeshReady>) {
+    let is_open = config.auth.http == HttpGuard::Off && http.is_some_and(|http| !http.ip().is_loopback());
+    if let Some(http) = http.filter(|_| is_open && mesh.is_some_and(|mesh| mesh.sealed)) {
+        tracing::warn!(
+            "whoever reaches HTTP at {http} can pause, empty and delete queues in the whole mesh: give --http-auth and \
+             tokens (bruit help security), or bind --http-address to this host"
+        );
+    }
+}
+
+/// Listen for clients, if the node accepts any.
+async fn listen_to_clients(
+    config: &Config,
+    env: &Env,
+) -> Result<(Option<Box<dyn Listener>>, SocketAddr), RunError> {
+    let address = Address::either(config.sockets.tcp.clone(), config.tcp_address);
+    let tcp = match config.role {
+        Role::Node => Some(listen(env, address, "tcp").await?),
+        Role::Lookup => None,
+    };
+    let bound = tcp.as_ref().and_then(|listener| listener.local_addr().ok());
+    Ok((tcp, bound.unwrap_or(SocketAddr::new(config.tcp_address.ip(), 0))))
+}
+
+/// Let classic nsqds register at a listener, and return its address.
+fn serve_registry(node: &Sources, tcp: Box<dyn Listener>, http: u16, exit: &Exiting) -> Option<SocketAddr> {
+    let address = tcp.local_addr().ok();
+    let registry = Registry::new(&node.config, &node.env, &node.mesh, http, &*tcp);
+    node.env.spawn_until(exit, registry.serve(tcp, exit.clone()));
+    address
+}
