@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use crate::http_client::Url;
+use bruit_fetch::Url;
 
 /// Where to look up secrets, and what needs one.
 #[derive(Debug, Clone)]

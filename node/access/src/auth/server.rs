@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use super::{Asker, AuthConfig, AuthMethod, Undecided};
-use crate::http_client::{Bounds, HttpClient, NSQ_MEDIA_TYPE, RequestError, Url, escaped};
+use bruit_fetch::{Bounds, HttpClient, NSQ_MEDIA_TYPE, RequestError, Url, escaped};
 
 /// Maximum number of open questions, over all connections. Others wait for as long as an answer may take.
 const QUESTIONS_MAX: usize = 256;
