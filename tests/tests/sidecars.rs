@@ -218,6 +218,30 @@ fn a_long_push_keeps_its_message_until_the_sidecar_is_killed() {
     IS_OVER.store(true, SeqCst);
 }
 
+#[test]
+fn a_running_job_is_not_pushed_again_when_its_node_dies() {
+    static IS_OVER: AtomicBool = AtomicBool::new(false);
+    let app = App::start(|_| {
+        wait::until("the job is over", || IS_OVER.load(SeqCst));
+        status(200)
+    });
+    let mut mesh = copying(2, &Options::new());
+    let _sidecar = ready(beside(&mesh[0]).arg(format!("--push=t/c=http://{}/", app.address)));
+    mesh[1].http().post_ok("/pub?topic=t", "long");
+    app.wait_for(1);
+    mesh[0].kill();
+
+    let attempts = || {
+        mesh[1].http().get("/messages?topic=t&channel=c&state=in-flight").json()["messages"][0]["attempts"]
+            .clone()
+    };
+    wait::until("the sidecar has it again", || attempts() == 2);
+    wait::pause(wait::QUIET);
+    IS_OVER.store(true, SeqCst);
+    mesh[1].wait_until_done("t", "c");
+    assert_eq!(app.all("body"), ["long"]);
+}
+
 fn member_beside(mesh: &Mesh) -> Node {
     let member = Options::new().arg("--hold-copies=false").arg("--drain-on-stop").join(&mesh[0]).start();
     wait::until("it has a replica", || copies(&member)["holders"][0]["complete"] == true);

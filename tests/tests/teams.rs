@@ -120,6 +120,8 @@ fn a_team_changes_its_own_names_and_no_others() {
     ] {
         assert_eq!(tokens.map(|token| teams.status(token, request)), expected, "{request}");
     }
+    assert_eq!(teams.status("root", "POST /routes/add?source=shop.c&target=pay.a"), 200);
+    assert_eq!(teams.status("shop", "POST /routes/remove?source=shop.c&target=pay.a"), 403);
     let refusal = teams.ask("shop", "POST /topic/delete?topic=pay.a");
     assert_eq!(refusal.header("x-bruit-hint"), Some("the token lacks the permission manage for pay.a"));
 }
@@ -135,12 +137,14 @@ fn a_team_sees_its_own_names_and_no_others() {
         );
         assert_eq!(teams.status(team, &format!("POST /routes/add?source={team}.a&target={team}.b")), 200);
     }
+    assert_eq!(teams.status("root", "POST /routes/add?source=pay.a&target=shop.a"), 200);
     let page = "/ui/data?rows=5&sort=both&clients=1&activity=1&events=1";
     // An administrator's screen must not be reused for the team.
     wait::until("the page has the dead letters", || {
         teams.ask("root", &format!("GET {page}")).json()["letters"][1].is_object()
     });
-    for target in ["/topics", "/mesh/queues", "/policies", "/routes", page] {
+    for target in ["/topics", "/mesh/queues", "/policies", "/routes", "/routes?topic=shop.a", "/usage", page]
+    {
         let shown = teams.ask("shop", &format!("GET {target}")).text();
         assert!(shown.contains("shop.") && !shown.contains("pay."), "{target}: {shown}");
     }
@@ -166,6 +170,7 @@ fn a_team_redrives_its_dead_letters_with_the_commands() {
         let ended = run(words);
         assert_eq!(ended.code, Some(0), "{words}: {ended:?}");
     }
+    assert!(run("doctor").stderr.contains("the scope read"));
     assert!(run("topic pause pay.a").stderr.contains("lacks the permission manage for pay.a"));
 }
 

@@ -13,8 +13,6 @@ use bruit_env::{BoxFut, Conn, Env, Listener};
 use bruit_sidecar::{Settings, Sidecar};
 use tokio::sync::mpsc;
 
-use crate::link::pipe;
-
 /// The running sidecars, by the name of their client and the node that they were given.
 #[derive(Default)]
 pub(crate) struct Sidecars(BTreeMap<(String, usize), Pod>);
@@ -29,29 +27,32 @@ struct Pod {
 struct Door(mpsc::UnboundedReceiver<Conn>);
 
 impl Sidecars {
-    /// Connect a client to its sidecar. The first connection starts that, with the settings of `builder`.
+    /// Hand a client's connection to its sidecar. The first one starts that, with the settings of `builder`.
     pub(crate) fn connect(
         &mut self,
         env: &Env,
         (name, node): (&str, usize),
         is_http: bool,
         builder: Builder,
-    ) -> io::Result<Conn> {
+        conn: Conn,
+    ) -> io::Result<()> {
         let pod = match self.0.entry((name.to_owned(), node)) {
             Entry::Occupied(pod) => pod.into_mut(),
             Entry::Vacant(place) => place.insert(Pod::start(env, name, builder)?),
         };
-        let (near, far) = pipe();
-        pod.doors[usize::from(is_http)].send(far).map_err(|_| io::ErrorKind::ConnectionRefused)?;
-        Ok(near)
+        pod.doors[usize::from(is_http)].send(conn).map_err(|_| io::ErrorKind::ConnectionRefused.into())
     }
 }
 
 impl Pod {
     fn start(env: &Env, name: &str, builder: Builder) -> io::Result<Self> {
         let nodes = builder.start(env.clone()).map_err(io::Error::other)?;
-        let settings =
-            Settings { name: name.to_owned(), push: Vec::new(), body_max: usize::MAX >> 4, is_remote: true };
+        let settings = Settings {
+            name: name.to_owned(),
+            push: Vec::new(),
+            body_max: usize::MAX >> 4,
+            takes_any_host: true,
+        };
         let ((tcp, at_tcp), (http, at_http)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
         let sidecar = Sidecar::start(&settings, env, &nodes, Box::new(Door(at_tcp)), Box::new(Door(at_http)));
         Ok(Self { doors: [tcp, http], _sidecar: sidecar })

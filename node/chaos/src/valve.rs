@@ -74,7 +74,8 @@ impl Valve {
             return self.open(name, unread_max);
         }
         let builder = Self::client(board, *node, name);
-        board.sidecars.lock().connect(&board.env, (name, *node), *is_http, builder)
+        let (near, far) = pipe();
+        board.sidecars.lock().connect(&board.env, (name, *node), *is_http, builder, far).map(|()| near)
     }
 
     fn open(&self, name: &str, unread_max: usize) -> io::Result<Conn> {

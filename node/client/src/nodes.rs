@@ -273,7 +273,7 @@ impl Shared {
     fn note_failure(&self, node: &Node, why: Option<&Error>) {
         if !node.set_failed(true) {
             let server = node.server();
-            tracing::debug!(
+            tracing::info!(
                 "leaving the node at {server}: {}",
                 why.map_or("it is not ready".to_owned(), Error::to_string)
             );

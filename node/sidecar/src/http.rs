@@ -121,7 +121,7 @@ impl Front {
     fn refuse_pages(&self, request: &Parts) -> Result<(), ApiError> {
         let why = if request.headers.contains_key(ORIGIN) || request.headers.contains_key("sec-fetch-site") {
             "a sidecar takes no requests from web pages"
-        } else if !self.settings.is_remote && !host_of(request).is_none_or(is_local) {
+        } else if !self.settings.takes_any_host && !host_of(request).is_none_or(is_local) {
             // A site may let its own name lead to loopback.
             "write 127.0.0.1 or localhost as the sidecar's host"
         } else {

@@ -40,8 +40,8 @@ pub struct Settings {
     pub push: Vec<PushTarget>,
     /// Largest body of a request, in bytes.
     pub body_max: usize,
-    /// Whether it listens beyond loopback, and so is reached by names that it cannot know.
-    pub is_remote: bool,
+    /// Whether a request may name any `Host`. Beyond loopback it is reached by names that it cannot know.
+    pub takes_any_host: bool,
 }
 
 /// A sidecar that runs until it is stopped or dropped.

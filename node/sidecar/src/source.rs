@@ -3,6 +3,9 @@
 //! Its leases are short, and it extends them for as long as it has a message. So what a killed sidecar had comes again within seconds,
 //! and nobody has to notice its death.
 //!
+//! A node that crashes or freezes ends leases while their jobs run. If such a message comes back here, the running job gets the new
+//! receipt as well, and the application does not get the message twice.
+//!
 //! **Invariant:** a message that was pulled reaches a pusher or is given back unseen, wherever the pusher stops waiting.
 
 use std::{
@@ -16,6 +19,7 @@ use bruit_broker::Backoff;
 use bruit_client::{Error, nodes::Nodes};
 use bruit_env::{BoxFut, Env};
 use bruit_fetch::escaped;
+use bruit_gossip::NodeId;
 use bruit_http::sidecar;
 use bruit_pull::{Leased, Outcome, Queue, Receipt, Settled};
 use bruit_push::{Pulled, Source, Terms, Wanted};
@@ -54,8 +58,37 @@ struct Shared {
 struct Channel {
     terms: sidecar::Terms,
     /// The messages that have no answer yet.
-    held: BTreeSet<Receipt>,
+    held: BTreeMap<(NodeId, MessageId), Held>,
     is_extending: bool,
+}
+
+struct Held {
+    /// The receipt that its pusher has.
+    first: Receipt,
+    /// Those whose leases hold, as far as is known.
+    live: BTreeSet<Receipt>,
+}
+
+impl Channel {
+    /// Note a delivery, and return whether a pusher is to get it.
+    fn hold(&mut self, receipt: Receipt) -> bool {
+        let held =
+            self.held.entry(message_of(&receipt)).or_insert(Held { first: receipt, live: BTreeSet::new() });
+        held.live.insert(receipt);
+        held.first == receipt
+    }
+
+    /// Cease to extend a message's leases, and return all receipts that its answer has to name.
+    fn release(&mut self, receipt: &Receipt) -> BTreeSet<Receipt> {
+        let is_its = self.held.get(&message_of(receipt)).is_some_and(|held| held.first == *receipt);
+        let held = is_its.then(|| self.held.remove(&message_of(receipt))).flatten();
+        held.into_iter().flat_map(|held| held.live).chain([*receipt]).collect()
+    }
+}
+
+/// The same for all deliveries of a message.
+fn message_of(receipt: &Receipt) -> (NodeId, MessageId) {
+    (receipt.owner, receipt.owners_id())
 }
 
 /// Messages on their way to a pusher. If they are dropped instead, they go back.
@@ -107,8 +140,10 @@ impl Remote {
             sleep(EXTEND_EVERY).await;
             for (queue, channel) in &mut *self.0.channels.lock() {
                 if !channel.held.is_empty() && !std::mem::replace(&mut channel.is_extending, true) {
-                    let extending =
-                        self.clone().extend(queue.clone(), Vec::from_iter(channel.held.iter().copied()));
+                    let extending = self.clone().extend(
+                        queue.clone(),
+                        channel.held.values().flat_map(|it| &it.live).copied().collect(),
+                    );
                     self.0.env.spawn.spawn(Box::pin(extending));
                 }
             }
@@ -124,14 +159,14 @@ impl Remote {
         let expired = answers.into_iter().flatten().flat_map(|settled| settled.expired);
         self.with_channel(&queue, |channel| {
             channel.is_extending = false;
-            expired
-                .filter_map(|text| Receipt::parse(&text, &queue).ok())
-                .for_each(|receipt| _ = channel.held.remove(&receipt));
+            for receipt in expired.filter_map(|text| Receipt::parse(&text, &queue).ok()) {
+                channel.held.entry(message_of(&receipt)).and_modify(|held| _ = held.live.remove(&receipt));
+            }
         });
     }
 
     fn with_channel<T>(&self, queue: &Queue, action: impl FnOnce(&mut Channel) -> T) -> T {
-        let new = || Channel { terms: USUAL_TERMS, held: BTreeSet::new(), is_extending: false };
+        let new = || Channel { terms: USUAL_TERMS, held: BTreeMap::new(), is_extending: false };
         action(self.0.channels.lock().entry(queue.clone()).or_insert_with(new))
     }
 
@@ -168,10 +203,10 @@ impl Remote {
         let target = format!("/pull?{}&n={count}&wait={wait}ms&lease={LEASE}ms", query(&queue));
         let PullAnswer { messages, terms } =
             self.ask(Method::POST, target).await.map_err(|failure| failure.why)?;
-        let leased = Vec::from_iter(messages.into_iter().filter_map(|message| message.leased(&queue)));
+        let mut leased = Vec::from_iter(messages.into_iter().filter_map(|message| message.leased(&queue)));
         self.with_channel(&queue, |channel| {
             channel.terms = terms.unwrap_or(channel.terms);
-            channel.held.extend(leased.iter().map(|it| it.receipt));
+            leased.retain(|it| channel.hold(it.receipt));
         });
         Ok(Unclaimed { remote: self, queue, leased })
     }
@@ -230,8 +265,8 @@ impl Source for Remote {
         Box::pin(async move {
             let Some((path, more)) = self.wording(queue, outcome, error) else { return Vec::new() };
             // From here on the lease runs out, so a message whose answer is given up comes again.
-            self.with_channel(queue, |channel| {
-                receipts.iter().for_each(|receipt| _ = channel.held.remove(receipt))
+            let receipts = self.with_channel(queue, |channel| {
+                Vec::from_iter(receipts.iter().flat_map(|it| channel.release(it)))
             });
             let mut left = Vec::new();
             for receipts in receipts.chunks(BATCH_MAX) {
@@ -251,7 +286,9 @@ impl Source for Remote {
     }
 
     fn holds(&self, queue: &Queue, receipt: &Receipt) -> bool {
-        self.with_channel(queue, |channel| channel.held.contains(receipt))
+        self.with_channel(queue, |channel| {
+            channel.held.get(&message_of(receipt)).is_some_and(|held| !held.live.is_empty())
+        })
     }
 
     fn terms(&self, queue: &Queue) -> Terms {

@@ -190,7 +190,7 @@ fn bruit() -> Vec<Route> {
         get("/events", Read, events::events)
             .takes(&["from", "to", "zone", "contains"].map(text))
             .takes(&[number("n")]),
-        get("/usage", Read, usage::usage).or_own(Own::Part).takes(&[text("topic")]),
+        get("/usage", Read, usage::usage).or_own(Own::Listed).takes(&[text("topic")]),
         get("/policies", Read, policies::list).or_own(Own::Listed).takes(&[text("topic"), text("channel")]),
         get("/policies/losses", Screen, policies::losses)
             .or_own(Own::Pattern("pattern"))

@@ -6,6 +6,7 @@ use anyhow::Context;
 use bruit_client::{Builder, node_address, nodes::Nodes};
 use bruit_env::real;
 use bruit_fetch::HttpServer;
+use bruit_layers::certificates::client_config;
 use bruit_sidecar::{Address, Settings, Sidecar, listen};
 use bruit_wire::{Endpoint, parse_duration, parse_size};
 use clap::Args;
@@ -75,6 +76,17 @@ pub(crate) async fn run(args: &SidecarArgs) -> anyhow::Result<ExitCode> {
     let (settings, builder) = (args.settings().map_err(wrong)?, args.builder(&access).map_err(wrong)?);
     log::start(&bruit_node::LogControl::default())?;
     let mut signals = StopSignals::listen()?;
+    if access.trust.authorities.is_some() || access.trust.shown.is_some() {
+        client_config(&access.trust, &env).await?;
+    }
+    let is_far = |node: &&HttpServer| {
+        node.endpoint.path().is_none() && !["127.0.0.1", "::1", "localhost"].contains(&node.endpoint.host())
+    };
+    if let Some(node) = args.node.iter().find(is_far).filter(|node| !node.secure && access.token.is_some()) {
+        tracing::warn!(
+            "the token goes to {node} in clear text: write https://HOST:4152, unless a service mesh encrypts"
+        );
+    }
 
     let nodes = builder.start(env.clone()).map_err(|why| wrong(why.to_string()))?;
     let (tcp, http) = (
@@ -131,7 +143,7 @@ impl SidecarArgs {
             name: self.name.clone().unwrap_or_else(hostname),
             push: settings::push_targets(&self.push).map_err(|why| format!("--push: {why}"))?,
             body_max: usize::try_from(self.max_body_size).unwrap_or(usize::MAX),
-            is_remote: self.allow_remote,
+            takes_any_host: self.allow_remote || matches!(self.http_address, Address::Unix(_)),
         })
     }
 

@@ -126,6 +126,11 @@ pub(crate) async fn top(args: &TopArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn parse(document: &Value) -> anyhow::Result<Snapshot> {
+    // A team's part of the overview would look like a mesh in which nothing is wrong.
+    anyhow::ensure!(
+        document["who"]["team"] != true,
+        "the token lacks the scope read: it sees only its own topics, as in `bruit topics`"
+    );
     http::read(document, "describes its mesh")
 }
 

@@ -199,7 +199,8 @@ impl Snapshot {
         clients.retain(|row| !row.topic.is_empty() && is_shown(&row.topic));
         letters.retain(|row| is_shown(&row.topic));
         findings.retain(|it| matches!(&it.at[..], [place, topic, ..] if place != "mesh" && is_shown(topic)));
-        let bare = |NodeRow { id, host, state, zone, http, why, topic, .. }| NodeRow {
+        let bare = |NodeRow { id, host, state, zone, http, why, topic, copies, .. }| NodeRow {
+            copies,
             id,
             host,
             state,

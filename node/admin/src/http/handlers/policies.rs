@@ -218,16 +218,16 @@ fn withhold_bodies(call: &Call, pattern: &str, report: &mut Losses) {
     if call.state.is_open() || call.is_from_peer() || grant.is_some_and(|grant| grant.may(Scope::Admin)) {
         return;
     }
-    // Nodes sum over all topics that match, so it has to be a single one.
-    let topic = pattern.split('/').next().filter(|topic| !topic.contains('*'));
-    if let Some((topic, grant)) = topic.zip(grant).filter(|(topic, grant)| grant.may_consume(topic)) {
+    // Nodes sum over all topics that match, so it has to have the right to all of them.
+    let topic = topics_of(pattern);
+    if let Some(grant) = grant.filter(|grant| grant.may_consume(topic)) {
         report
             .filtered
             .retain(|lost| lost.value.channel.as_ref().is_some_and(|it| grant.may_subscribe(topic, it)));
         return;
     }
     if ["only", "order", "dedupe", "priority", "fair"].iter().any(|key| call.query.is("key", key)) {
-        let note = "the policy was not tried on messages: that takes the scope admin, or one topic that the token may consume";
+        let note = "the policy was not tried on messages: that takes the scope admin, or topics that the token may consume";
         report.notes.push(note.to_owned());
     }
     (report.only, report.keyed, report.filtered, report.filtered_more) = (None, None, Vec::new(), false);
@@ -329,11 +329,17 @@ async fn change(call: &Call, value: Option<String>) -> Answer {
 
 /// Set a policy, or unset it if there is no value.
 pub(super) async fn apply(call: &Call, (pattern, key): (&str, &str), value: Option<&str>) -> Answer {
-    if let Some(value) = value {
-        check_may_pass_on(
-            call,
-            &Policy { pattern: pattern.to_owned(), key: key.to_owned(), value: value.to_owned() },
-        )?;
+    // A team must not take away what an administrator has set up, and it could not put back.
+    let is_admin = call.grant().is_none_or(|grant| grant.may(Scope::Admin));
+    let before = call
+        .state
+        .mesh
+        .view()
+        .policies()
+        .find(|it| !is_admin && it.pattern == pattern && it.key == key)
+        .map(|it| it.value.clone());
+    for value in value.map(str::to_owned).into_iter().chain(before) {
+        check_may_pass_on(call, &Policy { pattern: pattern.to_owned(), key: key.to_owned(), value })?;
     }
     let is_forced = call.query.flag("force", false);
     let PolicyChange { is_saved, missing } =

@@ -76,10 +76,10 @@ pub(crate) async fn list(call: Call) -> Answer {
             topic.as_ref().is_none_or(|topic| route.leaves(topic) || route.target.as_str() == topic)
         })
         .filter(|(route, ..)| {
-            let is_its = |team: &Grant| {
-                team.manages_part_of(&route.source) || team.manages_part_of(route.target.as_str())
+            let leaves_its_own = |team: &Grant| {
+                team.manages_part_of(&route.source) || topic.as_ref().is_some_and(|it| route.leaves(it))
             };
-            topic.is_some() || team.as_deref().is_none_or(is_its)
+            team.as_deref().is_none_or(leaves_its_own)
         })
         .map(|(route, by, set_ms)| RouteRow { by, set_ms, ..RouteRow::of(route) });
     Ok(reply::json(&Routes { routes: routes.collect() }))
@@ -146,7 +146,12 @@ pub(crate) async fn explain(call: Call) -> Answer {
     let reached = reached.ok_or_else(|| {
         ApiError::invalid(format!("it would reach more than {TARGETS_MAX} topics, and be refused"))
     })?;
-    let topics = reached.into_iter().map(|it| ReachedRow {
+    // Where another team's topic leads is that team's business.
+    let team = call.team();
+    let is_shown = |route: &Route| {
+        team.as_ref().is_none_or(|team| route.leaves(topic.as_str()) || team.manages_part_of(&route.source))
+    };
+    let topics = reached.into_iter().filter(|it| it.by.is_none_or(is_shown)).map(|it| ReachedRow {
         stores: bruit_queues::stores(&state.broker, &state.mesh, &policies, it.topic),
         topic: it.topic.clone(),
         route: it.by.cloned().map(RouteRow::of),

@@ -62,6 +62,11 @@ pub(crate) async fn usage(call: Call) -> Answer {
         all.usage.extend(node.value.usage);
         all.replicas.extend(node.value.replicas);
     }
+    if let Some(team) = call.team() {
+        [&mut all.usage, &mut all.replicas]
+            .into_iter()
+            .for_each(|rows| rows.retain(|row| team.manages_part_of(&row.value.topic)));
+    }
     Ok(reply::json(&all))
 }
 

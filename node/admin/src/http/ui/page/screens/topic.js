@@ -36,7 +36,6 @@ function numbers(topic, data, state, set, tools) {
   const name = topic.topic
   const holders = data.nodes.filter((node) => node.topic)
   const size = topic.message_count > 0 ? topic.message_bytes / topic.message_count : 0
-  const own = mayAdminister(data)
   return [
     figures([
       { name: 'Published', value: rate(topic.published_per_s), note: `${bytes(topic.published_per_s * size)}/s` },
@@ -54,7 +53,7 @@ function numbers(topic, data, state, set, tools) {
       note: 'each gets every message',
       tools: [
         topic.channel_count > 20 && finder(state, set, 'Find a channel'),
-        button('New channel…', () => set({ dialog: creating(tools, name) }), own),
+        button('New channel…', () => set({ dialog: creating(tools, name) }), may(data)),
       ],
       id: (row) => row.channel,
       rows: topic.channels.toSorted((one, other) => other.depth - one.depth || (one.channel < other.channel ? -1 : 1)),
@@ -92,7 +91,7 @@ function numbers(topic, data, state, set, tools) {
         { name: 'Messages', number: true, small: true, cell: (row) => count(row.topic.message_count) },
         { name: 'Waiting', number: true, cell: (row) => count(row.topic.waiting) },
         { name: 'Copies at', small: true, cell: (row) => h('span.soft', row.topic.copied ? copies(row, data) : 'none') },
-        { name: h('span.hidden', 'Do'), number: true, small: true, cell: (row) => button('Hide…', () => set({ dialog: hiding(tools, name, row) }), { ...own, class: 'plain' }) },
+        { name: h('span.hidden', 'Do'), number: true, small: true, cell: (row) => button('Hide…', () => set({ dialog: hiding(tools, name, row) }), { ...mayAdminister(data), class: 'plain' }) },
       ],
     }),
     holding(data, set, tools, name),
