@@ -3,7 +3,7 @@
 use std::{collections::VecDeque, mem, sync::Arc, time::Duration};
 
 use bruit_wire::nsq::{
-    Command, Decoded, Decoder, Frame, FrameDecoder, FrameType, MAGIC_V2, MessageView, Phase, Rules,
+    Command, Content, Decoded, Decoder, Frame, FrameDecoder, FrameType, MAGIC_V2, MessageView, Phase, Rules,
 };
 
 use crate::{
@@ -46,6 +46,8 @@ pub(crate) struct NsqTap {
     awaited: VecDeque<Awaited>,
     /// Whether the client has asked for only a sample of the messages. Its channel drops the others.
     samples: bool,
+    /// Whether the client has asked for headers. Each body that it publishes then begins with a header block.
+    has_headers: bool,
     /// The subscribed `topic/channel`.
     queue: String,
 }
@@ -81,6 +83,7 @@ impl NsqTap {
             from_node,
             awaited,
             samples: false,
+            has_headers: false,
             queue,
         }
     }
@@ -100,6 +103,7 @@ impl NsqTap {
                 self.describe(|client| client.manner.heartbeat = heartbeat(body));
                 let asked: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
                 self.samples = asked["sample_rate"].as_u64() > Some(0);
+                self.has_headers = asked["headers"] == true;
                 self.awaited.push_back(Awaited::Other);
             }
             Command::Auth { .. } => self.awaited.push_back(Awaited::Other),
@@ -122,7 +126,11 @@ impl NsqTap {
         let sent = self.board.clock();
         let mut ledger = self.board.ledger.lock();
         let attempts = ledger.attempts_at(&self.board.plan, topic);
-        let bodies = bodies.into_iter().map(|body| attempts.add(body.into(), None, sent, defer)).collect();
+        let bodies = bodies.into_iter().map(|bytes| match Content::published(bytes) {
+            Ok(content) if self.has_headers => content.body,
+            _ => bytes,
+        });
+        let bodies = bodies.map(|body| attempts.add(body.into(), None, sent, defer)).collect();
         let publish = Publish { party: Arc::clone(&self.party), sent, answered: 0, defer, bodies };
         self.awaited.push_back(Awaited::Publish { topic: topic.to_owned(), publish });
     }
@@ -131,11 +139,12 @@ impl NsqTap {
         self.board.now.lock().clients.entry(self.connection).and_modify(change);
     }
 
-    fn frame(&mut self, frame: &Frame<'_>, now: u64) {
+    /// Follow `frame`, which was decoded from `bytes`.
+    fn frame(&mut self, frame: &Frame<'_>, bytes: &[u8], now: u64) {
         let mut ledger = self.board.ledger.lock();
         match frame.kind {
             FrameType::Message => {
-                if let Some(message) = MessageView::parse_payload(frame.body) {
+                if let Some(message) = MessageView::parse_frame(bytes) {
                     ledger.delivered(&self.queue, &message, &self.party, now);
                 }
             }
@@ -203,8 +212,9 @@ impl Tap for NsqTap {
         let (mut input, mut taken) = (mem::take(&mut self.from_node), 0);
         input.extend_from_slice(bytes);
         let now = self.board.clock();
-        while let Ok(Some((frame, length))) = FrameDecoder::new(SIZE_MAX).decode(&input[taken..]) {
-            self.frame(&frame, now);
+        let decoder = FrameDecoder::new(SIZE_MAX).with_headers();
+        while let Ok(Some((frame, length))) = decoder.decode(&input[taken..]) {
+            self.frame(&frame, &input[taken..taken + length], now);
             taken += length;
         }
         self.from_node = input.split_off(taken);

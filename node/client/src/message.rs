@@ -62,11 +62,10 @@ impl Message {
 
     /// Have it delivered at a time, up to the nodes' `--max-schedule` ahead. One in the past means now.
     pub fn at(mut self, time: SystemTime) -> Self {
-        // A node takes a small number for a mistake.
-        let since =
-            time.duration_since(UNIX_EPOCH).unwrap_or_default().max(Duration::from_secs(1_000_000_000));
-        self.extras.get_or_insert_default().schedule =
-            Some(format!("at={}.{:03}", since.as_secs(), since.subsec_millis()));
+        // A node tells a number's unit by its length, and milliseconds have 13 digits.
+        let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let ms = since.as_millis().clamp(1_000_000_000_000, 9_999_999_999_999);
+        self.extras.get_or_insert_default().schedule = Some(format!("at={ms}"));
         self
     }
 
