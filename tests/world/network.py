@@ -57,6 +57,21 @@ class Addresses(Network):
         self.plug(host, "10.77.0.1/24")
         self.assertEqual(node.address("gossip"), "10.77.0.1:4160")
 
+    def test_a_member_whose_address_changes_announces_the_new_one(self):
+        fixed, moving = self.host("fixed"), self.host("moving")
+        self.plug(fixed, "10.77.0.1/24")
+        self.plug(moving, "10.77.0.2/24")
+        self.member(fixed, "a")
+        node = self.member(moving, "b", "--join=10.77.0.1")
+        self.wait_for_copies(fixed, moving)
+        self.call(*moving, BRUIT, "pub", "orders", "before")
+
+        self.sh("ip address del 10.77.0.2/24 dev eth0; ip address add 10.77.0.3/24 dev eth0", moving)
+        node.says("listening on 10.77.0.3:4160")
+        until("the other node knows", lambda: "10.77.0.3" in self.sh("curl -s 127.0.0.1:4151/mesh/members", fixed))
+        self.wait_for_copies(fixed, moving)
+        self.assertIn("before", self.call(*fixed, BRUIT, "peek", "orders"))
+
     def test_the_defaults_work_with_ipv6_only(self):
         one, two = self.host("one"), self.host("two", "fd77::1 one")
         self.plug(one, "fd77::1/64")
