@@ -103,7 +103,7 @@ pub(crate) async fn write(mut call: Call) -> Answer {
     let missing =
         catalogue::change(&call, &name, policies, &format!("set the policies of the queue {name}: {listed}"))
             .await?;
-    call.reply_naming(missing, &Nothing {})
+    Ok(hinted(call.reply_naming(missing, &Nothing {})?, crate::settings::hint(&attributes)))
 }
 
 /// Fail if the settings name a dead-letter queue that cannot be one.

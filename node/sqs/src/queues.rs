@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bruit_broker::{Policies, Policy, dead_letter_channel};
 use bruit_cluster::ask::Missing;
 use bruit_gossip::Name;
+use bruit_http::reply::hinted;
 use bruit_queues::{Action, Asker};
 use serde::Serialize;
 use serde_json::json;
@@ -19,7 +20,7 @@ use crate::{
     name::{CHANNEL, FULL_NAME, QUEUE_NAME_MAX, QueueName},
     requests::{QueueRequest, required, within},
     sees::announce,
-    settings::{Settings, USUAL_RETENTION, channel_policy},
+    settings::{Settings, USUAL_RETENTION, channel_policy, hint},
     tags,
 };
 
@@ -79,7 +80,7 @@ pub(crate) async fn create(mut call: Call) -> Answer {
         missing.extend(call.api.queues().create(&part, &call.author()).await?);
     }
     announce(&call.api, &name, true, policies).await;
-    call.reply_naming(missing, &json!({ "QueueUrl": call.url_of(&name) }))
+    Ok(hinted(call.reply_naming(missing, &json!({ "QueueUrl": call.url_of(&name) }))?, hint(&attributes)))
 }
 
 /// The policies without which a queue is not what its name says, as far as it lacks them.
@@ -110,7 +111,8 @@ fn fifo_topic_policies(name: &QueueName) -> [Policy; 2] {
 
 /// Fail if a repeated CreateQueue gives an attribute that the queue does not have.
 fn check_same(before: &Settings, after: &Settings, name: &QueueName) -> Result<()> {
-    let [before, after] = [before, after].map(|settings| BTreeSet::from_iter(settings.attributes(name, "")));
+    let [before, after] =
+        [before, after].map(|settings| BTreeSet::from_iter(settings.in_effect().attributes(name, "")));
     let Some((attribute, _)) = before.symmetric_difference(&after).next() else { return Ok(()) };
     let why =
         format!("A queue already exists with the same name and a different value for attribute {attribute}");

@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use crate::{
     error::{Error, Kind, Result, quoted},
-    name::QueueName,
+    name::{ACCOUNT, QueueName},
     requests::Number,
 };
 
@@ -25,6 +25,9 @@ const RETENTION: RangeInclusive<u64> = 60..=1_209_600;
 pub(crate) const MESSAGE_MAX: usize = 1 << 20;
 const MESSAGE_SIZE: RangeInclusive<u64> = 1024..=MESSAGE_MAX as u64;
 const RECEIVES: RangeInclusive<i64> = 1..=1000;
+const USUAL_RECEIVES: i64 = 10;
+/// Longest beginning of an ARN that is kept.
+const ARN_START_MAX: usize = 64;
 const USUAL_VISIBILITY_MS: u32 = 30_000;
 pub(crate) const USUAL_RETENTION: u64 = 4 * 86_400;
 
@@ -42,9 +45,21 @@ pub(crate) struct Options {
     limits_per_group: bool,
 }
 
+/// Attributes that have no effect here. Terraform waits until it reads what it has set, so they are kept beside the [`Options`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct Echoed {
+    is_encrypted: bool,
+    /// The RedriveAllowPolicy `allowAll`, which holds for every queue anyway.
+    allows_all: bool,
+    key_reuse: Option<u64>,
+    /// The ARN of the dead-letter queue without its name, if that has another account than the node's own.
+    arn_start: Option<String>,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Settings {
     pub(crate) options: Options,
+    echoed: Echoed,
     lease_ms: u32,
     /// In seconds. `None` if messages never expire.
     pub(crate) retention: Option<u64>,
@@ -60,7 +75,7 @@ pub(crate) struct Redrive {
 impl Options {
     pub(crate) fn of(policies: &Policies, name: &QueueName) -> Self {
         let text = policies.text(name.topic(), name.channel(), OPTIONS).unwrap_or_default();
-        let value = |key: &str| text.split(' ').find_map(|word| word.strip_prefix(key)?.strip_prefix('='));
+        let value = |key| word(text, key);
         let number = |key, range: RangeInclusive<u64>| {
             value(key)?.parse().ok().filter(|number| range.contains(number))
         };
@@ -79,6 +94,46 @@ impl Options {
     pub(crate) fn visibility_ms(&self, policies: &Policies, name: &QueueName) -> u32 {
         if self.stays_visible { 0 } else { lease_ms(policies, name) }
     }
+}
+
+/// The value of `key` in a text such as `delay=0 wait=20`.
+fn word<'a>(text: &'a str, key: &str) -> Option<&'a str> {
+    text.split(' ').find_map(|word| word.strip_prefix(key)?.strip_prefix('='))
+}
+
+impl Echoed {
+    fn of(text: &str) -> Self {
+        Self {
+            is_encrypted: word(text, "sse").is_some(),
+            allows_all: word(text, "redrive-allow").is_some(),
+            key_reuse: word(text, "key-reuse").and_then(|seconds| seconds.parse().ok()),
+            arn_start: word(text, "redrive-arn").map(str::to_owned),
+        }
+    }
+}
+
+/// The words that follow those of the [`Options`].
+impl fmt::Display for Echoed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let words = [
+            self.is_encrypted.then(|| "sse=said".to_owned()),
+            self.allows_all.then(|| "redrive-allow=all".to_owned()),
+            self.key_reuse.map(|seconds| format!("key-reuse={seconds}")),
+            self.arn_start.as_ref().map(|start| format!("redrive-arn={start}")),
+        ];
+        words.iter().flatten().try_for_each(|word| write!(f, " {word}"))
+    }
+}
+
+/// What the answer to a change says about its `attributes`.
+pub(crate) fn hint(attributes: &[(String, String)]) -> Option<String> {
+    let is_it = |(name, value): &(String, String)| {
+        name == "SqsManagedSseEnabled" && value.eq_ignore_ascii_case("true")
+    };
+    attributes
+        .iter()
+        .any(is_it)
+        .then(|| "SqsManagedSseEnabled reads back as set, but encrypts nothing: encrypt the disk".to_owned())
 }
 
 fn lease_ms(policies: &Policies, name: &QueueName) -> u32 {
@@ -107,25 +162,29 @@ impl Redrive {
         Some(Self { target, max_receives: policies.max_attempts(topic, channel).attempts })
     }
 
-    fn parse(text: &str) -> Result<Self> {
+    /// Also return how the ARN begins, unless it has the account of all queues here.
+    fn parse(text: &str) -> Result<(Self, Option<String>)> {
         #[derive(Deserialize)]
         #[serde(rename_all = "camelCase")]
         struct Written {
             dead_letter_target_arn: String,
-            max_receive_count: Number,
+            max_receive_count: Option<Number>,
         }
         let invalid = |reason: &str| Error::invalid("RedrivePolicy", text, reason);
         let written: Written = serde_json::from_str(text)
             .map_err(|_| invalid("Write a JSON object with deadLetterTargetArn and maxReceiveCount"))?;
-        let Number(count) = written.max_receive_count;
+        let Number(count) = written.max_receive_count.unwrap_or(Number(USUAL_RECEIVES));
         if !RECEIVES.contains(&count) {
             return Err(invalid("maxReceiveCount must be between 1 and 1000"));
         }
         let target = QueueName::of_arn(&written.dead_letter_target_arn);
-        Ok(Self {
-            target: target.ok_or_else(|| invalid("deadLetterTargetArn is no ARN of a queue"))?,
-            max_receives: count as u16,
-        })
+        let target = target.ok_or_else(|| invalid("deadLetterTargetArn is no ARN of a queue"))?;
+        let start = written.dead_letter_target_arn.rsplit_once(':').map(|(start, _)| start).filter(|start| {
+            start.len() <= ARN_START_MAX
+                && !start.ends_with(ACCOUNT)
+                && start.bytes().all(|byte| byte.is_ascii_graphic())
+        });
+        Ok((Self { target, max_receives: count as u16 }, start.map(str::to_owned)))
     }
 }
 
@@ -134,6 +193,7 @@ impl Settings {
         let (topic, channel) = (name.topic(), name.channel());
         Self {
             options: Options::of(policies, name),
+            echoed: Echoed::of(policies.text(topic, channel, OPTIONS).unwrap_or_default()),
             lease_ms: lease_ms(policies, name),
             retention: policies.bounds(topic, channel).expire.map(|(age_ms, _)| age_ms / 1000),
             redrive: Redrive::of(policies, topic, channel),
@@ -152,13 +212,22 @@ impl Settings {
             ("DelaySeconds", options.delay.to_string()),
             ("ReceiveMessageWaitTimeSeconds", options.wait.to_string()),
             ("MaximumMessageSize", options.max_size.to_string()),
-            ("SqsManagedSseEnabled", false.to_string()),
+            ("SqsManagedSseEnabled", self.echoed.is_encrypted.to_string()),
             ("QueueArn", name.arn(region)),
         ];
         if let Some(Redrive { target, max_receives }) = &self.redrive {
-            let policy = serde_json::json!({ "deadLetterTargetArn": target.arn(region), "maxReceiveCount": max_receives });
+            let arn = self
+                .echoed
+                .arn_start
+                .as_ref()
+                .map_or_else(|| target.arn(region), |start| format!("{start}:{target}"));
+            let policy = serde_json::json!({ "deadLetterTargetArn": arn, "maxReceiveCount": max_receives });
             all.push(("RedrivePolicy", policy.to_string()));
         }
+        all.extend(self.echoed.allows_all.then(|| ("RedriveAllowPolicy", allow_all().to_string())));
+        all.extend(
+            self.echoed.key_reuse.map(|seconds| ("KmsDataKeyReusePeriodSeconds", seconds.to_string())),
+        );
         if name.is_fifo() {
             all.extend([
                 ("FifoQueue", true.to_string()),
@@ -174,6 +243,11 @@ impl Settings {
             ]);
         }
         all
+    }
+
+    /// These settings without what has no effect. A queue that an earlier release has made lacks that.
+    pub(crate) fn in_effect(&self) -> Self {
+        Self { echoed: Echoed::default(), ..self.clone() }
     }
 
     /// These settings with the attributes that a client gives.
@@ -209,7 +283,9 @@ impl Settings {
             "ReceiveMessageWaitTimeSeconds" => options.wait = number(WAIT)?,
             "MaximumMessageSize" => options.max_size = number(MESSAGE_SIZE)?,
             "RedrivePolicy" => {
-                self.redrive = (!value.is_empty()).then(|| Redrive::parse(value)).transpose()?
+                let (redrive, arn_start) =
+                    (!value.is_empty()).then(|| Redrive::parse(value)).transpose()?.unzip();
+                (self.redrive, self.echoed.arn_start) = (redrive, arn_start.flatten());
             }
             "FifoQueue" if is_second("false", "true")? && !is_fifo => {
                 return Err(Error::invalid("QueueName", name, "The name of a FIFO queue ends in .fifo"));
@@ -224,10 +300,15 @@ impl Settings {
             "FifoThroughputLimit" if is_fifo => {
                 options.limits_per_group = is_second("perQueue", "perMessageGroupId")?
             }
-            "SqsManagedSseEnabled" => drop(is_second("false", "true")?),
+            "SqsManagedSseEnabled" => self.echoed.is_encrypted = is_second("false", "true")?,
             // Tools send it unasked, and without a key it means nothing.
-            "KmsDataKeyReusePeriodSeconds" => {}
-            "KmsMasterKeyId" | "Policy" | "RedriveAllowPolicy" if value.is_empty() => {}
+            "KmsDataKeyReusePeriodSeconds" => self.echoed.key_reuse = value.parse().ok(),
+            "RedriveAllowPolicy"
+                if value.is_empty() || serde_json::from_str(value).ok() == Some(allow_all()) =>
+            {
+                self.echoed.allows_all = !value.is_empty();
+            }
+            "KmsMasterKeyId" | "Policy" if value.is_empty() => {}
             "KmsMasterKeyId" => {
                 return Err(
                     Kind::UnsupportedOperation.because("KMS is not offered: encrypt the disk instead.")
@@ -242,8 +323,8 @@ impl Settings {
     /// The policies that lead from the settings `before` to these. An empty value unsets one.
     pub(crate) fn policies(&self, before: &Self, name: &QueueName) -> Vec<Policy> {
         let mut changes = Vec::new();
-        if self.options != before.options {
-            changes.push((OPTIONS, self.options.to_string()));
+        if self.options != before.options || self.echoed != before.echoed {
+            changes.push((OPTIONS, format!("{}{}", self.options, self.echoed)));
         }
         if self.lease_ms != before.lease_ms {
             changes.push(("lease", span((self.lease_ms / 1000).into())));
@@ -259,6 +340,10 @@ impl Settings {
         }
         changes.into_iter().map(|(key, value)| channel_policy(name, key, value)).collect()
     }
+}
+
+fn allow_all() -> serde_json::Value {
+    serde_json::json!({ "redrivePermission": "allowAll" })
 }
 
 pub(crate) fn channel_policy(name: &QueueName, key: &str, value: String) -> Policy {
