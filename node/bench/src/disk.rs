@@ -3,7 +3,7 @@
 
 use std::{
     fs::{self, File, OpenOptions},
-    io,
+    io::{self, Write as _},
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
     process::ExitCode,
@@ -70,7 +70,7 @@ pub(super) fn run(args: &DiskArgs) -> Result<ExitCode> {
     let rows = rows?;
     if args.json {
         let report = serde_json::json!({ "bench": "disk", "rows": rows, "load_average": Platform::NATIVE.load_average() });
-        println!("{report}");
+        let _ = writeln!(io::stdout(), "{report}");
     } else {
         rows.iter().for_each(print);
     }
@@ -98,7 +98,10 @@ fn measure(args: &DiskArgs, path: &Path, platform: Platform) -> Result<Vec<Row>>
             preallocate().with_context(context)?;
             rows.push(write_all(args, "direct, preallocated", &file, batch)?);
         }
-        None => eprintln!("this file system takes no direct writes: only buffered ones were measured"),
+        None => drop(writeln!(
+            io::stderr(),
+            "this file system takes no direct writes: only buffered ones were measured"
+        )),
     }
     Ok(rows)
 }
@@ -154,13 +157,18 @@ fn write_all(args: &DiskArgs, mode: &'static str, file: &File, batch: usize) -> 
 
 fn print(row: &Row) {
     let sync = if Platform::NATIVE == Platform::Portable { "a sync" } else { "fdatasync" };
-    println!("disk: {}, {} B and {sync}, {} times", row.mode, row.batch_bytes, row.count);
+    let _ =
+        writeln!(io::stdout(), "disk: {}, {} B and {sync}, {} times", row.mode, row.batch_bytes, row.count);
     let messages = grouped(row.messages_per_second);
     let ops = grouped(row.ops_per_second);
-    println!("  rate        {ops} batches/s, {:.1} MB/s, {messages} messages/s", row.megabytes_per_second);
-    println!("  CPU         {:.1} µs a batch", row.cpu_us);
+    let _ = writeln!(
+        io::stdout(),
+        "  rate        {ops} batches/s, {:.1} MB/s, {messages} messages/s",
+        row.megabytes_per_second
+    );
+    let _ = writeln!(io::stdout(), "  CPU         {:.1} µs a batch", row.cpu_us);
     if let Some(latency) = row.latency {
-        println!("  latency     {latency}");
+        let _ = writeln!(io::stdout(), "  latency     {latency}");
     }
 }
 

@@ -4,7 +4,10 @@
 //! sockets and of the protocol, which no server can avoid.
 #![expect(clippy::disallowed_types, reason = "it is a server of its own, outside of the node and its seam")]
 
-use std::{io, process::ExitCode};
+use std::{
+    io::{self, Write as _},
+    process::ExitCode,
+};
 
 use anyhow::{Context, Result};
 use bruit_wire::nsq::{
@@ -40,12 +43,12 @@ pub(super) fn run(args: &NullArgs) -> Result<ExitCode> {
         let listener = TcpListener::bind(&args.listen)
             .await
             .with_context(|| format!("cannot listen on {}", args.listen))?;
-        eprintln!("TCP: listening on {}", listener.local_addr()?);
+        let _ = writeln!(io::stderr(), "TCP: listening on {}", listener.local_addr()?);
         loop {
             let (stream, _) = listener.accept().await.context("cannot accept connections")?;
             tokio::task::spawn_local(async move {
                 if let Err(error) = serve(stream).await {
-                    eprintln!("a connection ended: {error}");
+                    let _ = writeln!(io::stderr(), "a connection ended: {error}");
                 }
             });
         }

@@ -2,6 +2,7 @@
 
 use std::{
     fmt::{self, Display, Formatter},
+    io::{self, Write as _},
     process::ExitCode,
 };
 
@@ -109,9 +110,9 @@ impl Report {
     /// Never in practice: the report can always be written as JSON.
     pub(super) fn print(&self, json: bool) -> Result<ExitCode> {
         if json {
-            println!("{}", serde_json::to_string(self)?);
+            let _ = writeln!(io::stdout(), "{}", serde_json::to_string(self)?);
         } else {
-            print!("{self}");
+            let _ = write!(io::stdout(), "{self}");
         }
         Ok(if self.faults.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }

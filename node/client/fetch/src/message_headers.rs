@@ -34,7 +34,14 @@ pub fn from_http(request: &HeaderMap) -> Result<HeaderBlock, String> {
     for key in request.keys() {
         let (name, mut values) = (key.as_str(), request.get_all(key).iter().map(HeaderValue::as_bytes));
         if LISTS.contains(&name) {
-            add(name, &Vec::from_iter(values).join(&b','))?;
+            // Tabs may stand around the commas, and mean nothing.
+            let mut list = Vec::from_iter(values).join(&b',');
+            list.retain(|byte| *byte != b'\t');
+            add(name, &list)?;
+        } else if name == "traceparent" {
+            // A library and a proxy may each add one. If they differ, W3C has the trace begin anew.
+            let first = values.next().filter(|first| values.all(|other| other == *first));
+            first.map_or(Ok(()), |value| add(name, value))?;
         } else if let Some(name) = name.strip_prefix(BASE64_PREFIX) {
             let wrong = |_| format!("{key} is not base64: for text, write Bruit-Header-{name}");
             values.try_for_each(|value| add(name, &BASE64_STANDARD.decode(value).map_err(wrong)?))?;
@@ -66,7 +73,11 @@ pub fn to_http(headers: Headers<'_>, request: &mut HeaderMap) {
         };
         // A name from another node may be anything.
         if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), value) {
-            let _ = request.try_insert(name, value);
+            // SQS's attributes `Foo` and `foo` are two, and become two lines.
+            let _ = match name.as_str().starts_with(PREFIX) {
+                true => request.try_append(name, value).map(drop),
+                false => request.try_insert(name, value).map(drop),
+            };
         }
     }
 }
