@@ -29,6 +29,8 @@ pub enum Capability {
     Sorting = 9,
     /// It follows routes, and the policies `store` and `dead-to`.
     Routes = 10,
+    /// It selects messages by conditions, finds them, and cancels scheduled ones.
+    Search = 11,
 }
 
 /// A set of capabilities. It may contain some that this version does not know.
@@ -52,7 +54,8 @@ impl Capabilities {
         .with(Capability::Homes)
         .with(Capability::Throttles)
         .with(Capability::Sorting)
-        .with(Capability::Routes);
+        .with(Capability::Routes)
+        .with(Capability::Search);
     /// What this node announces. New capabilities are added here, and not above.
     pub const OWN: Self = Self::OF_0_3;
 

@@ -48,6 +48,22 @@ fn dead_letters_are_grouped_by_the_answer_and_a_group_is_redriven() {
 }
 
 #[test]
+fn dead_letters_do_not_count_as_finished() {
+    let node = Node::start();
+    let channel = || node.http().get("/ui/data?topic=t&channel=c").json()["topics"][0]["channels"][0].clone();
+    let mut seen = channel();
+    wait::until("deaths are measured", || {
+        node.client().publish("t", "x");
+        answer(&node, "/nack?dead=true", &[pull_one(&node, "")]);
+        wait::pause(std::time::Duration::from_millis(50));
+        seen = channel();
+        seen["died_per_s"].as_f64() > Some(0.0)
+    });
+    // One may be on its way to the dead letters just then.
+    assert!(seen["finished_per_s"].as_f64().map(|rate| 2.0 * rate) <= seen["died_per_s"].as_f64(), "{seen}");
+}
+
+#[test]
 fn texts_survive_a_crash_and_the_loss_of_their_node() {
     let mut mesh = copying(2, &Options::new());
     mesh[0].client().publish_all("t", &["a", "b"]);

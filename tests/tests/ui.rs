@@ -206,6 +206,17 @@ fn what_is_done_in_a_browser_is_done_on_all_nodes() {
 }
 
 #[test]
+fn a_bad_deploy_shows_on_the_page_and_an_order_is_found_there() {
+    if lacks(&[Need::Browser]) {
+        return;
+    }
+    let (mesh, mut browser) = (Mesh::start(2), program("bad_deploy.mjs"));
+    browser.args(mesh.iter().map(|node| node.http_address().to_string()));
+    let ended = run_in_steps(browser);
+    assert_eq!(ended.code, Some(0), "{}\n{}", ended.stderr, ended.stdout);
+}
+
+#[test]
 fn a_browser_signs_in_with_a_token() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     browse("enters", &[&guarded(&dir).start()]);

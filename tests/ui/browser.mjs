@@ -92,7 +92,7 @@ await step('looks', 'every screen is sound in both themes and on a phone', async
   const { node } = await (await fetch(`http://${nodes[0]}/ui/data`)).json()
   const queue = 'orders.paid/invoices'
   const of = { topics: ['orders.paid', queue], letters: ['ui.failed/mail'], mesh: [node] }
-  const screens = ['overview', 'topics', 'letters', 'clients', 'policies', 'mesh', 'activity'].flatMap((place) => [
+  const screens = ['overview', 'topics', 'find', 'letters', 'clients', 'policies', 'mesh', 'activity'].flatMap((place) => [
     place,
     ...(of[place] ?? []).map((names) => `${place}/${names}`),
   ])

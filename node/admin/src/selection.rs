@@ -1,10 +1,14 @@
-//! Which messages are meant, by time, id and text: the one reader for commands, HTTP and the web UI. Pure.
+//! Which messages are meant, by time, id, text and conditions: the one reader for commands, HTTP and the web UI. Pure.
+
+use std::sync::Arc;
 
 use bruit_access::http_client::escaped;
+use bruit_broker::{AND, Conditions};
 use bruit_wire::MessageId;
 use jiff::tz::TimeZone;
 
 use crate::time;
+pub use crate::time::ahead;
 
 /// A selection as it was typed. `None` means that the part was left out.
 #[derive(Debug, Clone, Default)]
@@ -17,6 +21,8 @@ pub struct SelectionInput {
     pub id: Option<String>,
     /// A text in the body.
     pub contains: Option<String>,
+    /// Conditions, written like the policy `only`.
+    pub only: Option<String>,
 }
 
 /// A filter on messages. Every part that is set must match.
@@ -30,21 +36,44 @@ pub struct Selection {
     pub ids: Option<Vec<MessageId>>,
     /// With this text in the body.
     pub contains: Option<String>,
+    /// With headers and a body that meet these conditions.
+    pub only: Option<Arc<Conditions>>,
 }
 
 impl SelectionInput {
+    /// Add what somebody has typed into a search: conditions, the id of a message or of a trace, or else a text.
+    ///
+    /// # Errors
+    /// It says which ids or which text are meant, and so does another part.
+    pub fn with_sought(mut self, text: &str) -> Result<Self, String> {
+        let text = text.trim();
+        let (name, part) = match as_conditions(text) {
+            Some(conditions) => {
+                self.only = Some(Vec::from_iter(self.only.into_iter().chain([conditions])).join(AND));
+                return Ok(self);
+            }
+            None if read_id(text).is_ok() => ("id", &mut self.id),
+            None => ("contains", &mut self.contains),
+        };
+        match part.replace(text.to_owned()) {
+            None => Ok(self),
+            Some(_) => Err(format!("{text:?} stands for {name}, which is given too: leave one of them out")),
+        }
+    }
+
     /// Parse the input relative to `now_ms`. Times without a zone are in `zone`.
     ///
     /// # Errors
     /// A part is empty or wrong. An unset variable of a script must not mean all messages.
     pub fn read(&self, now_ms: u64, zone: &TimeZone) -> Result<Selection, String> {
-        let Self { from, to, id, contains } = self;
+        let Self { from, to, id, contains, only } = self;
         let says_nothing = |text: &&String| text.trim_matches([',', ' ']).is_empty();
         for (name, empty) in [
             ("from", from.as_ref().filter(says_nothing)),
             ("to", to.as_ref().filter(says_nothing)),
             ("id", id.as_ref().filter(says_nothing)),
             ("contains", contains.as_ref().filter(|text| text.is_empty())),
+            ("only", only.as_ref().filter(says_nothing)),
         ] {
             if empty.is_some() {
                 return Err(format!("{name} is empty: say which messages are meant, or leave {name} out"));
@@ -62,7 +91,8 @@ impl SelectionInput {
         }
         let ids =
             id.as_ref().map(|ids| ids.split([',', ' ']).filter(|id| !id.is_empty()).map(read_id).collect());
-        Ok(Selection { from_ms, to_ms, ids: ids.transpose()?, contains: contains.clone() })
+        let only = only.as_deref().map(Conditions::typed).transpose()?.map(Arc::new);
+        Ok(Selection { from_ms, to_ms, ids: ids.transpose()?, contains: contains.clone(), only })
     }
 }
 
@@ -73,16 +103,23 @@ impl Selection {
         *self == Self::default()
     }
 
+    /// Whether nodes have to read messages to tell which are meant.
+    #[must_use]
+    pub const fn needs_content(&self) -> bool {
+        self.contains.is_some() || self.only.is_some()
+    }
+
     /// The parameters of a request to any node. Times are numbers, which mean the same everywhere.
     #[must_use]
     pub fn query(&self) -> String {
-        let Self { from_ms, to_ms, ids, contains } = self;
+        let Self { from_ms, to_ms, ids, contains, only } = self;
         let ids = ids.as_ref().map(|ids| ids.iter().map(MessageId::to_string).collect::<Vec<_>>().join(","));
         let parts = [
             ("from", from_ms.map(|ms| ms.to_string())),
             ("to", to_ms.map(|ms| ms.to_string())),
             ("id", ids),
             ("contains", contains.clone()),
+            ("only", only.as_ref().map(ToString::to_string)),
         ];
         let given = parts.into_iter().filter_map(|(name, value)| Some((name, value?)));
         given.map(|(name, value)| format!("&{name}={}", escaped(value))).collect()
@@ -100,6 +137,46 @@ impl Selection {
             (Some(from), Some(to)) => format!(" published from {} to {}", shown(from), shown(to)),
         }
     }
+}
+
+/// Whether a text begins like a condition, with the place of a key.
+pub(crate) fn is_condition(text: &str) -> bool {
+    [
+        "json:",
+        "header:",
+        "upto:",
+        "body = ",
+        "body ~ ",
+        "where json:",
+        "where header:",
+        "where upto:",
+        "where body = ",
+    ]
+    .iter()
+    .any(|key| text.starts_with(key))
+}
+
+/// The conditions that a search stands for, unless it is for an id or a plain text.
+fn as_conditions(text: &str) -> Option<String> {
+    let is_hex =
+        |part: &str, digits| part.len() == digits && part.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let parts = Vec::from_iter(text.trim_start_matches("Root=").split(['-', ';']));
+    match parts[..] {
+        _ if is_condition(text) => return Some(text.to_owned()),
+        // W3C's trace id, alone or in a `traceparent`.
+        [id] | [_, id, _, _] if is_hex(id, 32) => {
+            return Some(format!("header:traceparent ~ *-{}-*", id.to_ascii_lowercase()));
+        }
+        // That of Amazon's X-Ray.
+        ["1", time, id, ..] if is_hex(time, 8) && is_hex(id, 24) => {
+            return Some(format!("header:aws.trace ~ *1-{time}-{id}*"));
+        }
+        _ => {}
+    }
+    // `address.city = Lyon`, as the live tail takes it.
+    let (name, value) = text.split_once(" = ")?;
+    let is_name = name.chars().all(|c| c.is_alphanumeric() || "._-".contains(c));
+    is_name.then(|| format!("json:/{} = {value}", name.replace('.', "/")))
 }
 
 fn read_id(text: &str) -> Result<MessageId, String> {
@@ -186,6 +263,33 @@ mod tests {
             forms.extend([text("%A %H:%M"), text("%a %-H:%M")]);
         }
         forms
+    }
+
+    #[test]
+    fn a_search_is_for_conditions_an_id_a_trace_or_a_text() {
+        let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
+        let of_trace = format!("&only={}", escaped(format!("header:traceparent ~ *-{trace}-*")));
+        let only = |text: &str| format!("&only={}", escaped(text));
+        for (typed, query) in [
+            ("json:/id=4711", only("json:/id = 4711")),
+            ("address.city = Lyon", only("json:/address/city = Lyon")),
+            (&trace.to_uppercase(), of_trace.clone()),
+            (&format!("00-{trace}-00f067aa0ba902b7-01"), of_trace),
+            (
+                "Root=1-65000000-0123456789abcdef01234567;Sampled=1",
+                only("header:aws.trace ~ *1-65000000-0123456789abcdef01234567*"),
+            ),
+            (" 2A9B000000000001 ", "&id=2a9b000000000001".to_owned()),
+            ("4711", "&contains=4711".to_owned()),
+        ] {
+            let read = SelectionInput::default().with_sought(typed).unwrap().read(0, &TimeZone::UTC);
+            assert_eq!(read.unwrap().query(), query, "{typed}");
+        }
+        assert!(
+            SelectionInput { contains: Some("a".into()), ..SelectionInput::default() }
+                .with_sought("b")
+                .is_err()
+        );
     }
 
     proptest! {

@@ -43,6 +43,7 @@ pub(crate) fn parse(text: &str, now_ms: u64, zone: &TimeZone) -> Result<ParsedTi
         "now" => Some(fixed(now_ms)),
         "" => None,
         _ if is_digits(text) => of_digits(text, zone),
+        _ if with_fraction(text).is_some() => with_fraction(text).map(fixed),
         _ => match ago(text) {
             Some(ago) => parse_duration(ago).ok().map(|ago| fixed(before(now_ms, ago))),
             None => of_calendar(text, now_ms, zone),
@@ -93,6 +94,33 @@ pub(crate) fn absolute(text: &str) -> Result<u64, String> {
     })
 }
 
+/// Parse when something is to happen: `+2h`, the next `10:15`, `tomorrow 9:00`, or a date. Return milliseconds since 1970.
+///
+/// # Errors
+/// The text is no time, or a past one. The error says what to write.
+pub fn ahead(text: &str, now_ms: u64, zone: &TimeZone) -> Result<u64, String> {
+    let text = text.trim();
+    let due_ms = match (text.strip_prefix('+'), text.strip_prefix("tomorrow")) {
+        (Some(delay), _) => {
+            parse_duration(delay).ok().map(|delay| now_ms.saturating_add(bruit_broker::millis(delay)))
+        }
+        (_, Some(time)) => {
+            let date = at_zone(now_ms, zone).date().tomorrow().ok();
+            date.and_then(|date| parse(&format!("{date}{time}"), now_ms, zone).ok()).map(|time| time.ms)
+        }
+        _ => parse(text, now_ms, zone).ok().map(|time| time.next_ms.unwrap_or(time.ms)),
+    };
+    match due_ms {
+        Some(ms) if ms >= now_ms => Ok(ms),
+        Some(ms) => {
+            Err(format!("{} has passed: write a later time, or none to deliver now", shown(ms, zone)))
+        }
+        None => {
+            Err(format!("{text:?} is not a time: write +90m, 17:30, \"tomorrow 9:00\" or 2027-01-04T09:00"))
+        }
+    }
+}
+
 /// A point in time with its date and zone: `2026-12-22 23:45 +01:00`.
 pub(crate) fn shown(ms: u64, zone: &TimeZone) -> String {
     let format = if ms.is_multiple_of(60_000) { "%Y-%m-%d %H:%M %:z" } else { "%Y-%m-%d %H:%M:%S %:z" };
@@ -138,6 +166,13 @@ fn of_digits(text: &str, zone: &TimeZone) -> Option<ParsedTime> {
         19 => number / 1_000_000,
         _ => return None,
     }))
+}
+
+/// Seconds since 1970 with a fraction, as Python's `time.time()` gives them, in ms.
+fn with_fraction(text: &str) -> Option<u64> {
+    let (seconds, fraction) = text.split_once('.')?;
+    let is_number = seconds.len() == 10 && is_digits(seconds) && is_digits(fraction);
+    format!("{seconds}{fraction:0<3.3}").parse().ok().filter(|_| is_number)
 }
 
 /// A date or a day, a time, or both, and perhaps a zone.

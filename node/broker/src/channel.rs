@@ -47,6 +47,7 @@ mod leases;
 mod picked;
 mod reading;
 mod sorting;
+pub(crate) mod stay;
 pub(crate) mod unfinished;
 mod watchers;
 

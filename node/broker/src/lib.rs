@@ -44,9 +44,9 @@ pub use bruit_consumer::{
 };
 pub use bruit_journal::{admission::Refused, numbering::Numbering, ranges::RangeSet};
 pub use bruit_policy::{
-    AND, ARRANGEMENTS, Backoff, DEAD_TO, Dedupe, ERRORS, EVENTS, Gate, Gates, HOME, KEYS, Keep, LEASE_MAX,
-    Policies, Policy, Rate, Reached, Route, SQS_DEDUPE, SQS_HOME, STORE, TARGETS_MAX, Throttle, When,
-    glob_for, is_route, json_at, named_topic, span,
+    AND, ARRANGEMENTS, Backoff, Conditions, DEAD_TO, Dedupe, ERRORS, EVENTS, Gate, Gates, HOME, KEYS, Keep,
+    LEASE_MAX, Policies, Policy, Rate, Reached, Route, SQS_DEDUPE, SQS_HOME, STORE, TARGETS_MAX, Throttle,
+    When, glob_for, is_route, is_source, json_at, named_topic, span,
 };
 
 pub use self::{
@@ -56,6 +56,7 @@ pub use self::{
         allowance::{Limit, Need, Share},
         figures::ChannelStats,
         latency::{Sketch, quantiles},
+        stay::{Place, Stay},
         unfinished::{MessageState, Whereabouts},
     },
     clock::{Clock, millis},
@@ -87,6 +88,7 @@ pub use self::{
         Topic, TopicStats,
         boundaries::Position,
         browse::Browsed,
+        find::Sweep,
         history::{Picked, Seen, Selector},
         stager::{Numbered, Stager},
         unread::Stretch,

@@ -40,6 +40,7 @@ pub(crate) mod directory;
 mod entrance;
 mod events;
 mod figures;
+pub(crate) mod find;
 pub(crate) mod history;
 mod late;
 mod memory;

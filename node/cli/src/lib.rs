@@ -4,6 +4,11 @@
 //! [`offline`]. They share [`client`] to reach nodes, and [`terminal`] to reach the user. The help groups them by task
 //! instead: see [`overview`].
 
+#![warn(clippy::print_stdout, clippy::print_stderr)]
+
+#[macro_use]
+mod terminal;
+
 mod argv;
 mod classic;
 mod client;
@@ -17,7 +22,6 @@ mod operate;
 mod overview;
 mod runtime;
 mod system;
-mod terminal;
 mod tools;
 mod version;
 
@@ -33,8 +37,8 @@ use self::{
     daemon::{config, dev, nsqadmin, serve, sidecar, simulate},
     offline::{backup, journal},
     operate::{
-        change, dead, debug, definitions, doctor, drain, events, health, history, join, key, lookup, members,
-        policy, pre_stop, route, topics, unauthorized, usage,
+        change, dead, debug, definitions, doctor, drain, events, find, health, history, join, key, lookup,
+        members, policy, pre_stop, route, topics, unauthorized, usage,
     },
     runtime::{block_on, block_on_with_worker},
     settings::Persona,
@@ -115,12 +119,16 @@ enum Command {
     Topic(change::TopicArgs),
     /// Create, pause, empty, delete or show a channel on all nodes
     Channel(change::ChannelArgs),
+    /// Search for messages, and show what has become of them in each channel
+    Find(find::FindArgs),
     /// Show messages of a topic or channel without consuming them
     Peek(history::PeekArgs),
     /// Print a topic's messages from a position that a file keeps
     Read(read::ReadArgs),
     /// Skip messages in a channel
     Skip(history::SkipArgs),
+    /// Cancel scheduled messages in all channels
+    Cancel(history::CancelArgs),
     /// Deliver a channel's messages again
     Replay(history::ReplayArgs),
     /// List messages that failed too often, try them again, or drop them
@@ -197,12 +205,12 @@ pub fn main(
     let argv = classic::without_entry_point(argv.collect());
     let mut command = classic::name_usage(overview::grouped(command_line()), &argv);
     if let Some(refusal) = classic::refusal(&argv).or_else(|| argv::refusal(&argv)) {
-        eprintln!("bruit: {refusal}");
+        remark!("bruit: {refusal}");
         return ExitCode::from(USAGE);
     }
     let (argv, version) = classic::unfold(argv);
     if let Some(version) = version {
-        println!("{version}");
+        say!("{version}");
         return ExitCode::SUCCESS;
     }
     let argv = argv::rewrite(argv.into_iter(), &command);
@@ -276,6 +284,8 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Topic(args) => block_on(change::topic(&args)),
         Command::Channel(args) => block_on(change::channel(&args)),
         Command::Read(args) => block_on(read::read(&args, &mut escapes::guarded(io::stdout()))),
+        Command::Find(args) => block_on(find::run(&args)),
+        Command::Cancel(args) => block_on(history::cancel(&args)),
         Command::Peek(args) => block_on(history::peek(&args)),
         Command::Skip(args) => block_on(history::skip(&args)),
         Command::Replay(args) => block_on(history::replay(&args)),

@@ -23,7 +23,9 @@ const GROUPS: [Group; 8] = [
     },
     Group {
         task: "Inspect, replay and forward messages",
-        commands: &["peek", "read", "skip", "replay", "dead", "to-file", "to-http", "to-mesh"],
+        commands: &[
+            "find", "peek", "read", "skip", "cancel", "replay", "dead", "to-file", "to-http", "to-mesh",
+        ],
     },
     Group {
         task: "Watch and troubleshoot",

@@ -167,6 +167,13 @@ impl MeshHandle {
         self.core.silent.lock().contains(&peer)
     }
 
+    /// The nodes that would be asked if they were not away.
+    pub fn away(&self, who: Who<'_>) -> Vec<Missing> {
+        let view = self.view();
+        let (_, away) = who.members(&view, |topic| self.core.broker.replicates(topic));
+        away.into_iter().map(|member| Missing::away(member, self.core.env.wall_ms())).collect()
+    }
+
     /// Ask other nodes concurrently. A node that no longer has the queue in question is neither an answer nor missing.
     pub async fn ask<T: DeserializeOwned>(&self, who: Who<'_>, question: Question<'_>) -> Answers<T> {
         let view = self.view();

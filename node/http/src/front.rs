@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use bruit_monitor::figures::Sources;
+use bruit_monitor::{figures::Sources, watch::callers::Caller};
 use bruit_queues::{Author, Queues};
 use bruit_wire::auth::Grant;
 use http::{
+    HeaderName,
     header::{HOST, USER_AGENT},
     request::Parts,
 };
@@ -22,6 +23,11 @@ use crate::{
 
 /// Longest name that a request may give for its author.
 const NAME_MAX: usize = 40;
+
+/// The same for the name and the program of a client.
+const CALLER_MAX: usize = 64;
+/// The name by which a client wants to be listed. It gives no right.
+pub const CLIENT_NAME: HeaderName = HeaderName::from_static("bruit-client");
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -76,6 +82,25 @@ impl Front {
             user_agent: header(USER_AGENT).unwrap_or_default().into_owned(),
             url: format!("{}://{host}{target}", scheme(request)),
         }
+    }
+}
+
+/// Who has sent a request `via` HTTP or SQS, for the list of clients.
+pub fn caller(request: &Parts, via: &'static str, grant: Option<&Grant>) -> Caller {
+    let header = |name| {
+        let text = request.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+        // It is ASCII.
+        text.get(..CALLER_MAX).unwrap_or(text).to_owned()
+    };
+    let mut agent = header(USER_AGENT);
+    // SDKs go on with the features that each request has used.
+    agent.truncate(agent.find(' ').unwrap_or(agent.len()));
+    Caller {
+        via,
+        ip: request.extensions.get().map(|ClientAddress(from)| from.ip()),
+        name: header(CLIENT_NAME),
+        agent,
+        identity: grant.map(|grant| grant.identity.clone()).unwrap_or_default(),
     }
 }
 

@@ -1,6 +1,8 @@
 //! HTTP connections: accepting, limiting and ending them.
 
-use std::{convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible, future::poll_fn, net::SocketAddr, pin::pin, sync::Arc, task::Poll, time::Duration,
+};
 
 use axum::{body::Body, extract::Request, response::Response};
 use bruit_env::{BoxFut, Conn, Listener, Spawn, exit::Exiting};
@@ -16,7 +18,7 @@ use tokio::{
 
 use super::{
     overflow::{self, Overflow},
-    timeouts::{Phase, TimedConn},
+    timeouts::{Phase, TimedConn, outlasts_half_close},
 };
 
 /// How long a connection may be idle between two requests. The limit is long because closing races with the next
@@ -182,10 +184,21 @@ async fn converse(
             request.extensions_mut().insert(layered.clone());
         }
         phase.turn();
+        phase.owe_answer(outlasts_half_close(request.uri().path()));
         let (answer, phase) = (service(request.map(Body::new)), phase.clone());
         async move {
             let answer = answer.await;
             phase.turn();
+            phase.owe_answer(false);
+            // hyper skips the unread body of a refused request, and then waits for the socket even if it has read the next
+            // request already. So it is made to look once more.
+            if !answer.status().is_success() {
+                poll_fn(|cx| {
+                    cx.waker().wake_by_ref();
+                    Poll::Ready(())
+                })
+                .await;
+            }
             Ok::<_, Infallible>(answer)
         }
     });

@@ -3,6 +3,8 @@
 //! - The head of a request must end soon after it has begun. (hyper has one limit for both a head and the pause
 //!   before it, and a pause may be long.)
 //! - The peer must read its replies.
+//! - A peer that has closed its sending side may still wait for an answer, as `nc -N` does. hyper knows only "always" and
+//!   "never", and a pull has to notice that its worker has gone.
 //! - A connection that closes first keeps reading for a moment. A refusal is often sent before the refused body
 //!   has arrived. Closing with unread bytes resets the connection, and the reset overtakes the reply.
 
@@ -11,7 +13,7 @@ use std::{
     pin::Pin,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     task::{Context, Poll, ready},
     time::Duration,
@@ -28,6 +30,8 @@ use tokio::{
 const HEAD_MAX: Duration = Duration::from_secs(10);
 /// A reply is given up if the peer reads none of it for this long.
 pub const WRITE_STALL_MAX: Duration = Duration::from_secs(30);
+/// How long a request goes on for a peer that has stopped sending, and so may have gone.
+pub const HALF_CLOSED_MAX: Duration = Duration::from_secs(3);
 /// How long a closing connection keeps reading.
 const LINGER_MAX: Duration = Duration::from_secs(2);
 /// How much a closing connection still reads, bytes.
@@ -36,17 +40,35 @@ const LINGER_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Whether a request is being answered: even between requests, odd during one. Set by the service, and read by the
 /// connection.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Phase(Arc<AtomicU64>);
+pub(super) struct Phase(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    turns: AtomicU64,
+    owes_answer: AtomicBool,
+}
 
 impl Phase {
     /// Enter the next phase, because the head of a request or its answer is complete.
     pub(super) fn turn(&self) {
-        self.0.fetch_add(1, Ordering::Relaxed);
+        self.0.turns.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Say whether an answer is owed even if the peer stops sending.
+    pub(super) fn owe_answer(&self, is_owed: bool) {
+        self.0.owes_answer.store(is_owed, Ordering::Relaxed);
     }
 
     fn now(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
+        self.0.turns.load(Ordering::Relaxed)
     }
+}
+
+/// Whether a request for this target is answered although its client has stopped sending. These take no messages, and their
+/// clients have to hear whether they were done.
+pub fn outlasts_half_close(target: &str) -> bool {
+    let path = target.split_once('?').map_or(target, |(path, _)| path);
+    ["/pub", "/mpub", "/publish", "/ack", "/nack", "/extend"].contains(&path)
 }
 
 type Timer = Pin<Box<Sleep>>;
@@ -60,6 +82,8 @@ pub(super) struct TimedConn {
     stopping: Exiting,
     /// Runs while a head is incomplete; with the phase in which the head began.
     head: Option<(u64, Timer)>,
+    /// Runs while the end of the input is kept from hyper.
+    half_closed: Option<Timer>,
     /// Runs while a write is pending.
     stall: Option<Timer>,
     /// Runs once the writing side is closed; with the number of bytes that may still be read.
@@ -69,7 +93,7 @@ pub(super) struct TimedConn {
 impl TimedConn {
     /// Apply the limits to `conn`. Closing does not linger if the node is `stopping`.
     pub(super) fn new(conn: Conn, unread: BytesMut, phase: Phase, stopping: Exiting) -> Self {
-        Self { conn, unread, phase, stopping, head: None, stall: None, linger: None }
+        Self { conn, unread, phase, stopping, head: None, half_closed: None, stall: None, linger: None }
     }
 
     /// Return the outcome of a write, or a time-out if it has been pending for too long.
@@ -119,6 +143,12 @@ impl AsyncRead for TimedConn {
         self.head.take_if(|(begun, _)| *begun != phase);
         let before = buf.filled().len();
         let read = self.poll_input(cx, buf);
+        let has_ended = matches!(read, Poll::Ready(Ok(()))) && buf.filled().len() == before;
+        if has_ended && self.phase.0.owes_answer.load(Ordering::Relaxed) {
+            ready!(
+                self.half_closed.get_or_insert_with(|| Box::pin(sleep(HALF_CLOSED_MAX))).as_mut().poll(cx)
+            );
+        }
         let between_requests = phase.is_multiple_of(2);
         if between_requests && buf.filled().len() > before && self.head.is_none() {
             self.head = Some((phase, Box::pin(sleep(HEAD_MAX))));

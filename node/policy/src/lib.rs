@@ -6,6 +6,7 @@
 
 pub mod bounds;
 mod carried;
+mod conditions;
 mod doubts;
 mod home;
 mod index;
@@ -26,12 +27,13 @@ use bruit_wire::{SharedMap, TopicName};
 use self::{bounds::Then, index::Index};
 
 pub use self::{
+    conditions::Conditions,
     home::{Gate, Gates, HOME, SQS_DEDUPE, SQS_HOME},
     index::named_topic,
     key::{Key, json_at},
     keyed::{Dedupe, Only, Order},
     retries::{Backoff, LEASE_MAX},
-    routes::{AND, DEAD_TO, Reached, Route, STORE, TARGETS_MAX, When, is_route},
+    routes::{AND, DEAD_TO, Reached, Route, STORE, TARGETS_MAX, When, is_route, is_source},
     sort::{ARRANGEMENTS, Sort},
     throttle::{Rate, Throttle},
 };

@@ -139,7 +139,8 @@ impl When {
     }
 }
 
-fn is_source(pattern: &str, topic: &str) -> bool {
+/// Whether a topic has a name, or one that matches a pattern. No pattern matches the topics that nodes write themselves.
+pub fn is_source(pattern: &str, topic: &str) -> bool {
     pattern == topic || (!topic.starts_with(OWN_TOPICS) && bruit_journal::matches(pattern, topic))
 }
 
@@ -180,7 +181,7 @@ fn filter(condition: &str) -> Policy {
 }
 
 /// Conditions in the words in which they are stored.
-fn written(text: &str) -> Result<String, String> {
+pub(super) fn written(text: &str) -> Result<String, String> {
     let each = text.split(AND).map(|condition| {
         let wrong = |_| format!("{condition:?} is no condition: write one such as \"json:/country = de,at\" or \"header:type ~ order.*\"");
         filter(condition).written().map(|policy| policy.value).map_err(wrong)
@@ -189,14 +190,14 @@ fn written(text: &str) -> Result<String, String> {
     let all = conditions(&text);
     if all.iter().any(|one| all.iter().any(|other| one.excludes(other))) {
         return Err(format!(
-            "no message can meet all of {text}: for either of them, put commas between the values, or add a route for each"
+            "no message can meet all of {text}: for either of them, put commas between the values, or use each by itself"
         ));
     }
     Ok(text)
 }
 
 /// Parse what is [`written`].
-fn conditions(text: &str) -> Vec<Only> {
+pub(super) fn conditions(text: &str) -> Vec<Only> {
     text.split(AND).filter_map(Only::parse).collect()
 }
 

@@ -28,6 +28,8 @@ mod sqs_name;
 mod sums;
 mod survey;
 
+pub use bruit_monitor::watch::callers::Caller;
+
 pub use self::{
     answers::Answers,
     audit::{AuditLog, Author, VALUE_MAX},

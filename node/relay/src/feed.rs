@@ -274,6 +274,14 @@ impl Feed {
         Some((far_end, inbound.delivery(id.sequence(), client.id)?))
     }
 
+    /// The consumer that holds a message of an owner.
+    pub(super) fn holder(&self, owner: NodeId, sequence: u64) -> Option<Arc<Client>> {
+        let state = self.state.lock();
+        let client =
+            state.links.values().find(|link| link.far_end.owner == owner)?.inbound.holder(sequence)?;
+        state.consumers.iter().find(|it| it.id == client).cloned()
+    }
+
     /// Whether any consumer holds a message of this owner.
     pub(super) fn is_held(&self, owner: NodeId, id: MessageId) -> bool {
         let mut state = self.state.lock();

@@ -234,6 +234,11 @@ impl Inbound {
         self.flight.window.owned(sequence, client).ok().copied()
     }
 
+    /// The consumer that holds a message.
+    pub(super) fn holder(&self, sequence: u64) -> Option<u64> {
+        self.flight.window.range(sequence, sequence.saturating_add(1)).next().map(|(_, slot)| slot.client)
+    }
+
     /// Give a consumer more time for a message.
     ///
     /// # Errors

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
+use bruit_broker::ClientStats;
 use bruit_gossip::{NodeId, View};
 use bruit_wire::{ChannelName, TopicName};
 use serde::{Serialize, Serializer};
@@ -91,6 +92,18 @@ impl Relays {
             }
         };
         self.feeds.lock().links_of(&(topic.clone(), channel.clone())).map(report).collect()
+    }
+
+    /// The consumer here that holds a message which has come over a link.
+    pub fn holder(
+        &self,
+        queue: &(TopicName, ChannelName),
+        owner: NodeId,
+        sequence: u64,
+    ) -> Option<ClientStats> {
+        let client =
+            self.feeds.lock().links_of(queue).next().and_then(|(feed, ..)| feed.holder(owner, sequence));
+        client.map(|client| client.stats())
     }
 
     /// All figures on relaying.

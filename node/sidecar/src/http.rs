@@ -153,6 +153,9 @@ impl Front {
 
         let mut passed = http::Request::new(Bytes::from_owner(Sent(body)));
         *passed.headers_mut() = headers_for_node(&mut request);
+        if let Ok(name) = HeaderValue::try_from(&self.settings.name) {
+            passed.headers_mut().entry(bruit_http::front::CLIENT_NAME).or_insert(name);
+        }
         *passed.uri_mut() = request.uri.path_and_query().cloned().map(Into::into).unwrap_or_default();
         *passed.method_mut() = request.method;
         let answer = self.nodes.ask(&passed).await;

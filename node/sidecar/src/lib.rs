@@ -76,7 +76,7 @@ impl Sidecar {
 
         let setup =
             Setup { targets: &settings.push, requests_max: CONNECTIONS_MAX as usize, unsent_max: OUTPUT_MAX };
-        let source = Remote::new(env, nodes);
+        let source = Remote::new(env, nodes, &settings.name);
         if !settings.push.is_empty() {
             env.spawn_until(&exiting, source.clone().extend_leases());
         }

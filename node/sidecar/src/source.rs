@@ -20,7 +20,7 @@ use bruit_client::{Error, nodes::Nodes};
 use bruit_env::{BoxFut, Env};
 use bruit_fetch::escaped;
 use bruit_gossip::NodeId;
-use bruit_http::sidecar;
+use bruit_http::{front::CLIENT_NAME, sidecar};
 use bruit_pull::{Leased, Outcome, Queue, Receipt, Settled};
 use bruit_push::{Pulled, Source, Terms, Wanted};
 use bruit_wire::{
@@ -29,7 +29,7 @@ use bruit_wire::{
 };
 use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
-use http::{Method, Request};
+use http::{HeaderValue, Method, Request};
 use parking_lot::Mutex;
 use serde::{Deserialize, de::DeserializeOwned};
 use tokio::{sync::oneshot, time::sleep};
@@ -52,6 +52,8 @@ pub(crate) struct Remote(Arc<Shared>);
 struct Shared {
     env: Env,
     nodes: Nodes,
+    /// By which the nodes list it among their workers.
+    name: Option<HeaderValue>,
     channels: Mutex<BTreeMap<Queue, Channel>>,
 }
 
@@ -130,8 +132,9 @@ struct Failure {
 }
 
 impl Remote {
-    pub(crate) fn new(env: &Env, nodes: &Nodes) -> Self {
-        Self(Arc::new(Shared { env: env.clone(), nodes: nodes.clone(), channels: Mutex::default() }))
+    pub(crate) fn new(env: &Env, nodes: &Nodes, name: &str) -> Self {
+        let name = HeaderValue::try_from(name).ok();
+        Self(Arc::new(Shared { env: env.clone(), nodes: nodes.clone(), name, channels: Mutex::default() }))
     }
 
     /// Keep the leases of all messages that have no answer yet, for good. A channel whose owner is away holds up no other.
@@ -172,8 +175,9 @@ impl Remote {
 
     async fn ask<T: DeserializeOwned>(&self, method: Method, target: String) -> Result<T, Failure> {
         let failed = |why: &dyn std::fmt::Display, is_final| Failure { why: why.to_string(), is_final };
-        let request =
-            Request::builder().method(method).uri(target).header(sidecar::PUSHES, "true").body(Bytes::new());
+        let request = Request::builder().method(method).uri(target).header(sidecar::PUSHES, "true");
+        let request = self.0.name.iter().fold(request, |request, name| request.header(CLIENT_NAME, name));
+        let request = request.body(Bytes::new());
         let answer = self
             .0
             .nodes

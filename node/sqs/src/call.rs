@@ -5,8 +5,8 @@ use std::{future::pending, sync::Arc};
 use axum::{body::Body, response::Response};
 use bruit_cluster::ask::Missing;
 use bruit_env::BoxFut;
-use bruit_http::{body::Received, reply::naming_late_nodes, serve::scheme, sidecar};
-use bruit_queues::Author;
+use bruit_http::{body::Received, front::caller, reply::naming_late_nodes, serve::scheme, sidecar};
+use bruit_queues::{Author, Caller};
 use bruit_wire::auth::Grant;
 use http::{
     HeaderName, HeaderValue, StatusCode,
@@ -129,7 +129,12 @@ impl Call {
         guard.until_revoked(&self.request, known.signed_with.as_deref(), allows)
     }
 
-    fn header(&self, name: HeaderName) -> Option<&str> {
+    /// The client, for the list of those who publish and pull.
+    pub(crate) fn caller(&self) -> Caller {
+        caller(&self.request, "SQS", self.known().map(|identity| &*identity.grant))
+    }
+
+    pub(crate) fn header(&self, name: HeaderName) -> Option<&str> {
         self.request.headers.get(name)?.to_str().ok()
     }
 

@@ -40,6 +40,7 @@ const BRIEF_LEASE: u32 = 10_000;
 struct Receive {
     api: Arc<Api>,
     writer: Writer,
+    caller: bruit_queues::Caller,
     name: QueueName,
     pull: Pull,
     attempt_id: Option<String>,
@@ -128,15 +129,21 @@ impl Receive {
         ];
         let system_names = Vec::from_iter(system_names.into_iter().flat_map(names));
         let region = if system_names.is_empty() { String::new() } else { call.region() };
-        let (revoked, Call { api, writer, .. }) = (call.until_revoked(&name), call);
-        Ok((Self { api, writer, name, pull, attempt_id, attribute_names, system_names, region }, revoked))
+        let (revoked, caller, Call { api, writer, .. }) = (call.until_revoked(&name), call.caller(), call);
+        Ok((
+            Self { api, writer, caller, name, pull, attempt_id, attribute_names, system_names, region },
+            revoked,
+        ))
     }
 
     async fn take(&self) -> Result<Vec<Leased>> {
         self.api.check_still_there(&self.name)?;
         // A lease of no time might end before its receipt is made.
         let lease = if self.pull.lease == 0 { BRIEF_LEASE } else { self.pull.lease };
+        let callers = &self.api.node().watch.callers;
+        callers.note_pull(&self.caller, &self.name.queue, &[]);
         let leased = self.api.queues().pull_existing(&self.name.queue, Pull { lease, ..self.pull }).await?;
+        callers.note_pull(&self.caller, &self.name.queue, &leased);
         if self.pull.lease == 0 {
             // The owner has to have them back before the worker can delete them. If it cannot be reached, their leases end soon.
             let receipts = Vec::from_iter(leased.iter().map(|it| it.receipt));

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bruit_http::reply::with_copies;
 use bruit_wire::nsq::HeaderBlock;
+use http::HeaderName;
 use ring::digest::{SHA256, digest};
 use serde::Serialize;
 
@@ -22,6 +23,10 @@ use crate::{
 
 /// Longest group, deduplication id or attempt id.
 const ID_MAX: usize = 128;
+/// Tracing libraries put it on each request, and receivers get it as `AWSTraceHeader`.
+const TRACE_HEADER: HeaderName = HeaderName::from_static("x-amzn-trace-id");
+/// A longer one is left out, since it is no reason to refuse a message.
+const TRACE_HEADER_MAX: usize = 256;
 
 #[derive(Serialize)]
 struct Sent {
@@ -43,6 +48,8 @@ struct Rules<'a> {
     options: Options,
     max_size: usize,
     sender: Option<&'a str>,
+    /// For messages that name no trace of their own.
+    trace: Option<&'a str>,
 }
 
 /// SendMessage
@@ -53,6 +60,7 @@ pub(crate) async fn one(mut call: Call) -> Answer {
     rules.check_fifo(&request)?;
     let (message, sent) = rules.prepare(request)?;
     let Accepted { stored, too_few_copies } = store(&call.api, &name, vec![message]).await?;
+    call.api.node().watch.callers.note_publish(&call.caller(), 1);
     Ok(with_copies(call.reply(&sent.at(&name, stored.first())?)?, too_few_copies))
 }
 
@@ -79,6 +87,7 @@ pub(crate) async fn batch(mut call: Call) -> Answer {
         outcomes.push((id, sent));
     }
     let Accepted { stored, too_few_copies } = store(&call.api, &name, messages).await?;
+    call.api.node().watch.callers.note_publish(&call.caller(), stored.len());
     let mut stored = stored.iter();
     let batch = Batch::from_iter(
         outcomes.into_iter().map(|(id, sent)| (id, sent.and_then(|sent| sent.at(&name, stored.next())))),
@@ -121,6 +130,7 @@ impl<'a> Rules<'a> {
             options,
             max_size,
             sender: call.known().and_then(|identity| identity.access_key.as_deref()),
+            trace: call.header(TRACE_HEADER).filter(|trace| (1..=TRACE_HEADER_MAX).contains(&trace.len())),
         }
     }
 
@@ -159,7 +169,8 @@ impl<'a> Rules<'a> {
         }
         let trace = content::sent_trace(request.message_system_attributes)?;
         attributes.iter().for_each(|attribute| attribute.add_to(&mut block));
-        trace.iter().for_each(|trace| block.add_unchecked(TRACE, &trace.value));
+        let traced = trace.as_ref().map(|trace| &*trace.value).or(self.trace.map(str::as_bytes));
+        traced.iter().for_each(|trace| block.add_unchecked(TRACE, trace));
         self.sender.iter().for_each(|sender| block.add_unchecked(SENDER, sender.as_bytes()));
 
         let sent = Sent {

@@ -34,6 +34,7 @@ pub(super) fn record(front: &Front, request: &Parts, touched: Option<&Touched>) 
     let did = match what.split_once(' ').unwrap_or_default() {
         (_, "tombstone") => format!("tombstoned topic {queue} on {on}"),
         ("messages", "finish") => format!("skipped {messages} of {queue}{which}"),
+        ("messages", "cancel") => format!("cancelled {messages} of {queue}{which}"),
         ("messages", _) => format!("redelivered {messages} to {queue}{which}"),
         (_, "drain") if query.flag("cancel", false) => format!("stopped draining {node}"),
         (_, "drain") => format!("started draining {node}"),

@@ -11,11 +11,12 @@ use bruit_gossip::NodeId;
 use bruit_http::{
     body::Received,
     extension::FromPeer,
+    front::caller,
     query::Query,
     reply::{self, ApiError},
     serve::ClientAddress,
 };
-use bruit_queues::{Author, Queues};
+use bruit_queues::{Author, Caller, Queues};
 use bruit_wire::auth::{Grant, Scope};
 use http::{StatusCode, request::Parts};
 use parking_lot::Mutex;
@@ -24,7 +25,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::HttpState;
 
 /// Longest body of a request that should have none, in bytes.
-const STRAY_BODY_MAX: usize = 4096;
+pub(super) const STRAY_BODY_MAX: usize = 64 * 1024;
 
 /// A request with its parsed query and the node's state.
 pub(crate) struct Call {
@@ -92,6 +93,11 @@ impl Call {
 
     pub(super) fn author(&self) -> Author {
         self.state.front.author(&self.request)
+    }
+
+    /// The client, for the list of those who publish and pull.
+    pub(super) fn caller(&self) -> Caller {
+        caller(&self.request, "HTTP", self.grant())
     }
 
     pub(super) fn queues(&self) -> &Queues {

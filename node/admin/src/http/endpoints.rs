@@ -12,25 +12,28 @@ use bruit_queues::Action;
 use super::{
     HttpState,
     handlers::{
-        change, dismiss, entrances, errors, events, history, info, keys, leases, lookup, mesh, names, nodes,
-        options, ping, policies, probes, publish, pull, queues, read, routes, stats, tail, unauthorized,
-        usage,
+        change, dismiss, entrances, errors, events, find, history, info, keys, leases, lookup, mesh, names,
+        nodes, options, ping, policies, probes, publish, pull, queues, read, routes, stats, tail,
+        unauthorized, usage,
     },
     openapi,
-    parameters::{Parameter, flag, number, optional_number, text},
+    parameters::{Parameter, flag, list, number, optional_number, text},
     route::{App, Route, get, post, put},
     ui,
 };
 
 /// The parameters that select messages.
-const SELECTION: [Parameter; 7] =
-    [text("topic"), text("channel"), text("from"), text("to"), text("zone"), text("id"), text("contains")];
+const SELECTION: [Parameter; 6] =
+    [text("from"), text("to"), text("zone"), list("id"), text("contains"), text("only")];
+
+/// The parameters that name a channel.
+const QUEUE: [Parameter; 2] = [text("topic"), text("channel")];
 
 /// The parameters that name a route, and who changes it.
 const ROUTE: [Parameter; 5] = [text("source"), text("target"), text("only"), flag("otherwise"), text("by")];
 
 /// The parameters that name pulled messages.
-const RECEIPTS: [Parameter; 3] = [text("topic"), text("channel"), text("receipt")];
+const RECEIPTS: [Parameter; 3] = [text("topic"), text("channel"), list("receipt")];
 
 /// The node's HTTP port. Where nsqd and nsqlookupd share a path, it answers as nsqd.
 pub(super) fn app(state: HttpState) -> App {
@@ -38,7 +41,7 @@ pub(super) fn app(state: HttpState) -> App {
 }
 
 fn routes() -> Vec<Route> {
-    [nsqd(), changes(), workers(), health(), discovery(), bruit()].into_iter().flatten().collect()
+    [nsqd(), changes(), workers(), health(), discovery(), messages(), bruit()].into_iter().flatten().collect()
 }
 
 /// A port that answers exactly as nsqlookupd.
@@ -54,7 +57,7 @@ fn nsqd() -> Vec<Route> {
         post("/pub", Publish, publish::publish).lenient(),
         post("/mpub", Publish, publish::multi_publish),
         get("/config/{option}", Read, options::read).lenient(),
-        put("/config/{option}", Admin, options::write).lenient(),
+        put("/config/{option}", Admin, options::write).lenient().reading_body(),
         put("/debug/setblockrate", Admin, info::set_block_rate).lenient().unaudited(),
         post("/debug/freememory", Admin, info::free_memory).lenient().unaudited(),
     ]
@@ -66,8 +69,10 @@ fn changes() -> Vec<Route> {
         post("/topic/create", Admin, change::create_topic).or_own(Own::Topic).never_dry(),
         post("/topic/delete", Admin, |call| change::apply(call, Action::Delete))
             .or_own(Own::Topic)
-            .drops_all(),
-        post("/topic/empty", Admin, |call| change::apply(call, Action::Empty)).or_own(Own::Topic).drops_all(),
+            .drops_topic(),
+        post("/topic/empty", Admin, |call| change::apply(call, Action::Empty))
+            .or_own(Own::Topic)
+            .drops_topic(),
         post("/topic/pause", Admin, |call| change::apply(call, Action::Pause)).or_own(Own::Topic).never_dry(),
         post("/topic/unpause", Admin, |call| change::apply(call, Action::Resume))
             .or_own(Own::Topic)
@@ -153,13 +158,49 @@ fn nsqlookupd() -> Vec<Route> {
         get("/ping", Anyone, lookup::ping).lenient(),
         get("/info", Token, lookup::info).lenient().cheap(),
         post("/topic/create", Admin, names::create_topic).never_dry().audited_below(),
-        post("/topic/delete", Admin, names::delete_topic).drops_all().audited_below(),
+        post("/topic/delete", Admin, names::delete_topic).drops_topic().audited_below(),
         post("/channel/create", Admin, names::create_channel).never_dry().audited_below(),
         post("/channel/delete", Admin, names::delete_channel).drops_all().audited_below(),
     ]
 }
 
-/// Endpoints that NSQ lacks. They check their parameters, except for `/metrics` (scrapers add their own) and the web UI (an
+/// Looking at messages, and changing what becomes of them.
+fn messages() -> Vec<Route> {
+    let change = |route: Route| route.expensive().reading_body();
+    vec![
+        get("/messages", Consume, history::peek)
+            .takes(&QUEUE)
+            .takes(&SELECTION)
+            .takes(&[text("state"), number("n")]),
+        // It has no `topic`, and so checks the rights itself.
+        get("/messages/find", Consume, find::find)
+            .takes(&[text("pattern"), text("q")])
+            .takes(&SELECTION)
+            .takes(&[number("n"), text("after")]),
+        get("/messages/errors", Consume, errors::errors).takes(&QUEUE),
+        change(post("/messages/finish", Admin, history::skip))
+            .or_own(Own::Channel)
+            .takes(&QUEUE)
+            .takes(&SELECTION)
+            .takes(&[flag("dry")]),
+        change(post("/messages/cancel", Admin, history::cancel))
+            .or_own(Own::Topic)
+            .takes(&[text("topic")])
+            .takes(&SELECTION)
+            .takes(&[flag("dry")]),
+        change(post("/messages/give", Admin, history::redeliver))
+            .or_own(Own::Channel)
+            .takes(&QUEUE)
+            .takes(&SELECTION)
+            .takes(&[text("out_of"), number("rate")])
+            .takes(&[flag("create"), flag("dry")]),
+        get("/mesh/messages", Consume, tail::tail)
+            .takes(&[text("topic"), optional_number("last"), text("after")])
+            .takes(&[text("filter"), optional_number("cut")]),
+    ]
+}
+
+/// Other endpoints that NSQ lacks. They check their parameters, except for `/metrics` (scrapers add their own) and the web UI (an
 /// open page may be from another version).
 fn bruit() -> Vec<Route> {
     vec![
@@ -171,22 +212,6 @@ fn bruit() -> Vec<Route> {
         post("/ui/login", Anyone, ui::login).lenient(),
         post("/ui/logout", Anyone, ui::logout).lenient(),
         get("/ui/{*file}", Anyone, ui::file).lenient(),
-        get("/messages", Consume, history::peek).takes(&SELECTION).takes(&[text("state"), number("n")]),
-        get("/messages/errors", Consume, errors::errors).takes(&["topic", "channel"].map(text)),
-        post("/messages/finish", Admin, history::skip)
-            .or_own(Own::Channel)
-            .expensive()
-            .takes(&SELECTION)
-            .takes(&[flag("dry")]),
-        post("/messages/give", Admin, history::redeliver)
-            .or_own(Own::Channel)
-            .expensive()
-            .takes(&SELECTION)
-            .takes(&[text("out_of"), number("rate")])
-            .takes(&[flag("create"), flag("dry")]),
-        get("/mesh/messages", Consume, tail::tail)
-            .takes(&[text("topic"), optional_number("last"), text("after")])
-            .takes(&[text("filter"), optional_number("cut")]),
         get("/events", Read, events::events)
             .takes(&["from", "to", "zone", "contains"].map(text))
             .takes(&[number("n")]),
@@ -199,7 +224,7 @@ fn bruit() -> Vec<Route> {
         get("/routes", Read, routes::list).or_own(Own::Listed).takes(&[text("topic")]),
         post("/routes/explain", Read, routes::explain).or_own(Own::Part).takes(&[text("topic")]),
         get("/mesh/keys", Read, keys::offer).lenient().takes(&[]),
-        post("/mesh/keys", Admin, keys::change).lenient().takes(&[]),
+        post("/mesh/keys", Admin, keys::change).lenient().reading_body().takes(&[]),
         get("/mesh/members", Read, mesh::members).lenient().takes(&[]),
         get("/mesh/entrances", Token, entrances::entrances).takes(&[text("zone"), flag("tls")]).cheap(),
         get("/mesh/topics", Read, mesh::topics).lenient().takes(&[]),
@@ -229,8 +254,9 @@ mod tests {
 
     #[test]
     fn what_is_not_known_to_be_harmless_needs_the_highest_scope() {
-        for route in
-            [nsqd(), changes(), workers(), discovery(), nsqlookupd(), health(), bruit()].iter().flatten()
+        for route in [nsqd(), changes(), workers(), discovery(), nsqlookupd(), health(), messages(), bruit()]
+            .iter()
+            .flatten()
         {
             let expected = match route.path {
                 "/ping" | "/ui/" | "/ui/{*file}" | "/ui/login" | "/ui/logout" => Anyone,
@@ -238,8 +264,8 @@ mod tests {
                 "/info" | "/openapi.json" => Token,
                 "/pub" | "/mpub" | "/publish" => Publish,
                 "/lookup" => LookUp,
-                "/messages" | "/messages/errors" | "/mesh/messages" | "/pull" | "/ack" | "/nack"
-                | "/extend" | "/read" => Consume,
+                "/messages" | "/messages/find" | "/messages/errors" | "/mesh/messages" | "/pull" | "/ack"
+                | "/nack" | "/extend" | "/read" => Consume,
                 "/ui/data" | "/policies/losses" => Screen,
                 "/routes/explain" => Read,
                 _ if route.method == "GET" => Read,
@@ -289,7 +315,7 @@ mod tests {
         let path = &std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../manual/http.md");
         let page = std::fs::read_to_string(path).unwrap();
         let mut routes = Vec::from_iter(
-            [nsqd(), changes(), workers(), discovery(), health(), bruit()].into_iter().flatten(),
+            [nsqd(), changes(), workers(), discovery(), health(), messages(), bruit()].into_iter().flatten(),
         );
         let name = |route: &Route| format!("`{} {}`", route.method, route.path);
 

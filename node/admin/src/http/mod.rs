@@ -59,6 +59,7 @@ pub use self::handlers::{
     dismiss::Dismissed,
     errors::{ErrorGroup, ErrorGroups, error_kind},
     events::Events,
+    find::{ChannelStory, Found, State, Story},
     history::{Gone, Messages, Outcome},
     message::{MESSAGES_MAX, Message},
     policies::{HomeRow, Losses, PolicyRow},

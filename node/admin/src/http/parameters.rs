@@ -7,7 +7,7 @@
 //! for bruit's own words, with which a client expects less to happen.
 
 use bruit_access::http_client::escaped;
-use bruit_http::query::{pairs, unescape};
+use bruit_http::query::{Query, pairs, unescape};
 use strsim::damerau_levenshtein;
 
 /// Parameters that each of these endpoints knows. `nodes` keeps a request to one node. NSQ's clients ask for JSON everywhere.
@@ -16,7 +16,7 @@ const COMMON: [Parameter; 2] = [one_of("nodes", &["here", "all"]), one_of("forma
 /// What asks for a dry run.
 pub(super) const DRY: [&str; 3] = ["dry", "dry_run", "dry-run"];
 /// What selects messages.
-pub(super) const SELECTING: [&str; 5] = ["from", "to", "id", "contains", "state"];
+pub(super) const SELECTING: [&str; 6] = ["from", "to", "id", "contains", "only", "state"];
 /// Most ignored parameters that an answer names, and most characters of each.
 const NAMED_MAX: (usize, usize) = (8, 64);
 
@@ -51,6 +51,8 @@ pub(super) struct Parameter {
 #[derive(Debug, Clone, Copy)]
 enum Value {
     Text,
+    /// Texts with commas between them. Many libraries repeat the parameter instead.
+    List,
     /// Yes or no.
     Flag,
     /// Whole; empty if it does not matter.
@@ -62,6 +64,10 @@ enum Value {
 
 pub(super) const fn text(name: &'static str) -> Parameter {
     Parameter { name, value: Value::Text }
+}
+
+pub(super) const fn list(name: &'static str) -> Parameter {
+    Parameter { name, value: Value::List }
 }
 
 pub(super) const fn flag(name: &'static str) -> Parameter {
@@ -86,7 +92,7 @@ const fn one_of(name: &'static str, words: &'static [&'static str]) -> Parameter
 /// A sentence about the first thing that is wrong.
 pub(super) fn check(known: &[Parameter], raw: &str, caller: Caller) -> Result<Checked, String> {
     let mut seen: Vec<&str> = Vec::new();
-    let (mut read, mut ignored) = (Vec::new(), Vec::new());
+    let (mut read, mut ignored) = (Vec::<(&str, String)>::new(), Vec::new());
     let mut is_changed = false;
     for (escaped_name, escaped_value) in pairs(raw) {
         // A handler that reads the query refuses the whole of it.
@@ -94,6 +100,14 @@ pub(super) fn check(known: &[Parameter], raw: &str, caller: Caller) -> Result<Ch
             return Ok(Checked::default());
         };
         let parameter = known.iter().chain(&COMMON).find(|parameter| parameter.name == name);
+        // NSQ's rules refuse a query with a semicolon, but not every library escapes it in a text.
+        let escaped_value = escaped_value.replace(';', "%3B");
+        is_changed |= value.contains(';');
+        let is_list = parameter.is_some_and(|parameter| matches!(parameter.value, Value::List));
+        if let Some((_, earlier)) = read.iter_mut().find(|(known, _)| is_list && *known == escaped_name) {
+            (*earlier, is_changed) = (format!("{earlier},{escaped_value}"), true);
+            continue;
+        }
         let understood = match parameter {
             None => Err(unknown(&name, known)),
             Some(parameter) if seen.contains(&parameter.name) && caller != Caller::Peer => {
@@ -116,7 +130,7 @@ pub(super) fn check(known: &[Parameter], raw: &str, caller: Caller) -> Result<Ch
             }
         };
         is_changed |= understood.is_some();
-        read.push((escaped_name, understood.map_or_else(|| escaped_value.to_owned(), escaped)));
+        read.push((escaped_name, understood.map_or(escaped_value, escaped)));
     }
     let joined = || read.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join("&");
     let hint = (!ignored.is_empty()).then(|| hint(&ignored, known));
@@ -131,12 +145,19 @@ pub(super) fn check_absent(words: &[&str], raw: &str) -> Result<(), String> {
     for (name, value) in pairs(raw).filter_map(|(name, value)| unescape(name).zip(unescape(value))) {
         let is_dry = DRY.contains(&name.as_str());
         let is_idle = match is_dry {
-            true => ["false", "0", "f", "no", "n", "off"].contains(&value.to_ascii_lowercase().as_str()),
+            true => says_no(&value),
+            false if name == "channel" => value.is_empty(),
             false => {
                 [("to", "now"), ("from", "first"), ("from", "0")].contains(&(name.as_str(), value.as_str()))
             }
         };
         if words.contains(&name.as_str()) && !is_idle {
+            if name == "channel" {
+                return Err(
+                    "this endpoint takes the whole topic: leave channel out, or use the one below /channel/"
+                        .to_owned(),
+                );
+            }
             let lacks = if is_dry { "has no dry run" } else { "cannot select messages" };
             return Err(format!(
                 "this endpoint {lacks}: leave {name} out, or use /messages/finish to count or drop some messages"
@@ -144,6 +165,48 @@ pub(super) fn check_absent(words: &[&str], raw: &str) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+fn says_no(value: &str) -> bool {
+    ["false", "0", "f", "no", "n", "off"].contains(&value.to_ascii_lowercase().as_str())
+}
+
+/// Check the body of a change, which is not read. Return a hint that says so.
+///
+/// # Errors
+/// As a JSON object or a form, it gives one of the `names`, and the `query` does not say the same. Its client expects something
+/// else to happen.
+pub(super) fn check_stray_body(body: &[u8], names: &[&str], query: &Query) -> Result<Option<String>, String> {
+    let body = String::from_utf8_lossy(body.trim_ascii());
+    // Some clients cannot send an empty body.
+    if ["", "{}", "null"].contains(&&*body) {
+        return Ok(None);
+    }
+    let given: Vec<(String, String)> = match serde_json::from_str::<serde_json::Map<_, _>>(&body) {
+        Ok(object) => {
+            let text =
+                |value: &serde_json::Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+            object
+                .iter()
+                .filter(|(_, value)| !value.is_null())
+                .map(|(name, value)| (name.clone(), text(value)))
+                .collect()
+        }
+        Err(_) => pairs(&body).filter_map(|(name, value)| unescape(name).zip(unescape(value))).collect(),
+    };
+    let is_meant =
+        |name: &str| name == "nodes" || DRY.contains(&name) || (names.contains(&name) && name != "by");
+    let is_in_query =
+        |name: &str, value: &str| query.is(name, value) || (value == "true" && query.flag(name, false));
+    let lost = given.iter().find(|(name, value)| {
+        is_meant(name) && !value.is_empty() && !says_no(value) && !is_in_query(name, value)
+    });
+    match lost {
+        Some((name, _)) => Err(format!(
+            "{name} is in the body, which is not read here: write parameters into the URL. Nothing was done"
+        )),
+        None => Ok(Some("the body was ignored: parameters belong in the URL".to_owned())),
+    }
 }
 
 fn hint(ignored: &[String], known: &[Parameter]) -> String {
@@ -158,7 +221,7 @@ impl Parameter {
     /// Its type in a JSON schema.
     pub(super) const fn json_type(self) -> &'static str {
         match self.value {
-            Value::Text | Value::OneOf(_) => "string",
+            Value::Text | Value::List | Value::OneOf(_) => "string",
             Value::Flag => "boolean",
             Value::Number | Value::Optional => "integer",
         }
@@ -168,7 +231,7 @@ impl Parameter {
     fn read(self, value: &str) -> Result<Option<&'static str>, String> {
         let name = self.name;
         match self.value {
-            Value::Text => Ok(None),
+            Value::Text | Value::List => Ok(None),
             Value::Flag if ["true", "1", "false", "0"].contains(&value) => Ok(None),
             Value::Flag => match value.trim().to_ascii_lowercase().as_str() {
                 "true" | "1" | "t" | "yes" | "y" | "on" => Ok(Some("1")),

@@ -28,7 +28,7 @@ use http_body_util::{BodyExt, LengthLimitError, Limited};
 
 use super::{
     HttpState, audit,
-    call::{Call, forward},
+    call::{Call, STRAY_BODY_MAX, forward},
     parameters::{self, Caller, Checked, Parameter},
     ui,
 };
@@ -52,6 +52,8 @@ pub(super) struct Route {
     refused: Vec<&'static str>,
     /// Whether it runs to its end, also if the client hangs up.
     is_change: bool,
+    /// Whether the handler of a change looks at the body.
+    reads_body: bool,
     is_audited: bool,
     is_forwarded: bool,
     is_lenient: bool,
@@ -236,11 +238,14 @@ impl App {
             parts.extensions.insert(grant);
             refused = route.waits.then(|| guard.until_refused(&parts, route.right));
         }
-        let hint = checked.map_err(ApiError::invalid)?;
+        let mut hint = checked.map_err(ApiError::invalid)?;
 
         let query = if route.is_lenient { Ok(Query::lenient(&parts.uri)) } else { Query::of(&parts.uri) };
         let work = match query.map(|query| Call::new(self.state.clone(), query, parts, body)) {
             Ok(call) if route.is_change || route.is_forwarded || route.is_expensive => {
+                if route.is_change && !route.reads_body && !is_from_peer {
+                    hint = route.check_body(&call).await?.or(hint);
+                }
                 self.supervised(route, call)
             }
             Ok(call) => (route.handler)(call),
@@ -348,6 +353,9 @@ impl Table {
     }
 
     fn route(&self, method: &Method, path: &str) -> Option<&Route> {
+        // Some balancers probe with HEAD. NSQ's endpoints refuse it.
+        let method =
+            if method == Method::HEAD && path.starts_with("/health/") { &Method::GET } else { method };
         self.0.iter().find(|route| route.method == method && route.matches(path))
     }
 
@@ -381,6 +389,7 @@ impl Route {
             parameters,
             refused: Vec::new(),
             is_change: is_audited,
+            reads_body: false,
             is_audited,
             is_forwarded: false,
             is_lenient: false,
@@ -419,6 +428,16 @@ impl Route {
     pub(super) fn drops_all(mut self) -> Self {
         self.refused.extend(parameters::SELECTING);
         self.never_dry()
+    }
+
+    /// Also refuse the name of a channel, since all would go.
+    pub(super) fn drops_topic(mut self) -> Self {
+        self.refused.push("channel");
+        self.drops_all()
+    }
+
+    pub(super) fn reading_body(self) -> Self {
+        Self { reads_body: true, ..self }
     }
 
     /// Accept `at=NODE_ID`, and forward the request to that node.
@@ -463,6 +482,14 @@ impl Route {
             request.uri = format!("{path}?{query}").parse().map_err(|_| "the URL is too long".to_owned())?;
         }
         Ok(hint)
+    }
+
+    /// Check that a body which is not read holds no parameter. Return a hint if there is one.
+    async fn check_body(&self, call: &Call) -> Result<Option<String>, ApiError> {
+        let body = call.body(STRAY_BODY_MAX, "BODY_TOO_BIG").await?;
+        let known = self.parameters.iter().flatten().map(|parameter| parameter.name);
+        let names = Vec::from_iter(known.chain(self.refused.iter().copied()));
+        parameters::check_stray_body(&body, &names, &call.query).map_err(ApiError::invalid)
     }
 
     fn matches(&self, path: &str) -> bool {

@@ -22,9 +22,11 @@ use std::{
 use axum::{body::Body, extract::Request, response::Response};
 use bruit_env::{Conn, exit::Exiting};
 use bruit_http::{
+    front::caller,
     serve::{BUFFER_MAX, ClientAddress, IDLE_MAX, Prelude},
-    timeouts::WRITE_STALL_MAX,
+    timeouts::{HALF_CLOSED_MAX, WRITE_STALL_MAX, outlasts_half_close},
 };
+use bruit_queues::Caller;
 use bruit_wire::TopicName;
 use bytes::{Buf, Bytes, BytesMut};
 use http::{HeaderValue, header::CONNECTION};
@@ -64,6 +66,8 @@ struct Shortcut {
     input: BytesMut,
     /// How many of the latest requests were all publishes.
     publishes: u8,
+    /// Who has sent the first bare publish. Later ones are not looked at for that.
+    caller: Option<Box<Caller>>,
     /// Ends a wait for input. Moving one timer costs less than a new one for each request.
     timer: Pin<Box<Sleep>>,
 }
@@ -108,7 +112,16 @@ pub(super) fn prelude(app: Arc<App>) -> Prelude {
 
 impl Shortcut {
     fn new(app: Arc<App>, conn: Conn, peer: SocketAddr, exit: Exiting) -> Self {
-        Self { app, conn, peer, exit, input: BytesMut::new(), publishes: 0, timer: Box::pin(sleep(IDLE_MAX)) }
+        Self {
+            app,
+            conn,
+            peer,
+            exit,
+            input: BytesMut::new(),
+            publishes: 0,
+            caller: None,
+            timer: Box::pin(sleep(IDLE_MAX)),
+        }
     }
 
     /// Answer simple POSTs. Return the connection and its unanswered bytes if something else comes, and `None` once it has ended.
@@ -151,9 +164,16 @@ impl Shortcut {
 
     /// Answer the commonest request without building it, or its answer.
     async fn publish_bare(&mut self, topic: &TopicName, post: &Post) -> Result<(), Stop> {
+        let caller = match &mut self.caller {
+            Some(known) => known,
+            none => {
+                let first = request(&self.input[..post.head_len], &[], self.peer).ok_or(Stop::NeedsHyper)?;
+                none.insert(Box::new(caller(&first.into_parts().0, "HTTP", None)))
+            }
+        };
         let (state, request) = (&self.app.state, self.input.split_to(post.head_len + post.body_len));
-        let work = store_bare(state, topic, &request[post.head_len..]);
-        let unusual = unless_gone(&mut self.conn, &mut self.input, pin!(work)).await?;
+        let work = store_bare(state, caller, topic, &request[post.head_len..]);
+        let unusual = unless_gone(&mut self.conn, &mut self.input, pin!(work), true).await?;
         if let Some(answer) = unusual {
             return self.send_answer(self.app.dated(answer)).await;
         }
@@ -165,14 +185,16 @@ impl Shortcut {
     /// Answer a request as one that hyper has read.
     async fn route(&mut self, post: &Post) -> Result<(), Stop> {
         let (head, body) = self.input[..post.head_len + post.body_len].split_at(post.head_len);
-        let mut work = Box::pin(self.app.answer(request(head, body, self.peer).ok_or(Stop::NeedsHyper)?));
+        let request = request(head, body, self.peer).ok_or(Stop::NeedsHyper)?;
+        let is_owed = outlasts_half_close(request.uri().path());
+        let mut work = Box::pin(self.app.answer(request));
         self.input.advance(post.head_len + post.body_len);
         if self.input.is_empty() {
             // A pull may wait for a minute.
             self.input = BytesMut::new();
         }
 
-        let answer = unless_gone(&mut self.conn, &mut self.input, work.as_mut()).await?;
+        let answer = unless_gone(&mut self.conn, &mut self.input, work.as_mut(), is_owed).await?;
         drop(work);
         self.send_answer(answer).await
     }
@@ -229,18 +251,20 @@ impl Shortcut {
     }
 }
 
-/// Do the work for a request, but give it up if its client hangs up: that one must get no messages, and keep no place.
+/// Do the work for a request, but give it up if its client hangs up: that one must get no messages, and keep no place. A
+/// client that has only stopped sending looks the same, so an answer that `is_owed` gets some more time.
 async fn unless_gone<F: Future>(
     conn: &mut Conn,
     input: &mut BytesMut,
     mut work: Pin<&mut F>,
+    is_owed: bool,
 ) -> Result<F::Output, Stop> {
     // A client that has sent its next request is still there.
     let mut is_gone = |cx: &mut Context<'_>| {
         input.is_empty() && matches!(pin!(conn.reader.read_buf(input)).poll(cx), Poll::Ready(Ok(0) | Err(_)))
     };
     let mut has_begun = false;
-    poll_fn(|cx| {
+    let done = poll_fn(|cx| {
         // The work begins in any case, since some publishers do not wait for their answer.
         let is_first = !mem::replace(&mut has_begun, true);
         if is_first && let Poll::Ready(done) = work.as_mut().poll(cx) {
@@ -250,8 +274,11 @@ async fn unless_gone<F: Future>(
             return Poll::Ready(Err(Stop::Closed));
         }
         if is_first { Poll::Pending } else { work.as_mut().poll(cx).map(Ok) }
-    })
-    .await
+    });
+    match done.await {
+        Err(_) if is_owed => Box::pin(timeout(HALF_CLOSED_MAX, work)).await.map_err(|_| Stop::Closed),
+        done => done,
+    }
 }
 
 fn front(input: &[u8]) -> Front {

@@ -134,6 +134,6 @@ impl Broker {
                 .await
                 .map_err(|why| std::io::Error::other(why.to_string()))?
         };
-        Ok(Picked { messages, deferred: 0, next_ms })
+        Ok(Picked { messages, next_ms, ..Picked::default() })
     }
 }

@@ -3,7 +3,7 @@
 use std::{io, sync::Arc};
 
 use bruit_journal::{LEFT_OUT, ranges::RangeSet};
-use bruit_policy::Keep;
+use bruit_policy::{Conditions, Keep};
 use bruit_wire::nsq::MessageView;
 use bytes::Bytes;
 
@@ -33,6 +33,8 @@ pub struct Selector {
     pub numbers: Option<Vec<u64>>,
     /// With these bytes in the body.
     pub contains: Vec<u8>,
+    /// With headers and a body that meet these conditions.
+    pub only: Option<Arc<Conditions>>,
 }
 
 /// How many messages were picked.
@@ -45,6 +47,8 @@ pub struct Picked {
     /// Where the search for a text goes on, if it has not come to the end: when the next message was published, in
     /// milliseconds since 1970.
     pub next_ms: Option<u64>,
+    /// Scheduled messages that could not be cancelled, because no channel has received them yet.
+    pub unreached: u64,
 }
 
 /// A message of a topic, and where it is in a channel.
@@ -63,11 +67,18 @@ pub struct Seen {
 }
 
 impl Selector {
-    /// Whether the message has the time and text that are wanted.
-    fn fits(&self, message: &MessageView<'_>) -> bool {
+    /// Whether the message has the time and content that are wanted.
+    pub(super) fn fits(&self, message: &MessageView<'_>) -> bool {
         let at = published_ms(message);
-        let contains = |text: &[u8]| memchr::memmem::find(message.body, text).is_some();
-        self.from_ms <= at && self.to_ms.is_none_or(|to| at < to) && contains(&self.contains)
+        self.from_ms <= at
+            && self.to_ms.is_none_or(|to| at < to)
+            && (self.contains.is_empty() || memchr::memmem::find(message.body, &self.contains).is_some())
+            && self.only.as_ref().is_none_or(|only| only.fit(message.content()))
+    }
+
+    /// Whether messages have to be read to tell which are meant.
+    const fn needs_content(&self) -> bool {
+        !self.contains.is_empty() || self.only.is_some()
     }
 }
 
@@ -84,7 +95,28 @@ impl Topic {
         let (ranges, next_ms) = self.select(wanted).await?;
         let deferred = channel.holding().ranges(Some(MessageState::Deferred), self.end());
         let deferred = deferred.intersection(&ranges).count();
-        Ok(Picked { messages: channel.skip(ranges, dry), deferred, next_ms })
+        Ok(Picked { messages: channel.skip(ranges, dry), deferred, next_ms, ..Picked::default() })
+    }
+
+    /// Have all channels drop those of the selected messages that were published for a time which has not come yet. With `dry`,
+    /// only count them. A message counts once, however many channels have it.
+    ///
+    /// # Errors
+    /// The disk cannot be read.
+    pub async fn cancel(&self, wanted: &Selector, dry: bool) -> io::Result<Picked> {
+        let (ranges, next_ms) = self.select(wanted).await?;
+        let ahead = self.shared().clock.wall() + 1;
+        let scheduled: RangeSet =
+            self.with_tail(|tail| ranges.ranges().flat_map(|range| tail.due_from(ahead, range)).collect());
+        let unreached = scheduled.within(self.unseen_from(), u64::MAX).map(|(first, end)| end - first).sum();
+
+        let mut cancelled = RangeSet::default();
+        for channel in self.channels().iter().filter(|channel| channel.follows()) {
+            let held = channel.idle(&scheduled);
+            cancelled.extend(held.iter());
+            channel.skip(held, dry);
+        }
+        Ok(Picked { messages: cancelled.count(), next_ms, unreached, ..Picked::default() })
     }
 
     /// Have a channel deliver those of the selected messages again that it is done with: `rate` of them a second, or at
@@ -105,7 +137,7 @@ impl Topic {
         if !ranges.is_empty() && !dry {
             self.note_redeliveries(channel);
         }
-        Ok(Picked { messages, deferred: 0, next_ms })
+        Ok(Picked { messages, next_ms, ..Picked::default() })
     }
 
     /// Count the selected messages that the topic still has: what a new channel would get from a replay.
@@ -118,7 +150,7 @@ impl Topic {
             let existing = ranges.ranges().flat_map(|range| tail.existing(range));
             existing.map(|range| range.end - range.start).sum()
         });
-        Ok(Picked { messages, deferred: 0, next_ms })
+        Ok(Picked { messages, next_ms, ..Picked::default() })
     }
 
     /// Look at the first `count` selected messages, or about `bytes` of them: those of the topic, or those that are in
@@ -142,7 +174,8 @@ impl Topic {
         }
         let mut seen = Vec::new();
         let (mut room, mut left_out) = (bytes, None);
-        let search = self.search(&ranges, wanted, |sequence, frame| {
+        let at_once = if wanted.needs_content() { STRETCH.0 } else { count.clamp(1, STRETCH.0) };
+        let search = self.search(&ranges, wanted, at_once, |sequence, frame| {
             if room == 0 {
                 left_out = MessageView::parse_frame(&frame).map(|message| published_ms(&message));
                 return false;
@@ -232,11 +265,11 @@ impl Topic {
     pub(crate) async fn select(&self, wanted: &Selector) -> io::Result<(RangeSet, Option<u64>)> {
         let ranges = self.between(wanted).await;
         // A topic in memory has no index of times.
-        if wanted.contains.is_empty() && self.is_journalled() {
+        if !wanted.needs_content() && self.is_journalled() {
             return Ok((ranges, None));
         }
         let mut found = RangeSet::default();
-        let next = self.search(&ranges, wanted, |sequence, _| {
+        let next = self.search(&ranges, wanted, STRETCH.0, |sequence, _| {
             found.insert(sequence, sequence + 1);
             true
         });
@@ -245,7 +278,7 @@ impl Topic {
     }
 
     /// The numbers that are selected by time and number.
-    async fn between(&self, wanted: &Selector) -> RangeSet {
+    pub(super) async fn between(&self, wanted: &Selector) -> RangeSet {
         let mut ranges = RangeSet::from_iter([(0, self.end())]);
         if self.is_journalled() {
             if let Some(to_ms) = wanted.to_ms {
@@ -265,19 +298,20 @@ impl Topic {
         }
     }
 
-    /// Call `take` with the wanted messages in `ranges`, until it returns false. Return when the message was published at
-    /// which a search that takes too long has stopped.
+    /// Call `take` with the wanted messages in `ranges`, until it returns false. Read `at_once` of them at a time. Return when
+    /// the message was published at which a search that takes too long has stopped.
     async fn search(
         &self,
         ranges: &RangeSet,
         wanted: &Selector,
+        at_once: usize,
         mut take: impl FnMut(u64, Bytes) -> bool,
     ) -> io::Result<Option<u64>> {
         let mut searched = 0;
         for (first, end) in ranges.iter().collect::<Vec<_>>() {
             let mut at = first;
             while at < end {
-                let count = usize::try_from(end - at).unwrap_or(usize::MAX).min(STRETCH.0);
+                let count = usize::try_from(end - at).unwrap_or(usize::MAX).min(at_once);
                 let browsed = self.browse(at, count, STRETCH.1).await?;
                 for (sequence, frame) in browsed.messages.iter().filter(|(sequence, _)| *sequence < end) {
                     let Some(message) = MessageView::parse_frame(frame) else { continue };

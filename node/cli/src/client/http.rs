@@ -330,7 +330,7 @@ impl Answer {
     pub(crate) fn print_warning(&self) {
         let message = self.message();
         if !message.is_empty() {
-            eprintln!("bruit: {message}");
+            remark!("bruit: {message}");
         }
     }
 

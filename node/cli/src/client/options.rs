@@ -89,7 +89,7 @@ impl Options {
     /// Say which options have no effect: those that never have one, and `more`.
     pub(crate) fn warn_of_idle(&self, more: &[&str]) {
         for name in WITHOUT_EFFECT.iter().chain(more).filter(|name| self.0.contains_key(**name)) {
-            eprintln!("bruit: the option {name} has no effect here");
+            remark!("bruit: the option {name} has no effect here");
         }
     }
 

@@ -48,7 +48,7 @@ pub(crate) fn run(args: &ConfigArgs) -> anyhow::Result<ExitCode> {
     let ConfigCommand::Show(args) = &args.command;
     let settings = Settings::resolve(&args.flags, std::env::vars_os())?;
     for warning in &settings.warnings {
-        eprintln!("bruit: {warning}");
+        remark!("bruit: {warning}");
     }
     let shown = match args.output {
         Output::Table => table(&settings.rows),

@@ -82,7 +82,7 @@ pub(crate) fn run(args: &SimulateArgs) -> Result<ExitCode> {
     let first = args.seed.or(plan.seed).unwrap_or(1);
     if let Some(subject) = &args.explain {
         let Some(story) = command::run(&plan, first, Some(subject))?.story else {
-            eprintln!("bruit: the run of seed {first} has no message to explain {subject} with");
+            remark!("bruit: the run of seed {first} has no message to explain {subject} with");
             return Ok(NOT_FOUND.into());
         };
         return print(&story);
@@ -108,7 +108,7 @@ fn warn_of_cost(plan: &Plan, seeds: u64) {
         seconds @ 120..7200 => counted(seconds / 60, "minute"),
         seconds => counted(seconds / 3600, "hour"),
     };
-    eprintln!(
+    remark!(
         "bruit: {} may take about {about}: {} of {} for {}. Fewer nodes save the most time and memory",
         plan.name,
         counted(seeds, "run"),
@@ -172,7 +172,7 @@ fn shrink(plan: &Plan, report: &Report, path: &Path) -> Result<()> {
     match write(path, &smallest.plan.to_toml(report.seed)) {
         Ok(()) => drop(print(&format!("The smallest plan that still fails is in {}.\n", path.display()))?),
         // A read-only checkout must not turn a finding into a broken run.
-        Err(error) => eprintln!("bruit: {error:#}"),
+        Err(error) => remark!("bruit: {error:#}"),
     }
     Ok(())
 }

@@ -35,7 +35,7 @@ macro_rules! page {
     };
 }
 
-const PAGES: [Page; 44] = [
+const PAGES: [Page; 45] = [
     page!("concepts", "Topics, channels, owners and replicas, and what is lost when"),
     page!("choosing", "When to choose bruit, beside NSQ, Kafka, RabbitMQ, Redis and SQS"),
     page!("installing", "Packages, tarball, container image, and from source"),
@@ -50,6 +50,7 @@ const PAGES: [Page; 44] = [
     page!("recipes", "Request and reply, an outbox, each message exactly once"),
     page!("http", "Every endpoint, with its parameters and the right that it needs"),
     page!("policies", "Settings for topics and channels, by pattern"),
+    page!("finding", "Where a message is, and what has become of it"),
     page!("history", "Replay, skip and keep messages; dead letters"),
     page!("routing", "Filter a channel, deliver in order, drop duplicates"),
     page!("homes", "One order, and each message once, across all nodes"),
@@ -118,7 +119,7 @@ pub(super) fn run(args: &HelpArgs, mut root: clap::Command) -> anyhow::Result<Ex
     let mut command = &mut root;
     for word in &args.words {
         let Some(inner) = command.find_subcommand_mut(word) else {
-            eprintln!(
+            remark!(
                 "bruit: {:?} is neither a command nor a page of the manual; `bruit help` lists both",
                 args.words.join(" ")
             );

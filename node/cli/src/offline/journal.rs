@@ -65,7 +65,7 @@ pub(crate) fn run(args: &JournalArgs) -> anyhow::Result<ExitCode> {
         JournalCommand::Verify { dir } | JournalCommand::Dump { dir, .. } => dir,
     };
     let Some(files) = list(dir)? else {
-        eprintln!("bruit: there is no journal in {}", dir.display());
+        remark!("bruit: there is no journal in {}", dir.display());
         return Ok(ExitCode::from(NOT_FOUND));
     };
     let mut output = crate::terminal::escapes::guarded(BufWriter::new(io::stdout()));
@@ -172,7 +172,7 @@ fn dump(
         match content {
             Content::Damage(what) => {
                 damaged = true;
-                eprintln!("bruit: {name}{what}");
+                remark!("bruit: {name}{what}");
             }
             Content::Record { record, .. } if only.is_some_and(|only| record.topic() != only.as_str()) => {}
             Content::Record { record, .. } if bodies && only.is_none() && is_event(record) => {}

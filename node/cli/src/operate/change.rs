@@ -18,7 +18,7 @@ use crate::{
     },
     terminal::{
         consent,
-        exit::exit_code,
+        exit::{USAGE, exit_code, stop},
         table::{self, Output},
     },
 };
@@ -49,10 +49,10 @@ pub(crate) struct ChannelArgs {
     /// What to do
     #[arg(value_enum)]
     action: Action,
-    /// The topic of the channel
-    topic: TopicName,
+    /// The topic of the channel, or both as TOPIC/CHANNEL
+    topic: QueueName,
     /// The channel
-    channel: ChannelName,
+    channel: Option<ChannelName>,
     #[command(flatten)]
     how: HowArgs,
 }
@@ -98,7 +98,11 @@ pub(crate) async fn topic(args: &TopicArgs) -> anyhow::Result<ExitCode> {
 /// # Errors
 /// As [`topic`].
 pub(crate) async fn channel(args: &ChannelArgs) -> anyhow::Result<ExitCode> {
-    run(&QueueName::new(&args.topic, Some(&args.channel)), args.action, &args.how).await
+    let QueueName { topic, channel } = &args.topic;
+    let Some(channel) = channel.as_ref().xor(args.channel.as_ref()) else {
+        return Err(stop(USAGE, format!("name one channel: {topic}/CHANNEL")));
+    };
+    run(&QueueName::new(topic, Some(channel)), args.action, &args.how).await
 }
 
 async fn run(queue: &QueueName, action: Action, how: &HowArgs) -> anyhow::Result<ExitCode> {
@@ -153,7 +157,7 @@ async fn change(queue: &QueueName, action: Action, how: &HowArgs) -> anyhow::Res
         // NSQ's endpoint wants the topic first. Its name may be misspelt, so similar ones are named.
         let meant = queues::all(&http).await.unwrap_or_default().similar_topics(queue.topic.as_str());
         http.post(&QueueName::new(&queue.topic, None).target("create"), b"").await?.ensure_success()?;
-        eprintln!("bruit: created the topic {} too{meant}", queue.topic);
+        remark!("bruit: created the topic {} too{meant}", queue.topic);
         document = http.post(&target, b"").await?.json_if_known()?;
     }
     let document = queues::known(&http, queue, document).await?;

@@ -177,7 +177,7 @@ fn ids_with(found: &ErrorGroups, error: &str, channel: &QueueName) -> anyhow::Re
 /// Name the nodes that did not answer, and return the exit code if there are any.
 fn tell_missing(found: &ErrorGroups) -> Option<ExitCode> {
     for Missing { at, why } in &found.missing {
-        eprintln!("bruit: {at} {why}, so its dead letters and errors are missing");
+        remark!("bruit: {at} {why}, so its dead letters and errors are missing");
     }
     (!found.missing.is_empty()).then(|| ExitCode::from(IN_PART))
 }
@@ -185,11 +185,13 @@ fn tell_missing(found: &ErrorGroups) -> Option<ExitCode> {
 async fn list_errors(args: &DeadArgs, channel: &QueueName) -> anyhow::Result<ExitCode> {
     let http = args.show.node.http();
     let (own, dead) = both(&http, channel).await?;
-    // A misspelt name must not look like a channel without dead letters.
-    let own = QueueName::new(&channel.topic, Some(&own));
-    queues::known(&http, &own, http.json_if_known(&format!("/messages?{}&n=0", own.query())).await?).await?;
-
     let (document, found) = error_groups(&http, &QueueName::new(&channel.topic, Some(&dead))).await?;
+    // A misspelt name must not look like a channel without dead letters.
+    if found.groups.is_empty() && found.unexplained == 0 {
+        let own = QueueName::new(&channel.topic, Some(&own));
+        queues::known(&http, &own, http.json_if_known(&format!("/messages?{}&n=0", own.query())).await?)
+            .await?;
+    }
     args.show.print(&document, |_| {
         let explained = found.groups.iter().map(|group| (group.messages, group.error.as_str()));
         let rows = Vec::from_iter(

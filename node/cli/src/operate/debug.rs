@@ -70,7 +70,7 @@ pub(crate) async fn run(args: &DebugArgs) -> anyhow::Result<ExitCode> {
     let mut code = ExitCode::SUCCESS;
     for (name, target) in PARTS {
         bundle[name] = part(&http, target).await.unwrap_or_else(|error| {
-            eprintln!("bruit: {name} is missing: {error}");
+            remark!("bruit: {name} is missing: {error}");
             code = ExitCode::from(IN_PART);
             json!({ "error": error.to_string() })
         });
@@ -84,7 +84,7 @@ pub(crate) async fn run(args: &DebugArgs) -> anyhow::Result<ExitCode> {
     created
         .and_then(|mut file| file.write_all(format!("{bundle:#}\n").as_bytes()))
         .with_context(|| format!("cannot write {}", file.display()))?;
-    println!("wrote {}; it names hosts, topics and channels, so read it before you share it", file.display());
+    say!("wrote {}; it names hosts, topics and channels, so read it before you share it", file.display());
     Ok(code)
 }
 

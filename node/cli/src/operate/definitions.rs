@@ -119,7 +119,7 @@ pub(crate) async fn export(args: &ExportArgs) -> anyhow::Result<ExitCode> {
     }
     table::print(&format!("{HEAD}\n{text}{END}\n"))?;
     for missing in &queues.missing {
-        eprintln!("bruit: {missing}");
+        remark!("bruit: {missing}");
     }
     Ok(queues.exit_code())
 }
@@ -330,7 +330,7 @@ impl Definitions {
                 if now.policies.get(pattern).and_then(|keys| keys.get(key)) != Some(value) {
                     let policy = Policy { pattern: pattern.clone(), key: key.clone(), value: value.show() };
                     if let Some(doubt) = policy.doubt() {
-                        eprintln!("bruit: the policy {key} of {pattern} is doubtful: {doubt}");
+                        remark!("bruit: the policy {key} of {pattern} is doubtful: {doubt}");
                     }
                     *value =
                         Text::Text(policy.written().map_err(|wrong| anyhow!("{pattern}: {wrong}"))?.value);

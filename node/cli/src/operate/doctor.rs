@@ -79,7 +79,7 @@ pub(crate) async fn doctor(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     match Output::or_suitable(args.output) {
         Output::Json => {
             // An empty list looks like "all is well", and any list like all that there is.
-            eprint!("{}", doubts(&mesh));
+            begin_remark!("{}", doubts(&mesh));
             let parts = ["conditions", "findings", "pending", "unanswered"];
             let all =
                 json!(serde_json::Map::from_iter(parts.map(|key| (key.to_owned(), document[key].clone()))));
@@ -104,7 +104,7 @@ async fn dismiss(http: &Http, node: &str) -> anyhow::Result<ExitCode> {
         table::print(&format!("dismissed the findings about {}\n", printable(node)))?;
     }
     for node in &missing {
-        eprintln!("bruit: {} may go on reporting them, since it {}", node.at, printable(&node.why));
+        remark!("bruit: {} may go on reporting them, since it {}", node.at, printable(&node.why));
     }
     Ok(ExitCode::from(if missing.is_empty() { 0 } else { IN_PART }))
 }

@@ -86,11 +86,11 @@ pub(crate) async fn run(args: &DrainArgs) -> anyhow::Result<ExitCode> {
         .await?
         .ensure_success()?;
     if args.cancel {
-        println!("the node at {} takes publishes again", http.address());
+        say!("the node at {} takes publishes again", http.address());
         return Ok(ExitCode::SUCCESS);
     }
     if !args.wait {
-        println!("the node at {} refuses publishes; {}", http.address(), left(&queues::all(&http).await?));
+        say!("the node at {} refuses publishes; {}", http.address(), left(&queues::all(&http).await?));
         return Ok(ExitCode::SUCCESS);
     }
     leave_when_safe(&http, args.timeout).await
@@ -116,7 +116,7 @@ async fn leave_when_safe(http: &Http, timeout: Option<Duration>) -> anyhow::Resu
         (true, _) => "is empty".to_owned(),
         (false, complete) => format!("has handed over everything to {}", counted(complete, "node")),
     };
-    println!("the node at {} {state} and has left the mesh: stop it, and its disk can go", http.address());
+    say!("the node at {} {state} and has left the mesh: stop it, and its disk can go", http.address());
     Ok(ExitCode::SUCCESS)
 }
 
@@ -145,14 +145,14 @@ async fn wait(http: &Http, began: Instant, timeout: Option<Duration>) -> anyhow:
         };
         let is_late = timeout.is_some_and(|timeout| began.elapsed() >= timeout);
         if is_terminal {
-            eprint!("\r\x1b[K{left}");
+            begin_remark!("\r\x1b[K{left}");
             stderr().flush()?;
         } else if !is_empty && said.is_none_or(|at: Instant| is_late || at.elapsed() >= REPORT_INTERVAL) {
-            eprintln!("{left}");
+            remark!("{left}");
             said = Some(Instant::now());
         }
         if is_terminal && (is_empty || is_late) {
-            eprintln!();
+            remark!("");
         }
         if is_empty || is_late {
             return Ok(is_empty.then_some(handover));

@@ -52,7 +52,7 @@ pub(crate) async fn run(args: &EventsArgs) -> anyhow::Result<ExitCode> {
     };
     let [from, to] = [&args.since, &args.until].map(|time| time.as_ref().map(ago));
     let count = args.count.unwrap_or(if from.is_some() { 1000 } else { 100 });
-    let wanted = SelectionInput { from, to, id: None, contains: args.contains.clone() };
+    let wanted = SelectionInput { from, to, contains: args.contains.clone(), ..SelectionInput::default() };
     let wanted = wanted.read(wall_ms(), &TimeZone::system()).map_err(anyhow::Error::msg)?;
     let document = args.show.node.http().json(&format!("/events?n={count}{}", wanted.query())).await?;
     let found: Events = http::read(&document, "lists its events")?;
@@ -61,10 +61,10 @@ pub(crate) async fn run(args: &EventsArgs) -> anyhow::Result<ExitCode> {
         events => events.iter().map(|event| line(event, wide)).collect(),
     })?;
     if found.more && args.count.is_none() {
-        eprintln!("bruit: these are the newest {count} events; -n or --until shows older ones");
+        remark!("bruit: these are the newest {count} events; -n or --until shows older ones");
     }
     for Missing { at, why, .. } in &found.missing {
-        eprintln!("bruit: the events of {at} are missing: {}", printable(why));
+        remark!("bruit: the events of {at} are missing: {}", printable(why));
     }
     Ok(exit_code(&found.missing))
 }

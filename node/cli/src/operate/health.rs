@@ -89,7 +89,7 @@ pub(crate) async fn wait(
             return outcome;
         };
         if reported.elapsed() >= REPORT_INTERVAL {
-            eprintln!("waiting: {}", table::printable(&awaited));
+            remark!("waiting: {}", table::printable(&awaited));
             reported = Instant::now();
         }
         sleep(POLL_INTERVAL).await;

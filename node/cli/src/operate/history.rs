@@ -1,7 +1,7 @@
-//! `bruit peek`, `skip` and `replay`: look at messages, have a channel skip them, or have it deliver them again, on every
+//! `bruit peek`, `skip`, `cancel` and `replay`: look at messages, have a channel skip them, or have it deliver them again, on every
 //! node of the mesh.
 
-mod search;
+pub(super) mod search;
 
 use std::{collections::BTreeSet, process::ExitCode};
 
@@ -11,7 +11,10 @@ use bruit_admin::{
     selection::{Selection, SelectionInput},
 };
 use bruit_cluster::ask::{At, Missing};
-use bruit_wire::human::{counted, grouped};
+use bruit_wire::{
+    TopicName,
+    human::{counted, grouped},
+};
 use clap::Args;
 use jiff::{Timestamp, tz::TimeZone};
 use serde_json::Value;
@@ -28,6 +31,7 @@ use crate::{
     system::wall_ms,
     terminal::{
         consent,
+        exit::{IN_PART, NOT_FOUND, stop},
         table::{self, Table, local_time},
     },
 };
@@ -50,6 +54,9 @@ pub(crate) struct SelectorArgs {
     /// With this text in the body
     #[arg(long, value_name = "TEXT")]
     contains: Option<String>,
+    /// Meeting a condition, such as 'json:/id = 4711' or 'header:type ~ order.*'; may be repeated
+    #[arg(long, value_name = "CONDITION")]
+    only: Vec<String>,
 }
 
 /// Arguments of `bruit peek`.
@@ -97,6 +104,28 @@ pub(crate) struct SkipArgs {
     node: NodeArgs,
 }
 
+/// Arguments of `bruit cancel`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Drops messages that were published for a later time, in all channels of their topic. What is due already is \
+    left alone: `bruit skip` drops that.\n\n\
+    Exit codes: 0 done, 2 not confirmed with --yes, 3 unknown name or no such message, 4 some may not be cancelled."
+)]
+pub(crate) struct CancelArgs {
+    /// The topic
+    topic: TopicName,
+    #[command(flatten)]
+    selector: SelectorArgs,
+    /// Only count the messages
+    #[arg(long)]
+    dry_run: bool,
+    /// Cancel without asking
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
 /// Arguments of `bruit replay`.
 #[derive(Debug, Args)]
 #[command(
@@ -137,10 +166,13 @@ impl SelectorArgs {
     /// # Errors
     /// A part is wrong or empty.
     pub(crate) fn read(&self) -> anyhow::Result<Selection> {
-        let Self { from, to, id, contains } = self.clone();
-        let id = (!id.is_empty()).then(|| id.join(","));
-        let selection = SelectionInput { from, to, id, contains }.read(wall_ms(), &TimeZone::system());
-        selection.map_err(anyhow::Error::msg)
+        self.input().read(wall_ms(), &TimeZone::system()).map_err(anyhow::Error::msg)
+    }
+
+    pub(crate) fn input(&self) -> SelectionInput {
+        let Self { from, to, id, contains, only } = self.clone();
+        let joined = |parts: Vec<String>, between| (!parts.is_empty()).then(|| parts.join(between));
+        SelectionInput { from, to, id: joined(id, ","), contains, only: joined(only, bruit_broker::AND) }
     }
 
     /// Read the selection for `peek`, where an empty id or text is harmless and ignored.
@@ -165,6 +197,7 @@ pub(crate) async fn peek(args: &PeekArgs) -> anyhow::Result<ExitCode> {
     loop {
         let part = http.json_if_known(&format!("{target}{}", rest.query())).await?;
         let part = queues::known(&http, &args.queue, part).await?;
+        check_understood(&rest, &part)?;
         let Messages { missing, next_ms, gone, .. } = http::read(&part, "shows its messages")?;
         let last_ms = merge(&mut document, part, args.count);
         let next_ms = next_ms.filter(|next| last_ms.is_none_or(|last| *next <= last));
@@ -180,11 +213,21 @@ pub(crate) async fn peek(args: &PeekArgs) -> anyhow::Result<ExitCode> {
     let found: Messages = http::read(&document, "shows its messages")?;
     args.show.print(&document, |wide| shown(&found.messages, wide))?;
     if args.count > MESSAGES_MAX && found.messages.len() >= MESSAGES_MAX {
-        eprintln!(
+        remark!(
             "bruit: there may be more: a node shows {MESSAGES_MAX} messages at a time, and --from goes on"
         );
     }
     Ok(search.end(&args.queue))
+}
+
+/// Fail if a node has ignored the conditions of a selection.
+fn check_understood(selection: &Selection, answer: &Value) -> anyhow::Result<()> {
+    let is_understood = selection.only.is_none() || answer["only"].is_string();
+    anyhow::ensure!(
+        is_understood,
+        "this node runs an earlier release, which does not know --only: ask another one"
+    );
+    Ok(())
 }
 
 /// Add the messages of an answer to those of the first one, and keep the `count` oldest. If there are so many, return when the
@@ -230,7 +273,11 @@ fn shown(messages: &[At<Message>], whole: bool) -> String {
             }
         };
         let body = message.body.clone().or_else(|| message.body_base64.clone()).unwrap_or_default();
-        let (id, attempts) = (message.id.clone(), message.attempts.to_string());
+        // Only a channel counts attempts, and it forgets them once it is done with the message.
+        let is_counted =
+            message.died.is_none() && message.state.as_ref().is_some_and(|state| state != "done");
+        let (id, attempts) =
+            (message.id.clone(), if is_counted { message.attempts.to_string() } else { String::new() });
         let cells = [time, id, state, attempts, at.to_string(), cut(body), cut(headers(message))];
         table.row(cells.into_iter().take(columns.len()));
     }
@@ -243,7 +290,7 @@ fn headers(message: &Message) -> String {
     Vec::from_iter(all.map(|(name, value)| format!("{name}: {value}"))).join(", ")
 }
 
-fn moment(nanoseconds: i128, format: &str) -> String {
+pub(super) fn moment(nanoseconds: i128, format: &str) -> String {
     let time = Timestamp::from_nanosecond(nanoseconds).unwrap_or_default();
     time.to_zoned(TimeZone::system()).strftime(format).to_string()
 }
@@ -288,6 +335,41 @@ pub(crate) async fn drop_selected(
     }
     consent::obtain(&format!("{messages} will be skipped{not_due}"), yes)?;
     report(channel, &send(http, channel, &target, selection, false).await?, "skipped", &Selection::default())
+}
+
+/// Cancel scheduled messages in all channels.
+///
+/// # Errors
+/// As [`peek`].
+pub(crate) async fn cancel(args: &CancelArgs) -> anyhow::Result<ExitCode> {
+    let (http, selection, topic) =
+        (args.node.http(), args.selector.read()?, QueueName::new(&args.topic, None));
+    anyhow::ensure!(
+        !selection.is_everything(),
+        "say which messages to cancel: --id, --only, or `--to now` for all"
+    );
+    let target = format!("/messages/cancel?{}", topic.query());
+    let mut outcome = send(&http, &topic, &target, &selection, true).await?;
+    let is_any = outcome.0.messages() > 0;
+    if is_any && !args.dry_run {
+        consent::obtain(&format!("{} will be cancelled", summary(&outcome.0, &topic, &selection)), args.yes)?;
+        outcome = send(&http, &topic, &target, &selection, false).await?;
+    }
+
+    let code = report(
+        &topic,
+        &outcome,
+        if args.dry_run { "would cancel" } else { "cancelled" },
+        &Selection::default(),
+    )?;
+    match outcome.1.unreached {
+        0 if is_any || code != ExitCode::SUCCESS => Ok(code),
+        0 => Err(stop(NOT_FOUND, "no such message is scheduled: `bruit find` says where it is")),
+        count => {
+            let why = "no channel has received them yet. Create one, or unpause the topic, and cancel again";
+            Err(stop(IN_PART, format!("{} cannot be cancelled: {why}", counted(count, "message"))))
+        }
+    }
 }
 
 /// Deliver a channel's messages again.
@@ -337,21 +419,25 @@ async fn send(
     let post = async |selection: &Selection, is_dry| -> anyhow::Result<Outcome> {
         let dry = if is_dry { "&dry=true" } else { "" };
         let answer = http.post(&format!("{target}{dry}{}", selection.query()), b"").await?;
-        http::read(&queues::known(http, queue, answer.json_if_known()?).await?, "did it, but reports it")
+        let document = queues::known(http, queue, answer.json_if_known()?).await?;
+        // Conditions are tried in a dry run first, so this comes in time.
+        check_understood(selection, &document)?;
+        http::read(&document, "did it, but reports it")
     };
     let (mut whole, mut search, mut rest) = (Report::default(), Search::default(), selection.clone());
     loop {
         // Each node stops a search for a text at another time. So that no message is counted or delivered twice, a dry run
         // finds out how far all of them get, and the request ends there.
-        let trial = if rest.contains.is_some() { Some(post(&rest, true).await?) } else { None };
+        let trial = if rest.needs_content() { Some(post(&rest, true).await?) } else { None };
         let end = trial.as_ref().and_then(|trial| trial.next_ms).filter(|end| Some(*end) > rest.from_ms);
-        let Outcome { report, deferred, next_ms, gone, .. } = match trial.filter(|_| is_dry && end.is_none())
-        {
-            Some(trial) => trial,
-            None => post(&Selection { to_ms: end.or(rest.to_ms), ..rest.clone() }, is_dry).await?,
-        };
+        let Outcome { report, deferred, unreached, next_ms, gone, .. } =
+            match trial.filter(|_| is_dry && end.is_none()) {
+                Some(trial) => trial,
+                None => post(&Selection { to_ms: end.or(rest.to_ms), ..rest.clone() }, is_dry).await?,
+            };
         whole.done.extend(report.done);
         search.deferred += deferred;
+        search.unreached += unreached;
         if !search.goes_on(&mut rest, Part { missing: report.missing, next_ms: next_ms.or(end), gone }) {
             return Ok((whole, search));
         }
@@ -365,8 +451,9 @@ fn report(
     selection: &Selection,
 ) -> anyhow::Result<ExitCode> {
     let mut sentence = format!("{done} {}", summary(report, channel, selection));
-    for Missing { at: node, .. } in &search.missing {
-        sentence.push_str(&format!("; {node} did not respond, so its part is missing"));
+    for Missing { at: node, why } in &search.missing {
+        let why = if why.starts_with("runs ") { table::printable(why) } else { "did not respond".to_owned() };
+        sentence.push_str(&format!("; {node} {why}, so its part is missing"));
     }
     table::print(&format!("{sentence}\n"))?;
     Ok(search.end(channel))

@@ -93,7 +93,7 @@ pub(crate) async fn leave(args: &LeaveArgs) -> anyhow::Result<ExitCode> {
         consent::obtain(&cut_off(&queues), args.yes)?;
     }
     http.post("/mesh/leave", b"").await?.ensure_success()?;
-    println!(
+    say!(
         "the node at {} has left the mesh and keeps running on its own; `bruit join` brings it back",
         http.address()
     );
@@ -120,7 +120,7 @@ async fn join_one(http: &Http, peer: &Endpoint) -> anyhow::Result<bool> {
     let before = alive(&members(http).await?);
     let answer = http.post(&format!("/mesh/join?peer={}", escaped(peer.to_string())), b"").await?;
     if answer.status == 400 {
-        eprintln!("bruit: {peer}: {}", answer.message());
+        remark!("bruit: {peer}: {}", answer.message());
         return Ok(false);
     }
     let answer = answer.json()?;
@@ -131,11 +131,11 @@ async fn join_one(http: &Http, peer: &Endpoint) -> anyhow::Result<bool> {
         let now = alive(&members(http).await?);
         // The mesh may know a node under another address than the one given.
         if now.iter().any(|address| addresses.contains(address.as_str()) || !before.contains(address)) {
-            println!("{peer} is in the mesh, which has {} nodes alive", now.len() + 1);
+            say!("{peer} is in the mesh, which has {} nodes alive", now.len() + 1);
             return Ok(true);
         }
         if Instant::now() >= deadline {
-            eprintln!(
+            remark!(
                 "bruit: nobody answers at {peer} within {} s; the node goes on trying. Is the address right (nodes \
                  usually meet at port {GOSSIP_PORT}), is UDP let through, and do both have the same --cluster-name \
                  and secret?",

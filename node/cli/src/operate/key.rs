@@ -133,14 +133,14 @@ async fn ask(args: &MeshArgs, operation: &Operation) -> anyhow::Result<ExitCode>
     }
     for node in report.nodes.iter().filter(|node| node.error.is_some()) {
         let error = node.error.as_deref().unwrap_or_default();
-        eprintln!("bruit: node {} at {}: {}", node.node, node.address, table::printable(error));
+        remark!("bruit: node {} at {}: {}", node.node, node.address, table::printable(error));
     }
     for AbsentNode { node, host, address, why } in &report.absent {
         let told = format!("node {node} on {host} at {address} is {why}");
-        eprintln!("bruit: {}: {}", table::printable(&told), consequence(operation));
+        remark!("bruit: {}: {}", table::printable(&told), consequence(operation));
     }
     if report.down > report.absent.len() {
-        eprintln!("bruit: {} more are down, each: {}", report.down, consequence(operation));
+        remark!("bruit: {} more are down, each: {}", report.down, consequence(operation));
     }
     Ok(outcome(&report, operation))
 }

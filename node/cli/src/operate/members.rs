@@ -83,7 +83,7 @@ async fn forget(http: &Http, node: &str, yes: bool) -> anyhow::Result<ExitCode> 
     }
     let answer = http.post(&format!("/mesh/forget?node={}", escaped(node)), b"").await?;
     match answer.status {
-        200 => println!("{} is forgotten", table::printable(node)),
+        200 => say!("{} is forgotten", table::printable(node)),
         404 => return Err(stop(NOT_FOUND, answer.message())),
         _ => return Err(answer.refusal()),
     }

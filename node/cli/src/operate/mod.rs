@@ -7,6 +7,7 @@ pub(crate) mod definitions;
 pub(crate) mod doctor;
 pub(crate) mod drain;
 pub(crate) mod events;
+pub(crate) mod find;
 pub(crate) mod health;
 pub(crate) mod history;
 pub(crate) mod join;

@@ -140,7 +140,7 @@ pub(crate) async fn confirm(
         bail!("{}", answer.message());
     }
     let found: Losses = http::read(&answer.json()?, "says what the change would cost")?;
-    found.notes.iter().for_each(|note| eprintln!("bruit: {note}"));
+    found.notes.iter().for_each(|note| remark!("bruit: {note}"));
     accept(key, &found, careful)?;
     Ok(found.value)
 }
@@ -185,7 +185,7 @@ async fn change(http: &Http, change: Change<'_>, careful: Confirmation) -> anyho
     table::print(&format!("{key} is {} for {pattern}{reach}\n", value.unwrap_or("unset")))?;
     let attempts = value.and_then(|value| value.split(' ').next()?.parse().ok());
     if key == "max-attempts" && attempts > Some(CLIENTS_GIVE_UP) {
-        eprintln!(
+        remark!(
             "bruit: go-nsq and pynsq drop a message by themselves after {CLIENTS_GIVE_UP} attempts, unless their \
              max_attempts or max_tries is higher"
         );

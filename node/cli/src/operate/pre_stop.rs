@@ -79,10 +79,10 @@ pub(crate) async fn run(args: &PreStopArgs) -> anyhow::Result<ExitCode> {
             if let (Fate::Restarts, Some(grace)) = (fate, grace.map(Duration::from_secs)) {
                 await_safety(&http, grace.saturating_sub(TO_STOP + began.elapsed())).await;
             }
-            println!("the node keeps its messages for its next start");
+            say!("the node keeps its messages for its next start");
             return Ok(ExitCode::SUCCESS);
         }
-        Err(error) => eprintln!("bruit: draining, since the pod may not come back: {error:#}"),
+        Err(error) => remark!("bruit: draining, since the pod may not come back: {error:#}"),
     }
     drain::retire(&http).await
 }
@@ -96,9 +96,9 @@ async fn await_safety(http: &Http, timeout: Duration) {
     };
     match outcome {
         Ok(reasons) => {
-            reasons.iter().for_each(|it| eprintln!("bruit: stopping, although {}", printable(&it.message)))
+            reasons.iter().for_each(|it| remark!("bruit: stopping, although {}", printable(&it.message)))
         }
-        Err(error) => eprintln!("bruit: stopping, although it is not known to be safe: {error:#}"),
+        Err(error) => remark!("bruit: stopping, although it is not known to be safe: {error:#}"),
     }
 }
 

@@ -72,7 +72,7 @@ pub(crate) async fn run(args: &UnauthorizedArgs) -> anyhow::Result<ExitCode> {
         (false, true) => "nobody would be refused\n".to_owned(),
         (false, false) => "nobody is known who would be refused\n".to_owned(),
     })?;
-    doubts.iter().for_each(|doubt| eprintln!("bruit: {}", printable(doubt)));
+    doubts.iter().for_each(|doubt| remark!("bruit: {}", printable(doubt)));
     Ok(if is_anybody { UNHEALTHY.into() } else { exit_code(&doubts) })
 }
 

@@ -11,7 +11,7 @@ use super::exit::{FAILED, Stop, USAGE, stop};
 /// The command must not go on, or the answer cannot be read.
 pub(crate) fn obtain(consequence: &str, yes: bool) -> anyhow::Result<()> {
     if yes {
-        eprintln!("bruit: {consequence}");
+        remark!("bruit: {consequence}");
         return Ok(());
     }
     if !can_ask() {
@@ -20,13 +20,13 @@ pub(crate) fn obtain(consequence: &str, yes: bool) -> anyhow::Result<()> {
             format!("{consequence}. There is no terminal to ask on: add --yes to go on"),
         ));
     }
-    eprint!("{consequence}.\nGo on? [y/N] ");
+    begin_remark!("{consequence}.\nGo on? [y/N] ");
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;
     if is_yes(&answer) {
         return Ok(());
     }
-    eprintln!("nothing was changed");
+    remark!("nothing was changed");
     Err(Stop(FAILED.into()).into())
 }
 

@@ -20,7 +20,7 @@ pub(crate) struct Stop(pub(crate) ExitCode);
 
 /// Say why a command cannot go on, and return the error that ends it with `code`.
 pub(crate) fn stop(code: u8, why: impl std::fmt::Display) -> anyhow::Error {
-    eprintln!("bruit: {why}");
+    remark!("bruit: {why}");
     Stop(code.into()).into()
 }
 

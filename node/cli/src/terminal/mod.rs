@@ -1,5 +1,8 @@
 //! What commands print, what they ask, and how they end.
 
+#[macro_use]
+mod lines;
+
 pub(crate) mod consent;
 pub(crate) mod escapes;
 pub(crate) mod exit;

@@ -1,6 +1,7 @@
 //! `bruit pub`: publish messages or lines, and keep track of which ones are acknowledged.
 
 mod input;
+mod scheduled;
 
 use std::{
     collections::VecDeque,
@@ -66,6 +67,9 @@ pub(crate) struct PublishArgs {
     /// Deliver the messages after this time, such as 30s or 10m; at most the node's --max-defer-timeout
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     defer: Option<Duration>,
+    /// Deliver the messages at this time: +2d, 17:30, "tomorrow 9:00", 2027-01-04T09:00. Prints their ids, for `bruit cancel`
+    #[arg(long, value_name = "TIME", conflicts_with_all = ["defer", "rate", "nsqd_tcp_address", "producer_opt"])]
+    at: Option<String>,
     /// A header for every message; may be repeated
     #[arg(short = 'H', long = "header", value_name = "NAME: VALUE")]
     headers: Vec<String>,
@@ -119,6 +123,9 @@ pub(crate) async fn run(args: &PublishArgs) -> anyhow::Result<ExitCode> {
         (messages, _) => Input::arguments(messages, args.skip)?,
     };
     let topic = args.topic.as_ref().or(args.named_topic.as_ref()).context("name a topic")?;
+    if let Some(at) = &args.at {
+        return scheduled::publish(args, topic, at, input).await;
+    }
     let options = Options::of_producer(&args.producer_opt)?;
     let is_https = args.nsqd_tcp_address.is_none() && args.node.http().is_secure();
     let mut introduction = Introduction::new(concat!("bruit-pub/", env!("CARGO_PKG_VERSION")))
@@ -171,12 +178,12 @@ pub(crate) async fn run(args: &PublishArgs) -> anyhow::Result<ExitCode> {
         Ok(0) => {
             if let Some(source) = publisher.source.filter(|_| publisher.acknowledged == 0) {
                 let after = if args.skip > 0 { format!(" after line {}", args.skip) } else { String::new() };
-                eprintln!("bruit: nothing was published: {source} has no line with text in it{after}");
+                remark!("bruit: nothing was published: {source} has no line with text in it{after}");
             }
             Ok(ExitCode::SUCCESS)
         }
         Ok(code) => {
-            eprintln!("bruit: interrupted{}", publisher.how_to_go_on("; "));
+            remark!("bruit: interrupted{}", publisher.how_to_go_on("; "));
             Ok(ExitCode::from(code))
         }
         Err(error) => Err(anyhow!("{error:#}{}", publisher.how_to_go_on("\n"))),
@@ -279,30 +286,28 @@ impl Publisher {
         let keeps = "; --delimiter $'\\n' keeps every byte";
         match self.chunk.mark {
             Some(Encoding::Utf16 { .. }) => {
-                eprintln!("bruit: {source} is in UTF-16; its messages are in UTF-8")
+                remark!("bruit: {source} is in UTF-16; its messages are in UTF-8")
             }
             Some(Encoding::Utf8) => {
-                eprintln!("bruit: {source} begins with a byte-order mark, which is left out{keeps}")
+                remark!("bruit: {source} begins with a byte-order mark, which is left out{keeps}")
             }
             None => {}
         }
         if self.chunk.was_joined {
-            eprintln!("bruit: byte-order marks at the start of later lines of {source} are left out{keeps}");
+            remark!("bruit: byte-order marks at the start of later lines of {source} are left out{keeps}");
         }
         if let Some((line, byte)) = self.chunk.odd {
             let what = match byte {
                 0 => "a NUL byte: if it is UTF-16 without a byte-order mark, save it as UTF-8",
                 _ => "a \\r without \\n: if that ends its lines, add --delimiter $'\\r'",
             };
-            eprintln!("bruit: {source} is published as it is, but line {line} has {what}");
+            remark!("bruit: {source} is published as it is, but line {line} has {what}");
         }
         if let Some(foreign) = self.chunk.foreign {
-            eprintln!("bruit: {source} is published as it is, but {foreign}");
+            remark!("bruit: {source} is published as it is, but {foreign}");
         }
         if self.chunk.was_stripped {
-            eprintln!(
-                "bruit: the lines of {source} end in \\r\\n, as on Windows; the \\r is left out{keeps}"
-            );
+            remark!("bruit: the lines of {source} end in \\r\\n, as on Windows; the \\r is left out{keeps}");
         }
     }
 
@@ -333,7 +338,7 @@ impl Publisher {
                     }
                     let is_too_late = self.defer_ms > 0 && text.starts_with("E_INVALID DPUB");
                     let hint = if is_too_late {
-                        "; that is in ms, and the node's --max-defer-timeout raises it"
+                        "; that is in ms, and the node's --max-defer-timeout raises it. --at reaches further"
                     } else {
                         ""
                     };

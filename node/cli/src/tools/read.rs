@@ -85,7 +85,7 @@ pub(crate) async fn read(args: &ReadArgs, output: &mut impl Write) -> anyhow::Re
             .gone
             .iter()
             .chain(newly_missing)
-            .for_each(|node| eprintln!("bruit: {} ({}) {}", node.at, node.at.node, node.why));
+            .for_each(|node| remark!("bruit: {} ({}) {}", node.at, node.at.node, node.why));
         last_missing = reading.missing.iter().map(|it| it.at.node).collect();
         has_lost |= !reading.gone.is_empty();
         if reading.messages.is_empty() && reading.gone.is_empty() && !args.follow {
@@ -138,7 +138,7 @@ async fn next(http: &Http, args: &ReadArgs, from: &str, left: u64) -> anyhow::Re
             return Err(why);
         }
         if !std::mem::replace(&mut has_said, true) {
-            eprintln!("bruit: {why:#}; trying again");
+            remark!("bruit: {why:#}; trying again");
         }
         sleep(RETRY).await;
     }

@@ -95,7 +95,7 @@ pub(crate) async fn watch(args: &StatArgs, output: &mut impl Write) -> anyhow::R
     let (mut last, mut lines, mut named) = (None::<Figures>, 0, BTreeSet::new());
     loop {
         let Some(now) = figures(args, &mut named).await? else {
-            eprintln!("bruit: no node has the channel {} of the topic {}", args.channel, args.topic);
+            remark!("bruit: no node has the channel {} of the topic {}", args.channel, args.topic);
             return Ok(ExitCode::from(NOT_FOUND));
         };
         if let Some(last) = last {
@@ -142,7 +142,7 @@ fn of_mesh(
     queues.keep(args.topic.as_str(), Some(args.channel.as_str()));
     for missing in queues.missing.iter().filter(|missing| !missing.unread().is_empty()) {
         if named.insert(missing.at.node) {
-            eprintln!("bruit: {missing}");
+            remark!("bruit: {missing}");
         }
     }
     let (no_topic, no_channel) = Default::default();
@@ -196,7 +196,7 @@ async fn servers(args: &StatArgs) -> anyhow::Result<BTreeSet<HttpServer>> {
     match failed.pop() {
         Some(error) if failed.len() + 1 == args.lookupd_http_address.len() => Err(error),
         Some(error) => {
-            eprintln!("bruit: {error:#}");
+            remark!("bruit: {error:#}");
             Ok(found)
         }
         None => Ok(found),

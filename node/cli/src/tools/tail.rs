@@ -46,6 +46,9 @@ pub(crate) struct TailArgs {
     /// Wait for a topic that does not exist yet, and with -n until there are N messages
     #[arg(long, conflicts_with = "channel")]
     wait: bool,
+    /// Only messages that meet a condition, such as 'json:/country = de'; may be repeated. -n looks at each node's last 1,000
+    #[arg(long, value_name = "CONDITION", conflicts_with_all = ["channel", "classic"])]
+    only: Vec<String>,
     /// Print `topic | message`
     #[arg(long)]
     print_topic: bool,
@@ -139,7 +142,7 @@ async fn ask(lookup: &Http, topics: &[&TopicName]) -> anyhow::Result<()> {
     for topic in topics {
         let found = lookup::lookup(lookup, topic).await?;
         if found.iter().flat_map(lookup::producers).next().is_none() {
-            eprintln!("bruit: no node holds the topic {topic} now; waiting for one");
+            remark!("bruit: no node holds the topic {topic} now; waiting for one");
         }
     }
     Ok(())

@@ -62,7 +62,7 @@ impl Upstreams {
             let outcome = send(place).await;
             self.note(place, outcome.is_ok(), began.elapsed());
             if let Err(error) = outcome {
-                eprintln!("bruit: a message was not taken, and is delivered again: {error:#}");
+                remark!("bruit: a message was not taken, and is delivered again: {error:#}");
                 return false;
             }
         }

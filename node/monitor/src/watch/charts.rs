@@ -22,12 +22,14 @@ const SERIES_MAX: usize = 12_000;
 pub(crate) enum Measure {
     /// Messages published per second.
     Published,
-    /// Messages finished per second.
+    /// Messages finished per second. Those that have died, expired or were dropped are not.
     Finished,
     /// Messages that wait.
     Waiting,
     /// Messages per second that consumers requeued, or did not answer in time.
     Failed,
+    /// New dead letters per second.
+    Died,
 }
 
 /// How far back a chart goes.

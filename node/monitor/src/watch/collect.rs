@@ -196,18 +196,27 @@ impl Watch {
         let mut clients =
             if is_busy || wanted.channel.is_some() { self.consumers(topic, channel) } else { Vec::new() };
         clients.sort_by_key(|client| Reverse((client.fails, client.takes_ms.unwrap_or(u64::MAX))));
+        let failing = clients.iter().filter(|client| client.fails).count() as u64;
+        if wanted.channel.is_some() {
+            clients.extend(self.callers.rows(Some((topic, channel.name().as_str()))));
+        }
         clients.truncate(if wanted.channel.is_some() { CLIENTS_MAX } else { SLOWEST });
         let charts = self.charts.lock();
+        let read = |measure| charts.read(number, measure, wanted.range, wanted.until);
         let (finished, waited) = match wanted.topics.len() {
-            1 => (
-                charts.read(number, Measure::Finished, wanted.range, wanted.until),
-                charts.read_waiting(number, wanted.range, wanted.until, row.depth),
-            ),
+            1 => {
+                (read(Measure::Finished), charts.read_waiting(number, wanted.range, wanted.until, row.depth))
+            }
             _ => Default::default(),
+        };
+        let (failures, deaths) = match wanted.channel {
+            Some(_) => (read(Measure::Failed), read(Measure::Died)),
+            None => Default::default(),
         };
         let before =
             charts.at(number, Measure::Waiting, self.now_ms().saturating_sub(millis(WINDOW)) / STEP_MS);
-        ChannelDetail { finished, waited, waited_before: before.map(|waited| waited as u64), clients }
+        let waited_before = before.map(|waited| waited as u64);
+        ChannelDetail { finished, waited, failures, deaths, failing, waited_before, clients }
     }
 
     fn consumers(&self, topic: &str, channel: &Channel) -> Vec<ClientRow> {
@@ -215,7 +224,7 @@ impl Watch {
         clients.map(|client| self.client(&client, topic, channel.name().as_str())).collect()
     }
 
-    /// All connections, those with most messages in flight first.
+    /// All clients, those with most messages in flight first.
     fn connections(&self) -> Vec<ClientRow> {
         let mut rows = Vec::new();
         for topic in self.broker.topics() {
@@ -224,6 +233,7 @@ impl Watch {
             );
         }
         rows.extend(self.broker.producers().iter().map(|client| self.client(client, "", "")));
+        rows.extend(self.callers.rows(None));
         rows.sort_by_key(|client| Reverse(client.in_flight));
         rows.truncate(CLIENTS_MAX);
         rows
@@ -240,8 +250,6 @@ impl Watch {
             address: client.remote_address.clone(),
             agent: client.user_agent.clone(),
             identity: client.identity.as_ref().map(|identity| identity.name.clone()).unwrap_or_default(),
-            node: String::new(),
-            at: String::new(),
             topic: topic.to_owned(),
             channel: channel.to_owned(),
             ready: client.ready_count,
@@ -264,6 +272,7 @@ impl Watch {
                 Some(Compression::Deflate { .. }) => "deflate",
             }
             .to_owned(),
+            ..ClientRow::default()
         }
     }
 }

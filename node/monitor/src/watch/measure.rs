@@ -50,6 +50,7 @@ impl Watch {
         drop(charts);
         *self.rates.lock() = Arc::new(next);
         *self.active.lock() = None;
+        self.callers.forget_silent();
     }
 
     /// Sample a topic and its channels, and return their total depth.
@@ -63,8 +64,10 @@ impl Watch {
         let mut waiting = depth;
         for channel in topic.channels() {
             let (number, stats) = (channel.number(), channel.stats());
-            let done = next.count(old, number, finished(&stats), is_taken_over);
+            next.count(old, number, left(&stats), is_taken_over);
+            let (done, died) = next.count_outcomes(old, number, (stats.finish_count, stats.dead_count));
             noted.push((number, Measure::Finished, done));
+            noted.push((number, Measure::Died, died));
             noted.push((number, Measure::Waiting, stats.depth as f64));
             let returned = next.count_failures(old, number, stats.requeue_count + stats.timeout_count);
             noted.push((number, Measure::Failed, returned));
@@ -117,7 +120,7 @@ impl Rates {
     }
 }
 
-/// Messages that a channel is done with, since the start.
-fn finished(stats: &ChannelStats) -> u64 {
+/// Messages that have left a channel since the start, in whatever way.
+fn left(stats: &ChannelStats) -> u64 {
     stats.message_count.saturating_sub(stats.depth + stats.in_flight_count + stats.deferred_count)
 }

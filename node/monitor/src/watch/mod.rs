@@ -5,9 +5,10 @@
 //! of that, with the help of `lapses` for copies and `members` for absent nodes, and yields [`findings`].
 //! `neighbours` keeps the backlog of a dead node in view, `vanished` and `restores` account for it,
 //! and `incidents` remembers what was lost. `membership` and
-//! `problems` turn what changes into events.
+//! `problems` turn what changes into events. [`callers`] lists the clients that keep no connection.
 
 mod active;
+pub mod callers;
 pub mod charts;
 pub mod collect;
 mod conditions;
@@ -50,6 +51,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 pub use self::incidents::RESTORED;
 use self::{
     active::Active,
+    callers::Callers,
     charts::{Charts, STEP_MS},
     incidents::Incidents,
     lapses::Onsets,
@@ -79,6 +81,7 @@ pub struct Watch {
     /// The topics that had trouble in the last one.
     troubled: Mutex<BTreeSet<String>>,
     pub events: Arc<EventLog>,
+    pub callers: Callers,
     /// Channels that were unread or had new dead letters before the restart, by number.
     inherited: Mutex<BTreeSet<u64>>,
     neighbours: Mutex<BTreeMap<NodeId, Neighbour>>,
@@ -114,6 +117,7 @@ impl Watch {
             active: Mutex::default(),
             troubled: Mutex::default(),
             events: EventLog::start(env, config, broker, mesh, exit.clone()),
+            callers: Callers::new(broker),
             inherited: Mutex::default(),
             neighbours: Mutex::default(),
             onsets: Mutex::default(),

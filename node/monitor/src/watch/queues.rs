@@ -151,6 +151,9 @@ impl Watch {
             held_back: stats.held_by.map(|limit| self.policy_text(channel, limit)),
             in_per_s: is_dead_letter_channel(channel.name()).then(|| rates.arrived.rate(number)),
             out_per_s: rates.counts.rate(number),
+            finished_per_s: Some(rates.succeeded.rate(number)),
+            failed_per_s: rates.returned.rate(number),
+            died_per_s: rates.died.rate(number),
             oldest_ms: self.oldest_of(number).filter(|_| stats.depth + stats.in_flight_count > 0),
             idle_ms,
             is_young: idle_ms.is_some() && presence.is_none() && !is_consumed,
@@ -180,7 +183,7 @@ impl Watch {
         };
         let failed = sum(Measure::Failed, WINDOW);
         // Client libraries back off after each failure, so a consumer that finishes nothing also fails rarely.
-        if rates.failed.contains(&number) && rates.counts.rate(number) == 0.0 {
+        if rates.failed.contains(&number) && rates.succeeded.rate(number) == 0.0 {
             return (0, failed.max(1));
         }
         let still_fails = sum(Measure::Failed, RECOVERED) > 0;

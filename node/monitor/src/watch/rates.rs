@@ -11,7 +11,11 @@ pub(super) struct Rates {
     /// Time since the measurement before; `None` for the first one.
     seconds: Option<f64>,
     pub(super) samples: BTreeMap<u64, Sample>,
+    /// Messages that were published to each topic, and those that have left each channel in any way.
     pub(super) counts: Counts,
+    /// Of the latter, those that were finished and those that became dead letters.
+    pub(super) succeeded: Counts,
+    pub(super) died: Counts,
     /// Of all queues.
     pub(super) published_per_s: f64,
     pub(super) finished_per_s: f64,
@@ -61,8 +65,8 @@ impl Rates {
         let seconds = self.measured.map(|measured| (now - measured).as_secs_f64());
         (next.measured, next.seconds) = (Some(now), seconds.filter(|seconds| *seconds > 0.0));
         (next.published_per_s, next.finished_per_s) = (0.0, 0.0);
-        let Self { counts, finished, requeued, arrived, returned, .. } = &mut next;
-        for counts in [counts, finished, requeued, arrived, returned] {
+        let Self { counts, succeeded, died, finished, requeued, arrived, returned, .. } = &mut next;
+        for counts in [counts, succeeded, died, finished, requeued, arrived, returned] {
             counts.rates.clear();
         }
         next
@@ -73,6 +77,17 @@ impl Rates {
     pub(super) fn count(&mut self, before: &Self, number: u64, total: u64, is_taken_over: bool) -> f64 {
         let seconds = self.seconds.filter(|_| !is_taken_over || before.counts.totals.contains_key(&number));
         self.counts.note(&before.counts, seconds, number, total)
+    }
+
+    /// Note how many messages a channel has finished and how many became dead letters, and return both rates.
+    pub(super) fn count_outcomes(
+        &mut self,
+        before: &Self,
+        channel: u64,
+        (finished, dead): (u64, u64),
+    ) -> (f64, f64) {
+        let finished = self.succeeded.note(&before.succeeded, self.seconds, channel, finished);
+        (finished, self.died.note(&before.died, self.seconds, channel, dead))
     }
 
     /// Note how many messages a channel has had back from its consumers, and return the rate.

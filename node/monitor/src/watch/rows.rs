@@ -59,7 +59,13 @@ pub struct ChannelRow {
     /// The rate of new dead letters. Other channels receive at their topic's rate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub in_per_s: Option<f64>,
+    /// The rate at which messages leave it, in whatever way.
     pub out_per_s: f64,
+    /// The part of that which is finished, and has neither died nor expired nor was dropped. Earlier releases do not tell.
+    pub finished_per_s: Option<f64>,
+    /// The rates of failed deliveries, and of new dead letters.
+    pub failed_per_s: f64,
+    pub died_per_s: f64,
     /// Age of the oldest message that waits to be delivered or answered.
     pub oldest_ms: Option<u64>,
     /// How long nobody has consumed it; `None` if nobody has since the node started.
@@ -145,13 +151,20 @@ pub struct ChannelDetail {
     pub(crate) finished: Vec<f32>,
     #[serde(serialize_with = "brief")]
     pub(crate) waited: Vec<f32>,
+    #[serde(default, serialize_with = "brief")]
+    pub(crate) failures: Vec<f32>,
+    #[serde(default, serialize_with = "brief")]
+    pub(crate) deaths: Vec<f32>,
+    /// How many consumers fail. `clients` may list fewer.
+    #[serde(default)]
+    pub(crate) failing: u64,
     /// The depth five minutes ago, if it is known.
     pub(crate) waited_before: Option<u64>,
     /// Failing and slow consumers first.
     pub(crate) clients: Vec<ClientRow>,
 }
 
-/// A connection.
+/// A connection, or a [client without one](super::callers).
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClientRow {
@@ -179,6 +192,12 @@ pub struct ClientRow {
     pub(crate) since_ms: u64,
     pub tls: bool,
     pub(crate) compression: String,
+    /// `HTTP` or `SQS`; empty for a connection. Only the former have the next two.
+    pub(crate) via: String,
+    /// Messages that it has pulled.
+    pub(crate) taken: u64,
+    /// When it has sent its last request.
+    pub(crate) seen_ms: u64,
 }
 
 /// Why somebody should look at a queue.
@@ -294,7 +313,12 @@ impl ChannelRow {
         self.held_back = self.held_back.take().or(other.held_back);
         self.in_per_s =
             self.in_per_s.map(|rate| rate + other.in_per_s.unwrap_or_default()).or(other.in_per_s);
+        self.finished_per_s = Some(
+            self.finished_per_s.unwrap_or(self.out_per_s) + other.finished_per_s.unwrap_or(other.out_per_s),
+        );
         self.out_per_s += other.out_per_s;
+        self.failed_per_s += other.failed_per_s;
+        self.died_per_s += other.died_per_s;
         self.oldest_ms = self.oldest_ms.max(other.oldest_ms);
         self.served_ms = self.served_ms.max(other.served_ms);
         self.change_per_s = sum(self.change_per_s, other.change_per_s);
@@ -306,6 +330,9 @@ impl ChannelRow {
         if let (Some(sum), Some(other)) = (&mut self.detail, other.detail) {
             add_series(&mut sum.finished, &other.finished);
             add_series(&mut sum.waited, &other.waited);
+            add_series(&mut sum.failures, &other.failures);
+            add_series(&mut sum.deaths, &other.deaths);
+            sum.failing += other.failing;
             sum.waited_before = sum.waited_before.into_iter().chain(other.waited_before).reduce(|a, b| a + b);
             sum.clients.extend(other.clients);
         }

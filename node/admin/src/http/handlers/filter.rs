@@ -1,8 +1,11 @@
-//! The filter of the live tail: a text to search for, or a comparison with a JSON field.
+//! The filter of the live tail: conditions, a text to search for, or a comparison with a JSON field.
 
 use std::cmp::Ordering;
 
-use bruit_broker::json_at;
+use bruit_broker::{Conditions, json_at};
+use bruit_wire::nsq::Content;
+
+use crate::selection::is_condition;
 
 /// Most names on the way to a field.
 const DEPTH_MAX: usize = 100;
@@ -10,6 +13,7 @@ const DEPTH_MAX: usize = 100;
 #[derive(Debug, PartialEq)]
 pub(crate) enum Filter {
     All,
+    Only(Conditions),
     /// In lower case.
     Contains(String),
     /// `items > 3`, `address.city = Lyon`
@@ -35,6 +39,10 @@ impl Filter {
         let text = text.trim();
         if text.is_empty() {
             return Self::All;
+        }
+        // What cannot be read as conditions is a text, as it is while somebody still types it.
+        if let Some(conditions) = is_condition(text).then(|| Conditions::typed(text).ok()).flatten() {
+            return Self::Only(conditions);
         }
         let is_name =
             |name: &str| !name.is_empty() && name.chars().all(|c| c.is_alphanumeric() || "._-".contains(c));
@@ -62,9 +70,11 @@ impl Filter {
         }
     }
 
-    pub(crate) fn accepts(&self, body: &[u8]) -> bool {
+    pub(crate) fn accepts<'a>(&self, content: impl Into<Content<'a>>) -> bool {
+        let content @ Content { body, .. } = content.into();
         match self {
             Self::All => true,
+            Self::Only(conditions) => conditions.fit(content),
             Self::Contains(text) => String::from_utf8_lossy(body).to_lowercase().contains(text),
             Self::Field { path, is, value } => {
                 json_at(body, path).is_some_and(|found| is.contains(&compare(found, value)))

@@ -8,7 +8,7 @@ use bruit_cluster::{
     ask::{Answers, At, INTERACTIVE, Missing, SCAN, Who},
     policies,
 };
-use bruit_gossip::{Name, NodeId};
+use bruit_gossip::{Capability, Name, NodeId};
 use bruit_http::{
     query::Query,
     reply::{self, Answer, ApiError, CHANNEL_NOT_FOUND, TOPIC_NOT_FOUND},
@@ -25,7 +25,7 @@ use super::{
     publish::topic_name,
 };
 use crate::{
-    http::{audit::Touched, call::Call},
+    http::{HttpState, audit::Touched, call::Call},
     selection::{Selection, SelectionInput},
     time,
 };
@@ -37,6 +37,10 @@ const SHOWN: usize = 20;
 const IDS_NAMED: usize = 5;
 const TEXT_NAMED: usize = 100;
 
+/// What names the topic for other nodes if there are conditions. An earlier release would ignore those, and take all messages.
+/// Now it misses the topic, and refuses.
+const TOPIC_WITH_CONDITIONS: &str = "only_in";
+
 /// A topic, or one of its channels.
 type Queue = (Arc<Topic>, Option<Arc<Channel>>);
 
@@ -44,6 +48,7 @@ type Queue = (Arc<Topic>, Option<Arc<Channel>>);
 enum Verb {
     Peek,
     Skip,
+    Cancel,
     Redeliver,
 }
 
@@ -61,13 +66,16 @@ struct Wanted {
     create: bool,
 }
 
-/// How the times of a request were understood, in its zone.
+/// How the times of a request were understood, in its zone, and how its conditions.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Period {
     #[serde(skip_serializing_if = "Option::is_none")]
     from: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     to: Option<String>,
+    /// An earlier release ignores conditions, and so does not repeat them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    only: Option<String>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -100,6 +108,9 @@ pub struct Outcome {
     /// How many of the skipped messages were not due yet.
     #[serde(default)]
     pub deferred: u64,
+    /// Scheduled messages that could not be cancelled, because no channel has received them yet.
+    #[serde(default)]
+    pub unreached: u64,
     /// Whether the messages were only counted.
     #[serde(default)]
     dry: bool,
@@ -116,36 +127,49 @@ pub(crate) async fn peek(call: Call) -> Answer {
     let count = call.query.number("n").unwrap_or(SHOWN).min(MESSAGES_MAX);
     let state = call.query.text("state").as_deref().map(state_of).transpose().map_err(ApiError::invalid)?;
     let wanted = Wanted::parse(call, Verb::Peek)?;
-    let mut mine: Option<Messages> = None;
-    for (topic, channel) in wanted.local_queues(Verb::Peek)? {
+    let queues = oldest_first(wanted.local_queues(Verb::Peek)?).await;
+    let mut mine = (!queues.is_empty()).then(Messages::default);
+    for (first_ms, (topic, channel)) in queues {
+        let mine = mine.get_or_insert_default();
         // What a channel is not done with is never gone.
         let is_of_past =
             wanted.selection.from_ms.is_some() && (channel.is_none() || state == Some(MessageState::Done));
+        if is_of_past {
+            mine.gone = mine.gone.take().max(gone(&wanted.call.state, &topic, &wanted.selection).await);
+        }
+        if mine.last_ms(count).is_some_and(|last_ms| last_ms < first_ms) {
+            continue;
+        }
+
         let channel = channel.as_deref().map(|channel| (channel, state));
         let seen = topic.look(channel, &wanted.selector(&topic), (count, BYTES_MAX)).await;
         let (seen, next_ms) = seen.map_err(|error| unreadable(&topic, &error))?;
         let messages = seen.iter().filter_map(Message::with_state).map(|message| wanted.call.here(message));
-        let gone = if is_of_past { wanted.gone(&topic).await } else { None };
-        mine.get_or_insert_default().add(Messages {
-            messages: messages.collect(),
-            next_ms,
-            gone,
-            ..Messages::default()
-        });
+        mine.add(Messages { messages: messages.collect(), next_ms, ..Messages::default() }, count);
     }
+
     let Answers { nodes, missing } = wanted.ask(mine).await?;
     let mut all = Messages { missing, period: wanted.period, ..Messages::default() };
-    nodes.into_iter().for_each(|node| all.add(node.value));
-    all.messages.sort_by_key(|message| message.value.timestamp);
-    all.messages.truncate(count);
+    nodes.into_iter().for_each(|node| all.add(node.value, count));
     // Nothing that a node has not looked at could be among the first.
-    let last = all.messages.last().filter(|_| all.messages.len() == count);
-    let last_ms = last.and_then(|last| u64::try_from(last.value.timestamp / 1_000_000).ok());
+    let last_ms = all.last_ms(count);
     all.next_ms = all.next_ms.filter(|next| last_ms.is_none_or(|last| *next <= last));
     if let Some(channel) = wanted.channel.filter(|_| !wanted.call.is_from_peer()) {
         explain(&wanted.call, &bruit_pull::Queue { topic: wanted.topic, channel }, &mut all.messages).await;
     }
     Ok(reply::json(&all))
+}
+
+/// Sort the parts of a queue by a time at which none of their messages was published yet. A node may serve thousands of owners,
+/// and the first few parts may have all that is to be shown.
+async fn oldest_first(queues: Vec<Queue>) -> Vec<(u64, Queue)> {
+    let (is_one, mut timed) = (queues.len() == 1, Vec::new());
+    for queue in queues {
+        let first_ms = if is_one { None } else { queue.0.published_ms(0).await };
+        timed.push((first_ms.unwrap_or(0), queue));
+    }
+    timed.sort_by_key(|(first_ms, _)| *first_ms);
+    timed
 }
 
 /// Add the application's error to each dead letter that has one.
@@ -160,8 +184,17 @@ async fn explain(call: &Call, queue: &bruit_pull::Queue, messages: &mut [At<Mess
 }
 
 impl Messages {
-    fn add(&mut self, part: Self) {
+    /// When the last message was published, if there are `count`.
+    fn last_ms(&self, count: usize) -> Option<u64> {
+        let last = self.messages.last().filter(|_| self.messages.len() == count)?;
+        u64::try_from(last.value.timestamp / 1_000_000).ok()
+    }
+
+    /// Add a part, and keep the `count` oldest messages.
+    fn add(&mut self, part: Self, count: usize) {
         self.messages.extend(part.messages);
+        self.messages.sort_by_key(|message| message.value.timestamp);
+        self.messages.truncate(count);
         self.next_ms = self.next_ms.into_iter().chain(part.next_ms).min();
         self.gone = self.gone.take().max(part.gone);
     }
@@ -177,9 +210,19 @@ pub(crate) async fn redeliver(call: Call) -> Answer {
     change(call, Verb::Redeliver).await
 }
 
+/// `POST /messages/cancel?topic=&from=&to=&zone=&id=&contains=&only=&dry=`: scheduled messages, in all channels.
+pub(crate) async fn cancel(call: Call) -> Answer {
+    change(call, Verb::Cancel).await
+}
+
 async fn change(call: Call, verb: Verb) -> Answer {
     let wanted = Wanted::parse(call, verb)?;
-    if wanted.channel.is_none() {
+    if verb == Verb::Cancel && wanted.selection.is_everything() {
+        return Err(ApiError::bad(
+            "say which scheduled messages to cancel, such as id=ID, or to=now for all",
+        ));
+    }
+    if verb != Verb::Cancel && wanted.channel.is_none() {
         return Err(ApiError::bad("MISSING_ARG_CHANNEL"));
     }
     wanted.call.refuse_body().await?;
@@ -195,36 +238,46 @@ async fn change_everywhere(wanted: Wanted, verb: Verb) -> Answer {
             wanted.call.state.mesh.establish(&name, bruit_cluster::Creation::Queue).await?;
         }
     }
-    let (mut mine, mut gone): (Option<Picked>, _) = (None, None);
+    let (mut mine, mut lost): (Option<Picked>, _) = (None, None);
     let queues = wanted.local_queues(verb)?;
     for queue in queues.iter().cloned() {
         if verb == Verb::Redeliver && wanted.out_of.is_none() {
-            gone = gone.max(wanted.gone(&queue.0).await);
+            lost = lost.max(gone(&wanted.call.state, &queue.0, &wanted.selection).await);
         }
-        let counts = verb != Verb::Skip || wanted.call.state.replication.answers_for(&queue.0);
+        let counts = !verb.drops() || wanted.call.state.replication.answers_for(&queue.0);
         let picked = change_here(&wanted, queue, verb).await?;
         let sum = mine.get_or_insert_default();
         sum.messages += if counts { picked.messages } else { 0 };
         sum.deferred += if counts && verb == Verb::Skip { picked.deferred } else { 0 };
+        sum.unreached += if counts { picked.unreached } else { 0 };
         sum.next_ms = sum.next_ms.into_iter().chain(picked.next_ms).min();
     }
     commit(&wanted, &queues).await?;
-    let mine = mine.map(|Picked { messages, deferred, next_ms }| Outcome {
+    let mine = mine.map(|Picked { messages, deferred, next_ms, unreached }| Outcome {
         deferred,
+        unreached,
         report: Report::here(&wanted.call.state.mesh, messages),
         next_ms,
-        gone,
+        gone: lost,
         ..Outcome::default()
     });
     let Answers { nodes, missing } = wanted.ask(mine).await?;
     let next_ms = nodes.iter().filter_map(|node| node.value.next_ms).min();
     let deferred = nodes.iter().map(|node| node.value.deferred).sum();
+    let unreached = nodes.iter().map(|node| node.value.unreached).sum();
     let gone = nodes.iter().filter_map(|node| node.value.gone.clone()).max();
     let report =
         Report { done: nodes.into_iter().flat_map(|node| node.value.report.done).collect(), missing };
     let touched = Touched { messages: report.messages(), which: wanted.which() };
-    let mut response =
-        reply::json(&Outcome { report, deferred, dry: wanted.dry, period: wanted.period, next_ms, gone });
+    let mut response = reply::json(&Outcome {
+        report,
+        deferred,
+        unreached,
+        dry: wanted.dry,
+        period: wanted.period,
+        next_ms,
+        gone,
+    });
     response.extensions_mut().insert(touched);
     Ok(response)
 }
@@ -255,6 +308,7 @@ async fn change_here(wanted: &Wanted, (topic, channel): Queue, verb: Verb) -> Re
         (Some(None), _) => Ok(Picked::default()),
         // A dry run for a channel that does not exist yet.
         (Some(Some(source)), None) => topic.skip(&source, selector, true).await,
+        (None, None) if verb == Verb::Cancel => topic.cancel(selector, dry).await,
         (None, None) => topic.count(selector).await,
         (Some(Some(source)), Some(channel)) => {
             state.broker.redrive(&topic, (&source, channel), selector, rate, dry).await
@@ -264,17 +318,26 @@ async fn change_here(wanted: &Wanted, (topic, channel): Queue, verb: Verb) -> Re
     };
     let picked = picked.map_err(|error| unreadable(&topic, &error))?;
     if !dry && picked.messages > 0 {
-        let done = if verb == Verb::Skip { "skipped" } else { "redelivering" };
+        let done = if verb.drops() { "skipped" } else { "redelivering" };
         let channel = wanted.channel.as_ref().map_or("", ChannelName::as_str);
         tracing::info!(topic = %topic.name(), channel, "{done} {} messages on request", picked.messages);
     }
     Ok(picked)
 }
 
+impl Verb {
+    const fn drops(self) -> bool {
+        matches!(self, Self::Skip | Self::Cancel)
+    }
+}
+
 impl Wanted {
     fn parse(mut call: Call, verb: Verb) -> Result<Self, ApiError> {
         let query = &call.query;
-        let topic = topic_name(query)?;
+        let topic = match query.text(TOPIC_WITH_CONDITIONS).filter(|_| call.is_from_peer()) {
+            Some(_) => query.name(TOPIC_WITH_CONDITIONS)?,
+            None => topic_name(query)?,
+        };
         let named = |key| query.text(key).map(|name| ChannelName::new(&name)).transpose();
         let channel = named("channel").map_err(|_| ApiError::bad("INVALID_CHANNEL"))?;
         let out_of = named("out_of").map_err(|error| ApiError::invalid(format!("out_of: {error}")))?;
@@ -286,7 +349,8 @@ impl Wanted {
         let (selection, period) = selected.map_err(ApiError::invalid)?;
         let (dry, create) = (query.flag("dry", false), query.flag("create", false));
         // Peers get absolute times, so that all nodes select the same period.
-        call.peer_query = format!("topic={}{}", escaped(topic.as_str()), selection.query());
+        let key = if selection.only.is_some() { TOPIC_WITH_CONDITIONS } else { "topic" };
+        call.peer_query = format!("{key}={}{}", escaped(topic.as_str()), selection.query());
         for key in ["channel", "state", "n", "rate", "create", "out_of", "dry"] {
             call.peer_query.extend(query.text(key).map(|value| format!("&{key}={}", escaped(value))));
         }
@@ -295,7 +359,7 @@ impl Wanted {
 
     /// The selection for the audit trail, as the end of a sentence.
     fn which(&self) -> String {
-        let Selection { ids, contains, .. } = &self.selection;
+        let Selection { ids, contains, only, .. } = &self.selection;
         let out_of = self.out_of.as_ref().map(|channel| format!(" out of {channel}"));
         let ids = ids.as_ref().map(|ids| {
             let named = Vec::from_iter(ids.iter().take(IDS_NAMED).map(MessageId::to_string)).join(", ");
@@ -311,38 +375,15 @@ impl Wanted {
             None => format!(" containing {:?}", text.chars().take(TEXT_NAMED).collect::<String>()),
             Some(_) => " containing a given text".to_owned(),
         });
-        [out_of, Some(self.selection.period(&TimeZone::UTC)), ids, text].into_iter().flatten().collect()
+        let only = only.as_ref().map(|only| match self.call.state.front.guard() {
+            None => format!(" with {}", only.to_string().chars().take(TEXT_NAMED).collect::<String>()),
+            Some(_) => " meeting given conditions".to_owned(),
+        });
+        [out_of, Some(self.selection.period(&TimeZone::UTC)), ids, text, only].into_iter().flatten().collect()
     }
 
-    /// Whether `topic` may have had more of the selected messages than it has now.
-    async fn gone(&self, topic: &Topic) -> Option<Gone> {
-        let before_ms =
-            topic.gone_before_ms().await.filter(|ms| self.selection.from_ms.unwrap_or(0) < *ms)?;
-        let (state, name) = (&self.call.state, self.topic.as_str());
-        let view = state.mesh.view();
-        let policies = Policies::new(policies::of(&view, &state.config.policies));
-        let why = match policies.about(name, None).into_iter().find(|policy| policy.key == "keep") {
-            _ if topic.key().is_replica() => {
-                "so it seems to the replica that serves them, which gets only what is unfinished or under the policy keep".to_owned()
-            }
-            Some(keep) => format!("they are beyond keep={}, or went before that was set or for lack of disk space", keep.value),
-            None => "without the policy keep, a topic deletes messages soon after all its channels have finished them".to_owned(),
-        };
-        Some(Gone { before_ms, why })
-    }
-
-    /// The selection in terms of the sequence numbers of `topic`.
     fn selector(&self, topic: &Topic) -> Selector {
-        let Selection { from_ms, to_ms, ids, contains } = self.selection.clone();
-        let tag = topic.key().owner().map_or(self.call.state.broker.tag(), |owner| NodeId::new(owner).tag());
-        let is_mine = |id: &MessageId| id.node() == tag;
-        let numbers = ids.map(|ids| ids.into_iter().filter(is_mine).map(|id| id.sequence()).collect());
-        Selector {
-            from_ms: from_ms.unwrap_or(0),
-            to_ms,
-            numbers,
-            contains: contains.unwrap_or_default().into(),
-        }
+        selector(&self.call.state, topic, &self.selection)
     }
 
     /// The parts of the queue that this node serves: its own, and those of absent owners. A dry run does not create the channel.
@@ -350,7 +391,7 @@ impl Wanted {
         let (state, mut queues) = (&self.call.state, Vec::new());
         for topic in state.broker.topics_named(self.topic.as_str()) {
             // Every node that serves a message has to skip it, but only one may show or redeliver it.
-            if verb != Verb::Skip && !state.replication.answers_for(&topic) {
+            if !verb.drops() && !state.replication.answers_for(&topic) {
                 continue;
             }
             // An absent owner does not have the channels that were created since it left.
@@ -379,6 +420,9 @@ impl Wanted {
         if is_unheard_of && answers.nodes.is_empty() && self.call.request.method.is_safe() {
             answers.nodes = self.call.ask(Who::All, INTERACTIVE, None).await.nodes;
         }
+        if self.selection.only.is_some() {
+            name_earlier_releases(&self.call.state, &mut answers.missing);
+        }
         if answers.nodes.is_empty() && answers.missing.is_empty() {
             let has_topic = self.call.state.mesh.current_view().await.knows(self.topic.as_str());
             return Err(if has_topic && self.channel.is_some() {
@@ -388,6 +432,46 @@ impl Wanted {
             });
         }
         Ok(answers)
+    }
+}
+
+/// Whether `topic` may have had more of the selected messages than it has now.
+pub(super) async fn gone(state: &HttpState, topic: &Topic, selection: &Selection) -> Option<Gone> {
+    let before_ms = topic.gone_before_ms().await.filter(|ms| selection.from_ms.unwrap_or(0) < *ms)?;
+    let view = state.mesh.view();
+    let policies = Policies::new(policies::of(&view, &state.config.policies));
+    let why = match policies.about(topic.name().as_str(), None).into_iter().find(|policy| policy.key == "keep") {
+        _ if topic.key().is_replica() => {
+            "so it seems to the replica that serves them, which gets only what is unfinished or under the policy keep".to_owned()
+        }
+        Some(keep) => format!("they are beyond keep={}, or went before that was set or for lack of disk space", keep.value),
+        None => "without the policy keep, a topic deletes messages soon after all its channels have finished them".to_owned(),
+    };
+    Some(Gone { before_ms, why })
+}
+
+/// A selection in terms of the sequence numbers of `topic`.
+pub(super) fn selector(state: &HttpState, topic: &Topic, selection: &Selection) -> Selector {
+    let Selection { from_ms, to_ms, ids, contains, only } = selection.clone();
+    let tag = topic.key().owner().map_or(state.broker.tag(), |owner| NodeId::new(owner).tag());
+    let is_mine = |id: &MessageId| id.node() == tag;
+    let numbers = ids.map(|ids| ids.into_iter().filter(is_mine).map(|id| id.sequence()).collect());
+    Selector {
+        from_ms: from_ms.unwrap_or(0),
+        to_ms,
+        numbers,
+        contains: contains.unwrap_or_default().into(),
+        only,
+    }
+}
+
+/// Say of the nodes that are missing because they know no conditions that this is why.
+pub(super) fn name_earlier_releases(state: &HttpState, missing: &mut [Missing]) {
+    let view = state.mesh.view();
+    let is_earlier =
+        |node| view.member(node).is_some_and(|it| it.is_live()) && view.lacks(node, Capability::Search);
+    for one in missing.iter_mut().filter(|one| is_earlier(one.at.node)) {
+        "runs a release that cannot do this".clone_into(&mut one.why);
     }
 }
 
@@ -401,8 +485,16 @@ pub(crate) fn selected(
     let given = |key: &str| query.first(key).filter(|value| !is_peek || !value.is_empty());
     let zone = given("zone").map_or(Ok(TimeZone::UTC), |zone| time::zone(&zone))?;
     let [from, to] = ["from", "to"].map(given);
-    let written =
-        SelectionInput { id: given("id"), contains: given("contains"), ..SelectionInput::default() };
+    let written = SelectionInput {
+        id: given("id"),
+        contains: given("contains"),
+        only: given("only"),
+        ..SelectionInput::default()
+    };
+    let written = match given("q") {
+        Some(sought) => written.with_sought(&sought)?,
+        None => written,
+    };
     if is_from_peer {
         // A peer always sends milliseconds, however few digits they have.
         let ms = |text: Option<String>| {
@@ -414,7 +506,11 @@ pub(crate) fn selected(
     let selection = SelectionInput { from, to, ..written }.read(now_ms, &zone)?;
     let exact = |ms| time::exact(ms, &zone);
     let from = selection.from_ms.filter(|from| *from > 0).map(exact);
-    let period = Period { from, to: selection.to_ms.map(exact) };
+    let period = Period {
+        from,
+        to: selection.to_ms.map(exact),
+        only: selection.only.as_ref().map(ToString::to_string),
+    };
     Ok((selection, period))
 }
 
@@ -428,7 +524,7 @@ fn state_of(text: &str) -> Result<MessageState, String> {
     })
 }
 
-fn unreadable(topic: &Topic, error: &std::io::Error) -> ApiError {
+pub(super) fn unreadable(topic: &Topic, error: &std::io::Error) -> ApiError {
     tracing::warn!("cannot read the messages of topic {}: {error}", topic.name());
     ApiError::internal().because(format!("cannot read the messages: {error}"))
 }

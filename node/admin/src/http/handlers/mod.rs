@@ -7,6 +7,7 @@ pub(super) mod entrances;
 pub(super) mod errors;
 pub(super) mod events;
 pub(super) mod filter;
+pub(super) mod find;
 pub(super) mod history;
 pub(super) mod info;
 pub(super) mod keys;

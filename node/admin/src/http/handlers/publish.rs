@@ -9,7 +9,7 @@ use bruit_http::{
     query::Query,
     reply::{self, Answer, ApiError},
 };
-use bruit_queues::{Published, Taken};
+use bruit_queues::{Caller, Published, Taken};
 use bruit_wire::{TopicName, auth::Scope, nsq::Content, show_duration};
 use http::StatusCode;
 use serde_json::json;
@@ -21,7 +21,7 @@ use crate::{
 
 /// `POST /pub?topic=&defer=`: the body is one message.
 pub(crate) async fn publish(call: Call) -> Answer {
-    let (state, limits) = (&call.state, &call.state.config.limits);
+    let limits = &call.state.config.limits;
     let body = call
         .body(limits.max_msg_size, "MSG_TOO_BIG")
         .await
@@ -33,7 +33,7 @@ pub(crate) async fn publish(call: Call) -> Answer {
     let query = &Query::of(&call.request.uri)?;
     let topic = topic_name(query)?;
     let delay = delay(query, limits).map_err(|error| with_delay_limit(error, limits))?;
-    store(state, &topic, iter::once(&*body), delay).await
+    store(&call, &topic, iter::once(&*body), delay).await
 }
 
 /// `POST /mpub?topic=&binary=&defer=`: the body holds many messages, stored together or not at all.
@@ -48,7 +48,7 @@ pub(crate) async fn multi_publish(call: Call) -> Answer {
         .map_err(|error| with_size_limit(error, limits))?;
     if is_binary(query) {
         return store(
-            state,
+            &call,
             &topic,
             framed(&body, limits).map_err(|error| with_size_limit(error, limits))?,
             delay,
@@ -61,7 +61,7 @@ pub(crate) async fn multi_publish(call: Call) -> Answer {
         let created = state.broker.topic_or_create(&topic);
         return Ok(created.map_or_else(|refused| refusal(&refused), |_| reply::text("OK")));
     }
-    store(state, &topic, lines, delay).await
+    store(&call, &topic, lines, delay).await
 }
 
 /// `POST /publish?topic=&delay=&at=`: the body is one message, and some of the request's headers are its headers.
@@ -90,6 +90,9 @@ pub(crate) async fn publish_with_headers(call: Call) -> Answer {
     // Only now, or the time that the body and the wait have taken would be added to `at`.
     let delay = schedule(&call.query, limits, state.broker.clock().mesh_wall())?;
     let outcome = publisher.one(&topic, content, delay).await;
+    if outcome.is_ok() {
+        state.watch.callers.note_publish(&call.caller(), 1);
+    }
     let targets = outcome.as_ref().ok().and_then(|published| published.targets);
     Ok(answer(outcome, |taken| {
         let mut said = match taken {
@@ -133,18 +136,37 @@ fn schedule(query: &Query, limits: &Limits, now_ms: u64) -> Result<Duration, Api
 
 /// Store `bodies` as one batch, and answer once they are as durable as the topic promises.
 async fn store<'a>(
-    state: &HttpState,
+    call: &Call,
     topic: &TopicName,
     bodies: impl Iterator<Item = &'a [u8]> + Send,
     delay: Option<Duration>,
 ) -> Answer {
-    let outcome = state.front.queues.publisher().await.bodies(topic, bodies, delay).await;
-    Ok(answer(outcome, |()| reply::text("OK")))
+    let (state, mut count) = (&call.state, 0);
+    let outcome =
+        state.front.queues.publisher().await.bodies(topic, bodies.inspect(|_| count += 1), delay).await;
+    if outcome.is_ok() {
+        state.watch.callers.note_publish(&call.caller(), count);
+    }
+    // nsqd ignores them too, so they cannot be refused.
+    let ignored = ["delay", "at"].into_iter().find(|key| call.query.first(key).is_some());
+    let hint = ignored.map(|key| {
+        format!("{key} was ignored: it belongs to /publish, and this endpoint takes defer in milliseconds")
+    });
+    Ok(reply::hinted(answer(outcome, |()| reply::text("OK")), hint))
 }
 
 /// The same for one message whose size was checked. `None` stands for a plain `OK`, which need not be built.
-pub(crate) async fn store_bare(state: &HttpState, topic: &TopicName, body: &[u8]) -> Option<Response> {
-    match state.front.queues.publisher().await.bodies(topic, iter::once(body), None).await {
+pub(crate) async fn store_bare(
+    state: &HttpState,
+    caller: &Caller,
+    topic: &TopicName,
+    body: &[u8],
+) -> Option<Response> {
+    let outcome = state.front.queues.publisher().await.bodies(topic, iter::once(body), None).await;
+    if outcome.is_ok() {
+        state.watch.callers.note_publish(caller, 1);
+    }
+    match outcome {
         Ok(Published { too_few_copies: None, .. }) => None,
         outcome => Some(answer(outcome, |()| reply::text("OK"))),
     }

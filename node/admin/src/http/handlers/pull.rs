@@ -46,11 +46,13 @@ pub(crate) async fn pull(call: Call) -> Answer {
     call.refuse_body().await?;
     let terms = call.request.headers.contains_key(PUSHES).then(|| terms(state, &queue));
     // The request's head would keep a read buffer alive for as long as the pull waits.
-    let state = call.into_state();
+    let (caller, state) = (call.caller(), call.into_state());
+    state.watch.callers.note_pull(&caller, &queue, &[]);
     let leased = match state.front.queues.pull(&queue, pull).await {
         Err(error @ Error::TooManyPulls) => return Ok(reply::turned_away(error.into())),
         pulled => pulled?,
     };
+    state.watch.callers.note_pull(&caller, &queue, &leased);
 
     let messages = leased.iter().filter_map(|leased| message(&queue, leased)).collect();
     let mut json = Vec::with_capacity(leased.iter().map(|leased| leased.frame.len() + JSON_OVERHEAD).sum());

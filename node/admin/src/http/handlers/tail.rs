@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use bruit_broker::Topic;
 use bruit_cluster::ask::{Answers, At, INTERACTIVE, Missing, Who};
-use bruit_gossip::NodeId;
+use bruit_gossip::{Capability, NodeId};
 use bruit_http::reply::{self, Answer, ApiError, TOPIC_NOT_FOUND};
 use bruit_wire::nsq::MessageView;
 use serde::{Deserialize, Serialize};
 
 use super::{
     filter::Filter,
+    history::name_earlier_releases,
     message::{BYTES_MAX, MESSAGES_MAX, Message},
 };
 use crate::http::call::Call;
@@ -34,6 +35,9 @@ pub struct Page {
     pub skipped: u64,
     #[serde(default)]
     pub missing: Vec<Missing>,
+    /// The filter, if it was read as conditions. An earlier release reads them as a text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub only: Option<String>,
 }
 
 /// The next sequence number on each node. Opaque to clients.
@@ -73,7 +77,14 @@ pub(crate) async fn tail(call: Call) -> Answer {
     if call.is_local() {
         return Ok(reply::json(&mine));
     }
-    let Answers { nodes, missing } = call.ask(Who::Messages(&topic, None), INTERACTIVE, mine).await;
+    let Answers { mut nodes, mut missing } = call.ask(Who::Messages(&topic, None), INTERACTIVE, mine).await;
+    let only = if let Filter::Only(conditions) = &filter { Some(conditions.to_string()) } else { None };
+    if only.is_some() {
+        let view = state.mesh.view();
+        let earlier = nodes.extract_if(.., |node| view.lacks(node.at.node, Capability::Search));
+        missing.extend(earlier.map(|node| Missing { at: node.at, why: String::new() }));
+        name_earlier_releases(state, &mut missing);
+    }
     let (mut messages, mut skipped) = (Vec::new(), 0);
     for At { at, value: page } in nodes {
         skipped += page.skipped;
@@ -84,7 +95,7 @@ pub(crate) async fn tail(call: Call) -> Answer {
     messages.sort_by_key(|message| message.value.timestamp);
     let surplus = messages.drain(..messages.len().saturating_sub(limit)).len();
     skipped += if follows { surplus as u64 } else { 0 };
-    Ok(reply::json(&Page { messages, after: cursor.to_text(), skipped, missing }))
+    Ok(reply::json(&Page { messages, after: cursor.to_text(), skipped, missing, only }))
 }
 
 /// Up to `limit` of this node's newest messages, none of them before sequence number `since`.
@@ -100,9 +111,11 @@ async fn newest(call: &Call, topic: &Topic, filter: &Filter, limit: usize, since
         }
     };
     let read = browsed.messages.iter().filter_map(|(_, frame)| MessageView::parse_frame(frame));
-    let mut wanted: Vec<MessageView<'_>> = read.filter(|message| filter.accepts(message.body)).collect();
+    let mut wanted: Vec<MessageView<'_>> = read.filter(|message| filter.accepts(message.content())).collect();
+    // Who names conditions does not miss the messages that fail them.
+    let meant = if matches!(filter, Filter::Only(_)) { wanted.len() } else { browsed.messages.len() };
     wanted.drain(..wanted.len().saturating_sub(limit));
-    let left_out = (browsed.messages.len() - wanted.len()) as u64;
+    let left_out = (meant - wanted.len()) as u64;
     let skipped =
         since.map_or(0, |since| left_out + if since == 0 { 0 } else { topic.published_between(since, from) });
     let cut = call.query.number("cut").unwrap_or(usize::MAX);

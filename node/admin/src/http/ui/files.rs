@@ -22,7 +22,7 @@ macro_rules! files {
 const INDEX: &str = include_str!("page/index.html");
 const STYLE: &str = concat!(include_str!("page/theme.css"), include_str!("page/ui.css"));
 /// Each comes after those that it imports.
-static MODULES: [(&str, &str); 22] = files![
+static MODULES: [(&str, &str); 23] = files![
     "dom.js",
     "live.js",
     "format.js",
@@ -41,6 +41,7 @@ static MODULES: [(&str, &str); 22] = files![
     "screens/channel.js",
     "screens/clients.js",
     "screens/dead_letters.js",
+    "screens/find.js",
     "screens/mesh.js",
     "screens/node.js",
     "screens/topics.js",

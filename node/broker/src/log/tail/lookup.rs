@@ -102,6 +102,14 @@ impl Tail {
         self.shown_records.iter().chain(&self.hidden_records).map(|record| (record.span, &record.frames))
     }
 
+    /// Up to `count` of the stretches that are read in one piece, from the last one that begins below `end` backwards.
+    pub(crate) fn spans_below(&self, end: u64, count: usize) -> Vec<Span> {
+        let runs = self.runs.iter().rev().map(|run| run.span);
+        let records = self.shown_records.iter().chain(&self.hidden_records).rev();
+        let records = records.filter(|_| self.runs.is_empty()).map(|record| record.span);
+        runs.chain(records).skip_while(|span| span.first >= end).take(count).collect()
+    }
+
     /// How many of the `depth` messages that wait from `from` on are on disk only.
     pub(crate) fn on_disk(&self, depth: u64, from: u64) -> u64 {
         if self.runs.is_empty() {

@@ -50,7 +50,7 @@ pub(super) async fn run(nodes: &[Ready]) -> anyhow::Result<()> {
 
     let received = receive(&address, &topic, body.as_bytes());
     step(&format!("a consumer connected to {address} and read {body:?}"), received).await?;
-    println!("{:>9.1} ms  in all", began.elapsed().as_secs_f64() * 1000.0);
+    say!("{:>9.1} ms  in all", began.elapsed().as_secs_f64() * 1000.0);
     Ok(())
 }
 
@@ -59,7 +59,7 @@ async fn step<T>(what: &str, work: impl Future<Output = anyhow::Result<T>>) -> a
     let began = Instant::now();
     let done = timeout(TIMEOUT, work).await;
     let done = done.map_err(|_| anyhow!("waited {} s, but not yet: {what}", TIMEOUT.as_secs()))??;
-    println!("{:>9.1} ms  {what}", began.elapsed().as_secs_f64() * 1000.0);
+    say!("{:>9.1} ms  {what}", began.elapsed().as_secs_f64() * 1000.0);
     Ok(done)
 }
 

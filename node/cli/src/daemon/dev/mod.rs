@@ -87,16 +87,16 @@ pub(crate) fn run(args: &DevArgs) -> anyhow::Result<ExitCode> {
 /// Show the nodes and what they can do, then wait for a signal unless `--once` was given.
 async fn show(args: &DevArgs, nodes: &[Ready], root: &DataRoot) -> anyhow::Result<ExitCode> {
     let count = args.nodes;
-    println!("{count} nodes in one process, {root}\n\n{}", addresses(nodes)?);
+    say!("{count} nodes in one process, {root}\n\n{}", addresses(nodes)?);
     let outcome = demonstration::run(nodes).await;
     if args.once {
         return outcome.map(|()| ExitCode::SUCCESS);
     }
     if let Err(error) = outcome {
         // The running nodes may help to find out why.
-        eprintln!("bruit: the demonstration failed: {error:#}");
+        remark!("bruit: the demonstration failed: {error:#}");
     }
-    print!("{}", ideas(nodes)?);
+    crate::terminal::table::print(&ideas(nodes)?)?;
     // A reader of the output must not wait for the buffer to fill.
     if std::io::stdout().flush().is_err() {
         return Ok(ExitCode::from(FAILED));

@@ -67,7 +67,7 @@ pub(crate) fn backup(args: &BackupArgs) -> anyhow::Result<ExitCode> {
         Ok(disk.sync_dir(to).await?)
     })
     .with_context(|| format!("cannot back up {} to {}", from.display(), to.display()))?;
-    println!("backed up {} to {}", from.display(), to.display());
+    say!("backed up {} to {}", from.display(), to.display());
     journal::verify_directory(to)
 }
 
@@ -95,7 +95,7 @@ pub(crate) fn restore(args: &BackupArgs) -> anyhow::Result<ExitCode> {
         filled
     })
     .with_context(|| format!("cannot restore {} to {}", from.display(), to.display()))?;
-    println!("restored {} to {}: start the node where it reaches its mesh", from.display(), to.display());
+    say!("restored {} to {}: start the node where it reaches its mesh", from.display(), to.display());
     Ok(ExitCode::SUCCESS)
 }
 

@@ -31,6 +31,8 @@ pub(super) struct Search {
     pub(super) gone: Option<Gone>,
     /// How many of the skipped messages were not due yet.
     pub(super) deferred: u64,
+    /// How many scheduled messages could not be cancelled.
+    pub(super) unreached: u64,
     /// Where it has got no further.
     pub(super) stuck_ms: Option<u64>,
 }
@@ -47,7 +49,7 @@ impl Search {
             return false;
         }
         if io::stderr().is_terminal() {
-            eprintln!("bruit: searched up to {}", second(next));
+            remark!("bruit: searched up to {}", second(next));
         }
         rest.from_ms = Some(next);
         true
@@ -57,13 +59,13 @@ impl Search {
     pub(super) fn end(&self, queue: &QueueName) -> ExitCode {
         if let Some(Gone { before_ms, why }) = &self.gone {
             let (topic, before) = (&queue.topic, second(*before_ms));
-            eprintln!(
+            remark!(
                 "bruit: {topic} no longer has all messages from before {before}: {}",
                 table::printable(why)
             );
         }
         let Some(stuck) = self.stuck_ms else { return exit_code(&self.missing) };
-        eprintln!(
+        remark!(
             "bruit: stopped at {}, where too much has the same time; --from {} goes on after it",
             second(stuck),
             stuck.saturating_add(1)
@@ -72,7 +74,7 @@ impl Search {
     }
 }
 
-fn second(ms: u64) -> String {
+pub(in crate::operate) fn second(ms: u64) -> String {
     Timestamp::from_millisecond(ms as i64)
         .unwrap_or_default()
         .to_zoned(TimeZone::system())

@@ -76,7 +76,7 @@ pub(super) async fn run(address: &Endpoint, topic: &TopicName, shared: &Shared) 
             match reply {
                 Reply::Message(Received { id, attempts, .. }) if pace.retries.gives_up(attempts) => {
                     let shown = id.escape_ascii();
-                    eprintln!(
+                    remark!(
                         "bruit: message {shown} of {topic} is dropped at attempt {attempts}, as max_attempts says"
                     );
                     nsq::put_finish(client.out(), &id);
@@ -93,7 +93,7 @@ pub(super) async fn run(address: &Endpoint, topic: &TopicName, shared: &Shared) 
                     }
                 }
                 // The message timed out, and another consumer has it.
-                Reply::Error(text) if is_harmless(&text) => eprintln!("bruit: {address}: {text}"),
+                Reply::Error(text) if is_harmless(&text) => remark!("bruit: {address}: {text}"),
                 Reply::Error(text) => bail!("the node reports {text}"),
                 Reply::Ok | Reply::CloseWait => bail!("the node sent an unexpected response: {reply:?}"),
             }

@@ -79,7 +79,7 @@ pub(super) async fn run(
                     if discovery.gives_up {
                         return Err(error);
                     }
-                    eprintln!("bruit: {} at {}: {error:#}; looking again in {next:?}", source.0, source.1);
+                    remark!("bruit: {} at {}: {error:#}; looking again in {next:?}", source.0, source.1);
                 }
                 lost.insert(source, next);
                 look = look.min(Instant::now() + next);
@@ -117,7 +117,7 @@ pub(super) async fn run(
             if discovery.gives_up {
                 return Err(error);
             }
-            eprintln!("bruit: {} at {}: {error:#}", source.0, source.1);
+            remark!("bruit: {} at {}: {error:#}", source.0, source.1);
         }
     }
     Ok(())
@@ -146,7 +146,7 @@ impl Discovery {
                             }
                         }
                     }
-                    Err(error) => eprintln!("bruit: {error:#}; asking again"),
+                    Err(error) => remark!("bruit: {error:#}; asking again"),
                 }
             }
         }

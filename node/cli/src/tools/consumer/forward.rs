@@ -74,7 +74,7 @@ impl Status {
         self.count += 1;
         self.took += took;
         if self.every > 0 && self.count == self.every {
-            eprintln!("bruit: {} messages, {:?} each", self.count, self.took / self.count as u32);
+            remark!("bruit: {} messages, {:?} each", self.count, self.took / self.count as u32);
             (self.count, self.took) = (0, Duration::ZERO);
         }
     }

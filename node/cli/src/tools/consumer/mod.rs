@@ -155,7 +155,7 @@ impl FromArgs {
             match self.nodes().await {
                 Ok(nodes) => break nodes,
                 Err(error) if behaviour.gives_up => return Err(error),
-                Err(error) => eprintln!("bruit: {error:#}; asking again in {RETRY_DELAY:?}"),
+                Err(error) => remark!("bruit: {error:#}; asking again in {RETRY_DELAY:?}"),
             }
             sleep(RETRY_DELAY).await;
         };

@@ -32,7 +32,7 @@ impl Retries {
     /// Read the options. A wrong value is only warned of: released versions have started with any.
     pub(super) fn of(options: &Options) -> Self {
         fn usable<T>(read: anyhow::Result<Option<T>>) -> Option<T> {
-            read.inspect_err(|error| eprintln!("bruit: {error}; it has no effect")).ok().flatten()
+            read.inspect_err(|error| remark!("bruit: {error}; it has no effect")).ok().flatten()
         }
         let has_jitter = options.text("backoff_strategy").map(|strategy| match strategy {
             "" | "exponential" => Ok(false),

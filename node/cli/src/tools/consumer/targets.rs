@@ -51,7 +51,7 @@ impl Targets {
     pub(super) async fn leave_out(&self, topic: &TopicName, source: &Endpoint) -> bool {
         let is_target = self.include(topic, source).await;
         if is_target && self.named.lock().insert(source.clone()) {
-            eprintln!("bruit: {source} is a destination, so its own messages stay there");
+            remark!("bruit: {source} is a destination, so its own messages stay there");
         }
         is_target
     }

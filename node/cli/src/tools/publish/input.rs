@@ -55,7 +55,7 @@ impl Input {
     /// Use standard input.
     pub(super) fn standard() -> Self {
         if io::stdin().is_terminal() {
-            eprintln!("bruit: every line that you type is published; end with Ctrl-D");
+            remark!("bruit: every line that you type is published; end with Ctrl-D");
         }
         Self { source: Source::Lines(Box::new(io::stdin())), name: Some("standard input".into()), size: None }
     }

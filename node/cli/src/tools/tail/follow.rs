@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, io::Write, process::ExitCode};
 use anyhow::{Context, anyhow, bail};
 use bruit_access::http_client::escaped;
 use bruit_admin::http::{Message, Page};
+use bruit_broker::{AND, Conditions};
 use bruit_cluster::ask::Missing;
 use bruit_env::Backoff;
 use bruit_gossip::NodeId;
@@ -25,6 +26,7 @@ const LAST_MAX: u64 = 1000;
 /// A topic, and how much of it has been shown.
 struct View<'a> {
     topic: &'a TopicName,
+    only: Option<&'a Conditions>,
     /// Where the last answer ended.
     after: Option<String>,
     /// How many older messages the first answer should have.
@@ -45,8 +47,12 @@ pub(super) async fn follow(
         bail!("-n {} is too much: a node shows at most the last {LAST_MAX} messages", args.count);
     }
     let ends = args.count > 0 && !args.follow;
-    let mut views: Vec<View<'_>> =
-        args.topics().map(|topic| View { topic, after: None, last: args.count, shown: 0 }).collect();
+    let only = (!args.only.is_empty()).then(|| Conditions::typed(&args.only.join(AND)));
+    let only = only.transpose().map_err(anyhow::Error::msg)?;
+    let mut views: Vec<View<'_>> = args
+        .topics()
+        .map(|topic| View { topic, only: only.as_ref(), after: None, last: args.count, shown: 0 })
+        .collect();
     let (mut missing, mut pause) = (BTreeSet::new(), POLL_INTERVAL.first);
     loop {
         let mut page = Vec::new();
@@ -89,8 +95,11 @@ impl View<'_> {
             Some(after) => format!("after={}", escaped(after)),
             None => format!("last={}", self.last),
         };
-        let answer =
-            http.get(&format!("/mesh/messages?topic={}&{since}", escaped(self.topic.as_str()))).await?;
+        let filter =
+            self.only.map(|only| format!("&filter={}", escaped(only.to_string()))).unwrap_or_default();
+        let answer = http
+            .get(&format!("/mesh/messages?topic={}&{since}{filter}", escaped(self.topic.as_str())))
+            .await?;
         if answer.status == 404 {
             return match answer.message().as_str() {
                 "TOPIC_NOT_FOUND" => Ok(None),
@@ -104,6 +113,9 @@ impl View<'_> {
         let answer: Page = serde_json::from_value(answer.json()?).with_context(|| {
             format!("the node at {} does not answer as a node of bruit does", http.address())
         })?;
+        if self.only.is_some() && answer.only.is_none() {
+            bail!("the node at {} runs an earlier release, which does not know --only", http.address());
+        }
         self.after = Some(answer.after.clone());
         Ok(Some(answer))
     }
@@ -112,11 +124,11 @@ impl View<'_> {
 /// Name what the answer lacks; each node once.
 fn report(topic: &TopicName, answer: &Page, missing: &mut BTreeSet<NodeId>) {
     if answer.skipped > 0 {
-        eprintln!("bruit: {} messages of {topic} came too fast to be shown", answer.skipped);
+        remark!("bruit: {} messages of {topic} came too fast to be shown", answer.skipped);
     }
     for Missing { at, why, .. } in &answer.missing {
         if missing.insert(at.node) {
-            eprintln!("bruit: messages on {at} are missing: {}", table::printable(why));
+            remark!("bruit: messages on {at} are missing: {}", table::printable(why));
         }
     }
 }

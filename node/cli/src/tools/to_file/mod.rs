@@ -155,7 +155,7 @@ async fn matching(args: &ToFileArgs) -> BTreeSet<TopicName> {
     for http in args.from.catalogues() {
         match topics(&http).await {
             Ok(topics) => found.extend(topics.into_iter().filter(|topic| pattern.is_match(topic.as_str()))),
-            Err(error) => eprintln!("bruit: {error:#}; asking again"),
+            Err(error) => remark!("bruit: {error:#}; asking again"),
         }
     }
     found

@@ -118,7 +118,7 @@ async fn publish(
                         nsq::put_publish(client.out(), topic.as_str(), &content.to_published());
                     } else {
                         if !content.headers.is_empty() && !std::mem::replace(&mut has_warned, true) {
-                            eprintln!("bruit: a destination is an nsqd or an earlier release, and gets messages without their headers");
+                            remark!("bruit: a destination is an nsqd or an earlier release, and gets messages without their headers");
                         }
                         nsq::put_publish(client.out(), topic.as_str(), &body);
                     }

@@ -36,13 +36,13 @@ impl Filter {
             return Verdict::Pass(body.clone());
         }
         let Ok(Value::Object(object)) = serde_json::from_slice(body) else {
-            eprintln!("bruit: a message is not a JSON object and is skipped");
+            remark!("bruit: a message is not a JSON object and is skipped");
             return Verdict::Drop;
         };
         if let Some(field) = &self.require_json_field {
             match (object.get(field), &self.require_json_value) {
                 (None, Some(_)) => {
-                    eprintln!("bruit: a message lacks the field {field}, and is tried again");
+                    remark!("bruit: a message lacks the field {field}, and is tried again");
                     return Verdict::Retry;
                 }
                 (None, None) => return Verdict::Drop,

@@ -100,13 +100,21 @@ fn of_topic(topic: &TopicRow) -> Vec<Finding> {
 }
 
 fn failing(row: &ChannelRow) -> String {
-    let culprit = row.clients().iter().find(|client| client.fails).map(ClientRow::name);
+    let named = Vec::from_iter(row.clients().iter().filter(|client| client.fails).map(ClientRow::name));
+    // Earlier releases only list some.
+    let failing = row.detail.as_ref().map_or(0, |detail| detail.failing).max(named.len() as u64);
+    // To name one of several would send people after the wrong cause.
+    let culprits = match named[..] {
+        [name] if failing == 1 => name.to_owned(),
+        _ if failing < 2 => "its consumers".to_owned(),
+        _ if failing >= row.consumers => format!("all {failing} consumers"),
+        _ => format!("{failing} of its {} consumers", row.consumers),
+    };
     if row.finished_lately == 0 {
-        let who = culprit.map_or_else(
-            || "Its consumers fail every message and finish none".to_owned(),
-            |name| format!("{name} requeues every message and finishes none"),
-        );
-        return format!("falls behind. {who}.");
+        return match named.first().filter(|_| failing == 1) {
+            Some(name) => format!("falls behind. {name} requeues every message and finishes none."),
+            None => "falls behind. Its consumers fail every message and finish none.".to_owned(),
+        };
     }
     let share = row.failed_lately * 100 / (row.failed_lately + row.finished_lately);
     let deferred = match row.deferred {
@@ -114,7 +122,7 @@ fn failing(row: &ChannelRow) -> String {
         1 => " 1 message is deferred.".to_owned(),
         deferred => format!(" {} messages are deferred.", count(deferred)),
     };
-    format!("gets {share} % of its messages back from {}.{deferred}", culprit.unwrap_or("its consumers"))
+    format!("gets {share} % of its messages back from {culprits}.{deferred}")
 }
 
 fn behind(topic: &TopicRow, channel: &ChannelRow) -> String {
@@ -249,6 +257,7 @@ mod tests {
                 failing(2_376, 792, &["a"]),
                 "gets 25 % of its messages back from a. 792 messages are deferred.",
             ),
+            (failing(2_376, 0, &["a", "b", "c"]), "gets 25 % of its messages back from all 3 consumers."),
             (failing(2_376, 0, &[]), "gets 25 % of its messages back from its consumers."),
             (failing(0, 1, &["a"]), "falls behind. a requeues every message and finishes none."),
             (failing(0, 1, &[]), "falls behind. Its consumers fail every message and finish none."),

@@ -147,6 +147,7 @@ proptest! {
             to_ms: to_given.then_some(from + long),
             ids: ids.map(|ids| ids.into_iter().map(|id| MessageId::new(7, id)).collect()),
             contains,
+            only: None,
         };
         let uri = format!("/messages?topic=t{}", meant.query()).parse().unwrap();
         for client in [(false, false), (false, true), (true, false)] {

@@ -9,6 +9,7 @@ import { activity } from './screens/activity.js'
 import { channel } from './screens/channel.js'
 import { clients } from './screens/clients.js'
 import { deadLetters } from './screens/dead_letters.js'
+import { find, stopSearching } from './screens/find.js'
 import { mesh } from './screens/mesh.js'
 import { node } from './screens/node.js'
 import { overview } from './screens/overview.js'
@@ -25,6 +26,7 @@ import { leave, toggle } from './tail.js'
 const places = {
   overview: { name: 'Overview', key: 'o', screens: [overview] },
   topics: { name: 'Topics', key: 't', screens: [topics, topic, channel], ofTeams: true },
+  find: { name: 'Find', key: 'f', screens: [find, find, find], ofTeams: true },
   letters: { name: 'Dead letters', key: 'd', screens: [deadLetters, null, deadLetters], ofTeams: true },
   clients: { name: 'Clients', key: 'c', screens: [clients] },
   policies: { name: 'Policies', key: 'p', screens: [policies], ofTeams: true },
@@ -252,8 +254,9 @@ function walk(by) {
 
 let turning
 addEventListener('hashchange', () => {
-  state = { ...state, hover: null, find: '', rows: 100, dialog: null, chosen: null, shared: null }
+  state = { ...state, hover: null, find: '', rows: 100, dialog: null, chosen: null, shared: null, listed: null }
   leave()
+  stopSearching()
   forgetAsides()
   // Most answers come before anybody notices: until then the old screen stays.
   clearTimeout(turning)

@@ -1,5 +1,5 @@
 // Charts as SVG paths that stretch with their box; words and numbers around them are HTML, so they never do.
-// Three quantities have a look of their own everywhere: published (in), finished (out), waiting (wait).
+// Each quantity has one look everywhere: published (in), finished (out), waiting or retried (wait), died (bad).
 
 import { h } from './dom.js'
 import { clock, count, rate } from './format.js'
@@ -34,10 +34,10 @@ export const spark = (values, look, axis, least = 0) => {
   )
 }
 
-const looks = { Published: 'in', Finished: 'out', Waiting: 'wait' }
+const looks = { Published: 'in', Finished: 'out', Waiting: 'wait', Retried: 'wait', Died: 'bad' }
 
 /**
- * A panel with a chart of one or two quantities, `{ Published: values }`, of which the first is filled. The legends of all
+ * A panel with a chart of a few quantities, `{ Published: values }`, of which the first is filled. The legends of all
  * charts of a screen show the values of the moment under the pointer, so no box hides the lines.
  */
 export function charted(quantities, { chart: { range, pace_ms, until_ms, since_ms } }, { hover }, set, height = 148) {
@@ -75,7 +75,8 @@ export function charted(quantities, { chart: { range, pace_ms, until_ms, since_m
           h('path', { class: `line ${one.look}`, d: line(one.values, top, first) }),
         ]),
       ),
-      [1, 0.5].map((part) => h('small', { style: { top: `${100 - part * 100}%` } }, short(show(top * part)))),
+      // Half a message would be labelled like a whole one.
+      [1, 0.5].filter((part) => part === 1 || show === rate || top > 10 || top % 2 === 0).map((part) => h('small', { style: { top: `${100 - part * 100}%` } }, short(show(top * part)))),
       hover != null && h('i.cursor', { style: { left: `${(100 * at) / (length - 1)}%` } }),
     ),
     h(

@@ -4,7 +4,7 @@
 import { atOnce, confirm, field } from './confirm.js'
 import { h } from './dom.js'
 import { count, counted } from './format.js'
-import { post } from './live.js'
+import { ask, post, query } from './live.js'
 import { address, button, facts, may } from './parts.js'
 
 const nodes = (places) => (places.length === 1 ? places[0].host : `${places.length} nodes`)
@@ -179,7 +179,7 @@ export const hiding = (tools, topic, node) =>
   })
 
 const keys = [
-  ['g and a letter', 'go to a place: o, t, d, c, p, m, a'],
+  ['g and a letter', 'go to a place: o, t, f, d, c, p, m, a'],
   ['/', 'find'],
   ['j, k, Enter, Backspace', 'next, previous, open, up'],
   ['Space', 'stop or start the live tail'],
@@ -199,7 +199,18 @@ export const keyList =
   )
 
 /** What was typed last stays for the next message. */
-let last = '{"hello": "world"}'
+let last = { body: '{"hello": "world"}', lines: '' }
+
+/** The lines `name: value` as headers of a request. In base64 they may hold any text, and names that browsers keep for themselves. */
+const headersOf = (lines) =>
+  lines
+    .split('\n')
+    .filter((line) => line.trim())
+    .map((line) => {
+      const [, name, value] = /^\s*([\w.-]+)\s*:(.*)$/.exec(line.trimEnd()) ?? []
+      if (!name) throw new Error(`“${line}” is no header: write NAME: VALUE.`)
+      return [`Bruit-Base64-${name}`, btoa(String.fromCharCode(...new TextEncoder().encode(value.trim())))]
+    })
 
 export const publishing = (tools, topic) =>
   confirm(
@@ -207,13 +218,16 @@ export const publishing = (tools, topic) =>
       ...tools,
       title: `Publish to ${topic}`,
       doing: 'Publish',
-      act: async ({ body, defer }) => {
-        const seconds = Number(defer || 0)
-        last = body
-        await post('pub', { topic, defer: seconds > 0 ? Math.round(seconds * 1000) : null }, body)
+      act: async ({ body, headers: lines, defer }) => {
+        const [seconds, headers] = [Number(defer || 0), headersOf(lines)]
+        last = { body, lines }
+        // As bytes, or the browser would give the message a type.
+        const request = { method: 'POST', headers, body: new TextEncoder().encode(body) }
+        await ask(`../publish?${query({ topic, delay: seconds > 0 && `${Math.round(seconds * 1000)}ms` })}`, request)
         return seconds > 0 ? `Accepted. It is delivered in ${seconds} s.` : 'Published.'
       },
     },
-    h('label', 'Message', h('textarea', { name: 'body', rows: 8, spellcheck: 'false', autofocus: true }, last)),
+    h('label', 'Message', h('textarea', { name: 'body', rows: 8, spellcheck: 'false', autofocus: true }, last.body)),
+    h('label', 'Headers, one in each line', h('textarea', { name: 'headers', rows: 2, spellcheck: 'false', placeholder: 'content-type: application/json' }, last.lines)),
     (form) => field(form, 'defer', 'Deliver after, in seconds', { type: 'number', min: 0, step: 'any', placeholder: 'at once' }),
   )

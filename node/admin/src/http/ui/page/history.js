@@ -1,4 +1,4 @@
-// What can be done to messages that are picked by time, id or text: have a channel skip them or deliver them again, and the same
+// What can be done to messages that are picked by time, id, text or conditions: have a channel skip them or deliver them again, and the same
 // for dead letters. The nodes count them before the last step.
 
 import { confirm, field, quoted } from './confirm.js'
@@ -28,14 +28,15 @@ const period = ({ from, to }) => {
 async function pick(verb, wanted) {
   const send = (more) => ask(`../messages/${verb}?${query({ ...wanted, ...more })}`, { method: 'POST', signal: AbortSignal.timeout(TIMEOUT) })
   const isFurther = (time) => time != null && !(time <= wanted.from)
+  const searches = wanted.contains || wanted.only
   let number = 0
   for (;;) {
-    const trial = wanted.contains ? await send({ dry: true }) : {}
+    const trial = searches ? await send({ dry: true }) : {}
     const report = await send(isFurther(trial.next_ms) ? { to: trial.next_ms } : {})
     number += total(report)
     const next = report.next_ms ?? trial.next_ms
     if (!isFurther(next)) return { number, missing: report.missing }
-    wanted = { ...wanted, from: next, to: (wanted.contains ? trial : report).to }
+    wanted = { ...wanted, from: next, to: (searches ? trial : report).to }
   }
 }
 
@@ -77,7 +78,10 @@ const channelField = (channels) => (form) => [
   h('datalist', { id: 'channels' }, channels.map((name) => h('option', { value: name }))),
 ]
 
-const contains = (form) => field(form, 'contains', 'With this text', { placeholder: 'any' })
+const contains = (form) => [
+  field(form, 'only', 'Only if', { placeholder: 'json:/country = ch' }),
+  field(form, 'contains', 'With this text', { placeholder: 'any' }),
+]
 const rate = (value) => (form) =>
   field(form, 'rate', 'Messages a second on each node', { value, type: 'number', min: 1, placeholder: 'as fast as consumers take them' })
 
@@ -136,8 +140,21 @@ export const skipping = (tools, topic, channel, channels) => {
   )
 }
 
-/** The dead letters of a channel that are meant: with a `text` or an `id`, or all. */
-const deadLetters = ({ topic, held_in, text, id }) => ({ topic, channel: held_in, contains: text, id })
+export const cancelling = (tools, topic, id) =>
+  picking({
+    ...tools,
+    title: `Cancel this message of ${topic}?`,
+    verb: 'cancel',
+    wanted: () => ({ topic, id }),
+    tells: (number) => (number > 0 ? 'No channel will deliver it.' : 'It is not scheduled any more.'),
+    told: (number) => `${counted(number, 'message')} cancelled.`,
+    command: `bruit cancel ${topic} --id ${id}`,
+    doing: 'Cancel',
+  })
+
+/** The dead letters of a channel that are meant: with a `text` or an `id`, or all; and of these, `only` some. */
+const deadLetters = ({ topic, held_in, text, id }, { only } = {}) => ({ topic, channel: held_in, contains: text, id, only })
+const onlySome = ({ id }) => !id && ((form) => field(form, 'only', 'Only if', { placeholder: 'json:/country = ch' }))
 
 export const redriving = (tools, chosen) => {
   const { topic, channel, text, id, error } = chosen
@@ -149,18 +166,19 @@ export const redriving = (tools, chosen) => {
       verb: 'give',
       wanted: (form) => {
         const { into, rate } = values(form)
-        return { ...deadLetters(chosen), channel: into, out_of: deadLetters(chosen).channel, create: true, rate }
+        return { ...deadLetters(chosen, form), channel: into, out_of: deadLetters(chosen).channel, create: true, rate }
       },
       tells: (number) =>
         `${counted(number, 'dead letter')} will be delivered by this channel alone, as if for the first time. Those that fail again come back here.`,
       told: (number) => `${counted(number, 'dead letter')} will be delivered again.`,
       command: (form) => {
         const { into, rate } = values(form)
-        const more = { contains: text, id: !error && id, error, rate: rate && `${rate}/s`, into: into !== channel && into }
+        const more = { contains: text, only: form.only, id: !error && id, error, rate: rate && `${rate}/s`, into: into !== channel && into }
         return `bruit dead redrive ${topic}/${channel}${flags(more)}`
       },
       doing: 'Redrive',
     },
+    onlySome(chosen),
     rate('50'),
     (form) => field(form, 'into', 'To the channel', { value: channel, required: true }),
   )

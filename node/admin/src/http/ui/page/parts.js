@@ -11,7 +11,7 @@ const icons = {
   clients: 'M5.5 2v3M10.5 2v3M3.5 5h9v2.5a4.5 4.5 0 0 1-9 0zM8 12v2.5',
   mesh: 'M9.6 3.6a1.6 1.6 0 1 1-3.2 0 1.6 1.6 0 0 1 3.2 0M5 12a1.6 1.6 0 1 1-3.2 0A1.6 1.6 0 0 1 5 12M14.2 12a1.6 1.6 0 1 1-3.2 0 1.6 1.6 0 0 1 3.2 0M7.2 5.1l-3 5.4M8.8 5.1l3 5.4M5 12h6',
   activity: 'M8 1.8a6.2 6.2 0 1 0 0 12.4A6.2 6.2 0 0 0 8 1.8M8 4.8V8l2.2 1.6',
-  search: 'M7 2.2a4.8 4.8 0 1 0 0 9.6 4.8 4.8 0 0 0 0-9.6M10.6 10.6 14 14',
+  find: 'M7 2.2a4.8 4.8 0 1 0 0 9.6 4.8 4.8 0 0 0 0-9.6M10.6 10.6 14 14',
   pause: 'M5.5 3.5v9M10.5 3.5v9',
   play: 'M4.5 3v10l8-5z',
   theme: 'M8 1.8a6.2 6.2 0 1 0 0 12.4zM8 1.8a6.2 6.2 0 0 1 0 12.4',
@@ -159,7 +159,7 @@ export const crumbs = (...places) =>
     places.map((place) => link(place, place.at(-1) === 'topics' ? 'Topics' : place.at(-1) === 'mesh' ? 'Mesh' : place.at(-1))),
   )
 
-export const search = (attributes) => h('div.field', icon('search'), h('input', { type: 'search', ...attributes }))
+export const search = (attributes) => h('div.field', icon('find'), h('input', { type: 'search', ...attributes }))
 
 export const finder = (state, set, what) =>
   search({ placeholder: what, 'aria-label': what, value: state.find, oninput: (event) => set({ find: event.target.value, rows: 100 }, true) })

@@ -1,9 +1,11 @@
 import { charted } from '../chart.js'
 import { ruling } from '../dialogs.js'
 import { h } from '../dom.js'
-import { count, counted, rate, span, trend } from '../format.js'
+import { count, counted, dated, rate, span, trend } from '../format.js'
 import { replaying, skipping } from '../history.js'
-import { badge, button, crumbs, figures, findings, heading, link, listing, may, ranges } from '../parts.js'
+import { aside, query } from '../live.js'
+import { brief, read } from '../messages.js'
+import { badge, button, choice, crumbs, figures, findings, heading, link, listing, may, panel, ranges } from '../parts.js'
 import { holding } from './policies.js'
 import { absent } from './topic.js'
 
@@ -16,7 +18,8 @@ export const channel = {
     if (!channel) return absent(name, data)
     const dead = topic.channels.find((one) => one.channel !== name)
     const unfinished = channel.depth + channel.in_flight + channel.deferred
-    const ready = channel.clients.reduce((sum, client) => sum + client.ready, 0)
+    const [connected, workers] = [false, true].map((isWorker) => channel.clients.filter((client) => Boolean(client.via) === isWorker))
+    const ready = connected.reduce((sum, client) => sum + client.ready, 0)
     const found = data.findings.filter(({ at }) => at[2] === name)
     return [
       crumbs(['topics'], ['topics', topicName]),
@@ -40,17 +43,21 @@ export const channel = {
           alarm: found.length > 0 && channel.depth > 0 && 'warn',
         },
         { name: 'Oldest', value: channel.oldest_ms == null ? '–' : span(channel.oldest_ms / 1000), note: 'unfinished' },
-        { name: 'Finished', value: rate(channel.out_per_s), note: channel.in_per_s == null ? `${rate(topic.published_per_s)} published` : `${rate(channel.in_per_s)} came` },
+        { name: 'Finished', value: rate(channel.finished_per_s ?? channel.out_per_s), note: channel.in_per_s == null ? `${rate(topic.published_per_s)} published` : `${rate(channel.in_per_s)} came` },
         { name: 'In flight', value: count(channel.in_flight), note: `of ${count(ready)} asked for` },
         { name: 'Deferred', value: count(channel.deferred), note: 'until they are due' },
         { name: 'Requeued', value: count(channel.requeue_count), note: `${count(channel.timeout_count)} timed out` },
+        { name: 'Died', value: rate(channel.died_per_s), note: `${count(dead?.depth ?? 0)} dead letters`, alarm: channel.died_per_s > 0 && 'bad' },
       ]),
       h(
         'div.columns',
         charted({ Waiting: channel.waited }, data, state, set, 112),
         charted({ Published: topic.published, Finished: channel.finished }, data, state, set, 112),
       ),
-      consumers(channel, data.now_ms),
+      channel.failures.length + channel.deaths.length > 0 && charted({ Retried: retried(channel), Died: channel.deaths }, data, state, set, 112),
+      consumers(connected, data.now_ms),
+      workers.length > 0 && workerList(workers, data.now_ms),
+      messages(topicName, name, state, set),
       holding(data, set, tools, topicName, name, channel.clients.some((client) => client.fails)),
     ]
   },
@@ -63,7 +70,53 @@ const isSlow = (client, clients) => {
   return client.takes_ms == null || (client.takes_ms > 1000 && client.takes_ms > 10 * Math.max(1, quickest))
 }
 
-const consumers = ({ clients }, now) =>
+/** A last attempt fails too, but is not retried. */
+const retried = ({ failures, deaths }) => failures.map((failed, at) => Math.max(0, failed - (deaths[at] ?? 0)))
+
+const workerList = (workers, now) =>
+  listing({
+    title: 'Workers',
+    note: 'over HTTP and SQS; each node counts its own as one consumer',
+    id: (row) => [row.at, row.via, row.address, row.id, row.agent].join(' '),
+    rows: workers,
+    columns: [
+      { name: 'Worker', cell: (row) => h('b', { title: row.address }, row.id) },
+      { name: 'Taken so far', number: true, cell: (row) => count(row.taken) },
+      { name: 'Through', small: true, cell: (row) => `${row.node}, ${row.via}` },
+      { name: 'Client', small: true, cell: (row) => h('span.soft', row.agent) },
+      { name: 'Last request', number: true, cell: (row) => `${span((now - row.seen_ms) / 1000)} ago` },
+    ],
+  })
+
+/** How many messages are listed. */
+const LISTED = 50
+
+/** The oldest messages in one state. Nodes read their disks for that, so only on request. */
+function messages(topic, channel, { listed }, set) {
+  const states = [['waiting', 'Waiting'], ['deferred', 'Scheduled or retrying'], ['in-flight', 'In flight']]
+  const tools = choice('Which messages', states, listed, (one) => set({ listed: one === listed ? null : one }))
+  if (!listed) return panel({ title: 'Messages', tools })
+  const { said, refused } = aside(`../messages?${query({ topic, channel, state: listed, n: LISTED })}`, set)
+  const away = said?.missing.map(({ host }) => host).join(', ')
+  return listing({
+    title: 'Messages',
+    note: `the oldest ${LISTED}`,
+    class: 'queued',
+    tools,
+    id: (row) => row.id,
+    rows: (said?.messages ?? []).map(read),
+    empty: refused?.message ?? (said ? 'There are none.' : 'Asking…'),
+    foot: away && `Without those on ${away}, which does not respond.`,
+    columns: [
+      { name: 'Published', cell: (row) => link(['find', topic, row.id], dated(row.at)) },
+      listed === 'deferred' && { name: 'Due', cell: (row) => row.due_ms && dated(row.due_ms) },
+      { name: 'Attempts', number: true, small: true, cell: (row) => row.attempts || '' },
+      { name: 'Message', cell: (row) => h('code', brief(row)) },
+    ].filter(Boolean),
+  })
+}
+
+const consumers = (clients, now) =>
   listing({
     title: 'Consumers',
     note: clients.length > 0 && `${count(clients.length)} on ${counted(new Set(clients.map((client) => client.node)).size, 'node')}`,

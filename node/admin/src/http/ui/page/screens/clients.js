@@ -69,7 +69,7 @@ const connections = (all, data, set, tools) =>
   listing({
     title: 'Connections',
     note: `of ${all[0].agent || 'unknown programs'} on ${all[0].host}`,
-    id: (row) => `${row.at} ${row.address} ${row.topic}`,
+    id: (row) => [row.at, row.via, row.address, row.id, row.topic, row.channel].join(' '),
     rows: all,
     empty: 'They are all gone.',
     columns: [
@@ -78,11 +78,11 @@ const connections = (all, data, set, tools) =>
         name: 'Consumes',
         cell: (row) => (row.topic ? link(['topics', row.topic, row.channel], h('span.faint', `${row.topic} / `), row.channel) : h('span.faint', 'publishes')),
       },
-      { name: 'In flight', number: true, cell: (row) => (row.topic ? `${row.in_flight} of ${row.ready}` : '') },
+      { name: 'In flight', number: true, cell: (row) => row.topic && (row.via ? `${count(row.taken)} taken so far` : `${row.in_flight} of ${row.ready}`) },
       { name: 'Through', small: true, cell: (row) => link(['mesh', row.at], row.node) },
-      { name: 'Wire', small: true, cell: (row) => h('span.soft', [row.tls && 'TLS', row.compression].filter(Boolean).join(', ') || 'plain') },
+      { name: 'Wire', small: true, cell: (row) => h('span.soft', [row.via, row.tls && 'TLS', row.compression].filter(Boolean).join(', ') || 'plain') },
       { name: 'Identity', small: true, cell: (row) => row.identity },
       { name: 'Connected', number: true, small: true, cell: (row) => span((data.now_ms - row.since_ms) / 1000) },
-      { name: h('span.hidden', 'Do'), number: true, cell: (row) => button('Close…', () => set({ dialog: closing(tools, row) }), { ...mayAdminister(data), class: 'plain' }) },
+      { name: h('span.hidden', 'Do'), number: true, cell: (row) => !row.via && button('Close…', () => set({ dialog: closing(tools, row) }), { ...mayAdminister(data), class: 'plain' }) },
     ],
   })

@@ -32,6 +32,9 @@ export const deadLetters = {
   },
 }
 
+/** Nodes call every failed attempt a requeue. */
+const cause = ({ died }) => (died === 'requeued' ? 'failed' : died)
+
 const none = () =>
   h(
     'p.empty',
@@ -114,7 +117,7 @@ function chosen({ topic, channel, held_in, count: number }, data, state, set, to
         empty: refused ? refused.message : away ? `These messages lie on ${away}, which is not responding.` : said ? 'They have gone.' : '',
         columns: [
           { name: 'Published', cell: (row) => button(clock(row.at), () => set({ chosen: row.id }), { class: 'row' }) },
-          { name: 'Why', small: true, cell: (row) => h('span.soft', row.died) },
+          { name: 'Why', small: true, cell: (row) => h('span.soft', cause(row)) },
           { name: 'Message', cell: (row) => h('code', brief(row)) },
         ],
       }),
@@ -137,9 +140,9 @@ const deadLetter = (one, { topic, channel, held_in }, data, set, tools) => {
     },
     facts([
       ['Published', `${new Date(one.at).toLocaleString('en-GB')}, on ${data.nodes.find(({ id }) => id === one.node)?.host ?? one.host}`],
-      one.died && ['Died', `${new Date(one.died_ms).toLocaleString('en-GB')}: ${one.died}`],
+      one.died && ['Died', `${new Date(one.died_ms).toLocaleString('en-GB')}: ${cause(one)}`],
       ['Channel', link(['topics', topic, channel], `${topic} / ${channel}`)],
-      ['Id', h('code', one.id)],
+      ['Id', link(['find', topic, one.id], h('code', one.id))],
     ]),
     one.error && [h('h3', 'Error'), h('pre', { tabindex: '0' }, one.error)],
     headerLines(one) && [h('h3', 'Headers'), headerLines(one)],

@@ -21,6 +21,7 @@ export const topic = {
         name,
         topic.paused && badge('', 'Paused'),
         ranges(state, set),
+        link(['find', name], 'Find…'),
         button('Publish…', () => set({ dialog: publishing(tools, name) })),
         button('Replay…', () => set({ dialog: replaying(tools, name, null, channels) }), may(data)),
         channels.length > 0 && button('Skip…', () => set({ dialog: skipping(tools, name, null, channels) }), may(data)),
@@ -45,7 +46,7 @@ function numbers(topic, data, state, set, tools) {
         value: count(topic.waiting),
         note: topic.depth > 0 ? `${count(topic.depth)} not in a channel` : `in ${counted(topic.channel_count, 'channel')}`,
       },
-      { name: 'Nodes', value: `${holders.length} of ${data.nodes.length}`, note: 'took its messages' },
+      { name: 'Nodes', value: `${holders.filter((node) => node.topic.message_count > 0).length} of ${data.nodes.length}`, note: 'took its messages' },
     ]),
     charted({ Published: topic.published }, data, state, set),
     listing({
@@ -71,7 +72,8 @@ function numbers(topic, data, state, set, tools) {
         { name: 'Waiting', number: true, cell: (row) => (row.depth ? count(row.depth) : '') },
         { name: 'Last 10 min', small: true, cell: (row) => spark(row.waited, 'wait', data.chart, topic.published_per_s) },
         { name: 'In flight', number: true, cell: (row) => (row.in_flight ? count(row.in_flight) : '') },
-        { name: 'Finished', number: true, cell: (row) => (row.paused ? '–' : rate(row.out_per_s)) },
+        { name: 'Finished', number: true, cell: (row) => (row.paused ? '–' : rate(row.finished_per_s ?? row.out_per_s)) },
+        { name: 'Died', number: true, cell: (row) => row.died_per_s > 0 && h('span.warn', rate(row.died_per_s)) },
         { name: 'Consumers', number: true, small: true, cell: (row) => (row.consumers ? count(row.consumers) : '') },
       ],
       foot:
@@ -80,7 +82,7 @@ function numbers(topic, data, state, set, tools) {
     }),
     listing({
       title: 'Nodes',
-      note: 'that took its messages',
+      note: 'that have this topic',
       label: 'Nodes with this topic',
       id: (row) => row.id,
       rows: holders,

@@ -1,0 +1,96 @@
+//! One node's part of a search: the messages that it serves, topic by topic and owner by owner.
+
+use std::collections::BTreeMap;
+
+use bruit_broker::Topic;
+use bruit_http::reply::ApiError;
+use bruit_wire::TopicName;
+use serde::{Deserialize, Serialize};
+
+use super::story::{Story, unwanted, with_channels};
+use crate::{
+    http::{
+        HttpState,
+        handlers::history::{Gone, gone, selector, unreadable},
+    },
+    selection::Selection,
+};
+
+/// About how many bytes a node reads for one request.
+const READ_MAX: usize = 32 << 20;
+
+/// Where a node goes on.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Position {
+    /// A topic, and the absent owner of this part of it.
+    part: (String, Option<u64>),
+    /// The number below which that part has not been searched.
+    below: u64,
+    /// Changes with the owners that the node serves.
+    owners: u64,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Part {
+    pub(super) messages: Vec<Story>,
+    pub(super) searched: u64,
+    pub(super) oldest_ms: Option<u64>,
+    pub(super) gone: BTreeMap<String, Gone>,
+    /// Whether the node has any of the topics.
+    pub(super) has_topics: bool,
+    /// Whether messages have moved to or from it since its last part, and so may be searched nowhere.
+    pub(super) has_changed: bool,
+    pub(super) next: Option<Position>,
+}
+
+/// Search until `count` messages are found, or enough is read.
+pub(super) async fn search(
+    state: &HttpState,
+    topics: &[TopicName],
+    selection: &Selection,
+    count: usize,
+    from: Option<&Position>,
+) -> Result<Part, ApiError> {
+    let name = |topic: &Topic| (topic.name().to_string(), topic.key().owner());
+    let mut parts = Vec::from_iter(topics.iter().flat_map(|name| state.broker.topics_named(name.as_str())));
+    parts.retain(|topic| state.replication.answers_for(topic));
+    parts.sort_by_cached_key(|topic| name(topic));
+    let owners = parts.iter().filter_map(|topic| topic.key().owner()).fold(0, u64::wrapping_add);
+    let has_changed = from.is_some_and(|from| from.owners != owners);
+    let mut found = Part { has_topics: !parts.is_empty(), has_changed, ..Part::default() };
+
+    let mut room = READ_MAX;
+    for topic in parts.iter().filter(|topic| from.is_none_or(|from| name(topic) >= from.part)) {
+        let below = from.filter(|from| from.part == name(topic)).map_or(u64::MAX, |from| from.below);
+        if below == u64::MAX {
+            found.note_reach(state, topic, selection).await;
+        }
+
+        let (mut matches, wanted) = (Vec::new(), count - found.messages.len());
+        let selector = selector(state, topic, selection);
+        let sweep = topic.search_back(&selector, (below, room), |sequence, message| {
+            matches.push((sequence, Story::new(state, topic, message), unwanted(state, topic, message)));
+            matches.len() < wanted
+        });
+        let sweep = sweep.await.map_err(|error| unreadable(topic, &error))?;
+        found.messages.extend(with_channels(state, topic, matches));
+        found.searched += sweep.messages;
+        room = room.saturating_sub(sweep.bytes);
+
+        found.next = sweep.rest.map(|below| Position { part: name(topic), below, owners });
+        if found.next.is_some() || found.messages.len() >= count {
+            break;
+        }
+    }
+    Ok(found)
+}
+
+impl Part {
+    async fn note_reach(&mut self, state: &HttpState, topic: &Topic, selection: &Selection) {
+        self.oldest_ms = self.oldest_ms.into_iter().chain(topic.published_ms(0).await).min();
+        let name = topic.name().to_string();
+        let latest = self.gone.remove(&name).max(gone(state, topic, selection).await);
+        self.gone.extend(latest.map(|gone| (name, gone)));
+    }
+}

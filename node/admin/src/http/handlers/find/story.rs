@@ -1,0 +1,195 @@
+//! What the node that serves a message knows of it. Whatever is not known is left out, and never 0.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bruit_broker::{ClientStats, Place, Stay, Topic, source_channel};
+use bruit_cluster::ask::NodeName;
+use bruit_gossip::NodeId;
+use bruit_wire::nsq::MessageView;
+use serde::{Deserialize, Serialize};
+
+use crate::http::{HttpState, handlers::message::Message};
+
+/// Most bytes of a body.
+const BODY_MAX: usize = 16 * 1024;
+/// Most channels of one message.
+const CHANNELS_MAX: usize = 200;
+
+/// A message, and what has become of it.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Story {
+    pub topic: String,
+    pub id: String,
+    /// When it was published, in nanoseconds since 1970.
+    pub timestamp: i64,
+    /// The node that has accepted it.
+    pub owner: NodeName,
+    /// The live nodes that have it.
+    pub stored: Vec<NodeName>,
+    pub channels: Vec<ChannelStory>,
+    /// Whether it has further channels, which the client's token does not open, or which are too many.
+    pub has_hidden_channels: bool,
+    /// These and the next ones are as in a [`Message`].
+    pub headers: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub headers_base64: Option<BTreeMap<String, String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub body: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub body_base64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub size: Option<usize>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ChannelStory {
+    pub channel: String,
+    #[serde(flatten)]
+    pub state: State,
+}
+
+/// Where a message is in a channel. Times are milliseconds since 1970.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(tag = "state", rename_all = "kebab-case")]
+pub enum State {
+    /// Its topic is paused, and has not passed it on.
+    Unreached,
+    Waiting {
+        /// Older messages that wait at the same node.
+        behind: u64,
+        attempts: u16,
+    },
+    Scheduled {
+        due_ms: u64,
+    },
+    /// It has failed, and waits for its next attempt.
+    Retrying {
+        due_ms: u64,
+        attempts: u16,
+    },
+    InFlight {
+        attempts: u16,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        since_ms: Option<u64>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        client: Option<String>,
+    },
+    Dead {
+        /// The channel of dead letters.
+        held_in: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        died: Option<String>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        died_ms: Option<u64>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        error: Option<String>,
+    },
+    /// The channel does not have it, and its policy `only` does not want it.
+    Filtered,
+    /// The channel does not have it: it was finished, skipped or dropped, or is older than the channel.
+    Finished,
+}
+
+impl Story {
+    /// Without its channels and its copies.
+    pub(super) fn new(state: &HttpState, topic: &Topic, message: &MessageView<'_>) -> Self {
+        let Message { id, timestamp, headers, headers_base64, body, body_base64, size, .. } =
+            Message::new(message, BODY_MAX);
+        let node = topic.key().owner().map_or(state.mesh.node_id(), NodeId::new);
+        let owner =
+            state.mesh.view().member(node).map_or(NodeName { node, host: String::new() }, NodeName::of);
+        Self {
+            topic: topic.name().to_string(),
+            id,
+            timestamp,
+            owner,
+            stored: vec![state.mesh.name()],
+            channels: Vec::new(),
+            has_hidden_channels: false,
+            headers: headers.unwrap_or_default(),
+            headers_base64,
+            body,
+            body_base64,
+            size,
+        }
+    }
+}
+
+/// The channels whose policy `only` does not want a message.
+pub(super) fn unwanted(state: &HttpState, topic: &Topic, message: &MessageView<'_>) -> BTreeSet<String> {
+    let policies = state.broker.policies();
+    let names = topic.channels().into_iter().map(|channel| channel.name().to_string());
+    let only = |channel: &str| policies.only(topic.name().as_str(), channel);
+    names.filter(|channel| only(channel).is_some_and(|only| !only.fits(message.content()))).collect()
+}
+
+/// Add the channels to messages, which come with their numbers and the channels that do not want them.
+pub(super) fn with_channels(
+    state: &HttpState,
+    topic: &Topic,
+    matches: Vec<(u64, Story, BTreeSet<String>)>,
+) -> Vec<Story> {
+    let channels = if matches.is_empty() { Vec::new() } else { topic.channels() };
+    let names = Vec::from_iter(channels.iter().map(|channel| channel.name().clone()));
+    let sequences = Vec::from_iter(matches.iter().map(|(sequence, ..)| *sequence));
+    let mut states = Vec::from_iter(matches.iter().map(|_| BTreeMap::new()));
+
+    // Dead letters last: a message that dies is in their channel before it leaves its own.
+    let mut channels = Vec::from_iter(channels.iter().map(|it| (source_channel(it.name(), &names), it)));
+    channels.sort_by_key(|(source, _)| source.is_some());
+    for (source, channel) in channels {
+        let name = channel.name().as_str();
+        for ((stay, (.., unwanted)), states) in
+            channel.stays(&sequences).into_iter().zip(&matches).zip(&mut states)
+        {
+            let Some(source) = source else {
+                states.insert(name.to_owned(), state_of(state, stay, unwanted.contains(name)));
+                continue;
+            };
+            if !matches!(stay.place, Place::Done) {
+                let (died, died_ms) = stay.died.map(|(cause, at)| (cause.name().to_owned(), at)).unzip();
+                // After a replay it may be in both.
+                let is_gone =
+                    states.get(source).is_none_or(|it| matches!(it, State::Finished | State::Filtered));
+                let dead = State::Dead { held_in: name.to_owned(), died, died_ms, error: None };
+                states.insert(if is_gone { source } else { name }.to_owned(), dead);
+            }
+        }
+    }
+
+    let stories = matches.into_iter().zip(states).map(|((_, story, _), states)| Story {
+        has_hidden_channels: states.len() > CHANNELS_MAX,
+        channels: states
+            .into_iter()
+            .take(CHANNELS_MAX)
+            .map(|(channel, state)| ChannelStory { channel, state })
+            .collect(),
+        ..story
+    });
+    stories.collect()
+}
+
+fn state_of(state: &HttpState, Stay { place, attempts, .. }: Stay, is_unwanted: bool) -> State {
+    match place {
+        Place::Unreached => State::Unreached,
+        Place::Waiting { behind } => State::Waiting { behind, attempts },
+        Place::Deferred { due_ms } if attempts == 0 => State::Scheduled { due_ms },
+        Place::Deferred { due_ms } => State::Retrying { due_ms, attempts },
+        Place::InFlight { since_ms, client } => {
+            State::InFlight { attempts, since_ms, client: client.map(|client| client_name(state, &client)) }
+        }
+        Place::Done if is_unwanted => State::Filtered,
+        Place::Done => State::Finished,
+    }
+}
+
+/// A consumer of this node, as well as the node can name it.
+pub(super) fn client_name(state: &HttpState, client: &ClientStats) -> String {
+    let here = state.mesh.name();
+    match client.remote_address.split_once(':') {
+        _ if client.is_relay => format!("a consumer of {}", client.hostname),
+        Some(("pull", _)) => format!("a worker of {here}"),
+        Some(("push", _)) => format!("the application of {here}"),
+        _ => format!("{} ({})", client.client_id, client.remote_address),
+    }
+}

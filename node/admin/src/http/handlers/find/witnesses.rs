@@ -1,0 +1,135 @@
+//! The second round of a search: what other nodes than its server know of a message that was found.
+
+use std::collections::BTreeMap;
+
+use bruit_access::http_client::escaped;
+use bruit_broker::Cause;
+use bruit_cluster::ask::{Answers, At, NORMAL, Question, Who};
+use bruit_gossip::{Capability, NodeId};
+use bruit_pull::{Queue, Via};
+use bruit_wire::{MessageId, TopicKey, TopicName};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Found, rights,
+    story::{State, Story, client_name},
+};
+use crate::http::{
+    HttpState,
+    call::Call,
+    handlers::{errors::texts_of, history::name_earlier_releases},
+};
+
+/// Most channels of one message whose consumers are asked for. The question has to fit a URL.
+const CHANNELS_MAX: usize = 6;
+/// Most channels of dead letters whose errors are looked up. Each has all nodes read their texts.
+const DEAD_CHANNELS_MAX: usize = 10;
+
+/// What a node knows of one message.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Testimony {
+    has_copy: bool,
+    /// Its consumers that have the message, by channel.
+    clients: BTreeMap<String, String>,
+}
+
+/// Add to the messages who stores them, who has them in flight, and why they died.
+pub(super) async fn hear(call: &Call, found: &mut Found) {
+    let (state, Found { messages, missing, .. }) = (&call.state, found);
+    if !messages.is_empty() {
+        let about = Vec::from_iter(messages.iter().map(named)).join(",");
+        let query = format!("about={}", escaped(&about));
+        let question =
+            Question { method: "GET", path: call.request.uri.path(), query: &query, timeout: NORMAL };
+        // A node that has just failed to answer is not waited for again.
+        let view = state.mesh.view();
+        let others =
+            view.members().iter().filter(|member| member.is_live() && !call.is_local()).map(|it| it.peer.id);
+        let is_asked =
+            |id: &NodeId| view.lacks(*id, Capability::Search) || missing.iter().all(|it| it.at.node != *id);
+        let others = Vec::from_iter(others.filter(is_asked));
+        let Answers { nodes, missing: mut silent } =
+            state.mesh.ask::<Vec<Testimony>>(Who::Only(&others), question).await;
+        name_earlier_releases(state, &mut silent);
+        missing.extend(silent);
+
+        for At { at, value: testimonies } in nodes.into_iter().chain([call.here(testify(state, &about))]) {
+            for (story, mut testimony) in messages.iter_mut().zip(testimonies) {
+                if testimony.has_copy && story.stored.iter().all(|known| known.node != at.node) {
+                    story.stored.push(at.clone());
+                }
+                for channel in &mut story.channels {
+                    if let State::InFlight { client, .. } = &mut channel.state {
+                        *client = testimony.clients.remove(&channel.channel).or(client.take());
+                    }
+                }
+            }
+        }
+        explain(call, messages).await;
+    }
+    missing.sort_by_key(|it| it.at.node);
+    missing.dedup_by_key(|it| it.at.node);
+}
+
+/// `TOPIC/OWNER/ID`, and then the channels that have it in flight.
+fn named(Story { topic, owner, id, channels, .. }: &Story) -> String {
+    let in_flight =
+        channels.iter().filter(|it| matches!(it.state, State::InFlight { .. })).take(CHANNELS_MAX);
+    in_flight.fold(format!("{topic}/{}/{id}", owner.node), |text, it| format!("{text}/{}", it.channel))
+}
+
+/// What this node knows of each of the messages that are [`named`], with commas between them.
+pub(super) fn testify(state: &HttpState, about: &str) -> Vec<Testimony> {
+    let mut copies = BTreeMap::new();
+    let mut one = |text: &str| {
+        let mut parts = text.split('/');
+        let (topic, owner) = (TopicName::new(parts.next()?).ok()?, parts.next()?.parse::<NodeId>().ok()?);
+        let sequence = MessageId::from_hex(parts.next()?.as_bytes().try_into().ok()?)?.sequence();
+        let copies = copies
+            .entry(TopicKey::replica(owner.bits(), &topic)?)
+            .or_insert_with_key(|key| state.broker.replica_present(key));
+        let queues =
+            parts.filter_map(|channel| Some(Queue { topic: topic.clone(), channel: channel.parse().ok()? }));
+        let clients = queues
+            .filter_map(|queue| Some((queue.channel.to_string(), holder(state, queue, owner, sequence)?)));
+        Some(Testimony {
+            has_copy: copies.as_ref().is_some_and(|it| it.contains(sequence)),
+            clients: clients.collect(),
+        })
+    };
+    about.split(',').map(|text| one(text).unwrap_or_default()).collect()
+}
+
+/// The worker or the consumer of this node that has a message, unless it has that straight from its channel.
+fn holder(state: &HttpState, queue: Queue, owner: NodeId, sequence: u64) -> Option<String> {
+    let mut takers = state.watch.callers.takers(&queue, owner, sequence).into_iter();
+    if let Some((worker, _)) = takers.find(|(_, receipt)| state.pulls.holds(&queue, Via::Pull, receipt)) {
+        return Some(worker);
+    }
+    state
+        .relays
+        .holder(&(queue.topic, queue.channel), owner, sequence)
+        .map(|client| client_name(state, &client))
+}
+
+/// Add the application's error to each dead letter that has one, if the client may read it.
+async fn explain(call: &Call, stories: &mut [Story]) {
+    let mut by_channel: BTreeMap<(&str, &str), Vec<_>> = BTreeMap::new();
+    for Story { topic, id, channels, .. } in stories {
+        for channel in channels {
+            if let State::Dead { held_in, died: Some(died), died_ms: Some(died_ms), error } =
+                &mut channel.state
+                && died == Cause::Requeued.name()
+                && rights(call).is_none_or(|grant| grant.may_subscribe(topic, held_in))
+            {
+                by_channel.entry((topic, held_in)).or_default().push(((id.as_str(), *died_ms), error));
+            }
+        }
+    }
+    for ((topic, channel), dead) in by_channel.into_iter().take(DEAD_CHANNELS_MAX) {
+        let Some((topic, channel)) = topic.parse().ok().zip(channel.parse().ok()) else { continue };
+        let deaths = Vec::from_iter(dead.iter().map(|(death, _)| *death));
+        let texts = texts_of(&call.state, &Queue { topic, channel }, &deaths).await;
+        dead.into_iter().zip(texts).for_each(|((_, error), text)| *error = text);
+    }
+}

@@ -1,0 +1,57 @@
+//! `bruit pub --at`. NSQ's protocol has only short delays, so each message is a request to `/publish`.
+
+use std::process::ExitCode;
+
+use anyhow::Context;
+use bruit_access::{http_client::escaped, message_headers};
+use bruit_admin::selection::ahead;
+use bruit_wire::{TopicName, nsq::HeaderBlock};
+use bytes::Bytes;
+use http::Request;
+use jiff::tz::TimeZone;
+
+use super::{PublishArgs, input::Input};
+use crate::{
+    client::{headers::header_block, http::Http},
+    system::wall_ms,
+    terminal::table::{local_time, printable},
+};
+
+/// Publish all of `input` for the time `at`, and print the id of each message.
+pub(super) async fn publish(
+    args: &PublishArgs,
+    topic: &TopicName,
+    at: &str,
+    input: Input,
+) -> anyhow::Result<ExitCode> {
+    let due_ms = ahead(at, wall_ms(), &TimeZone::system()).map_err(anyhow::Error::msg).context("--at")?;
+    let (http, headers) = (args.node.http(), header_block(&args.headers)?);
+    let target = format!("/publish?topic={}&at={due_ms}", escaped(topic.as_str()));
+
+    let (mut chunks, mut through, mut count) = (input.read(args.format()), args.skip, 0_u64);
+    let go_on = |through| {
+        format!("{} is the first that was not acknowledged: go on with --skip {through}", through + 1)
+    };
+    while let Some(chunk) = chunks.recv().await {
+        let mut chunk = chunk.with_context(|| format!("line {}", go_on(through)))?;
+        while !chunk.is_empty() {
+            let body = Bytes::copy_from_slice(chunk.peek(1, usize::MAX).next().unwrap_or_default());
+            let id = send(&http, &target, &headers, body)
+                .await
+                .with_context(|| format!("message {}", go_on(through)))?;
+            say!("{id}");
+            (through, count) = (chunk.remove(1), count + 1);
+        }
+    }
+    remark!("{count} acknowledged, due at {}", local_time(due_ms));
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Publish one message, and return its id.
+async fn send(http: &Http, target: &str, headers: &HeaderBlock, body: Bytes) -> anyhow::Result<String> {
+    let mut request = Request::post(target).body(body)?;
+    message_headers::to_http(headers.headers(), request.headers_mut());
+    let answer = http.send(request).await?.json()?;
+    // A repeat has none, nor has a message that its topic only routes.
+    Ok(printable(answer["id"].as_str().unwrap_or("-")))
+}
