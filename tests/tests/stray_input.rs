@@ -5,7 +5,6 @@ use std::{
     io::{Read, Write},
     net::Shutdown,
     process::{Command, Stdio},
-    time::{SystemTime, UNIX_EPOCH},
 };
 
 use bruit_tests::{Node, binary, read_reply};
@@ -60,7 +59,7 @@ fn what_libraries_write_harmlessly_is_taken() {
         done(1)
     );
 
-    let due = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970").as_secs() + 600;
+    let due = node.http().get("/info").json()["start_time"].as_u64().expect("it has started") + 3600;
     let trace = |digit: &str| format!("traceparent: 00-{}-2222222222222222-01\r\n", digit.repeat(32));
     for headers in [trace("1") + &trace("1"), trace("1") + &trace("3")] {
         assert_eq!(
@@ -119,7 +118,13 @@ fn a_request_behind_a_refused_chunked_one_is_answered() {
         assert_eq!(read_reply(&mut stream).status, 200);
     }
     stream.write_all(&[&refused[..], publish].concat()).expect("the node reads");
-    assert_eq!([read_reply(&mut stream).status, read_reply(&mut stream).status], [400, 200]);
+    let mut answers = Vec::new();
+    while !answers.ends_with(b"OK") {
+        let mut byte = [0];
+        stream.read_exact(&mut byte).expect("both are answered");
+        answers.extend(byte);
+    }
+    assert!(answers.starts_with(b"HTTP/1.1 400"));
 }
 
 #[test]

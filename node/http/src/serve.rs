@@ -1,8 +1,6 @@
 //! HTTP connections: accepting, limiting and ending them.
 
-use std::{
-    convert::Infallible, future::poll_fn, net::SocketAddr, pin::pin, sync::Arc, task::Poll, time::Duration,
-};
+use std::{convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use axum::{body::Body, extract::Request, response::Response};
 use bruit_env::{BoxFut, Conn, Listener, Spawn, exit::Exiting};
@@ -190,15 +188,6 @@ async fn converse(
             let answer = answer.await;
             phase.turn();
             phase.owe_answer(false);
-            // hyper skips the unread body of a refused request, and then waits for the socket even if it has read the next
-            // request already. So it is made to look once more.
-            if !answer.status().is_success() {
-                poll_fn(|cx| {
-                    cx.waker().wake_by_ref();
-                    Poll::Ready(())
-                })
-                .await;
-            }
             Ok::<_, Infallible>(answer)
         }
     });

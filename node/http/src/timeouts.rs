@@ -99,7 +99,11 @@ impl TimedConn {
     /// Return the outcome of a write, or a time-out if it has been pending for too long.
     fn watch_write<T>(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if written.is_ready() {
-            self.stall = None;
+            // hyper does not begin a request that it has read while an answer waited to be written, and forgets to look again
+            // once that has left. A socket that has just moved from another thread always makes its first write wait.
+            if self.stall.take().is_some() {
+                cx.waker().wake_by_ref();
+            }
             return written;
         }
         let stall = self.stall.get_or_insert_with(|| Box::pin(sleep(WRITE_STALL_MAX)));

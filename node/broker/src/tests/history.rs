@@ -33,7 +33,7 @@ async fn what_was_finished_comes_again_to_the_channel_that_asks_and_only_once_mo
     let dry = topic.replay(&consumer.channel, &ALL, 0, true).await.unwrap();
     assert_eq!(
         dry,
-        Picked { messages: 200, deferred: 0, next_ms: None },
+        Picked { messages: 200, deferred: 0, ..Picked::default() },
         "what it has or has yet to come to stays as it is"
     );
     assert_eq!(consumer.channel.stats().depth, 90);
