@@ -7,17 +7,19 @@ use std::sync::{
 
 use bruit_consumer::{
     client::Client,
+    latency::Latencies,
     wait_queue::{Action, Consumer, WaitQueue, WaitState},
 };
 use bruit_journal::{
     checkpoint::{ChannelState, HeldRange},
     ranges::{RangeMap, RangeSet},
 };
+use bruit_policy::standing::Ruling;
 use bruit_wire::{ChannelName, TopicKey};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use self::{allowance::Allowance, latency::Latencies};
+use self::allowance::Allowance;
 use crate::{
     clock::millis,
     dead_letters::dead_letter_channel,
@@ -32,7 +34,6 @@ use crate::{
         in_order,
     },
     shared::Shared,
-    standing::Ruling,
     timer::Timed,
 };
 
@@ -42,7 +43,6 @@ pub(crate) mod boundaries;
 pub(super) mod bounds;
 mod failover;
 pub(crate) mod figures;
-pub(crate) mod latency;
 mod leases;
 mod picked;
 mod reading;

@@ -27,7 +27,6 @@ mod registry;
 mod removals;
 mod replication;
 mod shared;
-mod standing;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -39,6 +38,7 @@ mod unheard;
 pub use bruit_consumer::{
     Signal,
     client::{Client, ClientStats, Identity},
+    latency::{Sketch, quantiles},
     proximity::Location,
     wait_queue::WaitState,
 };
@@ -47,6 +47,7 @@ pub use bruit_policy::{
     AND, ARRANGEMENTS, Backoff, Conditions, DEAD_TO, Dedupe, ERRORS, EVENTS, Gate, Gates, HOME, KEYS, Keep,
     LEASE_MAX, Policies, Policy, Rate, Reached, Route, SQS_DEDUPE, SQS_HOME, STORE, TARGETS_MAX, Throttle,
     When, glob_for, is_route, is_source, json_at, named_topic, span,
+    standing::{SlowStamps, Standing},
 };
 
 pub use self::{
@@ -55,7 +56,6 @@ pub use self::{
         Channel, SubscribeError,
         allowance::{Limit, Need, Share},
         figures::ChannelStats,
-        latency::{Sketch, quantiles},
         stay::{Place, Stay},
         unfinished::{MessageState, Whereabouts},
     },
@@ -82,7 +82,6 @@ pub use self::{
         description::{ChannelDescription, Description},
         inventory::Inventory,
     },
-    standing::{SlowStamps, Standing},
     tasks::bounds::{Loss, Sifted},
     topic::{
         Topic, TopicStats,

@@ -10,7 +10,10 @@ use std::{
 
 use bruit_env::Env;
 use bruit_journal::{Durability, JournalConfig, Store, admission::Admission};
-use bruit_policy::{Keep, Policies};
+use bruit_policy::{
+    Keep, Policies,
+    standing::{Ruling, Standing},
+};
 use bruit_wire::{TopicKey, TopicName};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -24,7 +27,6 @@ use crate::{
     log::commits::Commits,
     meter::Meters,
     queue::bounds::Lowest,
-    standing::{Ruling, Standing},
     timer::Timer,
     unclaimed::Unclaimed,
 };

@@ -1,6 +1,7 @@
 //! Consumers: what the broker knows about a connection, who gets which message next, and which are in flight.
 
 pub mod client;
+pub mod latency;
 pub mod proximity;
 mod signal;
 pub mod timeouts;

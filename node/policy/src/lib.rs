@@ -15,6 +15,7 @@ mod keyed;
 mod retries;
 mod routes;
 mod sort;
+pub mod standing;
 mod throttle;
 mod written;
 

@@ -5,6 +5,7 @@ use std::{ops::Range, sync::Arc};
 use bruit_policy::{
     Policies,
     bounds::{Bounds, Then},
+    standing::Ruling,
 };
 
 use super::{Channel, ChannelCore};
@@ -12,7 +13,6 @@ use crate::{
     dead_letters::Cause,
     log::tail::Tail,
     queue::{Queue, bounds::Lowest, filter::Rules},
-    standing::Ruling,
 };
 
 /// What is too old in a channel.

@@ -5,9 +5,12 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-use bruit_consumer::client::{Client, ClientStats};
+use bruit_consumer::{
+    client::{Client, ClientStats},
+    latency::Sketch,
+};
 
-use super::{Channel, allowance::Limit, latency::Sketch};
+use super::{Channel, allowance::Limit};
 
 /// A channel's figures (PROTOCOL.md, "Figures").
 #[derive(Debug, Clone, Copy, Default)]

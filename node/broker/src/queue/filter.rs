@@ -4,7 +4,7 @@
 use std::{ops::Range, sync::Arc};
 
 use bruit_journal::Span;
-use bruit_policy::{Gate, Only, Policies};
+use bruit_policy::{Gate, Only, Policies, standing::Ruling};
 use bruit_wire::{
     TopicKey,
     nsq::{self, MessageView},
@@ -19,7 +19,7 @@ use super::{
     turns::{FRONT, Reader},
     window::Slot,
 };
-use crate::{log::tail::Tail, standing::Ruling};
+use crate::log::tail::Tail;
 
 /// Bytes of messages to look at in vain before others have their turn.
 const TURN: usize = 256 * 1024;

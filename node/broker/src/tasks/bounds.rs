@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bruit_env::exit::Exiting;
-use bruit_policy::{Keep, Policies, Policy, bounds::Then};
+use bruit_policy::{Keep, Policies, Policy, bounds::Then, standing::Standing};
 use bruit_wire::nsq::MessageView;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -14,7 +14,6 @@ use tokio::time::Instant;
 use crate::{
     channel::{Channel, bounds::Age},
     registry::Broker,
-    standing::Standing,
     topic::Topic,
 };
 

@@ -2,8 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
+use bruit_consumer::latency::Sketch;
+
 use super::Topic;
-use crate::channel::latency::Sketch;
 use crate::log::tail::Hidden;
 
 /// A topic's figures (PROTOCOL.md, "Figures").

@@ -14,7 +14,7 @@
 
 use std::collections::BTreeMap;
 
-use bruit_policy::{Keep, bounds::Then};
+use super::{Keep, bounds::Then};
 
 /// How long consumers wait at a message that a policy would take, ms. Every start begins unsure, and should not deliver what
 /// has expired meanwhile. A partition must not block anybody, though.
@@ -43,7 +43,7 @@ pub struct SlowStamps {
 
 /// What becomes of a message that a policy would take out of its channel.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Ruling {
+pub enum Ruling {
     #[default]
     Act,
     /// It stays, and is not delivered yet.
@@ -59,7 +59,7 @@ impl Standing {
     }
 
     /// The ruling on what does not depend on the clock.
-    pub(crate) fn on_dropping(&self, now: u64) -> Ruling {
+    pub fn on_dropping(&self, now: u64) -> Ruling {
         match self.unsure_for(now) {
             None => Ruling::Act,
             Some(..PATIENCE) => Ruling::Wait,
@@ -67,7 +67,7 @@ impl Standing {
         }
     }
 
-    pub(crate) fn on_expiry(&self, now: u64, then: Then) -> Ruling {
+    pub fn on_expiry(&self, now: u64, then: Then) -> Ruling {
         match self.on_dropping(now) {
             _ if self.clock_ahead.is_some() => Ruling::Spare,
             // A dead letter can be redriven, whereas a delivery cannot be undone.
@@ -77,7 +77,7 @@ impl Standing {
     }
 
     /// What is left of the limits on a topic's history.
-    pub(crate) fn on_history(&self, now: u64, keep: Keep) -> Keep {
+    pub fn on_history(&self, now: u64, keep: Keep) -> Keep {
         match self.on_dropping(now) {
             Ruling::Act => Keep { age: keep.age.filter(|_| self.clock_ahead.is_none()), ..keep },
             Ruling::Wait | Ruling::Spare => Keep::default(),
@@ -85,7 +85,7 @@ impl Standing {
     }
 
     /// The lowest stamp that an owner may have given to what was published from `time_ms` on.
-    pub(crate) fn lowest_stamp(&self, owner: Option<u64>, time_ms: u64) -> u64 {
+    pub fn lowest_stamp(&self, owner: Option<u64>, time_ms: u64) -> u64 {
         let slow = self.slow_stamps.get(&owner).filter(|slow| time_ms < slow.until_ms);
         time_ms.saturating_sub(slow.map_or(0, |slow| slow.by_ms))
     }

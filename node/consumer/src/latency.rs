@@ -106,7 +106,7 @@ pub fn quantiles(sketch: &Sketch, wanted: &[f64]) -> Vec<(f64, u64)> {
 
 /// The latencies of one channel.
 #[derive(Debug)]
-pub(crate) struct Latencies {
+pub struct Latencies {
     /// When the messages in flight were published, in ns since the epoch, by sequence number.
     published: BTreeMap<u64, i64>,
     /// The current half of the window, and the one before.
@@ -119,12 +119,12 @@ pub(crate) struct Latencies {
 
 impl Latencies {
     /// Begin a window of `window` ms at `now`.
-    pub(crate) fn new(now: u64, window: u64) -> Self {
+    pub fn new(now: u64, window: u64) -> Self {
         Self { published: BTreeMap::new(), halves: Default::default(), half: (window / 2).max(1), began: now }
     }
 
     /// Remember when the messages in `frames`, which are now in flight, were published.
-    pub(crate) fn delivered<'a>(&mut self, frames: impl Iterator<Item = &'a Bytes>) {
+    pub fn delivered<'a>(&mut self, frames: impl Iterator<Item = &'a Bytes>) {
         let messages = frames.flat_map(|frames| message_frames(frames)).filter_map(MessageView::parse_frame);
         self.published.extend(
             messages.filter_map(|view| Some((MessageId::from_hex(view.id)?.sequence(), view.timestamp))),
@@ -132,7 +132,7 @@ impl Latencies {
     }
 
     /// Count a finished message. `now` is node time in ms, `wall` is wall time in ns.
-    pub(crate) fn finished(&mut self, now: u64, wall: i64, sequence: u64) {
+    pub fn finished(&mut self, now: u64, wall: i64, sequence: u64) {
         let Some(published) = self.published.remove(&sequence) else { return };
         self.turn(now);
         // The wall clock may have been set back in between.
@@ -140,19 +140,19 @@ impl Latencies {
     }
 
     /// Whether enough messages are remembered to forget those that are not in flight.
-    pub(crate) fn is_crowded(&self, in_flight: u64) -> bool {
+    pub fn is_crowded(&self, in_flight: u64) -> bool {
         self.published.len() as u64 > 2 * in_flight + SLACK as u64
     }
 
     /// Forget all messages that are not `in_flight`.
-    pub(crate) fn keep(&mut self, in_flight: impl Iterator<Item = u64>) {
+    pub fn keep(&mut self, in_flight: impl Iterator<Item = u64>) {
         let published = std::mem::take(&mut self.published);
         let known = |sequence: u64| Some((sequence, *published.get(&sequence)?));
         self.published = in_flight.filter_map(known).collect();
     }
 
     /// The latencies counted in the window that ends at `now`.
-    pub(crate) fn sketch(&mut self, now: u64) -> Sketch {
+    pub fn sketch(&mut self, now: u64) -> Sketch {
         self.turn(now);
         let [current, last] = &self.halves;
         let mut both = current.clone();
