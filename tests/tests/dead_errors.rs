@@ -48,6 +48,27 @@ fn dead_letters_are_grouped_by_the_answer_and_a_group_is_redriven() {
 }
 
 #[test]
+fn two_errors_in_html_are_two_groups() {
+    let app = App::start(|request| match request["body"].as_str() {
+        "good" => (200, "", String::new()),
+        error => (
+            500,
+            "",
+            format!(
+                "<!DOCTYPE html>\n<html><head><title>Error</title></head><body><pre>{error}<br> at x</pre></body></html>"
+            ),
+        ),
+    });
+    let node = app.options("t/c").arg("--policy=t/c: max-attempts=1").start();
+    node.client().publish_all("t", &["good", "TypeError", "good", "RangeError", "good"]);
+    // Messages are blamed only while others succeed.
+    wait::until("both have died", || {
+        node.client().publish("t", "good");
+        asked(&node, &["dead", "t/c", "-o", "table"]).stdout == "1  500 RangeError\n1  500 TypeError\n"
+    });
+}
+
+#[test]
 fn dead_letters_do_not_count_as_finished() {
     let node = Node::start();
     let channel = || node.http().get("/ui/data?topic=t&channel=c").json()["topics"][0]["channels"][0].clone();

@@ -71,7 +71,6 @@ fn a_message_is_found_at_any_node_with_its_place_in_each_channel() {
         assert_eq!(mesh[1].http().post(&format!("/{verb}{}", take(&mesh[1], channel, "w")), "").status, 200);
     }
     mesh[0].client().publish_all("orders", &[r#"{"id":14711,"country":"de"}"#, r#"{"id":5,"country":"de"}"#]);
-    let _eu = mesh[0].consumer("orders", "eu", 1).message();
 
     let story = || found(&mesh[2], &["orders", "json:/id = 4711"]);
     wait::until("the error has come", || in_channel(&story(), "billing")["error"] == "no vat");
@@ -258,7 +257,7 @@ fn a_schedule_is_cancelled_in_all_channels_for_good_and_nothing_else_is() {
     said(&mesh[0], &["pub", "orders", "early", "--at", "+2d"]);
     mesh[1].wait_for_producers("orders", &[mesh[0].tcp_address().port()].into());
     let early = asked(&mesh[1], &["cancel", "orders", "--contains", "early", "--yes"]);
-    assert!(early.code == Some(4) && early.stderr.contains("no channel has received"), "{early:?}");
+    assert!(early.code == Some(4) && early.stderr.contains("reached no channel"), "{early:?}");
 
     create(&mesh[0], "orders", &["a", "b"]);
     let ids =

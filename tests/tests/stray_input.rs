@@ -218,6 +218,10 @@ fn the_trace_of_an_sqs_request_reaches_the_receiver_and_both_are_listed_by_name(
     assert_eq!(received["Messages"][0]["Attributes"]["AWSTraceHeader"], trace);
     let found = node.http().get("/messages/find?pattern=q&q=1-65000000-0123456789abcdef01234567").json();
     assert_eq!(found["messages"][0]["channels"][0]["client"], "celery-1");
+    let id = received["Messages"][0]["MessageId"].as_str().expect("it has an id");
+    node.client().publish_all("q", &[id, "another"]);
+    let found = node.http().get(&format!("/messages/find?pattern=q&q={id}")).json();
+    assert_eq!([0, 1, 2].map(|at| found["messages"][at]["body"].as_str()), [Some("x"), Some(id), None]);
 
     let mut stream = node.http().connect();
     for _ in 0..8 {

@@ -173,9 +173,16 @@ fn as_conditions(text: &str) -> Option<String> {
         }
         _ => {}
     }
-    // `address.city = Lyon`, as the live tail takes it.
-    let (name, value) = text.split_once(" = ")?;
-    let is_name = name.chars().all(|c| c.is_alphanumeric() || "._-".contains(c));
+    let each =
+        text.split(AND).map(|part| if is_condition(part) { Some(part.to_owned()) } else { of_field(part) });
+    Some(each.collect::<Option<Vec<_>>>()?.join(AND))
+}
+
+/// The condition for `address.city = Lyon`, as the live tail takes it, or for the same as jq or JSONPath has it.
+fn of_field(text: &str) -> Option<String> {
+    let (name, value) = text.split_once(" = ").or_else(|| text.split_once(" == "))?;
+    let name = name.trim_start_matches(['$', '.', '/']);
+    let is_name = !name.is_empty() && name.chars().all(|c| c.is_alphanumeric() || "._-/".contains(c));
     is_name.then(|| format!("json:/{} = {value}", name.replace('.', "/")))
 }
 
@@ -273,6 +280,7 @@ mod tests {
         for (typed, query) in [
             ("json:/id=4711", only("json:/id = 4711")),
             ("address.city = Lyon", only("json:/address/city = Lyon")),
+            ("$.id == 1 && .c = de", only("json:/id = 1 && json:/c = de")),
             (&trace.to_uppercase(), of_trace.clone()),
             (&format!("00-{trace}-00f067aa0ba902b7-01"), of_trace),
             (

@@ -82,9 +82,15 @@ impl Error {
             RequestError::Handshake(why) if why.to_lowercase().contains("certificate") => {
                 ErrorKind::Certificate
             }
+            RequestError::Handshake(why) if why.contains("InvalidContentType") => {
+                let text = format!(
+                    "what answers at {address} does not speak TLS: write its port for HTTPS, or leave https:// out"
+                );
+                return Self::new(ErrorKind::NoTls, text);
+            }
             RequestError::Foreign(_) => {
                 let text = format!(
-                    "what answers at {address} is no node's port for HTTP: write https:// before it if that is encrypted"
+                    "what answers at {address} is no node's port for HTTP, which is usually 4151: write https:// before it if that is encrypted"
                 );
                 return Self::new(ErrorKind::Foreign, text);
             }

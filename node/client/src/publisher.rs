@@ -197,7 +197,12 @@ impl Task {
 
     /// Deal with the refusal of the first `count` publishes. It ends the connection.
     async fn refused(&mut self, count: usize, text: &str, node: &Node) -> Error {
-        let what = format!("the node at {} refuses the publish", node.server());
+        let cause = match text {
+            _ if text.contains("too big") => ", which is beyond its --max-msg-size or --max-body-size",
+            _ if text.starts_with("E_UNAUTHORIZED") => ", which the token does not allow",
+            _ => "",
+        };
+        let what = format!("the node at {} refuses the publish{cause}", node.server());
         let may_be_the_nodes = text.starts_with("E_AUTH_FAILED")
             || (text.contains("PUB_FAILED") && !self.nodes.is_ready(node).await);
         if may_be_the_nodes {

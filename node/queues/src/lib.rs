@@ -24,6 +24,7 @@ mod pull;
 mod queues;
 mod recent_changes;
 mod routing;
+mod sqs_id;
 mod sqs_name;
 mod sums;
 mod survey;
@@ -43,6 +44,7 @@ pub use self::{
     publish::{Published, Publisher, Taken},
     queues::Queues,
     routing::{MESSAGE_OVERHEAD, Message, ROUTED_GROUP_MAX, Routed, Router, stores},
+    sqs_id::SqsId,
     sqs_name::topic_of_sqs,
     sums::Sums,
     survey::{Absent, Survey},

@@ -2,8 +2,8 @@
 
 use std::ops::Deref;
 
+use bruit_queues::SqsId;
 use serde::{Serialize, Serializer};
-use siphasher::sip128::SipHasher13;
 
 /// A text of a fixed length. Each message has several, and these need no allocation.
 #[derive(Debug, Clone, Copy)]
@@ -51,15 +51,14 @@ pub(crate) fn of_attributes<'a>(
     (!sorted.is_empty()).then(|| hex_of_16(md5::compute(bytes).0))
 }
 
-/// The id of a stored message. Sender and receiver both know what it is made of, so it need not be stored.
+/// The id of a stored message.
 pub(crate) fn message_id(owner: u64, topic: &str, sequence: u64) -> Uuid {
-    uuid(SipHasher13::new_with_keys(owner, sequence).hash(topic.as_bytes()).as_bytes())
+    uuid(SqsId::of(owner, topic, sequence).0)
 }
 
-/// Write a UUID. Some libraries check the bits of its version and variant.
-pub(crate) fn uuid(mut bytes: [u8; 16]) -> Uuid {
-    bytes[6] = bytes[6] & 0x0f | 0x40;
-    bytes[8] = bytes[8] & 0x3f | 0x80;
+/// Write a UUID.
+pub(crate) fn uuid(bytes: [u8; 16]) -> Uuid {
+    let SqsId(bytes) = SqsId::marked(bytes);
     let (Ascii(digits), mut text) = (hex_of_16(bytes), [b'-'; 36]);
     for (dashes, group) in [0..8, 8..12, 12..16, 16..20, 20..32].into_iter().enumerate() {
         text[group.start + dashes..group.end + dashes].copy_from_slice(&digits[group]);

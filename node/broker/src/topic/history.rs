@@ -68,7 +68,7 @@ pub struct Seen {
 
 impl Selector {
     /// Whether the message has the time and content that are wanted.
-    pub(super) fn fits(&self, message: &MessageView<'_>) -> bool {
+    pub fn fits(&self, message: &MessageView<'_>) -> bool {
         let at = published_ms(message);
         self.from_ms <= at
             && self.to_ms.is_none_or(|to| at < to)

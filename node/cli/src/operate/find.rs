@@ -138,11 +138,14 @@ fn tell_reach(found: &Found, selection: &Selection) {
     }
     for (topic, Gone { before_ms, why }) in found.gone.iter().filter(|_| !found.more) {
         remark!(
-            "bruit: {} no longer has all messages from before {}: {}",
+            "bruit: {} may lack messages from before {}: {}",
             printable(topic),
             second(*before_ms),
             printable(why)
         );
+    }
+    if count == 0 && contains.as_ref().is_some_and(|text| text.contains(['=', '<', '>'])) {
+        remark!("bruit: to compare a field instead of looking for a text, write 'json:/id = 4711'");
     }
     for missing in &found.missing {
         remark!("bruit: what {} has may be missing: {}", missing.at, printable(&missing.why));
@@ -203,7 +206,9 @@ fn place(state: &State) -> String {
         State::Dead { died, died_ms, error, .. } => {
             let why = match (error, died.as_deref()) {
                 (Some(error), _) => error,
-                (None, Some("requeued")) => "it failed, and no error is known",
+                (None, Some("requeued")) => {
+                    "it failed; its error is not recorded, out of reach, or not open to your token"
+                }
                 (None, cause) => cause.unwrap_or("the cause is not known"),
             };
             format!("dead{}: {why}", since(died_ms))

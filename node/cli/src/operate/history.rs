@@ -366,8 +366,8 @@ pub(crate) async fn cancel(args: &CancelArgs) -> anyhow::Result<ExitCode> {
         0 if is_any || code != ExitCode::SUCCESS => Ok(code),
         0 => Err(stop(NOT_FOUND, "no such message is scheduled: `bruit find` says where it is")),
         count => {
-            let why = "no channel has received them yet. Create one, or unpause the topic, and cancel again";
-            Err(stop(IN_PART, format!("{} cannot be cancelled: {why}", counted(count, "message"))))
+            let why = "they have reached no channel yet. Create one, or unpause the topic, and cancel again";
+            Err(stop(IN_PART, format!("some cannot be cancelled ({count}): {why}")))
         }
     }
 }

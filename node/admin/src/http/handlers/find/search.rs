@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use bruit_broker::Topic;
+use bruit_broker::{Selector, Topic};
 use bruit_http::reply::ApiError;
+use bruit_queues::SqsId;
 use bruit_wire::TopicName;
 use serde::{Deserialize, Serialize};
 
@@ -60,6 +61,8 @@ pub(super) async fn search(
     let has_changed = from.is_some_and(|from| from.owners != owners);
     let mut found = Part { has_topics: !parts.is_empty(), has_changed, ..Part::default() };
 
+    // A UUID may stand in a body, or be what SQS has called a message.
+    let uuid = selection.contains.as_deref().and_then(SqsId::parse);
     let mut room = READ_MAX;
     for topic in parts.iter().filter(|topic| from.is_none_or(|from| name(topic) >= from.part)) {
         let below = from.filter(|from| from.part == name(topic)).map_or(u64::MAX, |from| from.below);
@@ -69,10 +72,22 @@ pub(super) async fn search(
 
         let (mut matches, wanted) = (Vec::new(), count - found.messages.len());
         let selector = selector(state, topic, selection);
-        let sweep = topic.search_back(&selector, (below, room), |sequence, message| {
-            matches.push((sequence, Story::new(state, topic, message), unwanted(state, topic, message)));
-            matches.len() < wanted
-        });
+        let any_text = Selector { contains: Vec::new(), ..selector.clone() };
+        let owner = topic.key().owner().unwrap_or(state.mesh.node_id().bits());
+        let sweep = topic.search_back(
+            if uuid.is_some() { &any_text } else { &selector },
+            (below, room),
+            |sequence, message| {
+                let is_other = |uuid: &SqsId| {
+                    !selector.fits(message) && !uuid.names(owner, topic.name().as_str(), sequence, message)
+                };
+                if uuid.as_ref().is_some_and(is_other) {
+                    return true;
+                }
+                matches.push((sequence, Story::new(state, topic, message), unwanted(state, topic, message)));
+                matches.len() < wanted
+            },
+        );
         let sweep = sweep.await.map_err(|error| unreadable(topic, &error))?;
         found.messages.extend(with_channels(state, topic, matches));
         found.searched += sweep.messages;

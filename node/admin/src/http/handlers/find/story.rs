@@ -84,7 +84,7 @@ pub enum State {
         #[serde(skip_serializing_if = "Option::is_none")]
         error: Option<String>,
     },
-    /// The channel does not have it, and its policy `only` does not want it.
+    /// The channel's policy `only` does not want it.
     Filtered,
     /// The channel does not have it: it was finished, skipped or dropped, or is older than the channel.
     Finished,
@@ -171,6 +171,12 @@ pub(super) fn with_channels(
 
 fn state_of(state: &HttpState, Stay { place, attempts, .. }: Stay, is_unwanted: bool) -> State {
     match place {
+        // A channel looks at a message only when it is next in line, but will not deliver it then.
+        Place::Unreached | Place::Waiting { .. } | Place::Deferred { .. } | Place::Done
+            if is_unwanted && attempts == 0 =>
+        {
+            State::Filtered
+        }
         Place::Unreached => State::Unreached,
         Place::Waiting { behind } => State::Waiting { behind, attempts },
         Place::Deferred { due_ms } if attempts == 0 => State::Scheduled { due_ms },
@@ -178,7 +184,6 @@ fn state_of(state: &HttpState, Stay { place, attempts, .. }: Stay, is_unwanted: 
         Place::InFlight { since_ms, client } => {
             State::InFlight { attempts, since_ms, client: client.map(|client| client_name(state, &client)) }
         }
-        Place::Done if is_unwanted => State::Filtered,
         Place::Done => State::Finished,
     }
 }

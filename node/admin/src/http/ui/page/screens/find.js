@@ -86,7 +86,7 @@ function reach({ pattern, sought, messages, searched, isRunning, more, oldest, g
       ? h('p.fault.bad', { role: 'alert' }, refused)
       : h('p', { role: 'status' }, isRunning ? `Searching… ${count(messages.length)} found in ${counted(searched, 'message')} so far.` : outcome),
     [...new Map(missing.map((one) => [one.node, one])).values()].map(({ host, why }) => h('p.warn.answer', `What ${host} has may be missing: ${why}.`)),
-    !more && Object.entries(gone).slice(0, 5).map(([topic, { before_ms, why }]) => h('p.soft', `${topic} no longer has all messages from before ${dated(before_ms)}: ${why}.`)),
+    !more && Object.entries(gone).slice(0, 5).map(([topic, { before_ms, why }]) => h('p.soft', `${topic} may lack messages from before ${dated(before_ms)}: ${why}.`)),
     h('code', `bruit find ${quoted(pattern)} ${quoted(sought)}`),
   )
 }
@@ -142,7 +142,7 @@ function known({ state, behind, attempts, due_ms, since_ms, client, died, died_m
     scheduled: () => `For ${dated(due_ms)}`,
     retrying: () => `At ${dated(due_ms)}${after}`,
     'in-flight': () => `At ${client ?? 'an unknown worker'}${since(since_ms)}, attempt ${attempts}`,
-    dead: () => [`Dead${since(died_ms)}: `, error ? h('code', error.split('\n')[0]) : died === 'requeued' ? 'it failed, and no error is known' : (died ?? 'the cause is not known')],
+    dead: () => [`Dead${since(died_ms)}: `, error ? h('code', error.split('\n')[0]) : died === 'requeued' ? 'it failed; its error is not recorded, out of reach, or not open to your token' : (died ?? 'the cause is not known')],
     filtered: () => 'The policy “only” leaves it out',
     finished: () => 'Or dropped: when and by whom is not recorded',
   }[state]?.()
