@@ -165,10 +165,10 @@ fn curl_and_python_consume_over_http_as_the_manual_shows() {
         return;
     }
     let node = Node::start();
-    let (script, printed) = example("node/manual/sidecar.md", "sh", "RECEIPT");
+    let (script, printed) = example("node/manual/pull.md", "sh", "RECEIPT");
     assert_eq!(shell(&script, &node, &std::env::temp_dir()), format!("OK{}", printed.trim()));
 
-    let _worker = Example::start("node/manual/sidecar.md", "python", "nack", &node);
+    let _worker = Example::start("node/manual/pull.md", "python", "nack", &node);
     node.wait_for("orders", "mail", "client_count", 1);
     node.client().publish_all("orders", &["{}", "no JSON"]);
     node.wait_for("orders", "mail", "deferred_count", 1);

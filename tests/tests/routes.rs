@@ -161,7 +161,7 @@ fn what_could_never_work_is_refused_with_what_to_write() {
         (&["route", "add", "t", "t"], "another topic"),
         (&["route", "add", "t/c", "u"], "its topic alone"),
         (&["route", "add", "t", "u", "--only", "header:key ~ order.#"], "write *"),
-        (&["route", "add", "t", "u", "--only", "body = a", "--only", "body = b"], "a route for each"),
+        (&["route", "add", "t", "u", "--only", "body = a", "--only", "body = b"], "each by itself"),
         (&["policy", "set", "t", "store=off"], "bruit channel delete t c"),
         (&["policy", "set", "t/c", "dead-to=t"], "name another topic"),
         (&["policy", "set", "t/c", "dead-to=u/c"], "not the name of a topic"),

@@ -26,8 +26,7 @@ fn a_parameter_that_is_not_read_stops_a_destructive_request() {
         ("/channel/empty?topic=t&channel=c", r#"{"dry":true}"#),
         ("/channel/empty?topic=t&channel=c", "to=-1h"),
         ("/channel/empty?topic=t&channel=c&only=json:/id=1", ""),
-        ("/topic/delete?topic=t&channel=c", ""),
-        ("/topic/delete?topic=t", r#"{"channel":"c"}"#),
+        ("/topic/delete?topic=t", r#"{"dry_run":true}"#),
         ("/mesh/drain", r#"{"cancel":true}"#),
         ("/mesh/leave", "if_safe=1"),
     ] {

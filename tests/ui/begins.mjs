@@ -19,7 +19,7 @@ await page.goto(address)
 await follow('greetings')
 await page.locator('.tail code', { hasText: 'hello from node 1' }).waitFor()
 await press('Publish…')
-await page.locator('textarea').fill('{"order": 1, "country": "FR"}')
+await page.locator('textarea[name=body]').fill('{"order": 1, "country": "FR"}')
 await press('Publish')
 await page.locator('.tail code', { hasText: /FR/ }).waitFor()
 

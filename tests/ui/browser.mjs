@@ -138,7 +138,7 @@ await step('acts', 'what is done on the page is done on every node', async () =>
   await page.getByRole('link', { name: 'ui.test' }).first().click()
   for (let i = 1; i <= 3; i += 1) {
     await press('Publish…')
-    await page.locator('textarea').fill(`message ${i}`)
+    await page.locator('textarea[name=body]').fill(`message ${i}`)
     await press('Publish')
     await until(`${i} messages are published`, async () => (await stats('ui.test', null, 'message_count')) === i)
     await page.waitForSelector('dialog:not([open])', { state: 'attached' })

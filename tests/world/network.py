@@ -61,8 +61,9 @@ class Addresses(Network):
         fixed, moving = self.host("fixed"), self.host("moving")
         self.plug(fixed, "10.77.0.1/24")
         self.plug(moving, "10.77.0.2/24")
-        self.member(fixed, "a")
+        self.member(fixed, "a").address()
         node = self.member(moving, "b", "--join=10.77.0.1")
+        node.address()
         self.wait_for_copies(fixed, moving)
         self.call(*moving, BRUIT, "pub", "orders", "before")
 

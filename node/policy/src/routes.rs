@@ -256,8 +256,8 @@ mod tests {
             ("a", "b*", When::Always, "without *"),
             ("a", "bruit.events", When::Always, "only nodes write"),
             ("a", "b", only("type"), "json:/country = de"),
-            ("a", "b", only("header:t = x && header:t = y"), "a route for each"),
-            ("a", "b", only("header:t = x && header:t ~ y*"), "a route for each"),
+            ("a", "b", only("header:t = x && header:t = y"), "each by itself"),
+            ("a", "b", only("header:t = x && header:t ~ y*"), "each by itself"),
         ] {
             let error = Route::new(source, target, when).unwrap_err();
             assert!(error.contains(says), "{source} {target}: {error}");

@@ -388,7 +388,7 @@ mod tests {
         assert_eq!(
             Vec::from_iter(written.iter().map(|it| format!("{}={}", it.key, it.value))),
             [
-                "sqs-options=delay=0 wait=0 max-size=1024 scope=group",
+                "sqs-options=delay=0 wait=0 max-size=1024 scope=group redrive-arn=arn:aws:sqs:x:1",
                 "expire=1d",
                 "sqs-redrive=dead.fifo",
                 "max-attempts=3"

@@ -241,7 +241,18 @@ struct Allowed {
     topic: Pattern,
     /// All channels, if none are named.
     channels: Option<Vec<Pattern>>,
+    #[serde(deserialize_with = "known_permissions")]
     permissions: Vec<String>,
+}
+
+/// Refuse a wrong permission while the parser still knows its line.
+fn known_permissions<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+    const KNOWN: &[&str] = &["publish", "subscribe", "manage"];
+    let names = Vec::<String>::deserialize(from)?;
+    match names.iter().find(|name| !KNOWN.contains(&name.as_str())) {
+        Some(unknown) => Err(serde::de::Error::unknown_variant(unknown, KNOWN)),
+        None => Ok(names),
+    }
 }
 
 impl TryFrom<Written> for Entry {
@@ -263,7 +274,7 @@ impl TryFrom<Written> for Entry {
         let allowed = authorizations.into_iter().map(|Allowed { topic, channels, permissions }| {
             Authorization::named(topic, channels.unwrap_or_else(|| vec![all.clone()]), &permissions)
         });
-        let unknown = |name| format!("{name:?} is no permission: write publish, subscribe or manage");
+        let unknown = |name| format!("{name:?} is no permission");
         let authorizations = allowed.collect::<Result<_, _>>().map_err(unknown)?;
         let grant = Grant { identity, identity_url, ttl: Duration::MAX, authorizations, scopes };
         Ok(Self { digest, grant, signs_as })

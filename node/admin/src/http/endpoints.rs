@@ -69,10 +69,8 @@ fn changes() -> Vec<Route> {
         post("/topic/create", Admin, change::create_topic).or_own(Own::Topic).never_dry(),
         post("/topic/delete", Admin, |call| change::apply(call, Action::Delete))
             .or_own(Own::Topic)
-            .drops_topic(),
-        post("/topic/empty", Admin, |call| change::apply(call, Action::Empty))
-            .or_own(Own::Topic)
-            .drops_topic(),
+            .drops_all(),
+        post("/topic/empty", Admin, |call| change::apply(call, Action::Empty)).or_own(Own::Topic).drops_all(),
         post("/topic/pause", Admin, |call| change::apply(call, Action::Pause)).or_own(Own::Topic).never_dry(),
         post("/topic/unpause", Admin, |call| change::apply(call, Action::Resume))
             .or_own(Own::Topic)
@@ -158,7 +156,7 @@ fn nsqlookupd() -> Vec<Route> {
         get("/ping", Anyone, lookup::ping).lenient(),
         get("/info", Token, lookup::info).lenient().cheap(),
         post("/topic/create", Admin, names::create_topic).never_dry().audited_below(),
-        post("/topic/delete", Admin, names::delete_topic).drops_topic().audited_below(),
+        post("/topic/delete", Admin, names::delete_topic).drops_all().audited_below(),
         post("/channel/create", Admin, names::create_channel).never_dry().audited_below(),
         post("/channel/delete", Admin, names::delete_channel).drops_all().audited_below(),
     ]
@@ -261,7 +259,7 @@ mod tests {
             let expected = match route.path {
                 "/ping" | "/ui/" | "/ui/{*file}" | "/ui/login" | "/ui/logout" => Anyone,
                 path if probes::is_probe(path) => Anyone,
-                "/info" | "/openapi.json" => Token,
+                "/info" | "/openapi.json" | "/mesh/entrances" => Token,
                 "/pub" | "/mpub" | "/publish" => Publish,
                 "/lookup" => LookUp,
                 "/messages" | "/messages/find" | "/messages/errors" | "/mesh/messages" | "/pull" | "/ack"

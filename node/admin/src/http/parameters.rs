@@ -146,18 +146,11 @@ pub(super) fn check_absent(words: &[&str], raw: &str) -> Result<(), String> {
         let is_dry = DRY.contains(&name.as_str());
         let is_idle = match is_dry {
             true => says_no(&value),
-            false if name == "channel" => value.is_empty(),
             false => {
                 [("to", "now"), ("from", "first"), ("from", "0")].contains(&(name.as_str(), value.as_str()))
             }
         };
         if words.contains(&name.as_str()) && !is_idle {
-            if name == "channel" {
-                return Err(
-                    "this endpoint takes the whole topic: leave channel out, or use the one below /channel/"
-                        .to_owned(),
-                );
-            }
             let lacks = if is_dry { "has no dry run" } else { "cannot select messages" };
             return Err(format!(
                 "this endpoint {lacks}: leave {name} out, or use /messages/finish to count or drop some messages"

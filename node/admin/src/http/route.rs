@@ -430,12 +430,7 @@ impl Route {
         self.never_dry()
     }
 
-    /// Also refuse the name of a channel, since all would go.
-    pub(super) fn drops_topic(mut self) -> Self {
-        self.refused.push("channel");
-        self.drops_all()
-    }
-
+    /// The handler looks at the body itself.
     pub(super) fn reading_body(self) -> Self {
         Self { reads_body: true, ..self }
     }

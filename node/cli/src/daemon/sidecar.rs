@@ -27,7 +27,7 @@ const REREAD: Duration = Duration::from_secs(2);
 #[derive(Debug, Args)]
 #[command(after_help = "bruit sidecar --node https://bruit:4152 --token-file /token/token\n\n\
     The application uses 127.0.0.1 as if a node ran there, and needs neither token nor TLS. The sidecar stores nothing and is no \
-    member of the mesh. See `bruit help sidecars`.")]
+    member of the mesh. See `bruit help sidecars`, and `bruit help pull` for consuming over HTTP.")]
 pub(crate) struct SidecarArgs {
     /// Any node of the mesh, with its HTTP port if that is not 4151; https://HOST:4152 encrypts everything. May be repeated [env: BRUIT_NODE]
     #[arg(long, value_name = "HOST[:PORT]", value_parser = node_address, value_delimiter = ',')]

@@ -42,7 +42,7 @@ const PAGES: [Page; 45] = [
     page!("mesh", "Nodes that find each other: start, addresses and ports"),
     page!("nsq", "Replacing nsqd and nsqlookupd, and what differs"),
     page!("consuming", "Topics and channels, client libraries, consumers on any node"),
-    page!("sidecar", "Consume over HTTP, without a client library"),
+    page!("pull", "Consume over HTTP, without a client library"),
     page!("rust", "The client for Rust, and a node inside your tests"),
     page!("push", "Have the node post messages to your application"),
     page!("sqs", "Amazon SQS's API, for its SDKs and the programs that use them"),
@@ -184,7 +184,12 @@ mod tests {
     /// Split a line into commands, each as its words, without redirections, variables and comments.
     fn commands(line: &str) -> Vec<Vec<String>> {
         let mut commands = vec![Vec::new()];
-        let mut words = line.split_whitespace();
+        let mut is_quoted = false;
+        let ends_word = |c: char| {
+            is_quoted ^= c == '\'';
+            c.is_whitespace() && !is_quoted
+        };
+        let mut words = line.split(ends_word).filter(|word| !word.is_empty());
         while let Some(word) = words.next() {
             match word {
                 "#" => break,
@@ -221,7 +226,7 @@ mod tests {
     fn every_flag_that_readme_and_manual_name_exists() {
         // These flags belong to other programs.
         let foreign = "cacert cascade endpoint-url from-file git health-cmd keep-directory-symlink locked message-body \
-                       no-overwrite-dir now path print-architecture profile queue-name queue-url reuse-values set \
+                       no-overwrite-dir now open path print-architecture profile queue-name queue-url reuse-values set \
                        strip-components";
         let mut flags: BTreeSet<String> = foreign.split(' ').map(str::to_owned).collect();
         let mut short = BTreeSet::new();

@@ -51,7 +51,10 @@ pub(crate) async fn apply(call: Call, action: Action) -> Answer {
         asked_ms: call.query.number("asked_ms"),
     };
     let report = call.queues().change(&name, action, &asker).await?;
-    Ok(answer(&call, &report, action))
+    // It cannot be refused: scripts for nsqd send the same query to the endpoints of topics and of channels.
+    let is_ignored = name.channel.is_none() && call.query.text("channel").is_some();
+    let hint = is_ignored.then(|| "channel was ignored: this endpoint is about the whole topic".to_owned());
+    Ok(reply::hinted(answer(&call, &report, action), hint))
 }
 
 fn answer(call: &Call, report: &Report, action: Action) -> Response {
