@@ -246,11 +246,11 @@ struct Allowed {
 }
 
 /// Refuse a wrong permission while the parser still knows its line.
-fn known_permissions<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+fn known_permissions<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
     const KNOWN: &[&str] = &["publish", "subscribe", "manage"];
     let names = Vec::<String>::deserialize(from)?;
     match names.iter().find(|name| !KNOWN.contains(&name.as_str())) {
-        Some(unknown) => Err(serde::de::Error::unknown_variant(unknown, KNOWN)),
+        Some(unknown) => Err(de::Error::unknown_variant(unknown, KNOWN)),
         None => Ok(names),
     }
 }

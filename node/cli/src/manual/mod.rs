@@ -225,8 +225,8 @@ mod tests {
     #[test]
     fn every_flag_that_readme_and_manual_name_exists() {
         // These flags belong to other programs.
-        let foreign = "cacert cascade endpoint-url from-file git health-cmd keep-directory-symlink locked message-body \
-                       no-overwrite-dir now open path print-architecture profile queue-name queue-url reuse-values set \
+        let foreign = "cacert cascade data-urlencode endpoint-url from-file git health-cmd keep-directory-symlink locked \
+                       message-body no-overwrite-dir now open path print-architecture profile queue-name queue-url reuse-values set \
                        strip-components";
         let mut flags: BTreeSet<String> = foreign.split(' ').map(str::to_owned).collect();
         let mut short = BTreeSet::new();
