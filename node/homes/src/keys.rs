@@ -2,6 +2,9 @@
 //!
 //! It asks every node, and not only its own copies: replicas change, and the last home but one may have been any node. The
 //! messages are still there, because a topic with a home retains them for as long as `dedupe` says.
+//!
+//! A key's age comes from the clock of the node that answers. To one that is behind, keys seem young that have run out, and a new
+//! message with such a key would be dropped. So the answers are [corrected](merged) by the clocks of the others.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -119,7 +122,7 @@ pub(crate) async fn inherit(node: &Arc<Node>, topic: TopicName, term: u64) -> Re
             let ask_one = |node, other| ask_all_pages(node, other, question.clone());
             let answers = asking::for_each(&node, question.asked.iter().copied(), ask_one).await;
             if answers.iter().all(|(_, keys)| keys.is_ok()) {
-                return Ok(merged(answers));
+                return Ok(merged(answers.into_iter().filter_map(|(_, answer)| answer.ok()).collect()));
             }
             if began.elapsed() < PATIENCE {
                 // It may be the last home, which is just stopping.
@@ -145,8 +148,27 @@ pub(crate) async fn inherit(node: &Arc<Node>, topic: TopicName, term: u64) -> Re
     if node.exit.is_told() { Err("its home is stopping".to_owned()) } else { inherited }
 }
 
-fn merged(answers: Vec<(NodeId, io::Result<Vec<Key>>)>) -> Inherited {
-    let mut keys = Vec::from_iter(answers.into_iter().flat_map(|(_, keys)| keys.unwrap_or_default()));
+/// All pages of one node's answer.
+#[derive(Default)]
+struct Answer {
+    keys: Vec<Key>,
+    /// By how much its clock is ahead of this node's. Negative if it is behind.
+    ahead_ms: i64,
+}
+
+/// Join the answers, and take from each key the time by which its node's clock is behind the median. Of two clocks the later one
+/// counts: a key that is forgotten early repeats a message, whereas one that is kept for too long loses it.
+fn merged(answers: Vec<Answer>) -> Inherited {
+    let mut clocks = Vec::from_iter(answers.iter().map(|answer| answer.ahead_ms));
+    clocks.sort_unstable();
+    let median = clocks.get(clocks.len() / 2).copied().unwrap_or_default();
+
+    let corrected = |Answer { keys, ahead_ms }| {
+        let behind_ms = u64::try_from(median.saturating_sub(ahead_ms)).unwrap_or(0);
+        keys.into_iter()
+            .filter_map(move |key| Some(Key { left_ms: key.left_ms.checked_sub(behind_ms)?, ..key }))
+    };
+    let mut keys = Vec::from_iter(answers.into_iter().flat_map(corrected));
     keys.sort_by_key(|key| std::cmp::Reverse(key.left_ms));
 
     let (mut inherited, now) = (Inherited::default(), Instant::now());
@@ -159,16 +181,17 @@ fn merged(answers: Vec<(NodeId, io::Result<Vec<Key>>)>) -> Inherited {
     inherited
 }
 
-async fn ask_all_pages(node: Arc<Node>, other: NodeId, mut question: KeysOf) -> io::Result<Vec<Key>> {
-    let mut all = Vec::new();
+async fn ask_all_pages(node: Arc<Node>, other: NodeId, mut question: KeysOf) -> io::Result<Answer> {
+    let mut answer = Answer::default();
     loop {
-        let Keys { keys, next } = match other == node.mesh.node_id() {
+        let Keys { keys, next, clock_ms } = match other == node.mesh.node_id() {
             true => read(&node, &question).await?,
             false => asking::ask(&node, other, &Request::Keys(question.clone()), PATIENCE).await?,
         };
-        all.extend(keys);
-        if next <= question.from || all.len() >= 2 * INHERITED_MAX {
-            return Ok(all);
+        answer.keys.extend(keys);
+        answer.ahead_ms = clock_ms.wrapping_sub(node.env.wall_ms()).cast_signed();
+        if next <= question.from || answer.keys.len() >= 2 * INHERITED_MAX {
+            return Ok(answer);
         }
         question.from = next;
     }
@@ -176,7 +199,8 @@ async fn ask_all_pages(node: Arc<Node>, other: NodeId, mut question: KeysOf) -> 
 
 /// Read one page of the keys that this node stores.
 pub(crate) async fn read(node: &Node, KeysOf { asked, topic, term, from }: &KeysOf) -> io::Result<Keys> {
-    let Some(dedupe) = node.broker.policies().dedupe(topic.as_str()) else { return Ok(Keys::default()) };
+    let none = || Keys { keys: Vec::new(), next: None, clock_ms: node.env.wall_ms() };
+    let Some(dedupe) = node.broker.policies().dedupe(topic.as_str()) else { return Ok(none()) };
     if from.is_none() {
         // A repeat will be answered with `OK`. So what is staged has to be read too, and to be on two disks.
         drain::flush(&node.broker).await;
@@ -206,7 +230,35 @@ pub(crate) async fn read(node: &Node, KeysOf { asked, topic, term, from }: &Keys
         return Ok(Keys {
             keys: browsed.messages.iter().filter_map(key).collect(),
             next: Some((owner, browsed.next)),
+            clock_ms: now_ms,
         });
     }
-    Ok(Keys::default())
+    Ok(none())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether a key is inherited that has 5 s left by the first of these clocks.
+    fn is_inherited(clocks: &[i64]) -> bool {
+        let mut answers =
+            Vec::from_iter(clocks.iter().map(|&ahead_ms| Answer { keys: Vec::new(), ahead_ms }));
+        let place = Place { owner: NodeId::new(1), term: 1, sequence: 1, is_repeat: true };
+        answers[0].keys.push(Key { hash: [0; 16], place, left_ms: 5_000 });
+        !merged(answers).keys.is_empty()
+    }
+
+    #[test]
+    fn a_slow_clock_keeps_no_key_for_longer() {
+        assert!(!is_inherited(&[-9_000, 0]));
+        assert!(!is_inherited(&[0, 9_000, 9_000]));
+        assert!(is_inherited(&[-3_000, 0]));
+    }
+
+    #[test]
+    fn one_wrong_clock_of_three_takes_no_key_from_the_others() {
+        assert!(is_inherited(&[0, 0, 3_600_000]));
+        assert!(is_inherited(&[0, 0, -3_600_000]));
+    }
 }

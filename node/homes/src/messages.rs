@@ -116,11 +116,13 @@ pub(crate) struct KeysOf {
     pub(crate) from: Option<(NodeId, u64)>,
 }
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Keys {
     pub(crate) keys: Vec<Key>,
     /// The owner and the number at which to go on, if there may be more.
     pub(crate) next: Option<(NodeId, u64)>,
+    /// The node's wall clock, by which it has told the keys' ages.
+    pub(crate) clock_ms: u64,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
