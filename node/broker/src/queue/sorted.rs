@@ -41,6 +41,8 @@ const IDLE_STEP: usize = 128;
 const PATIENCE: u64 = 2_000;
 /// Tracks that are passed over while their messages are on disk.
 const PASSED_MAX: usize = 16;
+/// Ranges that have left the channel, and are taken off the highest tracks at one time.
+const GONE_MAX: usize = 4_096;
 
 #[derive(Debug)]
 pub(super) struct Sorter {
@@ -147,7 +149,23 @@ impl Queue {
             outcome.is_err() || sorter.tracks.bytes() >= INDEX_MAX || self.requeued.len() >= 2 * RANGES_MAX;
         sorter.room = TURN;
         self.sorter = Some(sorter);
+        self.forget_gone();
         outcome
+    }
+
+    /// Make sure that a message waits with the highest priority. Other nodes hold theirs back for it, so it must not be one that a
+    /// replica has finished or an operator has skipped.
+    fn forget_gone(&mut self) {
+        let Some(sorter) = self.sorter.as_mut().filter(|it| it.tracks.highest().is_some()) else { return };
+        for _ in 0..GONE_MAX {
+            match sorter.tracks.next(0) {
+                Some((class, next)) if self.requeued.first_within(SORTED, next.clone()).is_none() => {
+                    sorter.tracks.pass(class, next.end, false);
+                }
+                _ => return,
+            }
+        }
+        sorter.is_due = true;
     }
 
     fn sort_old(&mut self, sorter: &mut Sorter, tail: &Tail) -> Result<(), Stop> {
@@ -282,6 +300,7 @@ impl Queue {
 
     /// End a take, and return what to read back while the consumer is busy.
     pub(super) fn end_sorted(&mut self, tail: &Tail) -> Option<(Run, Reader)> {
+        self.forget_gone();
         let has_sorted = self.requeued.first_within(SORTED, 0..u64::MAX).is_some();
         let sorter = self.sorter.as_mut()?;
         if !has_sorted {

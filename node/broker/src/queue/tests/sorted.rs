@@ -60,6 +60,17 @@ fn a_retry_passes_the_backlog_of_its_priority_and_no_higher_one() {
 }
 
 #[test]
+fn a_message_that_was_finished_elsewhere_lends_its_priority_to_no_other() {
+    let mut bench = Bench::new(None);
+    bench.sort_by(Some("priority"));
+    bench.publish([1, 5, 8, 9], 10);
+    assert_eq!(bench.take(1, false), [4]);
+    bench.queue.finish_ranges(&RangeSet::from_iter([(2, 3)]), None, &bench.tail);
+    assert_eq!(bench.take(1, false), [3]);
+    assert_eq!(bench.queue.priority(), 1.0_f64.to_bits().cast_signed());
+}
+
+#[test]
 fn a_channel_that_is_too_scattered_delivers_old_messages_until_it_is_less_so() {
     let mut bench = Bench::new(None);
     bench.sort_by(Some("priority"));
