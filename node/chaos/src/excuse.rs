@@ -110,6 +110,8 @@ pub enum Excuse {
     AbsentDisk,
     /// Clocks have been wrong by as much as two messages are within the window of `dedupe`.
     WrongClock,
+    /// One message has come again after a disk had failed, and only the beginning of its id differs.
+    Renamed,
     /// One receive from a FIFO queue has returned both messages, in their order.
     SameReceive,
     /// Nodes or clients have been cut off, late or standing still, so there may have been two limits, or deliveries came in a bunch.

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use bruit_wire::human::span;
+use bruit_wire::{MessageId, human::span};
 
 use super::{lapse, may_be_on_absent_disk};
 use crate::{
@@ -58,12 +58,24 @@ pub(in crate::audit) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut 
         let apart_ms = message.published - twin.published;
         let Some(spare_ms) = key.within_ms.checked_sub(apart_ms + EDGE_MS) else { continue };
         let tries = tries(schedule, topic, attempts, [twin.body, message.body]);
-        let excuse = Twins { schedule, topic, tries, spare_ms }.excuse();
+        let excuse = match is_renamed(schedule, twin, message) {
+            true => Some(Excuse::Renamed),
+            false => Twins { schedule, topic, tries, spare_ms }.excuse(),
+        };
         found.accuse(Check::Once, message.first.max(twin.first), excuse, || {
             let [one, other] = [twin, message].map(|it| String::from_utf8_lossy(&it.id));
             format!("{queue} delivers {one} and {other}, which have one key and are {} apart", span(apart_ms))
         });
     }
+}
+
+/// Whether two deliveries are of one stored message. A node whose disk has failed gets its own messages from a replica, and gives
+/// their ids another beginning to tell them from those that it has delivered itself.
+fn is_renamed(schedule: &Schedule<'_>, one: &Delivered, other: &Delivered) -> bool {
+    let identity =
+        |it: &Delivered| (MessageId::from_hex(&it.id).map(MessageId::sequence), it.body, it.published);
+    identity(one) == identity(other)
+        && schedule.any(&(one.published..=one.first.max(other.first)), |fault| fault.kind == Kind::FailDisk)
 }
 
 fn tries(schedule: &Schedule<'_>, topic: &str, attempts: &Attempts, bodies: [u64; 2]) -> Vec<Try> {

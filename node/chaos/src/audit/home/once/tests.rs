@@ -88,6 +88,26 @@ fn a_clock_has_to_be_wrong_by_what_is_left_of_the_window() {
 }
 
 #[test]
+fn a_message_that_comes_again_from_a_replica_is_no_second_one() {
+    let with = |faults: &str, id: &[u8; 16], published| {
+        let mut scene = Scene::audited(&format!("{HOME}\n{DEDUPE}\nfaults = [{faults}]"));
+        scene.now = 30_000;
+        scene.publish("a-1");
+        scene.now = 100_000;
+        for (id, published) in [(b"e301000000000007", 30_000), (id, published)] {
+            scene.deliver_as(BILLING, "a-1", id);
+            scene.ledger.channel(BILLING).get_mut(id).unwrap().published = published;
+        }
+        passes(&scene)
+    };
+    let fails = "'40s fail-disk n2 for 1m'";
+    assert!(with(fails, b"e302000000000007", 30_000));
+    assert!(!with(fails, b"e302000000000008", 30_000));
+    assert!(!with(fails, b"e302000000000007", 30_020));
+    assert!(!with("", b"e302000000000007", 30_000));
+}
+
+#[test]
 fn deleting_the_topic_forgets_its_keys_and_deleting_a_channel_does_not() {
     let with = |(queue, at)| {
         let mut scene = repeated("", true);
