@@ -35,7 +35,10 @@ fn a_parameter_that_is_not_read_stops_a_destructive_request() {
     node.client().publish("t", "it is not being drained");
     node.wait_for("t", "c", "depth", 2);
 
-    for body in [r#"{"topic":"t","channel":"c","dry":false}"#, "from cron"] {
+    let long = "x".repeat(100_000);
+    let defaults = ["to=now&from=first", r#"{"nodes":"all","from":0}"#];
+    for body in [r#"{"topic":"t","channel":"c","dry":false}"#, "from cron", &long].into_iter().chain(defaults)
+    {
         let reply = node.http().post("/channel/empty?topic=t&channel=c", body);
         assert!(
             reply.status == 200 && reply.header("x-bruit-hint").is_some_and(|it| it.contains("body")),

@@ -144,12 +144,7 @@ pub(super) fn check(known: &[Parameter], raw: &str, caller: Caller) -> Result<Ch
 pub(super) fn check_absent(words: &[&str], raw: &str) -> Result<(), String> {
     for (name, value) in pairs(raw).filter_map(|(name, value)| unescape(name).zip(unescape(value))) {
         let is_dry = DRY.contains(&name.as_str());
-        let is_idle = match is_dry {
-            true => says_no(&value),
-            false => {
-                [("to", "now"), ("from", "first"), ("from", "0")].contains(&(name.as_str(), value.as_str()))
-            }
-        };
+        let is_idle = if is_dry { says_no(&value) } else { is_default(&name, &value) };
         if words.contains(&name.as_str()) && !is_idle {
             let lacks = if is_dry { "has no dry run" } else { "cannot select messages" };
             return Err(format!(
@@ -160,9 +155,16 @@ pub(super) fn check_absent(words: &[&str], raw: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// Whether a parameter asks for what happens without it.
+fn is_default(name: &str, value: &str) -> bool {
+    [("to", "now"), ("from", "first"), ("from", "0"), ("nodes", "all")].contains(&(name, value))
+}
+
 fn says_no(value: &str) -> bool {
     ["false", "0", "f", "no", "n", "off"].contains(&value.to_ascii_lowercase().as_str())
 }
+
+pub(super) const BODY_IGNORED: &str = "the body was ignored: parameters belong in the URL";
 
 /// Check the body of a change, which is not read. Return a hint that says so.
 ///
@@ -191,14 +193,15 @@ pub(super) fn check_stray_body(body: &[u8], names: &[&str], query: &Query) -> Re
         |name: &str| name == "nodes" || DRY.contains(&name) || (names.contains(&name) && name != "by");
     let is_in_query =
         |name: &str, value: &str| query.is(name, value) || (value == "true" && query.flag(name, false));
-    let lost = given.iter().find(|(name, value)| {
-        is_meant(name) && !value.is_empty() && !says_no(value) && !is_in_query(name, value)
-    });
+    let is_idle = |name: &str, value: &str| value.is_empty() || says_no(value) || is_default(name, value);
+    let lost = given
+        .iter()
+        .find(|(name, value)| is_meant(name) && !is_idle(name, value) && !is_in_query(name, value));
     match lost {
         Some((name, _)) => Err(format!(
             "{name} is in the body, which is not read here: write parameters into the URL. Nothing was done"
         )),
-        None => Ok(Some("the body was ignored: parameters belong in the URL".to_owned())),
+        None => Ok(Some(BODY_IGNORED.to_owned())),
     }
 }
 

@@ -28,7 +28,7 @@ use http_body_util::{BodyExt, LengthLimitError, Limited};
 
 use super::{
     HttpState, audit,
-    call::{Call, STRAY_BODY_MAX, forward},
+    call::{Call, forward},
     parameters::{self, Caller, Checked, Parameter},
     ui,
 };
@@ -481,7 +481,13 @@ impl Route {
 
     /// Check that a body which is not read holds no parameter. Return a hint if there is one.
     async fn check_body(&self, call: &Call) -> Result<Option<String>, ApiError> {
-        let body = call.body(STRAY_BODY_MAX, "BODY_TOO_BIG").await?;
+        let body = match call.body(call.state.config.limits.max_body_size, "BODY_TOO_BIG").await {
+            // Nobody writes parameters of that size.
+            Err(error) if error.status == StatusCode::PAYLOAD_TOO_LARGE => {
+                return Ok(Some(parameters::BODY_IGNORED.to_owned()));
+            }
+            body => body?,
+        };
         let known = self.parameters.iter().flatten().map(|parameter| parameter.name);
         let names = Vec::from_iter(known.chain(self.refused.iter().copied()));
         parameters::check_stray_body(&body, &names, &call.query).map_err(ApiError::invalid)
