@@ -45,6 +45,10 @@ def bodies(messages):
     return [message["Body"] for message in messages]
 
 
+def counts_in(attributes):
+    return [int(attributes[f"ApproximateNumberOfMessages{which}"]) for which in ("", "NotVisible", "Delayed")]
+
+
 class Queue:
     """A queue as one client sees it. Any action of the SDK is a method that needs no QueueUrl."""
 
@@ -89,8 +93,7 @@ class Queue:
         return self.get_queue_attributes(AttributeNames=["All"])["Attributes"]
 
     def counts(self):
-        attributes = self.attributes()
-        return [int(attributes[f"ApproximateNumberOfMessages{which}"]) for which in ("", "NotVisible", "Delayed")]
+        return counts_in(self.attributes())
 
 
 class SqsCase(Case):

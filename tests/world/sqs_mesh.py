@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from botocore.exceptions import BotoCoreError, ClientError
 
 from harness import main_in_namespaces, until
-from sqs_case import FIFO, Queue, SqsCase, arn, bodies, client, redrive
+from sqs_case import FIFO, Queue, SqsCase, arn, bodies, client, counts_in, redrive
 
 INVALID = "InvalidParameterValue"
 
@@ -186,8 +186,12 @@ class Failures(SqsCase):
         owner.stop()
         with ThreadPoolExecutor() as pool:
             extended = pool.submit(queue.hide, message, 900)
-            self.assertEqual(queue.counts(), [0, 1, 0])
+            answer = queue.get_queue_attributes(AttributeNames=["All"])
+            # What the owner was last known to have may be from before the receive. The answer then says that it is partial.
+            is_partial = "last known" in answer["ResponseMetadata"]["HTTPHeaders"].get("x-bruit-hint", "")
+            self.assertIn(counts_in(answer["Attributes"]), [[0, 1, 0], [1, 0, 0]] if is_partial else [[0, 1, 0]])
             extended.result()
+        self.assertEqual(queue.counts(), [0, 1, 0])
         queue.delete(message)
         self.assertEqual(queue.counts(), [0, 0, 0])
 
