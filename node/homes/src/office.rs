@@ -225,7 +225,7 @@ impl Office {
             let mut stager = topic.stager(node.broker.clock().timestamp())?;
             stager.reserve(contents.len(), bytes);
             stager.push_with_headers(due, &contents);
-            return Ok(Staged { tickets: vec![stager.finish(Some(signal))], stored: Stored::default() });
+            return Ok(Staged { tickets: stager.finish_each(Some(signal)), stored: Stored::default() });
         }
 
         let (tickets, numbered) = topic.publish_numbered(&new)?;

@@ -146,6 +146,16 @@ impl<'a> Stager<'a> {
         self.topic.ticket(batch)
     }
 
+    /// Like [`finish`](Self::finish), with a ticket for each batch that decides about a message here. So a repeat of one that is still
+    /// being written is not stored again. The last ticket is settled last.
+    pub fn finish_each(mut self, signal: Option<&Arc<Signal>>) -> Vec<Ticket> {
+        let again = std::mem::take(&mut self.again);
+        self.stage.dedupe.iter_mut().for_each(|dedupe| dedupe.found += again.len() as u64);
+        let mut tickets = Vec::from_iter(again.iter().map(|again| self.topic.ticket(again.batch)));
+        tickets.push(self.finish(signal));
+        tickets
+    }
+
     /// The batch that decides about everything here, if that is an earlier one.
     fn join_earlier_batch(&mut self) -> Option<u64> {
         let batch = self.again.first()?.batch;
@@ -270,12 +280,6 @@ impl Topic {
                 dedupe.and_then(|dedupe| dedupe.sequence_of(dedupe.hash(*content)?)).unwrap_or(next);
             sequences.push(Numbered { sequence, is_repeat });
         }
-
-        // With a ticket for each batch, a repeat of a message that is still being written need not be stored again.
-        let again = std::mem::take(&mut stager.again);
-        stager.stage.dedupe.iter_mut().for_each(|dedupe| dedupe.found += again.len() as u64);
-        let mut tickets = Vec::from_iter(again.iter().map(|again| self.ticket(again.batch)));
-        tickets.push(stager.finish(None));
-        Ok((tickets, sequences))
+        Ok((stager.finish_each(None), sequences))
     }
 }
