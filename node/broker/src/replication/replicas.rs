@@ -190,13 +190,7 @@ impl Broker {
     pub fn unfinished_in(&self, part: &Topic, channel: &str) -> RangeSet {
         let key = part.key();
         if !key.is_replica() {
-            let Some(channel) = part.channel(channel) else { return RangeSet::default() };
-            let (cursor, held) = channel.cursor_and_held();
-            return held
-                .iter()
-                .map(|held| (held.first, held.first + held.count))
-                .chain([(cursor, u64::MAX)])
-                .collect();
+            return part.unfinished_by(channel);
         }
         let replicas = self.replicas.lock();
         let unfinished = replicas.unfinished(key, 0, u64::MAX).difference(&replicas.finished(key, channel));

@@ -56,7 +56,9 @@ async fn a_deferred_message_that_is_finished_elsewhere_leaves_the_backlog_at_the
     let deferred = topic.publish([&b"3"[..]].into_iter(), Some(Duration::from_secs(600))).unwrap();
     node.broker.settled(deferred).await.unwrap();
 
+    assert!(node.broker.unfinished_in(&topic, "c").contains(3));
     assert_eq!(channel.finish_ranges(&set(&[(3, 4)])), 1);
+    assert_eq!(node.broker.unfinished_in(&topic, "c"), set(&[(1, 3), (4, u64::MAX)]));
     assert_eq!((channel.cursor_and_held().0, counts(&topic)), (1, (2, 0, 0)));
     assert_eq!(counts(&node.killed().await.topic("t")), (2, 0, 0));
 }

@@ -13,6 +13,22 @@ const SEARCH_STEPS: u32 = 12;
 const SEARCH_BYTES: usize = 256 * 1024;
 
 impl Topic {
+    /// The numbers that a channel may not have finished.
+    pub(crate) fn unfinished_by(&self, channel: &str) -> RangeSet {
+        // This keeps the mark still, so the channel has been given all deferred messages below it.
+        let core = self.core.lock();
+        let Some(channel) = core.channels.get(channel) else { return RangeSet::default() };
+        let (cursor, held) = channel.cursor_and_held();
+
+        // A cursor can rest before a deferred message for ever, since it only passes over those. They are finished unless held.
+        let mut unfinished = RangeSet::from_iter([(cursor, u64::MAX)]);
+        self.with_tail(|tail| {
+            tail.deferred_in(cursor..tail.mark())
+                .for_each(|run| unfinished.remove(run.span.first, run.span.end()))
+        });
+        unfinished.iter().chain(held.iter().map(|held| (held.first, held.first + held.count))).collect()
+    }
+
     /// The term of the first of a channel's `unfinished` messages that later ones have to wait for. `None` if there is none.
     ///
     /// Two kinds of message have no place in an order, and could hold the channel up for long: those without its key, and those
