@@ -80,6 +80,7 @@ fn hidden(
     };
     let has_connection = matches!(consumer.protocol, Protocol::Nsq | Protocol::Push);
     let excuse = excuse(schedule, &consumer.queue, &period).or(first_excuse! {
+        is_of_two_channels(schedule, &consumer.queue, message, &period) => Removed,
         ends_with_node && !schedule.is_well(node, &period) => NodeUnwell,
         has_connection && schedule.any(&period, |fault| fault.hits_consumers_of(&consumer.queue)) => ConsumersAway,
     });
@@ -91,6 +92,14 @@ fn hidden(
             clock(delivery.at)
         )
     });
+}
+
+/// Whether a message was published and first delivered while its channel was being deleted. A new channel of that name may be owed it
+/// too, and knows nothing of the lease.
+fn is_of_two_channels(schedule: &Schedule<'_>, queue: &str, message: &Delivered, period: &Period) -> bool {
+    let mut deletions =
+        schedule.ledger.operations.iter().filter(|it| it.verb == Verb::Delete && it.is_about(queue));
+    deletions.any(|it| it.sent <= message.published && *period.start() <= it.ended())
 }
 
 /// A receipt works while its lease holds, and a message does not come again after its ack has succeeded.
@@ -223,6 +232,30 @@ mod tests {
             judge(&Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap(), BILLING, &mut found);
             assert_eq!(found.checks(), expected);
         }
+    }
+
+    #[test]
+    fn only_a_message_from_the_time_of_a_deletion_may_come_again_in_the_next_channel() {
+        let checks = |verb, (sent, answered), published| {
+            let mut scene =
+                Scene::audited(&format!("consumers.worker = {{ channel = '{BILLING}', protocol = 'http' }}"));
+            scene.now = sent;
+            scene.operate(verb, BILLING);
+            scene.ledger.operations[0].answered = Some(answered);
+            scene.act_as("worker 1");
+            for at in [10_020, 10_080] {
+                scene.now = at;
+                let (id, _) = scene.deliver(BILLING, "a");
+                scene.ledger.channel(BILLING).get_mut(&id).unwrap().published = published;
+            }
+            let mut found = Violations::default();
+            judge(&Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap(), BILLING, &mut found);
+            found.checks()
+        };
+        assert_eq!(checks(Verb::Delete, (10_000, 10_050), 10_000), []);
+        assert_eq!(checks(Verb::Delete, (10_000, 10_050), 9_000), [Check::CalmLeases]);
+        assert_eq!(checks(Verb::Delete, (9_000, 9_050), 10_000), [Check::CalmLeases]);
+        assert_eq!(checks(Verb::Empty, (10_000, 10_050), 10_000), [Check::CalmLeases]);
     }
 
     #[test]

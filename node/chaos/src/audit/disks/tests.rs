@@ -235,6 +235,37 @@ fn consumers_are_not_idle_while_they_get_further_messages_of_a_replay() {
 }
 
 #[test]
+fn an_old_message_may_wait_for_new_ones_only_while_a_sorted_channel_delivers_those() {
+    let checks = |policy: &str, until: u64| {
+        let mut scene = Scene::audited(&format!("{WITH_CONSUMER}\n{policy}"));
+        let (mut audit, mut found, mut disks) =
+            (DiskAudit::default(), Violations::default(), Fixed(TWO, OPEN));
+        for (index, now) in (10_000..130_000).step_by(INTERVAL_MS as usize).enumerate() {
+            let (body, queue) = (now.to_string(), "orders/billing".to_owned());
+            let mut news = Vec::new();
+            if now < until {
+                scene.now = now;
+                scene.publish(&body);
+                news.push(News::Acknowledged("orders".to_owned(), index));
+            }
+            // The first one is never delivered.
+            if index > 0 && now < until {
+                let body = fingerprint(body.as_bytes());
+                news.extend([News::Delivered(queue.clone(), body), News::Finished(queue, body)]);
+            }
+            let schedule = Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap();
+            news.into_iter().for_each(|news| audit.hear(news, &schedule, &mut disks, now, &mut found));
+            audit.look(&schedule, &disks, now, &mut found);
+        }
+        found.checks()
+    };
+    let priority = "policies.'orders/billing'.priority = 'by body'";
+    assert_eq!(checks(priority, u64::MAX), []);
+    assert_eq!(checks(priority, 30_000), [Check::Served]);
+    assert_eq!(checks("", u64::MAX), [Check::Served]);
+}
+
+#[test]
 fn a_body_that_is_acknowledged_twice_has_to_be_finished_twice_in_any_order() {
     let fins =
         || ["orders/billing", "orders/mail"].map(|queue| News::Finished(queue.to_owned(), fingerprint(b"a")));
