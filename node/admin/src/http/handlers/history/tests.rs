@@ -134,6 +134,23 @@ async fn what_nodes_of_earlier_releases_ask_is_understood() {
     }
 }
 
+#[tokio::test]
+async fn a_node_that_would_ignore_the_conditions_is_not_told_the_topic() {
+    let node = Fixture::start().await;
+    node.post("/topic/create?topic=t", "").await;
+    node.post("/channel/create?topic=t&channel=c", "").await;
+    node.post("/mpub?topic=t", "one\ntwo").await;
+    let request = http::Request::post("/messages/finish?topic=t&channel=c&only=body%20=%20one");
+    let (parts, ()) = request.body(()).unwrap().into_parts();
+    let call = Call::new(node.app.state.clone(), Query::of(&parts.uri).unwrap(), parts, Default::default());
+    let sent = Wanted::parse(call, Verb::Skip).map(|it| it.call.peer_query).unwrap();
+    assert!(sent.split('&').all(|pair| !pair.starts_with("topic=")), "{sent}");
+
+    let target = format!("/messages/finish?nodes=here&{sent}");
+    assert_eq!(node.app.answer_peer("POST", &target, Default::default()).await.0, 200);
+    assert_eq!(node.topics("").await[0]["channels"][0]["depth"], 1);
+}
+
 proptest! {
     #[test]
     fn nodes_of_any_kind_read_a_selection_as_it_was_sent(
