@@ -21,7 +21,6 @@ use crate::{
     MeshHandle,
     ask::{At, Missing, NodeName},
     core::Core,
-    recall,
 };
 
 /// For how long after its start a node is probably about to reach its mesh, and how long a command waits for that.
@@ -230,14 +229,6 @@ pub(crate) async fn spread_news(core: Arc<Core>) {
     }
 }
 
-/// Whether a member from before the start is unaccounted for. The view shows one that stays away only after a while, and it may
-/// have deleted a name that all others take to exist.
-fn may_overlook_members(core: &Core) -> bool {
-    let view = core.view();
-    let mut unseen = core.previous_life.members.iter().filter(|id| view.member(**id).is_none());
-    core.now().elapsed < 2 * recall::PATIENCE && unseen.any(|id| !core.state.lock().mesh.was_written_off(*id))
-}
-
 /// A creation or removal between its two round trips.
 struct Command {
     core: Arc<Core>,
@@ -286,7 +277,7 @@ impl Command {
         prepared.insert(core.id(), report);
 
         let is_whole_mesh = had_settled
-            && !may_overlook_members(core)
+            && prepared.values().all(|it| it.members <= prepared.len())
             && core.view().members().iter().all(|it| prepared.contains_key(&it.peer.id));
         let attendance = Attendance { prepared, absent: round.absent(), is_whole_mesh };
         let is_known_everywhere = is_whole_mesh && all_agree;

@@ -22,6 +22,8 @@ pub(super) struct Prepared {
     /// What it knows of the name. The decision has to come after all of that.
     pub(super) known: Excerpt,
     pub(super) logs: Vec<Log>,
+    /// How many members it has reason to expect, itself among them. A node that has just joined may know of fewer.
+    pub(super) members: usize,
 }
 
 /// The [position](bruit_broker::Position) of a node's own topic, or of a copy.

@@ -15,6 +15,7 @@ use crate::{
     core::Core,
     follow::{beginnings, cuts},
     quic::{PeerStream, STEP},
+    recall,
 };
 
 /// The positions that this node has noted for a command. While it exists, news of the name that comes by gossip waits.
@@ -57,6 +58,7 @@ impl Preparation {
             is_held: self.topics().iter().any(has_it),
             known,
             logs: positions.iter().map(log).collect(),
+            members: expected_members(core),
         }
     }
 
@@ -117,6 +119,14 @@ impl Drop for Preparation {
         self.core.agenda.lock().conclude(&self.name, self.verb);
         self.core.woken.notify_one();
     }
+}
+
+/// Count the members, with those from before the start that are unaccounted for. The view shows one that stays away only after a
+/// while, and it may have deleted a name that all others take to exist.
+fn expected_members(core: &Core) -> usize {
+    let (view, is_starting) = (core.view(), core.now().elapsed < 2 * recall::PATIENCE);
+    let unseen = core.previous_life.members.iter().filter(|id| is_starting && view.member(**id).is_none());
+    view.members().len() + unseen.filter(|id| !core.state.lock().mesh.was_written_off(**id)).count()
 }
 
 /// Take part in another node's barrier.
