@@ -2,7 +2,11 @@
 
 use bruit_tests::{Mesh, Node, Options, command::bruit_with, wait};
 
-use crate::{cli_mesh::asked, copies::copying};
+use crate::{
+    cli_mesh::asked,
+    copies::copying,
+    push::{App, accepts},
+};
 
 fn assert_retired(node: &Node) {
     assert_eq!(node.members().into_values().collect::<Vec<_>>(), ["left"]);
@@ -144,4 +148,24 @@ fn the_last_node_of_a_mesh_waits_for_nobody_to_hear_of_its_changes() {
     mesh[1].start_again();
     mesh[1].http().post_ok("/topic/create?topic=t", "");
     assert_eq!(asked(&mesh[1], &["drain", "--wait"]).code, Some(0));
+}
+
+#[test]
+fn a_node_that_has_retired_pushes_nothing_until_its_drain_is_cancelled() {
+    let (app, other) = (App::start(accepts), Node::start());
+    let node = app.options("t/c").join(&other).start();
+    wait::until("they have met", || node.alive().len() == 2);
+    node.wait_for("t", "c", "client_count", 1);
+    node.http().post_ok("/channel/pause?topic=t&channel=c", "");
+    node.client().publish("t", "handed over");
+    assert_eq!(asked(&node, &["drain", "--wait"]).code, Some(0));
+
+    node.http().post_ok("/channel/unpause?topic=t&channel=c", "");
+    // A push would have been quicker than this consumer, which has yet to connect.
+    node.consumer("t", "c", 1).message();
+    assert_eq!(app.all("body"), [""; 0]);
+
+    assert_eq!(asked(&node, &["drain", "--cancel"]).code, Some(0));
+    node.client().publish("t", "back");
+    wait::until("it pushes again", || app.all("body").iter().any(|body| body == "back"));
 }

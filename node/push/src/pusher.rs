@@ -36,6 +36,8 @@ use crate::{
 const BACKOFF: Backoff = Backoff { first: 1_000, longest: 600_000 };
 /// No retry comes sooner, whatever a policy or `Retry-After` says. In ms.
 const DELAY_MIN: u64 = 100;
+/// How often a node that has retired looks whether its drain was cancelled.
+const RETIRED_LOOK: Duration = Duration::from_millis(500);
 
 pub(crate) struct Pusher {
     shared: Arc<Shared>,
@@ -107,7 +109,10 @@ impl Pusher {
             // Read the news before what it is about, so that none is missed.
             let (news, now) = (self.shared.news.count.now(), Instant::now());
             let ends_at = *self.ends_at.lock();
+            // A node keeps its hold until it has left, so these are read in this order.
             let is_held = ends_at.is_some() || self.shared.holds.load(SeqCst) > 0;
+            let look_at = self.shared.source.has_retired().then(|| now + RETIRED_LOOK);
+            let is_held = is_held || look_at.is_some();
             work.step(is_held, now);
 
             let is_at_rest = is_held && work.messages.is_empty() && work.settling.is_empty();
@@ -117,7 +122,7 @@ impl Pusher {
             if is_at_rest {
                 self.rested.raise(news);
             }
-            work.wait(news, work.breaker.wake_at(now).into_iter().chain(ends_at).min()).await;
+            work.wait(news, work.breaker.wake_at(now).into_iter().chain(ends_at).chain(look_at).min()).await;
         }
         work.cut_off().await;
         self.rested.raise(u64::MAX);

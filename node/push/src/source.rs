@@ -28,6 +28,11 @@ pub trait Source: Send + Sync + 'static {
     /// Whether a message is still this consumer's.
     fn holds(&self, queue: &Queue, receipt: &Receipt) -> bool;
 
+    /// Whether other nodes deliver its messages now, so that each push from here would be a second one.
+    fn has_retired(&self) -> bool {
+        false
+    }
+
     fn terms(&self, queue: &Queue) -> Terms;
 
     /// Whether a topic exists.
@@ -126,6 +131,10 @@ impl Source for OwnNode {
 
     fn holds(&self, queue: &Queue, receipt: &Receipt) -> bool {
         self.pulls.holds(queue, Via::Push, receipt)
+    }
+
+    fn has_retired(&self) -> bool {
+        self.broker.is_draining() && self.mesh.has_left()
     }
 
     fn terms(&self, queue: &Queue) -> Terms {
