@@ -1,8 +1,9 @@
 //! Searches a topic from its newest message backwards, a part at a time. There is no index: it reads every message.
 
-use std::io;
+use std::{io, time::Duration};
 
 use bruit_wire::nsq::MessageView;
+use tokio::time::Instant;
 
 use super::{Topic, history::Selector};
 
@@ -10,6 +11,10 @@ use super::{Topic, history::Selector};
 const SPANS_MAX: usize = 16 * 1024;
 /// What a read costs at least, in bytes.
 const READ_MIN: usize = 4096;
+/// After so many messages, a thread that waits for this core gets it. Otherwise each step of a publish waits for a whole time slice.
+const TURN: u64 = 64;
+/// A sweep ends after this time, so that a busy host still answers before its asker gives up.
+const SWEEP_MAX: Duration = Duration::from_secs(1);
 
 /// How far a search has got.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -36,14 +41,14 @@ impl Topic {
     ) -> io::Result<Sweep> {
         let mut ranges = self.between(wanted).await;
         ranges.remove(below, u64::MAX);
-        let mut sweep = Sweep::default();
+        let (mut sweep, began) = (Sweep::default(), Instant::now());
         let Some(((lowest, _), (_, end))) = ranges.iter().next().zip(ranges.iter().last()) else {
             return Ok(sweep);
         };
 
         let spans = self.with_tail(|tail| tail.spans_below(end, SPANS_MAX));
         for span in spans.iter().take_while(|span| span.end() > lowest) {
-            if sweep.bytes >= bytes {
+            if sweep.bytes >= bytes || began.elapsed() >= SWEEP_MAX {
                 return Ok(Sweep { rest: Some(span.end().min(end)), ..sweep });
             }
             let inside = Vec::from_iter(ranges.within(span.first, span.end()));
@@ -57,6 +62,9 @@ impl Topic {
             {
                 let Some(message) = MessageView::parse_frame(frame) else { continue };
                 sweep.messages += 1;
+                if sweep.messages.is_multiple_of(TURN) {
+                    std::thread::yield_now();
+                }
                 sweep.bytes += frame.len();
                 if wanted.fits(&message) && !take(*sequence, &message) {
                     return Ok(sweep);
