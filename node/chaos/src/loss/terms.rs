@@ -17,7 +17,7 @@ use bruit_policy::{DEAD_SUFFIX, Policy, span};
 use crate::{
     attempts::{Attempt, Attempts},
     excuse::{Excuse, first_excuse},
-    ledger::Ledger,
+    ledger::{Delivered, Ledger},
     operations::{Operation, PolicyChange, REJOIN_MS, Subscription, Verb},
     plan::{Plan, topic_of},
 };
@@ -58,7 +58,9 @@ impl<'a> Terms<'a> {
             removed,
             created: created(plan, ledger, queue, Subscribers::Lasting).map(|(at, _)| at),
             subscribed: created(plan, ledger, queue, Subscribers::All).map(|(at, _)| at),
-            redriven: removed.map(|removed| redriven(&operations, queue, removed)).unwrap_or_default(),
+            redriven: removed
+                .map(|removed| redriven(ledger, &operations, queue, removed))
+                .unwrap_or_default(),
             expired: expired(|next| next.answered),
             expired_out_of_reach: expired(|next| next.shown),
             filters: policies.filter(|it| it.key == "only").map(|it| it.pattern).collect(),
@@ -166,7 +168,7 @@ fn is_cut_short(plan: &Plan, ledger: &Ledger, deletion: &Operation, subscription
 ///
 /// A redrive's answer only counts messages, so the operator has listed the dead letters before. That list holds unless
 /// something took them in between: a deletion, a purge, or another redrive that put them in the removal's way.
-fn redriven(operations: &[&Operation], queue: &str, removed: u64) -> BTreeSet<u64> {
+fn redriven(ledger: &Ledger, operations: &[&Operation], queue: &str, removed: u64) -> BTreeSet<u64> {
     let takes_dead_letters = |it: &Operation| match it.verb {
         Verb::Redrive => it.sent <= removed,
         Verb::Delete => true,
@@ -178,7 +180,20 @@ fn redriven(operations: &[&Operation], queue: &str, removed: u64) -> BTreeSet<u6
     let redrives = operations.iter().filter(|it| it.sent > removed && it.answered.is_some());
     let lists = redrives.filter_map(|it| it.dead_letters.as_ref());
     let lists = lists.filter(|list| taken.is_none_or(|taken| list.asked > taken));
-    lists.flat_map(|list| &list.bodies).copied().collect()
+    let mut bodies = BTreeSet::from_iter(lists.flat_map(|list| &list.bodies).copied());
+
+    // A node that has missed the deletion of a topic still has its dead letters. Those that it redrives are delivered, and may die
+    // again. The deletion takes them when it arrives.
+    let is_late =
+        |it: &&&Operation| it.verb == Verb::Delete && it.channel.is_none() && !it.missing.is_empty();
+    if let Some(deleted) = operations.iter().filter(is_late).map(|it| it.over()).max() {
+        let came_again =
+            |it: &&Delivered| it.steps.iter().any(|step| step.attempt.is_some() && step.at > removed);
+        for message in ledger.messages(queue).filter(|it| it.published <= deleted).filter(came_again) {
+            bodies.remove(&message.body);
+        }
+    }
+    bodies
 }
 
 /// When a policy ends, given the one that replaces it.

@@ -203,6 +203,28 @@ fn dead_letters_are_owed_if_they_were_redriven_after_the_last_removal() {
 }
 
 #[test]
+fn a_late_deletion_of_its_topic_may_take_a_redriven_message_only_once_that_was_delivered() {
+    let lost_with = |deleted, missing: &[usize], is_delivered| {
+        let mut scene = Scene::new("");
+        publish_at(&mut scene, &[2]);
+        ask(&mut scene, Verb::Delete, deleted, 20).missing = missing.to_vec();
+        ask(&mut scene, Verb::Create, BILLING, 40);
+        let listing = Listing { asked: 50, bodies: vec![fingerprint(b"2")] };
+        ask(&mut scene, Verb::Redrive, BILLING, 111).dead_letters = Some(listing);
+        if is_delivered {
+            scene.now = 130;
+            let (id, _) = scene.deliver(BILLING, "2");
+            scene.ledger.channel(BILLING).get_mut(&id).unwrap().published = 2;
+        }
+        lost_times(&mut scene, BILLING)
+    };
+    assert!(lost_with("orders", &[1], true).is_empty());
+    assert_eq!(lost_with("orders", &[1], false), [2]);
+    assert_eq!(lost_with("orders", &[], true), [2]);
+    assert_eq!(lost_with(BILLING, &[1], true), [2]);
+}
+
+#[test]
 fn expire_excuses_by_the_true_age_since_a_message_was_due() {
     let mut scene = Scene::new(
         "faults = '0s clock n1 by 2h'\n[policies]\n'*/*'.expire = '1s'\n'*/mail'.expire = '1s dead'",
