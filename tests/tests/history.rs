@@ -133,6 +133,10 @@ fn a_node_that_is_down_is_named_and_wrong_requests_are_explained() {
     mesh[0].wait_for_state(&id, "down");
     let ended = asked(&mesh[0], &["skip", "t/c", "--to", "now", "--yes"]);
     assert!(ended.code == Some(4) && ended.stdout.contains("did not respond"), "{ended:?}");
+    for words in [&["peek", "t/c"][..], &["skip", "t/c", "--to=now", "--dry-run"]] {
+        let ended = asked(&mesh[0], words);
+        assert!(ended.code == Some(4) && ended.stderr.contains("did not respond"), "{ended:?}");
+    }
 }
 
 #[test]

@@ -10,7 +10,7 @@ use bruit_admin::{
     http::{MESSAGES_MAX, Message, Messages, Outcome, Report},
     selection::{Selection, SelectionInput},
 };
-use bruit_cluster::ask::{At, Missing};
+use bruit_cluster::ask::At;
 use bruit_wire::{
     TopicName,
     human::{counted, grouped},
@@ -217,6 +217,7 @@ pub(crate) async fn peek(args: &PeekArgs) -> anyhow::Result<ExitCode> {
             "bruit: there may be more: a node shows {MESSAGES_MAX} messages at a time, and --from goes on"
         );
     }
+    search.remark_on_gaps();
     Ok(search.end(&args.queue))
 }
 
@@ -329,6 +330,9 @@ pub(crate) async fn drop_selected(
         0 => String::new(),
         count => format!(", including {} scheduled or deferred until later", grouped(count as f64)),
     };
+    if dry_run || !yes {
+        search.remark_on_gaps();
+    }
     if dry_run {
         table::print(&format!("{messages} would be skipped{not_due}\n"))?;
         return Ok(search.end(channel));
@@ -451,10 +455,7 @@ fn report(
     selection: &Selection,
 ) -> anyhow::Result<ExitCode> {
     let mut sentence = format!("{done} {}", summary(report, channel, selection));
-    for Missing { at: node, why } in &search.missing {
-        let why = if why.starts_with("runs ") { table::printable(why) } else { "did not respond".to_owned() };
-        sentence.push_str(&format!("; {node} {why}, so its part is missing"));
-    }
+    sentence.extend(search.gaps().map(|gap| format!("; {gap}")));
     table::print(&format!("{sentence}\n"))?;
     Ok(search.end(channel))
 }

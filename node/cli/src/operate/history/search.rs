@@ -55,7 +55,23 @@ impl Search {
         true
     }
 
-    /// Say what is left out, and return the exit code.
+    /// A clause for each node that has not answered.
+    pub(super) fn gaps(&self) -> impl Iterator<Item = String> {
+        self.missing.iter().map(|Missing { at, why }| {
+            let why =
+                if why.starts_with("runs ") { table::printable(why) } else { "did not respond".to_owned() };
+            format!("{at} {why}, so its part is missing")
+        })
+    }
+
+    /// Name those nodes on standard error.
+    pub(super) fn remark_on_gaps(&self) {
+        for gap in self.gaps() {
+            remark!("bruit: {gap}");
+        }
+    }
+
+    /// Say what else is left out, and return the exit code.
     pub(super) fn end(&self, queue: &QueueName) -> ExitCode {
         if let Some(Gone { before_ms, why }) = &self.gone {
             let (topic, before) = (&queue.topic, second(*before_ms));
