@@ -316,14 +316,18 @@ impl Line {
     async fn watch(&self, node: &Node, used: Route) -> End {
         let (mut progress, mut progressed) = (self.jobs.lock().progress, Instant::now());
         let mut last_seen = Instant::now();
+        let generation = || node.mesh.view().member(used.node).map(|member| member.peer.generation);
+        let opened_to = generation();
         loop {
             if node.exit.is_told() {
                 sleep(LOOK / 10).await;
             } else {
                 let _ = timeout(LOOK, node.exit.told()).await;
             }
-            let is_right = still_leads_home(node, &self.topic, used);
-            if node.mesh.view().serves_itself(used.node) {
+            // A home that has restarted is still the home, but nothing answers on a link to its last process.
+            let is_same_process = generation() == opened_to;
+            let is_right = is_same_process && still_leads_home(node, &self.topic, used);
+            if is_same_process && node.mesh.view().serves_itself(used.node) {
                 last_seen = Instant::now();
             }
 
