@@ -75,6 +75,10 @@ pub(crate) async fn exists(api: &Api, name: &QueueName) -> Result<bool> {
             if api.queues().until(PATIENCE, || api.knows(name)).await {
                 return Ok(true);
             }
+            // What the other node had yet to hear of may have been the queue's deletion.
+            if !is_seen_elsewhere(api, name).await {
+                return Ok(false);
+            }
             "Another node has this queue, and this one has yet to hear of it."
         }
     };
