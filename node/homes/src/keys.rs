@@ -4,7 +4,8 @@
 //! messages are still there, because a topic with a home retains them for as long as `dedupe` says.
 //!
 //! A key's age comes from the clock of the node that answers. To one that is behind, keys seem young that have run out, and a new
-//! message with such a key would be dropped. So the answers are [corrected](merged) by the clocks of the others.
+//! message with such a key would be dropped. So the answers are [corrected](merged) by the clocks of the others. A timestamp from a clock
+//! that was ahead would do the same, so such a home [says so](Gate::AHEAD) in its messages.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -218,12 +219,15 @@ pub(crate) async fn read(node: &Node, KeysOf { asked, topic, term, from }: &Keys
             continue;
         }
 
-        let now_ms = node.env.wall_ms();
+        let last_ahead_ms = part.last_ahead_ms().await?;
+        let (now_ms, own_ahead_ms) = (node.env.wall_ms(), node.clock_ahead_ms());
         let key = |(sequence, frame): &(u64, bytes::Bytes)| {
             let message = MessageView::parse_frame(frame)?;
             let place =
                 Place { owner, term: Gate::term_of(message.headers), sequence: *sequence, is_repeat: true };
-            let age_ms = now_ms.saturating_sub(message.timestamp.unsigned_abs() / 1_000_000);
+            let late_ms = Gate::ahead_ms(message.headers).max(last_ahead_ms).saturating_sub(own_ahead_ms);
+            let stored_ms = (message.timestamp.unsigned_abs() / 1_000_000).saturating_sub(late_ms);
+            let age_ms = now_ms.saturating_sub(stored_ms);
             let left_ms = dedupe.within.checked_sub(age_ms).filter(|_| place.term < *term)?;
             Some(Key { hash: hash(&dedupe, message.content())?, place, left_ms })
         };

@@ -70,6 +70,11 @@ impl Node {
         self.is_leaving.store(true, Relaxed);
     }
 
+    /// By how much this node's clock is ahead of its peers', if it disagrees with them.
+    pub(crate) fn clock_ahead_ms(&self) -> u64 {
+        self.broker.standing().clock_ahead.map_or(0, |ahead| ahead.max(0).unsigned_abs())
+    }
+
     pub(crate) fn is_leaving(&self) -> bool {
         self.is_leaving.load(Relaxed)
     }

@@ -1,6 +1,6 @@
 //! What a node needs to be a topic's home in one term, and the staging of batches in it.
 
-use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
+use std::{borrow::Cow, collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use bruit_broker::{Dedupe, Gate, Numbered, Refused, Signal, Ticket, millis};
 use bruit_gossip::View;
@@ -214,8 +214,8 @@ impl Office {
         let earlier = self.inherited.read().find(self.dedupe.as_deref(), messages);
         let is_new = |(at, _): &(usize, _)| earlier.get(*at).is_none_or(Option::is_none);
         let mut new = Vec::from_iter(messages.iter().copied().enumerate().filter(is_new).map(|(_, it)| it));
-        let mut blocks = HeaderBlock::default();
-        self.put_stamps(&mut new, &mut blocks);
+        let (stamp, mut blocks) = (self.stamp_now(node), HeaderBlock::default());
+        put_stamps(stamp.headers(), &mut new, &mut blocks);
 
         let topic = node.broker.topic_or_create(&self.topic)?;
         if mode == Mode::Together {
@@ -242,24 +242,31 @@ impl Office {
         Ok(Staged { tickets, stored: Stored { places: places.collect(), too_few_copies: None } })
     }
 
-    /// Give messages this term in the place of any that they bring along, as one does that was consumed and is published again.
-    /// New headers are written to `blocks`.
-    fn put_stamps<'a>(&'a self, messages: &mut [Message<'a>], blocks: &'a mut HeaderBlock) {
-        let mut rewrite = |headers: Headers<'_>| -> Range<usize> {
-            let start = blocks.headers().as_bytes().len();
-            let own = headers.iter().filter(|(name, _)| !Gate::is_header(name));
-            own.chain(self.stamp.headers().iter())
-                .for_each(|(name, value)| blocks.add_unchecked(name, value));
-            start..blocks.headers().as_bytes().len()
-        };
-        let has_headers = |content: &Content<'_>| !content.headers.as_bytes().is_empty();
-        let ranges =
-            Vec::from_iter(messages.iter().map(|(it, _)| has_headers(it).then(|| rewrite(it.headers))));
-
-        let blocks: &'a HeaderBlock = blocks;
-        for ((content, _), range) in messages.iter_mut().zip(ranges) {
-            content.headers = range
-                .map_or(self.stamp.headers(), |range| Headers::stored(&blocks.headers().as_bytes()[range]));
+    /// The headers that messages get now. The next home tells a key's age by its timestamp, and has to know if that is too late.
+    fn stamp_now(&self, node: &Node) -> Cow<'_, HeaderBlock> {
+        let mut stamp = Cow::Borrowed(&self.stamp);
+        let ahead_ms = if self.dedupe.is_some() { node.clock_ahead_ms() } else { 0 };
+        if ahead_ms > 0 {
+            stamp.to_mut().add_unchecked(Gate::AHEAD, ahead_ms.to_string().as_bytes());
         }
+        stamp
+    }
+}
+
+/// Give messages a `stamp` in the place of any that they bring along, as one does that was consumed and is published again. New
+/// headers are written to `blocks`.
+fn put_stamps<'a>(stamp: Headers<'a>, messages: &mut [Message<'a>], blocks: &'a mut HeaderBlock) {
+    let mut rewrite = |headers: Headers<'_>| -> Range<usize> {
+        let start = blocks.headers().as_bytes().len();
+        let own = headers.iter().filter(|(name, _)| !Gate::is_stamp(name));
+        own.chain(stamp.iter()).for_each(|(name, value)| blocks.add_unchecked(name, value));
+        start..blocks.headers().as_bytes().len()
+    };
+    let has_headers = |content: &Content<'_>| !content.headers.as_bytes().is_empty();
+    let ranges = Vec::from_iter(messages.iter().map(|(it, _)| has_headers(it).then(|| rewrite(it.headers))));
+
+    let blocks: &'a HeaderBlock = blocks;
+    for ((content, _), range) in messages.iter_mut().zip(ranges) {
+        content.headers = range.map_or(stamp, |range| Headers::stored(&blocks.headers().as_bytes()[range]));
     }
 }

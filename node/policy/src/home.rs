@@ -42,6 +42,19 @@ impl Gate {
     /// The same in a FIFO queue, where 0.2.0 looks for it.
     pub const HEADER: &str = "aws.term";
 
+    /// The header that says by how many ms a message's timestamp is too late, if its home has known that.
+    pub const AHEAD: &str = "bruit.clock-ahead";
+
+    /// Whether a header is one that a home writes.
+    pub fn is_stamp(name: &str) -> bool {
+        Self::is_header(name) || Self::AHEAD.eq_ignore_ascii_case(name)
+    }
+
+    /// The value of [`Self::AHEAD`], or 0.
+    pub fn ahead_ms(headers: Headers<'_>) -> u64 {
+        headers.get(Self::AHEAD).and_then(|ms| str::from_utf8(ms).ok()?.parse().ok()).unwrap_or(0)
+    }
+
     pub fn is_header(name: &str) -> bool {
         [Self::TERM, Self::HEADER].iter().any(|header| header.eq_ignore_ascii_case(name))
     }

@@ -210,7 +210,7 @@ fn moves(headers: Headers<'_>) -> u32 {
 /// The headers of a dead letter in its new topic.
 fn marks(message: &MessageView<'_>, source: &Queue) -> HeaderBlock {
     let is_replaced = |name: &str| {
-        Gate::is_header(name)
+        Gate::is_stamp(name)
             || [DEAD_FROM, DEAD_ID, DEAD_MOVES].iter().any(|it| it.eq_ignore_ascii_case(name))
     };
     let mut block = HeaderBlock::default();

@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use bruit_broker::Gate;
 use bruit_wire::nsq::{Content, HeaderBlock, Headers};
 
 use crate::{
@@ -143,7 +144,8 @@ pub(crate) fn stored(Content { headers, body }: Content<'_>) -> (Cow<'_, str>, V
         Some(body) => (Cow::Borrowed(body), Vec::new()),
         None => (BASE64.encode(body).into(), vec![ENCODED]),
     };
-    for (name, value) in headers.iter().filter(|(name, _)| is_name(name) && *name != bruit_broker::Gate::TERM)
+    for (name, value) in
+        headers.iter().filter(|(name, _)| is_name(name) && ![Gate::TERM, Gate::AHEAD].contains(name))
     {
         if attributes.len() == ATTRIBUTES_MAX || attributes.iter().any(|earlier| earlier.name == name) {
             continue;

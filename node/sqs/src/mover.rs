@@ -81,7 +81,7 @@ pub(crate) async fn carry(
 
         let mut block = HeaderBlock::default();
         let is_replaced = |name: &str| {
-            [SOURCE, FIRST_ID, FIRST_SENT, RECEIVES, DEDUPE, Gate::HEADER, Gate::TERM]
+            [SOURCE, FIRST_ID, FIRST_SENT, RECEIVES, DEDUPE, Gate::HEADER, Gate::TERM, Gate::AHEAD]
                 .iter()
                 .any(|own| own.eq_ignore_ascii_case(name))
         };

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use bruit_policy::Dedupe;
+use bruit_policy::{Dedupe, Gate};
 use bruit_wire::nsq::MessageView;
 use bytes::Bytes;
 
@@ -30,12 +30,14 @@ impl Broker {
 
 impl Topic {
     async fn recover_dedupe(&self, policy: &Dedupe) -> io::Result<()> {
-        let clock = &self.shared().clock;
+        let (clock, last_ahead_ms) = (&self.shared().clock, self.last_ahead_ms().await?);
         let remember = |messages: &[(u64, Bytes)]| {
             self.with_dedupe(|dedupe| {
                 for (sequence, frame) in messages {
                     let Some(message) = MessageView::parse_frame(frame) else { continue };
                     let published = u64::try_from(message.timestamp / 1_000_000).unwrap_or(0);
+                    let published =
+                        published.saturating_sub(Gate::ahead_ms(message.headers).max(last_ahead_ms));
                     if let Some(hash) = dedupe.hash(message.content()) {
                         dedupe.add_earlier(
                             clock.now(),
@@ -48,6 +50,16 @@ impl Topic {
             });
         };
         self.read_recent(policy.within, remember).await
+    }
+
+    /// What the newest message [says of its clock](Gate::AHEAD). A home notices that late, so it holds for earlier ones too.
+    ///
+    /// # Errors
+    /// The disk cannot be read.
+    pub async fn last_ahead_ms(&self) -> io::Result<u64> {
+        let newest = self.browse(self.last(1), 1, READ).await?.messages.pop();
+        let newest = newest.as_ref().and_then(|(_, frame)| MessageView::parse_frame(frame));
+        Ok(newest.map_or(0, |message| Gate::ahead_ms(message.headers)))
     }
 
     /// The number at which the messages of the last `within` ms begin, as many as `dedupe` remembers.
