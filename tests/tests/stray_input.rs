@@ -7,7 +7,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use bruit_tests::{Node, binary, read_reply};
+use bruit_tests::{Node, Options, binary, read_reply};
 use serde_json::{Value, json};
 
 use crate::{
@@ -45,6 +45,14 @@ fn a_parameter_that_is_not_read_stops_a_destructive_request() {
             "{reply:?}"
         );
     }
+}
+
+#[test]
+fn a_low_limit_on_bodies_hides_no_parameter() {
+    let node = Options::new().arg("--max-body-size=64").start();
+    node.http().post_ok("/topic/create?topic=t", "");
+    let body = json!({ "comment": "x".repeat(100), "dry": true }).to_string();
+    assert_eq!(node.http().post("/topic/delete?topic=t", body.as_str()).status, 400);
 }
 
 #[test]

@@ -25,7 +25,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::HttpState;
 
 /// Longest body of a request that should have none, in bytes.
-const STRAY_BODY_MAX: usize = 64 * 1024;
+pub(super) const STRAY_BODY_MAX: usize = 64 * 1024;
 
 /// A request with its parsed query and the node's state.
 pub(crate) struct Call {

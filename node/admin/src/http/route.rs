@@ -28,7 +28,7 @@ use http_body_util::{BodyExt, LengthLimitError, Limited};
 
 use super::{
     HttpState, audit,
-    call::{Call, forward},
+    call::{Call, STRAY_BODY_MAX, forward},
     parameters::{self, Caller, Checked, Parameter},
     ui,
 };
@@ -481,7 +481,8 @@ impl Route {
 
     /// Check that a body which is not read holds no parameter. Return a hint if there is one.
     async fn check_body(&self, call: &Call) -> Result<Option<String>, ApiError> {
-        let body = match call.body(call.state.config.limits.max_body_size, "BODY_TOO_BIG").await {
+        let limit = call.state.config.limits.max_body_size.max(STRAY_BODY_MAX);
+        let body = match call.body(limit, "BODY_TOO_BIG").await {
             // Nobody writes parameters of that size.
             Err(error) if error.status == StatusCode::PAYLOAD_TOO_LARGE => {
                 return Ok(Some(parameters::BODY_IGNORED.to_owned()));
