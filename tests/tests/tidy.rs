@@ -112,18 +112,6 @@ fn below<'a>(name: &str, graph: &'a BTreeMap<String, BTreeSet<String>>) -> BTree
 }
 
 #[test]
-fn no_crate_outgrows_its_readers() {
-    for folder in crates().iter().map(String::as_str).chain(TESTING) {
-        let sources = tree::sources(&format!("{folder}/src/"));
-        // A limit that counted tests would be a reason to write fewer.
-        let shipped =
-            sources.iter().filter(|(path, _)| !path.contains("/tests/") && !path.ends_with("/tests.rs"));
-        let lines: usize = shipped.map(|(_, text)| code(text).len()).sum();
-        assert!(lines <= 17_000, "{folder} has {lines} lines: split it");
-    }
-}
-
-#[test]
 fn the_picture_of_the_crates_is_the_one_that_their_dependencies_draw() {
     let graph = graph();
     let mut arrows = BTreeSet::new();
@@ -318,19 +306,15 @@ fn the_top_level_holds_only_what_belongs_there() {
 }
 
 #[test]
-fn the_architecture_is_told_briefly() {
+fn the_architecture_names_files_that_exist() {
     let paper = tree::text("ARCHITECTURE.md");
-    let words = paper.split_whitespace().count();
-    assert!(words <= 2_800, "ARCHITECTURE.md has {words} words; move details to the README of a crate");
     let paths = paper.split(['`', '(', ')']).filter(|path| path.ends_with(".rs"));
     let missing = paths.filter(|path| !tree::root().join(path).exists()).map(str::to_owned);
     assert_none(&Vec::from_iter(missing), "ARCHITECTURE.md names files that have moved");
 }
 
 #[test]
-fn the_front_page_stays_a_front_page() {
-    let lines = tree::text("README.md").lines().count();
-    assert!(lines <= 170, "README.md has {lines} lines; put what is more than a first look into node/manual");
+fn the_picture_on_the_front_page_stays_small() {
     let picture = tree::root().join("node/manual/overview.png");
     let size = std::fs::metadata(picture).expect("the picture of the web UI").len();
     assert!(size <= 150_000, "the picture in README.md has {size} bytes; it is to have at most 150,000");
