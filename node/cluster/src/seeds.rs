@@ -37,6 +37,10 @@ const ADDRESSES_MAX: usize = 256;
 /// Maximum number of names joined at run time. When it is reached, a new name replaces a silent one.
 const SEEDS_MAX: usize = 1_024;
 
+/// How long a node that starts waits for its mesh. Without a limit, the first host to come back from an outage would get no
+/// clients, and the last one that is left would never serve all its queues.
+const JOINING_MAX: Duration = Duration::from_secs(30);
+
 /// Gossip addresses of members, each with the node that had it. Earlier releases did not save that.
 pub(super) type Remembered = BTreeMap<SocketAddr, Option<NodeId>>;
 
@@ -133,6 +137,23 @@ impl MeshHandle {
     /// Whether the node has joined the mesh and got its names since it started, or has nobody to join.
     pub fn has_settled(&self) -> bool {
         self.core.has_settled()
+    }
+
+    /// Whether the node [has settled](Self::has_settled), or has waited long enough and goes on as a mesh of one.
+    pub fn has_started(&self) -> bool {
+        self.has_settled() || self.core.now().elapsed >= JOINING_MAX
+    }
+
+    /// The nodes that may be about to start too: they were there when this one stopped, and nobody has heard of them since.
+    /// After an outage of the whole mesh, the view lacks them although they are not gone.
+    pub fn expected_members(&self) -> BTreeSet<NodeId> {
+        if self.core.now().elapsed >= JOINING_MAX {
+            return BTreeSet::new();
+        }
+        let view = self.view();
+        let earlier = &self.core.previous_life;
+        let were_there = earlier.members.difference(&earlier.out_of_reach).copied();
+        were_there.filter(|node| view.member(*node).is_none() && !self.was_written_off(*node)).collect()
     }
 
     /// Whether no other node is known to be alive.

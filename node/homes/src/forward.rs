@@ -237,7 +237,7 @@ fn route(node: &Node, topic: &TopicName) -> Result<Route, String> {
         return Ok(plain);
     }
     // After a start, the saved term may be from before a failover.
-    if !node.mesh.has_settled() {
+    if !node.mesh.has_started() {
         return Err("this node has not reached its mesh yet".to_owned());
     }
 

@@ -70,7 +70,7 @@ pub(crate) async fn tend(node: Arc<Node>) {
 /// The channels that this node looks after, and that may have messages of earlier terms which matter to them.
 fn waiting_channels(node: &Node, view: &View) -> Vec<Waiting> {
     let (policies, mut waiting) = (node.broker.policies(), Vec::new());
-    for (topic, home) in view.homes().filter(|_| node.mesh.has_settled()) {
+    for (topic, home) in view.homes().filter(|_| node.mesh.has_started()) {
         let Some(Term { number: term @ 2.., .. }) = home.current().filter(|_| is_steward(view, home)) else {
             continue;
         };
@@ -94,7 +94,7 @@ fn waits(policies: &Policies, topic: &TopicName, channel: &ChannelName) -> bool 
 fn forget_terms(node: &Node, view: &View, waiting: &[Waiting]) {
     let waiting = BTreeSet::from_iter(waiting.iter().map(|it| &it.topic));
     let mut changes = Vec::new();
-    for (topic, home) in view.homes().filter(|(_, home)| node.mesh.has_settled() && is_steward(view, home)) {
+    for (topic, home) in view.homes().filter(|(_, home)| node.mesh.has_started() && is_steward(view, home)) {
         if !waiting.contains(topic) && !home.is_contested() {
             changes.extend(home.former().map(|term| (topic.clone(), HomeChange::Forget(term))));
         }

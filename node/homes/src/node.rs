@@ -121,6 +121,10 @@ pub(crate) fn fit(view: &View) -> impl Iterator<Item = NodeId> {
     storing(view).map(|member| member.peer.id).filter(|node| !view.lacks(*node, Capability::Homes))
 }
 
+pub(crate) fn holds_copies(view: &View, node: NodeId) -> bool {
+    view.storage(node).is_some_and(|disk| disk.holds_copies)
+}
+
 /// The node that is asked to be a topic's first home.
 pub(crate) fn first_home(view: &View, topic: &TopicName) -> Option<NodeId> {
     view.chosen_for(topic.as_str(), fit(view))

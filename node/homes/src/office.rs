@@ -98,7 +98,7 @@ impl Offices {
     async fn become_first_home(&self, topic: &TopicName) -> Result<(), String> {
         let node = &self.node;
         let view = older::current_view(node, topic);
-        let is_needed = node.broker.policies().has_home(topic.as_str()) && node.mesh.has_settled();
+        let is_needed = node.broker.policies().has_home(topic.as_str()) && node.mesh.has_started();
         if is_needed
             && !node.is_leaving()
             && view.home(topic.as_str()).and_then(|home| home.current()).is_none()
@@ -183,7 +183,7 @@ fn own_term(node: &Node, topic: &TopicName) -> Option<u64> {
     let (view, policies): (Arc<View>, _) = (older::current_view(node, topic), node.broker.policies());
     let home = view.home(topic.as_str()).filter(|home| !home.is_contested())?;
     // After a start, the saved term may be from before a failover.
-    let term = home.current().filter(|term| term.node == view.me() && node.mesh.has_settled())?.number;
+    let term = home.current().filter(|term| term.node == view.me() && node.mesh.has_started())?.number;
     // The broker has to follow it too, or it would not hold the new term's messages back.
     (policies.has_home(topic.as_str()) && policies.term(topic.as_str()) == Some(term)).then_some(term)
 }

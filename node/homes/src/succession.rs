@@ -21,7 +21,7 @@ use bruit_wire::TopicName;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    node::{Node, fit, is_steward, storing},
+    node::{Node, fit, holds_copies, is_steward, storing},
     office::Offices,
     older,
 };
@@ -71,8 +71,8 @@ pub(crate) async fn tend(offices: Arc<Offices>) {
         }));
         deleted
             .note(view.homes().map(|(topic, _)| topic).filter(|it| view.was_deleted(it.as_str())).cloned());
-        let is_settled = node.mesh.has_settled();
-        if is_settled && !node.is_leaving() {
+        let has_started = node.mesh.has_started();
+        if has_started && !node.is_leaving() {
             let next = homes().filter_map(|(topic, home)| {
                 Some((topic.clone(), successor(node, &view, &away, topic, home)?))
             });
@@ -86,7 +86,7 @@ pub(crate) async fn tend(offices: Arc<Offices>) {
         let has_homes = view.homes().next().is_some();
         let is_pending = !away.0.is_empty()
             || !deleted.0.is_empty()
-            || (has_homes && (!is_settled || node.broker.is_draining()));
+            || (has_homes && (!has_started || node.broker.is_draining()));
         drop((view, policies));
         match (is_pending, has_keys) {
             (true, _) => drop(timeout(RECHECK, node.mesh.view_after(shown)).await),
@@ -126,12 +126,22 @@ fn successor(
         return None;
     }
 
+    // Nodes come back from an outage in any order, and the first one may only have begun to copy.
+    if node.mesh.expected_members().contains(&current) {
+        return None;
+    }
+
     let needed = needed(&node.broker.policies(), topic);
     let replicas =
         view.failover_nodes(current).chain(view.orphaned_replicas(current)).map(|member| member.peer.id);
     let first_replica = replicas.into_iter().find(|replica| !view.lacks(*replica, needed));
     if node.replication.serves(current) {
         return first_replica.is_none_or(|first| first == me).then_some(me);
+    }
+
+    // A sidecar that finds nobody is cut off, and not the last node of its mesh.
+    if !node.mesh.has_settled() && !holds_copies(view, me) {
+        return None;
     }
 
     // A member that has had the topic may come back with messages and keys that nobody else has.
@@ -154,7 +164,7 @@ pub(crate) async fn hand_over(node: &Node) {
     node.begin_to_leave();
     let (view, policies) = (node.mesh.view(), node.broker.policies());
     let is_mine =
-        |home: &Home| home.current().is_some_and(|term| term.node == view.me()) && node.mesh.has_settled();
+        |home: &Home| home.current().is_some_and(|term| term.node == view.me()) && node.mesh.has_started();
     let own = view.homes().filter(|(topic, home)| is_mine(home) && policies.has_home(topic.as_str()));
     let copied = own.filter(|(topic, _)| node.broker.replicates(topic.as_str()));
     let heirs = Vec::from_iter(

@@ -1,17 +1,11 @@
 //! Whether a node has started and takes publishes, for probes and for the service manager.
 
-use std::time::Duration;
-
 use bruit_config::Supervisor;
 use bruit_env::exit::Exiting;
 use serde::Serialize;
 use tokio::time::sleep;
 
 use crate::figures::Sources;
-
-/// How long a node waits for its seeds before it counts as started. Without a limit, the first host to come back from
-/// an outage would get no clients.
-const JOINING_MAX: Duration = Duration::from_secs(30);
 
 /// Why a probe fails.
 #[derive(Debug, Serialize)]
@@ -22,7 +16,7 @@ pub struct Reason {
 
 /// Why the start is not complete. The journal is open, or nobody could ask.
 pub fn why_not_started(node: &Sources) -> Vec<Reason> {
-    if node.mesh.has_settled() || node.started_at.elapsed() >= JOINING_MAX {
+    if node.mesh.has_started() {
         return Vec::new();
     }
     let message = match node.mesh.is_alone() {

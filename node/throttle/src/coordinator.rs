@@ -88,12 +88,12 @@ impl Coordinator {
         }));
     }
 
-    /// The coordinator of a channel. `None` until this node knows its mesh.
+    /// The coordinator of a channel. `None` while this node waits for its mesh.
     pub(crate) fn of(&self, queue: &Queue) -> Option<NodeId> {
         if self.mesh.has_left() {
             return Some(self.mesh.node_id());
         }
-        self.mesh.has_settled().then(|| chosen(&self.mesh.view(), queue))
+        self.mesh.has_started().then(|| chosen(&self.mesh.view(), queue))
     }
 
     /// Keep [`Self::changed_at`] up to date.
@@ -101,14 +101,14 @@ impl Coordinator {
         let mut last = vec![self.mesh.node_id()];
         loop {
             // Read the count before the view, so that no newer view is missed.
-            let (shown, has_settled) = (self.mesh.views_shown(), self.mesh.has_settled());
+            let (shown, has_started) = (self.mesh.views_shown(), self.mesh.has_started());
             let now = Vec::from_iter(candidates(&self.mesh.view()));
-            if has_settled && !now.is_empty() && now != last {
+            if has_started && !now.is_empty() && now != last {
                 self.changed_at.store(self.now().max(1), Relaxed);
                 last = now;
             }
 
-            if has_settled {
+            if has_started {
                 self.mesh.view_after(shown).await;
             } else {
                 let _ = timeout(HEARTBEAT, self.mesh.view_after(shown)).await;
