@@ -6,8 +6,8 @@
 //!
 //! ```text
 //! key   1 | the node's id
-//! value its generation (u64 LE) | flags: 1 keeps copies, 2 its disk has failed, 4 is new, 8 misses a seed
-//!       | capabilities (u64 LE) | interest
+//! value its generation (u64 LE) | flags: 1 keeps copies, 2 its disk has failed, 4 is new, 8 misses a seed,
+//!       16 is transient, 32 is full | capabilities (u64 LE) | interest
 //! ```
 
 use std::collections::BTreeMap;
@@ -23,6 +23,7 @@ const HAS_FAILED: u8 = 2;
 const IS_NEW: u8 = 4;
 const MISSES_SEED: u8 = 8;
 const IS_TRANSIENT: u8 = 16;
+const IS_FULL: u8 = 32;
 
 /// What a node says about its disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,6 +32,8 @@ pub struct Storage {
     pub holds_copies: bool,
     /// Whether its disk has stopped working, so that its replicas have to serve its messages.
     pub has_failed: bool,
+    /// Whether it refuses publishes for lack of space. Releases before 0.4.0 do not say.
+    pub is_full: bool,
     /// Whether its disk goes with its process, as a pod's does, so that nobody waits for it to come back.
     pub is_transient: bool,
     /// Whether the names on it can stand for the mesh's.
@@ -97,6 +100,7 @@ impl Catalogue {
         let flags = (u8::from(storage.holds_copies) * HOLDS_COPIES)
             | (u8::from(storage.has_failed) * HAS_FAILED)
             | (u8::from(storage.is_transient) * IS_TRANSIENT)
+            | (u8::from(storage.is_full) * IS_FULL)
             | seniority;
         let value = [&generation.to_le_bytes()[..], &[flags], &capabilities.to_bytes(), &interest.to_bytes()]
             .concat();
@@ -134,6 +138,7 @@ impl Catalogue {
         let storage = Storage {
             holds_copies: has(HOLDS_COPIES),
             has_failed: has(HAS_FAILED),
+            is_full: has(IS_FULL),
             is_transient: has(IS_TRANSIENT),
             seniority,
         };
@@ -193,8 +198,13 @@ mod tests {
         assert_eq!(seen(&hearer, 3, Some("0.10.0")), [true, true, false]);
 
         let mut teller = Catalogue::new(node, 3, About::default());
-        let storage =
-            Storage { holds_copies: true, has_failed: false, is_transient: false, seniority: Seniority::New };
+        let storage = Storage {
+            holds_copies: true,
+            has_failed: false,
+            is_full: false,
+            is_transient: false,
+            seniority: Seniority::New,
+        };
         hearer.hear_note(NOW, &teller.announce_storage(NOW, 3, storage).unwrap().1);
         assert_eq!(seen(&hearer, 3, None), [true, true, false]);
         assert_eq!(seen(&hearer, 4, Some("0.1.0")), [false, false, true], "it was rolled back");
@@ -213,6 +223,7 @@ mod tests {
         let storage = |has_failed| Storage {
             holds_copies: true,
             has_failed,
+            is_full: false,
             is_transient: false,
             seniority: Seniority::New,
         };
@@ -233,6 +244,7 @@ mod tests {
             Storage {
                 holds_copies: false,
                 has_failed: true,
+                is_full: true,
                 is_transient: true,
                 seniority: Seniority::MissesSeed,
             },

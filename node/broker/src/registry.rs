@@ -447,6 +447,11 @@ impl Broker {
         self.shared.admission.is_draining()
     }
 
+    /// Whether publishes are refused for lack of disk space.
+    pub fn is_disk_full(&self) -> bool {
+        matches!(self.shared.admission.refusal(), Some(Refused::DiskFull(_)))
+    }
+
     /// Refuse all publishes and changes from now on.
     pub fn refuse(&self) {
         self.shared.admission.exit();

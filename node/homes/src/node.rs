@@ -125,6 +125,15 @@ pub(crate) fn holds_copies(view: &View, node: NodeId) -> bool {
     view.storage(node).is_some_and(|disk| disk.holds_copies)
 }
 
+pub(crate) fn is_full(view: &View, node: NodeId) -> bool {
+    view.storage(node).is_some_and(|disk| disk.is_full)
+}
+
+/// The other nodes to which a home with a full disk can go. A sidecar's disk is not meant for a whole topic.
+pub(crate) fn with_room(view: &View) -> impl Iterator<Item = NodeId> {
+    fit(view).filter(|node| *node != view.me() && holds_copies(view, *node) && !is_full(view, *node))
+}
+
 /// The node that is asked to be a topic's first home.
 pub(crate) fn first_home(view: &View, topic: &TopicName) -> Option<NodeId> {
     view.chosen_for(topic.as_str(), fit(view))

@@ -15,7 +15,7 @@ use crate::{
     batch::{self, Message, Mode},
     keys::{self, Inherited},
     messages::{Place, Stored, Wanted},
-    node::{Node, fit},
+    node::{Node, fit, with_room},
     older,
 };
 
@@ -157,6 +157,13 @@ impl Offices {
             match why {
                 Refused::Draining if has_heir => {
                     NotStaged::Elsewhere(Some("its home is being drained".to_owned()))
+                }
+                Refused::DiskFull(why) if office.term.is_some() => {
+                    let why = format!("its home {} has no room: {why}", view.me());
+                    match with_room(&view).next() {
+                        Some(_) => NotStaged::Elsewhere(Some(why)),
+                        None => NotStaged::Refused(Refused::DiskFull(why.into())),
+                    }
                 }
                 Refused::Exiting => NotStaged::Elsewhere(Some("its home is stopping".to_owned())),
                 why => NotStaged::Refused(why),

@@ -5,6 +5,7 @@
 //! | the home | who begins the next term | for whom |
 //! |---|---|---|
 //! | is drained, or stops | the home | a replica that has all its messages |
+//! | has a full disk | the home | a node with room, since it can still tell that one its keys |
 //! | is down, or its disk has failed | the replica that serves its messages | itself |
 //! | has no replica, and was forgotten or never had the topic | the first node that is fit | itself |
 //! | shares its term with another node | the one of them that counts | itself |
@@ -21,7 +22,7 @@ use bruit_wire::TopicName;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    node::{Node, fit, holds_copies, is_steward, storing},
+    node::{Node, fit, holds_copies, is_full, is_steward, storing, with_room},
     office::Offices,
     older,
 };
@@ -119,7 +120,10 @@ fn successor(
         return match node.broker.is_draining() {
             // Nothing else would end the term of a node that has no replicas.
             true => heir(node, view, topic, node.replication.replicas().is_empty()),
-            false => home.is_contested().then_some(me),
+            false => {
+                let roomier = is_full(view, me).then(|| view.chosen_for(topic.as_str(), with_room(view)));
+                roomier.flatten().or(home.is_contested().then_some(me))
+            }
         };
     }
     if !away.0.contains_key(&current) || can_be_home(view, &node.broker.policies(), topic, current) {

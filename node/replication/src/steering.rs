@@ -300,6 +300,7 @@ impl Replication {
         let storage = Storage {
             holds_copies: self.broker.commits().outbox.config().hold,
             has_failed: state.has_failed,
+            is_full: self.broker.is_disk_full(),
             is_transient: self.is_transient,
             seniority: self.mesh.seniority(),
         };

@@ -16,6 +16,7 @@ const OWNER: NodeId = NodeId::new(99);
 const WORKS: Storage = Storage {
     holds_copies: true,
     has_failed: false,
+    is_full: false,
     is_transient: false,
     seniority: bruit_gossip::Seniority::Established,
 };
