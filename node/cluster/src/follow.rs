@@ -23,7 +23,7 @@ mod revivals;
 use std::{collections::BTreeMap, sync::Arc};
 
 use bruit_broker::{RangeSet, Topic};
-use bruit_gossip::Name;
+use bruit_gossip::{Name, NodeId};
 use bruit_wire::TopicName;
 
 use self::endings::Endings;
@@ -93,6 +93,11 @@ impl MeshHandle {
     /// emptying that reached all nodes is not remembered.
     pub fn removed(&self, name: &Name) -> RangeSet {
         cuts::removed(&self.core, name, self.core.id())
+    }
+
+    /// The messages of any owner that were deleted with their topic within the last week. Some node may still store them.
+    pub fn deleted(&self, topic: &TopicName, owner: NodeId) -> RangeSet {
+        cuts::removed(&self.core, &Name::topic(topic.clone()), owner)
     }
 
     /// Make a deleted topic known again, because messages have turned up that were published after its deletion.

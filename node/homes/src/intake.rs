@@ -53,6 +53,9 @@ async fn answer_keys(offices: &Offices, question: &KeysOf) -> io::Result<Keys> {
     if !offices.hear_of(&question.topic, question.term).await {
         return Err(io::Error::other("this node has not heard of the term"));
     }
+    if !offices.node.mesh.has_started() {
+        return Err(io::Error::other("this node has yet to hear what was deleted while it was away"));
+    }
     offices.fence();
     keys::read(&offices.node, question).await
 }

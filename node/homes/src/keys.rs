@@ -3,8 +3,10 @@
 //! It asks every node, and not only its own copies: replicas change, and the last home but one may have been any node. The
 //! messages are still there, because a topic with a home retains them for as long as `dedupe` says.
 //!
+//! A node that is away or silent then is [asked later](catch_up), for as long as any key of an earlier term can count.
+//!
 //! A key's age comes from the clock of the node that answers. To one that is behind, keys seem young that have run out, and a new
-//! message with such a key would be dropped. So the answers are [corrected](merged) by the clocks of the others. A timestamp from a clock
+//! message with such a key would be dropped. So the answers are [corrected](learn) by the clocks of the others. A timestamp from a clock
 //! that was ahead would do the same, so such a home [says so](Gate::AHEAD) in its messages.
 
 use std::{
@@ -21,6 +23,7 @@ use bruit_wire::{
     TopicName,
     nsq::{Content, MessageView},
 };
+use parking_lot::RwLock;
 use ring::digest::{SHA256, digest};
 use tokio::time::{Instant, sleep};
 
@@ -33,6 +36,8 @@ use crate::{
 
 /// Most keys that a home inherits, as many as it remembers of its own.
 const INHERITED_MAX: usize = 1_000_000;
+/// Publishes wait while keys are added.
+const ADDED_AT_ONCE: usize = 1_000;
 /// Most messages and bytes that are read for one answer.
 const PAGE: (usize, usize) = (50_000, 8 * 1024 * 1024);
 /// How long a node may take for one answer, and for how long one that fails is asked again.
@@ -44,8 +49,10 @@ const RETRY: Duration = Duration::from_millis(50);
 pub(crate) struct Inherited {
     /// Each with when it stops counting.
     keys: BTreeMap<KeyHash, (Place, Instant)>,
-    /// When the last one does.
+    /// When the last one does, including those that have yet to be told.
     until: Option<Instant>,
+    /// The nodes that have told their keys, each with its [`Answer::ahead_ms`].
+    heard: BTreeMap<NodeId, i64>,
 }
 
 impl Inherited {
@@ -60,7 +67,7 @@ impl Inherited {
         messages.iter().map(earlier).collect()
     }
 
-    /// Free the keys once all have run out. Return whether there still are some.
+    /// Free the keys once all have run out. Return whether there may still be some.
     pub(crate) fn expire(&mut self) -> bool {
         if self.until.is_some_and(|until| until <= Instant::now()) {
             *self = Self::default();
@@ -68,14 +75,30 @@ impl Inherited {
         self.until.is_some()
     }
 
+    /// The live nodes that may have keys which are missing here.
+    pub(crate) fn unheard(&self, view: &View) -> BTreeSet<NodeId> {
+        let nodes = self.until.map(|_| answering(view)).unwrap_or_default();
+        nodes.into_iter().filter(|node| !self.heard.contains_key(node)).collect()
+    }
+
+    /// Note who has answered, and return the median of all clocks. Of two the later one counts: a key that is forgotten early
+    /// repeats a message, whereas one that is kept for too long loses it.
+    fn hear(&mut self, answers: &[(NodeId, Answer)]) -> i64 {
+        self.heard.extend(answers.iter().map(|(node, answer)| (*node, answer.ahead_ms)));
+        let mut clocks = Vec::from_iter(self.heard.values().copied());
+        clocks.sort_unstable();
+        clocks.get(clocks.len() / 2).copied().unwrap_or_default()
+    }
+
     /// Of several messages with one key, as two homes may have, the first counts.
-    fn add(&mut self, Key { hash, place, left_ms }: Key, now: Instant) {
-        let Some(until) = now.checked_add(Duration::from_millis(left_ms)) else { return };
+    fn add(&mut self, &Told { hash, place, until }: &Told) {
+        if self.keys.len() >= INHERITED_MAX {
+            return;
+        }
         let (known, known_until) = self.keys.entry(hash).or_insert((place, until));
         if (place.term, place.sequence) < (known.term, known.sequence) {
             (*known, *known_until) = (place, until);
         }
-        self.until = self.until.max(Some(until));
     }
 }
 
@@ -113,8 +136,15 @@ pub(crate) fn parts(
 ///
 /// # Errors
 /// This node's own disk cannot be read.
-pub(crate) async fn inherit(node: &Arc<Node>, topic: TopicName, term: u64) -> Result<Inherited, String> {
-    let (collecting, began) = (Arc::clone(node), Instant::now());
+pub(crate) async fn inherit(
+    node: &Arc<Node>,
+    topic: TopicName,
+    term: u64,
+    dedupe: &Dedupe,
+) -> Result<Inherited, String> {
+    let collecting = Arc::clone(node);
+    let began = Instant::now();
+    let until = began.checked_add(Duration::from_millis(dedupe.within));
     let collect = async move {
         let (node, mut given_up) = (collecting, BTreeSet::new());
         loop {
@@ -123,7 +153,9 @@ pub(crate) async fn inherit(node: &Arc<Node>, topic: TopicName, term: u64) -> Re
             let ask_one = |node, other| ask_all_pages(node, other, question.clone());
             let answers = asking::for_each(&node, question.asked.iter().copied(), ask_one).await;
             if answers.iter().all(|(_, keys)| keys.is_ok()) {
-                return Ok(merged(answers.into_iter().filter_map(|(_, answer)| answer.ok()).collect()));
+                let inherited = RwLock::new(Inherited { until, ..Inherited::default() });
+                learn(&inherited, answers);
+                return Ok(inherited.into_inner());
             }
             if began.elapsed() < PATIENCE {
                 // It may be the last home, which is just stopping.
@@ -149,37 +181,48 @@ pub(crate) async fn inherit(node: &Arc<Node>, topic: TopicName, term: u64) -> Re
     if node.exit.is_told() { Err("its home is stopping".to_owned()) } else { inherited }
 }
 
+/// Ask the live nodes that have not told their keys. Publishes go on meanwhile.
+pub(crate) async fn catch_up(node: &Arc<Node>, topic: &TopicName, term: u64, inherited: &RwLock<Inherited>) {
+    let unheard = inherited.read().unheard(&node.mesh.view());
+    let asked = inherited.read().heard.keys().copied().collect();
+    let question = KeysOf { asked, topic: topic.clone(), term, from: None };
+    let ask_one = |node, other| ask_all_pages(node, other, question.clone());
+    learn(inherited, asking::for_each(node, unheard.into_iter(), ask_one).await);
+}
+
 /// All pages of one node's answer.
 #[derive(Default)]
 struct Answer {
-    keys: Vec<Key>,
+    keys: Vec<Told>,
     /// By how much its clock is ahead of this node's. Negative if it is behind.
     ahead_ms: i64,
 }
 
-/// Join the answers, and take from each key the time by which its node's clock is behind the median. Of two clocks the later one
-/// counts: a key that is forgotten early repeats a message, whereas one that is kept for too long loses it.
-fn merged(answers: Vec<Answer>) -> Inherited {
-    let mut clocks = Vec::from_iter(answers.iter().map(|answer| answer.ahead_ms));
-    clocks.sort_unstable();
-    let median = clocks.get(clocks.len() / 2).copied().unwrap_or_default();
+/// A key of an answer.
+struct Told {
+    hash: KeyHash,
+    place: Place,
+    until: Instant,
+}
 
-    let corrected = |Answer { keys, ahead_ms }| {
+/// Add the answers that have come, and take from each key the time by which its node's clock may be behind.
+fn learn(inherited: &RwLock<Inherited>, answers: Vec<(NodeId, io::Result<Answer>)>) {
+    let answers = Vec::from_iter(answers.into_iter().filter_map(|(node, answer)| Some((node, answer.ok()?))));
+    let median = inherited.write().hear(&answers);
+
+    let now = Instant::now();
+    let corrected = |(_, Answer { keys, ahead_ms })| {
         let behind_ms = u64::try_from(median.saturating_sub(ahead_ms)).unwrap_or(0);
-        keys.into_iter()
-            .filter_map(move |key| Some(Key { left_ms: key.left_ms.checked_sub(behind_ms)?, ..key }))
+        let doubt = Duration::from_millis(behind_ms + Dedupe::CLOCK_TOLERANCE);
+        keys.into_iter().filter_map(move |key| Some(Told { until: key.until.checked_sub(doubt)?, ..key }))
     };
-    let mut keys = Vec::from_iter(answers.into_iter().flat_map(corrected));
-    keys.sort_by_key(|key| std::cmp::Reverse(key.left_ms));
+    let mut keys = Vec::from_iter(answers.into_iter().flat_map(corrected).filter(|key| key.until > now));
+    keys.sort_by_key(|key| std::cmp::Reverse(key.until));
 
-    let (mut inherited, now) = (Inherited::default(), Instant::now());
-    for key in keys {
-        if inherited.keys.len() >= INHERITED_MAX {
-            break;
-        }
-        inherited.add(key, now);
+    for keys in keys.chunks(ADDED_AT_ONCE) {
+        let mut inherited = inherited.write();
+        keys.iter().for_each(|key| inherited.add(key));
     }
-    inherited
 }
 
 async fn ask_all_pages(node: Arc<Node>, other: NodeId, mut question: KeysOf) -> io::Result<Answer> {
@@ -189,7 +232,11 @@ async fn ask_all_pages(node: Arc<Node>, other: NodeId, mut question: KeysOf) -> 
             true => read(&node, &question).await?,
             false => asking::ask(&node, other, &Request::Keys(question.clone()), PATIENCE).await?,
         };
-        answer.keys.extend(keys);
+        // The time until the other nodes have answered too must not make a key younger.
+        let answered = Instant::now();
+        answer.keys.extend(keys.into_iter().filter_map(|Key { hash, place, left_ms }| {
+            Some(Told { hash, place, until: answered.checked_add(Duration::from_millis(left_ms))? })
+        }));
         answer.ahead_ms = clock_ms.wrapping_sub(node.env.wall_ms()).cast_signed();
         if next <= question.from || answer.keys.len() >= 2 * INHERITED_MAX {
             return Ok(answer);
@@ -219,10 +266,11 @@ pub(crate) async fn read(node: &Node, KeysOf { asked, topic, term, from }: &Keys
             continue;
         }
 
+        let deleted = node.mesh.deleted(topic, owner);
         let last_ahead_ms = part.last_ahead_ms().await?;
         let (now_ms, own_ahead_ms) = (node.env.wall_ms(), node.clock_ahead_ms());
         let key = |(sequence, frame): &(u64, bytes::Bytes)| {
-            let message = MessageView::parse_frame(frame)?;
+            let message = MessageView::parse_frame(frame).filter(|_| !deleted.contains(*sequence))?;
             let place =
                 Place { owner, term: Gate::term_of(message.headers), sequence: *sequence, is_repeat: true };
             let late_ms = Gate::ahead_ms(message.headers).max(last_ahead_ms).saturating_sub(own_ahead_ms);
@@ -244,19 +292,26 @@ pub(crate) async fn read(node: &Node, KeysOf { asked, topic, term, from }: &Keys
 mod tests {
     use super::*;
 
-    /// Whether a key is inherited that has 5 s left by the first of these clocks.
+    /// Whether a key is inherited that has a minute left by the first of these clocks.
     fn is_inherited(clocks: &[i64]) -> bool {
         let mut answers =
             Vec::from_iter(clocks.iter().map(|&ahead_ms| Answer { keys: Vec::new(), ahead_ms }));
         let place = Place { owner: NodeId::new(1), term: 1, sequence: 1, is_repeat: true };
-        answers[0].keys.push(Key { hash: [0; 16], place, left_ms: 5_000 });
-        !merged(answers).keys.is_empty()
+        answers[0].keys.push(Told { hash: [0; 16], place, until: Instant::now() + Duration::from_secs(60) });
+        let inherited = RwLock::default();
+        learn(&inherited, (1..).map(NodeId::new).zip(answers.into_iter().map(Ok)).collect());
+        !inherited.into_inner().keys.is_empty()
+    }
+
+    #[test]
+    fn a_key_ends_early_by_as_much_as_clocks_can_differ_unnoticed() {
+        assert!(!is_inherited(&[-58_000, 0]));
     }
 
     #[test]
     fn a_slow_clock_keeps_no_key_for_longer() {
-        assert!(!is_inherited(&[-9_000, 0]));
-        assert!(!is_inherited(&[0, 9_000, 9_000]));
+        assert!(!is_inherited(&[-90_000, 0]));
+        assert!(!is_inherited(&[0, 90_000, 90_000]));
         assert!(is_inherited(&[-3_000, 0]));
     }
 

@@ -3,7 +3,7 @@
 use std::{borrow::Cow, collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use bruit_broker::{Dedupe, Gate, Numbered, Refused, Signal, Ticket, millis};
-use bruit_gossip::View;
+use bruit_gossip::{Deletion, Name, View};
 use bruit_wire::{
     TopicName,
     nsq::{Content, HeaderBlock, Headers},
@@ -22,6 +22,8 @@ use crate::{
 /// How long a node waits to hear of a term that another one knows, and how often it looks.
 const NEWS_WAIT: Duration = Duration::from_secs(1);
 const NEWS_LOOK: Duration = Duration::from_millis(5);
+/// The pause before a node is asked again for keys that it has not told.
+const ASK_AGAIN: Duration = Duration::from_millis(250);
 
 pub(crate) struct Offices {
     pub(crate) node: Arc<Node>,
@@ -39,7 +41,11 @@ pub(crate) struct Office {
     term: Option<u64>,
     /// The policy by which the keys were inherited.
     dedupe: Option<Arc<Dedupe>>,
+    /// The topic's last deletion before that. Keys end with their topic.
+    deletion: Deletion,
     inherited: RwLock<Inherited>,
+    /// Held by the task that asks for missing keys.
+    catching_up: Arc<tokio::sync::Mutex<()>>,
     /// The header that the messages get. Those of the first term need none.
     stamp: HeaderBlock,
 }
@@ -89,10 +95,12 @@ impl Offices {
         // A term that nobody else knows would be begun again if this node died now.
         node.announced().await;
         let office = Office::new(topic.clone(), Some(term), node);
-        if office.dedupe.is_some() && term > 1 {
-            *office.inherited.write() = keys::inherit(node, topic, term).await?;
+        if let Some(dedupe) = office.dedupe.as_ref().filter(|_| term > 1) {
+            *office.inherited.write() = keys::inherit(node, topic, term, dedupe).await?;
         }
-        Ok(Arc::clone(slot.insert(Arc::new(office))))
+        let office = slot.insert(Arc::new(office));
+        office.catch_up(node);
+        Ok(Arc::clone(office))
     }
 
     async fn become_first_home(&self, topic: &TopicName) -> Result<(), String> {
@@ -171,15 +179,19 @@ impl Offices {
         })
     }
 
-    /// Free the offices that have ended, and inherited keys that have run out. Return whether some have yet to.
+    /// Free the offices that have ended, and inherited keys that have run out, and ask for missing ones. Return whether some
+    /// have yet to run out.
     pub(crate) fn tidy(&self) -> bool {
         let mut has_keys = false;
         self.held.lock().retain(|_, slot| {
             // One that is shared is in use.
-            let Some(slot) = Arc::get_mut(slot) else { return true };
+            let Some(slot) = Arc::get_mut(slot) else {
+                has_keys = true;
+                return true;
+            };
             let office = slot.get_mut().as_ref().filter(|office| office.is_current(&self.node));
             has_keys |= office.is_some_and(|office| office.inherited.write().expire());
-            office.is_some()
+            office.inspect(|office| office.catch_up(&self.node)).is_some()
         });
         has_keys
     }
@@ -195,6 +207,10 @@ fn own_term(node: &Node, topic: &TopicName) -> Option<u64> {
     (policies.has_home(topic.as_str()) && policies.term(topic.as_str()) == Some(term)).then_some(term)
 }
 
+fn last_deletion(node: &Node, topic: &TopicName) -> Deletion {
+    node.mesh.view().last_deletion(&Name::topic(topic.clone()))
+}
+
 impl Office {
     fn new(topic: TopicName, term: Option<u64>, node: &Node) -> Self {
         let (policies, mut stamp) = (node.broker.policies(), HeaderBlock::default());
@@ -202,13 +218,57 @@ impl Office {
             let name = if policies.is_fifo(topic.as_str()) { Gate::HEADER } else { Gate::TERM };
             stamp.add_unchecked(name, term.to_string().as_bytes());
         }
-        Self { dedupe: policies.dedupe(topic.as_str()), topic, term, inherited: RwLock::default(), stamp }
+        Self {
+            dedupe: policies.dedupe(topic.as_str()),
+            deletion: last_deletion(node, &topic),
+            topic,
+            term,
+            inherited: RwLock::default(),
+            catching_up: Arc::default(),
+            stamp,
+        }
+    }
+
+    /// Ask the live nodes whose keys are missing, until all have answered.
+    fn catch_up(self: &Arc<Self>, node: &Arc<Node>) {
+        let Some(term) = self.term.filter(|_| self.lacks_keys(node)) else { return };
+        let Ok(turn) = Arc::clone(&self.catching_up).try_lock_owned() else { return };
+        let office = Arc::clone(self);
+        let asker = Arc::clone(node);
+        node.env.spawn_until(&node.exit, async move {
+            while office.is_current(&asker) && office.lacks_keys(&asker) {
+                keys::catch_up(&asker, &office.topic, term, &office.inherited).await;
+                sleep(ASK_AGAIN).await;
+            }
+            drop(turn);
+        });
+    }
+
+    fn lacks_keys(&self, node: &Node) -> bool {
+        !self.inherited.read().unheard(&node.mesh.view()).is_empty()
+    }
+
+    /// For each message, the one of an earlier home that it repeats. Empty if there are no such messages.
+    fn repeated(&self, node: &Node, messages: &[Message<'_>]) -> Vec<Option<Place>> {
+        let mut earlier = self.inherited.read().find(self.dedupe.as_deref(), messages);
+        // A node may have told its keys just before it heard of a deletion.
+        let mut deleted = BTreeMap::new();
+        for place in &mut earlier {
+            place.take_if(|Place { owner, sequence, .. }| {
+                deleted
+                    .entry(*owner)
+                    .or_insert_with(|| node.mesh.deleted(&self.topic, *owner))
+                    .contains(*sequence)
+            });
+        }
+        earlier
     }
 
     fn is_current(&self, node: &Node) -> bool {
         self.term.is_none()
             || (own_term(node, &self.topic) == self.term
-                && node.broker.policies().dedupe(self.topic.as_str()) == self.dedupe)
+                && node.broker.policies().dedupe(self.topic.as_str()) == self.dedupe
+                && last_deletion(node, &self.topic) == self.deletion)
     }
 
     fn stage(
@@ -218,7 +278,7 @@ impl Office {
         messages: &[Message<'_>],
         signal: &Arc<Signal>,
     ) -> Result<Staged, Refused> {
-        let earlier = self.inherited.read().find(self.dedupe.as_deref(), messages);
+        let earlier = self.repeated(node, messages);
         let is_new = |(at, _): &(usize, _)| earlier.get(*at).is_none_or(Option::is_none);
         let mut new = Vec::from_iter(messages.iter().copied().enumerate().filter(is_new).map(|(_, it)| it));
         let (stamp, mut blocks) = (self.stamp_now(node), HeaderBlock::default());
@@ -246,7 +306,9 @@ impl Office {
         });
         let places =
             (0..messages.len()).filter_map(|at| earlier.get(at).copied().flatten().or_else(|| new.next()));
-        Ok(Staged { tickets, stored: Stored { places: places.collect(), too_few_copies: None } })
+        let places = Vec::from_iter(places);
+        debug_assert_eq!(places.len(), messages.len(), "each message is stored, or repeats one that is");
+        Ok(Staged { tickets, stored: Stored { places, too_few_copies: None } })
     }
 
     /// The headers that messages get now. The next home tells a key's age by its timestamp, and has to know if that is too late.

@@ -90,6 +90,10 @@ pub struct Dedupe {
 }
 
 impl Dedupe {
+    /// A key whose age comes from a timestamp ends so many ms early. Clocks differ by that much before a node notices, and a key
+    /// that lasts too long loses a message.
+    pub const CLOCK_TOLERANCE: u64 = 2_000;
+
     /// Parse `5m by KEY`. The key has to be named: two equal bodies may both be meant.
     pub fn parse(value: &str) -> Option<Self> {
         let (within, key) = value.split_once(" by ")?;

@@ -30,7 +30,8 @@ impl Broker {
 
 impl Topic {
     async fn recover_dedupe(&self, policy: &Dedupe) -> io::Result<()> {
-        let (clock, last_ahead_ms) = (&self.shared().clock, self.last_ahead_ms().await?);
+        let clock = &self.shared().clock;
+        let last_ahead_ms = self.last_ahead_ms().await?;
         let remember = |messages: &[(u64, Bytes)]| {
             self.with_dedupe(|dedupe| {
                 for (sequence, frame) in messages {
@@ -42,7 +43,7 @@ impl Topic {
                         dedupe.add_earlier(
                             clock.now(),
                             hash,
-                            clock.wall().saturating_sub(published),
+                            clock.wall().saturating_sub(published) + Dedupe::CLOCK_TOLERANCE,
                             *sequence,
                         );
                     }
@@ -52,14 +53,22 @@ impl Topic {
         self.read_recent(policy.within, remember).await
     }
 
-    /// What the newest message [says of its clock](Gate::AHEAD). A home notices that late, so it holds for earlier ones too.
+    /// By how much the newest message's timestamp is too late at least: it [says so](Gate::AHEAD), or lies in the future. Either is
+    /// noticed late, so it holds for earlier messages too.
     ///
     /// # Errors
     /// The disk cannot be read.
     pub async fn last_ahead_ms(&self) -> io::Result<u64> {
         let newest = self.browse(self.last(1), 1, READ).await?.messages.pop();
         let newest = newest.as_ref().and_then(|(_, frame)| MessageView::parse_frame(frame));
-        Ok(newest.map_or(0, |message| Gate::ahead_ms(message.headers)))
+        let Some(newest) = newest else { return Ok(0) };
+
+        // To a clock that is behind the mesh's, right timestamps lie in the future too.
+        let behind_ms =
+            self.shared().standing.lock().clock_ahead.map_or(0, |ahead| ahead.min(0).unsigned_abs());
+        let now_ms = self.shared().clock.wall().saturating_add(behind_ms);
+        let future_ms = (newest.timestamp.unsigned_abs() / 1_000_000).saturating_sub(now_ms);
+        Ok(Gate::ahead_ms(newest.headers).max(future_ms))
     }
 
     /// The number at which the messages of the last `within` ms begin, as many as `dedupe` remembers.
