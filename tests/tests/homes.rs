@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// A mesh with the channel `t/c`, whose topic has a home and these policies.
-fn homed(mesh: Mesh, policies: &[(&str, &str)]) -> Mesh {
+pub(crate) fn homed(mesh: Mesh, policies: &[(&str, &str)]) -> Mesh {
     said(&mesh[0], &["channel", "create", "t", "c"]);
     for (pattern, policy) in [("t", "home=one")].iter().chain(policies) {
         said(&mesh[0], &["policy", "set", pattern, policy]);
@@ -21,17 +21,17 @@ fn homed(mesh: Mesh, policies: &[(&str, &str)]) -> Mesh {
     mesh
 }
 
-fn home_row(node: &Node, topic: &str) -> Value {
+pub(crate) fn home_row(node: &Node, topic: &str) -> Value {
     node.http().get(&format!("/policies?topic={topic}")).json()["home"].clone()
 }
 
 /// The place in the mesh of the home, as the node at `asked` sees it. `ids` are those of the nodes.
-fn home(mesh: &Mesh, ids: &[String], asked: usize, topic: &str) -> usize {
+pub(crate) fn home(mesh: &Mesh, ids: &[String], asked: usize, topic: &str) -> usize {
     let row = home_row(&mesh[asked], topic);
     ids.iter().position(|id| row["node"] == **id).unwrap_or_else(|| panic!("no home: {row}"))
 }
 
-fn ids(mesh: &Mesh) -> Vec<String> {
+pub(crate) fn ids(mesh: &Mesh) -> Vec<String> {
     mesh.iter().map(Node::id).collect()
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn numbers(range: std::ops::Range<usize>) -> Vec<String> {
 }
 
 /// Finish messages until `count` different ones have come, and return those in the order of their first deliveries.
-fn first_deliveries(consumer: &mut Client, count: usize) -> Vec<String> {
+pub(crate) fn first_deliveries(consumer: &mut Client, count: usize) -> Vec<String> {
     let mut seen = Vec::new();
     while seen.len() < count {
         let message = consumer.message_despite_late_fins();
@@ -52,7 +52,7 @@ fn first_deliveries(consumer: &mut Client, count: usize) -> Vec<String> {
     seen
 }
 
-fn publish_once(node: &Node, key: &str) -> Value {
+pub(crate) fn publish_once(node: &Node, key: &str) -> Value {
     let request = format!(
         "POST /publish?topic=t HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nIdempotency-Key: {key}\r\n\
          Content-Length: {}\r\n\r\n{key}",

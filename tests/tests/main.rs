@@ -37,6 +37,7 @@ mod headers;
 mod health;
 mod history;
 mod homes;
+mod homes_moving;
 mod hostile;
 mod http_admin;
 mod http_guard;

@@ -7,6 +7,8 @@
 //! ```text
 //! key   8 | 1 | topic | 0xff | term u64 | node u64      value 1                        a term
 //! key   8 | 2 | topic | 0xff | channel                  value the last open term u64   a channel's gate
+//! key   8 | 3 | topic | 0xff | channel                  value an id u64                its last replay that has begun
+//! key   8 | 4 | topic | 0xff | channel                  value an id u64                its last replay that has ended
 //! ```
 //!
 //! Integers are little-endian. Who writes these notes, and when, is decided in `node/homes`.
@@ -25,6 +27,8 @@ use crate::{NodeId, Now, codec::take};
 pub(super) const HOME: u8 = 8;
 const TERM: u8 = 1;
 const GATE: u8 = 2;
+const REPLAY_BEGUN: u8 = 3;
+const REPLAY_ENDED: u8 = 4;
 
 /// The time for which one node is a topic's home. Two nodes that do not hear of each other can begin the same number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,6 +46,10 @@ pub struct Home {
     pub terms: BTreeSet<Term>,
     /// For each channel, the last term whose messages it may deliver. That is the first one for a channel that is not here.
     pub gates: BTreeMap<ChannelName, u64>,
+    /// For each channel, the last replay that may have brought messages of earlier terms back.
+    pub replays_begun: BTreeMap<ChannelName, u64>,
+    /// The last one of which those are finished. It has a note of its own, so that the end of one replay cannot undo the next.
+    pub replays_ended: BTreeMap<ChannelName, u64>,
 }
 
 /// One change of a [`Home`].
@@ -53,6 +61,10 @@ pub enum HomeChange {
     Forget(Term),
     /// Open a channel's gate up to a term, or forget the gate.
     Gate(ChannelName, Option<u64>),
+    /// Note that a channel's replay has begun, or forget that.
+    ReplayBegun(ChannelName, Option<u64>),
+    /// Note that it has ended, or forget that.
+    ReplayEnded(ChannelName, Option<u64>),
 }
 
 pub(crate) type Homes = SharedMap<TopicName, Arc<Home>>;
@@ -81,13 +93,35 @@ impl Home {
         self.gates.get(channel).copied().unwrap_or(1)
     }
 
+    /// The replay that a channel is in. It waits for all earlier terms then, whatever is [open](Self::open).
+    #[must_use]
+    pub fn replay(&self, channel: &str) -> Option<u64> {
+        self.replays_begun.get(channel).filter(|id| self.replays_ended.get(channel) != Some(id)).copied()
+    }
+
+    /// The changes that remove all notes about the channels that are gone.
+    pub fn forgetting(&self, is_gone: impl Fn(&ChannelName) -> bool) -> Vec<HomeChange> {
+        let gone = |notes: &BTreeMap<ChannelName, u64>| {
+            Vec::from_iter(notes.keys().filter(|it| is_gone(it)).cloned())
+        };
+        let gates = gone(&self.gates).into_iter().map(|it| HomeChange::Gate(it, None));
+        let begun = gone(&self.replays_begun).into_iter().map(|it| HomeChange::ReplayBegun(it, None));
+        let ended = gone(&self.replays_ended).into_iter().map(|it| HomeChange::ReplayEnded(it, None));
+        gates.chain(begun).chain(ended).collect()
+    }
+
     /// Carry a change out.
     pub fn apply(&mut self, change: HomeChange) {
+        let set = |notes: &mut BTreeMap<ChannelName, u64>, channel, value| match value {
+            Some(value) => drop(notes.insert(channel, value)),
+            None => drop(notes.remove(&channel)),
+        };
         match change {
             HomeChange::Begin(term) => drop(self.terms.insert(term)),
             HomeChange::Forget(term) => drop(self.terms.remove(&term)),
-            HomeChange::Gate(channel, Some(open)) => drop(self.gates.insert(channel, open)),
-            HomeChange::Gate(channel, None) => drop(self.gates.remove(&channel)),
+            HomeChange::Gate(channel, open) => set(&mut self.gates, channel, open),
+            HomeChange::ReplayBegun(channel, id) => set(&mut self.replays_begun, channel, id),
+            HomeChange::ReplayEnded(channel, id) => set(&mut self.replays_ended, channel, id),
         }
     }
 }
@@ -101,14 +135,15 @@ impl Catalogue {
         change: &HomeChange,
     ) -> Option<(NewsKey, Bytes)> {
         let of_term = |term: &Term| [term.number.to_le_bytes(), term.node.bits().to_le_bytes()].concat();
+        let of_channel = |kind, channel: &ChannelName, value: &Option<u64>| {
+            (kind, channel.as_str().into(), value.map(|value| value.to_le_bytes().into()).unwrap_or_default())
+        };
         let (kind, rest, value) = match change {
             HomeChange::Begin(term) => (TERM, of_term(term), vec![1]),
             HomeChange::Forget(term) => (TERM, of_term(term), Vec::new()),
-            HomeChange::Gate(channel, open) => (
-                GATE,
-                channel.as_str().into(),
-                open.map(|open| open.to_le_bytes().into()).unwrap_or_default(),
-            ),
+            HomeChange::Gate(channel, open) => of_channel(GATE, channel, open),
+            HomeChange::ReplayBegun(channel, id) => of_channel(REPLAY_BEGUN, channel, id),
+            HomeChange::ReplayEnded(channel, id) => of_channel(REPLAY_ENDED, channel, id),
         };
         let key = [&[HOME, kind], topic.as_str().as_bytes(), &[0xff], &rest].concat();
         self.write_note(now, &key, &value)
@@ -128,17 +163,18 @@ impl Catalogue {
 fn parse(note: &Note<'_>) -> Option<(TopicName, HomeChange)> {
     let [HOME, kind, names @ ..] = note.key else { return None };
     let (topic, rest) = names.split_at(names.iter().position(|byte| *byte == 0xff)?);
-    let (mut rest, mut value) = (rest.get(1..)?, note.value);
+    let mut rest = rest.get(1..)?;
+    let channel = move || ChannelName::new(str::from_utf8(rest).ok()?).ok();
+    let value = note.value.first_chunk().copied().map(u64::from_le_bytes);
     let change = match *kind {
         TERM => {
             let number = u64::from_le_bytes(take(&mut rest)?);
             let term = Term { number, node: NodeId::new(u64::from_le_bytes(take(&mut rest)?)) };
-            if value.is_empty() { HomeChange::Forget(term) } else { HomeChange::Begin(term) }
+            if note.value.is_empty() { HomeChange::Forget(term) } else { HomeChange::Begin(term) }
         }
-        GATE => {
-            let channel = ChannelName::new(str::from_utf8(rest).ok()?).ok()?;
-            HomeChange::Gate(channel, take(&mut value).map(u64::from_le_bytes))
-        }
+        GATE => HomeChange::Gate(channel()?, value),
+        REPLAY_BEGUN => HomeChange::ReplayBegun(channel()?, value),
+        REPLAY_ENDED => HomeChange::ReplayEnded(channel()?, value),
         _ => return None,
     };
     Some((TopicName::new(str::from_utf8(topic).ok()?).ok()?, change))

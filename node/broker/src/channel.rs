@@ -43,6 +43,7 @@ pub(crate) mod boundaries;
 pub(super) mod bounds;
 mod failover;
 pub(crate) mod figures;
+mod gate;
 mod leases;
 mod picked;
 mod reading;

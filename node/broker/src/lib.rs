@@ -44,9 +44,9 @@ pub use bruit_consumer::{
 };
 pub use bruit_journal::{admission::Refused, numbering::Numbering, ranges::RangeSet};
 pub use bruit_policy::{
-    AND, ARRANGEMENTS, Backoff, Conditions, DEAD_TO, Dedupe, ERRORS, EVENTS, Gate, Gates, HOME, KEYS, Keep,
-    LEASE_MAX, Policies, Policy, Rate, Reached, Route, SQS_DEDUPE, SQS_HOME, STORE, TARGETS_MAX, Throttle,
-    When, glob_for, is_route, is_source, json_at, named_topic, span,
+    AND, ARRANGEMENTS, Backoff, Clearance, Conditions, DEAD_TO, Dedupe, ERRORS, EVENTS, Gate, Gates, HOME,
+    KEYS, Keep, LEASE_MAX, Order, Policies, Policy, Rate, Reached, Route, SQS_DEDUPE, SQS_HOME, STORE,
+    TARGETS_MAX, Throttle, When, glob_for, is_route, is_source, json_at, named_topic, span,
     standing::{SlowStamps, Standing},
 };
 
@@ -90,6 +90,7 @@ pub use self::{
         find::Sweep,
         history::{Picked, Seen, Selector},
         stager::{Numbered, Stager},
+        terms::{KeyScan, Search},
         unread::Stretch,
         usage::{Usage, Why},
     },

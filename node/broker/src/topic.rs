@@ -46,7 +46,7 @@ mod late;
 mod memory;
 mod replication;
 pub(crate) mod stager;
-mod terms;
+pub(crate) mod terms;
 pub(crate) mod times;
 pub(crate) mod unread;
 pub(crate) mod usage;

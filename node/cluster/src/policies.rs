@@ -102,7 +102,8 @@ fn apply_to(topics: &BTreeSet<&str>, view: &Arc<View>, broker: &Broker, configur
 
 fn gates_of(view: &View, topic: &str) -> Option<Gates> {
     let home = view.home(topic)?;
-    Some(Gates { term: home.current()?.number, open: home.gates.clone() })
+    let replays = home.replays_begun.keys().filter_map(|it| Some((it.clone(), home.replay(it.as_str())?)));
+    Some(Gates { term: home.current()?.number, open: home.gates.clone(), replays: replays.collect() })
 }
 
 fn followed(policy: &bruit_gossip::Policy) -> Policy {

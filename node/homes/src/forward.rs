@@ -100,7 +100,8 @@ struct Room(Arc<AtomicUsize>, usize);
 
 impl Drop for Room {
     fn drop(&mut self) {
-        self.0.fetch_sub(self.1, Relaxed);
+        let before = self.0.fetch_sub(self.1, Relaxed);
+        debug_assert!(before >= self.1, "a batch frees the room that it has taken");
     }
 }
 
@@ -187,6 +188,7 @@ impl Lines {
 
     fn end_if_empty(&self, line: &Line) -> bool {
         let mut lines = self.lines.lock();
+        debug_assert!(line.jobs.lock().sent.is_empty(), "between two links no batch is on its way");
         let is_empty = line.jobs.lock().unsent.is_empty();
         if is_empty {
             lines.remove(&line.topic);

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use tokio::{select, time::timeout};
 
 use crate::{
-    gates, keys,
-    messages::{Answer, HOME_WAIT, Keys, KeysOf, Request, Wanted},
+    backlogs, keys,
+    messages::{Answer, ClearancesOf, HOME_WAIT, Keys, KeysOf, Request, Wanted},
     node::Node,
     office::{NotStaged, Office, Offices, Staged},
 };
@@ -36,8 +36,13 @@ async fn answer(offices: &Arc<Offices>, link: &mut Framed) -> io::Result<()> {
         Request::Publish { topic, wanted } => {
             frame_of(&Answer::Closed(publish(offices, link, topic, wanted).await?))
         }
-        Request::Backlogs(question) => frame_of(
-            &background.hand_over(Box::pin(async move { gates::answer(&asked, &question).await })).await?,
+        Request::Backlogs(backlogs) => {
+            let question = ClearancesOf { backlogs, orders: Vec::new() };
+            let answering = async move { backlogs::answer(&asked, &question).await.backlogs };
+            frame_of(&background.hand_over(Box::pin(answering)).await?)
+        }
+        Request::Clearances(question) => frame_of(
+            &background.hand_over(Box::pin(async move { backlogs::answer(&asked, &question).await })).await?,
         ),
         Request::Keys(question) => frame_of(
             &background.hand_over(Box::pin(async move { answer_keys(&asked, &question).await })).await??,

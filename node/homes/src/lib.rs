@@ -11,16 +11,19 @@
 //!
 //! Each change of home begins a new *term*, and a message has its term in a header. There is no vote: [`succession`] has the
 //! replica of a home that is gone begin the next term, and the highest term counts. The new home learns the [`keys`] of recent
-//! messages before it takes its [`office`]. Older messages stay where they are, so [`gates`] hold the new ones back in ordered
-//! channels until those are finished. [`older`] keeps nodes of 0.2.0 informed, which know homes only for SQS's FIFO queues.
+//! messages before it takes its [`office`]. Older messages stay where they are, so [`gates`] hold a new one back in ordered
+//! channels until those of its key are finished, also in [`replays`].
+//! [`older`] keeps nodes of 0.2.0 informed, which know homes only for SQS's FIFO queues.
 //!
 //! **Invariants:**
 //! - The messages of one publisher are stored in the order in which they came. After one has failed, none behind it is sent.
 //! - A publish whose fate is unknown is sent again only if `dedupe` will recognise it.
 //! - A node that has answered a question about a term stores nothing more in an earlier one.
+//! - A message waits only for older ones, so some message of every key can always be delivered.
 //! - Two homes may repeat and reorder messages, but lose none: each stores and copies them as any node does.
 
 mod asking;
+mod backlogs;
 mod batch;
 mod forward;
 mod gates;
@@ -30,6 +33,8 @@ mod messages;
 mod node;
 mod office;
 mod older;
+mod replays;
+mod scans;
 mod succession;
 
 use std::{sync::Arc, time::Duration};
@@ -39,7 +44,7 @@ use bruit_cluster::{MeshHandle, framed::Framed};
 use bruit_env::{Env, exit::Exiting};
 use bruit_gossip::{Capability, NodeId};
 use bruit_replication::Replication;
-use bruit_wire::{TopicName, peer::Purpose};
+use bruit_wire::{ChannelName, TopicName, peer::Purpose};
 use tokio::time::timeout;
 
 use self::{forward::Lines, node::Node, office::Offices};
@@ -49,6 +54,7 @@ pub use self::{
     forward::{Forwarded, Sequence},
     messages::{HOME_WAIT, Place, Stored},
     older::{Oldest, OldestTerms, is_home_text},
+    replays::Replay,
 };
 
 /// How long a node that stops waits for the answers that are on their way.
@@ -93,7 +99,7 @@ impl Homes {
         // After an upgrade the gates have to be there before any consumer.
         older::reconcile(&node, &older::fifo_queues(&node.mesh.view()));
         node.env.spawn_until(exit, succession::tend(Arc::clone(&offices)));
-        node.env.spawn_until(exit, gates::tend(Arc::clone(&node)));
+        node.env.spawn_until(exit, gates::tend(Arc::clone(&offices)));
         Arc::new(Self { lines: Arc::new(Lines::new(Arc::clone(&offices))), offices })
     }
 
@@ -137,7 +143,7 @@ impl Homes {
     /// # Errors
     /// The disk cannot be read.
     pub async fn oldest(&self, question: Oldest) -> std::io::Result<OldestTerms> {
-        gates::answer_older(self.node(), question).await
+        backlogs::answer_older(self.node(), question).await
     }
 
     /// Begin a new term for topics that have had a home before, and now get one again. What was published in between is then older.
@@ -146,6 +152,11 @@ impl Homes {
         let dormant = view.homes().filter(|(topic, _)| topics(topic));
         let homes = dormant.filter_map(|(topic, _)| Some((topic.clone(), node::first_home(&view, topic)?)));
         self.node().begin_terms(homes.collect()).await;
+    }
+
+    /// Before finished messages are queued again in a channel: have them keep their order across homes, if it has one.
+    pub async fn begin_replay(&self, topic: &TopicName, channel: &ChannelName) -> Option<Replay> {
+        Replay::begin(self.node(), topic, channel).await
     }
 
     /// Before the node stops: pass its homes on, so that publishers need not wait for a failover.

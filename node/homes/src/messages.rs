@@ -13,8 +13,12 @@
 //!
 //! No batch is sent before `Ready`. So a node that cannot be reached, or has just stopped, leaves no doubt about any.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
+use bruit_broker::Clearance;
 use bruit_gossip::NodeId;
 use bruit_wire::{ChannelName, TopicName};
 use serde::{Deserialize, Serialize};
@@ -32,6 +36,8 @@ pub(crate) enum Request {
     Backlogs(BacklogsOf),
     /// Answered by [`Keys`].
     Keys(KeysOf),
+    /// Answered by [`Clearances`], by nodes that have that capability.
+    Clearances(ClearancesOf),
 }
 
 /// What a forwarder takes the other node for.
@@ -103,6 +109,27 @@ pub(crate) struct Backlog {
     pub(crate) oldest: u64,
     /// How many messages wait there. A home leaves its own out.
     pub(crate) depth: u64,
+}
+
+/// Asks also which keys the older messages have.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct ClearancesOf {
+    pub(crate) backlogs: BacklogsOf,
+    /// For each channel whose keys are wanted, the value of its policy `order`. The other node may not follow the same one yet.
+    pub(crate) orders: Vec<Option<String>>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Clearances {
+    pub(crate) backlogs: Backlogs,
+    /// By the place of their channel. Where there is none, all keys wait for the oldest message.
+    pub(crate) of_keys: BTreeMap<usize, Clearance>,
+}
+
+impl From<Backlogs> for Clearances {
+    fn from(backlogs: Backlogs) -> Self {
+        Self { backlogs, of_keys: BTreeMap::new() }
+    }
 }
 
 /// Asks for the keys of the messages that a node stores from before a `term`, as far as `dedupe` remembers them.

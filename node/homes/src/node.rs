@@ -13,14 +13,19 @@ use bruit_cluster::MeshHandle;
 use bruit_env::{Env, exit::Exiting};
 use bruit_gossip::{Capability, Home, HomeChange, Member, NodeId, Term, View};
 use bruit_replication::Replication;
-use bruit_wire::TopicName;
+use bruit_wire::{ChannelName, TopicName};
+use parking_lot::Mutex;
 use tokio::{sync::RwLock, time::sleep};
+
+use crate::scans::Scans;
 
 /// A batch has this many bytes at most for each that a client may send, since the smallest messages grow most. SQS's requests
 /// have a limit of their own, which the second number covers.
 const BATCH_GROWTH: (usize, usize) = (9, 8 * 1024 * 1024);
 /// Most topics in one announcement.
 const ANNOUNCED_MAX: usize = 10_000;
+
+pub(crate) type Queue = (TopicName, ChannelName);
 
 pub(crate) struct Node {
     pub(crate) env: Env,
@@ -30,6 +35,9 @@ pub(crate) struct Node {
     pub(crate) exit: Exiting,
     /// Longest frame on a link, in bytes.
     pub(crate) frame_max: usize,
+    pub(crate) scans: Scans,
+    /// The [replays](crate::replays) that this node runs now. A channel may have several.
+    pub(crate) replays: Mutex<Vec<Queue>>,
     /// Whether the node is about to stop, and so becomes the home of nothing.
     is_leaving: AtomicBool,
     /// Shared by those who tell the others of new terms.
@@ -52,7 +60,19 @@ impl Node {
         let largest = limits.max_body_size.max(limits.max_msg_size);
         let frame_max = largest.saturating_mul(BATCH_GROWTH.0).saturating_add(BATCH_GROWTH.1);
         let (is_leaving, announcing, busy) = Default::default();
-        Self { env, broker, mesh, replication, exit, frame_max, is_leaving, announcing, busy }
+        Self {
+            env,
+            broker,
+            mesh,
+            replication,
+            exit,
+            frame_max,
+            scans: Scans::default(),
+            replays: Mutex::default(),
+            is_leaving,
+            announcing,
+            busy,
+        }
     }
 
     /// Have a node that stops wait until the result is dropped.

@@ -246,7 +246,7 @@ mod tests {
     fn the_longest_text_fits_into_a_policy() {
         let terms = (0..100).map(|node| Term { number: TERM_MAX - node, node: NodeId::new(node) });
         let gates = [(CHANNEL.parse().unwrap(), TERM_MAX - 1000)].into();
-        let text = text_of(&Home { terms: terms.collect(), gates }).unwrap();
+        let text = text_of(&Home { terms: terms.collect(), gates, ..Home::default() }).unwrap();
         assert!("/sqs".len() + 64 + SQS_HOME.len() + text.len() <= bruit_gossip::POLICY_MAX, "{text}");
     }
 }

@@ -201,7 +201,7 @@ async fn forget_deleted(node: &Node, view: &View, deleted: &Since<TopicName>) {
         view.homes().filter(|(topic, home)| deleted.has_lasted(topic, DELETED_FOR) && is_steward(view, home));
     let (mut topics, mut changes) = (Vec::new(), Vec::new());
     for (topic, home) in gone {
-        let gates = home.gates.keys().map(|channel| HomeChange::Gate(channel.clone(), None));
+        let gates = home.forgetting(|_| true);
         changes.extend(
             home.terms.iter().copied().map(HomeChange::Forget).chain(gates).map(|it| (topic.clone(), it)),
         );

@@ -3,7 +3,8 @@
 //! A topic keeps one order by storing all its messages on one node, its home. Each change of home begins a new *term*. The
 //! messages of earlier terms may still wait on other nodes, and an ordered channel has to deliver them first.
 //!
-//! `node/homes` decides who is home, and when a term opens. The broker knows nothing of nodes: it needs only the [`Gate`].
+//! `node/homes` decides who is home, and when a term opens. The broker knows nothing of nodes: it needs only the [`Gate`], and a
+//! [`Clearance`](crate::Clearance) for the keys that may pass it.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -28,12 +29,16 @@ pub struct Gates {
     pub term: u64,
     /// The last term whose messages each channel may deliver. That is the first one for a channel that is not here.
     pub open: BTreeMap<ChannelName, u64>,
+    /// The channels that have got messages of earlier terms back, each with the id of that replay.
+    pub replays: BTreeMap<ChannelName, u64>,
 }
 
 /// Holds back the messages of later terms than `open`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Gate {
-    open: u64,
+    pub open: u64,
+    /// The replay that has closed it again. What was found out before that holds no longer.
+    pub replay: Option<u64>,
 }
 
 impl Gate {
@@ -63,10 +68,6 @@ impl Gate {
     pub fn term_of(headers: Headers<'_>) -> u64 {
         let header = headers.iter().find(|(name, _)| Self::is_header(name));
         header.and_then(|(_, term)| str::from_utf8(term).ok()?.parse().ok()).unwrap_or(1)
-    }
-
-    pub fn holds_back(self, headers: Headers<'_>) -> bool {
-        Self::term_of(headers) > self.open
     }
 }
 
@@ -112,9 +113,10 @@ impl Policies {
     /// Dead letters come in the order of their deaths, and an ephemeral channel has no past to wait for.
     pub fn gate(&self, topic: &str, channel: &str) -> Option<Gate> {
         let gates = self.gates.get(topic)?;
-        let open = gates.open.get(channel).copied().unwrap_or(1);
+        let replay = gates.replays.get(channel).copied();
+        let open = gates.open.get(channel).copied().filter(|_| replay.is_none()).unwrap_or(1);
         let is_exempt = channel.ends_with(DEAD_SUFFIX) || channel.ends_with(EPHEMERAL_SUFFIX);
-        (open < gates.term && !is_exempt && self.has_home(topic)).then_some(Gate { open })
+        (open < gates.term && !is_exempt && self.has_home(topic)).then_some(Gate { open, replay })
     }
 }
 
@@ -145,21 +147,22 @@ mod tests {
 
     #[test]
     fn each_channel_has_its_own_gate_until_it_has_reached_the_current_term() {
-        let open = [("slow", 2), ("quick", 3)].map(|(channel, open)| (channel.parse().unwrap(), open));
-        let gates = Gates { term: 3, open: open.into() };
+        let open = [("slow", 2), ("quick", 3), ("replayed", 3)]
+            .map(|(channel, open)| (channel.parse().unwrap(), open));
+        let gates = Gates { term: 3, open: open.into(), replays: [("replayed".parse().unwrap(), 7)].into() };
         let gated = |texts| policies(texts).with_gates([("t", Some(gates.clone()))].into_iter());
         let delivered = |policies: &Policies, channel| {
             let passes = |term: &u64| {
                 let mut block = HeaderBlock::default();
                 block.add_unchecked(Gate::TERM, term.to_string().as_bytes());
-                !policies.gate("t", channel).is_some_and(|gate| gate.holds_back(block.headers()))
+                policies.gate("t", channel).is_none_or(|gate| Gate::term_of(block.headers()) <= gate.open)
             };
             (1..=4).filter(passes).count()
         };
 
         let homed = gated(&["t home one"]);
-        let channels = ["new", "slow", "quick", "slow.dead", "tail#ephemeral"];
-        assert_eq!(channels.map(|channel| delivered(&homed, channel)), [1, 2, 4, 4, 4]);
+        let channels = ["replayed", "new", "slow", "quick", "slow.dead", "tail#ephemeral"];
+        assert_eq!(channels.map(|channel| delivered(&homed, channel)), [1, 1, 2, 4, 4, 4]);
         assert_eq!(delivered(&gated(&[]), "slow"), 4);
     }
 }

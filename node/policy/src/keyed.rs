@@ -1,12 +1,10 @@
 //! Policies that look at the keys of messages. Pure.
 
-use std::{
-    hash::{DefaultHasher, Hasher},
-    sync::Arc,
-};
+use std::sync::Arc;
 
 use bruit_journal::matches;
 use bruit_wire::nsq::Content;
+use siphasher::sip::SipHasher13;
 
 use super::{Policies, Policy, TIME_MAX, Value, key::Key, span};
 
@@ -75,9 +73,13 @@ impl Order {
     /// The same number for all messages with one key. `None` if a message has no key, and so needs to wait for none.
     pub fn key_hash<'a>(&self, content: impl Into<Content<'a>>) -> Option<u64> {
         let Some(key) = &self.0 else { return Some(0) };
-        let mut hasher = DefaultHasher::new();
-        hasher.write(&key.read(content)?);
-        Some(hasher.finish())
+        // Nodes tell each other these numbers, so the function has to stay the same.
+        Some(SipHasher13::new().hash(&key.read(content)?))
+    }
+
+    /// Whether all messages have the same key.
+    pub const fn is_all(&self) -> bool {
+        self.0.is_none()
     }
 }
 

@@ -6,6 +6,7 @@
 
 pub mod bounds;
 mod carried;
+mod clearance;
 mod conditions;
 mod doubts;
 mod home;
@@ -28,6 +29,7 @@ use bruit_wire::{SharedMap, TopicName};
 use self::{bounds::Then, index::Index};
 
 pub use self::{
+    clearance::Clearance,
     conditions::Conditions,
     home::{Gate, Gates, HOME, SQS_DEDUPE, SQS_HOME},
     index::named_topic,

@@ -92,7 +92,7 @@ impl Channel {
         let mut state = self.state.lock();
         if state.queue.has_filter() {
             if self.ruling_on_dropping(&state.queue) == Ruling::Act {
-                state.queue.reconsider_gated();
+                state.queue.reconsider_unwanted();
                 self.moved();
             }
             state.waiters.wake_all();

@@ -82,7 +82,7 @@ impl Channel {
             full: state.full,
             is_beyond_sorting: queue.is_beyond_sorting(),
             held_by: state.allowance.as_ref().and_then(|allowance| allowance.held_by),
-            is_gated: depth > 0 && queue.is_gated(),
+            is_gated: queue.is_gated(),
             client_count: clients - relay_client_count,
             relay_client_count,
             paused: queue.paused,

@@ -5,6 +5,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
+use bruit_journal::ranges::RangeSet;
 use bruit_policy::Dedupe;
 use bruit_wire::nsq::Content;
 use hashbrown::{HashTable, hash_table::Entry};
@@ -90,6 +91,11 @@ impl DedupeWindow {
         if until > now {
             self.remember(now, Published { hash: halves(hash), sequence, until, batch: 0 });
         }
+    }
+
+    /// Forget messages that were deleted with their topic. A log outlives that if it has later ones.
+    pub(crate) fn forget(&mut self, numbers: &RangeSet) {
+        self.seen.iter_mut().filter(|seen| numbers.contains(seen.sequence)).for_each(|seen| seen.until = 0);
     }
 
     fn remember(&mut self, now: u64, message: Published) -> bool {
@@ -188,6 +194,15 @@ mod tests {
             dedupe.add(now + 200, 1, 1, 0);
             prop_assert_eq!((dedupe.seen.len(), dedupe.places.len()), (1, 1));
         }
+    }
+
+    #[test]
+    fn a_deleted_message_is_forgotten_and_a_later_one_is_not() {
+        let mut dedupe = dedupe(1_000);
+        dedupe.add(5, 100, 1, 1);
+        dedupe.add(5, 200, 2, 2);
+        dedupe.forget(&RangeSet::from_iter([(0, 2)]));
+        assert_eq!([100, 200].map(|hash| dedupe.find(6, hash)), [None, Some(2)]);
     }
 
     #[test]

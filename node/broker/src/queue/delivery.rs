@@ -168,7 +168,8 @@ impl Queue {
         // the cursor has passed without a delivery.
         let (is_ordered, is_old) = (self.is_ordered(), again == Some(FRONT));
         let is_crowded = self.requeued.len() >= AGAIN_MAX;
-        let has_new = !(is_ordered && (redeliveries || is_old) || is_crowded);
+        let is_behind = is_old || (redeliveries && !self.is_cursor_awaited());
+        let has_new = !(is_ordered && is_behind || is_crowded);
         let has_redeliveries = redeliveries && !(is_ordered && is_old || is_crowded);
         let mut line = [
             again.map(|place| (place.max(self.turns.place(Reader::Again)), Reader::Again)),

@@ -35,9 +35,8 @@ pub(crate) struct Rules {
     key_order: Option<KeyOrder>,
     /// Holds messages back while older ones are unfinished at other nodes. Only an ordered channel has one.
     gate: Option<Gate>,
-    /// Those of them that the cursor had passed, and unwanted ones that are set aside. They wait in
-    /// [`Queue::deferred`] without a due time.
-    gated: Vec<u64>,
+    /// Unwanted messages that are set aside. They wait in [`Queue::deferred`] without a due time.
+    unwanted: Vec<u64>,
     /// Whether unwanted messages are set aside instead of finished.
     sets_aside: bool,
     /// Whether messages may have lost their headers: they come from copies, which a node of an earlier release may have made.
@@ -70,7 +69,7 @@ impl Rules {
             only,
             key_order,
             gate,
-            gated: Vec::new(),
+            unwanted: Vec::new(),
             sets_aside: false,
             may_lack_headers,
             room: 0,
@@ -85,19 +84,10 @@ impl Rules {
             |only: &Only| only.needs_headers() && self.may_lack_headers && !nsq::has_headers(frame);
         if self.only.as_ref().is_some_and(|only| !only.fits(content) && !is_unknown(only)) {
             if self.sets_aside {
-                self.gated.push(sequence);
+                self.unwanted.push(sequence);
                 return Fate::Wait;
             }
             return Fate::Finish;
-        }
-        if self.gate.is_some_and(|gate| gate.holds_back(content.headers)) {
-            // Older messages may be requeued behind one that the cursor has passed, so that one has to make way.
-            if has_passed {
-                self.gated.push(sequence);
-                return Fate::Wait;
-            }
-            self.key_order.iter_mut().for_each(|key_order| key_order.set_stuck(true));
-            return Fate::Stay;
         }
         match self
             .key_order
@@ -118,7 +108,8 @@ impl Rules {
 impl Queue {
     /// Look for this in messages from now on.
     pub(crate) fn follow(&mut self, rules: Option<Rules>) {
-        self.reconsider_gated();
+        self.reconsider_unwanted();
+        let gate = rules.as_ref().and_then(|rules| rules.gate);
         let before = self.rules.take().and_then(|rules| rules.key_order);
         self.rules = rules.map(Box::new);
         let mut key_order = self.rules.as_mut().and_then(|rules| rules.key_order.as_mut());
@@ -141,11 +132,7 @@ impl Queue {
                 }
             }
         }
-    }
-
-    /// Whether a gate has stopped the cursor.
-    pub(crate) fn is_gated(&self) -> bool {
-        self.rules.as_ref().is_some_and(|rules| rules.gate.is_some()) && self.is_stuck()
+        self.follow_gate(gate);
     }
 
     /// Whether the channel wants only some messages.
@@ -160,19 +147,16 @@ impl Queue {
     pub(crate) fn prepare_filter(&mut self, ruling: Ruling) -> bool {
         let Some(rules) = &mut self.rules else { return true };
         // They count as deferred, and must leave room for REQ.
-        let has_room = rules.gated.len() < ASIDE_MAX.min(self.storage.deferred_max / 2);
+        let has_room = rules.unwanted.len() < ASIDE_MAX.min(self.storage.deferred_max / 2);
         rules.sets_aside = ruling != Ruling::Act && has_room;
         ruling != Ruling::Wait || has_room
     }
 
-    /// Look again at the messages that a gate has held back, or that were set aside.
-    pub(crate) fn reconsider_gated(&mut self) {
-        let Some(rules) = self.rules.as_mut().filter(|rules| rules.gate.is_some() || !rules.gated.is_empty())
-        else {
-            return;
-        };
-        rules.key_order.iter_mut().for_each(|key_order| key_order.set_stuck(false));
-        for sequence in std::mem::take(&mut rules.gated) {
+    /// Look again at the messages that were set aside.
+    pub(crate) fn reconsider_unwanted(&mut self) {
+        let Some(rules) = self.rules.as_mut().filter(|rules| !rules.unwanted.is_empty()) else { return };
+        rules.key_order.iter_mut().for_each(KeyOrder::wake);
+        for sequence in std::mem::take(&mut rules.unwanted) {
             if let Some(deferred) = self.deferred.remove(&DeferredKey::without_time(sequence)) {
                 self.requeued.put(FRONT, sequence, 1, deferred.attempts);
             }
@@ -254,7 +238,7 @@ impl Queue {
     pub(super) fn blocked_among(&self, numbers: Range<u64>) -> impl Iterator<Item = u64> + '_ {
         let untimed =
             self.deferred.range(DeferredKey::without_time(numbers.start)..).map(|(key, _)| key.sequence);
-        // The others are held back by a gate, or set aside.
+        // The others are unwanted, and set aside.
         let is_blocked = |sequence: &u64| self.key_order().is_some_and(|keys| keys.knows(*sequence));
         let has_any = self.blocked_by_key() > 0;
         untimed.take_while(move |sequence| has_any && *sequence < numbers.end).filter(is_blocked)

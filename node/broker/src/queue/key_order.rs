@@ -7,6 +7,8 @@
 //! out, but only within the same take. A follower that comes back waits again. [`look_ahead`](super::look_ahead) finds
 //! the followers.
 //!
+//! After a change of home, a message that would be out may be [`gated`](super::gated) instead.
+//!
 //! None of this is stored. After a restart, the messages that are still leased or put off are read again to find their keys.
 
 use std::{
@@ -17,11 +19,14 @@ use std::{
 use bruit_policy::Order;
 use bruit_wire::nsq::Content;
 
-use super::look_ahead::LookAhead;
+use super::{
+    gated::{Gated, Held},
+    look_ahead::LookAhead,
+};
 
 /// Messages of a channel that wait behind others, before its cursor waits too. Each takes about 130 bytes. Amazon SQS looks
 /// through as many for a group that is free.
-pub(super) const BEHIND_MAX: usize = 120_000;
+pub(crate) const BEHIND_MAX: usize = 120_000;
 /// The same in a topic in memory. There the channel copies their bodies, out of a budget that all such topics share.
 const BEHIND_IN_MEMORY_MAX: usize = 10_000;
 
@@ -39,14 +44,13 @@ pub(super) struct KeyOrder {
     behind: usize,
     /// How many may be.
     behind_max: usize,
-    /// Whether all messages have the same key, as with `order=all`.
-    has_one_key: bool,
     /// Whether the cursor waits, because too many messages do.
     is_stuck: bool,
     needs_wakeup: bool,
     /// During a take of whole keys: the message of each key that it has let out last.
     last_taken: Option<BTreeMap<u64, u64>>,
     pub(super) look_ahead: LookAhead,
+    pub(super) gated: Gated,
 }
 
 #[derive(Debug)]
@@ -93,7 +97,6 @@ impl KeyOrder {
     pub(super) fn new(order: Arc<Order>) -> Self {
         let (key_order, of, next, unknown) = Default::default();
         Self {
-            has_one_key: Order::parse("all").is_some_and(|all| all == *order),
             order,
             key_order,
             of,
@@ -105,6 +108,7 @@ impl KeyOrder {
             needs_wakeup: false,
             last_taken: None,
             look_ahead: LookAhead::default(),
+            gated: Gated::default(),
         }
     }
 
@@ -123,6 +127,9 @@ impl KeyOrder {
     /// `Stuck` if too many are queued already. `must_wait` queues it regardless of that limit.
     pub(super) fn enter(&mut self, sequence: u64, content: Content<'_>, must_wait: bool) -> Turn {
         let Some(key_hash) = self.order.key_hash(content) else { return Turn::Now };
+        let held = self.gated.check(key_hash, content.headers);
+        self.pass_gated(key_hash, sequence);
+
         let last =
             self.last_taken.as_ref().and_then(|last| last.get(&key_hash)).filter(|last| **last < sequence);
         let follows = |key: &KeyQueue| {
@@ -130,16 +137,21 @@ impl KeyOrder {
         };
         // With one key there is no other to look for. The cursor goes on only so that a later message that is out of line, such
         // as a deferred one, does not overtake those in line.
-        let is_in_vain = |key: &KeyQueue| self.has_one_key && key.first_from(sequence).is_none();
-        let is_full = self.behind >= self.behind_max;
+        let is_in_vain = |key: &KeyQueue| self.order.is_all() && key.first_from(sequence).is_none();
+        let is_full = self.behind + self.gated.len() >= self.behind_max;
         // The key that a take looks for has a message out already.
-        let is_postponed = self.look_ahead.is_looking() && last.is_none();
+        let is_postponed = self.look_ahead.is_looking() && last.is_none() && held.is_none();
         match self.key_order.entry(key_hash) {
+            // One is held in any case: that is what has the other nodes asked.
+            Entry::Vacant(_) if held.is_some() && is_full && !must_wait && self.gated.len() > 0 => {
+                self.is_stuck = true;
+                return Turn::Stuck;
+            }
             Entry::Vacant(free) => free.insert(KeyQueue::new(sequence, false)).is_postponed = is_postponed,
             Entry::Occupied(taken) if taken.get().out == sequence => {
                 taken.into_mut().is_postponed = is_postponed
             }
-            Entry::Occupied(mut taken) if follows(taken.get()) => {
+            Entry::Occupied(mut taken) if held.is_none() && follows(taken.get()) => {
                 self.behind -= usize::from(taken.get_mut().behind.remove(&sequence));
                 taken.get_mut().followers.insert(sequence);
             }
@@ -155,12 +167,51 @@ impl KeyOrder {
             }
         }
         self.of.insert(sequence, key_hash);
+        if let Some(held) = held {
+            self.hold(key_hash, sequence, held);
+            return Turn::Later;
+        }
         if is_postponed {
             return Turn::Postponed;
         }
         self.look_ahead.let_out();
         self.call_follower(key_hash, sequence);
         Turn::Now
+    }
+
+    /// Have a message wait at the gate that has its key's turn. It gives way to an older one, for which it may be waiting.
+    fn hold(&mut self, key_hash: u64, sequence: u64, held: Held) {
+        let Some(key) = self.key_order.get_mut(&key_hash) else { return };
+        debug_assert_eq!(key.out, sequence);
+        key.is_found = false;
+        match key.behind.first().copied().filter(|older| *older < sequence) {
+            Some(older) => {
+                key.behind.remove(&older);
+                key.behind.insert(sequence);
+                key.out = older;
+                self.next.insert(older);
+            }
+            None => self.gated.hold(sequence, held),
+        }
+    }
+
+    /// The same if the older one comes second: give it the turn of a later message that waits at the gate.
+    fn pass_gated(&mut self, key_hash: u64, sequence: u64) {
+        if self.gated.len() > 0
+            && let Some(key) = self.key_order.get_mut(&key_hash)
+            && sequence < key.out
+            && self.gated.remove(key.out)
+        {
+            key.followers.remove(&sequence);
+            key.behind.insert(std::mem::replace(&mut key.out, sequence));
+            self.behind += 1;
+        }
+    }
+
+    /// Give those their turn that may pass the gate by now.
+    pub(super) fn go_on(&mut self) {
+        self.next.extend(self.gated.take_passing());
+        self.wake();
     }
 
     /// Note that a postponed message is on its way to a delivery.
@@ -231,6 +282,7 @@ impl KeyOrder {
         while let Some((&sequence, &key_hash)) = self.of.range(first..end).next() {
             self.of.remove(&sequence);
             self.next.remove(&sequence);
+            self.gated.remove(sequence);
             self.needs_wakeup |= std::mem::take(&mut self.is_stuck);
             let Entry::Occupied(mut entry) = self.key_order.entry(key_hash) else { continue };
             let key = entry.get_mut();
@@ -266,7 +318,7 @@ impl KeyOrder {
 
     /// Number of messages that wait without a due time.
     pub(super) fn waiting(&self) -> usize {
-        self.behind + self.next.len() + self.look_ahead.len()
+        self.behind + self.next.len() + self.look_ahead.len() + self.gated.len()
     }
 
     /// Whether this message is out or waits behind another.
@@ -279,10 +331,10 @@ impl KeyOrder {
         self.is_stuck
     }
 
-    /// Note that the cursor waits for another reason than too many messages, or may go on again.
-    pub(super) const fn set_stuck(&mut self, is_stuck: bool) {
-        self.needs_wakeup |= !is_stuck;
-        self.is_stuck = is_stuck;
+    /// Have a consumer look again, also at the cursor.
+    pub(super) const fn wake(&mut self) {
+        self.needs_wakeup = true;
+        self.is_stuck = false;
     }
 
     /// Return whether a consumer has to be woken, and clear that flag.

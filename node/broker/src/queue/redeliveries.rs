@@ -158,6 +158,11 @@ impl Redeliveries {
         self.finish(&passed.map(|(first, end, _)| (first, end)).collect()).into_iter()
     }
 
+    /// Have the ranges to deliver now come in the order of their numbers.
+    pub(super) fn sort(&mut self) {
+        self.ready.make_contiguous().sort_by_key(|source| source.next);
+    }
+
     /// Take all ranges to deliver now.
     pub(super) fn take_ready(&mut self) -> Vec<(u64, u64)> {
         let ready = self.ready().collect();

@@ -142,8 +142,10 @@ impl Topic {
         count
     }
 
-    /// Remove those of `numbers` from the history that every channel has finished.
+    /// Remove those of `numbers` from the history that every channel has finished. No publish repeats any of them from now on.
     pub fn cut_history(&self, numbers: &RangeSet) {
+        self.with_dedupe(|dedupe| dedupe.forget(numbers));
+
         let retention = self.retention();
         let gone = self.stored(retention.mark).intersection(numbers).difference(&self.wanted());
         let mut core = self.core.lock();

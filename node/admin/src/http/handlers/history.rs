@@ -226,7 +226,31 @@ async fn change(call: Call, verb: Verb) -> Answer {
         return Err(ApiError::bad("MISSING_ARG_CHANNEL"));
     }
     wanted.call.refuse_body().await?;
-    change_everywhere(wanted, verb).await
+
+    let Some(channel) = replayed_in_order(&wanted, verb) else {
+        return change_everywhere(wanted, verb).await;
+    };
+    let replay = wanted.call.state.homes.begin_replay(&wanted.topic, channel).await;
+    let answer = change_everywhere(wanted, verb).await;
+    if let Some(replay) = replay {
+        replay.queued().await;
+    }
+    answer
+}
+
+/// The channel, if this is a replay that keeps its order across homes. One with a rate does not: new messages would wait for all of it.
+fn replayed_in_order(wanted: &Wanted, verb: Verb) -> Option<&ChannelName> {
+    let is_paced = wanted.call.query.number::<u64>("rate").is_some_and(|rate| rate > 0);
+    if verb != Verb::Redeliver || is_paced || wanted.dry || wanted.call.is_from_peer() {
+        return None;
+    }
+
+    // Nothing would remove the note about a channel that never exists.
+    let view = wanted.call.state.mesh.view();
+    wanted
+        .channel
+        .as_ref()
+        .filter(|it| wanted.create || view.knows_channel(wanted.topic.as_str(), it.as_str()))
 }
 
 async fn change_everywhere(wanted: Wanted, verb: Verb) -> Answer {

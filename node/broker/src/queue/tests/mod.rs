@@ -4,6 +4,7 @@
 mod batches;
 mod delays;
 mod fairness;
+mod gates;
 mod hot_keys;
 mod model;
 mod reads;
@@ -12,7 +13,7 @@ mod sorted;
 use std::collections::BTreeMap;
 
 use bruit_journal::{Run, RunList, Span, store::ReadBack};
-use bruit_policy::{Policies, Policy};
+use bruit_policy::{Gate, Policies, Policy};
 use bruit_wire::{MessageId, TopicKey, nsq};
 use bytes::BytesMut;
 
@@ -33,6 +34,8 @@ struct Bench {
     tail: Tail,
     /// The value of the policy `order`.
     order: Option<&'static str>,
+    /// The term in which messages are published.
+    term: u64,
     now: u64,
     disk: BTreeMap<u64, ReadBack>,
     /// Bytes in the journal.
@@ -52,7 +55,8 @@ impl Bench {
             deferred_max: 10,
         };
         let queue = Queue::new(&tail, storage);
-        let mut bench = Self { queue, tail, order, now: 5, disk: BTreeMap::new(), written: 0, read: 0 };
+        let mut bench =
+            Self { queue, tail, order, term: 1, now: 5, disk: BTreeMap::new(), written: 0, read: 0 };
         bench.follow();
         bench
     }
@@ -66,11 +70,18 @@ impl Bench {
     /// Commit a record with a message of `size` bytes for each key, but do not tell the channel.
     fn commit(&mut self, keys: &[impl ToString], size: usize, due: u64) -> Run {
         let span = Span { first: self.tail.end(), count: keys.len() as u32 };
+        let mut stamp = nsq::HeaderBlock::default();
+        stamp.add_unchecked(Gate::TERM, self.term.to_string().as_bytes());
         let mut frames = BytesMut::new();
         for (key, sequence) in keys.iter().zip(span.first..) {
             let mut body = (key.to_string() + "|").into_bytes();
             body.resize(size.max(body.len()), b'.');
-            nsq::put_message(&mut frames, 1, 1, MessageId::new(7, sequence), &body);
+            let id = MessageId::new(7, sequence);
+            let content = nsq::Content { headers: stamp.headers(), body: &body };
+            match self.term {
+                1 => nsq::put_message(&mut frames, 1, 1, id, &body),
+                _ => nsq::put_message_with_headers(&mut frames, 1, 1, id, content),
+            }
         }
 
         let (len, frames) = (frames.len() as u32, frames.freeze());

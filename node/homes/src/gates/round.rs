@@ -1,0 +1,198 @@
+//! Asks the nodes once about the channels with closed gates, and acts on the answers.
+//!
+//! Only the word of every node lets a message pass: silence proves nothing. To see whether it is worth asking them all, a round
+//! first asks those that had older messages.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use bruit_broker::{Channel, Clearance, Order};
+use bruit_cluster::ask::NORMAL;
+use bruit_gossip::{Capability, HomeChange, NodeId, View};
+use bruit_wire::TopicName;
+
+use super::{Closed, Subject, set_depth};
+use crate::{
+    asking, backlogs,
+    keys::answering,
+    messages::{Backlogs, BacklogsOf, Clearances, ClearancesOf, Request, Waiting},
+    node::Node,
+    office::Offices,
+    older,
+};
+
+type Answers = Vec<(NodeId, Clearances)>;
+
+pub(super) struct Round<'a> {
+    offices: &'a Arc<Offices>,
+    view: &'a View,
+    subjects: Vec<Subject<'a>>,
+    question: ClearancesOf,
+}
+
+pub(super) enum Outcome {
+    /// The answers have listed so many keys.
+    Answered { keys: u32 },
+    /// Nothing will change before the mesh does.
+    AwaitsMesh,
+}
+
+/// What answers allow that was not allowed before.
+#[derive(Default)]
+struct Progress<'a> {
+    notes: Vec<(TopicName, HomeChange)>,
+    clearances: Vec<(&'a Closed, &'a Channel, Clearance)>,
+}
+
+impl<'a> Round<'a> {
+    pub(super) fn new(offices: &'a Arc<Offices>, view: &'a View, subjects: Vec<Subject<'a>>) -> Self {
+        let channels = subjects.iter().map(|it| it.closed.waiting.clone()).collect();
+        let orders =
+            subjects.iter().map(|it| it.closed.order.clone().filter(|_| !it.parts.is_empty())).collect();
+        let question = ClearancesOf { backlogs: BacklogsOf { asked: answering(view), channels }, orders };
+        Self { offices, view, subjects, question }
+    }
+
+    /// `behind` are the nodes that had older messages in the last round.
+    pub(super) async fn run(&self, behind: &mut BTreeSet<NodeId>) -> Outcome {
+        let node = &self.offices.node;
+        let everybody = &self.question.backlogs.asked;
+        // Any of them may have copies of a former home that has retired.
+        if !node.mesh.expected_members().is_empty() {
+            return Outcome::AwaitsMesh;
+        }
+
+        let few = BTreeSet::from_iter(behind.iter().copied().chain([self.view.me()]));
+        if !behind.is_empty()
+            && few.is_subset(everybody)
+            && let Some(answers) = self.ask(&few).await
+            && self.progress(&answers, |_| true).is_empty()
+        {
+            self.burden(&answers);
+            return answered(&answers);
+        }
+
+        behind.clear();
+        let Some(mut answers) = self.ask(everybody).await else { return Outcome::AwaitsMesh };
+        let Some(of_older) = older::backlogs(node, self.view, &self.question.backlogs).await else {
+            return Outcome::AwaitsMesh;
+        };
+        answers.extend(of_older.into_iter().map(|(other, backlogs)| (other, backlogs.into())));
+        behind.extend(answers.iter().filter(|(_, it)| self.has_older(&it.backlogs)).map(|(other, _)| *other));
+        self.burden(&answers);
+
+        let progress = self.progress(&answers, |owner| {
+            self.view.member(owner).is_none()
+                || answers.iter().any(|(other, it)| *other == owner || it.backlogs.owners.contains(&owner))
+        });
+        if progress.is_empty() && behind.is_empty() {
+            return Outcome::AwaitsMesh;
+        }
+        progress.make(node).await;
+        answered(&answers)
+    }
+
+    /// `None` unless all have answered.
+    async fn ask(&self, others: &BTreeSet<NodeId>) -> Option<Answers> {
+        let ask_one = |node: Arc<Node>, other| {
+            let offices = Arc::clone(self.offices);
+            let question = self.question.clone();
+            let tells_keys = self.view.can(other, Capability::Clearances);
+            async move {
+                if other == node.mesh.node_id() {
+                    Ok(backlogs::answer(&offices, &question).await)
+                } else if tells_keys {
+                    asking::ask(&node, other, &Request::Clearances(question), NORMAL).await
+                } else {
+                    let request = Request::Backlogs(question.backlogs);
+                    asking::ask::<Backlogs>(&node, other, &request, NORMAL).await.map(Clearances::from)
+                }
+            }
+        };
+        let answers = asking::for_each(&self.offices.node, others.iter().copied(), ask_one).await;
+        let whole = answers.into_iter().filter_map(|(other, answer)| {
+            Some((other, answer.ok().filter(|it| it.backlogs.channels.len() == self.subjects.len())?))
+        });
+        Some(Vec::from_iter(whole)).filter(|whole| whole.len() == others.len())
+    }
+
+    fn has_older(&self, backlogs: &Backlogs) -> bool {
+        let mut both = backlogs.channels.iter().zip(&self.question.backlogs.channels);
+        both.any(|(backlog, it)| backlog.is_none_or(|backlog| backlog.oldest < it.term))
+    }
+
+    fn progress(&self, answers: &Answers, is_answered_for: impl Fn(NodeId) -> bool) -> Progress<'_> {
+        let mut progress = Progress::default();
+        for (place, Subject { closed, parts }) in self.subjects.iter().enumerate() {
+            let Waiting { topic, term, .. } = &closed.waiting;
+            // A home that is away, and of which nobody has copies, may have messages of its term.
+            let former = self.view.home(topic.as_str()).into_iter().flat_map(|home| home.former());
+            let unheard = former.filter(|it| it.number >= closed.open && !is_answered_for(it.node));
+            let limit = unheard.map(|it| it.number).fold(*term, u64::min);
+            let Some(found) = joined(answers, place, limit) else { continue };
+
+            if closed.is_steward {
+                progress.notes.extend(openings(closed, found.oldest()).map(|change| (topic.clone(), change)));
+            }
+            for part in parts {
+                let before = part.clearance();
+                let after = before.as_ref().map_or_else(|| found.clone(), |before| before.or(&found));
+                if before.as_deref() != Some(&after) {
+                    progress.clearances.push((closed, part, after));
+                }
+            }
+        }
+        progress
+    }
+
+    /// Tell this node's channels how many of their messages wait elsewhere.
+    fn burden(&self, answers: &Answers) {
+        for (place, subject) in self.subjects.iter().enumerate().filter(|(_, it)| it.closed.is_steward) {
+            let backlogs = answers.iter().filter_map(|(_, it)| it.backlogs.channels[place]);
+            let depth = backlogs.fold(0, |sum, it| it.depth.saturating_add(sum));
+            let Waiting { topic, channel, .. } = &subject.closed.waiting;
+            set_depth(&self.offices.node, topic, channel, depth);
+        }
+    }
+}
+
+impl Progress<'_> {
+    fn is_empty(&self) -> bool {
+        self.notes.is_empty() && self.clearances.is_empty()
+    }
+
+    async fn make(self, node: &Node) {
+        for (closed, part, clearance) in self.clearances {
+            if let Some(order) = closed.order.as_deref().and_then(Order::parse) {
+                part.set_clearance(&order, closed.replay, clearance);
+            }
+        }
+        if !self.notes.is_empty() {
+            let news = node.mesh.change_homes(&self.notes);
+            node.mesh.spread_homes(news).await;
+        }
+    }
+}
+
+/// What all answers allow a channel, up to the term `limit`. `None` if one of the nodes cannot tell.
+fn joined(answers: &Answers, place: usize, limit: u64) -> Option<Clearance> {
+    let mut joined = Clearance::up_to(limit);
+    for (_, answer) in answers {
+        let for_all_keys = Clearance::up_to(answer.backlogs.channels[place]?.oldest);
+        joined.restrict(answer.of_keys.get(&place).unwrap_or(&for_all_keys));
+    }
+    Some(joined)
+}
+
+/// What changes in a channel's notes if it has no unfinished message before the term `oldest`.
+fn openings(closed: &Closed, oldest: u64) -> impl Iterator<Item = HomeChange> {
+    let Waiting { channel, term, .. } = &closed.waiting;
+    assert!(oldest <= *term, "no gate opens for a term that the nodes were not asked about");
+    let opened = (oldest > closed.open).then(|| HomeChange::Gate(channel.clone(), Some(oldest)));
+    let ended = closed.replay.filter(|_| oldest == *term);
+    opened.into_iter().chain(ended.map(|id| HomeChange::ReplayEnded(channel.clone(), Some(id))))
+}
+
+fn answered(answers: &Answers) -> Outcome {
+    let keys: usize = answers.iter().flat_map(|(_, it)| it.of_keys.values()).map(Clearance::listed).sum();
+    Outcome::Answered { keys: u32::try_from(keys).unwrap_or(u32::MAX) }
+}
