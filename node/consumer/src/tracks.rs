@@ -83,6 +83,11 @@ impl Tracks {
         if self.turns.as_ref().is_some_and(|turns| turns.len() > 1) { 1 } else { u64::MAX }
     }
 
+    /// Whether the first deliveries of a class have got beyond a message.
+    pub fn has_passed(&self, class: i64, sequence: u64) -> bool {
+        self.by_class.get(&self.with_room(class)).is_some_and(|track| sequence < track.lines[0].front.start)
+    }
+
     pub fn add(&mut self, class: i64, sequence: u64, is_retry: bool) {
         let class = self.with_room(class);
         let track = self.by_class.entry(class).or_insert_with(|| {

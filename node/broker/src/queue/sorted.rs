@@ -61,12 +61,15 @@ pub(super) struct Sorter {
 }
 
 impl Sorter {
-    /// Put a record's messages on their tracks, up to `end`. Return the rest of it.
-    fn add(&mut self, mut record: Current, end: u64, is_retry: bool) -> Current {
+    /// Put a record's messages on their tracks, up to `end`. Return the rest of it. Those from the cursor have no `attempts`.
+    fn add(&mut self, mut record: Current, end: u64, attempts: Option<u16>) -> Current {
         let (end, mut len) = (end.min(record.end), 0);
         for (sequence, frame) in (record.next..end).zip(nsq::message_frames(&record.frames)) {
             let class =
                 MessageView::parse_frame(frame).map_or(0, |message| self.sort.class(message.content()));
+            // One that came back unseen has used no attempt, but has had its turn.
+            let is_retry =
+                attempts.is_some_and(|attempts| attempts > 0 || self.tracks.has_passed(class, sequence));
             self.tracks.add(class, sequence, is_retry);
             len += frame.len();
         }
@@ -178,7 +181,7 @@ impl Queue {
             let end = range.first + range.count;
             let missing = || Current { next: range.first, end: range.first + 1, frames: Bytes::new() };
             let record = self.record_of(range.first, tail)?.unwrap_or_else(missing);
-            let rest = sorter.add(record, end, range.attempts > 0);
+            let rest = sorter.add(record, end, Some(range.attempts));
             self.requeued.move_range(UNSORTED, range.first..rest.next, SORTED);
             self.cache.set_bookmark(Some(rest));
         }
@@ -201,7 +204,7 @@ impl Queue {
                 }
             };
             let (first, end) = (record.next, record.end);
-            sorter.add(record, end, false);
+            sorter.add(record, end, None);
             self.requeued.put(SORTED, first, end - first, 0);
             self.cursor.pass(end);
         }

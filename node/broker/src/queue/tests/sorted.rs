@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bruit_journal::ranges::RangeSet;
+use bruit_wire::relay::GiveBack;
 use proptest::prelude::*;
 
 use super::*;
@@ -31,6 +32,16 @@ fn a_backlog_on_disk_is_sorted_as_one_range_and_read_about_twice() {
     let expected = (1..=25_000).map(|half| 2 * half).chain((0..25_000).map(|half| 2 * half + 1));
     assert!(bench.work_off(100, false).into_iter().eq(expected));
     assert!(bench.read <= 3 * u64::from(bench.written), "once to sort, and once for each priority");
+}
+
+#[test]
+fn a_message_that_comes_back_unseen_does_not_wait_for_the_backlog() {
+    let mut bench = Bench::new(None);
+    bench.sort_by(Some("priority"));
+    bench.publish([5; 1000], 10);
+    assert_eq!(bench.take(1, false), [1]);
+    bench.queue.return_unanswered(Moment::default(), 1, CLIENT, GiveBack::Unseen, &bench.tail).unwrap();
+    assert_eq!(bench.take(1, false), [1]);
 }
 
 #[test]
