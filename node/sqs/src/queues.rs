@@ -83,6 +83,26 @@ pub(crate) async fn create(mut call: Call) -> Answer {
     Ok(hinted(call.reply_naming(missing, &json!({ "QueueUrl": call.url_of(&name) }))?, hint(&attributes)))
 }
 
+/// Before a send: give a FIFO queue its policies if it has come about without a CreateQueue, and the client could call that.
+pub(crate) async fn complete_fifo(call: &Call, name: &QueueName) -> Result<()> {
+    if !name.is_fifo() {
+        return Ok(());
+    }
+    let followed = call.api.node().broker.policies();
+    // A node that has not met its mesh may only lack the news.
+    if followed.has_home(name.topic())
+        || !call.api.node().mesh.has_settled()
+        || !call.may(Right::Manage(name))
+    {
+        return Ok(());
+    }
+
+    // DeleteQueue unsets the policies after it has deleted the channel.
+    call.api.check_still_there(name)?;
+    let policies = essential_policies(call, &followed, name);
+    Box::pin(catalogue::change(call, name, policies, &format!("completed the queue {name}"))).await.map(drop)
+}
+
 /// The policies without which a queue is not what its name says, as far as it lacks them.
 fn essential_policies(call: &Call, followed: &Policies, name: &QueueName) -> Vec<Policy> {
     let (topic, mut policies) = (name.topic(), Vec::new());

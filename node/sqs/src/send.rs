@@ -16,6 +16,7 @@ use crate::{
     content::{self, Attribute, DEDUPE, GROUP, SENDER, TRACE},
     error::{Error, Kind, Result},
     name::QueueName,
+    queues::complete_fifo,
     requests::{BatchRequest, SendRequest, required, within},
     settings::{DELAY, MESSAGE_MAX, Options},
     store::{Accepted, Outgoing, Stored, sequence_number, store},
@@ -56,6 +57,7 @@ struct Rules<'a> {
 pub(crate) async fn one(mut call: Call) -> Answer {
     let request: SendRequest = call.read()?;
     let name = catalogue::named(&call, request.queue_url.as_deref(), |name| Right::Send(name)).await?;
+    complete_fifo(&call, &name).await?;
     let rules = Rules::of(&call, &name);
     rules.check_fifo(&request)?;
     let (message, sent) = rules.prepare(request)?;
@@ -68,6 +70,7 @@ pub(crate) async fn one(mut call: Call) -> Answer {
 pub(crate) async fn batch(mut call: Call) -> Answer {
     let request: BatchRequest<SendRequest> = call.read()?;
     let name = catalogue::named(&call, request.queue_url.as_deref(), |name| Right::Send(name)).await?;
+    complete_fifo(&call, &name).await?;
     let (rules, entries) = (Rules::of(&call, &name), request.checked(|entry| entry.id.take())?);
     entries.iter().try_for_each(|(_, entry)| rules.check_fifo(entry))?;
     let size: usize = entries.iter().map(|(_, entry)| size_as_sent(entry)).sum();
