@@ -218,16 +218,12 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let facts = server_facts(&figures, acceptor);
     health::supervise(&figures, &exiting);
     statsd::start(&figures, ports.http, &exiting);
-    let (peers, served) = serve_http(http, HttpState::new(figures, lookups, ports), &exiting).await;
+    let state = HttpState::new(figures, lookups, ports);
+    let router = Arc::clone(&state.as_ref().queues.router);
+    let parts = Parts { broker, relays: Arc::clone(&deliveries.relays), mesh, router };
+    let (peers, served) = serve_http(http, state, &exiting).await;
     if let Some(tcp) = tcp {
-        let relays = Arc::clone(&deliveries.relays);
-        env.spawn.spawn(Box::pin(bruit_clients::serve(
-            tcp,
-            Parts { broker, relays, mesh, homes: Arc::clone(&homes) },
-            facts,
-            env.clone(),
-            exiting,
-        )));
+        env.spawn.spawn(Box::pin(bruit_clients::serve(tcp, parts, facts, env.clone(), exiting)));
     }
     let says = Ready {
         tcp_address,

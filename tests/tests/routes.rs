@@ -196,3 +196,53 @@ fn dead_letters_move_on_once_their_target_exists_and_a_ring_of_them_ends() {
     );
     assert_eq!((moved.len(), &moved[9]["body"]), (10, &json!("bad")));
 }
+
+#[test]
+fn a_full_topic_with_a_home_leaves_no_copy_in_the_others() {
+    let mesh = Mesh::start(2);
+    said(&mesh[0], &["policy", "set", "homed.*", "home=one"]);
+    said(&mesh[0], &["channel", "create", "homed.full", "c"]);
+    said(&mesh[0], &["policy", "set", "homed.full/c", "max-depth=1 refuse"]);
+    wait::until("it is full", || mesh[0].http().post("/pub?topic=homed.full", "x").status == 503);
+    for (source, target) in [("homed.full", "plain"), ("t", "homed.free"), ("t", "homed.full")] {
+        route(&mesh[0], &["add", source, target]);
+    }
+
+    for node in mesh.iter() {
+        assert_eq!(node.http().post("/publish?topic=homed.full", "refused").status, 503);
+        let mut publisher = node.client();
+        publisher.send(command("PUB t", b"refused"));
+        let frame = format!("{:?}", publisher.frame());
+        assert!(frame.contains("in the topic homed.full"), "{frame}");
+    }
+    route(&mesh[0], &["rm", "t", "homed.full"]);
+    mesh[0].client().publish("t", "taken");
+    assert_eq!(
+        ["t", "homed.free", "plain"].map(|topic| bodies(&mesh[0], topic)),
+        [&["taken"][..], &["taken"], &[]]
+    );
+}
+
+#[test]
+fn a_publish_that_waits_for_a_home_is_not_overtaken_by_the_next_ones_of_its_connection() {
+    let node = Node::start();
+    said(&node, &["policy", "set", "homed", "home=one"]);
+    route(&node, &["add", "homed", "all"]);
+    route(&node, &["add", "plain", "all"]);
+
+    let sent = numbers(0..300);
+    let commands = ["PUB homed", "PUB plain", "PUB all"].into_iter().cycle().zip(&sent);
+    let mut publisher = node.client();
+    publisher.send(Vec::from_iter(commands.flat_map(|(line, body)| command(line, body.as_bytes()))));
+    sent.iter().for_each(|_| publisher.expect_ok());
+    let mut consumer = node.consumer("all", "c", 300);
+    sent.iter().for_each(|body| assert_eq!(consumer.message().body, body.as_bytes()));
+}
+
+#[test]
+fn the_copies_of_a_publish_have_to_fit_into_the_memory() {
+    let node = Options::new().arg("--max-memory=64MiB").start();
+    (0..20).for_each(|number| node.http().post_ok(&format!("/routes/add?source=t&target=t{number}"), ""));
+    let refused = node.http().post("/pub?topic=t", "x".repeat(1_000_000));
+    assert!(refused.status == 503 && refused.text().contains("more than 16 MiB"), "{refused:?}");
+}

@@ -16,6 +16,8 @@ const STAGED_MAX: usize = 64 * 1024 * 1024;
 const UNCONFIRMED_MAX: usize = 128 * 1024 * 1024;
 /// Default for [`Limits::max_replica_lag`].
 const REPLICA_LAG_MAX: usize = 64 * 1024 * 1024;
+/// Default for [`Limits::max_routed`].
+const ROUTED_MAX: usize = 256 * 1024 * 1024;
 /// Default for [`Limits::max_http_bodies`].
 const BODIES_MAX: usize = 256 * 1024 * 1024;
 /// Default for [`Limits::max_http_answers`].
@@ -79,6 +81,8 @@ pub struct Limits {
     pub max_unconfirmed: usize,
     /// Bytes that may wait for one replica. One that falls further behind is given up, and catches up from the journal.
     pub max_replica_lag: usize,
+    /// Bytes in all copies that routes make of one publish. A larger one is refused.
+    pub max_routed: usize,
     /// Bytes of HTTP answers that are being made or sent. Above the limit, large ones wait or are refused.
     pub max_http_answers: usize,
     /// Output bytes that wait for clients, over all connections. Above the limit, a connection gets no more
@@ -139,6 +143,7 @@ impl Default for Limits {
             max_staged: STAGED_MAX,
             max_unconfirmed: UNCONFIRMED_MAX,
             max_replica_lag: REPLICA_LAG_MAX,
+            max_routed: ROUTED_MAX,
             max_http_answers: ANSWERS_MAX,
             max_waiting_output: 256 * 1024 * 1024,
             max_unfinished_input: 256 * 1024 * 1024,

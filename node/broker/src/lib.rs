@@ -45,8 +45,9 @@ pub use bruit_consumer::{
 pub use bruit_journal::{admission::Refused, numbering::Numbering, ranges::RangeSet};
 pub use bruit_policy::{
     AND, ARRANGEMENTS, Backoff, Clearance, Conditions, DEAD_TO, Dedupe, ERRORS, EVENTS, Gate, Gates, HOME,
-    KEYS, Keep, LEASE_MAX, Order, Policies, Policy, Rate, Reached, Route, SQS_DEDUPE, SQS_HOME, STORE,
-    TARGETS_MAX, Throttle, When, glob_for, is_route, is_source, json_at, named_topic, span,
+    KEYS, Keep, LEASE_MAX, MESSAGE_OVERHEAD, Order, Policies, Policy, Rate, Reached, Route, SQS_DEDUPE,
+    SQS_HOME, STORE, TARGETS_MAX, Throttle, TooWide, When, glob_for, is_route, is_source, json_at,
+    named_topic, span,
     standing::{SlowStamps, Standing},
 };
 
@@ -89,7 +90,7 @@ pub use self::{
         browse::Browsed,
         find::Sweep,
         history::{Picked, Seen, Selector},
-        stager::{Numbered, Stager},
+        stager::{Admit, Numbered, Stager, Staging},
         terms::{KeyScan, Search},
         unread::Stretch,
         usage::{Usage, Why},

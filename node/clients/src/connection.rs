@@ -23,8 +23,8 @@ use std::{
 use bruit_broker::{Broker, Client, Topic, Want, millis};
 use bruit_cluster::MeshHandle;
 use bruit_env::{Conn, exit::Exit};
-use bruit_homes::{Homes, Sequence};
 use bruit_layers::Layered;
+use bruit_queues::{Pipeline, Router};
 use bruit_relay::{Relays, Subscription};
 use bruit_wire::{
     nsq::{self, ClientError, Decoder, FrameType, Need},
@@ -90,14 +90,14 @@ pub struct Parts {
     pub broker: Arc<Broker>,
     pub relays: Arc<Relays>,
     pub mesh: MeshHandle,
-    pub homes: Arc<Homes>,
+    pub router: Arc<Router>,
 }
 
 struct Connection {
     broker: Arc<Broker>,
     relays: Arc<Relays>,
     mesh: MeshHandle,
-    homes: Arc<Homes>,
+    router: Arc<Router>,
     client: Arc<Client>,
     facts: Arc<ServerFacts>,
     session: Session,
@@ -124,8 +124,8 @@ struct Connection {
     timer: Pin<Box<Sleep>>,
     topic: Option<Arc<Topic>>,
     published: u64,
-    /// `None` until it publishes to a topic that has a home.
-    sequence: Option<Sequence>,
+    /// `None` until it publishes to a topic that has a home or routes.
+    pipeline: Option<Box<Pipeline>>,
     subscription: Option<Subscription>,
     establishing: Establishing,
     first_delivery: FirstDelivery,
@@ -136,7 +136,7 @@ struct Connection {
 
 /// Serve a connection until it ends. If the caller turns out to be another node, return the connection instead.
 pub(super) async fn run(
-    Parts { broker, relays, mesh, homes }: Parts,
+    Parts { broker, relays, mesh, router }: Parts,
     client: Arc<Client>,
     facts: Arc<ServerFacts>,
     seed: u64,
@@ -152,7 +152,7 @@ pub(super) async fn run(
         broker,
         relays,
         mesh,
-        homes,
+        router,
         client,
         facts,
         session,
@@ -173,7 +173,7 @@ pub(super) async fn run(
         timer,
         topic: None,
         published: 0,
-        sequence: None,
+        pipeline: None,
         subscription: None,
         establishing: Establishing::Not,
         first_delivery: FirstDelivery::Now,
@@ -335,7 +335,7 @@ impl Connection {
 
     fn is_backed_up(&self) -> bool {
         let forwarded = self.outbox.forwarded();
-        let has_forwarded_enough = forwarded >= FORWARDED_MAX || (forwarded > 0 && self.homes.is_crowded());
+        let has_forwarded_enough = forwarded >= FORWARDED_MAX || (forwarded > 0 && self.router.is_crowded());
         self.output() >= OUTPUT_BACKED_UP || self.outbox.owed() >= OWED_MAX || has_forwarded_enough
     }
 

@@ -9,7 +9,7 @@ use std::{
 
 use bruit_broker::{Output, Refused, Settled, Ticket};
 use bruit_homes::Forwarded;
-use bruit_queues::Routed;
+use bruit_queues::Pending;
 use bruit_wire::nsq::{self, ClientError};
 use bytes::{Buf, Bytes};
 use tokio::io::AsyncWrite;
@@ -88,36 +88,18 @@ impl Outbox {
         }
     }
 
-    /// Owe `count` times `OK` once a home has stored a batch of so many `bytes`.
-    pub(super) fn acknowledge_forwarded(
-        &mut self,
-        answer: Forwarded,
-        bytes: usize,
-        count: usize,
-        command: &'static str,
-    ) {
-        self.owed_count += count;
-        self.forwarded += bytes;
-        self.owed.push_back(Owed::Forwarded { answer, bytes, count, command });
-    }
-
-    /// Owe `count` times `OK` once every topic has stored what was routed to it.
-    pub(super) fn acknowledge_routed(&mut self, routed: Routed, count: usize, command: &'static str) {
-        routed.tickets.into_iter().for_each(|ticket| self.acknowledge(ticket, 0, command));
-        routed
-            .forwarded
-            .into_iter()
-            .for_each(|(answer, bytes)| self.acknowledge_forwarded(answer, bytes, 0, command));
-        match self.owed.back_mut() {
-            Some(Owed::Acknowledgement { count: last @ 0, .. } | Owed::Forwarded { count: last @ 0, .. }) => {
-                *last = count;
+    /// Owe `count` times `OK` once every topic has stored its part of a publish.
+    pub(super) fn acknowledge_routed(&mut self, pending: Pending, count: usize, command: &'static str) {
+        // Only the last thing that it waits for is answered.
+        pending.tickets.iter().for_each(|ticket| self.acknowledge(*ticket, 0, command));
+        match (pending.forwarded, pending.tickets.last()) {
+            (Some((answer, bytes)), _) => {
                 self.owed_count += count;
+                self.forwarded += bytes;
+                self.owed.push_back(Owed::Forwarded { answer, bytes, count, command });
             }
-            Some(Owed::Acknowledgement { count: last, command: before, .. }) if *before == command => {
-                *last += count;
-                self.owed_count += count;
-            }
-            _ => (0..count).for_each(|_| self.reply(Bytes::from_static(&nsq::OK_FRAME))),
+            (None, Some(last)) => self.acknowledge(*last, count, command),
+            (None, None) => (0..count).for_each(|_| self.reply(Bytes::from_static(&nsq::OK_FRAME))),
         }
     }
 

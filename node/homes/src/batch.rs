@@ -27,22 +27,26 @@ pub enum Mode {
     Fifo = 3,
 }
 
-/// Messages that are being put together.
+/// The messages of one publish.
 pub struct Batch(BytesMut);
 
 /// A message of a batch, with its delay.
 pub(crate) type Message<'a> = (Content<'a>, Duration);
 
 impl Batch {
-    /// Begin a batch, with room for `count` messages of `bytes` in total.
-    pub fn new(mode: Mode, (count, bytes): (usize, usize)) -> Self {
-        let mut frame = BytesMut::with_capacity(LENGTH_LEN + 1 + count * MESSAGE_HEAD + bytes);
+    pub fn of<'a>(mode: Mode, messages: impl Iterator<Item = Message<'a>> + Clone) -> Self {
+        let sizes =
+            messages.clone().map(|(it, _)| MESSAGE_HEAD + it.headers.as_bytes().len() + it.body.len());
+        let mut frame = BytesMut::with_capacity(LENGTH_LEN + 1 + sizes.sum::<usize>());
         frame.put_u32_le(0);
         frame.put_u8(mode as u8);
-        Self(frame)
+
+        let mut batch = Self(frame);
+        messages.for_each(|(content, delay)| batch.push(content, delay));
+        batch
     }
 
-    pub fn push(&mut self, Content { headers, body }: Content<'_>, delay: Duration) {
+    fn push(&mut self, Content { headers, body }: Content<'_>, delay: Duration) {
         self.0.put_u64_le(millis(delay));
         self.0.put_u32_le(headers.as_bytes().len() as u32);
         self.0.put_u32_le(body.len() as u32);
@@ -50,7 +54,7 @@ impl Batch {
         self.0.put_slice(body);
     }
 
-    /// Its size so far, in bytes.
+    /// Its size, in bytes.
     pub fn bytes(&self) -> usize {
         self.0.len()
     }
@@ -97,9 +101,7 @@ mod tests {
         let mut block = HeaderBlock::default();
         block.add_unchecked("k", b"v");
         let message = (Content { headers: block.headers(), body: b"hi" }, Duration::from_millis(7));
-        let mut batch = Batch::new(Mode::Each, (0, 0));
-        batch.push(message.0, message.1);
-        let frame = batch.finish().unwrap();
+        let frame = Batch::of(Mode::Each, [message].into_iter()).finish().unwrap();
 
         assert_eq!(frame, b"\x1b\0\0\0\x02\x07\0\0\0\0\0\0\0\x08\0\0\0\x02\0\0\0\0\x01\0\0\0\x01kvhi"[..]);
         assert_eq!((mode(&frame), messages(&frame)), (Some(Mode::Each), Some(vec![message])));

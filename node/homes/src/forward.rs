@@ -56,6 +56,14 @@ pub struct Sequence {
 #[derive(Debug)]
 pub struct Forwarded(oneshot::Receiver<Result<Stored, Refused>>);
 
+impl Forwarded {
+    /// A response that somebody else puts together, for a publish of several batches.
+    pub fn channel() -> (oneshot::Sender<Result<Stored, Refused>>, Self) {
+        let (respond, response) = oneshot::channel();
+        (respond, Self(response))
+    }
+}
+
 impl Future for Forwarded {
     type Output = Result<Stored, Refused>;
 

@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
-use bruit_broker::{Dedupe, Gate, Numbered, Refused, Signal, Ticket, millis};
+use bruit_broker::{Admit, Dedupe, Gate, Numbered, Refused, Signal, Staging, Ticket};
 use bruit_gossip::{Deletion, Name, View};
 use bruit_wire::{
     TopicName,
@@ -285,18 +285,14 @@ impl Office {
         put_stamps(stamp.headers(), &mut new, &mut blocks);
 
         let topic = node.broker.topic_or_create(&self.topic)?;
-        if mode == Mode::Together {
-            let due = topic.due(new.first().map_or(0, |(_, delay)| millis(*delay)))?;
-            let contents = Vec::from_iter(new.iter().map(|(content, _)| *content));
-            let bytes = contents.iter().map(|it| it.headers.as_bytes().len() + it.body.len()).sum();
-            let mut stager = topic.stager(node.broker.clock().timestamp())?;
-            stager.reserve(contents.len(), bytes);
-            stager.push_with_headers(due, &contents);
-            return Ok(Staged { tickets: stager.finish_each(Some(signal)), stored: Stored::default() });
+        let timestamp = node.broker.clock().timestamp();
+        let is_unit = mode == Mode::Together;
+        let staging = Staging { timestamp, admit: Admit::Client, is_unit, signal: Some(signal) };
+        let (tickets, numbered) = topic.stage(new.iter().copied(), staging)?;
+        if is_unit {
+            return Ok(Staged { tickets, stored: Stored::default() });
         }
 
-        let (tickets, numbered) = topic.publish_numbered(&new)?;
-        tickets.iter().for_each(|ticket| node.broker.commits().wake_after(*ticket, signal));
         let (owner, term) = (node.mesh.node_id(), self.term.unwrap_or(1));
         let mut new = numbered.into_iter().map(|Numbered { sequence, is_repeat }| Place {
             owner,

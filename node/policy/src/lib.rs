@@ -36,7 +36,10 @@ pub use self::{
     key::{Key, json_at},
     keyed::{Dedupe, Only, Order},
     retries::{Backoff, LEASE_MAX},
-    routes::{AND, DEAD_TO, Reached, Route, STORE, TARGETS_MAX, When, is_route, is_source},
+    routes::{
+        AND, DEAD_TO, MESSAGE_OVERHEAD, Reached, Route, STORE, TARGETS_MAX, TooWide, When, is_route,
+        is_source,
+    },
     sort::{ARRANGEMENTS, Sort},
     throttle::{Rate, Throttle},
 };

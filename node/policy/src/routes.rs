@@ -21,7 +21,7 @@ use siphasher::sip::SipHasher13;
 use super::{ERRORS, EVENTS, Only, Policies, Policy, Value};
 
 pub(super) use self::table::Table;
-pub use self::table::{Reached, TARGETS_MAX};
+pub use self::table::{MESSAGE_OVERHEAD, Reached, TARGETS_MAX, TooWide};
 
 /// Begins the key of a policy that is a route.
 const PREFIX: &str = "route:";

@@ -1,7 +1,7 @@
 //! What clients can do with queues, whichever protocol they speak. The operations are methods of [`Queues`]. They take names and
 //! an [`Author`], and fail with an [`Error`]. A protocol parses, checks rights, calls one of them, and words the answer.
 //!
-//! Messages go through [`publish`], [`routing`] and [`pull`], workers answer through [`bruit_pull`], and [`moving`] takes dead letters on.
+//! Messages go through [`publish`], [`router`] and [`pull`], workers answer through [`bruit_pull`], and [`moving`] takes dead letters on.
 //! Queues begin in [`create`], and are paused, emptied and deleted in
 //! [`change`]. [`exists`], [`survey`] and [`count`] ask about them, and [`policies`] configures them. [`audit`] records who
 //! changed what.
@@ -23,7 +23,7 @@ mod publish;
 mod pull;
 mod queues;
 mod recent_changes;
-mod routing;
+mod router;
 mod sqs_id;
 mod sqs_name;
 mod sums;
@@ -41,9 +41,9 @@ pub use self::{
     exists::Existence,
     moving::{DeadTo, Destination, MOVED_MAX},
     policies::PolicyChange,
-    publish::{Published, Publisher, Taken},
+    publish::Publisher,
     queues::Queues,
-    routing::{MESSAGE_OVERHEAD, Message, ROUTED_GROUP_MAX, Routed, Router, stores},
+    router::{Message, Pending, Pipeline, PublishKind, Published, Router, stores},
     sqs_id::SqsId,
     sqs_name::topic_of_sqs,
     sums::Sums,

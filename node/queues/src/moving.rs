@@ -11,7 +11,7 @@ use bruit_pull::{Leased, Outcome, Pull, PullError, Queue, Via};
 use bruit_wire::nsq::{Content, HeaderBlock, Headers, MessageView};
 use tokio::time::sleep;
 
-use crate::queues::Queues;
+use crate::{queues::Queues, router::PublishKind};
 
 /// How often a node looks for dead letters.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -194,7 +194,11 @@ impl Destination for DeadTo {
                     .iter()
                     .map(|(block, body)| (Content { headers: block.headers(), body }, Duration::ZERO)),
             );
-            self.0.publisher().await.surely(&target, &messages).await.map_err(|why| why.to_string())?;
+            if !messages.is_empty() {
+                let published =
+                    self.0.publisher().await.publish(&target, PublishKind::Moved, messages.iter().copied());
+                published.await.map_err(|why| why.to_string())?;
+            }
             self.0.settle_moved(dead, &moving, Outcome::Finish);
             self.0.settle_moved(dead, &staying, Outcome::Requeue { delay: RING_REST });
             Ok(())

@@ -8,11 +8,12 @@ use bruit_gossip::Verb;
 use bruit_monitor::figures::Sources;
 use tokio::sync::Semaphore;
 
-use crate::{answers::Answers, audit::AuditLog, recent_changes::RecentChanges};
+use crate::{answers::Answers, audit::AuditLog, recent_changes::RecentChanges, router::Router};
 
 /// The queues of the mesh, as one node offers them. Run a change to its end, also if its client hangs up.
 pub struct Queues {
     pub(crate) node: Sources,
+    pub router: Arc<Router>,
     pub audit: AuditLog,
     pub answers: Arc<Answers>,
     /// One permit for each pull that may wait. The other connections are for acks and probes.
@@ -30,6 +31,7 @@ impl Queues {
             noted.note(name, if verb == Verb::Delete { "deleted" } else { "emptied" })
         });
         Self {
+            router: Router::new(&node),
             audit: AuditLog::new(&node.env, &node.config, &node.watch),
             pull_places: Semaphore::new((node.config.limits.max_http_connections as usize * 3 / 4).max(1)),
             answers: Answers::new(&node.broker, node.config.limits.max_waiting_output),

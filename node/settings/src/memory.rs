@@ -48,6 +48,8 @@ pub(super) fn fit(config: &mut Config, memory: usize, is_given: impl Fn(&str) ->
     // Publishers have to be slowed down before a replica is given up, and two more batches may be on their way by then.
     let slowed_at = limits.max_unconfirmed + 2 * (limits.max_staged + largest);
     limits.max_replica_lag = limits.max_replica_lag.min(slowed_at);
+    // The copies of a publish are staged at once, however little room is left.
+    limits.max_routed = limits.max_routed.min((memory.max(MEMORY_MIN) / 4).max(2 * largest));
     true
 }
 

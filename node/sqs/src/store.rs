@@ -8,6 +8,7 @@ use std::time::Duration;
 use bruit_cluster::ask::NORMAL;
 use bruit_gossip::NodeId;
 use bruit_homes::{HOME_WAIT, Oldest, OldestTerms, Place};
+use bruit_queues::{PublishKind, Published};
 use bruit_wire::nsq::{Content, Headers};
 use serde::{Deserialize, Deserializer, Serialize};
 use tokio::time::{Instant, sleep};
@@ -97,15 +98,16 @@ async fn publish(api: &Api, name: &QueueName, messages: &[Outgoing]) -> Result<A
     let publisher = api.queues().publisher().await;
     api.check_still_there(name)?;
 
-    let outcome = match name.is_fifo() {
+    let kind = match name.is_fifo() {
         true if !node.broker.policies().has_home(topic.as_str()) => {
             return Err(Kind::NoHome.because("This FIFO queue has no home node. Call CreateQueue for it."));
         }
-        true => publisher.fifo(topic, &contents).await,
-        false => publisher.each(topic, &contents).await,
+        true => PublishKind::FifoQueue,
+        false if contents.is_empty() => return Ok(Accepted { stored: Vec::new(), too_few_copies: None }),
+        false => PublishKind::Queue,
     };
-    match outcome {
-        Ok(bruit_homes::Stored { places, too_few_copies }) => {
+    match publisher.publish(topic, kind, contents.iter().copied()).await {
+        Ok(Published { places, too_few_copies, .. }) => {
             let stored = places.into_iter().map(|Place { owner, term, sequence, .. }| Stored {
                 owner,
                 term,

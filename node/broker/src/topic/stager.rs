@@ -7,10 +7,7 @@ use std::{
 
 use bruit_consumer::Signal;
 use bruit_journal::admission::Refused;
-use bruit_wire::{
-    MessageId,
-    nsq::{Content, Headers},
-};
+use bruit_wire::nsq::{Content, Headers};
 use parking_lot::MutexGuard;
 
 use super::Topic;
@@ -29,6 +26,27 @@ pub struct Stager<'a> {
     before: usize,
     timestamp: i64,
     again: Vec<Again>,
+}
+
+/// Which of a topic's reasons to refuse a publish count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Admit {
+    /// All of them.
+    Client,
+    /// Not a full channel: there was room a moment ago, and other topics have their copies by now.
+    Checked,
+}
+
+/// How [`Topic::stage`] stages messages.
+#[derive(Clone, Copy)]
+pub struct Staging<'a> {
+    /// In ns since the epoch.
+    pub timestamp: i64,
+    pub admit: Admit,
+    /// Whether a crash keeps all or none. They then have the delay of the first, and are not [`Numbered`].
+    pub is_unit: bool,
+    /// Woken once the last ticket is settled.
+    pub signal: Option<&'a Arc<Signal>>,
 }
 
 /// What has become of a message that was published.
@@ -64,6 +82,16 @@ impl<'a> Stager<'a> {
     pub fn push_with_headers(&mut self, due: u64, messages: &[Content<'_>]) {
         let has_headers = messages.iter().any(|content| !content.headers.is_empty());
         self.push_unit(RecordKind { due, has_headers }, messages.iter().copied());
+    }
+
+    fn push_numbered(&mut self, due: u64, content: Content<'_>) -> Numbered {
+        let next = self.stage.next();
+        self.push_with_headers(due, &[content]);
+
+        let is_repeat = self.stage.next() == next;
+        let dedupe = self.stage.dedupe.as_ref().filter(|_| is_repeat);
+        let sequence = dedupe.and_then(|dedupe| dedupe.sequence_of(dedupe.hash(content)?)).unwrap_or(next);
+        Numbered { sequence, is_repeat }
     }
 
     fn push_unit<'b>(&mut self, kind: RecordKind, messages: impl Iterator<Item = Content<'b>>) {
@@ -148,7 +176,7 @@ impl<'a> Stager<'a> {
 
     /// Like [`finish`](Self::finish), with a ticket for each batch that decides about a message here. So a repeat of one that is still
     /// being written is not stored again. The last ticket is settled last.
-    pub fn finish_each(mut self, signal: Option<&Arc<Signal>>) -> Vec<Ticket> {
+    fn finish_each(mut self, signal: Option<&Arc<Signal>>) -> Vec<Ticket> {
         let again = std::mem::take(&mut self.again);
         self.stage.dedupe.iter_mut().for_each(|dedupe| dedupe.found += again.len() as u64);
         let mut tickets = Vec::from_iter(again.iter().map(|again| self.topic.ticket(again.batch)));
@@ -186,11 +214,13 @@ impl Topic {
     ///
     /// # Errors
     /// It does not, for this reason.
-    pub fn check_open(&self) -> Result<(), Refused> {
+    pub fn check_open(&self, admit: Admit) -> Result<(), Refused> {
         if self.is_reserved() || self.is_claimed.load(Ordering::Relaxed) {
             return Err(Refused::Reserved);
         }
-        self.shared().full.check(self.name())?;
+        if admit != Admit::Checked {
+            self.shared().full.check(self.name())?;
+        }
         if self.is_journalled() {
             self.shared().admission.check()?;
         } else {
@@ -205,7 +235,11 @@ impl Topic {
     /// # Errors
     /// Publishes are currently refused, or the topic is being deleted.
     pub fn stager(self: &Arc<Self>, timestamp: i64) -> Result<Stager<'_>, Refused> {
-        self.check_open()?;
+        self.stager_for(timestamp, Admit::Client)
+    }
+
+    fn stager_for(self: &Arc<Self>, timestamp: i64, admit: Admit) -> Result<Stager<'_>, Refused> {
+        self.check_open(admit)?;
         let stage = self.stage.lock();
         if stage.closed {
             return Err(Refused::Exiting);
@@ -229,57 +263,37 @@ impl Topic {
         Ok(stager.finish(None))
     }
 
-    /// Like [`publish`](Self::publish), for one message that may have headers. Also return its id, or `None` if it repeats
-    /// an earlier one.
+    /// Stage messages, each with its delay. They are durable once all tickets are settled.
     ///
     /// # Errors
-    /// As [`publish`](Self::publish).
-    pub fn publish_one(
+    /// As [`publish`](Self::publish). None was staged.
+    pub fn stage<'a>(
         self: &Arc<Self>,
-        content: Content<'_>,
-        delay: Duration,
-    ) -> Result<(Ticket, Option<MessageId>), Refused> {
-        let due = self.due(millis(delay))?;
-        let mut stager = self.stager(self.shared().clock.timestamp())?;
-        let sequence = stager.stage.next();
-        stager.push_with_headers(due, &[content]);
-        let id = (stager.stage.next() > sequence).then(|| MessageId::new(self.shared().node, sequence));
-        Ok((stager.finish(None), id))
-    }
-
-    /// Like [`publish_numbered`](Self::publish_numbered), with the sequence numbers alone.
-    ///
-    /// # Errors
-    /// The same.
-    pub fn publish_each(
-        self: &Arc<Self>,
-        messages: &[(Content<'_>, Duration)],
-    ) -> Result<(Vec<Ticket>, Vec<u64>), Refused> {
-        let (tickets, numbered) = self.publish_numbered(messages)?;
-        Ok((tickets, numbered.iter().map(|it| it.sequence).collect()))
-    }
-
-    /// Publish messages that each have their own delay. They are durable once all tickets are settled.
-    ///
-    /// # Errors
-    /// As [`publish`](Self::publish). None was published.
-    pub fn publish_numbered(
-        self: &Arc<Self>,
-        messages: &[(Content<'_>, Duration)],
+        messages: impl Iterator<Item = (Content<'a>, Duration)> + Clone,
+        Staging { timestamp, admit, is_unit, signal }: Staging<'_>,
     ) -> Result<(Vec<Ticket>, Vec<Numbered>), Refused> {
-        let dues =
-            messages.iter().map(|(_, delay)| self.due(millis(*delay))).collect::<Result<Vec<_>, _>>()?;
-        let mut stager = self.stager(self.shared().clock.timestamp())?;
-        let mut sequences = Vec::with_capacity(messages.len());
-        for ((content, _), due) in messages.iter().zip(dues) {
-            let next = stager.stage.next();
-            stager.push_with_headers(due, &[*content]);
-            let is_repeat = stager.stage.next() == next;
-            let dedupe = stager.stage.dedupe.as_ref().filter(|_| is_repeat);
-            let sequence =
-                dedupe.and_then(|dedupe| dedupe.sequence_of(dedupe.hash(*content)?)).unwrap_or(next);
-            sequences.push(Numbered { sequence, is_repeat });
+        // Asking for a due time takes the lock that the stager holds.
+        let mut dues = messages.clone().map(|(_, delay)| self.due(millis(delay)));
+        let contents = messages.map(|(content, _)| content);
+        if !is_unit {
+            let dues = dues.collect::<Result<Vec<_>, _>>()?;
+            let mut stager = self.stager_for(timestamp, admit)?;
+            let numbered =
+                contents.zip(dues).map(|(content, due)| stager.push_numbered(due, content)).collect();
+            return Ok((stager.finish_each(signal), numbered));
         }
-        Ok((stager.finish_each(None), sequences))
+
+        let mut kind = RecordKind { due: dues.next().unwrap_or(Ok(0))?, has_headers: false };
+        let mut count = 0;
+        let mut bytes = 0;
+        for Content { headers, body } in contents.clone() {
+            kind.has_headers |= !headers.is_empty();
+            count += 1;
+            bytes += headers.as_bytes().len() + body.len();
+        }
+        let mut stager = self.stager_for(timestamp, admit)?;
+        stager.reserve(count, bytes);
+        stager.push_unit(kind, contents);
+        Ok((stager.finish_each(signal), Vec::new()))
     }
 }

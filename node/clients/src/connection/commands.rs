@@ -5,9 +5,8 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{NotYours, Refused, RequeueError, Topic};
-use bruit_homes::{Batch, Mode};
-use bruit_queues::{MESSAGE_OVERHEAD, Message, ROUTED_GROUP_MAX, Router};
+use bruit_broker::{MESSAGE_OVERHEAD, NotYours, Refused, RequeueError, Topic};
+use bruit_queues::{Message, Pipeline, PublishKind};
 use bruit_relay::{NotSubscribed, Reach, Subscription};
 use bruit_wire::{
     ChannelName, MessageId, TopicName,
@@ -160,24 +159,18 @@ impl Connection {
     fn publish<'a>(&mut self, name: &str, body: &'a [u8], behind: &'a [u8]) -> Result<usize, ClientError> {
         let failed = |why: Refused| refused("PUB", &why);
         let topic = self.topic(name).map_err(failed)?;
-        let Group { count, taken, error } = if topic.is_routed() {
-            let mut messages = Vec::new();
-            let group = self.take_group(name, (body, behind), ROUTED_GROUP_MAX, |body| {
-                messages.push((body.into(), Duration::ZERO))
-            });
-            self.route(&topic, &messages, group.count, "PUB")?;
-            group
-        } else if topic.has_home() {
-            let mut batch = Batch::new(Mode::Together, (1, (body.len() + behind.len()).min(GROUP_MAX)));
-            let group = self
-                .take_group(name, (body, behind), GROUP_MAX, |body| batch.push(body.into(), Duration::ZERO));
-            self.forward(&topic, batch, group.count, "PUB")?;
-            group
-        } else {
-            let mut stager = topic.stager(self.broker.clock().timestamp()).map_err(failed)?;
+        let Group { count, taken, error } = if let Some(timestamp) = self.fast_path(&topic) {
+            let mut stager = topic.stager(timestamp).map_err(failed)?;
             let group = self
                 .take_group(name, (body, behind), GROUP_MAX, |body| stager.push(0, std::iter::once(body)));
             self.outbox.acknowledge(stager.finish(Some(&self.client.signal)), group.count, "PUB");
+            group
+        } else {
+            let most = if topic.is_routed() { self.router.group_max() } else { GROUP_MAX };
+            let mut messages = Vec::new();
+            let group = self
+                .take_group(name, (body, behind), most, |body| messages.push((body.into(), Duration::ZERO)));
+            self.route(&topic, &messages, group.count, "PUB")?;
             group
         };
         self.published += count as u64;
@@ -216,36 +209,25 @@ impl Connection {
         Group { count, taken, error }
     }
 
-    /// Send the messages of `count` commands to the home of their topic.
-    fn forward(
-        &mut self,
-        topic: &Topic,
-        batch: Batch,
-        count: usize,
-        command: &'static str,
-    ) -> Result<(), ClientError> {
-        let (bytes, sequence) = (batch.bytes(), self.sequence.get_or_insert_default());
-        let answer =
-            self.homes.forward(topic.name(), batch, Some(sequence)).map_err(|why| refused(command, &why))?;
-        self.outbox.acknowledge_forwarded(answer, bytes, count, command);
-        Ok(())
+    /// The timestamp for a publish that can be staged right here, since the router would have nothing to decide.
+    fn fast_path(&self, topic: &Topic) -> Option<i64> {
+        let timestamp = self.broker.clock().timestamp();
+        let is_behind = self.pipeline.as_deref().is_some_and(Pipeline::is_busy);
+        (!topic.is_routed() && !topic.has_home() && !is_behind).then_some(timestamp)
     }
 
-    /// Store the messages of `count` commands in every topic that their routes lead to, and in their own unless that only routes.
+    /// Hand the messages of `count` commands to the router.
     fn route(
         &mut self,
-        topic: &Arc<Topic>,
+        topic: &Topic,
         messages: &[Message<'_>],
         count: usize,
         command: &'static str,
     ) -> Result<(), ClientError> {
-        let (signal, sequence) = (Some(&self.client.signal), Some(&*self.sequence.get_or_insert_default()));
-        let router = Router { broker: &self.broker, mesh: &self.mesh, homes: &self.homes, signal, sequence };
-        let mut routed = router.route(topic, messages).map_err(|why| refused(command, &why))?;
-        if !routed.passes(topic) {
-            router.store(topic, messages, &mut routed).map_err(|why| refused(command, &why))?;
-        }
-        self.outbox.acknowledge_routed(routed, count, command);
+        let pipeline = self.pipeline.get_or_insert_with(|| Box::new(Pipeline::new(&self.client.signal)));
+        let pending =
+            self.router.publish(topic.name(), PublishKind::Batch, messages.iter().copied(), Some(pipeline));
+        self.outbox.acknowledge_routed(pending.map_err(|why| refused(command, &why))?, count, command);
         Ok(())
     }
 
@@ -268,19 +250,14 @@ impl Connection {
         }
 
         let topic = self.topic(name).map_err(failed)?;
-        if topic.is_routed() || topic.has_home() {
+        let Some(timestamp) = self.fast_path(&topic) else {
             let contents = with_headers.unwrap_or_else(|| bodies.map(Content::from).collect());
             let messages = contents.into_iter().map(|content| (content, Duration::from_millis(delay)));
             self.published += count as u64;
-            if topic.is_routed() {
-                return self.route(&topic, &Vec::from_iter(messages), 1, command);
-            }
-            let mut batch = Batch::new(Mode::Together, (count, bytes));
-            messages.for_each(|(content, delay)| batch.push(content, delay));
-            return self.forward(&topic, batch, 1, command);
-        }
+            return self.route(&topic, &Vec::from_iter(messages), 1, command);
+        };
         let due = topic.due(delay).map_err(failed)?;
-        let mut stager = topic.stager(self.broker.clock().timestamp()).map_err(failed)?;
+        let mut stager = topic.stager(timestamp).map_err(failed)?;
         stager.reserve(count, bytes);
         match with_headers {
             Some(messages) => stager.push_with_headers(due, &messages),

@@ -12,6 +12,16 @@ use crate::{Key, Only, Policies, Policy};
 
 /// Most topics that one message may reach.
 pub const TARGETS_MAX: usize = 10_000;
+/// What a copy counts for beyond its headers and body, in bytes.
+pub const MESSAGE_OVERHEAD: usize = 64;
+
+/// The limit that the copies of a publish would exceed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TooWide {
+    /// [`TARGETS_MAX`], for one of its messages.
+    Topics,
+    Bytes,
+}
 
 /// All routes. Parts are shared, so a copy for one changed topic is cheap.
 #[derive(Debug, Default, Clone)]
@@ -38,6 +48,8 @@ pub struct Reached<'a> {
     pub topic: &'a TopicName,
     /// The route by which the first of them came. `None` for the topic of the publish.
     pub by: Option<&'a Route>,
+    /// Whether it stores them, or only passes them on.
+    pub stores: bool,
     /// Their places in the publish, in order.
     pub messages: Vec<usize>,
     junctions: Vec<&'a Junction>,
@@ -74,8 +86,14 @@ impl Table {
         self.named.get(topic).map(|junction| &**junction).into_iter().chain(general)
     }
 
-    fn reach<'a>(&'a self, topic: &'a TopicName, by: Option<&'a Route>) -> Reached<'a> {
-        Reached { topic, by, messages: Vec::new(), junctions: self.junctions(topic.as_str()).collect() }
+    fn reach<'a>(&'a self, topic: &'a TopicName, by: Option<&'a Route>, stores: bool) -> Reached<'a> {
+        Reached {
+            topic,
+            by,
+            stores,
+            messages: Vec::new(),
+            junctions: self.junctions(topic.as_str()).collect(),
+        }
     }
 }
 
@@ -118,17 +136,42 @@ impl Junction {
 }
 
 impl Policies {
-    /// The topics that the messages of a publish get to, beginning with its own. `None` if one of the messages gets to more than
-    /// [`TARGETS_MAX`] others.
+    /// The topics that the messages of a publish get to, beginning with its own. `stores` is asked once for each.
+    ///
+    /// # Errors
+    /// The copies would exceed a limit, such as `max_bytes`. The work ends as soon as that shows.
     pub fn route<'a, 'm>(
         &'a self,
         topic: &'a TopicName,
-        messages: impl Iterator<Item = Content<'m>>,
-    ) -> Option<Vec<Reached<'a>>> {
+        messages: impl Iterator<Item = Content<'m>> + Clone,
+        stores: impl Fn(&TopicName) -> bool,
+        max_bytes: usize,
+    ) -> Result<Vec<Reached<'a>>, TooWide> {
         let table = &self.index.routes;
-        let (mut reached, mut places) = (vec![table.reach(topic, None)], BTreeMap::from([(topic, 0)]));
+        let size =
+            |content: Content<'_>| content.headers.as_bytes().len() + content.body.len() + MESSAGE_OVERHEAD;
+        // A topic that only passes a message on costs a place in its list.
+        let cost = |it: &Reached<'_>, count: usize, bytes| {
+            if it.stores { bytes } else { count * size_of::<usize>() }
+        };
+
+        let mut reached = vec![table.reach(topic, None, stores(topic))];
+        let mut places = BTreeMap::from([(topic, 0)]);
         let (mut to_leave, mut taken) = (Vec::new(), Vec::new());
-        for (message, content) in messages.enumerate() {
+        let mut room = max_bytes;
+        for (message, content) in messages.clone().enumerate() {
+            // If the first message has met no condition, all go the same way.
+            if message == 1 && reached.iter().flat_map(|it| &it.junctions).all(|it| it.conditional.is_empty())
+            {
+                let count = messages.clone().count();
+                let bytes = messages.map(size).sum();
+                if reached[1..].iter().map(|it| cost(it, count, bytes)).sum::<usize>() > max_bytes {
+                    return Err(TooWide::Bytes);
+                }
+                reached.iter_mut().for_each(|it| it.messages.extend(1..count));
+                break;
+            }
+
             reached[0].messages.push(message);
             to_leave.push(0);
             let mut targets = 0;
@@ -142,21 +185,24 @@ impl Policies {
 
                 for route in taken.drain(..) {
                     let there = *places.entry(&route.target).or_insert_with(|| {
-                        reached.push(table.reach(&route.target, Some(route)));
+                        reached.push(table.reach(&route.target, Some(route), stores(&route.target)));
                         reached.len() - 1
                     });
                     if reached[there].messages.last() != Some(&message) {
+                        room = room
+                            .checked_sub(cost(&reached[there], 1, size(content)))
+                            .ok_or(TooWide::Bytes)?;
                         reached[there].messages.push(message);
                         to_leave.push(there);
                         targets += 1;
                     }
                 }
                 if targets > TARGETS_MAX {
-                    return None;
+                    return Err(TooWide::Topics);
                 }
             }
         }
-        Some(reached)
+        Ok(reached)
     }
 }
 
@@ -168,7 +214,9 @@ mod tests {
     /// Each topic that `bodies` get to from `topic`, with their places.
     fn reached(policies: &Policies, topic: &str, bodies: &[&str]) -> Option<Vec<String>> {
         let topic = TopicName::new(topic).unwrap();
-        let reached = policies.route(&topic, bodies.iter().map(|body| body.as_bytes().into()))?;
+        let reached = policies
+            .route(&topic, bodies.iter().map(|body| body.as_bytes().into()), |_| true, usize::MAX)
+            .ok()?;
         let mut shown =
             Vec::from_iter(reached.iter().skip(1).map(|it| format!("{} {:?}", it.topic, it.messages)));
         shown.sort();
@@ -202,6 +250,20 @@ mod tests {
         assert_eq!(reached(&policies, "a", &["x", "y"]).unwrap(), ["b [0, 1]", "c [0, 1]"]);
         let without = policies.with_topics([("b", Vec::new())].into_iter());
         assert_eq!(reached(&without, "a", &["x"]).unwrap(), ["b [0]"]);
+    }
+
+    #[test]
+    fn routing_ends_at_the_message_that_exceeds_the_bytes() {
+        let topic = TopicName::new("a").unwrap();
+        let ten = 10 * (1 + MESSAGE_OVERHEAD);
+        let outcome = |route, count| {
+            let messages = std::iter::repeat_n(Content::from(&b"x"[..]), count);
+            Policies::new([policy(route)].into_iter()).route(&topic, messages, |_| true, ten).err()
+        };
+        for route in ["a route:b all", "a route:b only body = x"] {
+            assert_eq!([10, 11].map(|count| outcome(route, count)), [None, Some(TooWide::Bytes)]);
+        }
+        assert_eq!(outcome("a route:b only body = x", usize::MAX), Some(TooWide::Bytes));
     }
 
     #[test]

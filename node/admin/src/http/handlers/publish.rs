@@ -9,8 +9,8 @@ use bruit_http::{
     query::Query,
     reply::{self, Answer, ApiError},
 };
-use bruit_queues::{Caller, Published, Taken};
-use bruit_wire::{TopicName, auth::Scope, nsq::Content, show_duration};
+use bruit_queues::{Caller, PublishKind, Published};
+use bruit_wire::{MessageId, TopicName, auth::Scope, nsq::Content, show_duration};
 use http::StatusCode;
 use serde_json::json;
 
@@ -89,16 +89,15 @@ pub(crate) async fn publish_with_headers(call: Call) -> Answer {
     let publisher = state.front.queues.publisher().await;
     // Only now, or the time that the body and the wait have taken would be added to `at`.
     let delay = schedule(&call.query, limits, state.broker.clock().mesh_wall())?;
-    let outcome = publisher.one(&topic, content, delay).await;
+    let outcome = publisher.publish(&topic, PublishKind::Numbered, iter::once((content, delay))).await;
     if outcome.is_ok() {
         state.watch.callers.note_publish(&call.caller(), 1);
     }
-    let targets = outcome.as_ref().ok().and_then(|published| published.targets);
-    Ok(answer(outcome, |taken| {
-        let mut said = match taken {
-            Taken::As(id) => json!({ "id": id.to_string() }),
-            Taken::Repeat => json!({ "duplicate": true }),
-            Taken::Passed => json!({}),
+    Ok(answer(outcome, |Published { places, targets, .. }| {
+        let mut said = match places.first() {
+            Some(place) if place.is_repeat => json!({ "duplicate": true }),
+            Some(place) => json!({ "id": MessageId::new(place.owner.tag(), place.sequence).to_string() }),
+            None => json!({}),
         };
         if let Some(targets) = targets {
             said["routed"] = targets.into();
@@ -138,12 +137,18 @@ fn schedule(query: &Query, limits: &Limits, now_ms: u64) -> Result<Duration, Api
 async fn store<'a>(
     call: &Call,
     topic: &TopicName,
-    bodies: impl Iterator<Item = &'a [u8]> + Send,
+    bodies: impl Iterator<Item = &'a [u8]> + Clone + Send,
     delay: Option<Duration>,
 ) -> Answer {
-    let (state, mut count) = (&call.state, 0);
-    let outcome =
-        state.front.queues.publisher().await.bodies(topic, bodies.inspect(|_| count += 1), delay).await;
+    let state = &call.state;
+    let count = bodies.clone().count();
+    let publisher = state.front.queues.publisher().await;
+    let outcome = publisher.publish(
+        topic,
+        PublishKind::Batch,
+        bodies.map(|body| (body.into(), delay.unwrap_or_default())),
+    );
+    let outcome = outcome.await;
     if outcome.is_ok() {
         state.watch.callers.note_publish(&call.caller(), count);
     }
@@ -152,7 +157,7 @@ async fn store<'a>(
     let hint = ignored.map(|key| {
         format!("{key} was ignored: it belongs to /publish, and this endpoint takes defer in milliseconds")
     });
-    Ok(reply::hinted(answer(outcome, |()| reply::text("OK")), hint))
+    Ok(reply::hinted(answer(outcome, |_| reply::text("OK")), hint))
 }
 
 /// The same for one message whose size was checked. `None` stands for a plain `OK`, which need not be built.
@@ -162,19 +167,27 @@ pub(crate) async fn store_bare(
     topic: &TopicName,
     body: &[u8],
 ) -> Option<Response> {
-    let outcome = state.front.queues.publisher().await.bodies(topic, iter::once(body), None).await;
+    let outcome = state
+        .front
+        .queues
+        .publisher()
+        .await
+        .publish(topic, PublishKind::Batch, iter::once((body.into(), Duration::ZERO)))
+        .await;
     if outcome.is_ok() {
         state.watch.callers.note_publish(caller, 1);
     }
     match outcome {
         Ok(Published { too_few_copies: None, .. }) => None,
-        outcome => Some(answer(outcome, |()| reply::text("OK"))),
+        outcome => Some(answer(outcome, |_| reply::text("OK"))),
     }
 }
 
-fn answer<T>(outcome: Result<Published<T>, Refused>, success: impl FnOnce(T) -> Response) -> Response {
+fn answer(outcome: Result<Published, Refused>, success: impl FnOnce(Published) -> Response) -> Response {
     match outcome {
-        Ok(Published { ids, too_few_copies, .. }) => reply::with_copies(success(ids), too_few_copies),
+        Ok(published @ Published { too_few_copies, .. }) => {
+            reply::with_copies(success(published), too_few_copies)
+        }
         Err(refused) => refusal(&refused),
     }
 }
@@ -234,7 +247,7 @@ fn is_binary(query: &Query) -> bool {
 }
 
 /// One message per line; empty lines are skipped. A `\r` belongs to its message.
-fn lines<'a>(body: &'a [u8], limits: &Limits) -> Result<impl Iterator<Item = &'a [u8]>, ApiError> {
+fn lines<'a>(body: &'a [u8], limits: &Limits) -> Result<impl Iterator<Item = &'a [u8]> + Clone, ApiError> {
     let lines = body.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
     if lines.clone().any(|line| line.len() > limits.max_msg_size) {
         return Err(ApiError::too_large("MSG_TOO_BIG"));
@@ -246,7 +259,7 @@ fn lines<'a>(body: &'a [u8], limits: &Limits) -> Result<impl Iterator<Item = &'a
 ///
 /// Bytes after the last message are refused, whereas nsqd drops them. Otherwise, a client that counts wrong would
 /// be told `OK` for messages that are not stored.
-fn framed<'a>(body: &'a [u8], limits: &Limits) -> Result<impl Iterator<Item = &'a [u8]>, ApiError> {
+fn framed<'a>(body: &'a [u8], limits: &Limits) -> Result<impl Iterator<Item = &'a [u8]> + Clone, ApiError> {
     const BAD_BODY: ApiError = ApiError::too_large("BAD_BODY");
     let (count, messages) = split_number(body).ok_or(BAD_BODY)?;
     // Every message takes at least five bytes, so a higher count cannot be true.

@@ -142,8 +142,9 @@ pub(crate) async fn explain(call: Call) -> Answer {
     let body = call.body(state.config.limits.max_msg_size, "MSG_TOO_BIG").await?;
 
     let policies = state.broker.policies();
-    let reached = policies.route(&topic, std::iter::once(Content { headers: block.headers(), body: &body }));
-    let reached = reached.ok_or_else(|| {
+    let message = Content { headers: block.headers(), body: &body };
+    let stores = |topic: &TopicName| bruit_queues::stores(&state.broker, &state.mesh, &policies, topic);
+    let reached = policies.route(&topic, std::iter::once(message), stores, usize::MAX).map_err(|_| {
         ApiError::invalid(format!("it would reach more than {TARGETS_MAX} topics, and be refused"))
     })?;
     // Where another team's topic leads is that team's business.
@@ -152,7 +153,7 @@ pub(crate) async fn explain(call: Call) -> Answer {
         team.as_ref().is_none_or(|team| route.leaves(topic.as_str()) || team.manages_part_of(&route.source))
     };
     let topics = reached.into_iter().filter(|it| it.by.is_none_or(is_shown)).map(|it| ReachedRow {
-        stores: bruit_queues::stores(&state.broker, &state.mesh, &policies, it.topic),
+        stores: it.stores,
         topic: it.topic.clone(),
         route: it.by.cloned().map(RouteRow::of),
     });

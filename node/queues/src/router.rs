@@ -1,0 +1,304 @@
+//! The way of every publish: which topics get it, at which node, and in which order.
+//!
+//! ```text
+//!             plan                          store
+//!  publish --------> one part per topic ---+--> staged here, where the broker applies dedupe and limits
+//!                                          +--> forwarded to the topic's home, whose broker does
+//! ```
+//!
+//! [`plan`] follows the routes, and asks every local topic whether it would take its part. Most publishes are then stored at
+//! once. But only a home can tell whether its topic is full, so a publish that goes to a home and elsewhere takes [`steps`].
+//!
+//! A copy is an ordinary message of its target, with an id of its own. Only NSQ's publishes to a topic without routes or home go
+//! past this module, straight to the broker.
+//!
+//! **Invariants:**
+//! - The response waits for every part.
+//! - No part is stored before every topic has said that it has room. A crash, a stop or a failed write can still end a publish
+//!   half way, and so can one of several homes that fills up just after it was asked.
+//! - The publishes of one [`Pipeline`] reach each topic in the order in which they came.
+
+mod plan;
+mod steps;
+
+use std::{sync::Arc, time::Duration};
+
+use bruit_broker::{Admit, Broker, Numbered, Refused, Signal, Staging, TARGETS_MAX, Ticket, Topic};
+use bruit_cluster::MeshHandle;
+use bruit_env::Env;
+use bruit_homes::{Batch, Forwarded, Homes, Mode, Place, Sequence};
+use bruit_monitor::figures::Sources;
+use bruit_wire::{TopicName, nsq::Content};
+
+use self::{
+    plan::{Part, Role},
+    steps::Turn,
+};
+
+pub use self::plan::stores;
+
+/// A message with its delay.
+pub type Message<'a> = (Content<'a>, Duration);
+
+/// What a publisher expects of the topic that it names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PublishKind {
+    /// The messages have the same delay, and a crash keeps all of them or none. Nobody asks where they are.
+    Batch,
+    /// The response says where each message is.
+    Numbered,
+    /// The same for a queue of SQS, which stores them whatever the policy `store` says.
+    Queue,
+    /// The same for a FIFO queue, which only its home may store, and which a publish does not create.
+    FifoQueue,
+    /// Dead letters, which must end up somewhere: a topic that only routes stores those that no route takes.
+    Moved,
+}
+
+/// What has become of a publish.
+#[derive(Debug, Default)]
+pub struct Published {
+    /// Where its own topic has each message, if the [kind](PublishKind) asks for that. Empty if that topic only routes.
+    pub places: Vec<Place>,
+    /// How many nodes have them, if that is fewer than wanted.
+    pub too_few_copies: Option<usize>,
+    /// How many other topics store any of them, if its own is routed.
+    pub targets: Option<usize>,
+}
+
+/// A publish that is on its way. It goes on if this is dropped.
+#[derive(Debug, Default)]
+pub struct Pending {
+    /// The commits of this node that it waits for.
+    pub tickets: Vec<Ticket>,
+    /// What else it waits for, with the bytes that it holds in memory until then.
+    pub forwarded: Option<(Forwarded, usize)>,
+    published: Published,
+}
+
+/// A publisher that does not wait for one response before its next publish.
+pub struct Pipeline {
+    /// Woken when a commit is settled.
+    signal: Arc<Signal>,
+    sequence: Sequence,
+    /// Its latest publish that has taken steps.
+    latest: Option<Turn>,
+}
+
+/// See the [module](self).
+pub struct Router {
+    env: Env,
+    broker: Arc<Broker>,
+    mesh: MeshHandle,
+    homes: Arc<Homes>,
+    /// Most bytes in all copies of one publish.
+    max_routed: usize,
+}
+
+/// Where a topic takes publishes.
+enum Destination {
+    Here(Arc<Topic>),
+    Home(TopicName),
+}
+
+/// What all parts of a publish have in common.
+#[derive(Clone, Copy)]
+struct Context<'a> {
+    timestamp: i64,
+    admit: Admit,
+    signal: Option<&'a Arc<Signal>>,
+    sequence: Option<&'a Sequence>,
+}
+
+impl Router {
+    pub(crate) fn new(node: &Sources) -> Arc<Self> {
+        Arc::new(Self {
+            env: node.env.clone(),
+            broker: Arc::clone(&node.broker),
+            mesh: node.mesh.clone(),
+            homes: Arc::clone(&node.homes),
+            max_routed: node.config.limits.max_routed,
+        })
+    }
+
+    /// Separate publishes of up to so many bytes can be routed as one, since they stay within the limit wherever they go.
+    pub const fn group_max(&self) -> usize {
+        self.max_routed / TARGETS_MAX
+    }
+
+    /// Whether so much is on its way to homes that publishers should wait for their responses before they send more.
+    pub fn is_crowded(&self) -> bool {
+        self.homes.is_crowded()
+    }
+
+    /// Begin to store messages in a topic, and in the targets of its routes. Topics that are missing are created.
+    ///
+    /// # Errors
+    /// One of the topics refuses them, or there would be too many copies.
+    pub fn publish<'m>(
+        self: &Arc<Self>,
+        topic: &TopicName,
+        kind: PublishKind,
+        messages: impl Iterator<Item = Message<'m>> + Clone,
+        pipeline: Option<&mut Pipeline>,
+    ) -> Result<Pending, Refused> {
+        let timestamp = self.broker.clock().timestamp();
+        let own = match kind {
+            PublishKind::FifoQueue => Destination::Home(topic.clone()),
+            _ => self.destination(topic)?,
+        };
+        let needs_plan = match &own {
+            Destination::Here(topic) => topic.is_routed(),
+            Destination::Home(_) => self.broker.policies().is_routed(topic.as_str()),
+        };
+        if needs_plan || pipeline.as_deref().is_some_and(Pipeline::is_busy) {
+            return self.publish_in_parts(own, kind, &Vec::from_iter(messages), timestamp, pipeline);
+        }
+
+        let context = Context::new(timestamp, Admit::Client, pipeline.as_deref());
+        let mut pending = Pending::default();
+        self.store(&own, kind.mode(), messages, context, &mut pending)?;
+        Ok(pending)
+    }
+
+    fn publish_in_parts(
+        self: &Arc<Self>,
+        own: Destination,
+        kind: PublishKind,
+        messages: &[Message<'_>],
+        timestamp: i64,
+        pipeline: Option<&mut Pipeline>,
+    ) -> Result<Pending, Refused> {
+        let plan = self.plan(own, kind, messages)?;
+        let mut pending = Pending::default();
+        pending.published.targets = plan.targets;
+
+        if plan.parts.iter().any(Part::has_home) || pipeline.as_deref().is_some_and(Pipeline::is_busy) {
+            pending.forwarded = Some(self.spawn_steps(plan, messages, pipeline));
+        } else {
+            let context = Context::new(timestamp, Admit::Checked, pipeline.as_deref());
+            plan.parts.iter().try_for_each(|part| self.store_part(part, messages, context, &mut pending))?;
+        }
+        Ok(pending)
+    }
+
+    fn destination(&self, name: &TopicName) -> Result<Destination, Refused> {
+        let topic = self.broker.topic_or_create(name)?;
+        Ok(if topic.has_home() { Destination::Home(name.clone()) } else { Destination::Here(topic) })
+    }
+
+    fn store_part(
+        &self,
+        part: &Part,
+        all: &[Message<'_>],
+        context: Context<'_>,
+        pending: &mut Pending,
+    ) -> Result<(), Refused> {
+        let messages = part.indexes.iter().map(|index| all[*index]);
+        let own_places = pending.published.places.len();
+        let stored = self.store(&part.destination, part.mode, messages, context, pending);
+        if part.role != Role::Own {
+            pending.published.places.truncate(own_places);
+        }
+        stored.map_err(|why| part.explain(why))
+    }
+
+    /// Stage messages in one topic or send them to its home, and add what to wait for to `pending`.
+    fn store<'m>(
+        &self,
+        destination: &Destination,
+        mode: Mode,
+        messages: impl Iterator<Item = Message<'m>> + Clone,
+        Context { timestamp, admit, signal, sequence }: Context<'_>,
+        pending: &mut Pending,
+    ) -> Result<(), Refused> {
+        match destination {
+            Destination::Home(topic) => {
+                debug_assert!(pending.forwarded.is_none(), "the response of another home would be dropped");
+                let batch = Batch::of(mode, messages);
+                let bytes = batch.bytes();
+                pending.forwarded = Some((self.homes.forward(topic, batch, sequence)?, bytes));
+            }
+            Destination::Here(topic) => {
+                debug_assert!(mode != Mode::Fifo, "only its home stores a FIFO queue");
+                let staging = Staging { timestamp, admit, signal, is_unit: mode == Mode::Together };
+                let (tickets, numbered) = topic.stage(messages, staging)?;
+                for ticket in tickets {
+                    if !pending.tickets.contains(&ticket) {
+                        pending.tickets.push(ticket);
+                    }
+                }
+
+                let owner = self.mesh.node_id();
+                let place = |Numbered { sequence, is_repeat }| Place { owner, term: 1, sequence, is_repeat };
+                pending.published.places.extend(numbered.into_iter().map(place));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl PublishKind {
+    const fn mode(self) -> Mode {
+        match self {
+            Self::Batch | Self::Moved => Mode::Together,
+            Self::Numbered | Self::Queue => Mode::Each,
+            Self::FifoQueue => Mode::Fifo,
+        }
+    }
+}
+
+impl Destination {
+    fn name(&self) -> &TopicName {
+        match self {
+            Self::Here(topic) => topic.name(),
+            Self::Home(name) => name,
+        }
+    }
+}
+
+impl<'a> Context<'a> {
+    fn new(timestamp: i64, admit: Admit, pipeline: Option<&'a Pipeline>) -> Self {
+        Self {
+            timestamp,
+            admit,
+            signal: pipeline.map(|it| &it.signal),
+            sequence: pipeline.map(|it| &it.sequence),
+        }
+    }
+}
+
+impl Pipeline {
+    pub fn new(signal: &Arc<Signal>) -> Self {
+        Self { signal: Arc::clone(signal), sequence: Sequence::default(), latest: None }
+    }
+
+    /// Whether a publish that was stored at once could overtake an earlier one.
+    pub fn is_busy(&self) -> bool {
+        self.latest.as_ref().is_some_and(|turn| !turn.is_over())
+    }
+}
+
+impl Pending {
+    /// Wait until the messages are as durable as their topics promise.
+    pub(crate) async fn durable(self, broker: &Broker) -> Result<Published, Refused> {
+        let Self { tickets, forwarded, mut published } = self;
+        for ticket in tickets {
+            broker.settled(ticket).await?;
+            published.note_copies(broker.commits().too_few_copies(ticket));
+        }
+        if let Some((response, _)) = forwarded {
+            let stored = response.await?;
+            published.places.extend(stored.places);
+            published.note_copies(stored.too_few_copies);
+        }
+        Ok(published)
+    }
+}
+
+impl Published {
+    /// The part with the fewest copies counts.
+    fn note_copies(&mut self, too_few: Option<usize>) {
+        self.too_few_copies = self.too_few_copies.into_iter().chain(too_few).min();
+    }
+}

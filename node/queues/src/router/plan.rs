@@ -1,0 +1,168 @@
+//! Decides which topics get which messages of a publish. Nothing is stored yet.
+
+use bruit_broker::{Admit, Broker, Policies, Reached, Refused, TARGETS_MAX, TooWide, millis};
+use bruit_cluster::MeshHandle;
+use bruit_homes::Mode;
+use bruit_wire::{TopicName, human::grouped};
+
+use super::{Destination, Message, PublishKind, Router};
+
+pub(super) struct Plan {
+    /// At most one for each topic.
+    pub(super) parts: Vec<Part>,
+    /// See [`Published::targets`](super::Published::targets).
+    pub(super) targets: Option<usize>,
+}
+
+/// What one topic gets of a publish.
+pub(super) struct Part {
+    pub(super) destination: Destination,
+    pub(super) role: Role,
+    pub(super) mode: Mode,
+    /// Which of the messages, in order.
+    pub(super) indexes: Vec<usize>,
+}
+
+/// Why a topic gets messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    /// The publisher has named it.
+    Own,
+    /// A route leads to it.
+    Target,
+}
+
+/// Whether a topic stores what reaches it. One with channels always does, since their consumers wait for it.
+pub fn stores(broker: &Broker, mesh: &MeshHandle, policies: &Policies, topic: &TopicName) -> bool {
+    policies.stores(topic.as_str())
+        || broker.topic(topic.as_str()).is_some_and(|topic| !topic.channels().is_empty())
+        || !mesh.view().channels(topic.as_str()).is_empty()
+}
+
+impl Router {
+    /// # Errors
+    /// There would be too many copies, or a topic without a home would refuse its part.
+    pub(super) fn plan(
+        &self,
+        own: Destination,
+        kind: PublishKind,
+        messages: &[Message<'_>],
+    ) -> Result<Plan, Refused> {
+        let policies = self.broker.policies();
+        let source = own.name().clone();
+        let reached = self.reach(&policies, &source, messages)?;
+
+        let is_queue = matches!(kind, PublishKind::Queue | PublishKind::FifoQueue);
+        let (stored, dropped) = match kind {
+            _ if is_queue || reached[0].stores => (Vec::from_iter(0..messages.len()), 0),
+            PublishKind::Moved => (unrouted(&reached), 0),
+            _ => (Vec::new(), unrouted(&reached).len()),
+        };
+        let mut parts = Vec::new();
+        if !stored.is_empty() {
+            parts.push(Part { destination: own, role: Role::Own, mode: kind.mode(), indexes: stored });
+        }
+        for it in reached {
+            if it.stores && it.by.is_some() {
+                parts.push(self.copy_to(it.topic, it.messages, messages)?);
+            }
+        }
+        check(&parts, messages, Admit::Client)?;
+
+        self.count_dropped(&source, dropped);
+        let targets = parts.iter().filter(|part| part.role == Role::Target).count();
+        Ok(Plan { parts, targets: policies.is_routed(source.as_str()).then_some(targets) })
+    }
+
+    /// The topics that messages get to, beginning with the `source`.
+    pub(super) fn reach<'a>(
+        &self,
+        policies: &'a Policies,
+        source: &'a TopicName,
+        messages: &[Message<'_>],
+    ) -> Result<Vec<Reached<'a>>, Refused> {
+        let contents = messages.iter().map(|(content, _)| *content);
+        let is_storing = |topic: &TopicName| stores(&self.broker, &self.mesh, policies, topic);
+        policies.route(source, contents, is_storing, self.max_routed).map_err(|too_wide| {
+            let limit = match too_wide {
+                TooWide::Topics => format!("{} topics", grouped(TARGETS_MAX as f64)),
+                TooWide::Bytes => format!("{} MiB", self.max_routed >> 20),
+            };
+            let advice = "publish less at once, or use channels to fan out";
+            Refused::Failed(
+                format!("the routes of {source} would copy this publish to more than {limit}: {advice}")
+                    .into(),
+            )
+        })
+    }
+
+    pub(super) fn copy_to(
+        &self,
+        target: &TopicName,
+        indexes: Vec<usize>,
+        all: &[Message<'_>],
+    ) -> Result<Part, Refused> {
+        let destination = self.destination(target).map_err(|why| in_target(target, why))?;
+        Ok(Part::new(destination, Role::Target, indexes, all))
+    }
+
+    fn count_dropped(&self, source: &TopicName, dropped: usize) {
+        if dropped > 0
+            && let Some(topic) = self.broker.topic(source.as_str())
+            && topic.count_unrouted(dropped as u64)
+        {
+            tracing::warn!(
+                count = topic.stats().unrouted_count,
+                "messages to {source} are dropped: it has store=off, and no route takes them. A route with --otherwise would"
+            );
+        }
+    }
+}
+
+impl Part {
+    fn new(destination: Destination, role: Role, indexes: Vec<usize>, all: &[Message<'_>]) -> Self {
+        debug_assert!(
+            indexes.is_sorted_by(|one, next| one < next),
+            "a topic gets each message once, in order"
+        );
+        let has_one_delay = indexes.windows(2).all(|pair| all[pair[0]].1 == all[pair[1]].1);
+        let mode = if has_one_delay { Mode::Together } else { Mode::Each };
+        Self { destination, role, mode, indexes }
+    }
+
+    pub(super) const fn has_home(&self) -> bool {
+        matches!(self.destination, Destination::Home(_))
+    }
+
+    /// The error for the publisher if the topic refuses this part.
+    pub(super) fn explain(&self, why: Refused) -> Refused {
+        if self.role == Role::Target { in_target(self.destination.name(), why) } else { why }
+    }
+}
+
+/// Whether the topics without a home would take their parts.
+pub(super) fn check(parts: &[Part], messages: &[Message<'_>], admit: Admit) -> Result<(), Refused> {
+    let longest = messages.iter().map(|(_, delay)| millis(*delay)).max().unwrap_or(0);
+    for part in parts {
+        if let Destination::Here(topic) = &part.destination {
+            topic.check_open(admit).and_then(|()| topic.due(longest)).map_err(|why| part.explain(why))?;
+        }
+    }
+    Ok(())
+}
+
+/// The indexes of the messages that no topic but their own would store.
+pub(super) fn unrouted(reached: &[Reached<'_>]) -> Vec<usize> {
+    let mut is_routed = vec![false; reached[0].messages.len()];
+    let copies = reached[1..].iter().filter(|it| it.stores).flat_map(|it| &it.messages);
+    copies.for_each(|index| is_routed[*index] = true);
+    (0..is_routed.len()).filter(|index| !is_routed[*index]).collect()
+}
+
+/// The publisher may never have heard of the topic that refuses.
+fn in_target(target: &TopicName, why: Refused) -> Refused {
+    match why {
+        Refused::Exiting | Refused::Draining => why,
+        why => Refused::Failed(format!("{why}, in the topic {target} to which a route leads").into()),
+    }
+}
