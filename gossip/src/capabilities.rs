@@ -33,6 +33,8 @@ pub enum Capability {
     Search = 11,
     /// It tells which keys have unfinished messages of earlier homes, and holds later messages back during a replay.
     Clearances = 12,
+    /// It never takes a moved dead letter for a repeat under the policy `dedupe`.
+    MovedLetters = 13,
 }
 
 /// A set of capabilities. It may contain some that this version does not know.
@@ -59,7 +61,7 @@ impl Capabilities {
         .with(Capability::Routes)
         .with(Capability::Search);
     /// What this node announces. New capabilities are added here, and not above.
-    pub const OWN: Self = Self::OF_0_3.with(Capability::Clearances);
+    pub const OWN: Self = Self::OF_0_3.with(Capability::Clearances).with(Capability::MovedLetters);
 
     /// What a node without a note can do at least. Its release may write none, or the note is still on its way.
     pub(crate) fn of_release(version: &str) -> Self {

@@ -246,3 +246,36 @@ fn the_copies_of_a_publish_have_to_fit_into_the_memory() {
     let refused = node.http().post("/pub?topic=t", "x".repeat(1_000_000));
     assert!(refused.status == 503 && refused.text().contains("more than 16 MiB"), "{refused:?}");
 }
+
+/// Make dead letters of what a channel has now. Return how many that were.
+fn reject(node: &Node, topic: &str, channel: &str) -> usize {
+    let queue = format!("topic={topic}&channel={channel}");
+    let pulled = node.http().post(&format!("/pull?{queue}&n=100&wait=100ms"), "").json();
+    let messages = pulled["messages"].as_array().expect("a list");
+    for receipt in messages.iter().filter_map(|it| it["receipt"].as_str()) {
+        node.http().post_ok(&format!("/nack?{queue}&receipt={receipt}&dead=true&error=no%0Astock"), "");
+    }
+    messages.len()
+}
+
+#[test]
+fn dedupe_drops_neither_moved_letters_nor_messages_with_an_empty_key() {
+    let node = Node::start();
+    said(&node, &["policy", "set", "orders*", "dedupe=5m by json:/id"]);
+    said(&node, &["policy", "set", "orders.homed", "home=one"]);
+    said(&node, &["policy", "set", "orders/*", "dead-to=orders.failed"]);
+    route(&node, &["add", "orders.failed", "orders.homed"]);
+    for channel in ["mail", "billing"] {
+        said(&node, &["channel", "create", "orders", channel]);
+    }
+
+    node.client().publish_all("orders", &[r#"{"id":1}"#; 2]);
+    for channel in ["mail", "billing"] {
+        wait::until("it has failed", || reject(&node, "orders", channel) == 1);
+    }
+    for topic in ["orders.homed", "orders.failed"] {
+        wait::until("both letters have arrived", || bodies(&node, topic).len() == 2);
+        node.client().publish_all(topic, &[r#"{"id":""}"#; 3]);
+        assert_eq!(bodies(&node, topic).len(), 5);
+    }
+}

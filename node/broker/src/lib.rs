@@ -44,8 +44,8 @@ pub use bruit_consumer::{
 };
 pub use bruit_journal::{admission::Refused, numbering::Numbering, ranges::RangeSet};
 pub use bruit_policy::{
-    AND, ARRANGEMENTS, Backoff, Clearance, Conditions, DEAD_TO, Dedupe, ERRORS, EVENTS, Gate, Gates, HOME,
-    KEYS, Keep, LEASE_MAX, MESSAGE_OVERHEAD, Order, Policies, Policy, Rate, Reached, Route, SQS_DEDUPE,
+    AND, ARRANGEMENTS, Backoff, Clearance, Conditions, DEAD_ID, DEAD_TO, Dedupe, ERRORS, EVENTS, Gate, Gates,
+    HOME, KEYS, Keep, LEASE_MAX, MESSAGE_OVERHEAD, Order, Policies, Policy, Rate, Reached, Route, SQS_DEDUPE,
     SQS_HOME, STORE, TARGETS_MAX, Throttle, TooWide, When, glob_for, is_route, is_source, json_at,
     named_topic, span,
     standing::{SlowStamps, Standing},

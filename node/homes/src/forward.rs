@@ -364,9 +364,7 @@ impl Line {
         let dedupe = node.broker.policies().dedupe(self.topic.as_str());
         let is_recognised = |frame: &[u8]| {
             let all = dedupe.as_ref().zip(batch::messages(frame));
-            all.is_some_and(|(dedupe, all)| {
-                all.iter().all(|(content, _)| dedupe.key.read(*content).is_some())
-            })
+            all.is_some_and(|(dedupe, all)| all.iter().all(|(content, _)| dedupe.key_of(*content).is_some()))
         };
         let mut jobs = self.jobs.lock();
         while let Some(job) = jobs.sent.pop_back() {

@@ -103,7 +103,7 @@ impl Inherited {
 }
 
 fn hash(dedupe: &Dedupe, content: Content<'_>) -> Option<KeyHash> {
-    digest(&SHA256, &dedupe.key.read(content)?).as_ref().first_chunk().copied()
+    digest(&SHA256, &dedupe.key_of(content)?).as_ref().first_chunk().copied()
 }
 
 /// The nodes that answer for their own messages. For all others, their replicas do.

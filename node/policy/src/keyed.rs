@@ -1,12 +1,12 @@
 //! Policies that look at the keys of messages. Pure.
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use bruit_journal::matches;
 use bruit_wire::nsq::Content;
 use siphasher::sip::SipHasher13;
 
-use super::{Policies, Policy, TIME_MAX, Value, key::Key, span};
+use super::{DEAD_ID, Policies, Policy, TIME_MAX, Value, key::Key, span};
 
 /// Which messages a channel wants.
 #[derive(Debug, PartialEq, Eq)]
@@ -95,6 +95,13 @@ impl Dedupe {
     /// A key whose age comes from a timestamp ends so many ms early. Clocks differ by that much before a node notices, and a key
     /// that lasts too long loses a message.
     pub const CLOCK_TOLERANCE: u64 = 2_000;
+
+    /// The key by which a message may repeat another. Dropping it is final, so there is none in doubt: an empty key is what an
+    /// unset variable sends, and a moved dead letter shares its key with its original and with other channels' letters.
+    pub fn key_of<'a>(&self, content: impl Into<Content<'a>>) -> Option<Cow<'a, [u8]>> {
+        let content = content.into();
+        self.key.read(content).filter(|key| !key.is_empty() && content.headers.get(DEAD_ID).is_none())
+    }
 
     /// Parse `5m by KEY`. The key has to be named: two equal bodies may both be meant.
     pub fn parse(value: &str) -> Option<Self> {

@@ -37,7 +37,7 @@ pub use self::{
     keyed::{Dedupe, Only, Order},
     retries::{Backoff, LEASE_MAX},
     routes::{
-        AND, DEAD_TO, MESSAGE_OVERHEAD, Reached, Route, STORE, TARGETS_MAX, TooWide, When, is_route,
+        AND, DEAD_ID, DEAD_TO, MESSAGE_OVERHEAD, Reached, Route, STORE, TARGETS_MAX, TooWide, When, is_route,
         is_source,
     },
     sort::{ARRANGEMENTS, Sort},

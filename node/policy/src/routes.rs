@@ -32,6 +32,8 @@ const OWN_TOPICS: &str = "bruit.";
 /// The keys of the two policies.
 pub const STORE: &str = "store";
 pub const DEAD_TO: &str = "dead-to";
+/// The header of a moved dead letter that has its id from before the move.
+pub const DEAD_ID: &str = "bruit.dead-id";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Route {

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use bruit_broker::{DEAD_TO, Gate, Policies, dead_letter_channel};
+use bruit_broker::{DEAD_ID, DEAD_TO, Gate, Policies, dead_letter_channel};
 use bruit_env::{BoxFut, LogThrottle};
 use bruit_pull::{Leased, Outcome, Pull, PullError, Queue, Via};
 use bruit_wire::nsq::{Content, HeaderBlock, Headers, MessageView};
@@ -25,7 +25,6 @@ const RETRY: u64 = 5000;
 
 /// The headers that say in which channel a message has died, which id it had there, and how often it was moved.
 const DEAD_FROM: &str = "bruit.dead-from";
-const DEAD_ID: &str = "bruit.dead-id";
 const DEAD_MOVES: &str = "bruit.dead-moves";
 /// A message that was moved so often goes round in a ring, and stays a dead letter. It is not looked at again for an hour.
 const MOVES_MAX: u32 = 10;
@@ -195,6 +194,7 @@ impl Destination for DeadTo {
                     .map(|(block, body)| (Content { headers: block.headers(), body }, Duration::ZERO)),
             );
             if !messages.is_empty() {
+                self.0.router.check_homes_keep_letters(&target, &messages).map_err(|why| why.to_string())?;
                 let published =
                     self.0.publisher().await.publish(&target, PublishKind::Moved, messages.iter().copied());
                 published.await.map_err(|why| why.to_string())?;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use bruit_broker::{Gate, Policies};
+use bruit_broker::{DEAD_ID, Gate, Policies};
 use bruit_env::BoxFut;
 use bruit_pull::{Leased, Outcome, Queue};
 use bruit_queues::Destination;
@@ -73,15 +73,21 @@ pub(crate) async fn carry(
     target: &QueueName,
     marks: impl Fn(&MessageView<'_>, &str) -> Vec<(&'static str, String)>,
 ) -> Result<()> {
+    // A user's `dedupe`, there or behind a route, would take the message for a repeat of its original.
+    let policies = api.node().broker.policies();
+    let topic = target.queue.topic.as_str();
+    let meets_dedupe = policies.is_routed(topic) || (!target.is_fifo() && policies.dedupe(topic).is_some());
+
     let outgoing = |Leased { frame, receipt }: &Leased| {
         let (message, id) = (MessageView::parse_frame(frame)?, stored_id(from.topic.as_str(), receipt));
         let mut added = marks(&message, &id);
         // With its own id, a message that returns within five minutes would count as a repeat.
         added.extend(target.is_fifo().then(|| (DEDUPE, format!("{} {}", from.channel, &*id))));
+        added.extend(meets_dedupe.then(|| (DEAD_ID, receipt.owners_id().to_string())));
 
         let mut block = HeaderBlock::default();
         let is_replaced = |name: &str| {
-            [SOURCE, FIRST_ID, FIRST_SENT, RECEIVES, DEDUPE, Gate::HEADER, Gate::TERM, Gate::AHEAD]
+            [SOURCE, FIRST_ID, FIRST_SENT, RECEIVES, DEDUPE, DEAD_ID, Gate::HEADER, Gate::TERM, Gate::AHEAD]
                 .iter()
                 .any(|own| own.eq_ignore_ascii_case(name))
         };

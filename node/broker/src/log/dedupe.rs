@@ -59,7 +59,7 @@ impl DedupeWindow {
 
     /// The hash of a message's key; `None` if it has no key, and repeats nothing.
     pub(crate) fn hash<'a>(&self, content: impl Into<Content<'a>>) -> Option<u128> {
-        let key = self.policy.key.read(content)?;
+        let key = self.policy.key_of(content)?;
         Some(SipHasher13::new_with_key(&self.secret).hash(&key).as_u128())
     }
 
