@@ -279,3 +279,31 @@ fn dedupe_drops_neither_moved_letters_nor_messages_with_an_empty_key() {
         assert_eq!(bodies(&node, topic).len(), 5);
     }
 }
+
+#[test]
+fn a_message_that_fails_in_two_channels_of_a_ring_does_not_multiply_and_keeps_its_error() {
+    let mesh = Mesh::start(2);
+    let channels = ["one", "two"];
+    for channel in channels {
+        said(&mesh[0], &["channel", "create", "audit", channel]);
+    }
+    route(&mesh[0], &["add", "shop.*", "audit"]);
+    let warning = asked(&mesh[0], &["policy", "set", "audit/*", "dead-to=shop.failed"]).stderr;
+    assert!(warning.contains("a ring (shop.failed -> audit -> shop.failed)"), "{warning}");
+
+    // Each of the two letters is moved ten times, and both channels get it each time.
+    mesh[0].client().publish("shop.eu", "bad");
+    let mut failures = 0;
+    while failures < 2 + 2 * 10 * 2 {
+        let before = failures;
+        wait::until("it comes again", || {
+            failures += channels.iter().map(|channel| reject(&mesh[1], "audit", channel)).sum::<usize>();
+            failures > before
+        });
+    }
+    for channel in channels {
+        mesh[0].wait_for("audit", &format!("{channel}.dead"), "deferred_count", 11);
+    }
+    let moved = stored(&mesh[0], "shop.failed");
+    assert_eq!((moved.len(), &moved[19]["headers"]["bruit.dead-error"]), (20, &json!("no stock")));
+}

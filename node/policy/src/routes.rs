@@ -11,6 +11,7 @@
 //! The end of a key only tells routes between the same two topics apart. [`table`] finds the routes that a message takes.
 
 mod globs;
+mod paths;
 mod table;
 
 use std::fmt;

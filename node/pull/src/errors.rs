@@ -38,12 +38,19 @@ pub struct Failure {
 pub struct ErrorLog {
     broker: Arc<Broker>,
     unwritten: Mutex<VecDeque<Vec<u8>>>,
+    /// Those that were taken from there, until they are on disk.
+    writing: Mutex<Arc<[Vec<u8>]>>,
     recorded: Notify,
 }
 
 impl ErrorLog {
     pub(crate) fn new(broker: &Arc<Broker>) -> Arc<Self> {
-        Arc::new(Self { broker: Arc::clone(broker), unwritten: Mutex::default(), recorded: Notify::new() })
+        Arc::new(Self {
+            broker: Arc::clone(broker),
+            unwritten: Mutex::default(),
+            writing: Mutex::default(),
+            recorded: Notify::new(),
+        })
     }
 
     /// Record why a delivery has failed, if that makes a dead letter: the worker `rejects` the message, or had its last attempt.
@@ -75,11 +82,17 @@ impl ErrorLog {
         }
         loop {
             self.recorded.notified().await;
-            let entries = Vec::from(std::mem::take(&mut *self.unwritten.lock()));
+            let entries = {
+                let mut unwritten = self.unwritten.lock();
+                let mut writing = self.writing.lock();
+                *writing = std::mem::take(&mut *unwritten).into_iter().collect();
+                Arc::clone(&writing)
+            };
             while let Err(refused) = self.write(&entries).await {
                 tracing::debug!("cannot write the errors of dead letters yet: {refused}");
                 sleep(RETRY).await;
             }
+            *self.writing.lock() = Arc::default();
         }
     }
 
@@ -99,13 +112,20 @@ impl ErrorLog {
         topic.publish_events(entries).await
     }
 
-    /// Call `visit` with the failures in a channel that this node has recorded, or serves for an absent one.
+    /// Call `visit` with the failures in a channel that this node has recorded, or serves for an absent one. The latest may
+    /// come twice.
     ///
     /// # Errors
     /// The disk cannot be read.
     pub async fn read(&self, queue: &Queue, mut visit: impl FnMut(Failure)) -> io::Result<()> {
         // Names need no escaping, so other channels' entries are skipped without being parsed.
         let start = format!(r#"{{"topic":"{}","channel":"{}","#, queue.topic, queue.channel);
+        let parse =
+            |entry: &[u8]| entry.starts_with(start.as_bytes()).then(|| serde_json::from_slice(entry).ok())?;
+
+        // Entries move from one place to the next in this order, so none slips through.
+        let mut latest = Vec::from_iter(self.unwritten.lock().iter().filter_map(|entry| parse(entry)));
+        latest.extend(self.writing.lock().iter().filter_map(|entry| parse(entry)));
         for topic in self.broker.topics_named(ERRORS) {
             let mut next = 0;
             loop {
@@ -114,11 +134,11 @@ impl ErrorLog {
                     break;
                 }
                 let messages = page.messages.iter().filter_map(|(_, frame)| MessageView::parse_frame(frame));
-                let wanted = messages.filter(|message| message.body.starts_with(start.as_bytes()));
-                wanted.filter_map(|message| serde_json::from_slice(message.body).ok()).for_each(&mut visit);
+                messages.filter_map(|message| parse(message.body)).for_each(&mut visit);
                 next = page.next;
             }
         }
+        latest.into_iter().for_each(visit);
         Ok(())
     }
 }

@@ -15,8 +15,10 @@ mod audit;
 mod change;
 mod count;
 mod create;
+mod dead_to;
 mod error;
 mod exists;
+mod last_errors;
 mod moving;
 mod policies;
 mod publish;
@@ -37,9 +39,11 @@ pub use self::{
     change::{Action, Affected, Asker, Report},
     count::Counts,
     create::{establish_pulled, subscribing},
+    dead_to::DeadTo,
     error::Error,
     exists::Existence,
-    moving::{DeadTo, Destination, MOVED_MAX},
+    last_errors::LastErrors,
+    moving::{Destination, MOVED_MAX},
     policies::PolicyChange,
     publish::Publisher,
     queues::Queues,

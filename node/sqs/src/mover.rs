@@ -7,7 +7,7 @@ use bruit_broker::{DEAD_ID, Gate, Policies};
 use bruit_env::BoxFut;
 use bruit_pull::{Leased, Outcome, Queue};
 use bruit_queues::Destination;
-use bruit_wire::nsq::{HeaderBlock, MessageView};
+use bruit_wire::nsq::MessageView;
 
 use crate::{
     api::Api,
@@ -85,17 +85,12 @@ pub(crate) async fn carry(
         added.extend(target.is_fifo().then(|| (DEDUPE, format!("{} {}", from.channel, &*id))));
         added.extend(meets_dedupe.then(|| (DEAD_ID, receipt.owners_id().to_string())));
 
-        let mut block = HeaderBlock::default();
         let is_replaced = |name: &str| {
             [SOURCE, FIRST_ID, FIRST_SENT, RECEIVES, DEDUPE, DEAD_ID, Gate::HEADER, Gate::TERM, Gate::AHEAD]
                 .iter()
                 .any(|own| own.eq_ignore_ascii_case(name))
         };
-        message
-            .headers
-            .iter()
-            .filter(|(name, _)| !is_replaced(name))
-            .for_each(|(name, value)| block.add_unchecked(name, value));
+        let mut block = message.headers.without(is_replaced);
         added.iter().for_each(|(name, value)| block.add_unchecked(name, value.as_bytes()));
         Some(Outgoing {
             header_block: block.headers().as_bytes().to_vec(),

@@ -97,12 +97,16 @@ impl<'a> Headers<'a> {
     pub fn without_vouched(self) -> Option<HeaderBlock> {
         let is_vouched = |name: &str| VOUCHED.iter().any(|it| it.eq_ignore_ascii_case(name));
         self.iter().find(|(name, _)| is_vouched(name))?;
+        Some(self.without(is_vouched))
+    }
 
+    /// A copy of these headers, without those of some names.
+    pub fn without(self, is_left_out: impl Fn(&str) -> bool) -> HeaderBlock {
         let mut block = HeaderBlock::default();
         self.iter()
-            .filter(|(name, _)| !is_vouched(name))
+            .filter(|(name, _)| !is_left_out(name))
             .for_each(|(name, value)| block.add_unchecked(name, value));
-        Some(block)
+        block
     }
 
     /// Whether there is no header.

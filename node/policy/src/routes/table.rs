@@ -80,6 +80,13 @@ impl Table {
         self.junctions(topic).next().is_some()
     }
 
+    /// The routes that lead away from a topic.
+    pub(super) fn leaving<'a, 't>(&'a self, topic: &'t str) -> impl Iterator<Item = &'a Route> + use<'a, 't> {
+        self.junctions(topic).flat_map(|it| {
+            it.always.iter().chain(&it.otherwise).chain(it.conditional.iter().map(|(route, _)| route))
+        })
+    }
+
     fn junctions<'a, 't>(&'a self, topic: &'t str) -> impl Iterator<Item = &'a Junction> + use<'a, 't> {
         let general =
             self.general.candidates(topic.as_bytes()).filter(move |it| is_source(&it.source, topic));

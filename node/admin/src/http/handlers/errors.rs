@@ -9,7 +9,7 @@ use std::{
 };
 
 use bruit_broker::{ERRORS, dead_letter_channel, source_channel};
-use bruit_cluster::ask::{Answers, Missing, Question, SCAN, Who};
+use bruit_cluster::ask::{Answers, Missing, SCAN, Who};
 use bruit_gossip::NodeId;
 use bruit_http::reply::{self, Answer, ApiError};
 use bruit_pull::{Failure, Queue};
@@ -70,27 +70,27 @@ pub(crate) async fn errors(call: Call) -> Answer {
 
 /// The texts of some dead letters, given by id and time of death. A node that does not answer costs only its texts.
 pub(super) async fn texts_of(state: &HttpState, dead: &Queue, deaths: &[(&str, u64)]) -> Vec<Option<String>> {
-    let ids = Vec::from_iter(deaths.iter().map(|(id, _)| *id)).join(",");
-    let query = format!("topic={}&channel={}&id={ids}", dead.topic, dead.channel);
-    let question = Question { method: "GET", path: "/messages/errors", query: &query, timeout: SCAN };
     let view = state.mesh.view();
     // Only nodes that have recorded a text have the topic, or serve it.
     let has_texts = state.broker.topic(ERRORS).is_some() || view.knows(ERRORS);
-    if !has_texts {
-        return vec![None; deaths.len()];
-    }
-    let others = state.mesh.ask::<Part>(Who::All, question).await.nodes.into_iter().map(|node| node.value);
-    let texts = latest(others.chain(part(state, dead, Some(&ids)).await.ok()));
+    let Some(source) = source_of(state, dead).filter(|_| has_texts) else { return vec![None; deaths.len()] };
+    let ids = Vec::from_iter(deaths.iter().map(|(id, _)| (*id).to_owned()));
+    let texts = state.front.queues.last_errors(&source, &ids, Who::All, SCAN).await;
     let text =
         |(id, died_ms): &(&str, u64)| texts.get(*id).filter(|(at, _)| at.abs_diff(*died_ms) <= NEAR_MS);
     deaths.iter().map(|death| text(death).map(|(_, text)| text.clone())).collect()
 }
 
+/// The channel whose dead letters are in `dead`.
+fn source_of(state: &HttpState, dead: &Queue) -> Option<Queue> {
+    let channels = state.mesh.view().channels(dead.topic.as_str());
+    let channel = ChannelName::new(source_channel(&dead.channel, &channels)?).ok()?;
+    Some(Queue { topic: dead.topic.clone(), channel })
+}
+
 /// What this node knows of a dead-letter channel: the whole texts of some `ids`, or else all first lines and all dead letters.
 async fn part(state: &HttpState, dead: &Queue, ids: Option<&str>) -> Result<Part, ApiError> {
-    let channels = state.mesh.view().channels(dead.topic.as_str());
-    let source = source_channel(&dead.channel, &channels).and_then(|name| ChannelName::new(name).ok());
-    let Some(channel) = source else {
+    let Some(source) = source_of(state, dead) else {
         let example = dead_letter_channel(&dead.topic, &dead.channel)
             .map_or("billing.dead".into(), |it| it.to_string());
         return Err(ApiError::invalid(format!("name a channel of dead letters, such as channel={example}")));
@@ -111,7 +111,6 @@ async fn part(state: &HttpState, dead: &Queue, ids: Option<&str>) -> Result<Part
             bytes -= kept.pop_front().map_or(0, |oldest| oldest.error.len());
         }
     };
-    let source = Queue { topic: dead.topic.clone(), channel };
     let read = state.pulls.errors.read(&source, keep).await;
     read.map_err(|error| ApiError::internal().because(format!("cannot read the errors: {error}")))?;
     kept.make_contiguous().sort_by_key(|failure| failure.at_ms);

@@ -345,15 +345,37 @@ pub(super) async fn apply(call: &Call, (pattern, key): (&str, &str), value: Opti
     let PolicyChange { is_saved, missing } =
         call.queues().set_policy(pattern, key, value, is_forced, &call.author()).await?;
 
-    let warning = if is_saved { "" } else { UNSAVED };
+    let policy = value.map(|value| Policy {
+        pattern: pattern.to_owned(),
+        key: key.to_owned(),
+        value: value.to_owned(),
+    });
+    let mut warning = policy.and_then(|policy| ring_warning(call, &policy)).unwrap_or_default();
+    if !is_saved {
+        warning.push_str(UNSAVED);
+    }
     Ok(match reply::late_nodes(&missing) {
-        None if is_saved => reply::empty(),
+        None if warning.is_empty() => reply::empty(),
         None => reply::text(warning),
         Some(_) if call.query.is("format", "json") => {
             reply::json(&json!({ "missing": missing, "message": warning }))
         }
         Some(late) => reply::text(format!("{warning}{late}\n")),
     })
+}
+
+/// The warning for a route or `dead-to` that closes a ring. A retry topic is one, so that is not refused.
+fn ring_warning(call: &Call, policy: &Policy) -> Option<String> {
+    let ring = call.state.broker.policies().ring_of(policy)?;
+    // Where another team's topic leads is that team's business.
+    let team = call.team();
+    let is_shown = |topic: &str| team.as_ref().is_none_or(|team| team.manages_part_of(topic));
+    let names =
+        ring.iter().chain(ring.first()).map(|it| if is_shown(it.as_str()) { it.as_str() } else { "..." });
+    Some(format!(
+        "this closes a ring ({}): all channels on it get a message that keeps failing again, until it has been moved ten times. ",
+        Vec::from_iter(names).join(" -> ")
+    ))
 }
 
 /// The part of a pattern that is about topics.
