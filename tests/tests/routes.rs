@@ -307,3 +307,27 @@ fn a_message_that_fails_in_two_channels_of_a_ring_does_not_multiply_and_keeps_it
     let moved = stored(&mesh[0], "shop.failed");
     assert_eq!((moved.len(), &moved[19]["headers"]["bruit.dead-error"]), (20, &json!("no stock")));
 }
+
+#[test]
+fn an_import_that_moves_messages_to_another_route_drops_none() {
+    let node = Node::start();
+    let import = |a: &str, b: &str| {
+        let file = format!(
+            "[policies.t]\nstore = 'off'\n'route:a' = 'only body = {a}'\n'route:b' = 'only body = {b}'"
+        );
+        let address = node.http_address().to_string();
+        assert_eq!(bruit_with(&["import", "-", "--node", &address], &[], file.as_bytes()).code, Some(0));
+    };
+    import("x", "y");
+    std::thread::scope(|scope| {
+        let imports =
+            scope.spawn(|| [("y", "x"), ("x", "y")].repeat(3).into_iter().for_each(|(a, b)| import(a, b)));
+        let mut publisher = node.client();
+        publisher.publish("t", "x");
+        while !imports.is_finished() {
+            publisher.publish_all("t", &["x", "y"]);
+        }
+    });
+    assert_eq!(node.topic_stats("t").expect("it exists")["unrouted_count"].as_u64().unwrap_or(0), 0);
+    assert_eq!(node.http().get("/routes").json()["routes"].as_array().map(Vec::len), Some(2));
+}

@@ -1,5 +1,7 @@
 //! `bruit export` and `bruit import`: the topics, channels, pauses and policies of a mesh as a file.
 
+mod route_order;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
@@ -144,7 +146,7 @@ async fn change(http: &Http, mut wanted: Definitions, args: &ImportArgs) -> anyh
     wanted.understand(&now).with_context(|| format!("{} cannot be imported", args.file.display()))?;
     // A file that does not mention the events must not prune them.
     now.topics.retain(|name, _| name != bruit_broker::EVENTS || wanted.topics.contains_key(name));
-    let steps = steps(&now, &wanted, args.prune);
+    let steps = route_order::without_gaps(steps(&now, &wanted, args.prune), &now, &wanted);
     if steps.is_empty() {
         table::print("the mesh has all of it already\n")?;
         return Ok(ExitCode::SUCCESS);
@@ -159,7 +161,8 @@ async fn change(http: &Http, mut wanted: Definitions, args: &ImportArgs) -> anyh
     let unread = queues.unread();
     let loss = (!unread.is_empty()).then(|| unread.list("unread message"));
     if args.careful.dry_run {
-        let steps = steps.iter().map(|step| format!("would {}\n", step.says()));
+        let steps =
+            steps.iter().filter(|step| !step.is_bridge()).map(|step| format!("would {}\n", step.says()));
         let loss = loss.map(|loss| format!("{loss} would be lost\n"));
         table::print(&steps.chain(loss).collect::<String>())?;
         return Ok(queues.exit_code());
@@ -177,7 +180,9 @@ async fn change(http: &Http, mut wanted: Definitions, args: &ImportArgs) -> anyh
             policy::confirm(http, (pattern, key, value.as_deref()), step.force(), args.careful).await?;
         }
         step.take(http).await?;
-        table::print(&format!("{}\n", step.says()))?;
+        if !step.is_bridge() {
+            table::print(&format!("{}\n", step.says()))?;
+        }
     }
     Ok(queues.exit_code())
 }
@@ -186,7 +191,8 @@ async fn change(http: &Http, mut wanted: Definitions, args: &ImportArgs) -> anyh
 fn deletions(steps: &[Step]) -> Option<String> {
     let removes =
         |step: &&Step| matches!(step, Step::Policy { value: None, .. } | Step::Queue { verb: "delete", .. });
-    let removed: Vec<String> = steps.iter().filter(removes).map(Step::says).collect();
+    let removed: Vec<String> =
+        steps.iter().filter(removes).filter(|step| !step.is_bridge()).map(Step::says).collect();
     let more = removed.len().saturating_sub(NAMED_MAX);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     let named = removed.iter().take(NAMED_MAX).cloned().collect::<Vec<_>>().join(", ");
