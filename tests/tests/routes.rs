@@ -331,3 +331,30 @@ fn an_import_that_moves_messages_to_another_route_drops_none() {
     assert_eq!(node.topic_stats("t").expect("it exists")["unrouted_count"].as_u64().unwrap_or(0), 0);
     assert_eq!(node.http().get("/routes").json()["routes"].as_array().map(Vec::len), Some(2));
 }
+
+#[test]
+fn cancel_takes_the_routed_copies_and_nothing_else_in_their_topics() {
+    let mesh = Mesh::start(2);
+    said(&mesh[0], &["policy", "set", "mail", "home=one"]);
+    for topic in ["reminders", "outbox", "mail"] {
+        said(&mesh[0], &["channel", "create", topic, "c"]);
+    }
+    route(&mesh[0], &["add", "reminders", "outbox"]);
+    route(&mesh[0], &["add", "outbox", "mail"]);
+    let schedule =
+        |topic, body| mesh[0].http().post(&format!("/publish?topic={topic}&delay=1h"), body).json();
+    let first = schedule("reminders", "a");
+    for (topic, body) in [("reminders", "a"), ("reminders", "b"), ("outbox", "b")] {
+        schedule(topic, body);
+    }
+
+    for selection in [["--id", first["id"].as_str().expect("an id")], ["--only", "body = b"], ["--to", "now"]]
+    {
+        let report = said(&mesh[1], &[&["cancel", "reminders", "--yes"], &selection[..]].concat());
+        assert_eq!(report, "cancelled 1 message of reminders and routed copies (1 in mail, 1 in outbox)\n");
+    }
+    for topic in ["outbox", "mail"] {
+        let left = mesh[1].http().get(&format!("/messages?topic={topic}&channel=c&state=deferred")).json();
+        assert_eq!(left["messages"].as_array().map(Vec::len), Some(1), "{left}");
+    }
+}

@@ -47,7 +47,7 @@ pub use self::{
     policies::PolicyChange,
     publish::Publisher,
     queues::Queues,
-    router::{Message, Pending, Pipeline, PublishKind, Published, Router, stores},
+    router::{Message, ORIGIN, Pending, Pipeline, PublishKind, Published, Router, stores},
     sqs_id::SqsId,
     sqs_name::topic_of_sqs,
     sums::Sums,

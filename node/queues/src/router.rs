@@ -18,6 +18,7 @@
 //!   half way, and so can one of several homes that fills up just after it was asked.
 //! - The publishes of one [`Pipeline`] reach each topic in the order in which they came.
 
+mod marks;
 mod plan;
 mod steps;
 
@@ -35,7 +36,7 @@ use self::{
     steps::Turn,
 };
 
-pub use self::plan::stores;
+pub use self::{marks::ORIGIN, plan::stores};
 
 /// A message with its delay.
 pub type Message<'a> = (Content<'a>, Duration);
@@ -169,6 +170,10 @@ impl Router {
         timestamp: i64,
         pipeline: Option<&mut Pipeline>,
     ) -> Result<Pending, Refused> {
+        let origins = self.mark_origins(own.name(), messages);
+        let marked = origins.as_ref().map(|origins| origins.on(messages));
+        let messages = marked.as_deref().unwrap_or(messages);
+
         let plan = self.plan(own, kind, messages)?;
         let mut pending = Pending::default();
         pending.published.targets = plan.targets;

@@ -144,8 +144,9 @@ pub(crate) fn stored(Content { headers, body }: Content<'_>) -> (Cow<'_, str>, V
         Some(body) => (Cow::Borrowed(body), Vec::new()),
         None => (BASE64.encode(body).into(), vec![ENCODED]),
     };
-    for (name, value) in
-        headers.iter().filter(|(name, _)| is_name(name) && ![Gate::TERM, Gate::AHEAD].contains(name))
+    for (name, value) in headers
+        .iter()
+        .filter(|(name, _)| is_name(name) && ![Gate::TERM, Gate::AHEAD, bruit_queues::ORIGIN].contains(name))
     {
         if attributes.len() == ATTRIBUTES_MAX || attributes.iter().any(|earlier| earlier.name == name) {
             continue;

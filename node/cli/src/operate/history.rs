@@ -354,9 +354,10 @@ pub(crate) async fn cancel(args: &CancelArgs) -> anyhow::Result<ExitCode> {
     );
     let target = format!("/messages/cancel?{}", topic.query());
     let mut outcome = send(&http, &topic, &target, &selection, true).await?;
-    let is_any = outcome.0.messages() > 0;
+    let is_any = outcome.0.messages() + outcome.1.routed.values().sum::<u64>() > 0;
     if is_any && !args.dry_run {
-        consent::obtain(&format!("{} will be cancelled", summary(&outcome.0, &topic, &selection)), args.yes)?;
+        let what = summary(&outcome.0, &topic, &selection) + &outcome.1.copies();
+        consent::obtain(&format!("{what} will be cancelled"), args.yes)?;
         outcome = send(&http, &topic, &target, &selection, false).await?;
     }
 
@@ -434,7 +435,7 @@ async fn send(
         // finds out how far all of them get, and the request ends there.
         let trial = if rest.needs_content() { Some(post(&rest, true).await?) } else { None };
         let end = trial.as_ref().and_then(|trial| trial.next_ms).filter(|end| Some(*end) > rest.from_ms);
-        let Outcome { report, deferred, unreached, next_ms, gone, .. } =
+        let Outcome { report, deferred, unreached, routed, next_ms, gone, .. } =
             match trial.filter(|_| is_dry && end.is_none()) {
                 Some(trial) => trial,
                 None => post(&Selection { to_ms: end.or(rest.to_ms), ..rest.clone() }, is_dry).await?,
@@ -442,6 +443,7 @@ async fn send(
         whole.done.extend(report.done);
         search.deferred += deferred;
         search.unreached += unreached;
+        routed.into_iter().for_each(|(topic, count)| *search.routed.entry(topic).or_default() += count);
         if !search.goes_on(&mut rest, Part { missing: report.missing, next_ms: next_ms.or(end), gone }) {
             return Ok((whole, search));
         }
@@ -454,7 +456,7 @@ fn report(
     done: &str,
     selection: &Selection,
 ) -> anyhow::Result<ExitCode> {
-    let mut sentence = format!("{done} {}", summary(report, channel, selection));
+    let mut sentence = format!("{done} {}{}", summary(report, channel, selection), search.copies());
     sentence.extend(search.gaps().map(|gap| format!("; {gap}")));
     table::print(&format!("{sentence}\n"))?;
     Ok(search.end(channel))

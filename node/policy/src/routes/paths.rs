@@ -8,6 +8,17 @@ use super::{DEAD_TO, Route, is_source};
 use crate::{Policies, Policy, Value};
 
 impl Policies {
+    /// The other topics to which routes lead from one, also by way of others.
+    pub fn downstream_of<'a>(&'a self, source: &'a TopicName) -> BTreeSet<&'a TopicName> {
+        let mut reached = BTreeSet::new();
+        let mut to_leave = vec![source];
+        while let Some(here) = to_leave.pop() {
+            let targets = self.index.routes.leaving(here.as_str()).map(|route| &route.target);
+            to_leave.extend(targets.filter(|target| *target != source && reached.insert(*target)));
+        }
+        reached
+    }
+
     /// The topics of a ring with a `dead-to` in it, if this route or `dead-to` is part of one. Rings of routes alone are harmless.
     pub fn ring_of(&self, policy: &Policy) -> Option<Vec<TopicName>> {
         let is_move = policy.key == DEAD_TO;

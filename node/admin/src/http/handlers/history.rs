@@ -1,6 +1,8 @@
 //! Peeking at, skipping and redelivering messages selected by time, id or content, on every node that has the queue.
 
-use std::sync::Arc;
+mod routed;
+
+use std::{collections::BTreeMap, sync::Arc};
 
 use bruit_access::http_client::escaped;
 use bruit_broker::{Cause, Channel, MessageState, Picked, Policies, Selector, Topic};
@@ -111,6 +113,9 @@ pub struct Outcome {
     /// Scheduled messages that could not be cancelled, because no channel has received them yet.
     #[serde(default)]
     pub unreached: u64,
+    /// The cancelled copies in each topic to which routes lead.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub routed: BTreeMap<String, u64>,
     /// Whether the messages were only counted.
     #[serde(default)]
     dry: bool,
@@ -127,6 +132,25 @@ pub(crate) async fn peek(call: Call) -> Answer {
     let count = call.query.number("n").unwrap_or(SHOWN).min(MESSAGES_MAX);
     let state = call.query.text("state").as_deref().map(state_of).transpose().map_err(ApiError::invalid)?;
     let wanted = Wanted::parse(call, Verb::Peek)?;
+    let mine = peek_here(&wanted, state, count).await?;
+    let Answers { nodes, missing } = wanted.ask(mine).await?;
+    let mut all = Messages { missing, period: wanted.period, ..Messages::default() };
+    nodes.into_iter().for_each(|node| all.add(node.value, count));
+    // Nothing that a node has not looked at could be among the first.
+    let last_ms = all.last_ms(count);
+    all.next_ms = all.next_ms.filter(|next| last_ms.is_none_or(|last| *next <= last));
+    if let Some(channel) = wanted.channel.filter(|_| !wanted.call.is_from_peer()) {
+        explain(&wanted.call, &bruit_pull::Queue { topic: wanted.topic, channel }, &mut all.messages).await;
+    }
+    Ok(reply::json(&all))
+}
+
+/// This node's part. `None` if it does not have the queue.
+async fn peek_here(
+    wanted: &Wanted,
+    state: Option<MessageState>,
+    count: usize,
+) -> Result<Option<Messages>, ApiError> {
     let queues = oldest_first(wanted.local_queues(Verb::Peek)?).await;
     let mut mine = (!queues.is_empty()).then(Messages::default);
     for (first_ms, (topic, channel)) in queues {
@@ -147,17 +171,7 @@ pub(crate) async fn peek(call: Call) -> Answer {
         let messages = seen.iter().filter_map(Message::with_state).map(|message| wanted.call.here(message));
         mine.add(Messages { messages: messages.collect(), next_ms, ..Messages::default() }, count);
     }
-
-    let Answers { nodes, missing } = wanted.ask(mine).await?;
-    let mut all = Messages { missing, period: wanted.period, ..Messages::default() };
-    nodes.into_iter().for_each(|node| all.add(node.value, count));
-    // Nothing that a node has not looked at could be among the first.
-    let last_ms = all.last_ms(count);
-    all.next_ms = all.next_ms.filter(|next| last_ms.is_none_or(|last| *next <= last));
-    if let Some(channel) = wanted.channel.filter(|_| !wanted.call.is_from_peer()) {
-        explain(&wanted.call, &bruit_pull::Queue { topic: wanted.topic, channel }, &mut all.messages).await;
-    }
-    Ok(reply::json(&all))
+    Ok(mine)
 }
 
 /// Sort the parts of a queue by a time at which none of their messages was published yet. A node may serve thousands of owners,
@@ -216,7 +230,7 @@ pub(crate) async fn cancel(call: Call) -> Answer {
 }
 
 async fn change(call: Call, verb: Verb) -> Answer {
-    let wanted = Wanted::parse(call, verb)?;
+    let mut wanted = Wanted::parse(call, verb)?;
     if verb == Verb::Cancel && wanted.selection.is_everything() {
         return Err(ApiError::bad(
             "say which scheduled messages to cancel, such as id=ID, or to=now for all",
@@ -227,7 +241,19 @@ async fn change(call: Call, verb: Verb) -> Answer {
     }
     wanted.call.refuse_body().await?;
 
-    let Some(channel) = replayed_in_order(&wanted, verb) else {
+    let which = wanted.which();
+    let outcome = match verb {
+        Verb::Cancel if !wanted.call.is_from_peer() => routed::cancel_with_copies(&mut wanted).await?,
+        _ => change_in_order(&wanted, verb).await?,
+    };
+    let messages = outcome.report.messages() + outcome.routed.values().sum::<u64>();
+    let mut response = reply::json(&Outcome { dry: wanted.dry, period: wanted.period, ..outcome });
+    response.extensions_mut().insert(Touched { messages, which });
+    Ok(response)
+}
+
+async fn change_in_order(wanted: &Wanted, verb: Verb) -> Result<Outcome, ApiError> {
+    let Some(channel) = replayed_in_order(wanted, verb) else {
         return change_everywhere(wanted, verb).await;
     };
     let replay = wanted.call.state.homes.begin_replay(&wanted.topic, channel).await;
@@ -253,7 +279,7 @@ fn replayed_in_order(wanted: &Wanted, verb: Verb) -> Option<&ChannelName> {
         .filter(|it| wanted.create || view.knows_channel(wanted.topic.as_str(), it.as_str()))
 }
 
-async fn change_everywhere(wanted: Wanted, verb: Verb) -> Answer {
+async fn change_everywhere(wanted: &Wanted, verb: Verb) -> Result<Outcome, ApiError> {
     if wanted.create && !wanted.dry && !wanted.call.is_from_peer() {
         let name = Name { topic: wanted.topic.clone(), channel: wanted.channel.clone() };
         let view = wanted.call.state.mesh.current_view().await;
@@ -269,14 +295,14 @@ async fn change_everywhere(wanted: Wanted, verb: Verb) -> Answer {
             lost = lost.max(gone(&wanted.call.state, &queue.0, &wanted.selection).await);
         }
         let counts = !verb.drops() || wanted.call.state.replication.answers_for(&queue.0);
-        let picked = change_here(&wanted, queue, verb).await?;
+        let picked = change_here(wanted, queue, verb).await?;
         let sum = mine.get_or_insert_default();
         sum.messages += if counts { picked.messages } else { 0 };
         sum.deferred += if counts && verb == Verb::Skip { picked.deferred } else { 0 };
         sum.unreached += if counts { picked.unreached } else { 0 };
         sum.next_ms = sum.next_ms.into_iter().chain(picked.next_ms).min();
     }
-    commit(&wanted, &queues).await?;
+    commit(wanted, &queues).await?;
     let mine = mine.map(|Picked { messages, deferred, next_ms, unreached }| Outcome {
         deferred,
         unreached,
@@ -292,18 +318,7 @@ async fn change_everywhere(wanted: Wanted, verb: Verb) -> Answer {
     let gone = nodes.iter().filter_map(|node| node.value.gone.clone()).max();
     let report =
         Report { done: nodes.into_iter().flat_map(|node| node.value.report.done).collect(), missing };
-    let touched = Touched { messages: report.messages(), which: wanted.which() };
-    let mut response = reply::json(&Outcome {
-        report,
-        deferred,
-        unreached,
-        dry: wanted.dry,
-        period: wanted.period,
-        next_ms,
-        gone,
-    });
-    response.extensions_mut().insert(touched);
-    Ok(response)
+    Ok(Outcome { report, deferred, unreached, next_ms, gone, ..Outcome::default() })
 }
 
 /// Store the changes to all `queues` with one commit. A node may serve thousands of owners.
@@ -356,7 +371,7 @@ impl Verb {
 }
 
 impl Wanted {
-    fn parse(mut call: Call, verb: Verb) -> Result<Self, ApiError> {
+    fn parse(call: Call, verb: Verb) -> Result<Self, ApiError> {
         let query = &call.query;
         let topic = match query.text(TOPIC_WITH_CONDITIONS).filter(|_| call.is_from_peer()) {
             Some(_) => query.name(TOPIC_WITH_CONDITIONS)?,
@@ -372,13 +387,23 @@ impl Wanted {
             selected(query, call.state.broker.clock().wall(), (call.is_from_peer(), verb == Verb::Peek));
         let (selection, period) = selected.map_err(ApiError::invalid)?;
         let (dry, create) = (query.flag("dry", false), query.flag("create", false));
-        // Peers get absolute times, so that all nodes select the same period.
-        let key = if selection.only.is_some() { TOPIC_WITH_CONDITIONS } else { "topic" };
-        call.peer_query = format!("{key}={}{}", escaped(topic.as_str()), selection.query());
+        let mut wanted = Self { call, topic, channel, out_of, selection, period, dry, create };
+        wanted.write_peer_query();
+        Ok(wanted)
+    }
+
+    /// Peers get absolute times, so that all nodes select the same period.
+    fn selection_query(&self) -> String {
+        let key = if self.selection.only.is_some() { TOPIC_WITH_CONDITIONS } else { "topic" };
+        format!("{key}={}{}", escaped(self.topic.as_str()), self.selection.query())
+    }
+
+    fn write_peer_query(&mut self) {
+        self.call.peer_query = self.selection_query();
+        let call = &mut self.call;
         for key in ["channel", "state", "n", "rate", "create", "out_of", "dry"] {
-            call.peer_query.extend(query.text(key).map(|value| format!("&{key}={}", escaped(value))));
+            call.peer_query.extend(call.query.text(key).map(|value| format!("&{key}={}", escaped(value))));
         }
-        Ok(Self { call, topic, channel, out_of, selection, period, dry, create })
     }
 
     /// The selection for the audit trail, as the end of a sentence.

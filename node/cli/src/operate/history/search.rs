@@ -1,6 +1,7 @@
 //! Following a selection through several answers, and saying what they leave out.
 
 use std::{
+    collections::BTreeMap,
     io::{self, IsTerminal},
     process::ExitCode,
 };
@@ -33,6 +34,8 @@ pub(super) struct Search {
     pub(super) deferred: u64,
     /// How many scheduled messages could not be cancelled.
     pub(super) unreached: u64,
+    /// The cancelled copies in each topic to which routes lead.
+    pub(super) routed: BTreeMap<String, u64>,
     /// Where it has got no further.
     pub(super) stuck_ms: Option<u64>,
 }
@@ -53,6 +56,22 @@ impl Search {
         }
         rest.from_ms = Some(next);
         true
+    }
+
+    /// ` and routed copies (1 in audit, 0 in mail)`, or nothing without routes.
+    pub(super) fn copies(&self) -> String {
+        const NAMED_MAX: usize = 10;
+        let mut routed = Vec::from_iter(&self.routed);
+        routed.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
+        let (named, rest) = routed.split_at(routed.len().min(NAMED_MAX));
+
+        let mut parts = Vec::from_iter(
+            named.iter().map(|(topic, count)| format!("{count} in {}", table::printable(topic))),
+        );
+        if !rest.is_empty() {
+            parts.push(format!("{} elsewhere", rest.iter().map(|(_, count)| *count).sum::<u64>()));
+        }
+        if parts.is_empty() { String::new() } else { format!(" and routed copies ({})", parts.join(", ")) }
     }
 
     /// A clause for each node that has not answered.
