@@ -69,7 +69,7 @@ use notes::Notes;
 pub use orders::PAUSES_MAX;
 pub(crate) use policies::Policies;
 pub use policies::{POLICIES_MAX, POLICY_MAX, Policy};
-pub(crate) use policies::{differing, naming};
+pub(crate) use policies::{differing, naming, policy_at, policy_in};
 use registrants::Registrants;
 pub use removals::Removal;
 use save::Additions;

@@ -16,7 +16,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     About, Capabilities, Capability, ChannelHash, Interest, Name, NodeId, Peer,
-    catalogue::{FailoverNodes, Hide, Home, Homes, Policies, Policy, Statement, Storage, differing, naming},
+    catalogue::{
+        FailoverNodes, Hide, Home, Homes, Policies, Policy, Statement, Storage, differing, naming, policy_at,
+    },
     fact::{Items, holds},
     names::{Handle, Mark, Table},
     stamp::Stamp,
@@ -217,6 +219,12 @@ impl View {
     /// Return the policies whose pattern names this very topic.
     pub fn policies_naming(&self, topic: &str) -> impl Iterator<Item = &Policy> + use<'_> {
         naming(&self.policies, topic)
+    }
+
+    /// Return the policy with this very pattern and key.
+    #[must_use]
+    pub fn policy(&self, pattern: &str, key: &str) -> Option<&Policy> {
+        policy_at(&self.policies, pattern, key)
     }
 
     /// Return the policies that were set, changed or unset between this view and another. Some may come twice.

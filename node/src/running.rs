@@ -261,6 +261,7 @@ async fn serve_http(
 ) -> (Arc<http::App>, Vec<oneshot::Receiver<()>>) {
     let sqs = (state.config.role == Role::Node).then(|| bruit_sqs::start(&state, exiting));
     let queues = Arc::clone(&state.as_ref().queues);
+    state.env.spawn_until(exiting, Arc::clone(&queues.router).route_late(state.config.policies.clone()));
     state
         .env
         .spawn_until(exiting, Arc::clone(&queues).move_dead_letters(Arc::new(bruit_queues::DeadTo(queues))));

@@ -358,3 +358,25 @@ fn cancel_takes_the_routed_copies_and_nothing_else_in_their_topics() {
         assert_eq!(left["messages"].as_array().map(Vec::len), Some(1), "{left}");
     }
 }
+
+#[test]
+fn a_new_node_routes_what_it_has_taken_before_it_found_its_mesh_and_only_then_retires() {
+    let seed = Node::start();
+    said(&seed, &["channel", "create", "billing", "c"]);
+    route(&seed, &["add", "events", "billing"]);
+    said(&seed, &["policy", "set", "events", "store=off"]);
+
+    seed.signal("STOP");
+    let mut new = Options::new().join(&seed).start();
+    let all = numbers(0..50);
+    new.client().publish_all("events", &all);
+    new.crash();
+    new.http().post_ok("/mesh/drain", "");
+    seed.signal("CONT");
+
+    wait::until("it has joined", || seed.alive().len() == 2);
+    wait::until("it has handed all over", || new.http().get("/mesh/drain").json()["left"] == 0);
+    assert_eq!(new.topic_stats("events").expect("it exists")["depth"], 0);
+    destroy(&mut new);
+    seed.consumer("billing", "c", 100).collect(&all);
+}

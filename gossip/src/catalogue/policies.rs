@@ -54,6 +54,16 @@ pub(crate) fn naming<'a>(policies: &'a Policies, topic: &str) -> impl Iterator<I
     })
 }
 
+/// The policy with this very pattern and key.
+pub(crate) fn policy_at<'a>(policies: &'a Policies, pattern: &str, key: &str) -> Option<&'a Policy> {
+    policies.get(&note_key(pattern, key)[..]).map(|policy| &**policy)
+}
+
+/// The policy that a note sets, if it sets one.
+pub(crate) fn policy_in(note: &[u8]) -> Option<Policy> {
+    parse(&Note::parse(note).filter(|note| note.key.first() == Some(&POLICY))?)
+}
+
 /// The policies that only one of two maps has, or that they have with different values.
 pub(crate) fn differing<'a>(one: &'a Policies, other: &'a Policies) -> Vec<&'a Policy> {
     let only = |one: &'a Policies, other: &'a Policies| {

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Mesh, spread::NewsId};
 use crate::{
-    Boundary, BoundaryId, Deletion, Entry, Heard, HomeChange, Name, NodeId, Now, Verb, packet::Item,
+    Boundary, BoundaryId, Deletion, Entry, Heard, HomeChange, Name, NodeId, Now, Policy, Verb,
+    catalogue::policy_in, packet::Item,
 };
 
 /// A part of the catalogue that another node takes in at once.
@@ -15,6 +16,13 @@ use crate::{
 pub struct Excerpt {
     marks: Vec<Vec<u8>>,
     notes: Vec<Vec<u8>>,
+}
+
+impl Excerpt {
+    /// Return the policies that it sets.
+    pub fn policies(&self) -> impl Iterator<Item = Policy> {
+        self.notes.iter().filter_map(|note| policy_in(note))
+    }
 }
 
 impl Mesh {

@@ -1,7 +1,7 @@
 //! Tells [`Joining`](crate::joining::Joining) whom this node is in touch with, and has the broker keep finished messages for the
 //! channels that it may not have heard of.
 
-use std::{mem::take, time::Duration};
+use std::{mem::take, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use bruit_broker::Keep;
 use bruit_gossip::{Event, Member, MemberState, NodeId, Now, Seniority, View};
@@ -9,7 +9,7 @@ use bruit_gossip::{Event, Member, MemberState, NodeId, Now, Seniority, View};
 use crate::{
     core::Core,
     joining::Stage,
-    lateness::{PARTED_MS, UNNOTICED_MS},
+    lateness::{CATCHING_UP, PARTED_MS, UNNOTICED_MS},
     out_of_reach::OutOfReach,
 };
 
@@ -28,6 +28,15 @@ pub(crate) struct Contact {
     seniority: Seniority,
     is_provisional: bool,
     out_of_reach: OutOfReach,
+    silence: Option<Silence>,
+}
+
+/// Some member does not respond, and has not said that it stops.
+#[derive(Clone, Copy)]
+struct Silence {
+    since_ms: u64,
+    /// When that was last seen. Its news takes a while after its return.
+    seen_at: Duration,
 }
 
 /// Note when this node loses touch with others, and gets in touch again.
@@ -101,7 +110,15 @@ impl Contact {
         core.subscriptions.lock().forget_older(Duration::from_millis(age), now.elapsed);
         let others = out_of_reach.into_iter().filter(|node| is_seeking || *node != core.id());
         core.broker.note_out_of_reach(others.map(NodeId::bits).collect(), PARTED);
-        core.broker.await_channels([all, latest, parted].into_iter().flatten().collect());
+        let since = |time_ms: u64| Keep {
+            age: Some(now.wall_ms.saturating_sub(time_ms) + UNNOTICED_MS),
+            bytes: None,
+        };
+        let for_routes = core.route_changes.lock().owed_from_ms().map(since);
+        core.broker.await_channels([all, latest, parted, for_routes].into_iter().flatten().collect());
+
+        let silent_since_ms = self.review_silence(core, &view, now);
+        core.is_anybody_silent.store(silent_since_ms.is_some() || is_provisional, Relaxed);
 
         if std::mem::replace(&mut self.seniority, seniority) != seniority {
             core.saves.ask();
@@ -116,6 +133,21 @@ impl Contact {
             // The policies are read anew with each view.
             core.wake_readers();
         }
+    }
+
+    /// Since when a member may have been beyond a partition.
+    fn review_silence(&mut self, core: &Core, view: &View, now: Now) -> Option<u64> {
+        let silent =
+            view.members().iter().filter(|it| matches!(it.state, MemberState::Suspect | MemberState::Down));
+        let awaited = silent.filter(|it| !core.state.lock().mesh.was_written_off(it.peer.id));
+        let current = awaited
+            .map(|member| member.since_ms)
+            .min()
+            .map(|since_ms| Silence { since_ms, seen_at: now.elapsed });
+
+        let lasting = self.silence.filter(|it| now.elapsed < it.seen_at + CATCHING_UP);
+        self.silence = current.into_iter().chain(lasting).min_by_key(|it| it.since_ms);
+        self.silence.map(|it| it.since_ms)
     }
 
     /// The nodes whose channels this one may have yet to hear of.

@@ -15,18 +15,22 @@
 //! the view and the broker, and in [`Saves`] for the disk.
 //!
 //! [`lookups`] asks about names and owners, [`late_work`] carries out news that needs the disk, and [`dropped`] counts what was
-//! refused. Whether the node has found its mesh is decided in [`joining`](crate::joining).
+//! refused. [`routes`] notes which routes have come late. Whether the node has found its mesh is decided in [`joining`](crate::joining).
 
 mod dropped;
 mod late_work;
 mod lookups;
 mod progress;
+mod routes;
 mod saves;
 
 use std::{
     collections::BTreeSet,
     path::PathBuf,
-    sync::{Arc, OnceLock, atomic::Ordering::Relaxed},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -42,7 +46,7 @@ use tokio::{
     time::Instant,
 };
 
-pub(super) use self::{dropped::Dropped, saves::SAVE_TIMEOUT};
+pub(super) use self::{dropped::Dropped, routes::ROUTES_FILE, saves::SAVE_TIMEOUT};
 use self::{progress::Progress, saves::Saves};
 use super::{
     agenda::Agenda,
@@ -51,6 +55,7 @@ use super::{
     limits::Refusals,
     quic::Pool,
     report::MeshReport,
+    route_changes::RouteChanges,
     subscriptions::Subscriptions,
 };
 
@@ -98,6 +103,9 @@ pub(super) struct Core {
     pub(super) joining: Mutex<Joining>,
     pub(super) agenda: Mutex<Agenda>,
     pub(super) subscriptions: Mutex<Subscriptions>,
+    pub(super) route_changes: Mutex<RouteChanges>,
+    /// Whether a member may be beyond a partition, or has just come back from one.
+    pub(super) is_anybody_silent: AtomicBool,
     /// Told when the agenda has something [to spread](Agenda::to_spread).
     pub(super) has_news_to_spread: Notify,
     /// Peers that were late with an answer, and have given none since.
@@ -151,6 +159,8 @@ impl Core {
             joining: Mutex::new(joining),
             agenda: Mutex::default(),
             subscriptions: Mutex::default(),
+            route_changes: Mutex::default(),
+            is_anybody_silent: AtomicBool::new(false),
             has_news_to_spread: Notify::new(),
             silent: Mutex::default(),
             changing_keys: tokio::sync::Mutex::default(),

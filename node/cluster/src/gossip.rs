@@ -120,10 +120,15 @@ impl Core {
     /// Show readers the current view and have the names saved, if anything has changed. Return whether it has.
     pub(super) fn show(&self) -> bool {
         let now = self.now();
+        let contact = self.joining.lock().last_contact(self.now());
         // Under the lock, so that no older view follows a newer one.
         let mut state = self.state.lock();
         let Some(view) = state.mesh.view(now) else { return false };
+        let changed = self.routes_changed(&self.view(), &view, contact, now);
+        let mut route_changes = self.route_changes.lock();
+        route_changes.add(changed);
         self.view.send_replace(view);
+        drop(route_changes);
         self.wake_readers();
         self.saves.ask();
         true

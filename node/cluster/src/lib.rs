@@ -27,6 +27,7 @@ mod handle;
 mod invitations;
 mod joining;
 pub mod keys;
+mod late_routes;
 mod lateness;
 mod limits;
 mod local;
@@ -39,6 +40,7 @@ mod quic;
 mod reach;
 mod recall;
 mod report;
+mod route_changes;
 mod saved;
 mod seeds;
 mod socket;
@@ -69,6 +71,7 @@ pub use self::address::{address_change, choose_address, serves_own_host_only};
 pub use self::barrier::commands::{Creation, Removed};
 pub use self::bulk::{BulkStream, RecvHalf, SendHalf};
 pub use self::keys::KeysError;
+pub use self::late_routes::LateRoutes;
 pub use self::seeds::GOSSIP_PORT;
 use self::{
     bulk::ServeStream,
@@ -257,6 +260,7 @@ pub async fn start_after(
     };
     let names = read(env, dir, saved::CATALOGUE, saved::CATALOGUE_MAX).await?;
     let notes = read(env, dir, saved::NOTES, saved::CATALOGUE_MAX).await?;
+    let late_routes = read(env, dir, core::ROUTES_FILE, saved::CATALOGUE_MAX).await?;
     let [seed @ .., s0, s1, s2, s3] = env.random::<36>();
     let setup = Setup {
         peer,
@@ -293,7 +297,7 @@ pub async fn start_after(
     }
     let socket = bound.map(|bound| Datagrams::new(bound.gossip));
     standing::start(&handle, &remembered, exit);
-    let ended = spawn(&handle, socket, remembered, exit);
+    let ended = spawn(&handle, socket, remembered, late_routes.as_deref(), exit);
     Ok(Started { handle, ready, broadcast_addresses, ended })
 }
 
@@ -302,6 +306,7 @@ fn spawn(
     handle: &MeshHandle,
     socket: Option<Datagrams>,
     remembered: Peers,
+    late_routes: Option<&[u8]>,
     exit: &Exiting,
 ) -> [oneshot::Receiver<()>; 3] {
     let MeshHandle { core, seeds, .. } = handle;
@@ -319,16 +324,21 @@ fn spawn(
     // publishes.
     gossip::act(core, None, &mut local, &mut Vec::new());
     core.show();
+    core.restore_route_changes(late_routes);
     if let Some(pool) = &core.pool {
         let (pool, mesh) = (Arc::clone(pool), handle.clone());
         let serve: quic::Serve = Arc::new(move |incoming| Box::pin(serve(mesh.clone(), incoming)));
         core.env.background.spawn(Box::pin(pool.accept(serve)));
     }
     core.env.spawn_until(exit, barrier::commands::spread_news(Arc::clone(core)));
+    let late_routes = core.route_changes.lock().all().to_vec();
     let seeding = seeds::run(Arc::clone(core), Arc::clone(seeds), remembered.members.clone(), exit.clone());
     [
         watched(&core.env, gossip::run(Arc::clone(core), socket, local, exit.clone())),
-        watched(&core.env, saved::run(Arc::clone(core), Arc::clone(seeds), remembered, exit.clone())),
+        watched(
+            &core.env,
+            saved::run(Arc::clone(core), Arc::clone(seeds), remembered, late_routes, exit.clone()),
+        ),
         watched(&core.env, seeding),
     ]
 }

@@ -66,6 +66,7 @@ pub async fn follow(mesh: MeshHandle, broker: Arc<Broker>, configured: Vec<Polic
         // Read the count before the view, so that no newer view is missed.
         let shown = mesh.views_shown();
         let is_provisional = mesh.core.lateness(|it, now| it.is_provisional(now));
+        let routes_heard = mesh.core.route_changes.lock().count();
         let view = mesh.view();
         if broker.policies().keeps_all() != is_provisional {
             followed = apply(&mesh, &broker, &configured);
@@ -77,6 +78,9 @@ pub async fn follow(mesh: MeshHandle, broker: Arc<Broker>, configured: Vec<Polic
                     Some(topics) => apply_to(&topics, &view, &broker, &configured),
                     None => apply(&mesh, &broker, &configured),
                 };
+        }
+        if mesh.core.route_changes.lock().follow(routes_heard, broker.clock().timestamp()) {
+            mesh.core.saves.ask();
         }
         mesh.core.progress.policies_followed.raise(shown);
         mesh.view_after(shown).await;
@@ -124,7 +128,7 @@ pub fn uncovered<'a>(view: &View, configured: &'a [Policy]) -> impl Iterator<Ite
 
 impl MeshHandle {
     /// Wait until a node that starts follows the policies of its mesh, unless that takes long. A publish that it takes before misses
-    /// the routes and homes that it has not heard of.
+    /// the homes that it has not heard of, and takes its routes late.
     pub async fn hear_policies(&self) {
         let heard = async {
             loop {
@@ -148,8 +152,11 @@ impl MeshHandle {
 
     /// Set a policy in the whole mesh, or unset it. It applies in any case; return whether it is on disk here too.
     pub async fn set_policy(&self, pattern: String, key: String, value: Option<String>, by: String) -> bool {
-        self.core.input(Input::Policy { pattern, key, value, by });
+        self.core.input(Input::Policy { pattern: pattern.clone(), key: key.clone(), value, by });
         self.core.show();
+        if let Some(policy) = self.view().policy(&pattern, &key) {
+            self.core.route_changes.lock().narrow(policy, None);
+        }
         self.core.saves.settled_at_first_try().await
     }
 

@@ -26,6 +26,7 @@ use super::{
     joining::{Joining, LastContact, PreviousLife, Stage},
     lateness::Lateness,
     recall::{self, Known},
+    route_changes::RouteChange,
     seeds::{Remembered, Seeds},
 };
 
@@ -51,6 +52,7 @@ const RETRY: Duration = Duration::from_secs(1);
 struct OnDisk {
     names: NameFiles,
     peers: Peers,
+    routes: Vec<RouteChange>,
     /// The members from before the start, until it is time to miss them.
     to_recall: Vec<Known>,
     /// The generation in the node's identity.
@@ -74,10 +76,16 @@ pub(super) struct Peers {
     known: Vec<Known>,
 }
 
-/// Save changes until `exit`, then once more. `peers` are on disk.
-pub(super) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, peers: Peers, exit: Exiting) {
+/// Save changes until `exit`, then once more. `peers` and `routes` are on disk.
+pub(super) async fn run(
+    core: Arc<Core>,
+    seeds: Arc<Seeds>,
+    peers: Peers,
+    routes: Vec<RouteChange>,
+    exit: Exiting,
+) {
     let (to_recall, generation) = (peers.known.clone(), core.me.generation);
-    let mut kept = OnDisk { peers, to_recall, generation, ..OnDisk::default() };
+    let mut kept = OnDisk { peers, routes, to_recall, generation, ..OnDisk::default() };
     loop {
         let mut exiting = select! {
             biased;
@@ -115,6 +123,12 @@ async fn save(core: &Core, seeds: &Seeds, kept: &mut OnDisk) {
     save_peers(core, seeds, &kept.to_recall, &mut kept.peers).await;
     save_generation(core, &mut kept.generation).await;
     kept.names.gather(core);
+    // Once a route is on disk, only this list says that it has come late. It gets its entries with each view.
+    core.show();
+    if let Err(error) = core.save_route_changes(&mut kept.routes).await {
+        tracing::warn!("cannot save which routes have come late in {}: {error}", core.dir.display());
+        return;
+    }
     // An order is obeyed once, so what it has changed here has to be on disk before it counts as obeyed.
     if kept.names.has_unsaved() {
         let journal = core.broker.settled(core.broker.barrier());

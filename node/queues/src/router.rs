@@ -9,6 +9,8 @@
 //! [`plan`] follows the routes, and asks every local topic whether it would take its part. Most publishes are then stored at
 //! once. But only a home can tell whether its topic is full, so a publish that goes to a home and elsewhere takes [`steps`].
 //!
+//! A node that is new or out of touch may not know all routes, and makes up for those that come [`late`].
+//!
 //! A copy is an ordinary message of its target, with an id of its own. Only NSQ's publishes to a topic without routes or home go
 //! past this module, straight to the broker.
 //!
@@ -18,7 +20,9 @@
 //!   half way, and so can one of several homes that fills up just after it was asked.
 //! - The publishes of one [`Pipeline`] reach each topic in the order in which they came.
 
+mod late;
 mod marks;
+mod owned;
 mod plan;
 mod steps;
 
@@ -32,6 +36,8 @@ use bruit_monitor::figures::Sources;
 use bruit_wire::{TopicName, nsq::Content};
 
 use self::{
+    late::LateWork,
+    marks::Marks,
     plan::{Part, Role},
     steps::Turn,
 };
@@ -94,6 +100,7 @@ pub struct Router {
     homes: Arc<Homes>,
     /// Most bytes in all copies of one publish.
     max_routed: usize,
+    late: LateWork,
 }
 
 /// Where a topic takes publishes.
@@ -119,6 +126,7 @@ impl Router {
             mesh: node.mesh.clone(),
             homes: Arc::clone(&node.homes),
             max_routed: node.config.limits.max_routed,
+            late: LateWork::default(),
         })
     }
 
@@ -143,6 +151,7 @@ impl Router {
         messages: impl Iterator<Item = Message<'m>> + Clone,
         pipeline: Option<&mut Pipeline>,
     ) -> Result<Pending, Refused> {
+        // Before any policy is read: the timestamp has to tell later which routes the publish may have missed.
         let timestamp = self.broker.clock().timestamp();
         let own = match kind {
             PublishKind::FifoQueue => Destination::Home(topic.clone()),
@@ -150,7 +159,9 @@ impl Router {
         };
         let needs_plan = match &own {
             Destination::Here(topic) => topic.is_routed(),
-            Destination::Home(_) => self.broker.policies().is_routed(topic.as_str()),
+            Destination::Home(_) => {
+                self.broker.policies().is_routed(topic.as_str()) || self.broker.is_unsure()
+            }
         };
         if needs_plan || pipeline.as_deref().is_some_and(Pipeline::is_busy) {
             return self.publish_in_parts(own, kind, &Vec::from_iter(messages), timestamp, pipeline);
@@ -179,7 +190,7 @@ impl Router {
         pending.published.targets = plan.targets;
 
         if plan.parts.iter().any(Part::has_home) || pipeline.as_deref().is_some_and(Pipeline::is_busy) {
-            pending.forwarded = Some(self.spawn_steps(plan, messages, pipeline));
+            pending.forwarded = Some(self.spawn_steps(plan, messages, timestamp, pipeline));
         } else {
             let context = Context::new(timestamp, Admit::Checked, pipeline.as_deref());
             plan.parts.iter().try_for_each(|part| self.store_part(part, messages, context, &mut pending))?;
@@ -201,7 +212,16 @@ impl Router {
     ) -> Result<(), Refused> {
         let messages = part.indexes.iter().map(|index| all[*index]);
         let own_places = pending.published.places.len();
-        let stored = self.store(&part.destination, part.mode, messages, context, pending);
+        let stored = if part.role == Role::Kept {
+            let messages = Vec::from_iter(messages);
+            let marks = Marks::kept(&messages);
+            let stored =
+                self.store(&part.destination, part.mode, marks.on(&messages).into_iter(), context, pending);
+            self.late.note_kept(part.destination.name());
+            stored
+        } else {
+            self.store(&part.destination, part.mode, messages, context, pending)
+        };
         if part.role != Role::Own {
             pending.published.places.truncate(own_places);
         }

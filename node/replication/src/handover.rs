@@ -120,6 +120,7 @@ impl Replication {
         // The drain or a policy may be news, and then the comparisons so far do not count. So whatever reads the policies to
         // wait for less does it before the step.
         let owed = if self.may_owe_unknown_channels() { self.broker.stored_replicated() } else { 0 };
+        let has_late_routes = self.mesh.has_late_routes() && !self.mesh.has_left();
         self.step();
         let (own, bytes_left) = {
             let state = self.state.lock();
@@ -134,6 +135,10 @@ impl Replication {
         if owed > 0 {
             awaited.backlog = awaited.backlog.max(owed);
             awaited.reason = Some("the channels of its mesh, which this new node has yet to hear of");
+        }
+        if has_late_routes {
+            awaited.backlog = awaited.backlog.max(1);
+            awaited.reason = Some("messages to take the routes that this node has heard of late");
         }
         for owner in self.broker.replica_owners().into_iter().map(NodeId::new) {
             self.await_copies(owner, own.complete > 0, &mut awaited);

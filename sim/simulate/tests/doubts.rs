@@ -10,18 +10,18 @@ use tokio::{
 };
 
 /// A user of the channel `t/c`.
-struct User {
+pub(crate) struct User {
     net: Net,
     began: Instant,
 }
 
 impl User {
-    async fn at(&self, second: u64) -> &Self {
+    pub(crate) async fn at(&self, second: u64) -> &Self {
         sleep_until(self.began + Duration::from_secs(second)).await;
         self
     }
 
-    async fn ask(&self, node: &str, request: &str, body: &str) -> Value {
+    pub(crate) async fn ask(&self, node: &str, request: &str, body: &str) -> Value {
         let request =
             format!("{request} HTTP/1.0\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}", body.len());
         let mut conn = self.net.connect_http(node).await.unwrap();
@@ -63,7 +63,7 @@ impl User {
 }
 
 /// Run a story of at most 90 seconds.
-fn story(name: &str, nodes: usize, faults: &[&str], tell: impl AsyncFn(&User) + Copy + 'static) {
+pub(crate) fn story(name: &str, nodes: usize, faults: &[&str], tell: impl AsyncFn(&User) + Copy + 'static) {
     let path = format!("{}/doubts-{name}.toml", env!("CARGO_TARGET_TMPDIR"));
     let nodes = &["n1", "n2", "n3"][..nodes];
     // A run has to publish something that its report can follow.

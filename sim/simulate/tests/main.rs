@@ -1,5 +1,6 @@
 //! Uses the library as users do, in one program: each would link the whole node.
 
 mod doubts;
+mod late_routes;
 mod library;
 mod sqs;

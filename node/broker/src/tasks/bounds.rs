@@ -117,6 +117,11 @@ impl Broker {
         self.shared().standing.lock().clone()
     }
 
+    /// Whether this node may lack policies of its mesh.
+    pub fn is_unsure(&self) -> bool {
+        self.shared().standing.lock().unsure_for(self.clock().now()).is_some()
+    }
+
     /// Say how far it can. The policies of which it is sure have to be set before.
     pub fn set_standing(&self, standing: Standing) {
         let shared = self.shared();

@@ -96,6 +96,11 @@ impl Topic {
         self.published_ms(channel.oldest()?).await
     }
 
+    /// How much longer the message `sequence` is scheduled to wait, in ms.
+    pub fn delay_left(&self, sequence: u64) -> u64 {
+        self.with_tail(|tail| tail.due(sequence)).saturating_sub(self.shared().clock.wall())
+    }
+
     /// The number from which on no channel sees the messages yet.
     pub fn unseen_from(&self) -> u64 {
         self.with_tail(|tail| tail.mark())

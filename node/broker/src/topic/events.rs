@@ -44,15 +44,23 @@ impl Topic {
 
     /// Turn the messages that wait for a first channel into history, so that they are no backlog and expire by `keep`.
     pub fn make_history(&self) {
+        self.make_history_below(u64::MAX);
+    }
+
+    /// The same for those with numbers below `end`.
+    pub fn make_history_below(&self, end: u64) {
         let mut core = self.core.lock();
         if core.deleted
-            || self.with_tail(|tail| tail.mark() == tail.end())
+            || self.with_tail(|tail| tail.mark() >= tail.end().min(end))
             || core.channels.values().any(|channel| channel.follows())
         {
             return;
         }
         let mark = self.with_tail(|tail| {
             tail.advance();
+            if end < tail.mark() {
+                tail.rewind(end);
+            }
             tail.mark()
         });
         // An empty range moves the fan-out mark and drops nothing, in every release.

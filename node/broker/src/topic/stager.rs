@@ -35,6 +35,8 @@ pub enum Admit {
     Client,
     /// Not a full channel: there was room a moment ago, and other topics have their copies by now.
     Checked,
+    /// Not a drain: the node has acknowledged the messages before, and cannot leave until they are stored.
+    Owed,
 }
 
 /// How [`Topic::stage`] stages messages.
@@ -222,7 +224,10 @@ impl Topic {
             self.shared().full.check(self.name())?;
         }
         if self.is_journalled() {
-            self.shared().admission.check()?;
+            match self.shared().admission.check() {
+                Err(Refused::Draining) if admit == Admit::Owed => {}
+                outcome => outcome?,
+            }
         } else {
             self.shared().admission.check_running()?;
             self.check_memory()?;

@@ -211,6 +211,7 @@ impl Connection {
 
     /// The timestamp for a publish that can be staged right here, since the router would have nothing to decide.
     fn fast_path(&self, topic: &Topic) -> Option<i64> {
+        // First the time, as in the router.
         let timestamp = self.broker.clock().timestamp();
         let is_behind = self.pipeline.as_deref().is_some_and(Pipeline::is_busy);
         (!topic.is_routed() && !topic.has_home() && !is_behind).then_some(timestamp)

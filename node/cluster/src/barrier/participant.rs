@@ -139,6 +139,7 @@ pub(crate) async fn serve(core: &Arc<Core>, sender: NodeId, mut stream: PeerStre
         Request::News(news) => {
             core.with_mesh(|mesh, now| mesh.hear_excerpt(now, sender, &news));
             timeout(STEP, core.follow_policies()).await?;
+            core.note_routes_of_command(&news);
             Followed::default()
         }
     };

@@ -1,5 +1,6 @@
 //! The headers that the router adds to messages.
 
+use bruit_broker::Gate;
 use bruit_wire::{
     TopicName,
     nsq::{Content, HeaderBlock},
@@ -10,6 +11,9 @@ use super::{Message, Router};
 /// Ties a scheduled message to its routed copies, so that they can be cancelled with it: `TOPIC/TOKEN`. Its id would not do,
 /// since it may get that after the copies are stored, or never.
 pub const ORIGIN: &str = "bruit.origin";
+
+/// Marks a message that a topic with `store=off` has stored only in case that it has missed a route.
+pub(super) const KEPT: &str = "bruit.kept";
 
 /// New headers for some of the messages of a publish.
 pub(super) struct Marks(Vec<Option<HeaderBlock>>);
@@ -32,6 +36,16 @@ impl Router {
 }
 
 impl Marks {
+    pub(super) fn kept(messages: &[Message<'_>]) -> Self {
+        Self(messages.iter().map(|(content, _)| Some(with_header(content, KEPT, "1"))).collect())
+    }
+
+    /// Take away from stored messages what their topic has added.
+    pub(super) fn as_published(messages: &[Message<'_>]) -> Self {
+        let is_added = |name: &str| name == KEPT || Gate::is_stamp(name);
+        Self(messages.iter().map(|(content, _)| Some(content.headers.without(is_added))).collect())
+    }
+
     /// The messages for which these were made, with their new headers.
     pub(super) fn on<'a>(&'a self, messages: &[Message<'a>]) -> Vec<Message<'a>> {
         debug_assert_eq!(self.0.len(), messages.len());

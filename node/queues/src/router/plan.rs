@@ -1,5 +1,7 @@
 //! Decides which topics get which messages of a publish. Nothing is stored yet.
 
+use std::sync::Arc;
+
 use bruit_broker::{Admit, Broker, Policies, Reached, Refused, TARGETS_MAX, TooWide, millis};
 use bruit_cluster::MeshHandle;
 use bruit_gossip::Capability;
@@ -9,7 +11,9 @@ use bruit_wire::{TopicName, human::grouped};
 use super::{Destination, Message, PublishKind, Router};
 
 pub(super) struct Plan {
-    /// At most one for each topic.
+    pub(super) source: TopicName,
+    /// Those by which it was made.
+    pub(super) policies: Arc<Policies>,
     pub(super) parts: Vec<Part>,
     /// See [`Published::targets`](super::Published::targets).
     pub(super) targets: Option<usize>,
@@ -31,6 +35,8 @@ pub(super) enum Role {
     Own,
     /// A route leads to it.
     Target,
+    /// It only routes, but this node may not know all its routes. See [`late`](super::late).
+    Kept,
 }
 
 /// Whether a topic stores what reaches it. One with channels always does, since their consumers wait for it.
@@ -63,16 +69,22 @@ impl Router {
         if !stored.is_empty() {
             parts.push(Part { destination: own, role: Role::Own, mode: kind.mode(), indexes: stored });
         }
+        let own_is_stored = !parts.is_empty();
         for it in reached {
             if it.stores && it.by.is_some() {
                 parts.push(self.copy_to(it.topic, it.messages, messages)?);
+            } else if !it.stores
+                && (it.by.is_some() || !own_is_stored)
+                && let Some(topic) = self.keeper(it.topic)
+            {
+                parts.push(Part::new(Destination::Here(topic), Role::Kept, it.messages, messages));
             }
         }
         check(&parts, messages, Admit::Client)?;
 
         self.count_dropped(&source, dropped);
         let targets = parts.iter().filter(|part| part.role == Role::Target).count();
-        Ok(Plan { parts, targets: policies.is_routed(source.as_str()).then_some(targets) })
+        Ok(Plan { parts, targets: policies.is_routed(source.as_str()).then_some(targets), source, policies })
     }
 
     /// The topics that messages get to, beginning with the `source`.

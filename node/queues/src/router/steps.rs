@@ -6,15 +6,15 @@
 //!
 //! The publishes of a pipeline overlap. Each takes steps 2 and 3 only after the one before it has, and fails if that has failed.
 
-use std::{iter, sync::Arc, time::Duration};
+use std::{iter, sync::Arc};
 
-use bruit_broker::{Admit, MESSAGE_OVERHEAD, Refused};
+use bruit_broker::{Admit, Refused};
 use bruit_homes::{Forwarded, Mode, Sequence, Stored};
-use bruit_wire::nsq::{Content, Headers};
 use tokio::sync::watch;
 
 use super::{
     Context, Message, Pending, Pipeline, Published, Router,
+    owned::Owned,
     plan::{Part, Plan, Role},
 };
 
@@ -37,19 +37,13 @@ pub(super) struct InLine {
     sequence: Option<Sequence>,
 }
 
-/// Messages that outlive the buffer in which they came.
-struct Owned {
-    bytes: Vec<u8>,
-    /// For each one: the lengths of its headers and its body, and its delay.
-    shapes: Vec<(usize, usize, Duration)>,
-}
-
 impl Router {
     /// Take the steps in a task, since nobody may be polling the response. Also return how much memory that takes.
     pub(super) fn spawn_steps(
         self: &Arc<Self>,
         plan: Plan,
         messages: &[Message<'_>],
+        timestamp: i64,
         pipeline: Option<&mut Pipeline>,
     ) -> (Forwarded, usize) {
         let mut in_line = InLine::default();
@@ -58,12 +52,16 @@ impl Router {
             in_line.sequence = Some(pipeline.sequence.clone());
         }
         let owned = Owned::of(messages);
-        let bytes = (owned.bytes.len() + messages.len() * MESSAGE_OVERHEAD) * plan.parts.len().max(1);
+        let bytes = owned.bytes() * plan.parts.len().max(1);
 
+        let was_unsure = self.broker.is_unsure();
         let router = Arc::clone(self);
         let (respond, response) = Forwarded::channel();
         self.env.spawn.spawn(Box::pin(async move {
             let outcome = router.take_steps(&plan.parts, &owned.messages(), Admit::Checked, in_line).await;
+            if outcome.is_ok() && (was_unsure || router.broker.is_unsure()) {
+                router.remember(plan, owned, timestamp);
+            }
             let outcome = outcome.map(|it| Stored { places: it.places, too_few_copies: it.too_few_copies });
             // The publisher may have hung up.
             let _ = respond.send(outcome);
@@ -151,23 +149,5 @@ impl InLine {
     fn advance(&self, progress: Progress) {
         debug_assert!(self.before.as_ref().is_none_or(|it| *it.0.borrow() >= progress), "it has overtaken");
         self.progress.send_replace(progress);
-    }
-}
-
-impl Owned {
-    fn of(messages: &[Message<'_>]) -> Self {
-        let shape =
-            |(content, delay): &Message<'_>| (content.headers.as_bytes().len(), content.body.len(), *delay);
-        let pieces = Vec::from_iter(messages.iter().flat_map(|(it, _)| [it.headers.as_bytes(), it.body]));
-        Self { bytes: pieces.concat(), shapes: messages.iter().map(shape).collect() }
-    }
-
-    fn messages(&self) -> Vec<Message<'_>> {
-        let mut rest = &self.bytes[..];
-        let mut take = |len| rest.split_off(..len).expect("the lengths add up");
-        let message = |&(headers, body, delay)| {
-            (Content { headers: Headers::stored(take(headers)), body: take(body) }, delay)
-        };
-        self.shapes.iter().map(message).collect()
     }
 }

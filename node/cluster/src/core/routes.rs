@@ -1,0 +1,109 @@
+//! Keeps the list of [changed routes](crate::route_changes): what is added to it, what is taken back, and its file.
+
+use std::{collections::BTreeMap, io, time::Duration};
+
+use bruit_broker::{is_route, millis};
+use bruit_gossip::{Excerpt, Now, View};
+
+use super::Core;
+use crate::{joining::LastContact, lateness::CUT_OFF_MS, route_changes::RouteChange};
+
+/// The list as JSON. The file exists only while the list has entries.
+pub(crate) const ROUTES_FILE: &str = "late-routes";
+/// By how much two clocks can differ without anybody noticing, ms.
+const CLOCKS_APART_MS: u64 = 2_000;
+/// The least time for which a command waits for a node.
+const COMMAND_WAIT: Duration = Duration::from_millis(250);
+
+impl Core {
+    /// The routes that differ between two views.
+    pub(crate) fn routes_changed(
+        &self,
+        old: &View,
+        new: &View,
+        contact: LastContact,
+        now: Now,
+    ) -> Vec<RouteChange> {
+        if old.has_policies_of(new) {
+            return Vec::new();
+        }
+        let mut changes = BTreeMap::new();
+        for policy in old.policies_differing(new).into_iter().filter(|it| is_route(&it.key)) {
+            let [before, after] = [old, new].map(|view| view.policy(&policy.pattern, &policy.key));
+            if before.map(|it| &it.value) != after.map(|it| &it.value) {
+                let change = RouteChange {
+                    pattern: policy.pattern.clone(),
+                    key: policy.key.clone(),
+                    before: before.map(|it| it.value.clone()),
+                    set_ms: after.map_or(0, |it| it.set_ms),
+                    owed_from_ms: after.map(|it| self.owed_from_ms(it.set_ms, contact, now)),
+                    followed_at: None,
+                    heard_at: now.elapsed,
+                };
+                changes.insert((&policy.pattern, &policy.key), change);
+            }
+        }
+        changes.into_values().collect()
+    }
+
+    /// From when on publishes may have missed a route that another node's clock says was added at `set_ms`.
+    fn owed_from_ms(&self, set_ms: u64, contact: LastContact, now: Now) -> u64 {
+        let uptime_ms = millis(now.elapsed);
+        let is_plausible =
+            set_ms <= now.wall_ms + CLOCKS_APART_MS && self.broker.standing().clock_ahead.is_none();
+        let out_of_touch_ms = match contact {
+            LastContact::Never { since_ms } => now.wall_ms.saturating_sub(since_ms),
+            LastContact::BeforeStart if is_plausible => u64::MAX,
+            LastContact::BeforeStart => uptime_ms + CUT_OFF_MS,
+            // The first node of a mesh has no seed. With a new disk, it cannot know that it has others to miss.
+            LastContact::Ago(_) if self.previous_life.members.is_empty() && uptime_ms < CUT_OFF_MS => {
+                uptime_ms
+            }
+            LastContact::Ago(age_ms) => age_ms,
+        };
+        let added_ms = if is_plausible { set_ms.saturating_sub(CLOCKS_APART_MS) } else { 0 };
+        now.wall_ms.saturating_sub(out_of_touch_ms).max(added_ms)
+    }
+
+    /// Note that a command has brought `news` itself. Its user is told only once this node follows, unless that takes too long.
+    pub(crate) fn note_routes_of_command(&self, news: &Excerpt) {
+        let may_be_held_up = self.broker.is_unsure() || self.lateness(|it, now| it.doubted_ms(now)).is_some();
+        for policy in news.policies().filter(|it| is_route(&it.key)) {
+            let given_up_ms = policy.set_ms + millis(COMMAND_WAIT);
+            let from_ms = Some(given_up_ms).filter(|time| may_be_held_up && *time <= self.env.wall_ms());
+            self.route_changes.lock().narrow(&policy, from_ms);
+            self.saves.ask();
+        }
+    }
+
+    /// Write the list, unless it is what was `saved` last.
+    pub(crate) async fn save_route_changes(&self, saved: &mut Vec<RouteChange>) -> io::Result<()> {
+        let changes = self.route_changes.lock().all().to_vec();
+        if changes == *saved {
+            return Ok(());
+        }
+        if changes.is_empty() {
+            match self.env.disk.remove(&self.dir.join(ROUTES_FILE)).await {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => self.env.disk.sync_dir(&self.dir).await?,
+            }
+        } else {
+            self.env.disk.replace_small(&self.dir, ROUTES_FILE, &serde_json::to_vec(&changes)?).await?;
+        }
+        *saved = changes;
+        Ok(())
+    }
+
+    /// Begin the list with the content of its file. The routes that the first view has shown come from disk, and are no news.
+    pub(crate) fn restore_route_changes(&self, file: Option<&[u8]>) {
+        let saved = file.map_or(Ok(Vec::new()), serde_json::from_slice).unwrap_or_else(|error| {
+            tracing::error!(
+                "{ROUTES_FILE} is damaged, so messages that have missed a route stay where they are: {error}"
+            );
+            Vec::new()
+        });
+        let mut changes = self.route_changes.lock();
+        *changes = Default::default();
+        changes.extend(saved);
+    }
+}

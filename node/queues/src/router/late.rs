@@ -1,0 +1,353 @@
+//! Routes publishes again that have missed a route, because this node was new or out of touch when it took them.
+//!
+//! Publishers do not wait for that, and nothing is noted for each message. Once the node hears of such [routes](LateRoutes), it
+//! reads their sources back from the journal. Each message is copied to the topics that it reaches now, and did not reach then.
+//! A restart in between begins anew, and repeats some.
+//!
+//! Two kinds of publishes would not be in this node's journal:
+//!
+//! - Those to a topic with `store=off`. While routes may be missing, it stores them all the same, marked as [`KEPT`]. A moment
+//!   later they are turned into history, which is retained like the finished messages of any other topic.
+//! - Those that a home has stored. A home that was out of touch too makes up for them itself. But a publish can reach it just
+//!   before its routes reach this node, so the latest ones stay in memory.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    ops::Range,
+    sync::Arc,
+    time::Duration,
+};
+
+use bruit_broker::{Admit, Policies, Policy, Refused, Topic};
+use bruit_cluster::LateRoutes;
+use bruit_env::LogThrottle;
+use bruit_wire::{
+    TopicName,
+    nsq::{Content, MessageView},
+};
+use parking_lot::Mutex;
+use tokio::{
+    select,
+    sync::Notify,
+    time::{Instant, sleep},
+};
+
+use super::{
+    Message, Router,
+    marks::{KEPT, Marks},
+    owned::Owned,
+    plan::{Plan, check, stores, unrouted},
+    steps::InLine,
+};
+
+/// The pause between two rounds while there is work.
+const INTERVAL: Duration = Duration::from_millis(250);
+/// How many messages and bytes are read at a time.
+const PAGE_MESSAGES: usize = 4096;
+const PAGE_BYTES: usize = 1 << 20;
+/// How long a publish to a home stays in memory, and what it takes there beyond its messages.
+const RECENT_FOR: Duration = Duration::from_secs(8);
+const RECENT_OVERHEAD: usize = 256;
+/// Kept messages cannot become history behind an older backlog. No more are added to one of about so many bytes.
+const KEPT_BACKLOG_MAX: u64 = 256 << 20;
+
+/// What publishes leave for [`Router::route_late`].
+#[derive(Default)]
+pub(super) struct LateWork {
+    /// Topics with kept messages that are not history yet.
+    kept: Mutex<BTreeSet<TopicName>>,
+    recent: Mutex<Recents>,
+    more: Notify,
+    failures: LogThrottle,
+}
+
+#[derive(Default)]
+struct Recents {
+    /// The oldest first.
+    publishes: VecDeque<Arc<Recent>>,
+    bytes: usize,
+}
+
+/// A publish that has gone through a home while this node was unsure of its policies.
+struct Recent {
+    source: TopicName,
+    policies: Arc<Policies>,
+    messages: Owned,
+    timestamp: i64,
+    stored_at: Instant,
+}
+
+/// Late routes, and the messages of each source that have yet to be looked at.
+struct CatchUp {
+    routes: LateRoutes,
+    sources: Vec<(Arc<Topic>, Range<u64>)>,
+}
+
+impl LateWork {
+    pub(super) fn note_kept(&self, topic: &TopicName) {
+        if self.kept.lock().insert(topic.clone()) {
+            self.more.notify_one();
+        }
+    }
+
+    fn note_failure(&self, source: &TopicName, why: &Refused) {
+        if *why != Refused::Exiting && self.failures.due().is_some() {
+            tracing::warn!("messages of {source} have missed a route, and cannot take it yet: {why}");
+        }
+    }
+}
+
+impl Recents {
+    fn pop(&mut self) {
+        self.bytes -= self.publishes.pop_front().map_or(0, |it| it.messages.bytes() + RECENT_OVERHEAD);
+    }
+}
+
+impl Router {
+    /// The topic of this name, which only routes, if it is to keep what passes now.
+    pub(super) fn keeper(&self, name: &TopicName) -> Option<Arc<Topic>> {
+        if name.is_ephemeral() || !self.mesh.may_miss_routes() {
+            return None;
+        }
+        let topic = self.broker.topic_or_create(name).ok()?;
+        let stats = topic.stats();
+        let mean_size = stats.message_bytes / stats.message_count.max(1);
+        (stats.depth.saturating_mul(mean_size) < KEPT_BACKLOG_MAX).then_some(topic)
+    }
+
+    pub(super) fn remember(&self, Plan { source, policies, .. }: Plan, messages: Owned, timestamp: i64) {
+        let mut recent = self.late.recent.lock();
+        recent.bytes += messages.bytes() + RECENT_OVERHEAD;
+        recent.publishes.push_back(Arc::new(Recent {
+            source,
+            policies,
+            messages,
+            timestamp,
+            stored_at: Instant::now(),
+        }));
+        while recent.bytes > self.max_routed / 4 {
+            recent.pop();
+        }
+        self.late.more.notify_one();
+    }
+
+    /// Make up for late routes for as long as this is polled. `configured` are the policies in this node's settings.
+    pub async fn route_late(self: Arc<Self>, configured: Vec<Policy>) {
+        // The node may have stopped before its kept messages became history.
+        let with_backlog = self.broker.topics().filter(|it| it.is_routed() && it.awaits_first_channel());
+        with_backlog.for_each(|topic| self.late.note_kept(topic.name()));
+
+        let mut current = None;
+        let mut missed_until = i64::MIN;
+        loop {
+            let shown = self.mesh.views_shown();
+            self.make_kept_history().await;
+            // What a retired node stored would reach nobody.
+            if !self.mesh.has_left() {
+                if current.is_none()
+                    && let Some(routes) = self.mesh.late_routes(&configured)
+                {
+                    missed_until = routes.followed_at();
+                    current = Some(self.begin_catch_up(routes).await);
+                }
+                if let Some(catch_up) = current.take() {
+                    current = self.catch_up(catch_up).await;
+                }
+                self.route_recent(missed_until).await;
+            }
+
+            let is_idle = !self.mesh.has_late_routes() && self.late.recent.lock().publishes.is_empty();
+            if is_idle {
+                select! {
+                    biased;
+                    () = self.late.more.notified() => {}
+                    _ = self.mesh.view_after(shown) => {}
+                }
+            }
+            sleep(INTERVAL).await;
+        }
+    }
+
+    async fn begin_catch_up(&self, routes: LateRoutes) -> CatchUp {
+        self.flush().await;
+        let mut sources = Vec::new();
+        for topic in self.broker.topics() {
+            if let Some(from_ms) = routes.owed_from_ms(topic.name().as_str()) {
+                let numbers = topic.first_since(from_ms).await..topic.end();
+                sources.push((topic, numbers));
+            }
+        }
+        CatchUp { routes, sources }
+    }
+
+    /// Go on as far as the targets allow. Return what is left. A source that is stuck holds up no other.
+    async fn catch_up(&self, CatchUp { routes, mut sources }: CatchUp) -> Option<CatchUp> {
+        for (topic, numbers) in &mut sources {
+            let mut copies = 0;
+            while !numbers.is_empty() && !topic.is_closed() {
+                match self.route_page(topic, numbers, &routes).await {
+                    Ok(count) => copies += count,
+                    Err(why) => {
+                        self.late.note_failure(topic.name(), &why);
+                        break;
+                    }
+                }
+            }
+            if copies > 0 {
+                tracing::info!(copies, "messages of {} have taken routes that came late", topic.name());
+            }
+        }
+
+        sources.retain(|(topic, numbers)| !numbers.is_empty() && !topic.is_closed());
+        if sources.is_empty() {
+            self.mesh.finish_late_routes(&routes);
+            return None;
+        }
+        Some(CatchUp { routes, sources })
+    }
+
+    /// Route the first few of the messages with these `numbers`, and take them off. Return how many copies that has made.
+    async fn route_page(
+        &self,
+        topic: &Topic,
+        numbers: &mut Range<u64>,
+        routes: &LateRoutes,
+    ) -> Result<usize, Refused> {
+        let page = topic.browse(numbers.start, PAGE_MESSAGES, PAGE_BYTES).await;
+        let page = page.map_err(|error| Refused::Failed(error.to_string().into()))?;
+        let in_range = page.messages.iter().filter(|(sequence, _)| *sequence < numbers.end);
+        let stored = Vec::from_iter(
+            in_range.filter_map(|(sequence, frame)| Some((*sequence, MessageView::parse_frame(frame)?))),
+        );
+
+        // A timestamp in the future is from before the clock was set back.
+        let now = self.broker.clock().timestamp();
+        let applied = |(_, it): &(u64, MessageView<'_>)| {
+            routes.applied_at(if it.timestamp > now { 0 } else { it.timestamp })
+        };
+        let mut copies = 0;
+        for alike in stored.chunk_by(|one, next| {
+            applied(one).map(std::ptr::from_ref) == applied(next).map(std::ptr::from_ref)
+        }) {
+            let Some(before) = applied(&alike[0]) else { continue };
+            let messages = Vec::from_iter(alike.iter().map(|(sequence, it)| {
+                (
+                    Content { headers: it.headers, body: it.body },
+                    Duration::from_millis(topic.delay_left(*sequence)),
+                )
+            }));
+            let marks = Marks::as_published(&messages);
+            let messages = marks.on(&messages);
+
+            let most = self.most_at_once(topic.name(), &messages);
+            for (messages, stored) in messages.chunks(most).zip(alike.chunks(most)) {
+                let (count, routed) = self.copy_missed(topic.name(), messages, before).await?;
+                copies += count;
+                // A new node has stored them only because it did not know of `store=off` either.
+                let is_front = topic.published_between(topic.unseen_from(), stored[0].0) == 0;
+                if let Some((last, _)) = stored[..routed].last().filter(|_| is_front && !self.stores(topic)) {
+                    topic.make_history_below(last + 1);
+                    self.late.note_kept(topic.name());
+                }
+                numbers.start = stored[stored.len() - 1].0 + 1;
+            }
+        }
+        numbers.start = if page.messages.is_empty() { numbers.end } else { page.next };
+        Ok(copies)
+    }
+
+    /// How many of these messages can be routed together without exceeding the limit on copies.
+    fn most_at_once(&self, source: &TopicName, messages: &[Message<'_>]) -> usize {
+        let policies = self.broker.policies();
+        let mut most = messages.len().max(1);
+        while most > 1 && messages.chunks(most).any(|chunk| self.reach(&policies, source, chunk).is_err()) {
+            most /= 2;
+        }
+        most
+    }
+
+    /// Store messages in the topics that they reach now, and did not reach by the routes `before`. Return the number of copies,
+    /// and how many of the messages, from the first on, are in any target then.
+    async fn copy_missed(
+        &self,
+        source: &TopicName,
+        messages: &[Message<'_>],
+        before: &Policies,
+    ) -> Result<(usize, usize), Refused> {
+        let policies = self.broker.policies();
+        let reached = self.reach(&policies, source, messages)?;
+        let earlier =
+            before.route(source, messages.iter().map(|(content, _)| *content), |_| false, usize::MAX);
+        let earlier = BTreeMap::from_iter(earlier.into_iter().flatten().map(|it| (it.topic, it.messages)));
+
+        let mut parts = Vec::new();
+        for target in reached[1..].iter().filter(|it| it.stores) {
+            let had = earlier.get(target.topic).map_or(&[][..], Vec::as_slice);
+            let missed =
+                Vec::from_iter(target.messages.iter().copied().filter(|it| had.binary_search(it).is_err()));
+            if !missed.is_empty() {
+                parts.push(self.copy_to(target.topic, missed, messages)?);
+            }
+        }
+        check(&parts, messages, Admit::Owed)?;
+        self.take_steps(&parts, messages, Admit::Owed, InLine::default()).await?;
+
+        let copies = parts.iter().map(|part| part.indexes.len()).sum();
+        Ok((copies, unrouted(&reached).first().copied().unwrap_or(messages.len())))
+    }
+
+    /// Route the publishes in memory that came up to the timestamp `missed_until`, and forget those that are old.
+    async fn route_recent(&self, missed_until: i64) {
+        loop {
+            let Some(oldest) = self.late.recent.lock().publishes.front().cloned() else { return };
+            if oldest.timestamp <= missed_until {
+                if let Err(why) =
+                    self.copy_missed(&oldest.source, &oldest.messages.messages(), &oldest.policies).await
+                {
+                    return self.late.note_failure(&oldest.source, &why);
+                }
+            } else if oldest.stored_at.elapsed() < RECENT_FOR || self.mesh.has_late_routes() {
+                return;
+            }
+
+            let mut recent = self.late.recent.lock();
+            if recent.publishes.front().is_some_and(|front| Arc::ptr_eq(front, &oldest)) {
+                recent.pop();
+            }
+        }
+    }
+
+    /// Turn kept messages into history, as far as no other message waits before them.
+    async fn make_kept_history(&self) {
+        let names = std::mem::take(&mut *self.late.kept.lock());
+        if !names.is_empty() {
+            self.flush().await;
+        }
+        for topic in names.iter().filter_map(|name| self.broker.topic(name.as_str())) {
+            let end = topic.end();
+            let mut next = topic.unseen_from();
+            while next < end
+                && !self.stores(&topic)
+                && let Ok(page) = topic.browse(next, PAGE_MESSAGES, PAGE_BYTES).await
+            {
+                let is_kept =
+                    |frame| MessageView::parse_frame(frame).is_some_and(|it| it.headers.get(KEPT).is_some());
+                let Some((last, _)) = page.messages.iter().take_while(|(_, frame)| is_kept(frame)).last()
+                else {
+                    break;
+                };
+                next = last + 1;
+                topic.make_history_below(next);
+            }
+        }
+    }
+
+    fn stores(&self, topic: &Topic) -> bool {
+        stores(&self.broker, &self.mesh, &self.broker.policies(), topic.name())
+    }
+
+    /// Wait until what is staged can be read. What cannot be written was not acknowledged.
+    async fn flush(&self) {
+        drop(self.broker.settled(self.broker.barrier()).await);
+    }
+}
