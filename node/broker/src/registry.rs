@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::{Duration, SystemTime},
 };
@@ -64,6 +64,7 @@ pub struct Broker {
     pub(super) commit_count: AtomicU64,
     pub(super) sync_count: AtomicU64,
     pub(super) live_bytes: AtomicU64,
+    pub(super) has_room_to_spare: AtomicBool,
     /// Messages that the journal had lost, and that replicas have sent back since the start.
     pub(super) fetched_back: AtomicU64,
     /// The oldest segment in which topics may keep what everybody is done with.
@@ -136,6 +137,7 @@ impl Broker {
             sync_count: AtomicU64::new(0),
             fetched_back: AtomicU64::new(0),
             live_bytes: AtomicU64::new(0),
+            has_room_to_spare: AtomicBool::new(true),
             history_from: AtomicU64::new(0),
             replica_history_from: AtomicU64::new(0),
             history_given_up: Mutex::default(),

@@ -15,7 +15,8 @@ use crate::{
 
 /// How long a member that has come may take to say whether it is new, ms. Released versions never do.
 const INTRODUCED_MS: u64 = 10_000;
-/// The most of each topic that is kept for channels beyond a partition. Any node that has crashed looks like one.
+/// How much of each topic replicas keep for channels beyond a partition, and owners without room to spare. Any node that has
+/// crashed looks like one.
 const PARTED_BYTES: u64 = 64 << 20;
 /// What is kept while a member is out of reach.
 const PARTED: Keep = Keep { age: Some(UNNOTICED_MS + PARTED_MS), bytes: Some(PARTED_BYTES) };
@@ -115,9 +116,10 @@ impl Contact {
             bytes: None,
         };
         let for_routes = core.route_changes.lock().owed_from_ms().map(since);
-        core.broker.await_channels([all, latest, parted, for_routes].into_iter().flatten().collect());
-
         let silent_since_ms = self.review_silence(core, &view, now);
+        let for_silent = silent_since_ms.filter(|_| core.broker.has_room_to_spare()).map(since);
+        core.broker
+            .await_channels([all, latest, parted, for_routes, for_silent].into_iter().flatten().collect());
         core.is_anybody_silent.store(silent_since_ms.is_some() || is_provisional, Relaxed);
 
         if std::mem::replace(&mut self.seniority, seniority) != seniority {

@@ -162,6 +162,12 @@ impl Broker {
         self.shared().kept_for_channels.lock().contains(&Keep::default())
     }
 
+    /// Whether the needed messages took less space than was still free, at the last pass. What is kept just in case has to go
+    /// long before any history that a user has asked for.
+    pub fn has_room_to_spare(&self) -> bool {
+        self.has_room_to_spare.load(Ordering::Relaxed)
+    }
+
     /// Bytes left for other nodes' history. They run out before this node declines replicas, gives up its own history or
     /// refuses publishes.
     pub async fn room_for_history(&self) -> u64 {
@@ -224,6 +230,7 @@ pub(crate) async fn pass(broker: &Arc<Broker>) {
         return;
     }
     make_room(broker, &sealed).await;
+    let room = broker.room_for_history().await;
     let mut live: BTreeMap<u64, u64> = BTreeMap::new();
     for topic in broker.topics().filter(|topic| topic.is_journalled()) {
         let retention = retention_of(broker, &topic).await;
@@ -241,7 +248,9 @@ pub(crate) async fn pass(broker: &Arc<Broker>) {
     for key in broker.replica_keys() {
         reclaim_replica(broker, &key, &mut live, &mut replica_history).await;
     }
-    broker.live_bytes.store(live.values().sum(), Ordering::Relaxed);
+    let live_bytes = live.values().sum();
+    broker.live_bytes.store(live_bytes, Ordering::Relaxed);
+    broker.has_room_to_spare.store(live_bytes < room, Ordering::Relaxed);
     let (dead, used): (Vec<_>, Vec<_>) =
         sealed.into_iter().partition(|sealed| !live.contains_key(&sealed.number));
     tracing::debug!(
