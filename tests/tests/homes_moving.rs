@@ -1,6 +1,8 @@
 //! What goes on, and what is remembered, when the home of a topic moves.
 
-use bruit_tests::{Mesh, Options, texts, wait};
+use std::time::{Duration, Instant};
+
+use bruit_tests::{Mesh, Node, Options, texts, wait};
 use serde_json::json;
 
 use crate::{
@@ -120,4 +122,36 @@ fn a_home_with_a_full_disk_hands_over_to_a_node_with_room() {
     fill(&mut mesh, second);
     assert_eq!(mesh[first].http().post("/pub?topic=t", "third").status, 503);
     assert_eq!(home_row(&mesh[second], "t")["term"], before, "it does not move between full disks");
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "on a busy machine the nodes may rightly have stopped waiting")]
+fn after_an_outage_of_all_nodes_the_first_ones_wait_for_the_home() {
+    let mut mesh = homed(copying(3, &Options::new()), &[]);
+    mesh[0].client().publish("t", "copied");
+    mesh.iter().for_each(wait_until_safe);
+    let ids = ids(&mesh);
+    let last = home(&mesh, &ids, 0, "t");
+    let [one, other] = [1, 2].map(|step| (last + step) % 3);
+    for place in [one, other, last] {
+        mesh[place].terminate();
+    }
+
+    let began = Instant::now();
+    mesh[one].start_again();
+    mesh[other].start_again();
+    mesh[one].http().post_ok(&format!("/mesh/join?peer={}", mesh[other].gossip_address()), "");
+    assert_eq!(mesh[one].consumer("t", "c", 1).message().text(), "copied");
+    // A replica has taken over, and so could be the home by now.
+    wait::pause(Duration::from_millis(500));
+    assert!(home(&mesh, &ids, one, "t") == last || began.elapsed() >= Duration::from_secs(30));
+}
+
+#[test]
+fn a_key_is_forgotten_in_a_restart_if_a_wrong_clock_could_hide_its_end() {
+    let mut node = Node::start();
+    said(&node, &["policy", "set", "t", "dedupe=2s by body"]);
+    publish_once(&node, "key");
+    node.restart();
+    assert!(publish_once(&node, "key")["id"].is_string());
 }
