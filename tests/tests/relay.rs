@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bruit_tests::{
-    Client, Mesh, Node,
+    Client, FrameKind, Mesh, Node,
     wait::{self, Stopwatch},
 };
 use serde_json::Value;
@@ -227,4 +227,20 @@ fn a_paused_channel_or_topic_of_the_owner_sends_nothing() {
         consumer.collect(["later"]);
     }
     wait::until("nothing is left", || stats(&mesh[1])["depth"] == 0);
+}
+
+#[test]
+fn a_consumer_without_room_keeps_no_message_from_one_that_is_ready() {
+    let (mesh, mut ready) = elsewhere("{}", 1, &["first"]);
+    ready.finish_messages(1);
+    ready.settle();
+    let mut unready = mesh[0].consumer("t", "c", 0);
+    for _ in 0..3 {
+        unready.expect_silence();
+        unready.settle();
+        mesh[1].client().publish("t", "next");
+        let frame = ready.raw_frame();
+        assert_eq!(frame.kind, FrameKind::Message, "its answer to a heartbeat would have it look again");
+        ready.finish(&String::from_utf8_lossy(&frame.body[10..26]));
+    }
 }

@@ -5,8 +5,9 @@
 //! that owners may send, those that have arrived and those that consumers hold never total more than the
 //! consumers' RDY when credit was granted. Second, no consumer is given more than its RDY.
 //!
-//! [`parting`] has what happens when a link ends in good order.
+//! [`own`] has the part of the node's own channel, and [`parting`] what happens when a link ends in good order.
 
+mod own;
 mod parting;
 mod priorities;
 
@@ -65,9 +66,11 @@ struct FeedState {
     aliases: BTreeMap<NodeId, u16>,
     /// Counts deliveries, to tell which owner was served last.
     turns: u64,
-    /// Whether messages wait in the node's own channel, and when that channel was served last.
+    /// Whether messages might wait in the node's own channel when credit was last divided, and when that channel was served last.
     own_waits: bool,
     own_turn: u64,
+    /// Whether a consumer with room was kept from looking there, and has yet to be woken.
+    has_turned_away: bool,
     /// The highest priority that waits there, if the channel has priorities.
     own_priority: Option<i64>,
     /// Whether consumers were to leave those messages for another owner's when credit was last divided.
@@ -204,14 +207,14 @@ impl Feed {
             // Now, while there is room: the node's own messages would fill it at once, each time.
             state.balance();
         }
-        Handed { messages, own: if state.was_outranked { 0 } else { state.own_share() } }
+        let own = state.own_share();
+        state.has_turned_away |= own == 0 && want.messages > 0 && want.bytes > 0;
+        Handed { messages, own }
     }
 
-    /// Divide the consumers' free capacity again. `own_waits` says whether messages wait in the node's own channel,
-    /// `taken` how many were just taken from it.
-    pub(super) fn balance(&self, own_waits: bool, taken: u64) {
+    /// Divide the consumers' free capacity again. `taken` messages were just taken from the node's own channel.
+    pub(super) fn balance(&self, taken: u64) {
         let mut state = self.state.lock();
-        state.own_waits = own_waits;
         if taken > 0 {
             state.turns += 1;
             state.own_turn = state.turns;
@@ -383,15 +386,10 @@ impl Feed {
             Tell::Later => return Ok(()),
             _ => return Err(InvalidRelay),
         };
-        let was_lowering = link.inbound.grant.is_lowering();
         link.inbound.grant.confirm(serial, limit)?;
         link.owes_answer = waiting > 0 && (link.owes_answer || link.inbound.waiting == 0);
         (link.inbound.waiting, link.inbound.served) = (waiting, served);
-        let freed = was_lowering && !link.inbound.grant.is_lowering();
         state.balance();
-        if freed && state.own_waits {
-            state.wake_all();
-        }
         Ok(())
     }
 
@@ -469,19 +467,9 @@ impl FeedState {
         self.links.values().map(|link| link.inbound.grant.outstanding()).sum()
     }
 
-    /// Whether the node's own channel has just had its turn while messages wait at an owner that nobody else helps.
-    fn owes_a_turn(&self) -> bool {
-        let is_due = |link: &Link| link.inbound.is_due() && link.inbound.turn < self.own_turn;
-        self.own_waits && self.links.values().any(is_due)
-    }
-
-    /// The capacity left for the node's own channel.
-    fn own_share(&self) -> u64 {
-        self.free().saturating_sub(self.arrived() + self.outstanding())
-    }
-
     /// Give back what no consumer can take, and change what owners may send.
     fn balance(&mut self) {
+        self.own_waits = self.may_own_wait();
         let free = self.free();
         let mut surplus = self.arrived().saturating_sub(free);
         for link in self.links.values_mut().filter(|link| link.inbound.arrived() > 0) {
@@ -504,6 +492,7 @@ impl FeedState {
         let own = (self.own_waits && !self.was_outranked).then_some(self.own_turn);
         let shares = credit::divide(capacity, credit::chunk(ready), own, &owners);
         self.grant(capacity, &shares);
+        self.wake_turned_away();
         self.links.values().filter(|link| link.inbound.has_asks()).for_each(|link| link.signal.wake());
     }
 

@@ -111,15 +111,21 @@ impl Subscription {
 
     /// Take messages: first those received from other nodes, then this node's own. Return how many.
     pub fn take(&self, mut want: Want<'_>, out: &mut Output) -> u64 {
-        let Some(feed) = self.feed.as_ref().filter(|feed| feed.is_linked()) else {
-            return self.channel.take(&self.client, want, out);
+        let linked = || self.feed.as_ref().filter(|feed| feed.is_linked());
+        let Some(feed) = linked() else {
+            let taken = self.channel.take(&self.client, want, out);
+            // Another thread may have opened a link meanwhile, and kept capacity for this look.
+            if let Some(feed) = linked() {
+                feed.balance(taken);
+            }
+            return taken;
         };
         feed.set_own_priority(self.channel.priority());
         let handed = feed.hand_over(self.now(), &self.client, &mut want, out);
         want.messages = want.messages.min(handed.own);
         let taken = self.channel.take(&self.client, want, out);
         feed.set_own_priority(self.channel.priority());
-        feed.balance(self.client.wait_state() != WaitState::Waiting, taken);
+        feed.balance(taken);
         handed.messages + taken
     }
 

@@ -31,11 +31,7 @@ impl FeedState {
 
     /// Note whether the node's own channel has to wait, and return the highest priority.
     pub(super) fn rank_owners(&mut self) -> i64 {
-        let is_outranked = self.is_own_outranked();
-        if std::mem::replace(&mut self.was_outranked, is_outranked) && !is_outranked {
-            // Consumers that were kept from it are in no line.
-            self.wake_all();
-        }
+        self.was_outranked = self.is_own_outranked();
         self.highest_priority()
     }
 }

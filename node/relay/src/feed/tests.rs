@@ -2,6 +2,7 @@
 
 use std::time::SystemTime;
 
+use bruit_consumer::wait_queue::{WaitQueue, WaitState};
 use bruit_wire::{nsq, relay::Ask};
 use bytes::BytesMut;
 use proptest::prelude::*;
@@ -30,11 +31,14 @@ fn id(number: u64) -> NodeId {
     NodeId::new(number)
 }
 
+/// A consumer that has found the node's own channel empty.
 fn client(number: u64, ready: u64) -> Arc<Client> {
     let client = Client::new(number, String::new(), String::new(), SystemTime::UNIX_EPOCH);
     client.ready.store(ready, Ordering::Relaxed);
     client.msg_timeout.store(60_000, Ordering::Relaxed);
-    Arc::new(client)
+    let client = Arc::new(client);
+    WaitQueue::default().wait(&client, WaitState::Waiting);
+    client
 }
 
 fn feed(owners: u64) -> Feed {
@@ -127,11 +131,12 @@ fn outstanding(feed: &Feed) -> u64 {
 fn the_nodes_own_channel_gets_what_is_not_lent() {
     let (feed, client) = (feed(2), client(1, 100));
     feed.join(&client);
-    feed.balance(false, 0);
+    feed.balance(0);
     assert_eq!(outstanding(&feed), 50);
     assert_eq!(take(&feed, &client).0, Handed { messages: 0, own: 50 });
     // The node's own channel has more than that, so the owners, which have nothing, are asked to give credit back.
-    feed.balance(true, 50);
+    WaitQueue::default().served(&client, true);
+    feed.balance(50);
     assert_eq!(take(&feed, &client).0.own, 50, "they have not confirmed");
     for owner in 1..=2 {
         let mut model = Model::default();
@@ -145,7 +150,8 @@ fn the_nodes_own_channel_gets_what_is_not_lent() {
 fn a_busy_channel_here_and_busy_owners_elsewhere_take_turns_with_one_slow_consumer() {
     let (feed, client) = (feed(2), client(1, 1));
     feed.join(&client);
-    feed.balance(true, 0);
+    WaitQueue::default().served(&client, true);
+    feed.balance(0);
     let mut owners = [1, 2].map(|_| Model { backlog: 100, ..Model::default() });
     let (mut own, mut others) = (0, 0);
     for _ in 0..300 {
@@ -154,7 +160,7 @@ fn a_busy_channel_here_and_busy_owners_elsewhere_take_turns_with_one_slow_consum
             owner.arrive(&feed, number);
         }
         let (handed, ids) = take(&feed, &client);
-        feed.balance(true, handed.own);
+        feed.balance(handed.own);
         feed.finish(&client, &ids, |id, why| panic!("{id:?}: {why}"));
         (own, others) = (own + handed.own, others + handed.messages);
     }
@@ -165,7 +171,7 @@ fn a_busy_channel_here_and_busy_owners_elsewhere_take_turns_with_one_slow_consum
 fn a_link_that_is_lost_takes_its_messages_along() {
     let (feed, client) = (feed(1), client(1, 10));
     feed.join(&client);
-    feed.balance(false, 0);
+    feed.balance(0);
     let mut owner = Model { backlog: 3, ..Model::default() };
     owner.turn(&feed, 1);
     owner.arrive(&feed, 1);
@@ -183,7 +189,7 @@ fn a_link_that_is_lost_takes_its_messages_along() {
 fn what_no_consumer_is_left_for_goes_back() {
     let (feed, client) = (feed(1), client(1, 10));
     feed.join(&client);
-    feed.balance(false, 0);
+    feed.balance(0);
     let mut owner = Model { backlog: 4, ..Model::default() };
     owner.turn(&feed, 1);
     owner.arrive(&feed, 1);
@@ -200,7 +206,7 @@ fn no_two_links_have_messages_of_one_id() {
     for owner in 1..=3 {
         feed.open(id(owner), far_end(owner, if owner == 1 { 999 } else { 7 }), Arc::default());
     }
-    feed.balance(false, 0);
+    feed.balance(0);
     for (owner, tag) in [(1, 999), (2, 7), (3, 7)] {
         let _ = feed.take_asks(0, id(owner));
         feed.arrive(id(owner), frames(tag, &[1, 2]), 2).unwrap();
@@ -226,7 +232,7 @@ proptest! {
             ready.iter().enumerate().map(|(at, ready)| client(at as u64 + 1, *ready)).collect();
         let rdy: u64 = ready.iter().sum();
         clients.iter().for_each(|client| feed.join(client));
-        feed.balance(false, 0);
+        feed.balance(0);
         let mut owners: Vec<Model> =
             backlogs.iter().map(|backlog| Model { backlog: *backlog, ..Model::default() }).collect();
         let mut held: Vec<Vec<MessageId>> = vec![Vec::new(); clients.len()];
@@ -243,12 +249,12 @@ proptest! {
                 1 => owners[owner].arrive(&feed, owner as u64 + 1),
                 2 => {
                     held[at].extend(take(&feed, &clients[at]).1);
-                    feed.balance(false, 0);
+                    feed.balance(0);
                 }
                 _ => {
                     let ids = std::mem::take(&mut held[at]);
                     feed.finish(&clients[at], &ids, |id, why| panic!("{id:?}: {why}"));
-                    feed.balance(false, 0);
+                    feed.balance(0);
                 }
             }
             let in_flight: u64 = held.iter().map(|held| held.len() as u64).sum();
