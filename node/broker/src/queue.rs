@@ -123,8 +123,8 @@ pub(crate) struct Queue {
     pub(super) storage: Storage,
     /// What the next commit has to write.
     pub(super) pending: Pending,
-    /// The wall clock minus node time when a lease was last written.
-    wall_lead: u64,
+    /// When a lease was last written.
+    lease_written: Moment,
 
     // Figures.
     pub(super) requeue_count: u64,
@@ -158,6 +158,8 @@ struct Deferred {
     attempts: u16,
     /// The due time by the wall clock, for the journal.
     due: u64,
+    /// See [`HeldRange::length`].
+    length: u32,
 }
 
 impl DeferredKey {
@@ -210,8 +212,10 @@ impl Queue {
         self.last_deferred = due;
 
         for sequence in first..end {
-            self.deferred
-                .insert(DeferredKey { at: due.node, sequence }, Deferred { attempts: 0, due: due.wall });
+            self.deferred.insert(
+                DeferredKey { at: due.node, sequence },
+                Deferred { attempts: 0, due: due.wall, length: 0 },
+            );
         }
     }
 
@@ -283,13 +287,15 @@ impl Queue {
 
     /// The messages in all five places, unsorted: see [`in_order`].
     pub(super) fn held(&self) -> Vec<HeldRange> {
-        let one = |first, due, attempts| HeldRange { first, count: 1, due, attempts };
-        let in_flight = self
-            .flight
-            .window
-            .iter()
-            .map(|(sequence, slot)| one(sequence, self.due_in_flight(sequence, slot), slot.attempts));
-        let deferred = self.deferred.iter().map(|(key, it)| one(key.sequence, it.due, it.attempts));
+        let in_flight =
+            self.flight.window.iter().map(|(sequence, slot)| self.held_in_flight(sequence, slot).into());
+        let deferred = self.deferred.iter().map(|(key, &Deferred { attempts, due, length })| HeldRange {
+            first: key.sequence,
+            count: 1,
+            due,
+            attempts,
+            length,
+        });
         let others = self.redeliveries.held().chain(self.failed.held());
         in_flight.chain(self.requeued.iter()).chain(deferred).chain(others).collect()
     }

@@ -182,7 +182,7 @@ impl Topic {
                 shared.clock.wall(),
                 shared.lead_of(&topic.key),
             );
-            let monotonic = |due| schedule.due(due).map(|due| shared.clock.monotonic(due));
+            let monotonic = |due, length| schedule.due(due, length).map(|due| shared.clock.monotonic(due));
             let queue = Queue::recovered(channel, &topic.tail.lock(), topic.storage(&name), monotonic);
             // A deferred publish has a due time too.
             let reentries =

@@ -15,6 +15,8 @@ const HEADER_LEN: usize = 24;
 /// The part that names the listed segments with headers. A start reads only the index of such a segment, so without this
 /// part a version that does not know headers would open the directory, and skip those messages.
 const PART_WITH_HEADERS: u8 = 1;
+/// The part with the length of each [retry and lease](HeldRange::is_timed), in the order of the file. Every release skips it.
+const PART_LENGTHS: u8 = OPTIONAL | 3;
 
 /// The state from which replay starts.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Deserialize)]
@@ -39,12 +41,14 @@ pub struct Checkpoint {
 pub struct EncodedTopics {
     count: usize,
     bytes: Vec<u8>,
+    lengths: Vec<u32>,
 }
 
 impl EncodedTopics {
     /// Add a topic.
     pub fn push(&mut self, topic: &TopicState) {
         self.count += 1;
+        self.lengths.extend(topic.lengths());
         self.bytes = extended(std::mem::take(&mut self.bytes), topic);
     }
 }
@@ -119,6 +123,23 @@ pub struct HeldRange {
     pub due: u64,
     /// Deliveries so far.
     pub attempts: u16,
+    /// See [`Held::length`](crate::Held::length). A checkpoint has it in a part of its own.
+    #[serde(skip)]
+    pub length: u32,
+}
+
+impl HeldRange {
+    /// Whether these messages were delivered and have a due time, as retries and leases do.
+    const fn is_timed(&self) -> bool {
+        self.attempts > 0 && self.due > 0
+    }
+}
+
+impl TopicState {
+    fn lengths(&self) -> impl Iterator<Item = u32> {
+        let held = self.channels.iter().flat_map(|channel| &channel.held);
+        held.filter(|held| held.is_timed()).map(|held| held.length)
+    }
 }
 
 /// Why a checkpoint cannot be used.
@@ -147,10 +168,12 @@ impl Checkpoint {
         let with_headers = Vec::from_iter(segments.iter().filter(|it| it.has_headers).map(|it| it.number));
         let format = if with_headers.is_empty() { FORMAT } else { LATER };
         if !with_headers.is_empty() {
-            let content = extended(Vec::new(), &with_headers);
-            bytes.push(PART_WITH_HEADERS);
-            bytes.extend_from_slice(&(content.len() as u32).to_le_bytes());
-            bytes.extend_from_slice(&content);
+            put_part(&mut bytes, PART_WITH_HEADERS, &with_headers);
+        }
+        let mut lengths = Vec::from_iter(topics.iter().flat_map(TopicState::lengths));
+        lengths.extend(&encoded.lengths);
+        if lengths.iter().any(|length| *length > 0) {
+            put_part(&mut bytes, PART_LENGTHS, &lengths);
         }
 
         let len = (bytes.len() - HEADER_LEN) as u64;
@@ -187,12 +210,20 @@ impl Checkpoint {
                 let numbers: BTreeSet<u64> =
                     postcard::from_bytes(content).map_err(|_| CheckpointError::Damaged)?;
                 checkpoint.segments.iter_mut().for_each(|it| it.has_headers = numbers.contains(&it.number));
+            } else if kind == PART_LENGTHS {
+                checkpoint.set_lengths(postcard::from_bytes(content).map_err(|_| CheckpointError::Damaged)?);
             } else if kind & OPTIONAL == 0 {
                 return Err(CheckpointError::UnknownPart(kind));
             }
             parts = rest;
         }
         Ok(checkpoint)
+    }
+
+    fn set_lengths(&mut self, lengths: Vec<u32>) {
+        let channels = self.topics.iter_mut().flat_map(|topic| &mut topic.channels);
+        let timed = channels.flat_map(|channel| &mut channel.held).filter(|held| held.is_timed());
+        timed.zip(lengths).for_each(|(held, length)| held.length = length);
     }
 
     /// The checksum of everything except the checksum itself.
@@ -202,6 +233,13 @@ impl Checkpoint {
         hasher.update(&bytes[16..]);
         hasher.finalize()
     }
+}
+
+fn put_part(bytes: &mut Vec<u8>, kind: u8, content: &impl Serialize) {
+    let content = extended(Vec::new(), content);
+    bytes.push(kind);
+    bytes.extend_from_slice(&(content.len() as u32).to_le_bytes());
+    bytes.extend_from_slice(&content);
 }
 
 /// Split off the first part of `bytes`: return its kind, its content, and the bytes after it.
@@ -241,7 +279,7 @@ mod tests {
                     name: "c".into(),
                     next: 200,
                     paused: false,
-                    held: vec![HeldRange { first: 100, count: 2, due: 5, attempts: 3 }],
+                    held: vec![HeldRange { first: 100, count: 2, due: 5, attempts: 3, length: 0 }],
                     finished: vec![(250, 260)],
                     message_count: 6,
                 }],
@@ -252,8 +290,10 @@ mod tests {
     #[test]
     fn topics_that_are_encoded_early_give_the_same_file() {
         let (mut plain, mut early) = (sample(), sample());
-        plain.topics.extend(sample().topics);
-        sample().topics.iter().for_each(|topic| early.encoded.push(topic));
+        let mut more = sample().topics;
+        more[0].channels[0].held[0].length = 300;
+        plain.topics.extend(more.clone());
+        more.iter().for_each(|topic| early.encoded.push(topic));
         assert_eq!(Checkpoint::decode(&early.encode()), Ok(plain));
     }
 

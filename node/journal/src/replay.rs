@@ -263,7 +263,8 @@ impl Replay {
 pub fn push_held(list: &mut Vec<HeldRange>, entry: HeldRange) {
     if let Some(last) = list.last_mut() {
         let follows = last.first + last.count == entry.first;
-        if follows && last.due == entry.due && last.attempts == entry.attempts {
+        if follows && last.due == entry.due && last.attempts == entry.attempts && last.length == entry.length
+        {
             last.count += entry.count;
             return;
         }

@@ -346,11 +346,17 @@ fn finished(channel: &ChannelState) -> RangeSet {
     finished
 }
 
+impl From<Held> for HeldRange {
+    fn from(Held { sequence, due, attempts, length }: Held) -> Self {
+        Self { first: sequence, count: 1, due, attempts, length }
+    }
+}
+
 impl HeldRange {
     /// Its messages one by one.
     pub fn each(&self) -> impl Iterator<Item = Held> + use<> {
-        let Self { first, count, due, attempts } = *self;
-        (first..first.saturating_add(count)).map(move |sequence| Held { sequence, due, attempts })
+        let Self { first, count, due, attempts, length } = *self;
+        (first..first.saturating_add(count)).map(move |sequence| Held { sequence, due, attempts, length })
     }
 }
 
@@ -384,7 +390,7 @@ mod tests {
             }
         }
         let state = replicas.state(&name).unwrap();
-        let held = vec![HeldRange { first: 3, count: 4, due: 9, attempts: 0 }];
+        let held = vec![HeldRange { first: 3, count: 4, due: 9, attempts: 0, length: 0 }];
         assert_eq!((state.channels[0].next, &state.channels[0].held), (u64::MAX, &held));
         assert_eq!(state.channels[0].finished, [(7, 8)], "what it has finished itself");
         let mut out = AlignedBuf::default();

@@ -1,8 +1,9 @@
 //! Carries a replay or redrive that began during a failover over to the next node that serves the topic.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bruit_journal::{
+    Held,
     checkpoint::HeldRange,
     ranges::{RangeMap, RangeSet},
 };
@@ -24,8 +25,10 @@ impl Channel {
         marked.map(|(first, end, _)| (first, end)).collect()
     }
 
-    /// Redeliver what another node had left to redeliver, at the same due times. Return whether any of it was new.
-    pub(crate) fn resume_redeliveries(self: &Arc<Self>, theirs: &RangeMap<u64>) -> bool {
+    /// Redeliver what another node had left to redeliver, at the same due times. It has `delivered` some already. Return
+    /// whether any of it was new.
+    pub(crate) fn resume_redeliveries(self: &Arc<Self>, theirs: &RangeMap<u64>, delivered: &[Held]) -> bool {
+        let lengths = BTreeMap::from_iter(delivered.iter().map(|held| (held.sequence, held.length)));
         let clock = &self.shared.clock;
         let mut state = self.change();
         if state.deleted {
@@ -40,6 +43,7 @@ impl Channel {
             count: end - first,
             due,
             attempts: 1,
+            length: 0,
         };
         let schedule = Schedule::of(
             theirs.iter().zip(theirs.values()).map(held),
@@ -58,7 +62,8 @@ impl Channel {
                 .filter(|part| part.2.is_none_or(|it| it / GRAIN != due / GRAIN))
             {
                 is_new = true;
-                let at = schedule.due(due).map(|due| clock.monotonic(due));
+                let length = lengths.range(first..end).map(|(_, length)| *length).max().unwrap_or(0);
+                let at = schedule.due(due, length).map(|due| clock.monotonic(due));
                 let due = QueuedAt { in_failover: self.topic.is_replica(), ..QueuedAt::decode(due) }.encode();
                 parts.extend(finished.within(first, end).map(|(first, end)| (first, end, due, at)));
             }

@@ -55,15 +55,15 @@ impl Channel {
         found
     }
 
-    /// Take over the leases and delays that a journal knows of. `at` converts a due time to node time, unless it has passed.
+    /// Take over the leases and delays that a journal knows of. `at` converts a due time and its length to node time, unless it has passed.
     /// See [`Queue::learn`](crate::queue::Queue::learn) for `is_returning`.
     pub(crate) fn learn(
         self: &Arc<Self>,
         held: impl Iterator<Item = Held>,
-        at: impl Fn(u64) -> Option<u64>,
+        at: impl Fn(u64, u32) -> Option<u64>,
         is_returning: bool,
     ) {
-        let records = Vec::from_iter(held.map(|held| Recorded { held, at: at(held.due) }));
+        let records = Vec::from_iter(held.map(|held| Recorded { held, at: at(held.due, held.length) }));
         if records.is_empty() {
             return;
         }

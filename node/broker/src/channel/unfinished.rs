@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn each_message_is_found_where_it_is() {
-        let held = |first, count, due, attempts| HeldRange { first, count, due, attempts };
+        let held = |first, count, due, attempts| HeldRange { first, count, due, attempts, length: 0 };
         let holding = Unfinished {
             waiting: vec![10..12, 13..15],
             held: vec![held(2, 2, 0, 1), held(5, 1, 99, 3)],

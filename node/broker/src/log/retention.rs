@@ -86,7 +86,7 @@ mod tests {
     }
 
     fn held(first: u64, count: u64) -> HeldRange {
-        HeldRange { first, count, due: 0, attempts: 1 }
+        HeldRange { first, count, due: 0, attempts: 1, length: 0 }
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, ops::Range};
 use bruit_journal::{Held, checkpoint::HeldRange, ranges::RangeSet};
 use bruit_wire::relay::GiveBack;
 
-use super::{Deferred, DeferredKey, Moment, Queue, turns::FRONT, window::NotYours};
+use super::{Deferred, DeferredKey, Moment, Queue, schedule::length_of, turns::FRONT, window::NotYours};
 use crate::{dead_letters::Cause, log::tail::Tail, queued_at::QueuedAt};
 
 /// Why a REQ is refused.
@@ -125,8 +125,9 @@ impl Queue {
         }
 
         while let Some(entry) = self.deferred.first_entry().filter(|entry| entry.key().at <= now.node) {
-            let (DeferredKey { sequence, .. }, Deferred { attempts, due }) = entry.remove_entry();
-            if self.offer(now.node, sequence, Deferred { attempts, due }) {
+            let (DeferredKey { sequence, .. }, deferred @ Deferred { attempts, due, .. }) =
+                entry.remove_entry();
+            if self.offer(now.node, sequence, deferred) {
                 continue;
             }
             self.line_up_behind(sequence, 1, attempts, tail);
@@ -155,14 +156,16 @@ impl Queue {
 
     /// Defer a delivered message for `delay` ms.
     fn retry_after(&mut self, now: Moment, delay: u64, sequence: u64, attempts: u16) {
+        let length = length_of(delay);
         // Both clocks round down to whole milliseconds. Add one, so that no delay is cut short.
         let delay = delay.saturating_add(1);
         let due =
             QueuedAt::after(now.wall.saturating_add(delay), self.is_replayed_in_failover(sequence)).encode();
 
         self.keep(sequence);
-        self.deferred.insert(DeferredKey { at: now.node + delay, sequence }, Deferred { attempts, due });
-        self.journal_held(sequence, due, attempts);
+        self.deferred
+            .insert(DeferredKey { at: now.node + delay, sequence }, Deferred { attempts, due, length });
+        self.journal_held(Held { sequence, due, attempts, length });
     }
 
     /// Whether a message's due times need the mark [`QueuedAt::in_failover`].
@@ -235,12 +238,14 @@ impl Queue {
 
     /// Journal a message that waits to be delivered again, with the time at which its age begins.
     fn journal_waiting(&mut self, sequence: u64, attempts: u16) {
-        self.journal_held(sequence, self.redeliveries.since(sequence).unwrap_or(0), attempts);
+        let due = self.redeliveries.since(sequence).unwrap_or(0);
+        let length = if due > 0 { length_of(0) } else { 0 };
+        self.journal_held(Held { sequence, due, attempts, length });
     }
 
-    pub(super) fn journal_held(&mut self, sequence: u64, due: u64, attempts: u16) {
+    pub(super) fn journal_held(&mut self, held: Held) {
         if self.storage.journalled {
-            self.pending.held.push(Held { sequence, due, attempts });
+            self.pending.held.push(held);
         }
     }
 }

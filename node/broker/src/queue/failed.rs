@@ -41,7 +41,13 @@ impl Failed {
     }
 
     pub(super) fn held(&self) -> impl Iterator<Item = HeldRange> + '_ {
-        let held = |(first, end, (attempts, _))| HeldRange { first, count: end - first, due: 0, attempts };
+        let held = |(first, end, (attempts, _))| HeldRange {
+            first,
+            count: end - first,
+            due: 0,
+            attempts,
+            length: 0,
+        };
         self.parts().map(held)
     }
 

@@ -335,7 +335,8 @@ impl Queue {
     fn put_away(&mut self, sequence: u64, frame: &Bytes, fate: Fate) {
         self.done_count += u64::from(fate == Fate::Finish);
         if fate == Fate::Wait {
-            self.deferred.insert(DeferredKey::without_time(sequence), Deferred { attempts: 0, due: 0 });
+            self.deferred
+                .insert(DeferredKey::without_time(sequence), Deferred { attempts: 0, due: 0, length: 0 });
             self.keep_read_ahead(sequence);
             if let Some(kept) = &mut self.kept {
                 kept.copy(Span { first: sequence, count: 1 }, frame);
@@ -385,7 +386,7 @@ impl Queue {
             Some(Fate::Finish) => self.forget_requeued(),
             Some(Fate::Wait) => {
                 self.requeued.pass(1);
-                let waiting = Deferred { attempts: next.attempts, due: 0 };
+                let waiting = Deferred { attempts: next.attempts, due: 0, length: 0 };
                 self.deferred.insert(DeferredKey::without_time(next.first), waiting);
             }
             _ => return self.retry(now, tail, want, out, 1),

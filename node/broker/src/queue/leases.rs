@@ -20,6 +20,7 @@ use bruit_wire::relay::GiveBack;
 
 use super::{
     Deferred, DeferredKey, Moment, Queue,
+    schedule::length_of,
     turns::FRONT,
     window::{NotYours, Slot},
 };
@@ -227,17 +228,18 @@ impl Queue {
         }
 
         self.take_out(&numbers(news.keys().copied()), tail);
-        for (Recorded { held: Held { sequence, due, attempts }, at }, is_lease) in news.into_values() {
+        for (Recorded { held, at }, is_lease) in news.into_values() {
+            let Held { sequence, due, attempts, length } = held;
             if is_lease {
                 self.lease(now, Delivery { sequence, attempts }, at.unwrap_or(0).max(now.node + GRACE));
                 continue;
             }
             if let Some(at) = at {
-                self.deferred.insert(DeferredKey { at, sequence }, Deferred { attempts, due });
+                self.deferred.insert(DeferredKey { at, sequence }, Deferred { attempts, due, length });
             } else {
                 self.requeued.put(FRONT, sequence, 1, attempts);
             }
-            self.journal_held(sequence, due, attempts);
+            self.journal_held(held);
             self.expect_key(sequence);
         }
     }
@@ -251,19 +253,22 @@ impl Queue {
     }
 
     fn journal_lease(&mut self, now: Moment, sequence: u64) {
-        self.wall_lead = now.wall.wrapping_sub(now.node);
+        self.lease_written = now;
         if let Some(slot) = self.slot(sequence) {
-            self.journal_held(sequence, self.due_in_flight(sequence, &slot), slot.attempts);
+            self.journal_held(self.held_in_flight(sequence, &slot));
         }
     }
 
-    /// The due time that the journal has for a message in flight. Without one, a restart delivers it at once.
-    pub(super) fn due_in_flight(&self, sequence: u64, slot: &Slot) -> u64 {
+    /// What the journal has for a message in flight. Without a due time, a restart delivers it at once.
+    pub(super) fn held_in_flight(&self, sequence: u64, slot: &Slot) -> Held {
+        let attempts = slot.attempts;
         if slot.client != NOBODY {
-            return 0;
+            return Held { sequence, due: 0, attempts, length: 0 };
         }
-        let deadline = slot.deadline().wrapping_add(self.wall_lead);
-        QueuedAt::lease(deadline, self.follows(), self.is_replayed_in_failover(sequence)).encode()
+        let left = slot.deadline().saturating_sub(self.lease_written.node);
+        let deadline = self.lease_written.wall.saturating_add(left);
+        let due = QueuedAt::lease(deadline, self.follows(), self.is_replayed_in_failover(sequence)).encode();
+        Held { sequence, due, attempts, length: length_of(left) }
     }
 
     fn slot(&self, sequence: u64) -> Option<Slot> {

@@ -1,6 +1,6 @@
 //! Rebuilds a channel from what the journal has of it. Pure.
 //!
-//! The journal stores a held message with two numbers only. Together they say where it was:
+//! Two numbers that the journal stores with a held message say where it was:
 //!
 //! | `attempts` | `due` | it was | it becomes |
 //! |---|---|---|---|
@@ -19,13 +19,13 @@ use super::{Deferred, DeferredKey, Moment, Queue, storage::Storage, turns::FRONT
 use crate::{log::tail::Tail, queued_at::QueuedAt};
 
 impl Queue {
-    /// Restore a channel from the journal. `monotonic` converts due times of the wall clock to node time, except those that
+    /// Restore a channel from the journal. `monotonic` converts due times, with their lengths, to node time, except those that
     /// have passed.
     pub(crate) fn recovered(
         state: &ChannelState,
         tail: &Tail,
         storage: Storage,
-        monotonic: impl Fn(u64) -> Option<u64>,
+        monotonic: impl Fn(u64, u32) -> Option<u64>,
     ) -> Self {
         let mut queue = Self::new(tail, storage);
         queue.cursor.next = state.next;
@@ -37,7 +37,7 @@ impl Queue {
         queue.redeliveries.total = state.message_count;
 
         for held in &state.held {
-            let at = monotonic(held.due);
+            let at = monotonic(held.due, held.length);
             if begins_its_age(held, at.is_some() || QueuedAt::is_lease(held.due, queue.follows()), tail) {
                 queue.redeliveries.begin(held.first, held.first + held.count, held.due);
             }
@@ -59,16 +59,17 @@ impl Queue {
             count: deferred.end - deferred.start,
             due: tail.due(deferred.start),
             attempts: 0,
+            length: 0,
         });
         let message_count = tail.existing(numbers).iter().map(|range| range.end - range.start).sum();
         let state =
             ChannelState { next: first, held: held.collect(), message_count, ..ChannelState::default() };
-        Self::recovered(&state, tail, storage, monotonic)
+        Self::recovered(&state, tail, storage, |due, _| monotonic(due))
     }
 
     /// Put messages where the table above says. `at` is when they are due, unless that has passed.
     fn hold(&mut self, held: &HeldRange, at: Option<u64>, tail: &Tail) {
-        let HeldRange { first, count, due, attempts } = *held;
+        let HeldRange { first, count, due, attempts, length } = *held;
         let end = first + count;
         match (at, attempts) {
             (None, 0) => self.redeliveries.add(first, end),
@@ -80,7 +81,7 @@ impl Queue {
             (Some(at), 0) => self.redeliveries.add_later(first, end, at, due),
             (Some(at), _) => {
                 let keys = (first..end).map(|sequence| DeferredKey { at, sequence });
-                self.deferred.extend(keys.map(|key| (key, Deferred { attempts, due })));
+                self.deferred.extend(keys.map(|key| (key, Deferred { attempts, due, length })));
             }
         }
     }

@@ -191,7 +191,8 @@ impl Redeliveries {
     }
 
     pub(super) fn held(&self) -> impl Iterator<Item = HeldRange> + '_ {
-        let range = |first, end: u64, due| HeldRange { first, count: end - first, due, attempts: 0 };
+        let range =
+            |first, end: u64, due| HeldRange { first, count: end - first, due, attempts: 0, length: 0 };
         let ready = self.ready().map(move |(first, end)| range(first, end, 0));
         ready.chain(self.later.iter().map(move |((_, first), later)| range(*first, later.end, later.due)))
     }

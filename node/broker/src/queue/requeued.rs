@@ -50,7 +50,13 @@ impl Requeued {
         let within = self.ranges.range((place, numbers.start)..(place, numbers.end));
         before.into_iter().chain(within).find_map(|((_, first), (count, attempts))| {
             let (first, end) = (numbers.start.max(*first), numbers.end.min(first + count));
-            (first < end).then(|| HeldRange { first, count: end - first, due: 0, attempts: *attempts })
+            (first < end).then(|| HeldRange {
+                first,
+                count: end - first,
+                due: 0,
+                attempts: *attempts,
+                length: 0,
+            })
         })
     }
 
@@ -85,7 +91,7 @@ impl Requeued {
             for (first, end, is_taken) in ranges.parts(first, first + count) {
                 let count = end - first;
                 match is_taken {
-                    Some(()) => taken.push(HeldRange { first, count, due: 0, attempts }),
+                    Some(()) => taken.push(HeldRange { first, count, due: 0, attempts, length: 0 }),
                     None => self.put(place, first, count, attempts),
                 }
             }
@@ -118,7 +124,7 @@ impl Requeued {
 }
 
 const fn held((_, first): &(u64, u64), (count, attempts): &(u64, u16)) -> HeldRange {
-    HeldRange { first: *first, count: *count, due: 0, attempts: *attempts }
+    HeldRange { first: *first, count: *count, due: 0, attempts: *attempts, length: 0 }
 }
 
 #[cfg(test)]
@@ -136,7 +142,7 @@ mod tests {
         assert_eq!(requeued.ranges().collect::<Vec<_>>(), [(2, 3), (3, 8), (8, 9)]);
         requeued.pass(1);
         requeued.pass(2);
-        let held = |first, count| HeldRange { first, count, due: 0, attempts: 2 };
+        let held = |first, count| HeldRange { first, count, due: 0, attempts: 2, length: 0 };
         assert_eq!((requeued.front(), requeued.messages()), (Some((9, held(5, 3))), 4));
         assert_eq!(requeued.take(&RangeSet::from_iter([(6, 7)])), [held(6, 1)]);
         assert_eq!((requeued.ranges().next(), requeued.messages()), (Some((5, 6)), 3));

@@ -4,8 +4,9 @@
 //! the writer's, that time is an hour away. But no replay or redrive ever pauses for more than a second, whatever its rate. So a
 //! longer gap before a due time is an error of the clocks, and is left out.
 //!
-//! A retry may have any delay. But if the topic has a message that is stamped in the future, its owner's clock was ahead by at least
-//! that much, and retries come earlier by the same. Only timers move: what is stored, and decides expiry, stays.
+//! A retry or lease is stored with its length, and never waits for longer than that. Releases up to 0.3.0 store none. But if the
+//! topic has a message that is stamped in the future, its owner's clock was ahead by at least that much, and their retries come
+//! earlier by the same. Only timers move: what is stored, and decides expiry, stays.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +35,8 @@ impl Schedule {
     ) -> Self {
         let mut moved = BTreeMap::new();
         let mut paced = BTreeSet::new();
-        for HeldRange { first, due, attempts, .. } in held.filter(|held| held.due > wall) {
+        for HeldRange { first, due, attempts, .. } in held.filter(|held| held.due > wall && held.length == 0)
+        {
             // A message that is not here may be a scheduled one too.
             let is_unscheduled =
                 || tail.run_from(first).is_some_and(|run| run.span.first <= first && run.due <= wall);
@@ -51,10 +53,19 @@ impl Schedule {
         Self { wall, moved }
     }
 
-    /// When to deliver what is stored with `due`. `None` for now.
-    pub(crate) fn due(&self, due: u64) -> Option<u64> {
-        Some(self.moved.get(&due).copied().unwrap_or(due)).filter(|due| *due > self.wall)
+    /// When to deliver what is stored with `due` and [`length`](HeldRange::length). `None` for now.
+    pub(crate) fn due(&self, due: u64, length: u32) -> Option<u64> {
+        let due = match length.checked_sub(1) {
+            Some(longest) => due.min(self.wall.saturating_add(longest.into())),
+            None => self.moved.get(&due).copied().unwrap_or(due),
+        };
+        (due > self.wall).then_some(due)
     }
+}
+
+/// The [`length`](HeldRange::length) to store for a wait of so many ms. That of more than 49 days is left out.
+pub(super) fn length_of(wait: u64) -> u32 {
+    u32::try_from(wait.saturating_add(1)).unwrap_or(0)
 }
 
 /// Each of these times after `wall`, with the time that it has once the long gaps are closed.

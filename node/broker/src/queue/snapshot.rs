@@ -6,7 +6,7 @@ use bruit_journal::{
     ranges::{RangeMap, RangeSet},
 };
 
-use super::{Queue, in_order};
+use super::{Queue, in_order, schedule::length_of};
 use crate::log::tail::Tail;
 
 /// A copy of the channel's state for a checkpoint. Clients wait for the channel's lock, so the rest of the work is
@@ -41,14 +41,19 @@ impl Snapshot {
                 count: end - first,
                 due: 0,
                 attempts: 0,
+                length: 0,
             }));
         }
 
         let begun = |range: HeldRange| {
             let parts = since.parts(range.first, range.first + range.count).into_iter();
             parts.map(move |(first, end, since)| {
-                let due = if range.due == 0 { since.unwrap_or(0) } else { range.due };
-                HeldRange { first, count: end - first, due, ..range }
+                let part = HeldRange { first, count: end - first, ..range };
+                match since.filter(|_| range.due == 0) {
+                    Some(due) if range.attempts > 0 => HeldRange { due, length: length_of(0), ..part },
+                    Some(due) => HeldRange { due, ..part },
+                    None => part,
+                }
             })
         };
         let held = in_order(if since.is_empty() { held } else { held.into_iter().flat_map(begun).collect() });

@@ -224,6 +224,6 @@ fn following(state: &mut TopicState) -> impl Iterator<Item = &mut ChannelState> 
 
 /// Describe these messages as unfinished in a channel.
 fn hold(channel: &mut ChannelState, messages: &RangeSet) {
-    let held = |(first, end)| HeldRange { first, count: end - first, due: 0, attempts: 0 };
+    let held = |(first, end)| HeldRange { first, count: end - first, due: 0, attempts: 0, length: 0 };
     channel.held.extend(messages.iter().map(held));
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bruit_env::AlignedBuf;
 use bruit_journal::{
-    Held, NewRecord, Op, Span,
+    NewRecord, Op, Span,
     admission::Refused,
     checkpoint::HeldRange,
     ranges::{RangeMap, RangeSet},
@@ -86,14 +86,9 @@ impl Broker {
         let is_returning = !topic.key().is_replica() && self.holds_back();
         for (name, described) in &theirs.channels {
             let Some(channel) = topic.channel(name.as_str()) else { continue };
-            let held = described.delivered.iter().map(|&Held { sequence, due, attempts }| HeldRange {
-                first: sequence,
-                count: 1,
-                due,
-                attempts,
-            });
+            let held = described.delivered.iter().copied().map(HeldRange::from);
             let schedule = topic.with_tail(|tail| Schedule::of(held, !channel.follows(), tail, wall, lead));
-            let at = |due| schedule.due(due).map(|due| clock.monotonic(due));
+            let at = |due, length| schedule.due(due, length).map(|due| clock.monotonic(due));
             channel.learn(described.delivered.iter().copied(), at, is_returning);
         }
     }
@@ -211,7 +206,7 @@ fn resume_redeliveries(
             continue;
         }
         let channel = topic.channel_or_create(name)?;
-        if channel.resume_redeliveries(&here) {
+        if channel.resume_redeliveries(&here, &described.delivered) {
             resumed = Some(channel);
         }
     }

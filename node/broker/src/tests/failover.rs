@@ -16,7 +16,7 @@ use crate::{
 pub(super) const OWNER: u64 = 7;
 
 /// Have a node take over what another one has of a topic.
-async fn take_over(owner: &Fixture, topic: &Arc<Topic>, replica: &Fixture) -> Arc<Topic> {
+pub(super) async fn take_over(owner: &Fixture, topic: &Arc<Topic>, replica: &Fixture) -> Arc<Topic> {
     let state = owner.broker.describe(topic, owner.broker.reserve_changes(), 1).unwrap();
     let messages = CatchUp::new(Arc::clone(topic), topic.backlog()).read(1).await.unwrap().unwrap();
     for chunk in [state, messages] {

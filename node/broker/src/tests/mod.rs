@@ -2,6 +2,7 @@
 
 mod bounds;
 mod checkpoints;
+mod clocks;
 mod committing;
 mod damage;
 mod dead;

@@ -27,7 +27,7 @@ const ENDED_MAX: usize = 4096;
 /// The cursor of a channel that gets only redeliveries, such as one of dead letters.
 const PAST_EVERYTHING: u64 = u64::MAX;
 
-/// Checkpoints store this for the copies of other nodes' topics, so the order and the types of its fields are fixed.
+/// Small copies of other nodes' topics are kept serialised, but only in memory.
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
 pub(crate) struct ChannelReplay {
     pub(crate) paused: bool,
@@ -44,11 +44,12 @@ pub(crate) struct ChannelReplay {
     counted_to: u64,
 }
 
-/// What is known of an unfinished message. [`HeldRange`] says what the two mean.
+/// What is known of an unfinished message. [`HeldRange`] says what these mean.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Holding {
     pub(super) due: u64,
     pub(super) attempts: u16,
+    pub(super) length: u32,
 }
 
 impl ChannelReplay {
@@ -64,8 +65,8 @@ impl ChannelReplay {
 
         // Below the cursor, a checkpoint lists what is not finished. Above it, it lists what is.
         channel.finish(0..state.next);
-        for HeldRange { first, count, due, attempts } in state.held {
-            channel.hold(first..first.saturating_add(count), Holding { due, attempts });
+        for HeldRange { first, count, due, attempts, length } in state.held {
+            channel.hold(first..first.saturating_add(count), Holding { due, attempts, length });
         }
         for (first, end) in state.finished {
             channel.finished.insert(first, end);
@@ -111,9 +112,9 @@ impl ChannelReplay {
     }
 
     /// Note a message's attempts and due time, unless it is finished by now.
-    pub(super) fn requeue(&mut self, Held { sequence, due, attempts }: Held) {
+    pub(super) fn requeue(&mut self, Held { sequence, due, attempts, length }: Held) {
         if !self.finished.contains(sequence) {
-            self.holdings.set(sequence, sequence.saturating_add(1), Holding { due, attempts });
+            self.holdings.set(sequence, sequence.saturating_add(1), Holding { due, attempts, length });
         }
     }
 
@@ -126,7 +127,7 @@ impl ChannelReplay {
             self.message_count += u64::from(span.count).saturating_sub(held);
         }
         self.ended.remove(span.first, span.end());
-        self.hold(span.first..span.end(), Holding { due, attempts: 0 });
+        self.hold(span.first..span.end(), Holding { due, attempts: 0, length: 0 });
     }
 
     pub(super) fn hold(&mut self, numbers: Range<u64>, holding: Holding) {
@@ -150,13 +151,13 @@ impl ChannelReplay {
         for run in runs.iter().take_while(|run| run.span.first < mark) {
             // Where no record says more: a deferred message still waits, and another one below the cursor was delivered once.
             let (end, unless_known) = match run.due {
-                0 => (run.span.end().min(next), Holding { due: 0, attempts: 1 }),
-                due => (run.span.end().min(mark), Holding { due, attempts: 0 }),
+                0 => (run.span.end().min(next), Holding { due: 0, attempts: 1, length: 0 }),
+                due => (run.span.end().min(mark), Holding { due, attempts: 0, length: 0 }),
             };
             for (first, end) in self.finished.missing(run.span.first, end) {
                 for (first, end, known) in self.holdings.parts(first, end) {
-                    let Holding { due, attempts } = known.unwrap_or(unless_known);
-                    push_held(&mut held, HeldRange { first, count: end - first, due, attempts });
+                    let Holding { due, attempts, length } = known.unwrap_or(unless_known);
+                    push_held(&mut held, HeldRange { first, count: end - first, due, attempts, length });
                 }
             }
         }
@@ -196,9 +197,15 @@ impl ChannelReplay {
 
     /// The unfinished messages whose due time and attempts are known.
     pub(crate) fn known(&self) -> impl Iterator<Item = HeldRange> + '_ {
-        self.holdings.ranges().zip(self.holdings.values()).map(|(numbers, Holding { due, attempts })| {
-            HeldRange { first: numbers.start, count: numbers.end - numbers.start, due, attempts }
-        })
+        self.holdings.ranges().zip(self.holdings.values()).map(
+            |(numbers, Holding { due, attempts, length })| HeldRange {
+                first: numbers.start,
+                count: numbers.end - numbers.start,
+                due,
+                attempts,
+                length,
+            },
+        )
     }
 
     /// Roughly how many ranges the channel consists of.

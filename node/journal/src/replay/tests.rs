@@ -76,10 +76,10 @@ fn the_cursor_had_passed_what_was_given_back() {
     runs.push(run(1, 5, 0));
     runs.push(run(6, 1, 99));
     let mut channel = ChannelReplay::default();
-    channel.hold(3..4, Holding { due: 0, attempts: 2 });
-    channel.hold(6..7, Holding { due: 99, attempts: 0 });
+    channel.hold(3..4, Holding { due: 0, attempts: 2, length: 0 });
+    channel.hold(6..7, Holding { due: 99, attempts: 0, length: 0 });
     let state = channel.state("c".to_owned(), &runs, 7);
     assert_eq!(state.next, 4, "what follows it was not delivered");
-    let held = |first, count, due, attempts| HeldRange { first, count, due, attempts };
+    let held = |first, count, due, attempts| HeldRange { first, count, due, attempts, length: 0 };
     assert_eq!(state.held, [held(1, 2, 0, 1), held(3, 1, 0, 2), held(6, 1, 99, 0)]);
 }

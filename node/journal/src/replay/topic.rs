@@ -21,7 +21,7 @@ use crate::{
     record::Op,
 };
 
-/// Checkpoints store this for the copies of other nodes' topics, so the order and the types of its fields are fixed.
+/// Small copies of other nodes' topics are kept serialised, but only in memory.
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
 pub(crate) struct TopicReplay {
     /// Its list of channels is empty until the end.

@@ -96,7 +96,7 @@ fn golden_states() -> Vec<TopicState> {
         message_count,
         ..ChannelState::default()
     };
-    let held = |first, due, attempts| HeldRange { first, count: 1, due, attempts };
+    let held = |first, due, attempts| HeldRange { first, count: 1, due, attempts, length: 0 };
     // Order 11 was published deferred. A consumer requeued orders 3 and 5 with a delay, order 5 after its second
     // delivery.
     let deferred = held(11, 1_797_501_234_960, 0);
@@ -212,7 +212,7 @@ async fn entries_that_have_grown_are_read_as_far_as_they_are_known() {
     });
     let billing = &states(&opened.await.unwrap())[2].channels[1];
     assert_eq!((billing.name.as_str(), billing.next), ("billing", 10));
-    assert_eq!(billing.held[2], HeldRange { first: 8, count: 1, due: 0, attempts: 1 });
+    assert_eq!(billing.held[2], HeldRange { first: 8, count: 1, due: 0, attempts: 1, length: 0 });
 }
 
 #[tokio::test]
@@ -275,7 +275,7 @@ prop_compose! {
         finished in prop::collection::vec((number(), number()), 0..4),
     ) -> ChannelState {
         let held = held.into_iter();
-        let held = held.map(|(first, count, due, attempts)| HeldRange { first, count, due, attempts });
+        let held = held.map(|(first, count, due, attempts)| HeldRange { first, count, due, attempts, length: 0 });
         ChannelState { name: name.to_owned(), next, paused, held: held.collect(), finished, message_count }
     }
 }

@@ -91,7 +91,7 @@ fn round(round: u64) -> Vec<Entry> {
     entries.push(messages("two", first + 19, 1, 5_000));
     let spans = vec![Span { first, count: 3 }];
     entries.push(Entry::Finished { topic: "one", channel: "c", spans });
-    let held = vec![Held { sequence: first + 4, due: 9_000, attempts: 2 }];
+    let held = vec![Held { sequence: first + 4, due: 9_000, attempts: 2, length: 0 }];
     entries.push(Entry::Requeued { topic: "one", channel: "c", held });
     entries.push(control("gone", "", Op::TopicDeleted { end: first + 10 }, change + 5));
     entries

@@ -41,7 +41,7 @@ fn the_layout_of_format_1_never_changes() {
         NewRecord::Requeued {
             topic: "t",
             channel: "c",
-            held: &[Held { sequence: 5, due: 0x0102, attempts: 7 }],
+            held: &[Held { sequence: 5, due: 0x0102, attempts: 7, length: 0 }],
         },
         "140000004fcd23f1 8877665544332211 0300010101000000 0000000000000000 7463050000000000 0000020100000000 0000070000000000",
     );
@@ -136,7 +136,7 @@ prop_compose! {
         kind in 0_u8..6,
         (topic, channel) in ("[a-z]{1,64}", "[a-z]{0,64}"),
         spans in prop::collection::vec((any::<u64>(), any::<u32>()), 0..6),
-        held in prop::collection::vec((any::<u64>(), any::<u64>(), any::<u16>()), 0..6),
+        held in prop::collection::vec((any::<u64>(), any::<u64>(), any::<u16>(), 0_u32..3), 0..6),
         runs in prop::collection::vec((any::<u64>(), any::<u32>(), any::<u32>(), any::<u32>(), any::<u64>()), 0..6),
         frames in prop::collection::vec(any::<u8>(), 0..200),
         op in op(),
@@ -146,7 +146,7 @@ prop_compose! {
         Parts {
             kind, topic, channel, frames, op, numbers,
             spans: spans.into_iter().map(|(first, count)| span(first, count)).collect(),
-            held: held.into_iter().map(|(sequence, due, attempts)| Held { sequence, due, attempts }).collect(),
+            held: held.into_iter().map(|(sequence, due, attempts, length)| Held { sequence, due, attempts, length }).collect(),
             redeliveries: runs.iter().map(|&(first, count, .., due)| Redelivery { span: span(first, count), due }).collect(),
             runs: runs.into_iter().map(|(first, count, offset, len, due)| {
                 IndexRun { span: span(first, count), offset, len, due }

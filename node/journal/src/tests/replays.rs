@@ -218,7 +218,11 @@ impl Topic {
                 let holding = found.held.get_mut(&sequence)?;
                 let attempts = holding.attempts + 1;
                 *holding = Holding { due, attempts, recorded: Some((due, attempts)) };
-                Some(Entry::Requeued { topic: name, channel, held: vec![Held { sequence, due, attempts }] })
+                Some(Entry::Requeued {
+                    topic: name,
+                    channel,
+                    held: vec![Held { sequence, due, attempts, length: 0 }],
+                })
             }
             Act::Give { back, count, due } => {
                 let first = found.next.saturating_sub(back);
@@ -263,7 +267,7 @@ impl Topic {
             let mut held = Vec::new();
             for (&first, holding) in &channel.held {
                 let Holding { due, attempts, .. } = *holding;
-                push_held(&mut held, HeldRange { first, count: 1, due, attempts });
+                push_held(&mut held, HeldRange { first, count: 1, due, attempts, length: 0 });
             }
             let ahead = channel.next..self.mark.max(channel.next);
             let done = ahead.filter(|at| match self.messages.get(at) {
@@ -335,7 +339,7 @@ fn check(recovered: Recovered, model: &Model, exact_cursor: bool) -> Result<(), 
                 .held
                 .iter()
                 .flat_map(|range| {
-                    let HeldRange { first, count, due, attempts } = *range;
+                    let HeldRange { first, count, due, attempts, .. } = *range;
                     (first..first + count).map(move |number| (number, (due, attempts)))
                 })
                 .collect();

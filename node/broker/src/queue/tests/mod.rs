@@ -114,7 +114,7 @@ impl Bench {
     fn restart(&mut self) {
         let (state, now) = (self.queue.snapshot(&self.tail).state("c"), self.now);
         self.queue =
-            Queue::recovered(&state, &self.tail, self.queue.storage, |due| (due > now).then_some(due));
+            Queue::recovered(&state, &self.tail, self.queue.storage, |due, _| (due > now).then_some(due));
         self.follow();
         self.evict();
     }

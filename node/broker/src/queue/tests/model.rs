@@ -334,7 +334,8 @@ impl World {
             return;
         };
         let (attempts, deadline) = (self.attempts.get(&sequence).unwrap_or(&0) + 1, self.now + 6_000);
-        let held = Held { sequence, due: QueuedAt::lease(deadline, true, false).encode(), attempts };
+        let held =
+            Held { sequence, due: QueuedAt::lease(deadline, true, false).encode(), attempts, length: 0 };
         self.queue.learn(self.moment(), &[Recorded { held, at: Some(deadline) }], false, &self.tail);
         if !matches!(place, Status::InFlight { client: 1..=CLIENTS, .. }) {
             self.places.insert(sequence, Status::InFlight { client: NOBODY, deadline });
@@ -418,7 +419,7 @@ impl World {
         }
         let now = self.now;
         let monotonic = |due| (due > now).then_some(due);
-        self.queue = Queue::recovered(&state, &self.tail, self.queue.storage, monotonic);
+        self.queue = Queue::recovered(&state, &self.tail, self.queue.storage, |due, _| monotonic(due));
         let held = BTreeMap::from_iter(
             state.held.iter().flat_map(HeldRange::each).map(|held| (held.sequence, held)),
         );
@@ -480,9 +481,10 @@ fn what_a_crash_left_comes_in_order_whether_it_was_delivered_or_not() {
     let mut world = World::new(false, true);
     world.publish(11, 0);
     // A checkpoint knows that 6 was waiting. Of 11, which has the same key, only the journal knows, and not how far it came.
-    let held = [(6, 0), (11, 1)].map(|(first, attempts)| HeldRange { first, count: 1, due: 0, attempts });
+    let held =
+        [(6, 0), (11, 1)].map(|(first, attempts)| HeldRange { first, count: 1, due: 0, attempts, length: 0 });
     let state = ChannelState { name: "c".to_owned(), next: 12, held: held.into(), ..ChannelState::default() };
-    world.queue = Queue::recovered(&state, &world.tail, world.queue.storage, |_| None);
+    world.queue = Queue::recovered(&state, &world.tail, world.queue.storage, |_, _| None);
     world.follow();
     let want =
         Want { client: 1, messages: 5, bytes: 10_000, timeout: TIMEOUT, sample: None, whole_keys: false };
@@ -496,7 +498,7 @@ fn what_was_lost_and_came_back_is_counted_like_the_rest() {
     world.publish(9, 0);
     // All are done but for four, which the journal has lost.
     let state = ChannelState { name: "c".to_owned(), next: 10, message_count: 5, ..ChannelState::default() };
-    world.queue = Queue::recovered(&state, &world.tail, world.queue.storage, |_| None);
+    world.queue = Queue::recovered(&state, &world.tail, world.queue.storage, |_, _| None);
     let sum = |world: &World| {
         let Queue { done_count, .. } = world.queue;
         let came = world.queue.message_count(world.tail.mark());
