@@ -43,6 +43,7 @@ mod hidden;
 mod homes;
 mod instances;
 mod lags;
+mod log_ends;
 mod news;
 mod notes;
 mod orders;
@@ -63,6 +64,7 @@ pub(crate) use homes::Homes;
 pub use homes::{Home, HomeChange, Term};
 use instances::Instance;
 pub use lags::Lag;
+pub use log_ends::LogEnd;
 use news::Outbox;
 pub use news::{Heard, NEWS_MAX, NewsKey};
 use notes::Notes;
@@ -130,6 +132,7 @@ pub struct Catalogue {
     /// What each node has last said about its disk and itself.
     storages: BTreeMap<NodeId, Statement>,
     lags: BTreeMap<NodeId, Lag>,
+    log_ends: log_ends::LogEnds,
     /// Each with when it was heard of, oldest first.
     removals: VecDeque<(Duration, Removal)>,
     outbox: Outbox,
@@ -169,6 +172,7 @@ impl Catalogue {
             failovers: BTreeMap::new(),
             storages: BTreeMap::new(),
             lags: BTreeMap::new(),
+            log_ends: BTreeMap::new(),
             removals: VecDeque::new(),
             outbox: Outbox::default(),
             commands: VecDeque::new(),

@@ -13,7 +13,7 @@ use bruit_tests::{
     wait,
 };
 
-fn run(command: &str, backup: &Path, data: &Path) -> Ended {
+pub(crate) fn run(command: &str, backup: &Path, data: &Path) -> Ended {
     bruit(&[command, backup.to_str().unwrap(), "--data-path", data.to_str().unwrap()])
 }
 

@@ -1,6 +1,8 @@
 //! What clients can make a node keep in memory is bounded in bytes.
 
-use bruit_tests::{Client, Mesh, Node, Options, command, wait};
+use std::io::Write;
+
+use bruit_tests::{Client, Mesh, Node, Options, command, read_reply, wait};
 use serde_json::json;
 
 const MIB: usize = 1 << 20;
@@ -40,6 +42,22 @@ fn an_idle_client_does_not_keep_the_memory_of_its_last_command() {
     let _idle: Vec<Client> = (0..40).map(idle).collect();
     let grown = memory(&node, "RssAnon").saturating_sub(before);
     assert!(grown < 80 * MIB, "{} MiB", grown / MIB);
+}
+
+#[test]
+fn many_readers_at_once_take_turns() {
+    let node = Options::new().arg("--max-memory=128MiB").start();
+    let batch = vec!["x".repeat(1000); 1000];
+    (0..8).for_each(|_| node.client().publish_all("t", &batch));
+    let before = memory(&node, "VmHWM");
+
+    let request =
+        b"POST /read?topic=t&from=-1h&n=10&wait=60s HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
+    let mut readers = Vec::from_iter((0..200).map(|_| node.http().connect()));
+    readers.iter_mut().for_each(|reader| reader.write_all(request).unwrap());
+    assert!(readers.iter_mut().all(|reader| read_reply(reader).status == 200));
+    let grown = memory(&node, "VmHWM").saturating_sub(before);
+    assert!(grown < 64 * MIB, "{} MiB", grown / MIB);
 }
 
 #[test]

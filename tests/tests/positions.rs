@@ -6,6 +6,7 @@ use bruit_tests::{Mesh, Node, Options, wait};
 use serde_json::Value;
 
 use crate::{
+    backup,
     cli_mesh::asked,
     copies::{copy_files, copying, destroy, wait_until_safe},
     history::said,
@@ -202,4 +203,87 @@ fn the_command_keeps_its_position_in_a_file_and_a_wrong_one_is_refused() {
     }
     assert_eq!(asked(&node, &["read", "unknown"]).code, Some(3));
     assert!(node.http().post("/read?topic=t&from=", "").text().contains("write first"));
+}
+
+#[test]
+fn a_reader_hears_once_of_what_has_gone_with_a_retired_node() {
+    let mut mesh = keeping(copying(2, &Options::new()));
+    let [mut stranger, mut behind, mut ahead] = ["first"; 3].map(Reader::at);
+    mesh[0].client().publish("t", "0");
+    stranger.reads(&mesh[0], &numbers(0..1));
+    mesh[1].client().publish("t", "1");
+    behind.reads(&mesh[0], &numbers(0..2));
+    mesh[1].client().publish("t", "2");
+    ahead.reads(&mesh[0], &numbers(0..3));
+
+    let retired = mesh[1].id();
+    said(&mesh[0], &["topic", "empty", "t", "--yes"]);
+    said(&mesh[1], &["drain", "--wait"]);
+    mesh[1].terminate();
+    for reader in [&mut stranger, &mut behind] {
+        wait::until("it is told", || reader.ask(&mesh[0], "wait=0")["gone"][0]["node"] == retired);
+        reader.ask(&mesh[0], "wait=0");
+        assert_eq!(reader.gone, 1);
+    }
+    ahead.reads(&mesh[0], &numbers(0..3));
+}
+
+#[test]
+fn a_later_home_waits_for_the_copies_of_a_forgotten_one() {
+    let mut mesh = keeping(copying(3, &Options::new()));
+    said(&mesh[0], &["policy", "set", "t", "home=one"]);
+    mesh[0].client().publish("t", "0");
+    let is_home = |node: &Node| node.topic_stats("t").is_some_and(|stats| stats["message_count"] == 1);
+    let first = mesh.iter().position(is_home).unwrap();
+    said(&mesh[first], &["drain", "--wait"]);
+    mesh[first].terminate();
+    let [one, other] = [1, 2].map(|step| (first + step) % 3);
+    mesh[one].client().publish("t", "1");
+
+    // Both start with copies that nobody serves yet.
+    for place in [one, other] {
+        wait_until_safe(&mesh[place]);
+    }
+    [one, other].into_iter().for_each(|place| mesh[place].kill());
+    [one, other].into_iter().for_each(|place| mesh[place].start_again());
+    mesh[one].http().post_ok(&format!("/mesh/join?peer={}", mesh[other].gossip_address()), "");
+    Reader::at("first").reads(&mesh[one], &numbers(0..2));
+}
+
+#[test]
+fn a_reader_goes_on_after_a_lone_node_is_restored_and_is_told_if_files_were_copied_back() {
+    for is_restored in [true, false] {
+        let mut node = Node::start();
+        let mut reader = Reader::at("first");
+        let saved = tempfile::tempdir().unwrap();
+        node.client().publish("t", "0");
+        assert_eq!(backup::run("backup", saved.path(), node.data_path()).code, Some(0));
+        node.client().publish_all("t", &["1", "2"]);
+        reader.reads(&node, &numbers(0..3));
+
+        node.kill();
+        fs::remove_dir_all(node.data_path()).unwrap();
+        assert_eq!(backup::run("restore", saved.path(), node.data_path()).code, Some(0));
+        if !is_restored {
+            fs::remove_file(node.data_path().join("restored")).unwrap();
+        }
+        node.start_again();
+        if !is_restored {
+            assert_eq!(reader.ask(&node, "wait=0")["gone"][0]["node"], node.id());
+            reader.gone = 0;
+        }
+        node.client().publish("t", "3");
+        reader.reads(&node, &numbers(0..4));
+    }
+}
+
+#[test]
+fn a_position_can_be_the_body() {
+    let node = Node::start();
+    node.client().publish_all("t", &["0", "1"]);
+    let page = node.http().post("/read?topic=t&n=1", "first").json();
+    let position = page["position"].as_str().unwrap();
+    assert_eq!(node.http().post("/read?topic=t", format!("{position}\n")).json()["messages"][0]["body"], "1");
+    assert_eq!(node.http().post("/read?topic=t&from=first", position).status, 400);
+    assert!(node.http().post("/read?topic=t", "{}").text().contains("from is missing"));
 }

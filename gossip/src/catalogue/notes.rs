@@ -22,6 +22,7 @@
 //! 6   a node that has handed over its messages before it went: see `departures`
 //! 7   a clock that was behind: see `lags`
 //! 8   the home of a topic: see `homes`
+//! 9   where the messages of a node ended when it went away: see `log_ends`
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -251,6 +252,7 @@ impl Catalogue {
         self.note_failover(&note);
         self.note_storage(&note);
         self.note_lag(&note);
+        self.note_log_end(&note);
         self.note_home(&note);
         Some(())
     }

@@ -126,7 +126,10 @@ impl Note<'_> {
 
     /// Whether the note is saved with the names.
     pub(super) const fn is_saved(&self) -> bool {
-        matches!(self.key, [NAME | GONE | POLICY | super::lags::LAG | super::homes::HOME, ..])
+        matches!(
+            self.key,
+            [NAME | GONE | POLICY | super::lags::LAG | super::homes::HOME | super::log_ends::LOG_END, ..]
+        )
     }
 }
 

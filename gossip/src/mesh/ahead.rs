@@ -14,8 +14,8 @@ use crate::{
 /// A part of the catalogue that another node takes in at once.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Excerpt {
-    marks: Vec<Vec<u8>>,
-    notes: Vec<Vec<u8>>,
+    pub(super) marks: Vec<Vec<u8>>,
+    pub(super) notes: Vec<Vec<u8>>,
 }
 
 impl Excerpt {

@@ -5,13 +5,14 @@
 
 use std::{net::SocketAddr, time::Duration};
 
+use bruit_wire::TopicName;
 use bytes::Bytes;
 use foca::{Member, State};
 use rand::{RngExt as _, seq::IteratorRandom as _};
 
 use super::{Due, Mesh};
 use crate::{
-    Event, Name, NodeId, Now, Order, Output, Peer,
+    Event, Excerpt, LogEnd, Name, NodeId, Now, Order, Output, Peer,
     catalogue::{Heard, NewsKey},
     codec,
     config::FANOUT,
@@ -187,6 +188,33 @@ impl Mesh {
             self.tell(NewsId::Catalogue(key), Item::Note(&note).to_bytes());
         }
         self.spur(now);
+    }
+
+    /// Return where the messages of a topic ended at the nodes that went away.
+    #[must_use]
+    pub fn log_ends(&self, topic: &TopicName) -> std::collections::BTreeMap<NodeId, LogEnd> {
+        self.catalogue.log_ends(topic)
+    }
+
+    /// Return one of them.
+    #[must_use]
+    pub fn log_end(&self, topic: &TopicName, owner: NodeId) -> Option<LogEnd> {
+        self.catalogue.log_end(topic, owner)
+    }
+
+    /// Write such ends down, and tell the others. Return what was news, to bring it to them sooner.
+    pub fn set_log_ends(&mut self, now: Now, ends: &[(TopicName, NodeId, LogEnd)]) -> Option<Excerpt> {
+        let mut notes = Vec::new();
+        for (key, note) in self.catalogue.write_log_ends(now, ends) {
+            self.tell(NewsId::Catalogue(key), Item::Note(&note).to_bytes());
+            notes.push(note.into());
+        }
+        if notes.is_empty() {
+            return None;
+        }
+        self.follow_catalogue(now);
+        self.spur(now);
+        Some(Excerpt { marks: Vec::new(), notes })
     }
 
     /// Say that this node has handed over its messages, and have it forgotten once it has left.

@@ -51,7 +51,7 @@ pub enum Who<'a> {
 pub struct Question<'a> {
     pub method: &'a str,
     pub path: &'a str,
-    /// The query string, already escaped.
+    /// The query string, already escaped. Whatever follows a line break is the body.
     pub query: &'a str,
     pub timeout: Duration,
 }

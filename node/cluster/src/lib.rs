@@ -31,6 +31,7 @@ mod late_routes;
 mod lateness;
 mod limits;
 mod local;
+mod log_ends;
 mod names;
 mod older;
 mod original;

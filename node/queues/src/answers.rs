@@ -7,7 +7,10 @@ use std::sync::{
 
 use bruit_broker::Broker;
 use bytes::Bytes;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+
+/// About how many bytes it takes to make one answer for a reader: what is read from disk, what other nodes send, and the JSON.
+const READ_BYTES: usize = 8 << 20;
 
 /// The answers that clients have yet to read.
 pub struct Answers {
@@ -16,6 +19,10 @@ pub struct Answers {
     output_max: usize,
     unread: AtomicUsize,
     read: Notify,
+    /// One permit for each answer to a reader that may be in the making, and for each part of another node's answer. With one
+    /// set for both, two nodes could wait for each other.
+    for_readers: Semaphore,
+    for_peers: Semaphore,
 }
 
 struct Unread {
@@ -25,11 +32,14 @@ struct Unread {
 
 impl Answers {
     pub(crate) fn new(broker: &Arc<Broker>, output_max: usize) -> Arc<Self> {
+        let reads = (output_max / READ_BYTES).max(2);
         Arc::new(Self {
             broker: Arc::clone(broker),
             output_max,
             unread: AtomicUsize::new(0),
             read: Notify::new(),
+            for_readers: Semaphore::new(reads),
+            for_peers: Semaphore::new(reads),
         })
     }
 
@@ -39,6 +49,18 @@ impl Answers {
         self.unread.fetch_add(bytes.len(), SeqCst);
         self.broker.track_output(0, bytes.len());
         Bytes::from_owner(Unread { answers: Arc::clone(self), bytes })
+    }
+
+    /// Wait for room to make an answer for a reader. Keep the result until that is [counted](Self::count).
+    pub async fn room_to_read(&self) -> Option<SemaphorePermit<'_>> {
+        let permit = self.for_readers.acquire().await.ok();
+        self.until_room().await;
+        permit
+    }
+
+    /// The same for a reader at another node.
+    pub async fn room_to_read_for_peer(&self) -> Option<SemaphorePermit<'_>> {
+        self.for_peers.acquire().await.ok()
     }
 
     /// Bytes that all consumers together may still add.

@@ -76,6 +76,7 @@ pub async fn begin(env: &Env, dir: &Path, broker: &Broker, mesh: &MeshHandle) ->
     broker.set_draining(true);
     mesh.set_draining(true);
     flush(broker).await;
+    mesh.note_log_ends(broker.topics().collect()).await;
     tracing::info!("draining: publishes are refused");
     Ok(())
 }

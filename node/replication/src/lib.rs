@@ -46,7 +46,7 @@ use self::{clocks::AwakeClock, steering::State};
 pub use self::{
     handover::Handover,
     report::{Owner, ReplicaReport, ReplicationReport},
-    saved::numbering,
+    saved::{RESTORED, numbering},
 };
 
 /// Both sides of replication: the streams to replicas, and those from owners.
@@ -136,6 +136,7 @@ impl Replication {
 
         // Before any client is served.
         replication.step();
+        env.spawn_until(&exit, mesh.clone().note_ends_of_absent_owners());
         env.spawn.spawn(Box::pin(Arc::clone(&replication).keep_time(exit.clone())));
         env.background.spawn(Box::pin(Arc::clone(&replication).run(exit)));
         Ok(replication)

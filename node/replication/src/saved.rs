@@ -13,6 +13,8 @@ use tokio::sync::oneshot;
 
 use super::Replication;
 
+/// The file that `bruit restore` leaves in a data directory, until the next start.
+pub const RESTORED: &str = "restored";
 const REPLICAS_FILE: &str = "holders";
 /// Longest file, bytes.
 const REPLICAS_FILE_MAX: usize = 64 * 1024;
@@ -70,7 +72,9 @@ impl Replication {
 pub async fn numbering(config: &Config, env: &Env, identity: Identity) -> io::Result<Numbering> {
     let lines = lines(env, &config.data_path).await?;
     // A backup may be older than the node's first replica, so the settings count too.
-    if lines.is_empty() && !config.mesh.has_seeds() && config.mesh.secret.is_none() {
+    let is_alone = lines.is_empty() && !config.mesh.has_seeds() && config.mesh.secret.is_none();
+    // Even then, readers have the numbers of lost messages in their positions.
+    if is_alone && env.disk.read_small(&config.data_path, RESTORED, 1).await?.is_none() {
         return Ok(Numbering::default());
     }
 

@@ -63,7 +63,7 @@ pub use self::handlers::{
     history::{Gone, Messages, Outcome},
     message::{MESSAGES_MAX, Message},
     policies::{HomeRow, Losses, PolicyRow},
-    read::Reading,
+    read::{POSITION_IN_URL_MAX, Reading},
     routes::{Explained, ReachedRow, RouteRow, Routes},
     sifting::Lost,
     tail::Page,

@@ -80,6 +80,9 @@ fn operation(route: &Route, components: &Value) -> Value {
         let content =
             json!({ "application/octet-stream": { "schema": { "type": "string", "format": "binary" } } });
         operation["requestBody"] = json!({ "required": true, "content": content });
+    } else if route.path == "/read" {
+        let content = json!({ "text/plain": { "schema": { "type": "string" } } });
+        operation["requestBody"] = json!({ "description": "In place of `from`", "content": content });
     }
     operation
 }
@@ -134,7 +137,6 @@ fn is_required(route: &Route, name: &str) -> bool {
         "channel" => changes || path == "/messages/errors",
         "receipt" | "source" | "target" | "pattern" | "key" | "peer" | "node" | "level" | "client" => true,
         "value" => changes,
-        "from" => path == "/read",
         _ => false,
     }
 }

@@ -6,6 +6,7 @@
 use std::io;
 
 use bruit_journal::{LEFT_OUT, ranges::RangeSet};
+use bruit_wire::nsq::MessageView;
 use bytes::Bytes;
 
 use super::Topic;
@@ -28,6 +29,29 @@ impl Topic {
     /// Where a reader begins that wants what was published from a time on, in ms since 1970.
     pub async fn first_from(&self, time_ms: u64) -> u64 {
         if time_ms == 0 { 0 } else { self.came_before(0, time_ms).await }
+    }
+
+    /// How many messages it has on disk, finished or not.
+    pub fn stored_count(&self) -> u64 {
+        self.with_tail(|tail| tail.end() - tail.gaps(0..tail.end()).count())
+    }
+
+    /// The number behind the last message that it is known to have had.
+    pub fn messages_end(&self) -> Option<u64> {
+        let is_own = self.is_journalled() && !self.key().is_replica();
+        self.with_tail(|tail| {
+            let stored = tail.runs().last().map(|run| run.span.end());
+            // Later ones may be gone. Only the owner can tell their numbers from those that its starts have left out.
+            let left_out = tail.lost.iter().last().filter(|(_, end)| *end >= tail.end());
+            let used = left_out.map_or(tail.end(), |(first, _)| first);
+            stored.max((is_own && tail.message_count > 0 && used > 0).then_some(used))
+        })
+    }
+
+    /// When a message was published, in ms since 1970, if it can be read.
+    pub async fn exact_published_ms(&self, sequence: u64) -> Option<u64> {
+        let (_, frame) = self.browse(sequence, 1, 1).await.ok()?.messages.pop()?;
+        u64::try_from(MessageView::parse_frame(&frame)?.timestamp / 1_000_000).ok()
     }
 
     /// Read up to `count` of the `unread` messages, or somewhat more than `bytes`. The last range has no end.
@@ -87,11 +111,13 @@ impl Topic {
                     (stretch.end, stretch.has_more) = (next, true);
                     return Ok(());
                 }
-                let browsed = self.browse(next, room.min((end - next) as usize), bytes - size).await?;
+                // One run at a time, and copies: a small message would keep all in memory that was read with it.
+                let browsed = self.browse(next, room.min((end - next) as usize), 1).await?;
                 next = if browsed.next > next { browsed.next } else { end };
-                for message in browsed.messages.into_iter().filter(|(sequence, _)| *sequence < end) {
-                    size += message.1.len();
-                    stretch.messages.push(message);
+                for (sequence, frame) in browsed.messages.into_iter().filter(|(sequence, _)| *sequence < end)
+                {
+                    size += frame.len();
+                    stretch.messages.push((sequence, Bytes::copy_from_slice(&frame)));
                 }
             }
         }

@@ -11,7 +11,7 @@ use std::{
 use anyhow::{Context, bail};
 use bruit_access::http_client::escaped;
 use bruit_admin::{
-    http::{MESSAGES_MAX, Message, Reading},
+    http::{MESSAGES_MAX, Message, POSITION_IN_URL_MAX, Reading},
     selection::SelectionInput,
 };
 use bruit_wire::TopicName;
@@ -32,6 +32,8 @@ use crate::{
 
 /// The pause before a node that has not answered is asked again.
 const RETRY: Duration = Duration::from_secs(1);
+/// A longer position is sent as the body, since proxies limit URLs.
+const SHORT_MAX: usize = 2_000;
 
 /// Arguments of `bruit read`.
 #[derive(Debug, Args)]
@@ -120,10 +122,20 @@ impl ReadArgs {
 async fn next(http: &Http, args: &ReadArgs, from: &str, left: u64) -> anyhow::Result<Reading> {
     let (topic, count, wait) =
         (escaped(args.topic.as_str()), left.min(MESSAGES_MAX as u64), if args.follow { "2s" } else { "0" });
-    let target = format!("/read?topic={topic}&n={count}&wait={wait}&from={}", escaped(from));
+    let target = format!("/read?topic={topic}&n={count}&wait={wait}");
+    let mut is_in_body = from.len() > SHORT_MAX;
     let mut has_said = false;
     loop {
-        let why = match http.post(&target, b"").await {
+        let answer = match is_in_body {
+            true => http.post(&target, from.as_bytes()).await,
+            false => http.post(&format!("{target}&from={}", escaped(from)), b"").await,
+        };
+        let why = match answer {
+            // 0.3.0 reads no body.
+            Ok(answer) if answer.status == 400 && is_in_body && from.len() <= POSITION_IN_URL_MAX => {
+                is_in_body = false;
+                continue;
+            }
             Ok(answer) if answer.status == 400 => bail!("{}", answer.message()),
             Ok(answer) if answer.status >= 500 => answer.refusal(),
             Ok(answer) => {

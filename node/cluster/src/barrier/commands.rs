@@ -113,7 +113,7 @@ impl MeshHandle {
         tokio::join!(biased; self.spread(news), self.core.saves.settled_at_first_try());
     }
 
-    async fn spread(&self, news: Excerpt) -> Vec<Missing> {
+    pub(crate) async fn spread(&self, news: Excerpt) -> Vec<Missing> {
         let round = Round::open(&self.core, &Request::News(news), Instant::now(), |_| true);
         // The node may be stopping.
         let _ = timeout(PREPARED_BY, self.core.follow_policies()).await;

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bruit_replication::RESTORED;
 use bruit_wire::human::counted;
 
 use super::{
@@ -19,8 +20,6 @@ pub(super) const MISSING: &str = "missing";
 pub(super) const DAMAGED: &str = "damaged";
 /// The event about a node that is back without some of its messages. Its being back does not end that incident.
 pub(super) const ROLLED_BACK: &str = "messages_rolled_back";
-/// `bruit restore` leaves this file in a data directory, for the next start to record.
-pub const RESTORED: &str = "restored";
 /// Most incidents that are remembered, open or not. The oldest give way, dismissed ones first.
 const KEPT_MAX: usize = 200;
 

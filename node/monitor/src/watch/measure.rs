@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bruit_broker::{Channel, ChannelStats, Topic, is_dead_letter_channel};
-use bruit_wire::nsq::MessageView;
 use tokio::time::Instant;
 
 use super::{
@@ -115,8 +114,7 @@ impl Rates {
         }
         // The cheap answer is the time of the first message in a stretch of the journal. A dead letter may lie anywhere in one,
         // and the stretches differ from node to node. It seldom changes, so it is worth reading.
-        let (_, frame) = topic.browse(sequence, 1, 1).await.ok()?.messages.pop()?;
-        Some((sequence, u64::try_from(MessageView::parse_frame(&frame)?.timestamp / 1_000_000).ok()?))
+        Some((sequence, topic.exact_published_ms(sequence).await?))
     }
 }
 

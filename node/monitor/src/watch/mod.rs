@@ -44,11 +44,11 @@ use bruit_config::Config;
 use bruit_env::{Env, LogThrottle, exit::Exiting};
 use bruit_gossip::NodeId;
 use bruit_push::Pushes;
+pub use bruit_replication::RESTORED;
 use bruit_replication::Replication;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-pub use self::incidents::RESTORED;
 use self::{
     active::Active,
     callers::Callers,

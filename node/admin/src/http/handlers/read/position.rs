@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
-use bruit_gossip::NodeId;
+use bruit_gossip::{LogEnd, NodeId};
 use bruit_wire::TopicName;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
@@ -61,6 +61,9 @@ pub(super) struct Part<M> {
     pub(super) more: Option<Turn>,
     pub(super) open: Vec<(u64, u64)>,
     pub(super) gone_at: Option<u64>,
+    /// Whether the owner's next message will get a number that the position calls read.
+    #[serde(default)]
+    pub(super) is_set_back: bool,
 }
 
 /// What a reader gets.
@@ -69,8 +72,6 @@ pub(super) struct Taken<M> {
     pub(super) messages: Vec<M>,
     /// The owners of which it has passed messages that are gone.
     pub(super) gone: Vec<NodeId>,
-    /// Whether it has stopped before a later term.
-    pub(super) awaits_term: bool,
 }
 
 fn hash(bytes: &[u8]) -> [u8; 4] {
@@ -125,11 +126,47 @@ impl Position {
         self.owners.get(&owner).map(Owner::unread)
     }
 
+    /// The number from which on all of an owner is unread, if it is listed.
+    pub(super) fn next(&self, owner: NodeId) -> Option<u64> {
+        self.owners.get(&owner).map(|owner| owner.next)
+    }
+
+    /// The part of an owner of which no node has anything any more, if the reader has missed some of it.
+    pub(super) fn unread_of_vanished<M>(&self, owner: NodeId, log: &LogEnd) -> Option<Part<M>> {
+        let is_expected = (1..=log.last_ms).contains(&self.expects_ms);
+        let next = self.next(owner).or(is_expected.then_some(0)).filter(|next| *next < log.end)?;
+        // A node that is down may still bring them.
+        let open = self.unread(owner).unwrap_or_else(|| vec![(0, log.end)]);
+        Some(Part {
+            owner,
+            first: 0,
+            messages: VecDeque::new(),
+            end: log.end,
+            more: None,
+            open,
+            gone_at: Some(next),
+            is_set_back: false,
+        })
+    }
+
+    /// The latest term in these parts, if the next `count` messages would go beyond the current one.
+    pub(super) fn later_term<'a, M: 'a>(
+        &self,
+        parts: impl Iterator<Item = &'a Part<M>> + Clone,
+        count: usize,
+    ) -> Option<u64> {
+        let offered = parts.clone().flat_map(|part| &part.messages).map(|(_, turn, _)| turn.term);
+        let following = parts.filter_map(|part| part.more).map(|turn| turn.term);
+        let stays = offered.clone().filter(|term| *term <= self.term).count() >= count
+            || following.clone().any(|term| term <= self.term);
+        offered.chain(following).max().filter(|latest| *latest > self.term && !stays)
+    }
+
     /// Take up to `count` messages out of the parts, the oldest first, and go on behind them. There is one part for each owner.
     ///
-    /// A later term begins only if the parts are `complete`: they have all that earlier homes have stored.
-    pub(super) fn take<M>(&mut self, mut parts: Vec<Part<M>>, count: usize, is_complete: bool) -> Taken<M> {
-        let mut taken = Taken { messages: Vec::new(), gone: Vec::new(), awaits_term: false };
+    /// A later term begins only up to `open_term`: the parts have all that the homes before it have stored.
+    pub(super) fn take<M>(&mut self, mut parts: Vec<Part<M>>, count: usize, open_term: u64) -> Taken<M> {
+        let mut taken = Taken { messages: Vec::new(), gone: Vec::new() };
         while taken.messages.len() < count {
             // A part that has run out stands for its next message, and with equal turns comes last.
             let turn = |part: &Part<M>| {
@@ -141,8 +178,7 @@ impl Position {
             let first =
                 parts.iter_mut().filter_map(|part| Some((turn(part)?, part))).min_by_key(|(turn, _)| *turn);
             let Some(((turn, false), part)) = first else { break };
-            if turn.term > self.term && !is_complete {
-                taken.awaits_term = true;
+            if turn.term > self.term.max(open_term) {
                 break;
             }
             self.term = self.term.max(turn.term);
@@ -153,6 +189,9 @@ impl Position {
             let done = part.messages.front().map_or(part.end, |(sequence, ..)| *sequence);
             let owner =
                 self.owners.entry(part.owner).or_insert(Owner { next: part.first, ..Owner::default() });
+            if part.is_set_back {
+                *owner = Owner::default();
+            }
             owner.pass(done, &part.open);
             taken.gone.extend(part.gone_at.filter(|at| *at < done).map(|_| part.owner));
         }
@@ -160,7 +199,12 @@ impl Position {
     }
 
     /// Forget the owners that have been absent for long, so that a position does not grow with every node that has ever published.
-    pub(super) fn forget(&mut self, is_absent: impl Fn(NodeId) -> bool, now_ms: u64) {
+    pub(super) fn forget(
+        &mut self,
+        is_absent: impl Fn(NodeId) -> bool,
+        log_ends: &BTreeMap<NodeId, LogEnd>,
+        now_ms: u64,
+    ) {
         let hour = now_ms / 3_600_000;
         self.owners.retain(|id, owner| {
             owner.absent_since = match owner.absent_since {
@@ -168,7 +212,12 @@ impl Position {
                 0 => hour,
                 since => since,
             };
-            owner.absent_since == 0 || hour.saturating_sub(owner.absent_since) <= FORGOTTEN_AFTER
+            let stays = owner.absent_since == 0 || hour.saturating_sub(owner.absent_since) <= FORGOTTEN_AFTER;
+            if let Some(log) = log_ends.get(id).filter(|_| !stays) {
+                // Its messages must not count as missed from now on. Every owner with older ones is listed by now.
+                self.expects_ms = self.expects_ms.max(log.last_ms.saturating_add(1));
+            }
+            stays
         });
     }
 }
@@ -222,13 +271,14 @@ mod tests {
             more: None,
             open: Vec::new(),
             gone_at: None,
+            is_set_back: false,
         }
     }
 
     #[test]
     fn a_position_is_read_back_unless_it_is_cut_or_of_another_topic() {
         let mut position = Position::at(&topic("t"), 0);
-        position.take(vec![Part { open: vec![(0, 7)], ..part(A, 1, &[7]) }], 9, true);
+        position.take(vec![Part { open: vec![(0, 7)], ..part(A, 1, &[7]) }], 9, 2);
         position.expect_from(5);
         let text = position.to_text();
         assert_eq!(Position::parse(&text, &topic("t")), Some(Ok(position)));
@@ -245,7 +295,7 @@ mod tests {
         let mut position = Position::at(&topic("t"), 0);
         let more = Some(Turn { term: 1, timestamp: 3 });
         assert_eq!(
-            position.take(vec![Part { more, ..part(A, 1, &[1, 3]) }, part(B, 1, &[2, 8])], 9, true).messages,
+            position.take(vec![Part { more, ..part(A, 1, &[1, 3]) }, part(B, 1, &[2, 8])], 9, 2).messages,
             [1, 2, 3]
         );
         assert_eq!([A, B].map(|owner| position.unread(owner).unwrap()), [[(4, u64::MAX)], [(8, u64::MAX)]]);
@@ -254,31 +304,47 @@ mod tests {
     #[test]
     fn a_later_term_waits_until_all_of_the_earlier_ones_is_known() {
         let mut position = Position::at(&topic("t"), 0);
-        let taken = position.take(vec![part(A, 1, &[8]), part(B, 2, &[1, 2])], 9, false);
-        assert_eq!((taken.messages, taken.awaits_term), (vec![8], true));
-        assert_eq!(position.take(vec![part(A, 1, &[9]), part(B, 2, &[1, 2])], 2, true).messages, [9, 1]);
-        assert_eq!(position.take(vec![part(B, 2, &[2])], 9, false).messages, [2]);
+        let parts = vec![part(A, 1, &[8]), part(B, 2, &[1, 2])];
+        assert_eq!([1, 2].map(|count| position.later_term(parts.iter(), count)), [None, Some(2)]);
+        assert_eq!(position.take(parts, 9, 0).messages, [8]);
+        assert_eq!(position.take(vec![part(A, 1, &[9]), part(B, 2, &[1, 2])], 2, 2).messages, [9, 1]);
+        assert_eq!(position.take(vec![part(B, 2, &[2])], 9, 0).messages, [2]);
     }
 
     #[test]
     fn a_gap_is_asked_for_until_it_has_filled_or_closed() {
         let mut position = Position::at(&topic("t"), 0);
-        position.take(vec![Part { open: vec![(2, 100)], ..part(A, 1, &[1, 100]) }], 9, true);
+        position.take(vec![Part { open: vec![(2, 100)], ..part(A, 1, &[1, 100]) }], 9, 2);
         assert_eq!(position.unread(A).unwrap(), [(2, 100), (101, u64::MAX)]);
-        position.take(vec![Part { open: vec![(4, 100)], end: 101, ..part(A, 1, &[2, 3]) }], 1, true);
+        position.take(vec![Part { open: vec![(4, 100)], end: 101, ..part(A, 1, &[2, 3]) }], 1, 2);
         assert_eq!(position.unread(A).unwrap(), [(3, 100), (101, u64::MAX)]);
-        let taken = position.take(vec![Part { end: 101, gone_at: Some(4), ..part(A, 1, &[3]) }], 1, true);
+        let taken = position.take(vec![Part { end: 101, gone_at: Some(4), ..part(A, 1, &[3]) }], 1, 2);
         assert_eq!((position.unread(A).unwrap(), taken.gone), (vec![(101, u64::MAX)], vec![A]));
+    }
+
+    #[test]
+    fn a_reader_hears_once_of_a_vanished_owner_whose_messages_it_expects() {
+        let log = LogEnd { end: 50, count: 9, last_ms: 700, until_ms: 0 };
+        let missed = |position: &Position| position.unread_of_vanished::<u64>(A, &log);
+        assert!([0, 701].iter().all(|from| missed(&Position::at(&topic("t"), *from)).is_none()));
+
+        let mut position = Position::at(&topic("t"), 700);
+        assert_eq!(position.take(Vec::from_iter(missed(&position)), 9, 0).gone, [A]);
+        for hour in [100, 200] {
+            position.forget(|_| true, &[(A, log)].into(), hour * 3_600_000);
+            assert!(missed(&position).is_none());
+        }
+        assert_eq!(position.next(A), None);
     }
 
     #[test]
     fn an_owner_is_forgotten_only_after_a_day_in_which_it_was_never_found() {
         let mut position = Position::at(&topic("t"), 0);
-        position.take(vec![part(A, 1, &[1])], 9, true);
+        position.take(vec![part(A, 1, &[1])], 9, 2);
         for (hour, is_absent, stays) in
             [(100, true, true), (110, false, true), (130, true, true), (155, true, false)]
         {
-            position.forget(|_| is_absent, hour * 3_600_000);
+            position.forget(|_| is_absent, &BTreeMap::new(), hour * 3_600_000);
             assert_eq!(position.unread(A).is_some(), stays, "{hour}");
         }
     }

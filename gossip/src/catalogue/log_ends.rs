@@ -1,0 +1,119 @@
+//! Where a node's messages of a topic ended when it went away.
+//!
+//! Its copies go with their last message. After that, only this [note](super::notes) can tell a reader that it has missed some.
+//!
+//! ```text
+//! key   9 | the node's id u64 | topic
+//! value end u64 | count u64 | last_ms u64 | until_ms u64        integers are little-endian
+//! ```
+
+use std::collections::BTreeMap;
+
+use bruit_wire::TopicName;
+use bytes::Bytes;
+
+use super::{Catalogue, NewsKey, notes::Note};
+use crate::{NodeId, Now, codec::take};
+
+pub(super) const LOG_END: u8 = 9;
+/// No further one is written while there are so many.
+const LOG_ENDS_MAX: usize = 4096;
+
+/// The end of one owner's messages in one topic. If the owner comes back, it may add more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogEnd {
+    /// The number behind its last message.
+    pub end: u64,
+    /// It has had at least so many messages.
+    pub count: u64,
+    /// None was published later than this, in ms since 1970.
+    pub last_ms: u64,
+    /// When the mesh may forget this.
+    pub until_ms: u64,
+}
+
+pub(super) type LogEnds = BTreeMap<(TopicName, NodeId), LogEnd>;
+
+impl Catalogue {
+    pub(crate) fn log_ends(&self, topic: &TopicName) -> BTreeMap<NodeId, LogEnd> {
+        let owners = (topic.clone(), NodeId::new(0))..=(topic.clone(), NodeId::new(u64::MAX));
+        self.log_ends.range(owners).map(|((_, owner), end)| (*owner, *end)).collect()
+    }
+
+    pub(crate) fn log_end(&self, topic: &TopicName, owner: NodeId) -> Option<LogEnd> {
+        self.log_ends.get(&(topic.clone(), owner)).copied()
+    }
+
+    /// Write down the ends that are news, and forget those whose time is up. Return the notes to broadcast.
+    pub(crate) fn write_log_ends(
+        &mut self,
+        now: Now,
+        ends: &[(TopicName, NodeId, LogEnd)],
+    ) -> Vec<(NewsKey, Bytes)> {
+        let expired = self.log_ends.iter().filter(|(_, end)| end.until_ms < now.wall_ms);
+        let expired = Vec::from_iter(expired.map(|((topic, owner), _)| key(topic, *owner)));
+        let mut notes = Vec::from_iter(expired.iter().filter_map(|key| self.write_note(now, key, &[])));
+
+        for (topic, owner, LogEnd { end, count, last_ms, until_ms }) in ends {
+            let known = self.log_end(topic, *owner);
+            if known.map_or(self.log_ends.len() < LOG_ENDS_MAX, |known| known.end < *end) {
+                let value = [end, count, last_ms, until_ms].map(|number| number.to_le_bytes()).concat();
+                notes.extend(self.write_note(now, &key(topic, *owner), &value));
+            }
+        }
+        notes
+    }
+
+    /// Take in a note, if it is about the end of a log.
+    pub(super) fn note_log_end(&mut self, note: &Note<'_>) {
+        let Some(log) = parse_key(note.key) else { return };
+        match parse_value(note.value) {
+            Some(end) => self.log_ends.insert(log, end),
+            None => self.log_ends.remove(&log),
+        };
+    }
+}
+
+fn key(topic: &TopicName, owner: NodeId) -> Vec<u8> {
+    [&[LOG_END][..], &owner.bits().to_le_bytes(), topic.as_str().as_bytes()].concat()
+}
+
+fn parse_key(key: &[u8]) -> Option<(TopicName, NodeId)> {
+    let mut rest = key.strip_prefix(&[LOG_END])?;
+    let owner = NodeId::new(u64::from_le_bytes(take(&mut rest)?));
+    Some((TopicName::new(str::from_utf8(rest).ok()?).ok()?, owner))
+}
+
+fn parse_value(mut value: &[u8]) -> Option<LogEnd> {
+    let mut next = || take(&mut value).map(u64::from_le_bytes);
+    Some(LogEnd { end: next()?, count: next()?, last_ms: next()?, until_ms: next()? })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::About;
+
+    const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: 1_800_000_000_000 };
+
+    #[test]
+    fn an_end_is_saved_never_set_back_and_forgotten_in_time() {
+        let [mut teller, mut restarted] =
+            [1, 2].map(|id| Catalogue::new(NodeId::new(id), 1, About::default()));
+        let topic: TopicName = "t".parse().unwrap();
+        let owner = NodeId::new(7);
+        let end = LogEnd { end: 50, count: 9, last_ms: NOW.wall_ms, until_ms: NOW.wall_ms + 10 };
+        teller.write_log_ends(
+            NOW,
+            &[(topic.clone(), owner, end), (topic.clone(), owner, LogEnd { end: 49, ..end })],
+        );
+        restarted.restore(&teller.saved());
+        assert_eq!(restarted.log_ends(&topic), [(owner, end)].into());
+
+        let later = Now { wall_ms: end.until_ms + 1, ..NOW };
+        restarted.hear_note(later, &teller.write_log_ends(later, &[])[0].1);
+        assert!(restarted.log_ends(&topic).is_empty());
+    }
+}

@@ -1,0 +1,134 @@
+//! Asks the nodes once, and moves the position behind what the reader gets.
+//!
+//! That no node has offered an owner's messages does not prove that there are none: gossip may be late, or a failover under way.
+//! So before the reader goes on to a later term, or is told that an owner's messages are gone, the search is [`Search::Thorough`].
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bruit_access::http_client::escaped;
+use bruit_cluster::ask::{Answers, At, Missing, NORMAL, NodeName, Who};
+use bruit_gossip::{Capability, NodeId, View};
+use bruit_http::reply::{ApiError, TOPIC_NOT_FOUND};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    offer::{Search, Wanted, offer},
+    position::Part,
+};
+use crate::http::{call::Call, handlers::message::Message};
+
+/// Longest position that is sent in a URL, where 0.3.0 expects it. A URL has less than 64 KiB.
+pub const POSITION_IN_URL_MAX: usize = 65_000;
+
+const GONE: &str = "had messages that went unread: they were emptied or deleted, are beyond the policy keep, or are not at its replica";
+const SET_BACK: &str = "was set back to before this position, so what it has taken since was passed: read that again from a time";
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct Reading {
+    pub messages: Vec<Message>,
+    pub position: String,
+    /// The nodes whose messages come later.
+    #[serde(default)]
+    pub missing: Vec<Missing>,
+    /// The owners of which messages have been passed that are not there any more.
+    #[serde(default)]
+    pub gone: Vec<Missing>,
+}
+
+/// The offers of all nodes together.
+struct Found {
+    parts: BTreeMap<NodeId, Part<Message>>,
+    missing: Vec<Missing>,
+}
+
+pub(super) async fn round(call: &mut Call, wanted: &mut Wanted) -> Result<Reading, ApiError> {
+    let mesh = call.state.mesh.clone();
+    let knows_mesh = mesh.has_settled() && !call.is_local();
+    let mut found = ask(call, wanted, Search::Quick).await;
+    if found.parts.is_empty()
+        && found.missing.is_empty()
+        && mesh.has_settled()
+        && !mesh.current_view().await.knows(wanted.topic.as_str())
+    {
+        return Err(TOPIC_NOT_FOUND);
+    }
+
+    let log_ends = mesh.log_ends(&wanted.topic);
+    let unoffered = log_ends.iter().filter(|(owner, _)| !found.parts.contains_key(owner));
+    let vanished =
+        Vec::from_iter(unoffered.filter_map(|(owner, end)| wanted.position.unread_of_vanished(*owner, end)));
+    let later_term = wanted.position.later_term(found.parts.values(), wanted.count);
+    let mut open_term = 0;
+    if knows_mesh && found.missing.is_empty() && (later_term.is_some() || !vanished.is_empty()) {
+        drop(found);
+        found = ask(call, wanted, Search::Thorough).await;
+        if found.missing.is_empty() {
+            // Only for a term that had begun before the search is it certain that the earlier ones were over.
+            open_term = later_term.unwrap_or(0);
+            for part in vanished {
+                found.parts.entry(part.owner).or_insert(part);
+            }
+        }
+    }
+
+    let Found { parts, missing } = found;
+    let view = mesh.view();
+    let is_absent = |owner| {
+        knows_mesh && missing.is_empty() && !parts.contains_key(&owner) && view.member(owner).is_none()
+    };
+    wanted.position.forget(is_absent, &log_ends, call.state.env.wall_ms());
+    wanted.position.expect_from(call.state.broker.clock().wall());
+
+    let mut gone = Vec::from_iter(
+        parts.values().filter(|part| part.is_set_back).map(|part| named(&view, part.owner, SET_BACK)),
+    );
+    let taken = wanted.position.take(parts.into_values().collect(), wanted.count, open_term);
+    gone.extend(taken.gone.into_iter().map(|owner| named(&view, owner, GONE)));
+    Ok(Reading { messages: taken.messages, position: wanted.position.to_text(), missing, gone })
+}
+
+async fn ask(call: &mut Call, wanted: &Wanted, search: Search) -> Found {
+    let topic = wanted.topic.as_str();
+    let position = wanted.position.to_text();
+    let wait = if search == Search::Thorough { "1s" } else { "0" };
+    let from = if position.len() > POSITION_IN_URL_MAX { "\n" } else { "&from=" };
+    call.peer_query = format!("topic={}&n={}&wait={wait}{from}{position}", escaped(topic), wanted.count);
+
+    let mine = Some(offer(&call.state, wanted, search).await);
+    let view = call.state.mesh.view();
+    let Answers { nodes, mut missing } = match search {
+        Search::Quick => call.ask(Who::Messages(topic, None), NORMAL, mine).await,
+        Search::Thorough => {
+            // Releases without homes cannot be read. The quick search has named those that have the topic.
+            let live = view.members().iter().filter(|member| member.is_live()).map(|member| member.peer.id);
+            let readable = Vec::from_iter(live.filter(|node| !view.lacks(*node, Capability::Homes)));
+            let away = call.state.mesh.away(Who::Messages(topic, None));
+            let mut answers = call.ask(Who::Only(&readable), NORMAL, mine).await;
+            answers.missing.extend(away);
+            answers
+        }
+    };
+
+    let mut parts = BTreeMap::new();
+    let mut copied = BTreeSet::new();
+    let mut accounted_for = BTreeSet::from_iter(missing.iter().map(|it| it.at.node));
+    for At { at, value: offer } in nodes {
+        for part in offer.parts {
+            // An owner that is just back knows best.
+            if part.owner == at.node || !parts.contains_key(&part.owner) {
+                parts.insert(part.owner, part);
+            }
+        }
+        copied.extend(offer.copied);
+        accounted_for.extend(offer.exhausted.into_iter().chain([at.node]));
+        missing.extend(offer.trouble.map(|why| Missing { at, why }));
+    }
+    let unserved = copied.difference(&accounted_for).filter(|owner| !parts.contains_key(owner));
+    missing.extend(unserved.map(|owner| named(&view, *owner, "has left messages that no node serves yet")));
+    Found { parts, missing }
+}
+
+fn named(view: &View, node: NodeId, why: &str) -> Missing {
+    let at = view.member(node).map_or(NodeName { node, host: String::new() }, NodeName::of);
+    Missing { at, why: why.to_owned() }
+}
