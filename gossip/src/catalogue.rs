@@ -36,6 +36,7 @@ use crate::{
 };
 
 mod boundaries;
+mod deliveries;
 mod departures;
 mod exchange;
 mod failovers;

@@ -62,6 +62,24 @@ fn a_rate_holds_for_all_nodes_together_and_retries_count() {
 }
 
 #[test]
+fn a_pull_under_a_rate_gets_what_all_nodes_have_saved_up() {
+    let mesh = throttled(Mesh::start(3), "rate=10/s");
+    wait::until("a batch is full", || {
+        wait::pause(Duration::from_millis(1200));
+        pull(&mesh[0], "n=10&wait=5s").len() == 10
+    });
+}
+
+#[test]
+fn a_restart_does_not_refill_a_slow_rate() {
+    let mut mesh = throttled(Mesh::start(1), "rate=2/h");
+    pull_one(&mesh[0], "lease=10m");
+    assert!(pull(&mesh[0], "wait=300ms").is_empty());
+    mesh[0].restart();
+    assert!(pull(&mesh[0], "wait=2s").is_empty());
+}
+
+#[test]
 fn places_are_shared_by_all_nodes_and_go_to_the_one_that_still_has_messages() {
     let mesh = throttled(Mesh::start(3), "concurrency=2");
     let mut consumers = Vec::from_iter(mesh.iter().map(|node| node.consumer("t", "c", 10)));

@@ -23,6 +23,7 @@
 //! 7   a clock that was behind: see `lags`
 //! 8   the home of a topic: see `homes`
 //! 9   where the messages of a node ended when it went away: see `log_ends`
+//! 10  the last delivery of a channel with a slow rate: see `deliveries`
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,7 +48,7 @@ const FEW: usize = 8_192;
 /// What is lost with a note, least first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Worth {
-    /// It says that a key or a node is gone, and is forgotten after a week.
+    /// It says that a key or a node is gone, or when a channel has delivered, and is forgotten after a week.
     Expiring,
     /// It has been carried out, and matters only to nodes that are away.
     PastOrder,
@@ -80,7 +81,7 @@ impl<'a> Note<'a> {
 
     fn worth(&self) -> Worth {
         match self {
-            _ if self.value.is_empty() || self.is_write_off() => Worth::Expiring,
+            _ if self.value.is_empty() || self.is_write_off() || self.is_delivery() => Worth::Expiring,
             _ if self.is_past_order() => Worth::PastOrder,
             _ if self.is_unset_policy() => Worth::PastPolicy,
             _ => Worth::InForce,

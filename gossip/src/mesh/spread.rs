@@ -5,7 +5,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use bruit_wire::TopicName;
+use bruit_wire::{ChannelName, TopicName};
 use bytes::Bytes;
 use foca::{Member, State};
 use rand::{RngExt as _, seq::IteratorRandom as _};
@@ -215,6 +215,21 @@ impl Mesh {
         self.follow_catalogue(now);
         self.spur(now);
         Some(Excerpt { marks: Vec::new(), notes })
+    }
+
+    /// Return when a channel with a slow rate has last delivered a message, in ms since 1970.
+    #[must_use]
+    pub fn last_delivery(&self, topic: &TopicName, channel: &ChannelName) -> Option<u64> {
+        self.catalogue.last_delivery(topic, channel)
+    }
+
+    /// Say that it has just done so, and tell the others.
+    pub fn note_delivery(&mut self, now: Now, topic: &TopicName, channel: &ChannelName) {
+        if let Some((key, note)) = self.catalogue.write_delivery(now, topic, channel) {
+            self.tell(NewsId::Catalogue(key), Item::Note(&note).to_bytes());
+        }
+        self.follow_catalogue(now);
+        self.spur(now);
     }
 
     /// Say that this node has handed over its messages, and have it forgotten once it has left.

@@ -18,6 +18,7 @@ mod barrier;
 mod bulk;
 mod contact;
 mod core;
+mod deliveries;
 mod discovery;
 mod exchange;
 mod follow;

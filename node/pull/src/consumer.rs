@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use tokio::{
     select,
     sync::Notify,
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 
 use crate::{Fate, Issuer, Leased, Outcome, Pull, receipt::Receipt};
@@ -37,6 +37,8 @@ const ROUND_TRIP: Duration = Duration::from_millis(50);
 const COMING: Duration = Duration::from_millis(500);
 /// How often such a pull looks whether that still holds.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// For how long after its start a pull under a `rate` goes on filling its batch.
+const FILLING: Duration = Duration::from_millis(200);
 
 pub(crate) struct PullConsumer {
     issuer: Issuer,
@@ -61,7 +63,9 @@ struct State {
 /// A request's place in the line. Dropping it withdraws the request.
 pub(crate) struct Request {
     consumer: Arc<PullConsumer>,
+    /// What it still has room for.
     pull: Pull,
+    taken: Vec<Leased>,
 }
 
 impl PullConsumer {
@@ -88,7 +92,7 @@ impl PullConsumer {
             self.changed.notify_one();
         }
         state.wanted += pull.messages;
-        Some(Request { consumer: Arc::clone(self), pull })
+        Some(Request { consumer: Arc::clone(self), pull, taken: Vec::new() })
     }
 
     /// Follow the channel until it is deleted or nobody uses the consumer any more, and then leave.
@@ -284,13 +288,51 @@ impl PullConsumer {
 
 impl Request {
     /// Wait for messages. Return as soon as there is one, and none if the time is up or the consumer has left.
-    pub(crate) async fn messages(self) -> Vec<Leased> {
-        let (consumer, began) = (&self.consumer, Instant::now());
+    ///
+    /// A `rate` is divided among the owners, so that each has only a part of a batch. Then wait for those that are on their way.
+    pub(crate) async fn messages(mut self) -> Vec<Leased> {
+        let consumer = Arc::clone(&self.consumer);
+        let began = Instant::now();
+        let Some((_turn, mut leased)) = self.first_messages(&consumer, began).await else {
+            return Vec::new();
+        };
+        if leased.is_empty() || leased.len() as u64 >= self.pull.messages || !consumer.subscription.has_rate()
+        {
+            return leased;
+        }
+
+        let until = began + FILLING.min(Duration::from_millis(self.pull.lease.into()) / 10);
+        while self.add(leased)
+            && Instant::now() < until
+            && consumer.subscription.prospect() == Prospect::Coming
+        {
+            let _ = timeout(LOOK_EVERY, consumer.changed.notified()).await;
+            leased = consumer.take(&self.pull).unwrap_or_default();
+        }
+        std::mem::take(&mut self.taken)
+    }
+
+    /// Add messages to the batch, and return whether it has room for more.
+    fn add(&mut self, leased: Vec<Leased>) -> bool {
+        let count = self.pull.messages.min(leased.len() as u64);
+        self.consumer.state.lock().wanted -= count;
+        self.pull.messages -= count;
+        self.pull.bytes = self.pull.bytes.saturating_sub(leased.iter().map(|it| it.frame.len()).sum());
+        self.taken.extend(leased);
+        self.pull.messages > 0 && self.pull.bytes > 0
+    }
+
+    /// Wait for the request's turn, and then for any message. `None` if the time is up.
+    async fn first_messages<'a>(
+        &self,
+        consumer: &'a PullConsumer,
+        began: Instant,
+    ) -> Option<(tokio::sync::MutexGuard<'a, ()>, Vec<Leased>)> {
         let mut taking = pin!(async {
-            let _first = consumer.turn.lock().await;
+            let turn = consumer.turn.lock().await;
             loop {
                 match consumer.take(&self.pull) {
-                    Some(leased) => return leased,
+                    Some(leased) => return (turn, leased),
                     None => consumer.changed.notified().await,
                 }
             }
@@ -299,11 +341,11 @@ impl Request {
         loop {
             select! {
                 biased;
-                leased = &mut taking => return leased,
+                first = &mut taking => return Some(first),
                 () = sleep_until(until) => {}
             }
             if began.elapsed() >= consumer.least_wait() {
-                return Vec::new();
+                return None;
             }
             until = Instant::now() + LOOK_EVERY;
         }
@@ -312,6 +354,9 @@ impl Request {
 
 impl Drop for Request {
     fn drop(&mut self) {
+        if !self.taken.is_empty() {
+            self.consumer.settle(&Vec::from_iter(self.taken.iter().map(|it| it.receipt)), Outcome::Unseen);
+        }
         let mut state = self.consumer.state.lock();
         state.wanted -= self.pull.messages;
         state.last_used = Instant::now();

@@ -296,7 +296,7 @@ impl Feed {
     /// Whether an owner has said that messages wait, or a link may be about to open. `shown` counts the views so far.
     pub(super) fn expects_messages(&self, shown: u64) -> bool {
         self.settled.load(Ordering::Relaxed) <= shown
-            || self.state.lock().links.values().any(|link| link.inbound.waiting > 0)
+            || self.state.lock().links.values().any(|link| link.inbound.waiting + link.inbound.arrived() > 0)
     }
 
     /// Whether a link has no message here, and none at its owner.

@@ -245,6 +245,11 @@ impl Subscription {
         }
     }
 
+    /// Whether the channel has the policy `rate`.
+    pub fn has_rate(&self) -> bool {
+        self.channel.has_rate()
+    }
+
     fn now(&self) -> u64 {
         self.relays.broker.clock().now()
     }

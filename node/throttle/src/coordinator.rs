@@ -26,7 +26,7 @@ use tokio::{
 };
 
 use crate::{
-    ledger::{HANDOVER, Ledger, SeatId},
+    ledger::{HANDOVER, Ledger, SeatId, is_slow},
     messages::{Demand, Grant, HEARTBEAT, Hello, SILENCE},
 };
 
@@ -196,6 +196,8 @@ impl Coordinator {
         if ledger.throttle().concurrency.is_some() && self.awaits_owner(queue) {
             ledger.stay_closed(self.now());
         }
+        // After a start, the mesh's word of the last delivery may still be on its way until the ledger opens.
+        let mut recalls = is_slow(ledger.throttle());
         let (mut links, mut checked) = (BTreeMap::new(), None);
         loop {
             // Without keepers there is only the bucket to fill.
@@ -229,6 +231,12 @@ impl Coordinator {
             }
             if ledger.is_unsure(now) && self.awaits_owner(queue) {
                 ledger.stay_unsure(now);
+            }
+            if recalls && ledger.is_open(now) {
+                recalls = false;
+                if let Some(ago) = self.mesh.since_delivery(&queue.0, &queue.1) {
+                    ledger.follow_delivery(now, ago);
+                }
             }
             for (seat, grant) in ledger.step(now) {
                 if links.get(&seat).is_some_and(|link| link.try_send(grant).is_err()) {

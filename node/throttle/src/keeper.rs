@@ -13,14 +13,15 @@ use tokio::{
 
 use crate::{
     coordinator::Coordinator,
+    ledger::is_slow,
     messages::{Demand, FRAME_MAX, Grant, HEARTBEAT, Hello, SILENCE},
 };
 
 /// How often a keeper looks at its channel unless it is called, and the pause before it opens another link.
 const LOOK: Duration = Duration::from_millis(100);
-/// A keeper holds the tokens of this time, in ms: enough until the next ones come.
-const STOCK: u64 = 100;
-/// Tokens go back after this time. Saved up, they would make a burst.
+/// A keeper asks for the tokens of this time, in ms, so that a consumer can take a batch.
+const STOCK: u64 = 1_000;
+/// Tokens go back after this time. Another keeper may have a use for them.
 const TOKENS_LAST: Duration = Duration::from_millis(400);
 /// How long a keeper stays after its channel has last needed anything.
 const IDLE: Duration = Duration::from_secs(3);
@@ -46,6 +47,8 @@ struct Account {
     /// All tokens that were granted, and the recent ones with when they came.
     tokens: u64,
     recent: VecDeque<(Instant, u64)>,
+    /// When old tokens were last taken from the channel.
+    swept: Instant,
     /// Until when the channel counts as having used all its places.
     full_until: Instant,
 }
@@ -71,6 +74,9 @@ impl Keeper {
     /// `None` once the keeper is to end.
     fn need(&mut self) -> Option<Need> {
         let need = self.channel.need(&self.signal)?;
+        if need.delivered > 0 && is_slow(need.throttle) {
+            self.coordinator.mesh.note_delivery(self.channel.topic_key().name(), self.channel.name());
+        }
         let counts = need.throttle.concurrency.is_some() && need.in_flight > 0;
         if need.waiting > 0 || need.delivered > 0 || counts {
             self.needed = Instant::now();
@@ -112,7 +118,11 @@ impl Keeper {
                 return Ok(());
             }
 
-            account.demand.returned += self.channel.cap_tokens(account.fresh_tokens());
+            // Tokens that go back are of use to nobody until the coordinator has heard, so each time costs a message.
+            if account.swept.elapsed() >= LOOK {
+                account.swept = Instant::now();
+                account.demand.returned += self.channel.cap_tokens(account.fresh_tokens());
+            }
             let Some(need) = self.need().filter(|need| need.throttle == account.throttle) else {
                 return Ok(());
             };
@@ -175,6 +185,7 @@ impl Account {
             owes_word: false,
             tokens: 0,
             recent,
+            swept: now,
             full_until: now,
         }
     }
@@ -210,6 +221,8 @@ impl Account {
             // Tokens are of no use without a place. Where messages come one by one, the next ones should not have to ask.
             let has_place = self.throttle.concurrency.is_none() || self.last.places > need.in_flight;
             let wanted = if has_place { (need.waiting + need.delivered).min(rate.within(STOCK)) } else { 0 };
+            debug_assert!(need.tokens <= self.tokens, "the channel has tokens of an earlier link");
+            demand.spent = Some(self.tokens.saturating_sub(need.tokens));
             demand.asked = self.tokens + wanted.saturating_sub(need.tokens);
         }
     }
@@ -230,6 +243,7 @@ impl Account {
         self.owes_word
             || begins_to_want
             || has_freed
+            || now.returned > before.returned
             || (self.throttle.concurrency.is_some() && now.priority != before.priority)
             || sent.elapsed() >= if has_changed { LOOK } else { HEARTBEAT }
     }

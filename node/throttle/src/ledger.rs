@@ -1,7 +1,8 @@
 //! Divides one channel's limits among its *seats*, the parts that ask for a share. Pure: time is an argument, in ms.
 //!
 //! **Rate.** There is one token bucket. Seats that ask get equal parts of what is in it, and where that is less than one each,
-//! they take turns.
+//! they take turns. Seats save tokens up for consumers that take batches. Until those are spent they take room in the bucket, so
+//! that a burst stays within a second's worth.
 //!
 //! **Concurrency.** Seats get equal shares of the places, but no more than they can use. A seat reuses its places without asking,
 //! so taking one away needs its word:
@@ -24,9 +25,12 @@ use bruit_gossip::NodeId;
 
 use crate::messages::{Demand, Grant};
 
-/// The bucket holds the tokens of this time, or one. A keeper may hold those of half a second, so a burst stays below a second's
-/// worth.
-const BURST: u64 = 250;
+/// The bucket and the seats together hold the tokens of this time, and one more. The rest of a second is for delays on the way.
+const BURST: u64 = 900;
+/// A new ledger has the tokens of this time, or one. The ledger before it may have granted a burst just now.
+const FIRST_BURST: u64 = 250;
+/// A rate is slow if each token takes this long.
+const SLOW: u64 = 10_000;
 /// The shortest pause between two rounds of tokens. A high rate is then granted in batches.
 const ROUND: u64 = 10;
 /// How long a seat keeps a place for which others wait.
@@ -39,6 +43,11 @@ pub(crate) const HANDOVER: u64 = 1_000;
 const LATELY: u64 = 2_000;
 
 pub(crate) type SeatId = u64;
+
+/// Whether the mesh remembers a channel's last delivery. Under a faster rate, one early message is not worth that.
+pub(crate) fn is_slow(throttle: Throttle) -> bool {
+    throttle.rate.is_some_and(|rate| rate.per_ms / rate.count >= SLOW)
+}
 
 pub(crate) struct Ledger {
     throttle: Throttle,
@@ -86,17 +95,25 @@ impl Seat {
         self.demand.urgent.map(|urgent| urgent.saturating_add(self.demand.in_flight))
     }
 
+    /// The tokens that it may still have. An earlier release has few, and does not say.
+    fn unspent_tokens(&self) -> u64 {
+        self.demand.spent.map_or(0, |spent| self.tokens.saturating_sub(spent))
+    }
+
     const fn lacking_tokens(&self) -> u64 {
         self.demand.asked.saturating_sub(self.tokens)
     }
 }
 
 impl Ledger {
-    pub(crate) const fn new(throttle: Throttle, now: u64, opens: u64) -> Self {
+    pub(crate) fn new(throttle: Throttle, now: u64, opens: u64) -> Self {
         Self {
             throttle,
             opens,
-            bucket: Bucket { content: u128::MAX, filled: now },
+            bucket: Bucket {
+                content: throttle.rate.map_or(0, Bucket::first_content),
+                filled: now.max(opens),
+            },
             seats: BTreeMap::new(),
             lingering: BTreeMap::new(),
             turns: 0,
@@ -108,6 +125,13 @@ impl Ledger {
 
     pub(crate) const fn throttle(&self) -> Throttle {
         self.throttle
+    }
+
+    /// Take into account that the channel has delivered a message `ago` ms before `now`, perhaps under an earlier ledger.
+    pub(crate) fn follow_delivery(&mut self, now: u64, ago: u64) {
+        let Some(rate) = self.throttle.rate else { return };
+        self.fill(now, rate);
+        self.bucket.content = self.bucket.content.min(u128::from(ago) * u128::from(rate.count));
     }
 
     /// Add a seat with its first demand. It answers for what an earlier seat of its owner has left in flight.
@@ -132,6 +156,10 @@ impl Ledger {
     }
 
     pub(crate) fn hear(&mut self, now: u64, id: SeatId, demand: Demand) {
+        if let Some(rate) = self.throttle.rate {
+            // The tokens that the seat has spent took room until now.
+            self.fill(now, rate);
+        }
         let Some(seat) = self.seats.get_mut(&id) else { return };
         let returned = demand.returned.min(seat.tokens).saturating_sub(seat.demand.returned);
         let may_use = if demand.seen >= seat.lowered_by { seat.told.places } else { seat.reserved };
@@ -140,7 +168,7 @@ impl Ledger {
         seat.demand = demand;
 
         if let Some(rate) = self.throttle.rate.filter(|_| returned > 0) {
-            self.bucket.add(rate, u128::from(returned) * u128::from(rate.per_ms));
+            self.add_content(rate, u128::from(returned) * u128::from(rate.per_ms));
             self.has_spare_tokens = now + LATELY;
         }
     }
@@ -150,6 +178,10 @@ impl Ledger {
         if let Some(seat) = self.seats.remove(&id).filter(|seat| seat.demand.places > 0) {
             self.lingering.insert(seat.owner, (seat.reserved, now + LINGER));
         }
+    }
+
+    pub(crate) const fn is_open(&self, now: u64) -> bool {
+        now >= self.opens
     }
 
     /// Grant nothing for another [`HANDOVER`].
@@ -170,16 +202,17 @@ impl Ledger {
         self.lingering.values_mut().for_each(|(_, until)| *until = (*until).max(now + HANDOVER));
     }
 
-    /// Whether a new ledger would do the same as this one.
+    /// Whether a new ledger would grant no more than this one.
     pub(crate) fn is_blank(&self) -> bool {
-        let is_full = self.throttle.rate.is_none_or(|rate| self.bucket.content >= Bucket::size(rate));
+        let is_full =
+            self.throttle.rate.is_none_or(|rate| self.bucket.content >= Bucket::first_content(rate));
         self.seats.is_empty() && self.lingering.is_empty() && is_full
     }
 
     /// Decide what to tell the seats.
     pub(crate) fn step(&mut self, now: u64) -> Vec<(SeatId, Grant)> {
         self.lingering.retain(|_, (_, until)| *until > now);
-        let is_open = now >= self.opens;
+        let is_open = self.is_open(now);
         let tokens = self.throttle.rate.filter(|_| is_open).map(|rate| self.hand_out_tokens(now, rate));
         let places = self.throttle.concurrency.filter(|_| is_open).map(|limit| self.move_places(now, limit));
 
@@ -194,6 +227,7 @@ impl Ledger {
                 is_held_by_concurrency: self.lacks_places > now,
                 floor: waiting.iter().find(|(_, other)| other != id).map(|(priority, _)| *priority),
             };
+            debug_assert!(grant.places <= seat.reserved, "a seat may use places that count as free");
             if std::mem::take(&mut seat.is_owed_an_answer) || grant != (Grant { tokens: 0, ..seat.told }) {
                 seat.sent += 1;
                 seat.lowered_by = if grant.places < seat.told.places { seat.sent } else { seat.lowered_by };
@@ -224,9 +258,24 @@ impl Ledger {
         if now < self.opens { self.opens } else { token.unwrap_or(u64::MAX).min(now + SLICE / 5) }
     }
 
+    fn fill(&mut self, now: u64, rate: Rate) {
+        let passed = now.saturating_sub(self.bucket.filled);
+        self.bucket.filled += passed;
+        self.add_content(rate, u128::from(passed) * u128::from(rate.count));
+    }
+
+    fn add_content(&mut self, rate: Rate, content: u128) {
+        let room = Bucket::size(rate).saturating_sub(self.unspent(rate));
+        self.bucket.content = self.bucket.content.saturating_add(content).min(room);
+    }
+
+    /// The tokens that seats may still have, in the unit of the bucket.
+    fn unspent(&self, rate: Rate) -> u128 {
+        self.seats.values().map(|seat| u128::from(seat.unspent_tokens()) * u128::from(rate.per_ms)).sum()
+    }
+
     fn hand_out_tokens(&mut self, now: u64, rate: Rate) -> BTreeMap<SeatId, u64> {
-        let passed = now.saturating_sub(std::mem::replace(&mut self.bucket.filled, now));
-        self.bucket.add(rate, u128::from(passed) * u128::from(rate.count));
+        self.fill(now, rate);
 
         let mut asking = Vec::from_iter(self.seats.iter_mut().filter(|(_, seat)| seat.lacking_tokens() > 0));
         asking.sort_by_key(|(_, seat)| (Reverse(seat.demand.priority), seat.tokens_turn));
@@ -244,14 +293,21 @@ impl Ledger {
             (seat.tokens, seat.tokens_turn) = (seat.tokens + share, self.turns);
             granted.insert(*id, share);
         }
+        debug_assert!(
+            granted.is_empty() || self.bucket.content + self.unspent(rate) <= Bucket::size(rate),
+            "more than a burst is granted"
+        );
         granted
+    }
+
+    fn taken_places(&self) -> u64 {
+        let lingering = self.lingering.values().map(|(places, _)| *places);
+        self.seats.values().map(|seat| seat.reserved).chain(lingering).fold(0, u64::saturating_add)
     }
 
     /// Return the places of each seat.
     fn move_places(&mut self, now: u64, limit: u64) -> BTreeMap<SeatId, u64> {
-        let lingering = self.lingering.values().map(|(places, _)| *places);
-        let taken =
-            self.seats.values().map(|seat| seat.reserved).chain(lingering).fold(0, u64::saturating_add);
+        let taken = self.taken_places();
         let mut free = limit.saturating_sub(taken);
 
         // Those in their slice come first, then those that have waited longest.
@@ -285,19 +341,21 @@ impl Ledger {
             }
             places.insert(*id, possible);
         }
+        debug_assert!(self.taken_places() <= limit.max(taken), "a place is granted that is not free");
         places
     }
 }
 
 impl Bucket {
-    /// A round comes a little late, and what has gathered by then must not spill.
     fn size(rate: Rate) -> u128 {
-        let (token, per_ms) = (u128::from(rate.per_ms), u128::from(rate.count));
-        (u128::from(BURST) * per_ms).max(token + u128::from(2 * ROUND) * per_ms)
+        let token = u128::from(rate.per_ms);
+        let within = |ms: u64| u128::from(ms) * u128::from(rate.count);
+        // It takes a moment to hear that a token is spent, and what has gathered by then must not spill.
+        (within(BURST) + token).min(within(1000)).max(token + within(FIRST_BURST))
     }
 
-    fn add(&mut self, rate: Rate, content: u128) {
-        self.content = self.content.saturating_add(content).min(Self::size(rate));
+    fn first_content(rate: Rate) -> u128 {
+        (u128::from(FIRST_BURST) * u128::from(rate.count)).max(rate.per_ms.into())
     }
 
     fn next_token(&self, rate: Rate) -> u64 {
@@ -343,6 +401,7 @@ fn divide_by_priority(total: u64, seats: &[(&SeatId, &mut Seat)], wants: &[u64])
             }
         }
     }
+    debug_assert!(left == 0 || shares == wants, "{left} are kept from seats that want them");
     shares
 }
 

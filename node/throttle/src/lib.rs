@@ -10,8 +10,8 @@
 //!  owner B: channel <- keeper <------------->
 //! ```
 //!
-//! Consumers take no part. They reach every owner, so a slow one leaves nothing unused. Nothing is stored or gossiped, and a
-//! channel without messages costs nothing.
+//! Consumers take no part. They reach every owner, so a slow one leaves nothing unused. A channel without messages
+//! costs nothing. Nothing is stored or gossiped but the last delivery under a [slow](ledger::is_slow) rate.
 //!
 //! **Invariants:** a place is granted again only once its last holder has said that it is free, or has been silent for longer than
 //! it may use it. A keeper without a coordinator has no share. Two coordinators, as in a partition, each grant the full limits.

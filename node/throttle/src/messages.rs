@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bruit_gossip::NodeId;
 use bruit_wire::{ChannelName, TopicName};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 /// Longest frame, in bytes.
 pub(crate) const FRAME_MAX: usize = 4096;
@@ -40,6 +40,14 @@ pub(crate) struct Demand {
     pub(crate) priority: i64,
     /// How many messages have it, if the channel has priorities.
     pub(crate) urgent: Option<u64>,
+    /// All tokens that it has used or given back. 0.3.0 does not say.
+    #[serde(deserialize_with = "appended")]
+    pub(crate) spent: Option<u64>,
+}
+
+/// Read a field before which the frames of earlier releases end.
+fn appended<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
+    Ok(Option::deserialize(from).unwrap_or(None))
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

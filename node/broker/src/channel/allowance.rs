@@ -121,6 +121,16 @@ impl ChannelCore {
     /// Note that messages were delivered.
     pub(super) fn spend(&mut self, messages: u64) {
         if let Some(allowance) = &mut self.allowance {
+            debug_assert!(
+                allowance.throttle.rate.is_none() || messages <= allowance.tokens,
+                "delivered without a token"
+            );
+            if let Keeper::At { signal, .. } = &allowance.keeper
+                && (1..=messages).contains(&allowance.tokens)
+            {
+                // No new tokens gather for these until the coordinator knows that they are spent.
+                signal.wake();
+            }
             allowance.tokens = allowance.tokens.saturating_sub(messages);
             allowance.delivered += messages;
             allowance.peak = allowance.peak.max(self.queue.flight.window.len());
@@ -185,6 +195,11 @@ impl Channel {
                 }
             }
         }
+    }
+
+    /// Whether it has the policy `rate`.
+    pub fn has_rate(&self) -> bool {
+        self.state.lock().allowance.as_ref().is_some_and(|it| it.throttle.rate.is_some())
     }
 
     /// For the keeper: what the channel needs now. `None` if it is gone, has no such policy any more, or has another keeper.

@@ -39,7 +39,8 @@ impl Part {
             self.delivered.push(now);
         }
 
-        self.demand.asked = self.delivered.len() as u64 + throttle.rate.map_or(0, |rate| rate.within(100));
+        self.demand.asked = self.delivered.len() as u64 + throttle.rate.map_or(0, |rate| rate.within(1000));
+        self.demand.spent = Some(self.delivered.len() as u64);
         (self.demand.in_flight, self.demand.places, self.demand.was_full) =
             (self.flight.len() as u64, u64::MAX, true);
         if self.demand != (Demand { seen: self.demand.seen, ..before }) || now.is_multiple_of(100) {
@@ -140,4 +141,19 @@ fn a_seat_gets_only_what_those_with_more_urgent_messages_leave() {
         );
     }
     assert_eq!(Vec::from_iter(ledger.step(0).iter().map(|(_, grant)| grant.places)), [1, 3, 1, 0]);
+}
+
+#[test]
+fn seats_together_save_up_the_tokens_of_a_second_and_no_more() {
+    let mut ledger =
+        Ledger::new(Throttle { rate: Some(Rate { count: 10, per_ms: 1000 }), concurrency: None }, 0, 0);
+    let granted = |ledger: &mut Ledger, times: std::ops::Range<u64>| -> u64 {
+        times.step_by(10).flat_map(|now| ledger.step(now)).map(|(_, grant)| grant.tokens).sum()
+    };
+    let demand = Demand { asked: 100, spent: Some(0), ..Demand::default() };
+    (1..=2).for_each(|seat| ledger.join(0, seat, NodeId::new(seat), demand));
+    assert_eq!(granted(&mut ledger, 0..5000), 10);
+
+    ledger.hear(5000, 1, Demand { spent: Some(3), ..demand });
+    assert_eq!([5000..5090, 5090..9000].map(|times| granted(&mut ledger, times)), [0, 3]);
 }
