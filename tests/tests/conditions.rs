@@ -367,3 +367,20 @@ fn dead_letters_keep_their_number_and_age_when_their_node_retires() {
         assert!(dead["oldest_ms"].as_u64() <= Some(published.elapsed().as_millis() as u64 + 100), "{queues}");
     }
 }
+
+#[test]
+fn messages_beside_an_idle_consumer_have_their_reason_named_while_one_is_in_flight() {
+    let mesh = Mesh::start(2);
+    let said = |words: &[&str]| crate::history::said(&mesh[0], words);
+    said(&["policy", "set", "t/c", "order=all"]);
+    let mut consumer = mesh[0].consumer("t", "c", 5);
+    mesh[1].client().publish_all("t", &["running", "next"]);
+    consumer.message();
+    doctor_says(&mesh[0], 0, "t / c: Messages wait for older ones of their keys.");
+    assert!(said(&["channels", "-o", "table"]).contains("waits for older messages of its keys"));
+    let queues = mesh[0].http().get("/mesh/queues?topic=t").json();
+    assert_eq!(queues["topics"][0]["channels"][0]["wait"]["reason"], "own_key");
+
+    said(&["channel", "pause", "t", "c"]);
+    doctor_says(&mesh[0], 0, "t / c: It is paused.");
+}

@@ -356,6 +356,11 @@ impl Queue {
         if self.follows() { tail.shown().saturating_sub(self.cursor.passed) } else { 0 }
     }
 
+    /// Whether the order of keys leaves nothing to deliver, although messages wait.
+    pub(super) fn waits_for_keys(&self, tail: &Tail) -> bool {
+        !self.paused && !self.has_more(tail) && (self.blocked_by_key() > 0 || self.is_stuck())
+    }
+
     /// Whether something is left to deliver now.
     pub(super) fn has_more(&self, tail: &Tail) -> bool {
         let new = || self.redeliveries.waiting() > 0 || self.cursor.next < tail.mark();

@@ -177,6 +177,13 @@ impl Pushes {
         self.pushers().iter().filter_map(|pusher| pusher.paused(now)).collect()
     }
 
+    /// Whether this channel is one of them.
+    pub fn is_paused(&self, topic: &TopicName, channel: &ChannelName) -> bool {
+        let queue = Queue { topic: topic.clone(), channel: channel.clone() };
+        let pusher = self.pushers.lock().as_ref().and_then(|pushers| pushers.get(&queue).cloned());
+        pusher.is_some_and(|pusher| pusher.paused(Instant::now()).is_some())
+    }
+
     /// The channels that go on, although their last request has failed.
     pub fn failing(&self) -> Vec<TroubledPush> {
         let now = Instant::now();

@@ -51,6 +51,10 @@ pub struct ChannelStats {
     pub held_by: Option<Limit>,
     /// Whether a limit keeps it from following its policy `priority` or `fair`.
     pub is_beyond_sorting: bool,
+    /// How many more messages the consumers at this node have asked for.
+    pub room: u64,
+    /// The depth, if every message waits for an older one of its key; otherwise 0.
+    pub behind_keys: u64,
     /// Whether the channel is paused.
     pub paused: bool,
     /// Deliveries to consumers in the node's zone, in its region, and to all others (PROTOCOL.md, "Delivery").
@@ -85,6 +89,14 @@ impl Channel {
             is_gated: queue.is_gated(),
             client_count: clients - relay_client_count,
             relay_client_count,
+            room: state
+                .waiters
+                .all()
+                .iter()
+                .filter(|client| !client.is_relay())
+                .map(|client| client.free())
+                .sum(),
+            behind_keys: if queue.waits_for_keys(&tail) { depth } else { 0 },
             paused: queue.paused,
             delivered: state.delivered,
         }

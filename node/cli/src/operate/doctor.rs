@@ -79,7 +79,7 @@ pub(crate) async fn doctor(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     match Output::or_suitable(args.output) {
         Output::Json => {
             // An empty list looks like "all is well", and any list like all that there is.
-            begin_remark!("{}", doubts(&mesh));
+            begin_remark!("{}{}", doubts(&mesh), waits(&mesh));
             let parts = ["conditions", "findings", "pending", "unanswered"];
             let all =
                 json!(serde_json::Map::from_iter(parts.map(|key| (key.to_owned(), document[key].clone()))));
@@ -192,15 +192,33 @@ fn doubts(mesh: &Snapshot) -> String {
     text
 }
 
+/// Why messages wait in the channels with which nothing is wrong. For the others, their findings say so.
+fn waits(mesh: &Snapshot) -> String {
+    let mut text = String::new();
+    for topic in &mesh.topics {
+        for row in topic.channels.iter().filter(|row| row.trouble.is_none()) {
+            if let Some(explanation) = row.explanation() {
+                text +=
+                    &(printable(&format!("Note on {} / {}: {explanation}", topic.topic, row.channel)) + "\n");
+            }
+        }
+    }
+    text
+}
+
 fn diagnosis(mesh: &Snapshot) -> String {
     let doubts = doubts(mesh);
     if exit_code(mesh) == 0 {
         let (nodes, topics) = (counted(mesh.nodes.len() as u64, "node"), counted(mesh.topic_count, "topic"));
         let so_far = if doubts.is_empty() { "" } else { " so far" };
-        return format!("Nothing is wrong{so_far}: {nodes}, {topics}.\n{doubts}");
+        return format!("Nothing is wrong{so_far}: {nodes}, {topics}.\n{doubts}{}", waits(mesh));
     }
     let mark = |finding: &Finding| if finding.severity == Severity::Bad { '!' } else { '-' };
-    mesh.findings.iter().map(|finding| sentence(mark(finding), finding)).chain([doubts]).collect()
+    mesh.findings
+        .iter()
+        .map(|finding| sentence(mark(finding), finding))
+        .chain([doubts, waits(mesh)])
+        .collect()
 }
 
 fn checklist(mesh: &Snapshot) -> String {

@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, io::stdout, process::ExitCode};
 
-use bruit_admin::watch::rows::{ChannelRow, TopicRow, Trouble};
+use bruit_admin::watch::rows::{ChannelRow, Reason, TopicRow, Trouble, Wait};
 use bruit_broker::is_dead_letter_channel;
 use bruit_cluster::ask::At;
 use bruit_wire::{
@@ -202,9 +202,9 @@ impl Rows {
 
 impl Row {
     fn of_channel(topic: &TopicRow, channel: &ChannelRow) -> Self {
-        let mut reasons = obstacles(channel);
+        let mut reasons = obstacles(topic, channel);
         let is_stuck = channel.depth > 0 && !reasons.is_empty();
-        reasons.extend(channel.held_back.iter().map(|policy| format!("held back by {policy}")));
+        reasons.extend(wait(topic, channel, &[Reason::Rate, Reason::Concurrency, Reason::OwnKey]));
         reasons.extend(channel.is_beyond_sorting.then(|| "too scattered to sort".to_owned()));
         reasons.extend(trouble(channel));
         reasons.extend(pause(&topic.outside_channels()).map(|pause| format!("topic {pause}")));
@@ -227,11 +227,11 @@ impl Row {
         let stuck: Vec<&ChannelRow> = topic
             .channels
             .iter()
-            .filter(|channel| channel.depth > 0 && !obstacles(channel).is_empty())
+            .filter(|channel| channel.depth > 0 && !obstacles(topic, channel).is_empty())
             .collect();
         if let Some(worst) = stuck.iter().max_by_key(|channel| channel.depth) {
             let others = if stuck.len() > 1 { format!(" (+{})", stuck.len() - 1) } else { String::new() };
-            reasons.push(format!("{}: {}{others}", worst.channel, obstacles(worst).join(", ")));
+            reasons.push(format!("{}: {}{others}", worst.channel, obstacles(topic, worst).join(", ")));
             is_stuck = true;
         }
         let troubled = topic.channels.iter().filter(|channel| channel.trouble.is_some());
@@ -272,14 +272,19 @@ fn trouble(channel: &ChannelRow) -> Option<String> {
 }
 
 /// What keeps the messages of a channel from consumers.
-fn obstacles(channel: &ChannelRow) -> Vec<String> {
+fn obstacles(topic: &TopicRow, channel: &ChannelRow) -> Vec<String> {
     let nobody = channel.depth > 0 && channel.consumers == 0;
     // Nobody has to read dead letters.
     let nobody = nobody.then(|| {
         if is_dead_letter_channel(&channel.channel) { "dead letters" } else { "no consumer" }.to_owned()
     });
-    let gate = (channel.is_gated && channel.in_flight == 0).then(|| "waits for an earlier home".to_owned());
-    pause(channel).into_iter().chain(nobody).chain(gate).collect()
+    let stall = wait(topic, channel, &[Reason::Push, Reason::EarlierHome, Reason::Unknown]);
+    pause(channel).into_iter().chain(nobody).chain(stall).collect()
+}
+
+/// Why messages wait, if it is for one of these reasons. It is judged here, since a node of an earlier release sends only figures.
+fn wait(topic: &TopicRow, channel: &ChannelRow, reasons: &[Reason]) -> Option<String> {
+    Wait::of(topic, channel).filter(|wait| reasons.contains(&wait.reason)).map(|wait| wait.says)
 }
 
 /// Say that a queue is paused, and where if that is not on all nodes.

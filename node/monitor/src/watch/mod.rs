@@ -23,6 +23,7 @@ pub mod neighbours;
 mod problems;
 pub mod queues;
 mod rates;
+mod reasons;
 pub mod report;
 mod restores;
 pub mod rows;

@@ -101,6 +101,16 @@ pub struct ChannelRow {
     /// The policy that keeps messages from consumers that have room for them, such as `rate=100/s`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_back: Option<String>,
+    /// How many more messages its consumers have asked for.
+    pub room: u64,
+    /// The depth of those parts in which every message waits for an older one of its key.
+    pub behind_keys: u64,
+    /// Whether a node waits for the application to which it pushes the channel.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_push_paused: bool,
+    /// What follows from all these. Like `trouble`, it is judged and not summed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wait: Option<Wait>,
     /// Messages wait, and its consumers are too new to say whether they keep up.
     pub unsettled: bool,
     #[serde(flatten)]
@@ -222,6 +232,32 @@ impl Trouble {
     }
 }
 
+/// Why messages wait that consumers could take. If several apply, the first one counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Reason {
+    /// The channel or its topic is paused.
+    Pause,
+    /// A node waits for the application to which it pushes.
+    Push,
+    Rate,
+    Concurrency,
+    /// Older messages are unfinished at an earlier home of the topic.
+    EarlierHome,
+    /// Older messages of the same keys are unfinished.
+    OwnKey,
+    /// Consumers have room and get nothing, and none of the above applies.
+    #[serde(other)]
+    Unknown,
+}
+
+/// A reason, with words that can follow the channel's name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Wait {
+    pub reason: Reason,
+    pub says: String,
+}
+
 /// Ignore the kinds of trouble that only newer versions know.
 fn known_trouble<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Trouble>, D::Error> {
     Ok(serde_json::from_value(Deserialize::deserialize(from)?).ok())
@@ -308,6 +344,9 @@ impl ChannelRow {
         self.timeout_count += other.timeout_count;
         self.consumers += other.consumers;
         self.paused |= other.paused;
+        self.room += other.room;
+        self.behind_keys += other.behind_keys;
+        self.is_push_paused |= other.is_push_paused;
         self.is_gated |= other.is_gated;
         self.is_beyond_sorting |= other.is_beyond_sorting;
         self.held_back = self.held_back.take().or(other.held_back);

@@ -3,18 +3,20 @@
 use bruit_broker::{is_dead_letter_channel, millis};
 use bruit_config::Alarms;
 
-use super::rows::{ChannelRow, TopicRow, Trouble};
+use super::rows::{ChannelRow, Reason, TopicRow, Trouble, Wait};
 
 /// Fewer failures than this count only if nothing was finished meanwhile.
 const FEW: u64 = 5;
 
 impl TopicRow {
-    /// Set `trouble` for the topic and its channels.
+    /// Set `trouble` for the topic and its channels, and say why their messages wait.
     pub fn diagnose(&mut self, alarms: &Alarms) {
         let has_no_reader = !self.paused && self.channel_count == 0 && self.channels.is_empty();
         let is_unread = has_no_reader && self.depth > 0 && self.oldest_ms > Some(millis(alarms.unread));
         self.trouble = is_unread.then_some(Trouble::Unread);
-        for channel in &mut self.channels {
+        let waits = Vec::from_iter(self.channels.iter().map(|channel| Wait::of(self, channel)));
+        for (channel, wait) in self.channels.iter_mut().zip(waits) {
+            channel.wait = wait;
             channel.trouble = trouble(alarms, channel).filter(|_| !self.paused);
             let is_consumed = channel.served_ms.is_some() && !self.paused && !channel.paused;
             channel.unsettled = is_consumed
@@ -46,7 +48,8 @@ pub(super) fn trouble(alarms: &Alarms, row: &ChannelRow) -> Option<Trouble> {
     let is_long =
         row.depth as f64 > alarms.behind.as_secs_f64() * row.out_per_s && waits_ms > millis(alarms.behind);
     let grows = row.known_change_per_s() > 0.0;
-    (row.depth > 0 && (is_stuck || is_long && grows)).then_some(Trouble::Behind)
+    let is_stalled = row.reason() == Some(Reason::Unknown) && waits_ms > millis(alarms.settled);
+    (row.depth > 0 && (is_stuck || is_stalled || is_long && grows)).then_some(Trouble::Behind)
 }
 
 #[cfg(test)]

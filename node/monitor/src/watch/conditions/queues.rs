@@ -8,7 +8,7 @@ use super::Outcome;
 use crate::watch::{
     findings::{Finding, Severity},
     report::DeadLetters,
-    rows::{ChannelRow, ClientRow, TopicRow, Trouble},
+    rows::{ChannelRow, ClientRow, Reason, TopicRow, Trouble},
     snapshot::Snapshot,
 };
 
@@ -91,7 +91,7 @@ fn of_topic(topic: &TopicRow) -> Vec<Finding> {
             Trouble::Unread => {
                 (format!("has no consumer. {}", waiting(row.depth)), row.idle_ms.or(row.oldest_ms))
             }
-            Trouble::Failing => (failing(row), row.oldest_ms),
+            Trouble::Failing => (joined(failing(row), row.explanation()), row.oldest_ms),
             Trouble::Behind => (behind(topic, row), row.oldest_ms),
         };
         Some(finding(Some(&row.channel), trouble, says, for_ms))
@@ -126,11 +126,10 @@ fn failing(row: &ChannelRow) -> String {
 }
 
 fn behind(topic: &TopicRow, channel: &ChannelRow) -> String {
-    if let Some(policy) = &channel.held_back {
-        return format!("falls behind. It is held back by the policy {policy}.");
-    }
-    if channel.is_gated && channel.in_flight == 0 {
-        return "falls behind. It waits for older messages at an earlier home of its topic.".to_owned();
+    if let Some(explanation) = channel.explanation() {
+        // Whoever holds the older message of a key is worth naming. A limit is no consumer's fault.
+        let holder = culprit(channel.clients()).filter(|_| channel.reason() == Some(Reason::OwnKey));
+        return joined(format!("falls behind. {explanation}"), holder);
     }
     let why = culprit(channel.clients()).unwrap_or_else(|| match channel.out_per_s {
         0.0 => "Its consumers finish nothing.".to_owned(),
@@ -171,6 +170,10 @@ fn culprit(clients: &[ClientRow]) -> Option<String> {
         None if slow > SLOW_MS => Some(format!("{name} takes {} for a message.", span(slow))),
         _ => None,
     }
+}
+
+fn joined(sentence: String, next: Option<String>) -> String {
+    next.into_iter().fold(sentence, |text, next| format!("{text} {next}"))
 }
 
 fn waiting(messages: u64) -> String {

@@ -152,6 +152,12 @@ export function ailment(data, ...place) {
   return found && badge('warn', { unread: 'Not read', failing: 'Fails' }[found.trouble] ?? 'Falls behind')
 }
 
+/** Why a channel's messages wait. A paused one has its badge in any case. */
+export function waitReason({ wait, paused }) {
+  if (!wait || (paused && wait.reason === 'pause')) return false
+  return badge(['push', 'unknown'].includes(wait.reason) ? 'warn' : '', wait.says[0].toUpperCase() + wait.says.slice(1))
+}
+
 export const crumbs = (...places) =>
   h(
     'nav.crumbs',

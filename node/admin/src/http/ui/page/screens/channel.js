@@ -5,7 +5,7 @@ import { count, counted, dated, rate, span, trend } from '../format.js'
 import { replaying, skipping } from '../history.js'
 import { aside, query } from '../live.js'
 import { brief, read } from '../messages.js'
-import { badge, button, choice, crumbs, figures, findings, heading, link, listing, may, panel, ranges } from '../parts.js'
+import { badge, button, choice, crumbs, figures, findings, heading, link, listing, may, panel, ranges, waitReason } from '../parts.js'
 import { holding } from './policies.js'
 import { absent } from './topic.js'
 
@@ -26,7 +26,7 @@ export const channel = {
       heading(
         name,
         channel.paused && badge('', 'Paused'),
-        channel.held_back && badge('', `Held back by ${channel.held_back}`),
+        waitReason(channel),
         channel.is_beyond_sorting && badge('warn', 'Too scattered to sort'),
         dead?.depth > 0 && link(['letters', topicName, name], badge('warn', `${count(dead.depth)} dead`)),
         ranges(state, set),

@@ -3,7 +3,7 @@ import { creating, hiding, publishing, ruling } from '../dialogs.js'
 import { h } from '../dom.js'
 import { bytes, count, counted, rate } from '../format.js'
 import { replaying, skipping } from '../history.js'
-import { ailment, badge, button, copies, crumbs, figures, finder, findings, heading, link, listing, may, mayAdminister, panel, ranges } from '../parts.js'
+import { ailment, badge, button, copies, crumbs, figures, finder, findings, heading, link, listing, may, mayAdminister, panel, ranges, waitReason } from '../parts.js'
 import { liveTail } from '../tail.js'
 import { holding } from './policies.js'
 import { routing } from './routes.js'
@@ -65,7 +65,7 @@ function numbers(topic, data, state, set, tools) {
           cell: (row) => [
             link(['topics', name, row.channel], row.channel),
             row.paused && badge('', 'Paused'),
-            row.held_back && badge('', 'Held back'),
+            waitReason(row),
             ailment(data, name, row.channel),
           ],
         },
