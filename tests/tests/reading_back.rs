@@ -1,6 +1,8 @@
 //! A backlog that has left memory is read from the disk about once, in whatever order its messages are delivered.
 
-use bruit_tests::Node;
+use std::time::Duration;
+
+use bruit_tests::{Node, wait};
 
 /// Bytes that the node has read since it started.
 pub(crate) fn bytes_read(node: &Node) -> usize {
@@ -28,4 +30,27 @@ fn what_a_skip_by_content_has_left_is_read_once() {
 
     let read = bytes_read(&node) - before;
     assert!(read < 10 * 2 * PAIRS * SIZE, "{read} bytes were read");
+}
+
+#[test]
+fn asking_again_and_again_where_history_begins_does_not_read_the_journal_again() {
+    const TOPICS: usize = 20;
+    let node = Node::start();
+    let mut publisher = node.client();
+    for number in 0..10 * TOPICS {
+        publisher.publish(&format!("t{}", number % TOPICS), [b'x'; 1_000]);
+    }
+    // This makes the search that retention makes every few seconds.
+    let ask = |keep: &str| {
+        let before = bytes_read(&node);
+        assert_eq!(
+            node.http().get(&format!("/policies/losses?pattern=t*&key=keep&value={keep}")).status,
+            200
+        );
+        (bytes_read(&node) - before) / TOPICS
+    };
+    assert!(ask("7d") < 50_000, "all messages are young");
+    wait::pause(Duration::from_secs(2));
+    ask("1s");
+    assert!(ask("2s") < 50_000, "all are old, and were read before");
 }

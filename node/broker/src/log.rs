@@ -10,4 +10,5 @@ pub(crate) mod outbox;
 pub(crate) mod pending;
 pub(crate) mod retention;
 pub(crate) mod stage;
+pub(crate) mod stamps;
 pub(crate) mod tail;

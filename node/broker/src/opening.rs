@@ -125,6 +125,7 @@ impl Broker {
             kept_for_channels: Mutex::default(),
             out_of_reach: Mutex::default(),
             future_stamps: Mutex::default(),
+            stamp_cache: Mutex::default(),
             has_backdated: AtomicBool::new(false),
             resyncs: Mutex::default(),
             numbers: AtomicU64::new(1),

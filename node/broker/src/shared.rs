@@ -24,7 +24,7 @@ use crate::{
     config::{LatencyConfig, Limits},
     dead_letters::Worklist,
     full::Full,
-    log::commits::Commits,
+    log::{commits::Commits, stamps::StampCache},
     meter::Meters,
     queue::bounds::Lowest,
     timer::Timer,
@@ -77,6 +77,7 @@ pub(crate) struct Shared {
     pub(super) out_of_reach: Mutex<(BTreeSet<u64>, Keep)>,
     /// The stamp of the newest message, for copies in which that lies in the future.
     pub(super) future_stamps: Mutex<BTreeMap<TopicKey, u64>>,
+    pub(super) stamp_cache: Mutex<StampCache>,
     /// Whether finished messages have become backlog again since replication last asked.
     pub(super) has_backdated: AtomicBool,
     /// The owners, `None` for this node, whose streams have to begin again: some of their messages are damaged here, or other

@@ -20,6 +20,7 @@
 mod index;
 mod lookup;
 mod lost;
+mod progress;
 #[cfg(test)]
 mod tests;
 
@@ -89,6 +90,8 @@ pub(crate) struct Tail {
     mark: u64,
     /// The number after the last committed message.
     end: u64,
+    /// What `end` has been lately.
+    pub(crate) progress: progress::Progress,
 
     /// Records in memory below the mark, in order.
     shown_records: VecDeque<Cached>,

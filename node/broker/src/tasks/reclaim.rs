@@ -72,13 +72,25 @@ pub(crate) async fn retention_of(broker: &Broker, topic: &Topic) -> Retention {
         false if topic.stored(retention.mark).difference(&retention.backlog()).is_empty() => Vec::new(),
         false => broker.shared().kept_for_channels.lock().clone(),
     };
-    let mut from = None;
-    let policy = broker.policies().keep(topic.name().as_str()).map(|keep| broker.shared().enforceable(keep));
-    for keep in awaited.into_iter().chain(policy) {
-        from = Some(topic.kept_from(keep).await.min(from.unwrap_or(u64::MAX)));
+    let mut starts = Vec::new();
+    for keep in awaited {
+        starts.push(awaited_from(broker, topic, keep).await);
     }
+    if let Some(keep) = broker.policies().keep(topic.name().as_str()) {
+        starts.push(topic.kept_from(broker.shared().enforceable(keep)).await);
+    }
+    let from = starts.into_iter().min();
     retention.kept = from.map(|from| (from, broker.history_from.load(Ordering::Relaxed)));
     retention
+}
+
+/// The lowest number that is kept for channels of which this node has yet to hear. Keeping a few seconds more does no harm.
+async fn awaited_from(broker: &Broker, topic: &Topic, keep: Keep) -> u64 {
+    let now = broker.shared().clock.now();
+    match keep.age.and_then(|age| topic.with_tail(|tail| tail.progress.end_before(age, now))) {
+        Some(young) => young.max(topic.kept_from(Keep { age: None, ..keep }).await),
+        None => topic.kept_from(keep).await,
+    }
 }
 
 /// What a replica retains besides its unfinished messages.
@@ -235,6 +247,7 @@ pub(crate) async fn pass(broker: &Arc<Broker>) {
     for topic in broker.topics().filter(|topic| topic.is_journalled()) {
         let retention = retention_of(broker, &topic).await;
         topic.with_tail(|tail| {
+            tail.progress.note(tail.end(), shared.clock.now());
             // A channel may have queued redeliveries since it was asked.
             if tail.redeliveries == retention.redeliveries {
                 tail.retain_runs(retention.lowest(), |run| retention.needs(run));

@@ -95,6 +95,10 @@ impl Topic {
         for run in places {
             let stamp = self.stamp(&run).await;
             if (time_ms..=now).contains(&stamp) {
+                if run == low && first <= run.span.first && latest == 0 {
+                    // The very first message is young.
+                    return run.span.first;
+                }
                 high = run;
                 break;
             }
@@ -108,11 +112,22 @@ impl Topic {
             (low, _) = self.border(low, high, |stamp| stamp < time_ms).await;
         }
 
-        // The old messages end in `low`. If it cannot be read, none of its messages counts as old.
-        let first = low.span.first.max(first);
-        let Ok(records) = self.read_run(&low).await else { return first };
-        let stamps = records.iter().flat_map(|(span, frames)| stamps(span.first, frames));
-        end_of_old(first, stamps, time_ms, now)
+        self.end_of_old_in(&low, low.span.first.max(first), time_ms, now).await
+    }
+
+    /// Where the old messages from `first` on end, which is in `run`. What cannot be read does not count as old.
+    async fn end_of_old_in(&self, run: &Run, first: u64, time_ms: u64, now: u64) -> u64 {
+        let shared = self.shared();
+        let mut known = shared.stamp_cache.lock().take(run);
+        if let Some(rest) = known.rest_of(run)
+            && let Ok(records) = self.read_run(&rest).await
+        {
+            known.complete(run, records.iter().flat_map(|(span, frames)| stamps(span.first, frames)));
+        }
+
+        let end = end_of_old(first, known.groups.iter().copied(), time_ms, now);
+        shared.stamp_cache.lock().put(known, shared.clock.now());
+        end
     }
 
     /// The number of the first message that came after `time_ms`, or of the next one to come.
