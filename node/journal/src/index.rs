@@ -30,7 +30,7 @@ pub struct Run {
     pub offset: u32,
     /// Bytes from the start of the first record to the end of the last.
     pub len: u32,
-    /// Bytes of these records, without others in between. An index on disk does not tell them apart.
+    /// Bytes of these records, without others in between.
     pub own: u32,
     /// Due time of deferred messages, milliseconds since the epoch; 0 otherwise. Deferred messages do not share
     /// entries.

@@ -26,7 +26,7 @@ use super::{
     checkpoint::{Checkpoint, HeldRange, TopicState},
     index::{Run, RunList},
     ranges::RangeSet,
-    record::{IndexRun, Op, Record, Span},
+    record::{IndexRun, Op, RECORD_OVERHEAD_MAX, Record, Span},
 };
 
 /// Appended to a channel's name, it names the channel of its dead letters.
@@ -92,21 +92,32 @@ impl Replay {
     /// Add the index of a segment that precedes the replayed ones.
     pub(crate) fn index(&mut self, segment: u64, topic: &str, runs: impl Iterator<Item = IndexRun>) {
         let Some(topic) = self.topics.get_mut(topic) else { return };
+        let TopicState { message_bytes, message_count, .. } = topic.state;
+        let mean = (message_bytes / message_count.max(1)).saturating_add(MESSAGE_OVERHEAD as u64);
         let mut here = RunList::default();
-        for IndexRun { span, offset, len, due } in runs {
+        let mut runs = runs.peekable();
+        while let Some(IndexRun { span, offset, len, due }) = runs.next() {
+            let own = match runs.next_if(|next| next.span.count == 0) {
+                Some(size) => size.len,
+                None if span.count == 1 || message_count == 0 => len,
+                // Versions up to 0.3.0 did not say how much of the stretch belongs to other topics.
+                None => {
+                    let guess = mean.saturating_add(RECORD_OVERHEAD_MAX).saturating_mul(span.count.into());
+                    u32::try_from(guess).unwrap_or(len)
+                }
+            };
+
             // Messages at or above the checkpoint's next number belong to a failed write. They may share an entry
             // with acknowledged ones.
             let known = topic.state.next.saturating_sub(span.first);
             let count = u32::try_from(known).unwrap_or(u32::MAX).min(span.count);
             if count > 0 {
                 let span = Span { count, ..span };
-                here.push(Run { span, segment, offset, len, own: len, due });
+                here.push(Run { span, segment, offset, len, own: own.min(len), due });
             }
         }
 
         // An index has an entry for each commit. Merged, they take far less memory.
-        let TopicState { message_bytes, message_count, .. } = topic.state;
-        let mean = (message_bytes / message_count.max(1)).saturating_add(MESSAGE_OVERHEAD as u64);
         here.merge_below(u64::MAX, mean);
         here.iter().for_each(|run| topic.runs.push(*run));
     }
@@ -114,7 +125,8 @@ impl Replay {
     /// Add a record of a segment that precedes the replayed ones and has no usable index.
     pub(crate) fn old_record(&mut self, segment: u64, offset: u32, len: u32, record: &Record<'_>) {
         if let Record::Messages { topic, span, due, .. } = *record {
-            self.index(segment, topic, std::iter::once(IndexRun { span, offset, len, due }));
+            let entry = IndexRun { span, offset, len, due };
+            self.index(segment, topic, [entry, entry.size_entry(len)].into_iter());
         }
     }
 

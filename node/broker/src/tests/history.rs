@@ -121,3 +121,24 @@ async fn a_rate_divides_a_replay_into_seconds_that_survive_a_crash() {
     assert_eq!(depth + deferred, 5);
     assert_eq!(consumer.consume(5).await, ["1", "2", "3", "4", "5"]);
 }
+
+#[tokio::test]
+async fn a_size_retains_as_many_bytes_whatever_size_messages_had_earlier_and_after_a_restart() {
+    for (earlier, later) in [(20_000, 1_000), (10, 1_000)] {
+        let mut node = Fixture::start(Limits::default()).await;
+        node.publish(&node.topic("t"), &["x".repeat(earlier).as_str(); 40]).await;
+        // Within one run, all messages count as equally large.
+        node.publish(&node.topic("other"), &[&"x".repeat(1_000_000)]).await;
+        // The other topic's records lie in between, and fill several segments.
+        for _ in 0..40 {
+            node.publish(&node.topic("t"), &["x".repeat(later).as_str(); 2]).await;
+            node.publish(&node.topic("other"), &[&"x".repeat(60_000)]).await;
+        }
+        for _ in 0..2 {
+            super::dead::follow(&node, &[("t", "keep", "50KiB")]);
+            let retained = node.topic("t").retained().await.count();
+            assert!((45..=56).contains(&retained), "{retained} after messages of {earlier} bytes");
+            node = node.restarted().await;
+        }
+    }
+}

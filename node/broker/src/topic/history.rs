@@ -243,7 +243,8 @@ impl Topic {
             Some(age) => self.sequence_at(self.shared().stamp_before(self.key(), age)).await,
             None => 0,
         };
-        young.max(keep.bytes.map_or(0, |bytes| self.with_tail(|tail| tail.last_bytes(bytes))))
+        let is_replica = self.key().is_replica();
+        young.max(keep.bytes.map_or(0, |bytes| self.with_tail(|tail| tail.last_bytes(bytes, is_replica))))
     }
 
     /// The messages on disk that the policy `keep` retains, finished or not.

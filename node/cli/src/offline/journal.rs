@@ -232,6 +232,7 @@ fn line(output: &mut impl Write, name: &str, offset: usize, record: &Record<'_>)
         Record::Index { topic, runs } => {
             let runs: Vec<String> = runs
                 .iter()
+                .filter(|run| run.span.count > 0)
                 .map(|run| format!("{}+{}@{}", run.span.first, run.span.count, run.offset))
                 .collect();
             writeln!(output, "index topic={topic} messages={}", runs.join(","))

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use bruit_journal::{Run, Span, checkpoint::HeldRange, ranges::RangeSet};
+use bruit_journal::{Run, Span, checkpoint::HeldRange, ranges::RangeSet, record::RECORD_OVERHEAD_MAX};
 use bruit_wire::nsq;
 
 use super::Tail;
@@ -132,8 +132,16 @@ impl Tail {
     }
 
     /// The number at which the newest messages begin that take about `bytes` on disk.
-    pub(crate) fn last_bytes(&self, bytes: u64) -> u64 {
-        self.last_messages(bytes / self.mean_size())
+    pub(crate) fn last_bytes(&self, mut bytes: u64, is_replica: bool) -> u64 {
+        let mean = self.mean_size();
+        for run in self.runs.iter().rev() {
+            let here = frame_bytes(run, mean, is_replica);
+            if bytes < here {
+                return run.span.end() - u64::from(run.span.count) * bytes / here;
+            }
+            bytes -= here;
+        }
+        0
     }
 
     /// The number at which the last `count` messages on disk begin. Numbers have gaps, so the runs have to be counted.
@@ -146,6 +154,22 @@ impl Tail {
             count -= here;
         }
         0
+    }
+}
+
+/// Estimate the bytes of a run's messages, without the headers of their records, which differ between owner and replica.
+///
+/// The index does not say how many records a run has. So the topic's `mean` size counts, as far as the run's size allows.
+fn frame_bytes(run: &Run, mean: u64, is_replica: bool) -> u64 {
+    /// What the owner's id adds to a record, with padding. That is at most a quarter of the smallest one.
+    const OWNER: u64 = 24;
+
+    let count = u64::from(run.span.count);
+    let own = u64::from(run.own);
+    match count.saturating_mul(mean) {
+        guess if guess <= own => guess.max(own.saturating_sub(count * RECORD_OVERHEAD_MAX)),
+        _ if is_replica => own - (count * OWNER).min(own / 4),
+        _ => own,
     }
 }
 
