@@ -83,6 +83,10 @@ class Broken(Chaos):
         self.call(BRUIT, "dev", "--chaos", "--", "sh", "-c", "exit 9", code=9)
         self.assertIn("cannot start", self.call(BRUIT, "dev", "--chaos", "--", "./missing", code=1))
 
+    def test_commands_of_the_program_reach_the_nodes_of_the_run(self):
+        same = '[ "$BRUIT_NODE $AWS_ENDPOINT_URL_SQS" = "$NSQD_HTTP_ADDRESS http://$NSQD_HTTP_ADDRESS" ] && exit 9'
+        self.call(BRUIT, "dev", "--chaos", "--", "sh", "-c", same, code=9, BRUIT_NODE=self.dir / "own.sock")
+
     def test_all_problems_of_a_plan_are_named_with_their_lines(self):
         lines = {
             'lenght = "1m"': "did you mean length?",

@@ -170,6 +170,8 @@ fn start_program(words: &[OsString], ports: &[Ports], done: &Path) -> Result<Opt
         .env("NSQLOOKUPD_HTTP_ADDRESS", &http)
         .env("NSQD_HTTP_ADDRESS", &http)
         .env("CHAOS_DONE_FILE", done);
+    // Otherwise its commands and SDKs would reach whatever the developer's own environment names.
+    command.env("BRUIT_NODE", &http).env("AWS_ENDPOINT_URL_SQS", format!("http://{http}"));
     Program::new(command).map(Some)
 }
 
