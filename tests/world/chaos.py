@@ -87,6 +87,12 @@ class Broken(Chaos):
         same = '[ "$BRUIT_NODE $AWS_ENDPOINT_URL_SQS" = "$NSQD_HTTP_ADDRESS http://$NSQD_HTTP_ADDRESS" ] && exit 9'
         self.call(BRUIT, "dev", "--chaos", "--", "sh", "-c", same, code=9, BRUIT_NODE=self.dir / "own.sock")
 
+    def test_a_suite_that_outlasts_the_plan_is_waited_for_or_does_not_pass(self):
+        plan = 'length = "1s"\nsettle = "1s"\nfaults = []'
+        suite = ["--", "sh", "-c", '"$0" pub t x --nsqd-tcp-address "$NSQD_TCP_ADDRESS"; sleep "$1"; exit 9', BRUIT]
+        self.assertIn("the program was cut off", self.play(plan, *suite, "600", code=5))
+        self.play(plan, "--wait", *suite, "3", code=9)
+
     def test_all_problems_of_a_plan_are_named_with_their_lines(self):
         lines = {
             'lenght = "1m"': "did you mean length?",

@@ -204,6 +204,11 @@ impl Plan {
         self.producers.iter().find(|it| it.via == named).map_or(named, |it| &it.topic)
     }
 
+    /// Whether the plan brings producers of its own.
+    pub fn has_producers(&self) -> bool {
+        !self.producers.is_empty()
+    }
+
     /// Whether the plan brings consumers of its own.
     pub fn has_consumers(&self) -> bool {
         !self.consumers.is_empty()

@@ -52,6 +52,9 @@ pub(super) struct ChaosArgs {
     /// Also write the report as JSON, or as .html, .md or .xml (JUnit); may be repeated
     #[arg(long, value_name = "FILE", requires = "chaos")]
     report: Vec<PathBuf>,
+    /// Wait until the program exits by itself, as a test suite does, and send it no SIGTERM
+    #[arg(long, requires = "command")]
+    wait: bool,
     /// Your program. It finds the first node in NSQD_TCP_ADDRESS and NSQLOOKUPD_HTTP_ADDRESS
     #[arg(last = true, requires = "chaos")]
     command: Vec<OsString>,
@@ -139,6 +142,10 @@ async fn exercise(
             say("the faults are over; Ctrl-C ends the mesh and shows the report");
             cut_short.told().await;
         }
+        if args.chaos.wait && !was_cut {
+            say("the faults are over; waiting for the program to exit");
+            cut_short.told().await;
+        }
         if !cut_short.is_told() {
             say(&format!("the faults are over; up to {} to finish what is left", show_duration(plan.settle)));
             nemesis.examiner().awaited().iter().for_each(|line| say(line));
@@ -156,7 +163,19 @@ async fn exercise(
     if done.was_opened() {
         nemesis.examiner().note_opened_log();
     }
-    Ok((nemesis.report(&done.read()?, exited && was_cut), status))
+    let mut report = nemesis.report(&done.read()?, exited && was_cut);
+
+    // Work on the plan's messages speaks for itself. A program that brings its own may be a test suite, which only its exit
+    // code can judge.
+    let has_verdict = status.is_some_and(|status| status.success() || failure(status).is_some());
+    if program.is_some() && !has_verdict && (args.chaos.wait || !plan.has_producers()) {
+        report.fail(
+            "program",
+            "the program was cut off, so its result is unknown. Run a test suite to its end with --wait, and have a \
+             service exit with 0 on SIGTERM",
+        );
+    }
+    Ok((report, status))
 }
 
 fn start_program(words: &[OsString], ports: &[Ports], done: &Path) -> Result<Option<Program>> {
