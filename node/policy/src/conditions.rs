@@ -63,6 +63,22 @@ mod tests {
     }
 
     #[test]
+    fn a_comma_drops_no_condition() {
+        for first in ["header:a=1", "header:a = 1", "header:a ~ x*", "json:/a=1", "json:/a ~ x*"] {
+            for second in
+                ["header:b=2", " header:b = 2", "header:b!=2", "header:b ~ y", "json:/b>2", "body=2"]
+            {
+                assert!(Conditions::typed(&format!("{first},{second}")).is_err(), "{first},{second}");
+            }
+        }
+        for text in
+            ["header:a = body=1", "header:a = YQ==,Yg==", "header:a = 1,body", "header:a = 1,'header:b=2'"]
+        {
+            assert!(Conditions::typed(text).is_ok(), "{text}");
+        }
+    }
+
+    #[test]
     fn what_would_select_other_messages_than_meant_is_refused() {
         for text in ["", "id = 1", "json:/id != 1", "json:/id >= 1", "json:/a = 1 && ", "json:/a = x*"] {
             assert!(Conditions::typed(text).is_err(), "{text}");

@@ -3,6 +3,8 @@
 //!
 //! Only what somebody types is refused for that. A policy that is stored already holds as it always did.
 
+use super::key::Key;
+
 /// What comparisons are made of.
 const OPERATORS: &str = "<>=!~^*";
 /// Most months that somebody writes as `M`.
@@ -14,7 +16,12 @@ pub(super) fn of_comparison(key: &str, values: &str, is_spaced: bool) -> Option<
     // Any text may end a key of this kind.
     let is_delimiter = key.starts_with("upto:");
     let mut words = key.strip_prefix("upto:").unwrap_or(key).split_whitespace().skip(1);
+    // In `json:/a=1, header:b = 2`, all before the last sign is taken for the key.
+    let has_two = key
+        .rsplit_once(',')
+        .is_some_and(|(first, last)| first.contains('=') && Key::parse(last.trim()).is_some());
     let before = words.any(|word| is_operator(word) || word.starts_with("json:/"))
+        || has_two
         || (!is_spaced && !is_delimiter && key.ends_with(|c| OPERATORS.contains(c)));
     let is_tag = values.starts_with('<') && values.ends_with('>');
     let behind = values.split_once(' ').is_some_and(|(first, _)| is_operator(first))
@@ -36,6 +43,9 @@ pub(super) fn of_comparison(key: &str, values: &str, is_spaced: bool) -> Option<
 /// What is doubtful about `KEY ~ PATTERNS`: a regular expression, or SQL's `%`, would match nothing.
 pub(super) fn of_patterns(text: &str) -> Option<String> {
     let (_, patterns) = text.split_once(" ~ ")?;
+    if let Some(doubt) = patterns.split(',').skip(1).find_map(of_further_value) {
+        return Some(doubt);
+    }
     let is_foreign = patterns.contains(['^', '$', '\\', '|', '[', '(', '%', '?']) || patterns.contains(".+");
     is_foreign.then(|| {
         format!(
@@ -65,6 +75,17 @@ pub(super) fn of_value(value: &str) -> Option<String> {
     let joints = [" or ", " OR ", " and ", " AND ", "||", "&&"];
     let is_condition = value.starts_with("json:/") && value.contains('=');
     (is_condition || (!is_document && joints.into_iter().any(joins))).then(|| literal(value))
+}
+
+/// What is doubtful about a value or pattern behind a comma. As one more value, a second condition would be dropped.
+pub(super) fn of_further_value(value: &str) -> Option<String> {
+    let (key, _) = value.split_once(['=', '~', '<', '>'])?;
+    Key::parse(key.trim_end_matches('!').trim())?;
+    Some(format!(
+        "a comma separates the values of one key, so only would look for the very text {}: put it in quotation marks if you \
+         mean that text. Commands and routes take several conditions with && between them",
+        value.trim()
+    ))
 }
 
 fn literal(value: &str) -> String {

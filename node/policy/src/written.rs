@@ -181,6 +181,7 @@ fn comparison(text: &str) -> Result<Comparison<'_>, String> {
         text.strip_prefix(*begin).and_then(|text| text.strip_suffix(*end)).map(str::trim)
     });
     let mut rest = inner.unwrap_or(text);
+    let mut is_first = true;
     loop {
         rest = rest.trim_start();
         if let Some((value, behind)) = quoted(rest) {
@@ -205,7 +206,8 @@ fn comparison(text: &str) -> Result<Comparison<'_>, String> {
             if value.is_empty() {
                 return Err("only has a value that is empty: write \"\" if you mean an empty text".to_owned());
             }
-            doubt = doubt.or_else(|| doubts::of_value(value));
+            let further = || doubts::of_further_value(value).filter(|_| !is_first);
+            doubt = doubt.or_else(further).or_else(|| doubts::of_value(value));
             let is_word = |part: &str| {
                 !part.is_empty() && part.chars().all(|c| c.is_alphanumeric() || "_-".contains(c))
             };
@@ -220,6 +222,7 @@ fn comparison(text: &str) -> Result<Comparison<'_>, String> {
             Some(behind) => rest = behind,
             None => break,
         }
+        is_first = false;
     }
     if inner.is_some_and(|inner| !inner.contains(',') && (!is_json || quoted(inner).is_none())) {
         add(text);
