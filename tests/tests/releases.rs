@@ -351,3 +351,11 @@ fn http_clients_get_the_descriptors_that_other_clients_do_not_use() {
         });
     }
 }
+
+#[test]
+fn a_publisher_may_name_the_encoding_a_second_time_to_have_it_kept() {
+    let node = Node::start();
+    let headers = ["Content-Encoding: gzip", "Bruit-Header-Content-Encoding: gzip"];
+    assert_eq!(crate::headers::publish(&node, "", &headers, "x").status, 200);
+    assert_eq!(crate::pull::pull_one(&node, "n=1")["headers"]["content-encoding"], "gzip");
+}

@@ -12,14 +12,18 @@ const PREFIX: &str = "bruit-header-";
 /// For a value that HTTP cannot carry.
 const BASE64_PREFIX: &str = "bruit-base64-";
 const CLOUD_EVENT_PREFIX: &str = "ce-";
-/// HTTP clients send it with a request that they may repeat, so it suits the policy `dedupe`. It is pushed with the prefix.
+/// These were not always kept, so they must not become a reason to refuse a request. The same name with a prefix comes first.
+///
+/// HTTP clients send the first with a request that they may repeat, so it suits the policy `dedupe`. It is pushed with the prefix.
+const OPTIONAL: [&str; 2] = [IDEMPOTENCY_KEY, CONTENT_ENCODING];
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
+const CONTENT_ENCODING: &str = "content-encoding";
 /// W3C's lists. They may come in several lines, which mean the same as one line with commas.
 const LISTS: [&str; 2] = ["tracestate", "baggage"];
 
 /// Whether a header has the same name in HTTP. `name` is in lower case.
 fn keeps_its_name(name: &str) -> bool {
-    ["content-type", "content-encoding", "traceparent"].contains(&name)
+    ["content-type", CONTENT_ENCODING, "traceparent"].contains(&name)
         || LISTS.contains(&name)
         || name.starts_with(CLOUD_EVENT_PREFIX)
 }
@@ -33,6 +37,9 @@ pub fn from_http(request: &HeaderMap) -> Result<HeaderBlock, String> {
     let mut add = |name: &str, value: &[u8]| block.add(name, value).map_err(|why| why.to_string());
     for key in request.keys() {
         let (name, mut values) = (key.as_str(), request.get_all(key).iter().map(HeaderValue::as_bytes));
+        if OPTIONAL.contains(&name) {
+            continue;
+        }
         if LISTS.contains(&name) {
             // Tabs may stand around the commas, and mean nothing.
             let mut list = Vec::from_iter(values).join(&b',');
@@ -50,7 +57,10 @@ pub fn from_http(request: &HeaderMap) -> Result<HeaderBlock, String> {
         }
     }
 
-    // It was not always kept, so it must not become a reason to refuse a request.
+    let encodings = Vec::from_iter(request.get_all(CONTENT_ENCODING).iter().map(HeaderValue::as_bytes));
+    if !encodings.is_empty() {
+        let _ = block.add(CONTENT_ENCODING, &encodings.join(&b','));
+    }
     if let Some(key) = request.get(IDEMPOTENCY_KEY) {
         let _ = block.add(IDEMPOTENCY_KEY, key.as_bytes());
     }
