@@ -5,7 +5,7 @@
 
 use super::{Policies, home::SQS_HOME};
 
-const KEYS: [&str; 4] = [SQS_HOME, "sqs-name", "sqs-options", "sqs-redrive"];
+const KEYS: [&str; 5] = [SQS_HOME, "sqs-echoed", "sqs-name", "sqs-options", "sqs-redrive"];
 /// Begins the keys that hold a queue's tags.
 const TAG_PREFIX: &str = "sqs-tag-";
 

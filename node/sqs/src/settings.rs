@@ -5,6 +5,7 @@
 use std::{fmt, ops::RangeInclusive};
 
 use bruit_broker::{Policies, Policy};
+use bruit_gossip::POLICY_MAX;
 use serde::Deserialize;
 
 use crate::{
@@ -14,6 +15,8 @@ use crate::{
 };
 
 const OPTIONS: &str = "sqs-options";
+/// Has the [`Echoed`] attributes if they do not fit beside the options.
+const ECHOED: &str = "sqs-echoed";
 /// The name of the dead-letter queue.
 pub(crate) const REDRIVE: &str = "sqs-redrive";
 
@@ -191,9 +194,10 @@ impl Redrive {
 impl Settings {
     pub(crate) fn of(policies: &Policies, name: &QueueName) -> Self {
         let (topic, channel) = (name.topic(), name.channel());
+        let text = |key| policies.text(topic, channel, key).unwrap_or_default();
         Self {
             options: Options::of(policies, name),
-            echoed: Echoed::of(policies.text(topic, channel, OPTIONS).unwrap_or_default()),
+            echoed: Echoed::of(&format!("{} {}", text(OPTIONS), text(ECHOED))),
             lease_ms: lease_ms(policies, name),
             retention: policies.bounds(topic, channel).expire.map(|(age_ms, _)| age_ms / 1000),
             redrive: Redrive::of(policies, topic, channel),
@@ -320,11 +324,24 @@ impl Settings {
         Ok(())
     }
 
+    /// The values of [`OPTIONS`] and [`ECHOED`]. 0.3.0 reads only the first, so that has all if it can.
+    fn texts(&self, name: &QueueName) -> (String, Option<String>) {
+        let all = format!("{}{}", self.options, self.echoed);
+        if name.queue.to_string().len() + OPTIONS.len() + all.len() <= POLICY_MAX {
+            return (all, None);
+        }
+        (self.options.to_string(), Some(self.echoed.to_string().trim_start().to_owned()))
+    }
+
     /// The policies that lead from the settings `before` to these. An empty value unsets one.
     pub(crate) fn policies(&self, before: &Self, name: &QueueName) -> Vec<Policy> {
         let mut changes = Vec::new();
         if self.options != before.options || self.echoed != before.echoed {
-            changes.push((OPTIONS, format!("{}{}", self.options, self.echoed)));
+            let (options, overflow) = self.texts(name);
+            changes.push((OPTIONS, options));
+            if overflow.is_some() || before.texts(name).1.is_some() {
+                changes.push((ECHOED, overflow.unwrap_or_default()));
+            }
         }
         if self.lease_ms != before.lease_ms {
             changes.push(("lease", span((self.lease_ms / 1000).into())));
@@ -369,6 +386,27 @@ fn span(seconds: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn all_attributes_fit_beside_the_longest_name() {
+        let name = QueueName::new(&format!("{}.fifo", "q".repeat(59))).unwrap();
+        let none = Settings::of(&Policies::new([].into_iter()), &name);
+        let given = [
+            ("ContentBasedDeduplication", "true"),
+            ("DeduplicationScope", "messageGroup"),
+            ("FifoThroughputLimit", "perMessageGroupId"),
+            ("SqsManagedSseEnabled", "true"),
+            ("MaximumMessageSize", "262144"),
+            ("KmsDataKeyReusePeriodSeconds", "300"),
+            ("RedriveAllowPolicy", r#"{"redrivePermission":"allowAll"}"#),
+            ("RedrivePolicy", r#"{"deadLetterTargetArn":"arn:aws:sqs:eu-central-1:123456789012:dead.fifo"}"#),
+        ];
+        let all = none.with(&name, &given.map(|(key, value)| (key.to_owned(), value.to_owned()))).unwrap();
+        let written = all.policies(&none, &name);
+        assert!(written.iter().all(|it| it.pattern.len() + it.key.len() + it.value.len() <= POLICY_MAX));
+        assert_eq!(Settings::of(&Policies::new(written.into_iter()), &name), all);
+        assert!(none.policies(&all, &name).contains(&channel_policy(&name, ECHOED, String::new())));
+    }
 
     #[test]
     fn only_what_differs_is_written_and_it_reads_back_the_same() {
