@@ -379,6 +379,7 @@ fn server_facts(node: &Sources, acceptor: Option<Arc<TlsAcceptor>>) -> Arc<Serve
         version: NSQ_VERSION,
         location: Location { region: config.topology_region.clone(), zone: config.topology_zone.clone() },
         auth: auth.clone(),
+        mesh: Some(node.mesh.clone()),
         acceptor,
         threads: env.client_threads.clone(),
         tls_required: config.tls.required != TlsRequired::No,

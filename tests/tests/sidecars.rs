@@ -272,3 +272,35 @@ fn a_dead_member_is_forgotten_once_nothing_is_left_and_one_that_was_cut_off_retu
     finish_all(&mut mesh[1].consumer("t", "c", 5), bodies);
     mesh[0].wait_for_state(&frozen_id, "alive");
 }
+
+#[test]
+fn a_forwarded_port_leads_to_the_named_mesh_or_to_an_error() {
+    let named = Node::start();
+    // The node's HTTP as it looks from a host where the number of its other port leads to `reached`.
+    let forwarded = |reached: &Node| {
+        let mut answer = named.http().get("/mesh/entrances").json();
+        answer["node_id"] = named.http().get("/info").json()["node_id"].take();
+        answer["others"] = json!([]);
+        answer["tcp_port"] = reached.tcp_address().port().into();
+        answer["node"]["tcp_port"] = answer["tcp_port"].clone();
+        App::start(move |_| (200, "", answer.to_string())).address.to_string()
+    };
+
+    let unrelated = Node::start();
+    let address = forwarded(&unrelated);
+    let lost = sidecar_of(&address).arg("--node-timeout=1s").start();
+    let mut client = lost.silent_client();
+    client.send(b"  V2PUB t\n\0\0\0\x01x");
+    client.frame();
+    let published = bruit(&["pub", "t", "x", "--node", &address]);
+    assert_eq!(unrelated.topic_stats("t"), None);
+    assert!(published.stderr.contains("--nsqd-tcp-address"), "{published:?}");
+
+    let told = ready(sidecar_of(&address).arg(format!("--node-tcp-port={}", named.tcp_address().port())));
+    told.client().publish("t", "x");
+    assert!(named.topic_stats("t").is_some());
+
+    // A load balancer may choose another member for each port.
+    let member = Options::new().join(&named).start();
+    ready(sidecar_of(&forwarded(&member))).client().publish("u", "x");
+}

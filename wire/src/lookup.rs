@@ -13,6 +13,8 @@ use crate::TopicName;
 pub struct Entrances {
     /// The node that has answered.
     pub node: Entrance,
+    /// Its id, for `mesh_of` in IDENTIFY. Versions up to 0.3.0 do not say.
+    pub node_id: Option<String>,
     /// A few others, those in the client's zone first.
     pub others: Vec<Entrance>,
 }

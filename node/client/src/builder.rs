@@ -43,6 +43,7 @@ const RETRY: Duration = Duration::from_millis(200);
 #[must_use]
 pub struct Builder {
     seeds: Vec<Result<HttpServer, String>>,
+    tcp_port: Option<u16>,
     token: Option<String>,
     zone: Option<String>,
     name: Option<String>,
@@ -83,6 +84,7 @@ impl Builder {
         let (token, zone, name, trust, dial, spawn) = Default::default();
         Self {
             seeds: servers.into_iter().map(Ok).collect(),
+            tcp_port: None,
             token,
             zone,
             name,
@@ -97,6 +99,11 @@ impl Builder {
     pub fn node(mut self, node: &str) -> Self {
         self.seeds.push(node_address(node).map_err(|why| format!("{node:?} {why}")));
         self
+    }
+
+    /// Reach the named nodes' port for NSQ's protocol under this number, if it is forwarded. By default they are asked for it.
+    pub fn tcp_port(self, port: u16) -> Self {
+        Self { tcp_port: Some(port), ..self }
     }
 
     /// Show this token. White space around it is left out, so the content of a file will do.
@@ -180,7 +187,7 @@ impl Builder {
     /// The nodes alone, without waiting for any.
     #[doc(hidden)]
     pub fn start(self, mut env: Env) -> Result<Nodes, Error> {
-        let Self { seeds, token, zone, trust, patience, dial, spawn, .. } = self;
+        let Self { seeds, tcp_port, token, zone, trust, patience, dial, spawn, .. } = self;
         let seeds: Vec<HttpServer> =
             seeds.into_iter().collect::<Result<_, _>>().map_err(|why| Error::new(ErrorKind::Invalid, why))?;
         if seeds.windows(2).any(|pair| pair[0].secure != pair[1].secure) {
@@ -191,7 +198,7 @@ impl Builder {
             (env.spawn, env.background) = (Arc::clone(&spawn), spawn);
         }
         let http = HttpClient::over(Dialer::new(&env, trust, dial));
-        Ok(Nodes::start(Setup { env, http, seeds, token, zone, patience }))
+        Ok(Nodes::start(Setup { env, http, seeds, tcp_port, token, zone, patience }))
     }
 }
 

@@ -49,6 +49,7 @@ pub(crate) struct Setup {
     pub(crate) env: Env,
     pub(crate) http: HttpClient,
     pub(crate) seeds: Vec<HttpServer>,
+    pub(crate) tcp_port: Option<u16>,
     pub(crate) token: Option<String>,
     pub(crate) zone: Option<String>,
     pub(crate) patience: Duration,
@@ -64,6 +65,8 @@ pub struct Nodes {
 struct Shared {
     env: Env,
     http: HttpClient,
+    /// Where the seeds speak NSQ's protocol, whatever they say.
+    tcp_port: Option<u16>,
     token: Mutex<Option<String>>,
     zone: Option<String>,
     patience: Duration,
@@ -81,11 +84,12 @@ enum Attempt<T> {
 }
 
 impl Nodes {
-    pub(crate) fn start(Setup { env, http, seeds, token, zone, patience }: Setup) -> Self {
+    pub(crate) fn start(Setup { env, http, seeds, tcp_port, token, zone, patience }: Setup) -> Self {
         let known = Mutex::new(seeds.into_iter().map(Node::seed).collect());
         let shared = Arc::new(Shared {
             env,
             http,
+            tcp_port,
             token: token.into(),
             zone,
             patience,
@@ -170,6 +174,7 @@ impl Nodes {
     async fn open(&self, node: &Arc<Node>, mut introduction: Introduction) -> Result<Connection> {
         let (address, server) = (discovery::tcp_address(&self.shared, node).await?, node.server());
         introduction.token.clone_from(&self.shared.token.lock());
+        introduction.fields.extend(node.named_by().map(|id| ("mesh_of".to_owned(), id.into())));
         if server.secure {
             (introduction.tls, introduction.certified_as) =
                 (Tls::ForToken, Some(server.certified_host().to_owned()));

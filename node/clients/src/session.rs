@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bruit_access::auth::{Auth, Optional};
 use bruit_broker::{Limits, Location, millis};
+use bruit_cluster::MeshHandle;
 use bruit_layers::TlsAcceptor;
 use bruit_wire::{
     compress::Compression,
@@ -27,9 +28,17 @@ pub struct ServerFacts {
     pub tls_required: bool,
     /// Decides what clients may do; `None` lets everybody do everything.
     pub auth: Option<Arc<Auth>>,
+    /// The node's mesh; `None` is a mesh without members.
+    pub mesh: Option<MeshHandle>,
 }
 
 impl ServerFacts {
+    /// Whether `id` is this node or another of its mesh. Behind a load balancer, a client may have asked any of them.
+    fn is_member(&self, id: &str) -> bool {
+        let view = self.mesh.as_ref().map(MeshHandle::view);
+        view.zip(id.parse().ok()).is_some_and(|(view, id)| view.me() == id || view.member(id).is_some())
+    }
+
     /// Whether clients without a token are let in although there are tokens.
     fn is_auth_optional(&self) -> bool {
         self.auth.as_ref().is_some_and(|auth| auth.optional() == Optional::All)
@@ -175,6 +184,9 @@ impl Session {
     /// A fatal error for the client.
     pub(super) fn identify(&mut self, body: &[u8]) -> Result<Identified, ClientError> {
         let identify = Identify::parse(body, &self.identify_limits())?;
+        if identify.mesh_of.as_ref().is_some_and(|id| !self.facts.is_member(id)) {
+            return Err(ClientError::other_mesh());
+        }
         let (snappy, deflate) = self.compressions(&identify);
         if identify.feature_negotiation && snappy && deflate {
             return Err(ClientError::both_compressions());
@@ -283,6 +295,7 @@ mod tests {
             acceptor: None,
             tls_required: false,
             auth: None,
+            mesh: None,
         }))
     }
 

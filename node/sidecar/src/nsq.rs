@@ -80,6 +80,11 @@ pub(crate) async fn serve(
 async fn pass_on(mut application: Conn, nodes: &Nodes, name: &str) -> io::Result<()> {
     let mut input = BytesMut::new();
     let (asked, taken) = match timeout(FIRST_COMMAND, read_beginning(&mut application, &mut input)).await {
+        // Only a node tells its id. The client may be this very sidecar, if its node's port has the same number as its own.
+        Ok(Ok(Beginning::Identify(fields, _))) if fields.contains_key("mesh_of") => {
+            let why = "E_OTHER_MESH IDENTIFY this port leads to a sidecar, and not to the node that named it";
+            return say(&mut application, FrameType::Error, why).await;
+        }
         Ok(Ok(Beginning::Identify(fields, len))) => (Some(fields), len),
         Ok(Ok(Beginning::Refused(why))) => return say(&mut application, FrameType::Error, why).await,
         Ok(Err(error)) => return Err(error),
@@ -94,8 +99,11 @@ async fn pass_on(mut application: Conn, nodes: &Nodes, name: &str) -> io::Result
         Err(why) => {
             let code = if why.kind() == ErrorKind::NoToken { "E_AUTH_FAILED" } else { "E_FAILED" };
             let of_node = why.answer().filter(|answer| answer.starts_with("E_"));
-            return say(&mut application, FrameType::Error, of_node.unwrap_or(&format!("{code} {why}")))
-                .await;
+            let mut text = of_node.map_or_else(|| format!("{code} {why}"), str::to_owned);
+            if text.starts_with("E_OTHER_MESH") {
+                text += ": if the node's ports are forwarded, give the sidecar --node-tcp-port";
+            }
+            return say(&mut application, FrameType::Error, &text).await;
         }
     };
     if let Some(asked) = &asked {

@@ -213,6 +213,11 @@ impl ClientError {
         Self::fatal("E_BAD_BODY", "IDENTIFY failed to decode JSON body")
     }
 
+    /// The client has come for the mesh of a node that is unknown here.
+    pub fn other_mesh() -> Self {
+        Self::fatal("E_OTHER_MESH", "IDENTIFY this port does not lead to the mesh that named it")
+    }
+
     /// A value of `IDENTIFY` is out of bounds. `what` is nsqd's phrase for it, as in `sample rate`.
     pub fn identify_value(what: &str, value: i64) -> Self {
         Self::fatal("E_BAD_BODY", format!("IDENTIFY {what} ({value}) is invalid"))

@@ -78,6 +78,8 @@ pub struct Identify {
     pub relay: bool,
     /// Whether the client asks to send and receive headers. bruit's own.
     pub headers: bool,
+    /// The id of a node in whose mesh the client believes itself to be. bruit's own.
+    pub mesh_of: Option<String>,
 }
 
 impl Identify {
@@ -122,6 +124,7 @@ impl Identify {
             topology_zone: asked.topology_zone.unwrap_or_default(),
             relay: asked.relay.unwrap_or(true),
             headers: asked.headers.is_some_and(|asked| asked.get() == "true"),
+            mesh_of: asked.mesh_of.and_then(|asked| serde_json::from_str(asked.get()).ok()),
         })
     }
 }
@@ -228,7 +231,7 @@ fn between(asked_ms: i64, min: Duration, max: Duration) -> Option<Duration> {
 
 go_object! {
     /// The fields as they were sent. The integers are as wide as nsqd's: there, a number that does not fit is bad
-    /// JSON, not a bad value. `headers` has any type, since nsqd and earlier releases ignore it.
+    /// JSON, not a bad value. `headers` and `mesh_of` have any type, since nsqd and earlier releases ignore them.
     struct Asked {
         client_id: Option<String>,
         hostname: Option<String>,
@@ -247,6 +250,7 @@ go_object! {
         topology_zone: Option<String>,
         relay: Option<bool>,
         headers: Option<Box<serde_json::value::RawValue>>,
+        mesh_of: Option<Box<serde_json::value::RawValue>>,
     }
 }
 

@@ -8,7 +8,7 @@ use bruit_client::{
 use bruit_wire::Endpoint;
 use serde_json::{Map, Value};
 
-use super::{Access, options::Options};
+use super::{Access, node, options::Options};
 use crate::system::hostname;
 
 /// What a client says about itself, and what it asks for.
@@ -64,7 +64,10 @@ impl Introduction {
     /// # Errors
     /// A sentence for the user, if nothing answers there, the answer is not NSQ's protocol, or the node refuses.
     pub(crate) async fn connect(&self, address: &Endpoint) -> anyhow::Result<Connection> {
-        Connection::open(self.access.dialer(), address, &self.in_full()).await.map_err(|error| {
+        let mut introduction = self.in_full();
+        introduction.fields.extend(node::expected_at(address).map(|id| ("mesh_of".to_owned(), id.into())));
+        let opened = Connection::open(self.access.dialer(), address, &introduction).await;
+        opened.inspect(|_| node::note_connected(address)).map_err(|error| {
             let text = error.to_string();
             let remedy = match error.kind() {
                 ErrorKind::Unreachable if text.ends_with("(connection refused)") => {
@@ -75,6 +78,9 @@ impl Introduction {
                     "give it --tls-cert and --tls-key, or accept that with --nsqd-tcp-address {address}"
                 ),
                 ErrorKind::NoToken => "name a file that holds it with --token-file, or set BRUIT_TOKEN",
+                _ if text.contains("E_OTHER_MESH") => {
+                    "if the node's ports are forwarded, name that one with --nsqd-tcp-address"
+                }
                 _ if text.contains("UnknownIssuer") => {
                     "name the authority that its certificate comes from with --tls-ca-file"
                 }

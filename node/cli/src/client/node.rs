@@ -1,6 +1,7 @@
 //! `--node`: the one way to name a node, whatever the protocol that a command speaks with it.
 
 use std::{
+    collections::BTreeMap,
     env,
     net::{Ipv4Addr, SocketAddr},
     sync::OnceLock,
@@ -11,6 +12,7 @@ use bruit_access::http_client::HttpServer;
 use bruit_client::node_address as address;
 use bruit_wire::Endpoint;
 use clap::Args;
+use parking_lot::Mutex;
 
 use super::http::{HTTP_PORT, Http};
 use crate::text::plain;
@@ -22,6 +24,10 @@ const TCP_PORT: u16 = 4150;
 
 /// The node that the environment names, read once per process.
 static NAMED: OnceLock<HttpServer> = OnceLock::new();
+
+/// The address for clients that a node has named, with that node's id, until a connection has shown that they belong together.
+/// Later ones are not checked: a command that runs for long outlives a node that is replaced.
+static UNCHECKED: Mutex<BTreeMap<String, String>> = Mutex::new(BTreeMap::new());
 
 /// Which node to ask.
 #[derive(Debug, Clone, Args)]
@@ -68,13 +74,24 @@ impl NodeArgs {
             return Ok(socket);
         }
         let port = info["tcp_port"].as_u64().and_then(|port| u16::try_from(port).ok());
-        port.and_then(|port| Endpoint::new(host, port)).ok_or_else(|| {
+        let address = port.and_then(|port| Endpoint::new(host, port)).ok_or_else(|| {
             anyhow!(
                 "what answers at {} has no port for clients: is it an nsqlookupd? name a node",
                 http.address()
             )
-        })
+        })?;
+        UNCHECKED.lock().extend(info["node_id"].as_str().map(|id| (address.to_string(), id.to_owned())));
+        Ok(address)
     }
+}
+
+/// The id of the node whose mesh has yet to be found at `address`. If its ports are forwarded, another one may be there.
+pub(super) fn expected_at(address: &Endpoint) -> Option<String> {
+    UNCHECKED.lock().get(&address.to_string()).cloned()
+}
+
+pub(super) fn note_connected(address: &Endpoint) {
+    UNCHECKED.lock().remove(&address.to_string());
 }
 
 /// The node that the environment names.

@@ -32,6 +32,9 @@ pub(crate) struct SidecarArgs {
     /// Any node of the mesh, with its HTTP port if that is not 4151; https://HOST:4152 encrypts everything. May be repeated [env: BRUIT_NODE]
     #[arg(long, value_name = "HOST[:PORT]", value_parser = node_address, value_delimiter = ',')]
     node: Vec<HttpServer>,
+    /// That node's port for NSQ's protocol, if it is forwarded under another number
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    node_tcp_port: Option<u16>,
     /// Where the application connects in NSQ's protocol, or a Unix socket
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:4150", value_parser = address)]
     tcp_address: Address,
@@ -163,6 +166,9 @@ impl SidecarArgs {
         }
 
         let mut builder = Builder::of_servers(seeds).trust(access.trust.clone()).patience(self.node_timeout);
+        if let Some(port) = self.node_tcp_port {
+            builder = builder.tcp_port(port);
+        }
         if let Some(token) = &access.token {
             builder = builder.token(token);
         }

@@ -78,17 +78,18 @@ async fn ask(shared: &Shared, node: &Arc<Node>) -> Result<()> {
     }
 
     let document: Value = serde_json::from_slice(answer.body()).map_err(|_| foreign())?;
-    let Entrances { node: own, others } = match is_alone {
+    let Entrances { node: own, node_id, others } = match is_alone {
         true => {
             let tcp_port = document["tcp_port"].as_u64().and_then(|port| port.try_into().ok()).unwrap_or(0);
-            Entrances { node: Entrance { tcp_port, ..Entrance::default() }, others: Vec::new() }
+            Entrances { node: Entrance { tcp_port, ..Entrance::default() }, ..Entrances::default() }
         }
         false => serde_json::from_value(document).map_err(|_| foreign())?,
     };
     let host = if server.endpoint.path().is_some() { "127.0.0.1" } else { server.endpoint.host() };
-    node.describe(Endpoint::new(host, own.tcp_port), &own.zone);
+    let tcp_port = shared.tcp_port.filter(|_| node.is_seed).unwrap_or(own.tcp_port);
+    node.describe(Endpoint::new(host, tcp_port), &own.zone, node_id.as_deref());
 
-    let found = others.iter().filter_map(|entrance| Node::named(entrance, &server));
+    let found = others.iter().filter_map(|entrance| Node::named(entrance, &server, node_id.as_deref()));
     add(&mut shared.known.lock(), found.collect(), shared.zone.as_deref());
     Ok(())
 }

@@ -23,6 +23,8 @@ struct State {
     /// A mesh's certificate is often for the name of its service, and not for each node. This is the other name to try.
     other_name: Option<String>,
     tcp: Option<Endpoint>,
+    /// The id of the node that has named `tcp`. A forwarded port or a private address may lead elsewhere from here.
+    named_by: Option<String>,
     zone: String,
     has_failed: bool,
     heard: Instant,
@@ -34,13 +36,13 @@ impl Node {
     }
 
     /// A node that the one at `teller` has named. `None` if it cannot be reached in the same way.
-    pub(super) fn named(entrance: &Entrance, teller: &HttpServer) -> Option<Self> {
+    pub(super) fn named(entrance: &Entrance, teller: &HttpServer, tellers_id: Option<&str>) -> Option<Self> {
         let port = if teller.secure { entrance.https_port } else { entrance.http_port };
         let mut server =
             HttpServer::plain(Endpoint::new(&entrance.host, port)?).certified_as(teller.certified_host());
         server.secure = teller.secure;
         let node = Self::new(server, false, Some(entrance.host.clone()));
-        node.describe(Endpoint::new(&entrance.host, entrance.tcp_port), &entrance.zone);
+        node.describe(Endpoint::new(&entrance.host, entrance.tcp_port), &entrance.zone, tellers_id);
         Some(node)
     }
 
@@ -49,6 +51,7 @@ impl Node {
             server,
             other_name,
             tcp: None,
+            named_by: None,
             zone: String::new(),
             has_failed: false,
             heard: Instant::now(),
@@ -75,9 +78,15 @@ impl Node {
         self.state.lock().heard
     }
 
-    pub(super) fn describe(&self, tcp: Option<Endpoint>, zone: &str) {
+    pub(super) fn describe(&self, tcp: Option<Endpoint>, zone: &str, named_by: Option<&str>) {
         let mut state = self.state.lock();
-        (state.tcp, state.zone) = (tcp, zone.to_owned());
+        state.tcp = tcp;
+        state.zone = zone.to_owned();
+        state.named_by = named_by.map(str::to_owned);
+    }
+
+    pub(super) fn named_by(&self) -> Option<String> {
+        self.state.lock().named_by.clone()
     }
 
     pub(super) fn tcp_address(&self) -> Option<Endpoint> {

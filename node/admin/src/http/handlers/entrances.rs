@@ -28,8 +28,9 @@ pub(crate) async fn entrances(call: Call) -> Answer {
         https_port: state.https_port.get().copied().unwrap_or(0),
         zone: state.config.topology_zone.clone(),
     };
+    let node_id = Some(state.mesh.view().me().to_string());
     if call.is_local() {
-        return Ok(reply::json(&Entrances { node, others: Vec::new() }));
+        return Ok(reply::json(&Entrances { node, node_id, others: Vec::new() }));
     }
 
     let known = Directory::now(state).await;
@@ -48,7 +49,7 @@ pub(crate) async fn entrances(call: Call) -> Answer {
             .map_or(0, |it| it.value.node.https_port),
         zone: about.topology_zone.clone(),
     });
-    Ok(reply::json(&Entrances { node, others: others.collect() }))
+    Ok(reply::json(&Entrances { node, node_id, others: others.collect() }))
 }
 
 /// Draw the nodes by lot, so that the clients of a failed one spread over the others.

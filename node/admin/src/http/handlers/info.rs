@@ -36,6 +36,7 @@ pub(crate) async fn info(Call { state, .. }: Call) -> Response {
         topology_zone: &config.topology_zone,
         topology_region: &config.topology_region,
         bruit_version: BRUIT_VERSION,
+        node_id: state.mesh.view().me().to_string(),
     })
 }
 
@@ -72,4 +73,5 @@ struct Info<'a> {
     topology_zone: &'a str,
     topology_region: &'a str,
     bruit_version: &'a str,
+    node_id: String,
 }
