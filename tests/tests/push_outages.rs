@@ -14,7 +14,8 @@ use bruit_tests::{Node, Options, certificates::Authority, wait};
 use crate::{
     cli_mesh::asked,
     limits::figure,
-    push::{App, HANG_UP, accepts, status},
+    push::{Answer, App, HANG_UP, Request, accepts, status},
+    sidecars::beside,
 };
 
 fn numbers(count: usize) -> Vec<String> {
@@ -186,4 +187,34 @@ fn a_stop_gives_back_what_it_cuts_off_and_that_is_no_attempt() {
     has_stopped.store(true, SeqCst);
     node.wait_until_done("t", "c");
     assert_eq!(app.all("bruit-attempts"), ["1", "1"]);
+}
+
+/// Run `test` with a node that pushes `t/c` to a new application, and with one whose sidecar does. It also gets the pusher.
+fn at_node_and_sidecar(
+    handler: fn(&Request) -> Answer,
+    entry: &str,
+    flags: &[&str],
+    test: impl Fn(&Node, &Node, &App),
+) {
+    for has_sidecar in [false, true] {
+        let app = App::start(handler);
+        let node = has_sidecar.then(Node::start);
+        let options = node.as_ref().map_or_else(Options::new, beside);
+        let options = options.arg(format!("--push=t/c=http://{}/ {entry}", app.address));
+        let pusher = flags.iter().fold(options, |options, flag| options.arg(*flag)).start();
+        test(node.as_ref().unwrap_or(&pusher), &pusher, &app);
+    }
+}
+
+#[test]
+fn a_429_for_one_message_delays_only_that_one() {
+    let handler = |request: &Request| match &*request["body"] {
+        "0" => (429, "Retry-After: 3600\r\n", String::new()),
+        _ => accepts(request),
+    };
+    at_node_and_sidecar(handler, "concurrency=1", &[], |node, pusher, app| {
+        node.client().publish_all("t", &numbers(20));
+        app.wait_for(20);
+        assert!(!pusher.log().contains("waits for the application"));
+    });
 }

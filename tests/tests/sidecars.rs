@@ -23,7 +23,7 @@ fn sidecar_of(address: &str) -> Options {
     options.arg("--tcp-address=127.0.0.1:0").arg("--http-address=127.0.0.1:0")
 }
 
-fn beside(node: &Node) -> Options {
+pub(crate) fn beside(node: &Node) -> Options {
     sidecar_of(&node.http_address().to_string())
 }
 

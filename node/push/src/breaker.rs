@@ -71,6 +71,8 @@ const PAUSES: Backoff = Backoff::millis(100, 3_000);
 const ERROR_PAUSE_MAX: Duration = Duration::from_millis(200);
 /// The longest pause that an application can ask for.
 const ASKED_MAX: Duration = Duration::from_secs(30);
+/// With so many refused messages waiting here, the channel pauses although others succeed.
+const KEPT_MAX: usize = 1_024;
 /// A pause that no message has put to the test for this long says nothing about the application any more.
 const STALE: Duration = Duration::from_secs(60);
 /// How long a failure stays in doubt if no request is open, and if one is.
@@ -100,7 +102,7 @@ pub(crate) enum Answer {
     Handled,
     /// The request was never sent.
     Unreachable,
-    /// The application asks for fewer requests, which is no message's fault.
+    /// The application asks for fewer requests, or for this message later. That is not the message's fault.
     Busy,
     Failed(Symptom),
 }
@@ -250,7 +252,11 @@ impl Breaker {
         let Some(request) = self.open.remove(&delivery) else { return debug_assert!(false, "never posted") };
         let is_current = self.outage.is_none_or(|outage| request.serial > outage.last_before);
         let is_probe = is_current && self.outage.is_some();
-        if is_current && !is_probe && matches!(answer, Answer::Busy | Answer::Failed(Symptom::Timeout)) {
+        let is_overload = match answer {
+            Answer::Busy => !self.evidence.is_singled_out(request.message),
+            _ => answer == Answer::Failed(Symptom::Timeout),
+        };
+        if is_current && !is_probe && is_overload {
             self.limit.halve(request.serial, self.last_serial);
         }
 
@@ -268,10 +274,12 @@ impl Breaker {
                 true
             }
             Answer::Busy => {
-                self.evidence.refused(request.message);
+                self.evidence.refused(&request);
                 self.keep(delivery, request.message, retry_after, now);
                 // While the application works on other requests, the lower limit is enough.
-                is_probe || retry_after.is_some() || self.open.is_empty() || self.evidence.is_overwhelming()
+                let takes_none = self.evidence.is_against_application() && (is_probe || self.open.is_empty());
+                (is_overload && (takes_none || self.evidence.is_overwhelming()))
+                    || self.kept.len() >= KEPT_MAX
             }
             Answer::Failed(symptom) => {
                 let failure = self.evidence.failed(&request, symptom, now);

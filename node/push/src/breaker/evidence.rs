@@ -74,6 +74,8 @@ struct Record {
     strikes: u32,
     /// The first of its failures with the latest symptom.
     first: Option<First>,
+    /// Once it was refused: the success of any request after this one shows that others are taken.
+    refused_at: Option<Serial>,
     is_guilty: bool,
     isolation: Isolation,
     /// Whether others were cut off with it the last time.
@@ -133,9 +135,18 @@ impl Evidence {
     }
 
     /// Note that the application was too busy for a message.
-    pub(super) fn refused(&mut self, message: MessageId) {
-        self.strike(message);
-        self.add_to_streak(message);
+    pub(super) fn refused(&mut self, request: &Request) {
+        let witness_after = request.serial.max(self.newest_success);
+        self.strike(request.message).refused_at.get_or_insert(witness_after);
+        if !self.is_singled_out(request.message) {
+            self.add_to_streak(request.message);
+        }
+    }
+
+    /// Whether the application has refused a message, and has taken others since. A further refusal is no news then.
+    pub(super) fn is_singled_out(&self, message: MessageId) -> bool {
+        let refused_at = self.records.get(&message).and_then(|record| record.refused_at);
+        refused_at.is_some_and(|serial| self.newest_success > serial)
     }
 
     pub(super) fn failed(&mut self, request: &Request, symptom: Symptom, now: Instant) -> Failure {

@@ -22,6 +22,7 @@ struct World {
     start: Instant,
     now: u64,
     is_healthy: Option<bool>,
+    retry_after: Option<Duration>,
     waiting: VecDeque<Message>,
     /// As in a channel, these have eight turns for each turn of those that wait.
     given_back: VecDeque<Message>,
@@ -46,6 +47,7 @@ impl World {
             start: Instant::now(),
             now: 0,
             is_healthy: None,
+            retry_after: None,
             waiting: (0..messages).map(|number| (number, 0)).collect(),
             given_back: VecDeque::new(),
             turns: 0,
@@ -116,7 +118,12 @@ impl World {
             Vec::from_iter(self.open.iter().filter(|(_, it)| it.0 <= now).map(|(key, it)| (*key, it.1)));
         for (delivery, answer) in ended {
             self.open.remove(&delivery);
-            self.breaker.answered(delivery, (answer, None), Duration::from_millis(LEASE_MS), self.instant());
+            self.breaker.answered(
+                delivery,
+                (answer, self.retry_after),
+                Duration::from_millis(LEASE_MS),
+                self.instant(),
+            );
             if answer == OK {
                 self.taken.remove(&delivery);
                 self.finished += 1;
@@ -310,4 +317,25 @@ fn a_withdrawn_application_gets_nothing_and_nothing_is_kept_for_it() {
     world.is_healthy = Some(true);
     world.run(60_000, |_, _| (TICK_MS, OK));
     assert_eq!((world.finished, world.blamed.len()), (100, 0));
+}
+
+#[test]
+fn messages_that_are_refused_while_others_succeed_wait_alone() {
+    for (concurrency, refused) in [(1, &[0][..]), (1, &[0, 2, 4]), (16, &[0]), (16, &[0, 1, 2])] {
+        let mut world = World::new(concurrency, 100_000);
+        world.retry_after = Some(Duration::from_secs(3_600));
+        world.run(100_000, |world, number| {
+            assert_eq!(world.breaker.outage(), None, "{concurrency} {refused:?}");
+            if refused.contains(&number) { (TICK_MS, Answer::Busy) } else { (100, OK) }
+        });
+        assert!(world.finished > concurrency * 950 && world.blamed.is_empty(), "{}", world.finished);
+    }
+}
+
+#[test]
+fn an_application_that_refuses_all_gets_the_pause_that_it_asks_for() {
+    let mut world = World::new(1, 100);
+    world.retry_after = Some(Duration::from_secs(10));
+    world.run(35_000, |_, _| (TICK_MS, Answer::Busy));
+    assert_eq!(world.requests, 2 + 3);
 }
