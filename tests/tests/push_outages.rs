@@ -18,6 +18,9 @@ use crate::{
     sidecars::beside,
 };
 
+const BAD: &str = r#"{"bad":1}"#;
+const GOOD: &str = r#"{"bad":0}"#;
+
 fn numbers(count: usize) -> Vec<String> {
     (0..count).map(|number| number.to_string()).collect()
 }
@@ -216,5 +219,23 @@ fn a_429_for_one_message_delays_only_that_one() {
         node.client().publish_all("t", &numbers(20));
         app.wait_for(20);
         assert!(!pusher.log().contains("waits for the application"));
+    });
+}
+
+fn fails_if_bad(request: &Request) -> Answer {
+    status(if request["body"] == BAD { 500 } else { 200 })
+}
+
+/// Publish so many bad messages and then a good one, and wait until that has arrived.
+fn get_past(bad: usize, policy: &str, node: &Node, app: &App) {
+    asked(node, &["policy", "set", "t/c", "max-attempts=1", policy]);
+    node.client().publish_all("t", &[vec![BAD; bad], vec![GOOD]].concat());
+    wait::until("the good one has come", || app.all("body").iter().any(|body| body == GOOD));
+}
+
+#[test]
+fn a_probe_gets_past_urgent_messages_that_fail() {
+    at_node_and_sidecar(fails_if_bad, "concurrency=4", &[], |node, _, app| {
+        get_past(50, "priority=by json:/bad", node, app);
     });
 }

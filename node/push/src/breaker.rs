@@ -46,6 +46,7 @@
 
 mod evidence;
 mod limit;
+mod shelf;
 #[cfg(test)]
 mod tests;
 
@@ -62,6 +63,7 @@ use tokio::time::Instant;
 use self::{
     evidence::{Evidence, Failure, Isolation, Ruling},
     limit::Limit,
+    shelf::Shelf,
 };
 
 /// The first pause, and the longest one that the node chooses.
@@ -129,6 +131,8 @@ pub(crate) enum Action {
     Blame { delivery: Delivery, waited: Duration },
     /// Give the message back, using no attempt.
     Spare(Delivery),
+    /// Free the message's body and its place. It will be spared without a request.
+    Shelve(Delivery),
     /// Begin the message's lease anew.
     Renew(Delivery),
 }
@@ -200,6 +204,7 @@ pub(crate) struct Breaker {
     doubts: Vec<Doubt>,
     /// Spared messages, by when they go back.
     kept: BTreeSet<(Instant, Delivery)>,
+    shelf: Shelf,
     renew_at: Option<Instant>,
 
     last_delivery: Delivery,
@@ -220,6 +225,7 @@ impl Breaker {
             open: BTreeMap::new(),
             doubts: Vec::new(),
             kept: BTreeSet::new(),
+            shelf: Shelf::default(),
             renew_at: None,
             last_delivery: Delivery(0),
             last_serial: Serial::default(),
@@ -265,6 +271,7 @@ impl Breaker {
                 let load = limit::Load { others_open: self.open.len(), time_limit };
                 self.limit.succeeded(&request, self.evidence.successes(), load, now);
                 self.evidence.succeeded(&request, is_current);
+                self.shelf.succeeded(now);
                 self.outage.take_if(|_| is_current);
                 false
             }
@@ -311,13 +318,20 @@ impl Breaker {
             self.kept.pop_first();
             self.actions.push(Action::Spare(delivery));
         }
+        if self.shelf.until().is_some_and(|until| until <= now || self.is_withdrawn) {
+            self.actions.extend(self.shelf.clear().map(Action::Spare));
+        }
 
         if self.is_shut(now) {
             // Another node's application may be well.
             self.actions.extend(self.line.drain(..).map(|waiting| Action::Spare(waiting.delivery)));
         }
         while let Some(index) = self.next_in_line(now) {
-            self.post(index, now);
+            let waiting = self.line.remove(index);
+            if self.outage.is_some() {
+                self.make_way(waiting.message, now);
+            }
+            self.post(waiting, now);
         }
         self.renew(now);
         take(&mut self.actions)
@@ -341,6 +355,7 @@ impl Breaker {
             self.doubts.first().map(|doubt| self.deadline(doubt)),
             self.kept.first().map(|(until, _)| *until),
             self.outage.and(self.line.last()).map(|last| last.since + PROBE_PATIENCE),
+            self.shelf.until(),
             self.sorting_until,
             self.limit.widens_at(now),
             self.renew_at,
@@ -402,8 +417,21 @@ impl Breaker {
         (!is_alone || self.open.is_empty()).then_some(index)
     }
 
-    fn post(&mut self, index: usize, now: Instant) {
-        let Waiting { delivery, message, .. } = self.line.remove(index);
+    /// Having chosen a `probe`, see to it that the next search gets past the messages that have failed.
+    fn make_way(&mut self, probe: MessageId, now: Instant) {
+        let has_failed = |message| self.evidence.strikes(message) > 0;
+        let was_full = self.line.len() + 1 >= self.concurrency + PROBE_CHOICE;
+        if has_failed(probe) && !was_full {
+            // The channel has no other, so those on the shelf are as good.
+            self.actions.extend(self.shelf.clear().map(Action::Spare));
+        } else if was_full || self.shelf.until().is_some() {
+            let shelved =
+                self.line.extract_if(.., |it| has_failed(it.message) && self.shelf.put(it.delivery, now));
+            self.actions.extend(shelved.map(|it| Action::Shelve(it.delivery)));
+        }
+    }
+
+    fn post(&mut self, Waiting { delivery, message, .. }: Waiting, now: Instant) {
         let had_company = !self.open.is_empty();
         if self.open.len() == 1 {
             self.open.values_mut().for_each(|other| other.had_company = true);
@@ -499,13 +527,15 @@ impl Breaker {
     }
 
     fn renew(&mut self, now: Instant) {
-        if self.line.is_empty() && self.doubts.is_empty() && self.kept.is_empty() {
+        let mut held = (self.line.iter().map(|waiting| waiting.delivery))
+            .chain(self.doubts.iter().map(|doubt| doubt.delivery))
+            .chain(self.kept.iter().map(|(_, delivery)| *delivery))
+            .chain(self.shelf.deliveries())
+            .peekable();
+        if held.peek().is_none() {
             self.renew_at = None;
         } else if *self.renew_at.get_or_insert(now + RENEW_EVERY) <= now {
-            let waiting = self.line.iter().map(|waiting| waiting.delivery);
-            let failed =
-                self.doubts.iter().map(|doubt| doubt.delivery).chain(self.kept.iter().map(|kept| kept.1));
-            self.actions.extend(waiting.chain(failed).map(Action::Renew));
+            self.actions.extend(held.map(Action::Renew));
             self.renew_at = Some(now + RENEW_EVERY);
         }
     }

@@ -269,6 +269,9 @@ impl<'a> Work<'a> {
                 Action::Spare(delivery) => {
                     spared.extend(self.messages.remove(&delivery).map(|it| it.receipt))
                 }
+                Action::Shelve(delivery) => {
+                    self.messages.entry(delivery).and_modify(|message| message.unposted = None);
+                }
                 Action::Renew(delivery) => {
                     let Some(message) = self.messages.get_mut(&delivery) else { continue };
                     message.has_waited = true;

@@ -16,6 +16,16 @@ const TIMEOUT: Answer = Answer::Failed(Symptom::Timeout);
 /// A message's number, and the attempts that it has used.
 type Message = (u64, u16);
 
+/// In which order the channel delivers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Order {
+    Plain,
+    /// The lowest number first.
+    Priority,
+    /// The same, and only once all before it are gone.
+    Strict,
+}
+
 /// Times are in ms.
 struct World {
     breaker: Breaker,
@@ -27,6 +37,7 @@ struct World {
     /// As in a channel, these have eight turns for each turn of those that wait.
     given_back: VecDeque<Message>,
     turns: u64,
+    order: Order,
     deferred: Vec<(u64, Message)>,
     taken: BTreeMap<Delivery, Message>,
     /// When each request ends, and how.
@@ -51,6 +62,7 @@ impl World {
             waiting: (0..messages).map(|number| (number, 0)).collect(),
             given_back: VecDeque::new(),
             turns: 0,
+            order: Order::Plain,
             deferred: Vec::new(),
             taken: BTreeMap::new(),
             open: BTreeMap::new(),
@@ -77,8 +89,7 @@ impl World {
             self.answer();
             loop {
                 self.step(&mut application);
-                let count =
-                    self.breaker.wanted(self.instant()).min(self.waiting.len() + self.given_back.len());
+                let count = self.breaker.wanted(self.instant()).min(self.line_up());
                 if count == 0 {
                     break;
                 }
@@ -95,6 +106,19 @@ impl World {
             assert!(self.open.len() <= self.breaker.concurrency);
             let holds_any = self.taken.len() > self.open.len();
             assert!(!holds_any || self.breaker.wake_at(self.instant()).is_some(), "a lease would run out");
+        }
+    }
+
+    /// Return how many messages the channel would deliver.
+    fn line_up(&mut self) -> usize {
+        if self.order != Order::Plain {
+            self.waiting.append(&mut self.given_back);
+            self.waiting.make_contiguous().sort_unstable();
+        }
+        let count = self.waiting.len() + self.given_back.len();
+        match self.order {
+            Order::Strict => count.min((self.taken.is_empty() && self.deferred.is_empty()).into()),
+            Order::Plain | Order::Priority => count,
         }
     }
 
@@ -157,7 +181,9 @@ impl World {
                     }
                 }
                 Action::Spare(delivery) => self.given_back.push_back(self.taken.remove(&delivery).unwrap()),
-                Action::Renew(delivery) => assert!(self.taken.contains_key(&delivery)),
+                Action::Renew(delivery) | Action::Shelve(delivery) => {
+                    assert!(self.taken.contains_key(&delivery))
+                }
             }
         }
     }
@@ -338,4 +364,28 @@ fn an_application_that_refuses_all_gets_the_pause_that_it_asks_for() {
     world.retry_after = Some(Duration::from_secs(10));
     world.run(35_000, |_, _| (TICK_MS, Answer::Busy));
     assert_eq!(world.requests, 2 + 3);
+}
+
+#[test]
+fn a_probe_gets_past_urgent_messages_that_fail() {
+    for (concurrency, bad) in [(1, 60), (16, 60), (16, 400)] {
+        let mut world = World::new(concurrency, bad + 20);
+        world.order = Order::Priority;
+        world.run(bad * 500, |_, number| (TICK_MS, if number < bad { ERROR } else { OK }));
+        assert_eq!(world.finished, 20, "{concurrency} at a time behind {bad}");
+    }
+}
+
+#[test]
+fn no_order_lets_an_outage_use_attempts_beyond_its_first_message() {
+    for (order, answer) in [(Order::Priority, ERROR), (Order::Priority, UNAVAILABLE), (Order::Strict, ERROR)]
+    {
+        let mut world = World::new(16, 100);
+        world.order = order;
+        world.run(300_000, |_, _| (TICK_MS, answer));
+        world.run(10_000, |_, _| (TICK_MS, OK));
+        assert!(world.is_done(), "{order:?} {answer:?}");
+        // With nothing beside it, the first looks like a lone bad one.
+        assert_eq!(world.blamed.len(), usize::from(order == Order::Strict), "{order:?} {answer:?}");
+    }
 }
