@@ -239,3 +239,17 @@ fn a_probe_gets_past_urgent_messages_that_fail() {
         get_past(50, "priority=by json:/bad", node, app);
     });
 }
+
+#[test]
+fn errors_in_a_row_use_attempts_while_the_health_check_passes() {
+    at_node_and_sidecar(fails_if_bad, "health=/ready", &[], |node, _, app| {
+        get_past(2, "order=all", node, app)
+    });
+}
+
+#[test]
+fn errors_in_a_row_use_attempts_after_the_grace_period() {
+    at_node_and_sidecar(fails_if_bad, "", &["--push-grace-period=500ms"], |node, _, app| {
+        get_past(2, "order=all", node, app);
+    });
+}

@@ -51,6 +51,7 @@ impl Pod {
             name: name.to_owned(),
             push: Vec::new(),
             body_max: usize::MAX >> 4,
+            push_grace_period: bruit_node::Config::default().push_grace_period,
             takes_any_host: true,
         };
         let ((tcp, at_tcp), (http, at_http)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());

@@ -83,6 +83,8 @@ pub struct Config {
     pub push: Vec<PushTarget>,
     /// Most open requests of all those together.
     pub max_push_requests: usize,
+    /// How long all pushes of a channel may fail before they use attempts, one message at a time.
+    pub push_grace_period: Duration,
     /// Which latencies are kept.
     pub latency: LatencyConfig,
     /// When something is wrong with a queue.
@@ -256,6 +258,7 @@ impl Default for Config {
             copies: ReplicationConfig::default(),
             policies: Vec::new(),
             push: Vec::new(),
+            push_grace_period: Duration::from_secs(600),
             max_push_requests: 4_096,
             latency: LatencyConfig::default(),
             alarms: Alarms::default(),

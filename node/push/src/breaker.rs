@@ -37,7 +37,9 @@
 //!
 //! One failure does not say whether the message or the application is at fault. What happens to *other* messages does. So a
 //! failed message keeps its lease, and gives up its slot to the next one. If that one succeeds, the failed one is blamed. If
-//! the others fail too, the channel pauses and all are spared. Probes are spared in the same way, for as long as it takes.
+//! the others fail too, the channel pauses and all are spared. Probes are spared in the same way.
+//!
+//! A run of bad messages looks the same. The [`shelf`] gets probes past it, and [`grace`] says when it uses attempts after all.
 //!
 //! # Why a crash takes no neighbour
 //!
@@ -45,6 +47,7 @@
 //! next crash has one possible cause. They are the last choice for a probe: a probe that fails proves nothing.
 
 mod evidence;
+mod grace;
 mod limit;
 mod shelf;
 #[cfg(test)]
@@ -62,6 +65,7 @@ use tokio::time::Instant;
 
 use self::{
     evidence::{Evidence, Failure, Isolation, Ruling},
+    grace::Grace,
     limit::Limit,
     shelf::Shelf,
 };
@@ -193,6 +197,7 @@ pub(crate) struct Breaker {
     concurrency: usize,
     outage: Option<Outage>,
     evidence: Evidence,
+    grace: Grace,
     limit: Limit,
     /// As of the last step.
     is_withdrawn: bool,
@@ -213,11 +218,12 @@ pub(crate) struct Breaker {
 }
 
 impl Breaker {
-    pub(crate) fn new(concurrency: usize) -> Self {
+    pub(crate) fn new(concurrency: usize, grace_period: Duration) -> Self {
         Self {
             concurrency,
             outage: None,
             evidence: Evidence::default(),
+            grace: Grace::new(grace_period),
             limit: Limit::new(concurrency),
             is_withdrawn: false,
             sorting_until: None,
@@ -235,9 +241,15 @@ impl Breaker {
 
     /// Report a message that was taken from the channel.
     pub(crate) fn took(&mut self, message: MessageId, now: Instant) -> Delivery {
+        self.grace.expect(message, now);
         self.last_delivery.0 += 1;
         self.line.push(Waiting { delivery: self.last_delivery, message, since: now });
         self.last_delivery
+    }
+
+    /// Report when a message that was blamed comes again, unless that was its last attempt.
+    pub(crate) fn retries(&mut self, message: MessageId, at: Instant) {
+        self.grace.expect(message, at);
     }
 
     /// Report that a request which was to be posted was not, and says nothing about anybody.
@@ -271,6 +283,7 @@ impl Breaker {
                 let load = limit::Load { others_open: self.open.len(), time_limit };
                 self.limit.succeeded(&request, self.evidence.successes(), load, now);
                 self.evidence.succeeded(&request, is_current);
+                self.grace.succeeded();
                 self.shelf.succeeded(now);
                 self.outage.take_if(|_| is_current);
                 false
@@ -309,7 +322,12 @@ impl Breaker {
         self.evidence.healthy_at = facts.healthy_at;
 
         if self.is_withdrawn {
+            self.doubts.append(&mut self.grace.unvouched);
             self.spare_doubts(now);
+        }
+        // Their renewals see to it that a step soon follows the check.
+        for doubt in self.grace.unvouched.extract_if(.., |doubt| facts.healthy_at > Some(doubt.failure.at)) {
+            self.actions.push(Action::Blame { delivery: doubt.delivery, waited: now - doubt.failure.at });
         }
         self.judge(now);
         while let Some(&(_, delivery)) =
@@ -328,7 +346,7 @@ impl Breaker {
         }
         while let Some(index) = self.next_in_line(now) {
             let waiting = self.line.remove(index);
-            if self.outage.is_some() {
+            if self.outage.is_some() && !self.grace.calls(waiting.message) {
                 self.make_way(waiting.message, now);
             }
             self.post(waiting, now);
@@ -400,6 +418,9 @@ impl Breaker {
         let is_probing = self.outage.is_some();
         let rank = |&Waiting { message, .. }: &Waiting| {
             let is_alone = self.isolates(self.evidence.isolation(message), now);
+            if self.grace.calls(message) {
+                return (false, is_alone, 0);
+            }
             (is_probing && self.evidence.is_guilty(message), is_alone, self.evidence.strikes(message))
         };
         let ((is_bad_probe, is_alone, strikes), index) = self.line.iter().map(rank).zip(0..).min()?;
@@ -446,13 +467,14 @@ impl Breaker {
             isolation: self.evidence.isolation(message),
         };
         self.open.insert(delivery, request);
+        self.grace.posted(message);
         self.limit.sent(request.serial, now);
         self.actions.push(Action::Post { delivery, is_suspect: self.evidence.strikes(message) > 0 });
     }
 
     fn doubt(&mut self, doubt: Doubt, is_current: bool, now: Instant) {
         if !is_current {
-            self.keep(doubt.delivery, doubt.failure.message, doubt.retry_after, now);
+            self.spare(doubt, now);
         } else if self.open.is_empty() && self.evidence.catches(&doubt.failure) {
             // No success can follow a crash, so there is nothing to wait for. The application may be gone now.
             self.actions.push(Action::Blame { delivery: doubt.delivery, waited: Duration::ZERO });
@@ -482,7 +504,7 @@ impl Breaker {
                 }
                 Ruling::Unproven => self.keep(delivery, failure.message, retry_after, now),
                 Ruling::Application => {
-                    self.keep(delivery, failure.message, retry_after, now);
+                    self.spare(doubt, now);
                     is_outage = Some((Answer::Failed(failure.symptom), retry_after));
                 }
             }
@@ -513,7 +535,17 @@ impl Breaker {
     }
 
     fn spare_doubts(&mut self, now: Instant) {
-        for Doubt { delivery, failure, retry_after } in take(&mut self.doubts) {
+        take(&mut self.doubts).into_iter().for_each(|doubt| self.spare(doubt, now));
+    }
+
+    /// Put a failure down to an outage, as far as [`grace`] goes.
+    fn spare(&mut self, doubt: Doubt, now: Instant) {
+        let Doubt { delivery, failure, retry_after } = doubt;
+        if !self.is_withdrawn && failure.symptom == Symptom::Error && self.evidence.healthy_at.is_some() {
+            self.grace.unvouched.push(doubt);
+        } else if !self.is_withdrawn && self.grace.blames(&failure) {
+            self.actions.push(Action::Blame { delivery, waited: now - failure.at });
+        } else {
             self.keep(delivery, failure.message, retry_after, now);
         }
     }
@@ -528,7 +560,7 @@ impl Breaker {
 
     fn renew(&mut self, now: Instant) {
         let mut held = (self.line.iter().map(|waiting| waiting.delivery))
-            .chain(self.doubts.iter().map(|doubt| doubt.delivery))
+            .chain(self.doubts.iter().chain(&self.grace.unvouched).map(|doubt| doubt.delivery))
             .chain(self.kept.iter().map(|(_, delivery)| *delivery))
             .chain(self.shelf.deliveries())
             .peekable();

@@ -6,7 +6,8 @@
 //! channel that the settings name.
 //!
 //! **Invariants:** only the node's own settings name a URL, and no redirect is followed. Otherwise whoever can set a policy
-//! could make every node call its local services. While different messages fail and none succeeds, none uses an attempt.
+//! could make every node call its local services. While different messages fail and none succeeds, none uses an attempt,
+//! unless the health check passes or the grace period is over.
 
 mod application;
 mod breaker;
@@ -51,7 +52,7 @@ pub use self::{
 /// The least time between two comparisons of the patterns with all topics.
 const MATCH_EVERY: Duration = Duration::from_millis(50);
 /// How long open requests may take when their topic is gone.
-const GRACE_PERIOD: Duration = Duration::from_secs(5);
+const LAST_REQUESTS: Duration = Duration::from_secs(5);
 
 /// All that a node pushes.
 pub struct Pushes {
@@ -68,12 +69,15 @@ pub struct Setup<'a> {
     pub requests_max: usize,
     /// Bytes of messages that applications have yet to read.
     pub unsent_max: usize,
+    /// See [`Config::push_grace_period`].
+    pub grace_period: Duration,
 }
 
 /// What all pushers need.
 struct Shared {
     env: Env,
     source: Arc<dyn Source>,
+    grace_period: Duration,
     refusals: LogThrottle,
     /// How many [`Held`] live.
     holds: AtomicUsize,
@@ -106,7 +110,12 @@ impl Pushes {
             (Arc::clone(broker), Arc::clone(pulls), config.limits.max_req_timeout);
         // The other half is for other consumers: an application that does not read may keep its part for a whole lease.
         let unsent_max = config.limits.max_waiting_output / 2;
-        let setup = Setup { targets: &config.push, requests_max: config.max_push_requests, unsent_max };
+        let setup = Setup {
+            targets: &config.push,
+            requests_max: config.max_push_requests,
+            unsent_max,
+            grace_period: config.push_grace_period,
+        };
         Self::from_source(
             setup,
             env,
@@ -120,6 +129,7 @@ impl Pushes {
         let shared = Arc::new(Shared {
             env: env.clone(),
             source,
+            grace_period: setup.grace_period,
             refusals: LogThrottle::default(),
             holds: AtomicUsize::new(0),
             news: News::default(),
@@ -152,7 +162,7 @@ impl Pushes {
         let wanted = wanted(&self.applications, topics);
         let gone = Vec::from_iter(pushers.keys().filter(|queue| !wanted.contains_key(queue)).cloned());
         if !gone.is_empty() {
-            let ends_at = Instant::now() + GRACE_PERIOD;
+            let ends_at = Instant::now() + LAST_REQUESTS;
             gone.iter().filter_map(|queue| pushers.remove(queue)).for_each(|pusher| pusher.end(ends_at));
             self.shared.news.tell();
         }

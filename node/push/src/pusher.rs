@@ -98,7 +98,7 @@ impl Pusher {
     pub(crate) async fn run(&self) {
         let mut work = Work {
             pusher: self,
-            breaker: Breaker::new(self.application.target.concurrency),
+            breaker: Breaker::new(self.application.target.concurrency, self.shared.grace_period),
             messages: BTreeMap::new(),
             pulling: None,
             has_pulled: false,
@@ -308,6 +308,7 @@ impl<'a> Work<'a> {
         };
         // With 0, the channel would add its own backoff.
         let delay = self.pusher.delay(&receipt, &verdict).saturating_sub(millis(waited)).max(1);
+        self.breaker.retries(receipt.owners_id(), Instant::now() + Duration::from_millis(delay));
         self.settle(vec![receipt], Outcome::Requeue { delay }, Some(verdict.error));
     }
 

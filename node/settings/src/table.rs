@@ -252,6 +252,8 @@ pub(super) static SETTINGS: &[Setting] = &[
     applied!("push", "TOPIC/CHANNEL=URL", PushTargets, Many, push,
         "Post the messages of a channel to an application, up to 16 at a time. ' concurrency=N', ' health=URL' and \
          ' content-type=TYPE' may follow the URL (`bruit help push`). May be repeated"),
+    applied!("push-grace-period", "TIME", GoDuration, Duration, push_grace_period,
+        "How long all pushes of a channel may fail before they use attempts, one message at a time"),
     applied!("segment-size", "SIZE", Size, One, journal.segment_size,
         "Size that journal files grow to, a multiple of 4KiB"),
     applied!("cache-size", "SIZE", Size, One, journal.cache_bytes,

@@ -38,6 +38,8 @@ pub struct Settings {
     /// How it appears among the nodes' clients.
     pub name: String,
     pub push: Vec<PushTarget>,
+    /// How long all pushes of a channel may fail before they use attempts, one message at a time.
+    pub push_grace_period: Duration,
     /// Largest body of a request, in bytes.
     pub body_max: usize,
     /// Whether a request may name any `Host`. Beyond loopback it is reached by names that it cannot know.
@@ -74,8 +76,12 @@ impl Sidecar {
             nsq::serve(tcp, env.clone(), nodes.clone(), settings.name.clone(), exiting.clone()),
         );
 
-        let setup =
-            Setup { targets: &settings.push, requests_max: CONNECTIONS_MAX as usize, unsent_max: OUTPUT_MAX };
+        let setup = Setup {
+            targets: &settings.push,
+            requests_max: CONNECTIONS_MAX as usize,
+            unsent_max: OUTPUT_MAX,
+            grace_period: settings.push_grace_period,
+        };
         let source = Remote::new(env, nodes, &settings.name);
         if !settings.push.is_empty() {
             env.spawn_until(&exiting, source.clone().extend_leases());

@@ -44,6 +44,9 @@ pub(crate) struct SidecarArgs {
     /// Post a channel's messages to the application, as a node's --push does; may be repeated
     #[arg(long, value_name = "TOPIC/CHANNEL=URL")]
     push: Vec<String>,
+    /// How long all pushes of a channel may fail before they use attempts, one message at a time
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_duration)]
+    push_grace_period: Duration,
     /// Listen beyond loopback. Whoever reaches those addresses has the token's rights
     #[arg(long)]
     allow_remote: bool,
@@ -145,6 +148,7 @@ impl SidecarArgs {
         Ok(Settings {
             name: self.name.clone().unwrap_or_else(hostname),
             push: settings::push_targets(&self.push).map_err(|why| format!("--push: {why}"))?,
+            push_grace_period: self.push_grace_period,
             body_max: usize::try_from(self.max_body_size).unwrap_or(usize::MAX),
             takes_any_host: self.allow_remote || matches!(self.http_address, Address::Unix(_)),
         })

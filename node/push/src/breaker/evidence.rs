@@ -53,6 +53,7 @@ pub(super) struct Failure {
     pub(super) message: MessageId,
     pub(super) serial: Serial,
     pub(super) symptom: Symptom,
+    pub(super) sent: Instant,
     pub(super) at: Instant,
     /// The success of any request after this one is a witness.
     witness_after: Serial,
@@ -62,7 +63,7 @@ pub(super) struct Failure {
     /// Whether the message has failed in this way before.
     is_repeat: bool,
     /// Whether the application was seen to work in between.
-    is_relapse: bool,
+    pub(super) is_relapse: bool,
     /// Whether no other message had failed since the last success.
     follows_success: bool,
 }
@@ -150,7 +151,7 @@ impl Evidence {
     }
 
     pub(super) fn failed(&mut self, request: &Request, symptom: Symptom, now: Instant) -> Failure {
-        let Request { message, serial, successes, had_company, .. } = *request;
+        let Request { message, serial, sent, successes, had_company, .. } = *request;
         let witness_after = serial.max(self.newest_success);
         let earlier = self.records.get(&message).and_then(|record| record.first);
         let earlier = earlier.filter(|first| first.symptom == symptom);
@@ -177,6 +178,7 @@ impl Evidence {
             message,
             serial,
             symptom,
+            sent,
             at: now,
             witness_after,
             successes,

@@ -6,6 +6,7 @@ use super::*;
 
 const TICK_MS: u64 = 10;
 const LEASE_MS: u64 = 60_000;
+const GRACE_MS: u64 = 600_000;
 const MAX_ATTEMPTS: u16 = 3;
 const OK: Answer = Answer::Handled;
 const ERROR: Answer = Answer::Failed(Symptom::Error);
@@ -54,7 +55,7 @@ struct World {
 impl World {
     fn new(concurrency: usize, messages: u64) -> Self {
         Self {
-            breaker: Breaker::new(concurrency),
+            breaker: Breaker::new(concurrency, Duration::from_millis(GRACE_MS)),
             start: Instant::now(),
             now: 0,
             is_healthy: None,
@@ -157,7 +158,8 @@ impl World {
 
     fn step(&mut self, application: &mut impl FnMut(&Self, u64) -> (u64, Answer)) {
         let now = self.instant();
-        let healthy_at = (self.is_healthy == Some(true)).then_some(now);
+        let healthy_at =
+            (self.is_healthy == Some(true)).then(|| now - Duration::from_millis(self.now % 1_000));
         for action in
             self.breaker.step(Facts { now, is_withdrawn: self.is_healthy == Some(false), healthy_at })
         {
@@ -175,6 +177,7 @@ impl World {
                 Action::Blame { delivery, .. } => {
                     let (number, attempts) = self.taken.remove(&delivery).unwrap();
                     self.blamed.insert(number);
+                    self.breaker.retries(MessageId::new(1, number), now + Duration::from_secs(1));
                     match attempts + 1 {
                         MAX_ATTEMPTS => self.dead.push(number),
                         attempts => self.deferred.push((self.now + 1_000, (number, attempts))),
@@ -387,5 +390,62 @@ fn no_order_lets_an_outage_use_attempts_beyond_its_first_message() {
         assert!(world.is_done(), "{order:?} {answer:?}");
         // With nothing beside it, the first looks like a lone bad one.
         assert_eq!(world.blamed.len(), usize::from(order == Order::Strict), "{order:?} {answer:?}");
+    }
+}
+
+#[test]
+fn errors_use_attempts_while_the_health_check_passes() {
+    for (order, bad) in [(Order::Plain, 20), (Order::Priority, 15), (Order::Strict, 3)] {
+        let mut world = World::new(16, 20);
+        world.order = order;
+        world.is_healthy = Some(true);
+        world.run(60_000, |_, number| (TICK_MS, if number < bad as u64 { ERROR } else { OK }));
+        assert!(world.is_done(), "{order:?}");
+        assert_eq!((world.dead.len(), world.requests), (bad, 20 + 2 * bad), "{order:?}");
+    }
+}
+
+#[test]
+fn errors_use_no_attempt_if_the_next_health_check_fails() {
+    let mut world = World::new(16, 100);
+    world.is_healthy = Some(true);
+    world.run(900, |_, _| (TICK_MS, ERROR));
+    world.is_healthy = Some(false);
+    world.run(20, |_, _| (TICK_MS, ERROR));
+    assert!(world.requests > 16 && world.blamed.is_empty() && world.taken.is_empty());
+}
+
+#[test]
+fn bad_messages_in_a_row_hold_up_their_key_only_for_the_grace_period() {
+    for (answer, is_healthy) in [(ERROR, None), (TIMEOUT, None), (TIMEOUT, Some(true)), (HANG_UP, Some(true))]
+    {
+        let mut world = World::new(16, 20);
+        world.order = Order::Strict;
+        world.is_healthy = is_healthy;
+        world.run(GRACE_MS + 90_000, |_, number| (TICK_MS, if number < 4 { answer } else { OK }));
+        assert_eq!((world.dead.len(), world.finished), (4, 16), "{answer:?} {is_healthy:?}");
+    }
+}
+
+#[test]
+fn after_the_grace_period_one_message_at_a_time_uses_attempts() {
+    let mut world = World::new(16, 20);
+    world.run(GRACE_MS, |_, _| (TICK_MS, ERROR));
+    assert!(world.blamed.is_empty());
+    world.run(60_000, |world, _| {
+        assert!(world.blamed.len() <= world.dead.len() + 1);
+        (TICK_MS, ERROR)
+    });
+    assert!((3..=8).contains(&world.dead.len()), "{:?}", world.dead);
+}
+
+#[test]
+fn an_application_that_is_away_uses_up_no_grace() {
+    for answer in [Answer::Unreachable, Answer::Busy, HANG_UP, UNAVAILABLE] {
+        let mut world = World::new(16, 20);
+        world.run(10_000, |_, _| (TICK_MS, ERROR));
+        world.run(2 * GRACE_MS, |_, _| (TICK_MS, answer));
+        world.run(300_000, |_, _| (TICK_MS, ERROR));
+        assert!(world.blamed.is_empty(), "{answer:?}");
     }
 }
