@@ -26,7 +26,7 @@ use serde_json::Value;
 
 use crate::{cli_mesh::asked, tools::http_server};
 
-const RELEASES: [&str; 5] = ["3d1ae9f", "b85ef82", "3795c73", "5d12dc6", "8e7a05d"];
+const RELEASES: [&str; 6] = ["3d1ae9f", "b85ef82", "3795c73", "5d12dc6", "8e7a05d", "2e00695"];
 /// What a node has before each command.
 const UNCHANGED: &str = "billing:3, reports:3, stale";
 
@@ -151,6 +151,11 @@ fn a_directory_of_the_fourth_release_opens_whole() {
 #[test]
 fn a_directory_of_the_fifth_release_opens_whole() {
     opens_whole(RELEASES[4]);
+}
+
+#[test]
+fn a_directory_of_the_sixth_release_opens_whole() {
+    opens_whole(RELEASES[5]);
 }
 
 #[test]

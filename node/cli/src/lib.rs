@@ -331,6 +331,7 @@ mod tests {
             include_str!("../../../tests/releases/b85ef82/accepts.txt"),
             include_str!("../../../tests/releases/3795c73/accepts.txt"),
             include_str!("../../../tests/releases/8e7a05d/accepts.txt"),
+            include_str!("../../../tests/releases/2e00695/accepts.txt"),
         ];
         let mut root = command_line();
         root.build();
