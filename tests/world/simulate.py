@@ -132,8 +132,8 @@ class Simulate(Case):
         # A plan with such a name is not shrunk.
         self.call(BRUIT, "simulate", str(known), "--report=run.json", code=5)
         report = json.loads(self.read("run.json"))
-        self.assertEqual((report["failed"], report["lost"]), (["calm_repeats"], 0))
-        self.assertTrue(report["findings"])
+        self.assertEqual((report["failed"], report["lost"]), (["calm_repeats", "calm_acks"], 0))
+        self.assertRegex(report["findings"][0], "again, which was finished at")
 
     def test_producers_defer_and_stay_at_their_node_and_consumers_fail(self):
         text = plan("5s", more='policies."orders/*".max-attempts = 1')
