@@ -144,7 +144,7 @@ fn after_an_outage_of_all_nodes_the_first_ones_wait_for_the_home() {
     assert_eq!(mesh[one].consumer("t", "c", 1).message().text(), "copied");
     // A replica has taken over, and so could be the home by now.
     wait::pause(Duration::from_millis(500));
-    assert!(home(&mesh, &ids, one, "t") == last || began.elapsed() >= Duration::from_secs(30));
+    assert!(home(&mesh, &ids, one, "t") == last || began.elapsed() >= Duration::from_secs(10));
 }
 
 #[test]

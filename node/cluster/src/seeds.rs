@@ -18,7 +18,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{MeshHandle, core::Core, discovery, joining::Stage};
+use super::{MeshHandle, core::Core, discovery, joining::Stage, recall};
 
 /// The port of a seed that names none.
 pub const GOSSIP_PORT: u16 = 4160;
@@ -145,9 +145,9 @@ impl MeshHandle {
     }
 
     /// The nodes that may be about to start too: they were there when this one stopped, and nobody has heard of them since.
-    /// After an outage of the whole mesh, the view lacks them although they are not gone.
+    /// After an outage of the whole mesh, the view lacks them until they are marked down.
     pub fn expected_members(&self) -> BTreeSet<NodeId> {
-        if self.core.now().elapsed >= JOINING_MAX {
+        if self.core.now().elapsed >= recall::PATIENCE {
             return BTreeSet::new();
         }
         let view = self.view();
