@@ -99,7 +99,11 @@ async fn beat(core: Arc<Core>, lease: Arc<Mutex<Lease>>) {
         sleep(HEARTBEAT).await;
         let mut lease = lease.lock();
         lease.beat(core.broker.clock().now());
-        core.broker.set_standing(Standing { unsure_from: lease.lapses_at(), ..core.broker.standing() });
+        core.broker.set_standing(Standing {
+            unsure_from: lease.lapses_at(),
+            pauses: lease.pauses(),
+            ..core.broker.standing()
+        });
     }
 }
 
@@ -228,8 +232,10 @@ impl Inquiry {
             Some((owner, clocks::slow_stamps(lag, now.wall_ms)?))
         });
         core.broker.clock().set_lead(clocks::lead(&self.witnesses, now));
+        let lease = self.lease.lock();
         core.broker.set_standing(Standing {
-            unsure_from: self.lease.lock().lapses_at(),
+            unsure_from: lease.lapses_at(),
+            pauses: lease.pauses(),
             clock_ahead: clocks::disagreement(&self.readings, now),
             slow_stamps: slow_stamps.collect(),
         });

@@ -155,6 +155,11 @@ impl Offices {
             return Err(NotStaged::Refused(Refused::Failed("the queue has been deleted".into())));
         }
 
+        // Its replica may be the home by now, and have stored this very batch long ago.
+        if office.term.is_some() && node.broker.standing().is_waking(node.broker.clock().now()) {
+            return Err(NotStaged::Elsewhere(Some("its home has just stood still".to_owned())));
+        }
+
         let _staging = self.staging.lock();
         if !office.is_current(node) {
             return Err(NotStaged::Elsewhere(None));

@@ -19,6 +19,8 @@ use super::{Keep, bounds::Then};
 /// How long consumers wait at a message that a policy would take, ms. Every start begins unsure, and should not deliver what
 /// has expired meanwhile. A partition must not block anybody, though.
 const PATIENCE: u64 = 5_000;
+/// How long a node that has stood still waits for the news that it has missed, ms.
+const WAKING: u64 = 2_000;
 
 /// How far a node can rely on its policies and its clock. The default is that of a node without a mesh.
 #[derive(Debug, Clone, Default)]
@@ -26,10 +28,20 @@ pub struct Standing {
     /// The node time from which it is unsure whether its policies are the mesh's. This runs out by itself, so that a node
     /// that was frozen does not act before it has asked again.
     pub unsure_from: Option<u64>,
+    pub pauses: Pauses,
     /// By how much its clock is ahead of its peers', ms, if it disagrees with them. Negative if it is behind.
     pub clock_ahead: Option<i64>,
     /// The owners, `None` for this node, whose messages may be younger than their stamps say.
     pub slow_stamps: BTreeMap<Option<u64>, SlowStamps>,
+}
+
+/// When a node has not run, as under SIGSTOP. In node time.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Pauses {
+    /// When the last pause ended.
+    pub last_end: Option<u64>,
+    /// If this time has come, the node has stood still and has yet to notice.
+    pub unnoticed_from: Option<u64>,
 }
 
 /// Stamps from a clock that was behind.
@@ -56,6 +68,14 @@ impl Standing {
     /// For how long the node has been unsure of its policies at node time `now`, ms.
     pub fn unsure_for(&self, now: u64) -> Option<u64> {
         now.checked_sub(self.unsure_from?)
+    }
+
+    /// Whether the node has just stood still, and has not heard what the mesh has done meanwhile.
+    pub fn is_waking(&self, now: u64) -> bool {
+        let Pauses { last_end, unnoticed_from } = self.pauses;
+        let has_paused =
+            unnoticed_from.is_some_and(|from| now >= from) || last_end.is_some_and(|end| now < end + WAKING);
+        has_paused && self.unsure_for(now).is_some()
     }
 
     /// The ruling on what does not depend on the clock.

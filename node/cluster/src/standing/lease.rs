@@ -1,5 +1,7 @@
 //! For how long a node may trust its policies. Pure.
 
+use bruit_broker::Pauses;
+
 /// A node that has not run for this long may have missed a barrier, ms.
 const PAUSE: u64 = 1_500;
 
@@ -8,16 +10,21 @@ pub(super) struct Lease {
     /// `None` for a node that is alone.
     pub(super) until: Option<u64>,
     awake_at: u64,
+    woke_at: Option<u64>,
 }
 
 impl Lease {
     pub(super) const fn new(now: u64, until: Option<u64>) -> Self {
-        Self { until, awake_at: now }
+        Self { until, awake_at: now, woke_at: None }
     }
 
     /// When it lapses if nothing more happens.
     pub(super) fn lapses_at(&self) -> Option<u64> {
         self.until.map(|until| until.min(self.awake_at + PAUSE))
+    }
+
+    pub(super) const fn pauses(&self) -> Pauses {
+        Pauses { last_end: self.woke_at, unnoticed_from: Some(self.awake_at + PAUSE) }
     }
 
     pub(super) fn end_by(&mut self, time: u64) {
@@ -28,6 +35,7 @@ impl Lease {
     pub(super) fn beat(&mut self, now: u64) {
         if now >= self.awake_at + PAUSE {
             self.until = self.lapses_at();
+            self.woke_at = Some(now);
         }
         self.awake_at = now;
     }
