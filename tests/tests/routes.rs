@@ -380,3 +380,22 @@ fn a_new_node_routes_what_it_has_taken_before_it_found_its_mesh_and_only_then_re
     destroy(&mut new);
     seed.consumer("billing", "c", 100).collect(&all);
 }
+
+#[test]
+fn a_node_without_a_seed_routes_what_it_took_before_a_restart_and_those_copies_can_be_cancelled() {
+    let other = Node::start();
+    for topic in ["events", "billing"] {
+        said(&other, &["channel", "create", topic, "c"]);
+    }
+    route(&other, &["add", "events", "billing"]);
+
+    let mut first = Node::start();
+    let scheduled = first.http().post("/publish?topic=events&delay=1h", "x").json();
+    first.restart();
+    said(&other, &["join", &first.gossip_address().to_string()]);
+    wait::until("it is routed", || bodies(&other, "billing") == ["x"]);
+
+    let report =
+        said(&other, &["cancel", "events", "--yes", "--id", scheduled["id"].as_str().expect("an id")]);
+    assert!(report.contains("(1 in billing)"), "{report}");
+}

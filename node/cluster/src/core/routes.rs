@@ -55,9 +55,10 @@ impl Core {
             LastContact::Never { since_ms } => now.wall_ms.saturating_sub(since_ms),
             LastContact::BeforeStart if is_plausible => u64::MAX,
             LastContact::BeforeStart => uptime_ms + CUT_OFF_MS,
-            // The first node of a mesh has no seed. With a new disk, it cannot know that it has others to miss.
+            // The first node of a mesh has no seed. With a new disk, it cannot know that it has others to miss, nor
+            // could it before a restart.
             LastContact::Ago(_) if self.previous_life.members.is_empty() && uptime_ms < CUT_OFF_MS => {
-                uptime_ms
+                uptime_ms + CUT_OFF_MS
             }
             LastContact::Ago(age_ms) => age_ms,
         };

@@ -236,7 +236,8 @@ impl Router {
                     Duration::from_millis(topic.delay_left(*sequence)),
                 )
             }));
-            let marks = Marks::as_published(&messages);
+            let marks =
+                Marks::of_late_copies(topic.name(), &messages, alike.iter().map(|(_, it)| &it.id[..]));
             let messages = marks.on(&messages);
 
             let most = self.most_at_once(topic.name(), &messages);

@@ -40,10 +40,21 @@ impl Marks {
         Self(messages.iter().map(|(content, _)| Some(with_header(content, KEPT, "1"))).collect())
     }
 
-    /// Take away from stored messages what their topic has added.
-    pub(super) fn as_published(messages: &[Message<'_>]) -> Self {
-        let is_added = |name: &str| name == KEPT || Gate::is_stamp(name);
-        Self(messages.iter().map(|(content, _)| Some(content.headers.without(is_added))).collect())
+    /// For the late copies of stored messages with these `ids`: take away what their topic has added. A scheduled one that came
+    /// when the topic had no route lacks an [`ORIGIN`], and its id serves as the token.
+    pub(super) fn of_late_copies<'a>(
+        topic: &TopicName,
+        messages: &[Message<'_>],
+        ids: impl Iterator<Item = &'a [u8]>,
+    ) -> Self {
+        let mark = |((content, delay), id): (&Message<'_>, &[u8])| {
+            let mut block = content.headers.without(|name| name == KEPT || Gate::is_stamp(name));
+            if !delay.is_zero() && content.headers.get(ORIGIN).is_none() {
+                block.add_unchecked(ORIGIN, &[topic.as_str().as_bytes(), b"/", id].concat());
+            }
+            Some(block)
+        };
+        Self(messages.iter().zip(ids).map(mark).collect())
     }
 
     /// The messages for which these were made, with their new headers.

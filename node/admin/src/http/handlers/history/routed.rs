@@ -89,8 +89,10 @@ async fn origins(wanted: &mut Wanted, missing: &mut Vec<Missing>) -> Result<BTre
         let mut found = BTreeSet::new();
         let parts = others.nodes.into_iter().map(|node| node.value).chain(mine);
         for message in parts.flat_map(|part| part.messages).map(|it| it.value) {
+            let marked = message.headers.and_then(|mut all| all.remove(ORIGIN)).filter(|it| is_plain(it));
+            // Without one it was published before this topic had a route, and late copies go by its id.
+            origins.insert(marked.unwrap_or_else(|| format!("{topic}/{}", message.id)));
             found.insert(message.id);
-            origins.extend(message.headers.and_then(|mut all| all.remove(ORIGIN)).filter(|it| is_plain(it)));
         }
         let ids = wanted.selection.ids.get_or_insert_default();
         let before = ids.len();
