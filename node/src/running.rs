@@ -19,6 +19,7 @@ use bruit_journal::{OpenError, RecoveryReport};
 use bruit_layers::{TlsAcceptor, certificates::TlsError, follow_certificate};
 use bruit_lookupd::Registry;
 use bruit_monitor::{figures::Sources, health, statsd, watch::Watch};
+use bruit_queues::Queues;
 use bruit_replication::{
     Replication,
     drain::{self, Retiring},
@@ -138,7 +139,7 @@ fn run_boxed<'a>(
 /// A running node, with what is needed to stop it.
 struct Running {
     deliveries: Deliveries,
-    homes: Arc<Homes>,
+    queues: Arc<Queues>,
     tasks: Tasks,
     /// Resolve when the HTTP listeners have ended.
     served: Vec<oneshot::Receiver<()>>,
@@ -208,7 +209,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
         relays: Arc::clone(&deliveries.relays),
         pulls: Arc::clone(&deliveries.pulls),
         replication,
-        homes: Arc::clone(&homes),
+        homes,
         auth,
     };
     let retired = retire_on_request(&figures, &exiting);
@@ -219,7 +220,8 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     health::supervise(&figures, &exiting);
     statsd::start(&figures, ports.http, &exiting);
     let state = HttpState::new(figures, lookups, ports);
-    let router = Arc::clone(&state.as_ref().queues.router);
+    let queues = Arc::clone(&state.as_ref().queues);
+    let router = Arc::clone(&queues.router);
     let parts = Parts { broker, relays: Arc::clone(&deliveries.relays), mesh, router };
     let (peers, served) = serve_http(http, state, &exiting).await;
     if let Some(tcp) = tcp {
@@ -239,7 +241,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     };
     let node = Running {
         deliveries,
-        homes,
+        queues,
         tasks,
         served,
         parted,
@@ -291,7 +293,7 @@ impl Running {
     async fn stop(self, died: bool) -> Result<(), RunError> {
         let Self {
             deliveries,
-            homes,
+            queues,
             mut tasks,
             served,
             parted,
@@ -302,7 +304,9 @@ impl Running {
             retired: _,
             _peers,
         } = self;
+        let homes = &queues.node().homes;
         if !died {
+            queues.stop_moving().await;
             homes.hand_over().await;
         }
         deliveries.stop(&exit).await;

@@ -399,3 +399,20 @@ fn a_node_without_a_seed_routes_what_it_took_before_a_restart_and_those_copies_c
         said(&other, &["cancel", "events", "--yes", "--id", scheduled["id"].as_str().expect("an id")]);
     assert!(report.contains("(1 in billing)"), "{report}");
 }
+
+#[test]
+fn a_node_that_stops_leaves_no_letter_half_moved() {
+    let mut node = Node::start();
+    said(&node, &["channel", "create", "t", "c"]);
+    said(&node, &["topic", "create", "failures"]);
+    said(&node, &["policy", "set", "t/c", "max-depth=1 dead", "dead-to=failures"]);
+    node.client().publish_all("t", &numbers(0..20_001));
+    let moved = |node: &Node| node.topic_stats("failures").and_then(|it| it["depth"].as_u64());
+    wait::until("they are moving", || moved(&node) > Some(0));
+
+    node.restart();
+    for state in ["depth", "deferred_count", "in_flight_count"] {
+        node.wait_for("t", "c.dead", state, 0);
+    }
+    assert_eq!(moved(&node), Some(20_000));
+}

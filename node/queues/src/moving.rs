@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bruit_broker::{Policies, dead_letter_channel};
 use bruit_env::{BoxFut, LogThrottle};
 use bruit_pull::{Leased, Outcome, Pull, PullError, Queue, Via};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::queues::Queues;
 
@@ -19,6 +19,8 @@ pub const MOVED_MAX: u64 = 100;
 const BATCH_BYTES: usize = 1 << 20;
 /// Longer than storing a batch can take, in ms.
 const LEASE: u32 = 60_000;
+/// How long a node that stops waits for a batch.
+const STOP_WAIT: Duration = Duration::from_secs(3);
 /// How long dead letters wait after their target has refused them, in ms.
 const RETRY: u64 = 5000;
 
@@ -72,6 +74,14 @@ impl Queues {
         }
     }
 
+    /// Before the node stops: finish the batches that are moving, and begin no more. Their leases would outlast the stop, and keep
+    /// the letters from every other node.
+    pub async fn stop_moving(&self) {
+        if let Ok(mut may_move) = timeout(STOP_WAIT, self.may_move.write()).await {
+            *may_move = false;
+        }
+    }
+
     /// Pause, and then wait until any policy has this key.
     async fn next_round(&self, key: &str) {
         let (mesh, own) = (&self.node.mesh, &self.node.config.policies);
@@ -111,6 +121,10 @@ impl Queues {
         dead: &Queue,
         count: u64,
     ) -> Result<usize, String> {
+        let may_move = self.may_move.read().await;
+        if !*may_move {
+            return Ok(0);
+        }
         let letters = self.take_to_move(dead, count, Duration::ZERO).await.map_err(|why| why.to_string())?;
         if !letters.is_empty() {
             let carried = destination.carry(source, dead, &letters).await;

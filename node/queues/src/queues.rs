@@ -6,7 +6,7 @@ use bruit_broker::Refused;
 use bruit_env::LogThrottle;
 use bruit_gossip::Verb;
 use bruit_monitor::figures::Sources;
-use tokio::sync::Semaphore;
+use tokio::sync::{RwLock, Semaphore};
 
 use crate::{answers::Answers, audit::AuditLog, recent_changes::RecentChanges, router::Router};
 
@@ -18,6 +18,8 @@ pub struct Queues {
     pub answers: Arc<Answers>,
     /// One permit for each pull that may wait. The other connections are for acks and probes.
     pub(crate) pull_places: Semaphore,
+    /// Whether dead letters may be moved. Each batch holds it for reading.
+    pub(crate) may_move: RwLock<bool>,
     pub(crate) refused_pulls: LogThrottle,
     pub(crate) refusals: LogThrottle,
     pub(crate) recent_changes: RecentChanges,
@@ -35,6 +37,7 @@ impl Queues {
             audit: AuditLog::new(&node.env, &node.config, &node.watch),
             pull_places: Semaphore::new((node.config.limits.max_http_connections as usize * 3 / 4).max(1)),
             answers: Answers::new(&node.broker, node.config.limits.max_waiting_output),
+            may_move: RwLock::new(true),
             refused_pulls: LogThrottle::default(),
             refusals: LogThrottle::default(),
             recent_changes,
