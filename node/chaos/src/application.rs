@@ -4,6 +4,7 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result};
 use bruit_env::Conn;
+use http::Method;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::{Mutex, mpsc, oneshot},
@@ -15,6 +16,7 @@ use crate::{
     conduct::OUTSIDER,
     evidence::Pushed,
     exchange::Exchange,
+    idle::Idling,
     leased::Leased,
     link::{CHUNK, pipe},
     message::Message,
@@ -72,17 +74,14 @@ async fn answer(board: Arc<Board>, consumer: Consumer, node: usize, mut conn: Co
     while conn.reader.read_buf(&mut bytes).await.is_ok_and(|read| read > 0) {
         let request = exchange.asked(&bytes);
         bytes.clear();
-        let Some((leased, queue)) = request.and_then(Leased::pushed) else { continue };
-
-        let (message, (reply, has_succeeded)) = (Message::of(&leased.view()), oneshot::channel());
-        let (id, attempts) = (message.id, message.attempts());
-        // If nobody takes the call, its reply is dropped too.
-        let call = Call { message, reply };
-        drop(calls_of(&board, &consumer).map(move |calls| calls.send(call)));
-        let (has_succeeded, at) = (has_succeeded.await.ok(), board.clock());
-        if let Some(evidence) = &mut board.ledger.lock().evidence {
-            evidence.pushes.entry(queue).or_default().push(Pushed { at, node, id, attempts, has_succeeded });
-        }
+        let has_succeeded = if request.as_ref().is_some_and(|it| it.method() == Method::GET) {
+            // A node asks for its health.
+            calls_of(&board, &consumer).map(|_| true)
+        } else if let Some((leased, queue)) = request.and_then(Leased::pushed) {
+            call(&board, &consumer, node, queue, Message::of(&leased.view())).await
+        } else {
+            continue;
+        };
 
         let answer = match (has_succeeded, consumer.down) {
             (Some(true), _) => DONE.to_vec(),
@@ -97,6 +96,29 @@ async fn answer(board: Arc<Board>, consumer: Consumer, node: usize, mut conn: Co
             return;
         }
     }
+}
+
+/// Have a consumer work on a message, and return whether that has succeeded. `None` if the application is down.
+async fn call(
+    board: &Board,
+    consumer: &Consumer,
+    node: usize,
+    queue: String,
+    message: Message,
+) -> Option<bool> {
+    let (reply, has_succeeded) = oneshot::channel();
+    let id = message.id;
+    let attempts = message.attempts();
+    // If nobody takes the call, its reply is dropped too.
+    let call = Call { message, reply };
+    drop(calls_of(board, consumer).map(move |calls| calls.send(call)));
+
+    let has_succeeded = has_succeeded.await.ok();
+    let at = board.clock();
+    if let Some(evidence) = &mut board.ledger.lock().evidence {
+        evidence.pushes.entry(queue).or_default().push(Pushed { at, node, id, attempts, has_succeeded });
+    }
+    has_succeeded
 }
 
 /// Do the `work` of one pushed message at a time. The channel's application is up while any of its consumers does this.
@@ -118,7 +140,9 @@ pub(crate) async fn serve<F: Future<Output = ()>>(
     board.ledger.lock().channel(&consumer.queue);
 
     loop {
+        let idling = Idling::begin(board, consumer);
         let Call { message, reply } = calls.lock().await.recv().await.context("the run is over")?;
+        drop(idling);
         let (fails, now) = (fails(board, consumer, &message), board.clock());
         board.ledger.lock().begun(&consumer.queue, &message.id, now);
         work(message).await;

@@ -17,7 +17,7 @@ use tokio::{
 
 use crate::{
     conduct::Manner,
-    fault::{Fault, Kind, Target},
+    fault::{Detail, Fault, Kind, Target},
     ledger::{Id, Ledger},
     message::Message,
     plan::{Plan, topic_of},
@@ -153,6 +153,25 @@ impl Board {
         percent > 0 && u32::from_le_bytes(self.env.random()) % 100 < percent.into()
     }
 
+    /// What arrives of a datagram from a node, if a clause `with` loses, doubles or damages some.
+    pub(crate) fn garble(&self, from: usize, datagram: &[u8]) -> Vec<Vec<u8>> {
+        let below = |bound: u64| u64::from_le_bytes(self.env.random()) % bound;
+        let mut arriving = vec![datagram.to_vec()];
+        for fault in self.now.lock().delays_of(from) {
+            let Detail::Datagrams { lost, doubled, damaged, longest } = fault.detail else { continue };
+            if below(1000) < lost || !(1..=longest).contains(&(datagram.len() as u64)) {
+                return Vec::new();
+            }
+            if below(1000) < damaged {
+                arriving[0][below(datagram.len() as u64) as usize] ^= 1 << below(8);
+            }
+            if below(1000) < doubled {
+                arriving.push(datagram.to_vec());
+            }
+        }
+        arriving
+    }
+
     /// The position of a node's clone. It is beyond those of the plan, so no fault names it.
     pub(crate) fn clone_of(&self, node: usize) -> usize {
         self.plan.nodes.len() + node
@@ -181,6 +200,19 @@ impl Conditions {
         self.faults.values().find(|fault| fault.kind == kind && fault.nodes().contains(&node))
     }
 
+    /// The same, unless it has a clause `with`, which the disk itself carries out.
+    pub(crate) fn plain_on_node(&self, node: usize, kind: Kind) -> Option<&Fault> {
+        self.faults
+            .values()
+            .find(|it| it.kind == kind && it.nodes().contains(&node) && it.detail == Detail::Plain)
+    }
+
+    /// Whether a partition of QUIC alone stops the datagrams from a node to a port of another.
+    pub(crate) fn cuts_quic(&self, from: usize, to: usize, port: u16) -> bool {
+        self.faults.values().any(|fault| fault.detail == Detail::QuicOnly && fault.separates(from, to))
+            && self.last_gossip.get(&to).is_some_and(|gossip| gossip.port() != port)
+    }
+
     fn delays_of(&self, node: usize) -> impl Iterator<Item = &Fault> {
         self.faults.values().filter(move |fault| fault.kind == Kind::Delay && fault.nodes().contains(&node))
     }
@@ -192,8 +224,9 @@ impl Conditions {
 
     /// Whether packets pass from one node to another.
     pub(crate) fn connects(&self, from: usize, to: usize) -> bool {
-        let is_cut =
-            self.faults.values().any(|fault| fault.kind == Kind::Partition && fault.separates(from, to));
+        let is_cut = self.faults.values().any(|fault| {
+            fault.kind == Kind::Partition && fault.detail == Detail::Plain && fault.separates(from, to)
+        });
         !is_cut && !self.is_dark(from) && !self.is_dark(to)
     }
 

@@ -1,8 +1,10 @@
 //! A node's data directory as an operator reaches it: past the node, and past the faults of its disk.
 
-use std::{collections::BTreeMap, io};
+use std::{collections::BTreeMap, io, time::Duration};
 
 use bruit_journal::segment::{FileKind, kind_of};
+
+use crate::fault::Detail;
 
 /// How often a copy is begun again because a file was renamed under it.
 const ATTEMPTS_MAX: usize = 20;
@@ -25,6 +27,17 @@ pub trait Drive {
 
     /// Throw all files away, and put those of `image` in their place. No process is running.
     fn replace(&self, image: &Image) -> io::Result<()>;
+
+    /// Have a simulated disk do what the clause `with` says. A slow sync takes up to `by`.
+    fn arm(&self, _detail: &Detail, _by: Duration) {}
+
+    /// Whether the operation has come that a detail was waiting for.
+    fn has_struck(&self, _detail: &Detail) -> bool {
+        true
+    }
+
+    /// End what [`arm`](Self::arm) has begun.
+    fn disarm(&self, _detail: &Detail) {}
 }
 
 /// Copy what a crash would leave. The node must begin no write meanwhile, though one may still be under way.

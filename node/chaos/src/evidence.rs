@@ -5,10 +5,15 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 use tokio::sync::mpsc::UnboundedSender;
 
-use crate::json::{list, number, text};
+use crate::{
+    json::{list, number, text},
+    plan::Protocol,
+};
 
 /// How long a node may go on serving an absent owner that has nothing left.
 pub(crate) const FORGET_MS: u64 = 5 * 60_000;
+/// How long a consumer may be idle while a message waits.
+pub(crate) const IDLE_MS: u64 = 2000;
 /// An owner that a node has not listed for this long was not being served.
 const UNLISTED_MS: u64 = 60_000;
 
@@ -32,6 +37,15 @@ pub(crate) struct Evidence {
     pub(crate) pushes: BTreeMap<String, Vec<Pushed>>,
     /// What the plan's readers have got, by topic.
     pub(crate) read: BTreeMap<String, Read>,
+    /// By their beginning and the consumer's name.
+    pub(crate) idle: BTreeMap<(u64, String), Idle>,
+}
+
+/// A time in which one of the plan's consumers held no message, and asked for one.
+pub(crate) struct Idle {
+    pub(crate) queue: String,
+    pub(crate) protocol: Protocol,
+    pub(crate) until: u64,
 }
 
 #[derive(Default)]

@@ -9,12 +9,11 @@ use std::{fmt, time::Duration};
 use bruit_access::http_client::escaped;
 use bruit_wire::{parse_duration, show_duration};
 
-use self::kind::KINDS;
-pub(crate) use self::parse::Scope;
 pub use self::{
     detail::{Access, Detail, Rate},
     kind::Kind,
 };
+pub(crate) use self::{kind::KINDS, parse::Scope};
 
 /// The channel that is the SQS queue of its topic.
 pub(crate) const SQS_CHANNEL: &str = "sqs";
@@ -125,8 +124,8 @@ impl Kind {
                 matches!(self, Self::Partition | Self::Disconnect | Self::Delay)
             }
             Target::Queue(queue) => match self {
-                Self::Empty | Self::Delete => true,
-                Self::Publish => queue.channel.is_none(),
+                Self::Empty | Self::Delete | Self::Pause => true,
+                Self::Publish | Self::Import | Self::Cancel => queue.channel.is_none(),
                 _ => queue.channel.is_some(),
             },
         }
@@ -186,6 +185,15 @@ impl Fault {
         name.as_ref().is_none_or(|name| queue == name || queue.rsplit('/').next() == Some(name))
     }
 
+    /// Whether the fault is a request about a `topic/channel`, or about its topic.
+    pub(crate) fn is_about(&self, queue: &str) -> bool {
+        self.kind.is_of_queues() && (self.name == queue || queue.split('/').next() == Some(&self.name))
+    }
+
+    pub(crate) fn pauses(&self, queue: &str) -> bool {
+        self.steps().any(|step| step.kind == Kind::Pause && step.is_about(queue))
+    }
+
     /// Whether the fault is aimed at the producers of a topic.
     pub(crate) fn hits_producers_of(&self, topic: &str) -> bool {
         matches!(&self.target, Target::Producers(name) if name.as_ref().is_none_or(|name| name == topic))
@@ -220,6 +228,10 @@ impl Fault {
             Kind::Redrive => "is redriven",
             Kind::Expire => "gets another age limit",
             Kind::Publish => "gets a message at every node",
+            Kind::Pause => "is paused",
+            Kind::Import => "is imported again",
+            Kind::Skip => "skips its backlog",
+            Kind::Cancel => "has its scheduled messages cancelled",
         };
         match self.name.as_str() {
             queue if self.kind.is_of_queues() => format!("{queue} {what}"),
@@ -304,7 +316,7 @@ impl Fault {
             (Kind::Clock, _) => "Timestamps jump. Do not order messages by them.",
             (Kind::Drain, _) => "Publishes are refused, and then the node goes. Use another node.",
             (Kind::Add, _) => "Look up nodes again from time to time.",
-            (Kind::Backup | Kind::Clone | Kind::Damage | Kind::Publish, _) => {
+            (Kind::Backup | Kind::Clone | Kind::Damage | Kind::Publish | Kind::Import, _) => {
                 "Clients should notice nothing."
             }
             (Kind::Restore, _) => "Reconnect. Messages that were finished since the backup may come again.",
@@ -313,6 +325,8 @@ impl Fault {
             (Kind::Delete, _) => "Consumers are disconnected. Subscribing makes the channel again.",
             (Kind::Create, _) => "The channel gets what is published from now on.",
             (Kind::Redrive, _) => "Dead letters come again.",
+            (Kind::Pause, _) => "No message comes. Keep answering heartbeats.",
+            (Kind::Skip | Kind::Cancel, _) => "Messages that were waiting never come.",
             (Kind::Expire, _) => "Messages that wait for longer are dropped.",
         }
     }

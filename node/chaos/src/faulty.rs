@@ -54,7 +54,7 @@ impl<T: ?Sized> Faulty<T> {
         let node = self.node;
         self.board.until(|now| now.on_node(node, Kind::HangDisk).is_none() && now.frozen != Some(node)).await;
         let mut now = self.board.now.lock();
-        if now.on_node(node, Kind::FailDisk).is_none() {
+        if now.plain_on_node(node, Kind::FailDisk).is_none() {
             return Ok(());
         }
         now.disk_errors.insert(node, Instant::now());
@@ -180,7 +180,8 @@ impl AsyncUdpSocket for Socket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let now = self.board.now.lock();
         // Another program may have taken the port of a node that has stopped, so unknown ports get nothing.
-        let to = now.udp_ports.get(&transmit.destination.port()).copied();
+        let port = transmit.destination.port();
+        let to = now.udp_ports.get(&port).copied().filter(|to| !now.cuts_quic(self.node, *to, port));
         let Some(to) = to.filter(|to| now.connects(self.node, *to)) else { return Ok(()) };
         drop(now);
         if self.board.loses_datagram(self.node) {
@@ -192,7 +193,9 @@ impl AsyncUdpSocket for Socket {
         }
         let mut paths = self.paths.lock();
         let path = paths.entry(transmit.destination).or_insert_with(|| self.path_to(transmit.destination));
-        let _ = path.try_send((Instant::now() + transit, transmit.contents.to_vec()));
+        for datagram in self.board.garble(self.node, transmit.contents) {
+            let _ = path.try_send((Instant::now() + transit, datagram));
+        }
         Ok(())
     }
 
@@ -235,7 +238,7 @@ impl Disk for Faulty<dyn Disk> {
     }
 
     fn free_bytes<'a>(&'a self, dir: &'a Path) -> BoxFut<'a, io::Result<u64>> {
-        let is_full = self.board.now.lock().on_node(self.node, Kind::FillDisk).is_some();
+        let is_full = self.board.now.lock().plain_on_node(self.node, Kind::FillDisk).is_some();
         if is_full { Box::pin(async { Ok(0) }) } else { self.inner.free_bytes(dir) }
     }
 
@@ -275,7 +278,7 @@ impl DiskFile for Faulty<dyn DiskFile> {
         data: AlignedBuf,
         sync: bool,
     ) -> BoxFut<'_, (AlignedBuf, io::Result<()>)> {
-        let delay = self.board.now.lock().on_node(self.node, Kind::SlowDisk).map(|fault| fault.by);
+        let delay = self.board.now.lock().plain_on_node(self.node, Kind::SlowDisk).map(|fault| fault.by);
         let delay = delay.unwrap_or_default() + if sync { self.board.plan.sync } else { Duration::ZERO };
         Box::pin(async move {
             arrival(Instant::now() + delay).await;

@@ -14,7 +14,7 @@ use crate::{
     binary,
     board::{Addresses, Board},
     drive::Drive,
-    fault::Kind,
+    fault::{Detail, Kind},
     faulty, process,
 };
 
@@ -161,7 +161,9 @@ async fn run(
 /// A node may exit because its disk fails. Put that on the board, and return any other error.
 fn excuse(board: &Board, node: usize, error: RunError) -> Result<(), RunError> {
     board.change(|now| {
-        if now.disk_errors.get(&node).is_none_or(|at| at.elapsed() > EXIT_TIME) {
+        // The errors of a fault with a detail come from the disk itself, and the board does not see them.
+        let may_fail = now.on_node(node, Kind::FailDisk).is_some_and(|fault| fault.detail != Detail::Plain);
+        if !may_fail && now.disk_errors.get(&node).is_none_or(|at| at.elapsed() > EXIT_TIME) {
             return Err(error);
         }
         now.exited.insert(node, error.to_string());

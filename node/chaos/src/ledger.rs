@@ -11,6 +11,7 @@ use serde::Serialize;
 
 pub use crate::attempts::fingerprint;
 use crate::{
+    aliases::Aliases,
     attempts::Attempts,
     conduct::Conduct,
     evidence::{Evidence, News, Refusal},
@@ -23,7 +24,7 @@ use crate::{
 const LISTED_MAX: usize = 100_000;
 const BODY_MAX: usize = 4096;
 /// Most deliveries and FINs of one message that are remembered.
-const STEPS_MAX: usize = 32;
+pub(crate) const STEPS_MAX: usize = 32;
 
 pub(crate) type Id = [u8; 16];
 pub(crate) type Messages = BTreeMap<Id, Delivered>;
@@ -50,6 +51,7 @@ pub(crate) struct Ledger {
     pub(crate) channels: BTreeMap<String, Messages>,
     /// Messages whose id a later message of the channel had too.
     pub(crate) displaced: BTreeMap<String, Vec<Delivered>>,
+    pub(crate) aliases: Aliases,
     /// How many deliveries there have been.
     deliveries: u64,
     pub(crate) repeats: Vec<Repeat>,
@@ -260,6 +262,10 @@ impl Ledger {
         let MessageView { timestamp, attempts, id, body, .. } = *message;
         let published = self.clock(timestamp.unsigned_abs() / 1_000_000).min(now);
         let print = fingerprint(body);
+        if self.evidence.is_some() {
+            self.aliases.note(queue, id, print, timestamp / 1_000_000);
+        }
+        let id = &self.aliases.first(queue, id);
         if self.channel(queue).get(id).is_some_and(|known| known.body != print) {
             let earlier = self.channel(queue).remove(id);
             self.displaced.entry(queue.to_owned()).or_default().extend(earlier);
@@ -281,6 +287,7 @@ impl Ledger {
     }
 
     pub(crate) fn begun(&mut self, queue: &str, id: &Id, at: u64) {
+        let id = &self.aliases.first(queue, id);
         if let Some(message) = self.channel(queue).get_mut(id) {
             message.begun.get_or_insert(at);
         }
@@ -288,6 +295,7 @@ impl Ledger {
 
     pub(crate) fn finished(&mut self, queue: &str, id: &Id, party: &Arc<Party>, now: u64) {
         let place = self.deliveries;
+        let id = &self.aliases.first(queue, id);
         if let Some(message) = self.channel(queue).get_mut(id) {
             message.finished.get_or_insert((now, message.attempts));
             message.step(Step { at: now, party: Arc::clone(party), attempt: None, place });
@@ -309,6 +317,10 @@ impl Ledger {
             // It stops listening when the run is over.
             let _ = listener.send(news());
         }
+    }
+
+    pub(crate) fn message(&self, queue: &str, id: &Id) -> Option<&Delivered> {
+        self.channels.get(queue)?.get(&self.aliases.first(queue, id))
     }
 
     /// The messages that a channel has delivered.

@@ -17,6 +17,7 @@
 //! **Invariants:** faults affect only what this process started. During a run, only [`real`], [`socket`], [`binary`] and
 //! [`program`] touch the operating system.
 
+mod aliases;
 mod answering;
 mod application;
 mod attempts;
@@ -35,6 +36,7 @@ mod faulty;
 mod figure;
 mod host;
 mod http_tap;
+mod idle;
 pub mod json;
 mod judge;
 mod leased;

@@ -17,8 +17,9 @@ use crate::{
     application,
     board::Board,
     fault::{Fault, Kind, Queue},
+    idle::Idling,
     link::arrival,
-    message::{Message, REQUEUE_MS, TIMEOUT, publish_timeout},
+    message::{Message, TIMEOUT, publish_timeout, requeue_ms},
     observer::Observer,
     plan::{Consumer, Producer, Protocol},
     posting::post_all,
@@ -226,7 +227,8 @@ pub(crate) async fn consume<F: Future<Output = ()>>(
     number: usize,
     mut work: impl FnMut(Message) -> F,
 ) {
-    let nearest = board.plan.nearest(number);
+    let mut nearest = board.plan.nearest(number);
+    nearest.sort_by_key(|node| !consumer.preferred.contains(node));
     let zone = &board.plan.nodes[nearest[0]].1;
     let stops = |fault: &Fault| match fault.kind {
         Kind::PowerOff | Kind::Destroy => fault.name == *zone || fault.name == "all",
@@ -268,20 +270,18 @@ async fn consume_at<F: Future<Output = ()>>(
     node: usize,
     work: &mut impl FnMut(Message) -> F,
 ) -> Result<()> {
-    let mut connection = Connection::open(board, node, &consumer.name)?;
-    let (topic, channel) = consumer.queue.split_once('/').unwrap_or_default();
     let limits = &board.plan.config.limits;
     let heartbeat = HEARTBEAT.min(limits.max_heartbeat_interval);
-    nsq::put_identify(
-        &mut connection.out,
-        format!(r#"{{"heartbeat_interval":{}}}"#, heartbeat.as_millis()).as_bytes(),
-    );
-    nsq::put_subscribe(&mut connection.out, topic, channel);
-    nsq::put_ready(&mut connection.out, consumer.ready.min(limits.max_rdy_count));
+    let ready = consumer.ready.min(limits.max_rdy_count);
+    let mut connection = Connection::subscribing(board, node, consumer, heartbeat)?;
+    nsq::put_ready(&mut connection.out, ready);
+    let mut handled = 0_u64;
     // A bundle waits for the whole bundle before it, where a message would have waited for one message.
     let blur_ms = consumer.takes.mul_f64((board.plan.bundle() - 1) as f64).as_millis() as u64;
     loop {
+        let idling = Idling::begin(board, consumer);
         let (kind, payload) = connection.next(TIMEOUT).await?;
+        drop(idling);
         if kind != FrameType::Message as u32 {
             continue;
         }
@@ -289,15 +289,26 @@ async fn consume_at<F: Future<Output = ()>>(
         let (id, fails) = (message.id, message.fails(consumer));
         let begun = board.clock().saturating_sub(blur_ms);
         board.ledger.lock().begun(&consumer.queue, &id, begun);
-        let mut working = pin!(work(message));
-        while timeout(heartbeat, &mut working).await.is_err() {
-            // The work goes on without a connection, as it does with real libraries.
-            let _ = connection.writer.write_all(b"NOP\n").await;
+        connection.keep_alive(heartbeat, work(message)).await;
+
+        handled += 1;
+        let is_last = consumer.replaced_after.is_some_and(|most| handled.is_multiple_of(most));
+        if is_last {
+            nsq::put_ready(&mut connection.out, 0);
         }
         if fails {
-            nsq::put_requeue(&mut connection.out, &id, REQUEUE_MS);
+            nsq::put_requeue(&mut connection.out, &id, requeue_ms(&board.plan, consumer));
         } else {
             nsq::put_finish(&mut connection.out, &id);
+        }
+
+        // Its successor subscribes at once, and asks for messages when it has started up.
+        if is_last {
+            connection.flush().await?;
+            connection = Connection::subscribing(board, node, consumer, heartbeat)?;
+            connection.flush().await?;
+            connection.keep_alive(heartbeat, sleep(consumer.reconnect)).await;
+            nsq::put_ready(&mut connection.out, ready);
         }
     }
 }
@@ -323,6 +334,35 @@ impl Connection {
         Ok(Self { reader: BufReader::new(conn.reader), writer: conn.writer, out: nsq::MAGIC_V2.to_vec() })
     }
 
+    fn subscribing(
+        board: &Arc<Board>,
+        node: usize,
+        consumer: &Consumer,
+        heartbeat: Duration,
+    ) -> Result<Self> {
+        let mut connection = Self::open(board, node, &consumer.name)?;
+        let (topic, channel) = consumer.queue.split_once('/').unwrap_or_default();
+        let settings = format!(r#"{{"heartbeat_interval":{}}}"#, heartbeat.as_millis());
+        nsq::put_identify(&mut connection.out, settings.as_bytes());
+        nsq::put_subscribe(&mut connection.out, topic, channel);
+        Ok(connection)
+    }
+
+    /// Send a NOP at each `heartbeat` until the `work` is done.
+    async fn keep_alive(&mut self, heartbeat: Duration, work: impl Future<Output = ()>) {
+        let mut work = pin!(work);
+        while timeout(heartbeat, &mut work).await.is_err() {
+            // The work goes on without a connection, as it does with real libraries.
+            let _ = self.writer.write_all(b"NOP\n").await;
+        }
+    }
+
+    async fn flush(&mut self) -> Result<()> {
+        self.writer.write_all(&self.out).await?;
+        self.out.clear();
+        Ok(())
+    }
+
     /// Send `out`, and return the type and payload of the next frame that is not a heartbeat.
     async fn next(&mut self, patience: Duration) -> Result<(u32, Vec<u8>)> {
         loop {
@@ -335,8 +375,7 @@ impl Connection {
     }
 
     async fn exchange(&mut self) -> Result<(u32, Vec<u8>)> {
-        self.writer.write_all(&self.out).await?;
-        self.out.clear();
+        self.flush().await?;
         let (size, kind) = (self.reader.read_u32().await? as usize, self.reader.read_u32().await?);
         ensure!((4..SIZE_MAX).contains(&size));
         let mut payload = vec![0; size - 4];

@@ -1,7 +1,8 @@
 //! Decides which acknowledged messages a channel has lost, message by message. Pure.
 //!
 //! A channel owes a message until a consumer has finished it. One that it owes, and that no node has in the channel or
-//! among its dead letters, is lost. Publishers learn no ids, so messages are matched by the fingerprints of their bodies.
+//! among its dead letters, is lost, unless it has arrived where `dead-to` moves those.
+//! Publishers learn no ids, so messages are matched by the fingerprints of their bodies.
 //! Its [`Terms`] say which messages it owes.
 //!
 //! **Invariant:** totals are never subtracted from each other to arrive at "nothing is lost". What cannot be judged is
@@ -22,7 +23,7 @@ use crate::{
     excuse::{Excuse, Tally},
     ledger::{Delivered, Held, Ledger, Publish},
     operations::Verb,
-    plan::Plan,
+    plan::{Plan, topic_of},
 };
 
 /// The name of this check in a report.
@@ -135,17 +136,8 @@ pub(crate) fn judge_and_tally<'a>(
     tally: &mut Tally,
 ) -> Loss<&'a Publish> {
     let terms = Terms::of(plan, ledger, queue, ledger.settled);
-    let (found, unlisted) = found(ledger, queue);
-    let bodies = BTreeSet::from_iter(found.iter().copied());
-    let mut debts = debts(&terms, ledger, queue, |body| unlisted > 0 || bodies.contains(&body));
-    tally.judge(CHECK, debts.len() as u64);
-
-    if drops_failures(plan, ledger, queue) {
-        excuse_failures(&mut debts, ledger, queue);
-    }
-    // Where bodies are equal, those that are found go to the messages without an excuse.
-    debts.sort_by_key(|debt| debt.excuse.is_some());
-    let missing = unmatched(debts.into_iter().map(|debt| (debt, debt.body)).collect(), found);
+    let Balance { debts, missing, unlisted } = balance(plan, ledger, queue, &terms);
+    tally.judge(CHECK, debts as u64);
     let owed = missing.iter().filter(|it| it.excuse.is_none()).map(|it| (it.publish, it.body)).collect();
     let loss = Account { owed, found: Vec::new(), unlisted }.loss();
 
@@ -166,6 +158,62 @@ pub(crate) fn judge_and_tally<'a>(
         .filter_map(|it| of_channel.or(it.excuse))
         .for_each(|excuse| tally.excuse(CHECK, excuse, 1));
     loss
+}
+
+/// What is left when the messages of a channel are matched with those that were found.
+struct Balance<'a> {
+    /// How many messages were acknowledged.
+    debts: usize,
+    missing: Vec<Debt<'a>>,
+    unlisted: u64,
+}
+
+fn balance<'a>(plan: &Plan, ledger: &'a Ledger, queue: &str, terms: &Terms<'_>) -> Balance<'a> {
+    let (mut found, mut unlisted) = found(ledger, queue);
+    let mut bodies = BTreeSet::from_iter(found.iter().copied());
+    let witness = witness(plan, ledger, queue);
+    if let Some(witness) = witness {
+        bodies.extend(ledger.messages(witness).map(|letter| letter.body));
+        found.extend(moved(plan, ledger, queue, witness));
+        unlisted += ledger.backlogs.as_ref().and_then(|all| all.get(witness)).map_or(0, |it| it.left);
+    }
+
+    let mut debts = debts(terms, ledger, queue, |body| unlisted > 0 || bodies.contains(&body));
+    if witness.is_none() && drops_failures(plan, ledger, queue) {
+        excuse_failures(&mut debts, ledger, queue);
+    }
+    // Where bodies are equal, those that are found go to the messages without an excuse.
+    debts.sort_by_key(|debt| debt.excuse.is_some());
+    let missing = unmatched(debts.iter().map(|debt| (*debt, debt.body)).collect(), found);
+    Balance { debts: debts.len(), missing, unlisted }
+}
+
+/// A channel whose consumers get every dead letter that `dead-to` moves out of this one. Only an audit's bodies tell them apart.
+fn witness<'a>(plan: &'a Plan, ledger: &Ledger, queue: &str) -> Option<&'a String> {
+    let target = plan.policy(queue, "dead-to").filter(|_| plan.is_audited)?;
+    let drops = plan.policy(queue, "max-attempts").is_some_and(|value| value.ends_with("drop"));
+    let sees_all = |channel: &&String| {
+        plan.begins_with(channel)
+            && plan.keeps_consuming(channel)
+            && plan.policies_of(channel).iter().all(|policy| !policy.pattern.contains('/'))
+            && ledger.policies_of(channel).next().is_none()
+            && !ledger.operations.iter().any(|it| it.verb.removes() && it.is_about(channel))
+    };
+    plan.channels.iter().filter(|channel| !drops && topic_of(channel) == target).find(sees_all)
+}
+
+/// The bodies of the letters that a `witness` has got from a channel. Several channels may fail at one message, and each owes
+/// a letter then. Those that come earlier in the plan take theirs first.
+fn moved(plan: &Plan, ledger: &Ledger, queue: &str, witness: &String) -> Vec<u64> {
+    let earlier = plan.channels.iter().take_while(|other| *other != queue);
+    let sources = earlier.filter(|other| self::witness(plan, ledger, other) == Some(witness));
+    let taken = sources.filter(|other| obstacle(plan, ledger, other).is_none()).flat_map(|other| {
+        let debts = debts(&Terms::of(plan, ledger, other, ledger.settled), ledger, other, |_| true);
+        let owed = debts.iter().filter(|debt| debt.excuse.is_none()).map(|debt| (debt.body, debt.body));
+        let (found, unlisted) = found(ledger, other);
+        if unlisted == 0 { unmatched(owed.collect(), found) } else { Vec::new() }
+    });
+    unmatched(ledger.messages(witness).map(|letter| (letter.body, letter.body)).collect(), taken)
 }
 
 /// The publishes of the messages that still wait for their first delivery.

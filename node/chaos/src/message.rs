@@ -14,11 +14,16 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a publish waits at a node while its topic has no home.
 pub(crate) const HOME_WAIT: Duration = Duration::from_secs(10);
 /// After how long a message that a consumer has failed at comes again.
-pub(crate) const REQUEUE_MS: u64 = 100;
+const REQUEUE_MS: u64 = 100;
 
 /// How long a producer waits for the answer to a publish.
 pub(crate) fn publish_timeout(plan: &Plan, topic: &str) -> Duration {
     if plan.has_home(plan.destination(topic)) { HOME_WAIT + TIMEOUT } else { TIMEOUT }
+}
+
+/// The delay that a consumer names when it gives a message back, in ms. One with `poison` leaves that to the policy `backoff`.
+pub(crate) fn requeue_ms(plan: &Plan, consumer: &Consumer) -> u64 {
+    if consumer.poison > 0 && plan.policy(&consumer.queue, "backoff").is_some() { 0 } else { REQUEUE_MS }
 }
 
 /// A message as a consumer receives it.
@@ -42,8 +47,13 @@ impl Message {
     /// The same after so many failures at this attempt. A failed push need not use one, and is a delivery like any other.
     pub(crate) fn fails_after(&self, failures: u8, consumer: &Consumer) -> bool {
         let attempts = self.attempts.wrapping_add(u16::from(failures) << 8);
-        consumer.fails > 0
-            && fingerprint(&[&self.body[..], &attempts.to_le_bytes()].concat()) % 100 < consumer.fails
+        self.is_poison(consumer)
+            || (consumer.fails > 0
+                && fingerprint(&[&self.body[..], &attempts.to_le_bytes()].concat()) % 100 < consumer.fails)
+    }
+
+    fn is_poison(&self, consumer: &Consumer) -> bool {
+        consumer.poison > 0 && fingerprint(&self.body) % 100 < consumer.poison
     }
 
     /// Its id, which stays the same when it is delivered again. A publish that was retried may arrive under two ids.

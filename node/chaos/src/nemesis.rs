@@ -1,6 +1,7 @@
 //! Starts the nodes and the clients of a plan, and carries out its faults.
 
 mod audit;
+mod details;
 mod disks;
 mod drain;
 mod expire;

@@ -10,10 +10,11 @@ use tokio::time::timeout;
 use crate::{
     answering::{self, Batch},
     board::Board,
+    idle::Idling,
     json::list,
     leased::Leased,
     ledger::Party,
-    message::{Message, REQUEUE_MS, TIMEOUT},
+    message::{Message, TIMEOUT, requeue_ms},
     observer::Observer,
     operations::Subscription,
     plan::Consumer,
@@ -40,7 +41,9 @@ pub(crate) async fn pull_at<F: Future<Output = ()>>(
     };
     board.ledger.lock().channel(&consumer.queue);
 
+    let mut idling = None;
     loop {
+        idling = idling.or_else(|| Idling::begin(board, consumer));
         let sent = board.clock();
         let pulled =
             post(node, "/pull", format!("n={}&wait=3s", consumer.ready.min(BATCH_MAX)), TIMEOUT).await?;
@@ -56,6 +59,7 @@ pub(crate) async fn pull_at<F: Future<Output = ()>>(
         let received = now;
         let (mut done, mut failed) = (Vec::new(), Vec::new());
         for leased in &messages {
+            idling = None;
             let (message, receipt) = (Message::of(&leased.view()), leased.receipt.as_str());
             let (id, fails, now) = (message.id, message.fails(consumer), board.clock());
             board.ledger.lock().begun(&consumer.queue, &id, now);
@@ -66,7 +70,10 @@ pub(crate) async fn pull_at<F: Future<Output = ()>>(
         // Like a FIN, an ack counts once it is sent.
         let now = board.clock();
         done.iter().for_each(|(id, _)| board.ledger.lock().finished(&consumer.queue, id, &party, now));
-        let delay = format!("&delay={REQUEUE_MS}ms");
+        let delay = match requeue_ms(&board.plan, consumer) {
+            0 => String::new(),
+            ms => format!("&delay={ms}ms"),
+        };
         for (path, answered, more) in [("/ack", done, ""), ("/nack", failed, &delay)] {
             let receipts = Vec::from_iter(answered.iter().map(|(_, receipt)| *receipt)).join(",");
             let (answered, receipts) = (&answered, &receipts);

@@ -10,6 +10,7 @@ use tokio::time::timeout;
 use crate::{
     answering::{self, Batch},
     board::Board,
+    idle::Idling,
     json::list,
     message::{Message, TIMEOUT},
     operations::{ANSWER_TIMEOUT_MS, OPERATOR, Verb},
@@ -118,12 +119,15 @@ pub(crate) async fn receive_at<F: Future<Output = ()>>(
         "VisibilityTimeout": board.plan.config.limits.msg_timeout.as_secs().max(1),
         "AttributeNames": ["ApproximateReceiveCount", "SentTimestamp"],
     });
+    let mut idling = None;
     loop {
+        idling = idling.or_else(|| Idling::begin(board, consumer));
         let answer = client.call("ReceiveMessage", receive.clone()).await?;
         let received = board.clock();
         let mut done = Vec::new();
         let mut failed = Vec::new();
         for (place, received) in list(&answer["Messages"]).iter().filter_map(Received::of).enumerate() {
+            idling = None;
             let message = Message::of(&received.view());
             let mut entry = json!({ "Id": place.to_string(), "ReceiptHandle": received.receipt });
             if message.fails(consumer) {

@@ -15,12 +15,15 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use bruit_chaos::{Drive, Host, Image, Software};
+use bruit_chaos::{
+    Drive, Host, Image, Software,
+    fault::{Access, Detail, Rate},
+};
 use bruit_env::{ALIGNMENT, BoxFut, Entropy, Env, Spawn, WallClock};
 use bruit_machine::{
     crypto,
     dice::Dice,
-    disk::SimDisk,
+    disk::{Failing, Faults, Pace, SimDisk},
     tasks::{SimSpawn, Tasks},
     trace::Trace,
 };
@@ -108,6 +111,7 @@ pub(crate) struct SimHost {
     name: Arc<str>,
     dice: Dice,
     pub(crate) disk: SimDisk,
+    capacity: Option<u64>,
     tasks: Tasks,
 }
 
@@ -116,7 +120,7 @@ impl SimHost {
         let disk = SimDisk::new(dice.fork(0), Trace::off(), Path::new(DATA));
         // The plan alone says how long the disk takes.
         disk.set_faults(|faults| (faults.capacity, faults.pace.per_mille) = (capacity, 0));
-        Self { world: Arc::clone(world), name: name.into(), dice, disk, tasks: Tasks::default() }
+        Self { world: Arc::clone(world), name: name.into(), dice, disk, capacity, tasks: Tasks::default() }
     }
 
     /// The environment of a new process.
@@ -161,7 +165,7 @@ impl Host for SimHost {
     }
 
     fn drive(&self) -> Box<dyn Drive> {
-        Box::new(Directory(self.disk.clone()))
+        Box::new(Directory { disk: self.disk.clone(), capacity: self.capacity })
     }
 
     fn another(&self, config: &mut Config) -> io::Result<Box<dyn Host>> {
@@ -176,30 +180,81 @@ impl Host for SimHost {
 }
 
 /// The data directory on a disk.
-struct Directory(SimDisk);
+struct Directory {
+    disk: SimDisk,
+    /// Its size without a fault.
+    capacity: Option<u64>,
+}
 
 impl Drive for Directory {
     fn names(&self) -> io::Result<Vec<String>> {
-        let files = self.0.files();
+        let files = self.disk.files();
         let names = files.iter().filter_map(|(path, _)| path.strip_prefix(DATA).ok()?.to_str());
         Ok(names.map(str::to_owned).collect())
     }
 
     fn read(&self, name: &str) -> io::Result<Vec<u8>> {
-        self.0.content(&Path::new(DATA).join(name)).ok_or_else(|| io::ErrorKind::NotFound.into())
+        self.disk.content(&Path::new(DATA).join(name)).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     fn flip(&self, name: &str, offset: usize, bit: u8) -> io::Result<()> {
-        let exists = self.0.flip_at(&Path::new(DATA).join(name), offset, bit);
+        let exists = self.disk.flip_at(&Path::new(DATA).join(name), offset, bit);
         if exists { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
     }
 
     fn replace(&self, image: &Image) -> io::Result<()> {
-        self.0.replace();
+        self.disk.replace();
         for (name, content) in image {
-            self.0.put(&Path::new(DATA).join(name), content);
+            self.disk.put(&Path::new(DATA).join(name), content);
         }
         Ok(())
+    }
+
+    fn arm(&self, detail: &Detail, by: Duration) {
+        match *detail {
+            Detail::Operation(operation) => self.disk.freeze_after(operation),
+            Detail::Bits(bits) => (0..bits).for_each(|_| drop(self.disk.flip())),
+            Detail::Failing(access, rate) => self.disk.set_faults(|faults| {
+                *failing(faults, access) = match rate {
+                    Rate::Once => Failing::Once,
+                    Rate::Always => Failing::Always,
+                    Rate::PerMille(times) => Failing::PerMille(times),
+                };
+            }),
+            Detail::Room(room) => {
+                let capacity = self.disk.used_bytes() + room;
+                self.disk.set_faults(|faults| faults.capacity = Some(capacity));
+            }
+            Detail::Transfers(longest) => {
+                let [transfer_millis, sync_millis] = [longest, by].map(|time| time.as_millis() as u64);
+                self.disk.set_faults(|faults| {
+                    faults.pace = Pace { per_mille: 1000, transfer_millis, sync_millis }
+                });
+            }
+            Detail::Plain | Detail::Recoveries(_) | Detail::QuicOnly | Detail::Datagrams { .. } => {}
+        }
+    }
+
+    fn has_struck(&self, detail: &Detail) -> bool {
+        let Detail::Failing(access, _) = *detail else { return self.disk.is_frozen() };
+        *failing(&mut self.disk.faults(), access) != Failing::Once
+    }
+
+    fn disarm(&self, detail: &Detail) {
+        self.disk.set_faults(|faults| match *detail {
+            Detail::Failing(access, _) => *failing(faults, access) = Failing::Never,
+            Detail::Room(_) => faults.capacity = self.capacity,
+            Detail::Transfers(_) => faults.pace.per_mille = 0,
+            _ => {}
+        });
+    }
+}
+
+const fn failing(faults: &mut Faults, access: Access) -> &mut Failing {
+    match access {
+        Access::Sync => &mut faults.sync,
+        Access::Write => &mut faults.write,
+        Access::Read => &mut faults.read,
     }
 }
 

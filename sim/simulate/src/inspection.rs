@@ -8,7 +8,7 @@ mod segments;
 
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
-use bruit_chaos::{Copy, Disks, Standing};
+use bruit_chaos::{Copy, Disks, Standing, fingerprint};
 use bruit_env::Env;
 use bruit_gossip::{Identity, NodeId};
 use bruit_journal::{JournalConfig, Opened, checkpoint::ChannelState, ranges::RangeSet};
@@ -64,6 +64,11 @@ impl Inspection {
     fn numbers(&self, body: u64) -> &[Number] {
         self.numbers.get(&body).map_or(&[], Vec::as_slice)
     }
+
+    fn numbers_in(&self, topic: &str, body: u64) -> Vec<Number> {
+        let topic = fingerprint(topic.as_bytes());
+        self.numbers(body).iter().copied().filter(|number| number.topic == topic).collect()
+    }
 }
 
 impl Disks for Inspection {
@@ -82,7 +87,7 @@ impl Disks for Inspection {
             self.share(node, topic, **number).is_some_and(|share| share.present.contains(number.sequence))
         };
         let segments = &self.nodes[node].segments;
-        if self.numbers(body).iter().filter(is_listed).any(|number| segments.has(body, *number)) {
+        if self.numbers_in(topic, body).iter().filter(is_listed).any(|number| segments.has(body, *number)) {
             Copy::Intact
         } else if segments.has_damaged(body) {
             Copy::Damaged
@@ -101,7 +106,7 @@ impl Disks for Inspection {
                 _ => Standing::Open,
             }
         };
-        match self.numbers(body) {
+        match &self.numbers_in(topic, body)[..] {
             [number] => standing(number),
             // Of several attempts at a publish, one that was never acknowledged may rightly be given up.
             several => match several.iter().filter(|it| standing(it) == Standing::DeadLetter).count() {
@@ -110,6 +115,11 @@ impl Disks for Inspection {
                 _ => Standing::PartlyDead,
             },
         }
+    }
+
+    fn is_on_its_way_to(&self, topic: &str, body: u64) -> bool {
+        let is_stored = |number: &Number| self.nodes.iter().any(|node| node.segments.has(body, *number));
+        self.numbers_in(topic, body).is_empty() && self.numbers(body).iter().any(is_stored)
     }
 
     fn has_copies(&self, node: usize, owner: &str, topic: &str) -> bool {

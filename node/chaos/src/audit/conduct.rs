@@ -133,7 +133,7 @@ fn refusals(schedule: &Schedule<'_>, found: &mut Violations) {
         let homed = topic.as_deref().filter(|topic| plan.has_home(topic));
         let reason = |period: &Period| {
             first_excuse! {
-                error.contains("max-depth") => MaxDepth,
+                names_max_depth(error) => MaxDepth,
                 !schedule.is_well(node, period) => NodeUnwell,
                 schedule.candidates(node, period).count() < wanted => NoCandidate,
                 homed.is_some_and(|topic| may_lack_home(schedule, topic, period)) => NoHome,
@@ -150,7 +150,8 @@ fn refusals(schedule: &Schedule<'_>, found: &mut Violations) {
 
         let period = before(*at, RECOVER_MS);
         let piles_up = |queue: &String| {
-            !plan.keeps_consuming(queue) || schedule.any(&period, |fault| fault.hits_consumers_of(queue))
+            !plan.keeps_consuming(queue)
+                || schedule.any(&period, |fault| fault.hits_consumers_of(queue) || fault.pauses(queue))
         };
         let excuse = reason(&period).or(first_excuse! {
             *at < RECOVER_MS || !schedule.is_steady(&period) => RecentFault,
@@ -160,6 +161,13 @@ fn refusals(schedule: &Schedule<'_>, found: &mut Violations) {
             format!("{name} refuses a publish after {} without faults: {error}", span(RECOVER_MS))
         });
     }
+}
+
+/// Whether a refusal says that a channel has as many messages as it may.
+fn names_max_depth(error: &str) -> bool {
+    let words = Vec::from_iter(error.split([' ', ',', ':']));
+    error.contains("max-depth")
+        || words.windows(4).any(|words| matches!(words, ["channel", _, "is", "full" | "full."]))
 }
 
 /// Whether the home of a topic may have had no replica in `period`, or have been away without one that could follow it.
@@ -256,7 +264,7 @@ fn repeats(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
     }
 }
 
-/// Whether a FIN may have been on its way when a process stopped, or an owner took its messages back.
+/// Whether a FIN may have been on its way when a process stopped or an owner took its messages back, or found no node.
 fn may_have_lost_fin(schedule: &Schedule<'_>, queue: &str, sent: u64) -> bool {
     let around = sent.saturating_sub(CLOSE_MS)..=sent + MOMENT_MS;
     let interrupts = |it: &Outage| {
@@ -265,6 +273,7 @@ fn may_have_lost_fin(schedule: &Schedule<'_>, queue: &str, sent: u64) -> bool {
         around.contains(&it.from_ms) || returns
     };
     schedule.ledger.outages.iter().any(interrupts)
+        || schedule.running(&(sent..=sent)).next().is_none()
         || schedule
             .during(&around)
             .any(|(fault, lasts)| fault.hits_consumers_of(queue) && around.contains(lasts.start()))

@@ -56,6 +56,11 @@ pub trait Disks {
     /// What the node's disk says of a message in a channel, whether or not it has the message.
     fn standing(&self, node: usize, topic: &str, channel: &str, body: u64) -> Standing;
 
+    /// Whether a message has never been seen in a topic, and some disk has it in another.
+    fn is_on_its_way_to(&self, _topic: &str, _body: u64) -> bool {
+        false
+    }
+
     /// Whether a node has any message, finished or not, of a topic of the owner with this id.
     fn has_copies(&self, _node: usize, _owner: &str, _topic: &str) -> bool {
         false
@@ -260,6 +265,12 @@ impl DiskAudit {
         // How many messages lack a copy, by the check and the nodes that would have to say so.
         let mut short: BTreeMap<(Check, Vec<usize>), (u64, String)> = BTreeMap::new();
         for (&body, message) in &mut self.open {
+            // A node that lacks its mesh's routes keeps a message until it has them. One that never arrives fails `lost`.
+            if schedule.plan.sources(&message.topic).next().is_some()
+                && disks.is_on_its_way_to(&message.topic, body)
+            {
+                continue;
+            }
             let nodes = 0..schedule.plan.nodes.len();
             let holders: Vec<usize> =
                 nodes.filter(|node| disks.copy(*node, &message.topic, body) == Copy::Intact).collect();

@@ -25,7 +25,9 @@ pub(super) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut Violations
         let deliveries = Vec::from_iter(message.steps.iter().filter(|step| step.attempt.is_some()));
         for (place, delivery) in deliveries.iter().enumerate() {
             // The ledger does not know when a consumer has given a message back.
-            let consumer = consumers.iter().find(|it| is_one_of(it, &delivery.party.client) && it.fails == 0);
+            let consumer = consumers
+                .iter()
+                .find(|it| is_one_of(it, &delivery.party.client) && it.fails + it.poison == 0);
             let Some(consumer) = consumer else { continue };
             found.judge(Check::CalmLeases, 1);
             if let Some(again) = deliveries.get(place + 1) {
@@ -35,7 +37,7 @@ pub(super) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut Violations
     }
 
     for answer in schedule.evidence.answers.iter().filter(|it| it.queue == queue) {
-        let message = schedule.ledger.channels.get(queue).and_then(|all| all.get(&answer.id));
+        let message = schedule.ledger.message(queue, &answer.id);
         if let Some((message, consumer)) =
             message.zip(consumers.iter().find(|it| is_one_of(it, &answer.consumer)))
         {
@@ -67,7 +69,10 @@ fn hidden(
     // A push that has failed has no lease any more.
     let mut pushes = schedule.evidence.pushes.get(&consumer.queue).into_iter().flatten();
     if pushes.any(|it| {
-        it.id == message.id && it.node == node && period.contains(&it.at) && it.has_succeeded != Some(true)
+        schedule.ledger.aliases.first(&consumer.queue, &it.id) == message.id
+            && it.node == node
+            && period.contains(&it.at)
+            && it.has_succeeded != Some(true)
     }) {
         return;
     }

@@ -2,7 +2,7 @@
 //!
 //! A loss needs a bug and then a fault that hits the right disk at the right time. These checks find the bug alone:
 //! [`disks`] compares what is stored with what was acknowledged while the run goes on, and [`conduct`], [`home`],
-//! [`leases`], [`pace`], [`read`] and [`removed`] judge afterwards what the nodes said and did. What looks wrong passes only with an [`Excuse`],
+//! [`leases`], [`pace`], [`progress`], [`read`] and [`removed`] judge afterwards what the nodes said and did. What looks wrong passes only with an [`Excuse`],
 //! for which they ask the [`schedule`] of faults.
 
 mod conduct;
@@ -11,6 +11,7 @@ mod home;
 mod leases;
 mod outage;
 mod pace;
+mod progress;
 mod read;
 mod removed;
 mod schedule;
@@ -64,6 +65,8 @@ pub(crate) enum Check {
     Concurrency,
     /// No message is delivered while one of a higher priority waits.
     Priority,
+    /// In a calm mesh, no consumer is idle while a message could be delivered.
+    Progress,
     /// A reader that keeps its position gets each message once.
     Read,
     /// A node stops serving an absent owner that has nothing left.
@@ -112,6 +115,7 @@ impl Check {
             Self::Rate => "rate",
             Self::Concurrency => "concurrency",
             Self::Priority => "priority",
+            Self::Progress => "progress",
             Self::Read => "read",
             Self::Forgotten => "forgotten",
             Self::ToldLost => "told_lost",
@@ -174,6 +178,7 @@ impl Report {
             home::order::judge(&schedule, queue, &mut violations);
             home::once::judge(&schedule, queue, &mut violations);
             pace::judge(&schedule, queue, &mut violations);
+            progress::judge(&schedule, queue, &mut violations);
         }
         read::judge(&schedule, &mut violations);
 

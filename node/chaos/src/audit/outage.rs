@@ -35,7 +35,9 @@ pub(super) fn judge(schedule: &Schedule<'_>, violations: &mut Violations) {
         for Case { index, since } in cases {
             let Pushed { at, node, id, attempts, .. } = pushes[index];
             let next = pushes[index + 1..].iter().find(|next| next.id == id);
-            if next.is_some_and(|next| next.attempts <= attempts) {
+            if next.is_some_and(|next| next.attempts <= attempts)
+                || is_taken_over(schedule, queue, &pushes[index])
+            {
                 continue;
             }
 
@@ -60,6 +62,15 @@ pub(super) fn judge(schedule: &Schedule<'_>, violations: &mut Violations) {
             });
         }
     }
+}
+
+/// Whether a consumer of another protocol has got the message next, at the same attempt.
+fn is_taken_over(schedule: &Schedule<'_>, queue: &str, push: &Pushed) -> bool {
+    let steps = schedule.ledger.message(queue, &push.id).into_iter().flat_map(|message| &message.steps);
+    steps
+        .filter(|step| step.at > push.at)
+        .find_map(|step| step.attempt)
+        .is_some_and(|attempt| attempt <= push.attempts)
 }
 
 fn cases(pushes: &[Pushed]) -> Vec<Case> {

@@ -4,13 +4,13 @@ use bruit_policy::Policies;
 
 use super::{
     Check, Schedule, Violations,
-    schedule::{Period, before},
+    schedule::{Period, before, overlap},
 };
 use crate::{
     excuse::{Excuse, first_excuse},
     fault::{Fault, Kind},
     ledger::{Delivered, Step},
-    operations::REJOIN_MS,
+    operations::{Operation, REJOIN_MS, Verb},
     plan::topic_of,
 };
 
@@ -77,7 +77,14 @@ fn judge_concurrency(schedule: &Schedule<'_>, queue: &str, most: usize, found: &
                 fault.kind == Kind::FailDisk
                     || (fault.kind.stops() && !matches!(fault.kind, Kind::Restart | Kind::Drain))
             };
+            // A job goes on although its message is gone, and its place is free.
+            let removes = |it: &Operation| {
+                matches!(it.verb, Verb::Empty | Verb::Delete)
+                    && it.is_about(queue)
+                    && overlap(&(it.sent..=it.ended()), &period)
+            };
             let excuse = first_excuse! {
+                schedule.ledger.operations.iter().any(removes) => Removed,
                 is_disturbed(schedule, &period) => Split,
                 schedule.any(&before(began, began - period.start() + REJOIN_MS), loses_leases) => NotCalm,
                 schedule.has_two_away(&period) => TwoAway,

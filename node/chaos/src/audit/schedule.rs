@@ -6,17 +6,18 @@ use bruit_policy::Policies;
 use bruit_wire::TopicName;
 
 use crate::{
+    attempts::Ordering,
     evidence::Evidence,
     fault::{Fault, Kind, Target},
     ledger::{Ledger, Outage},
-    plan::Plan,
+    plan::{Plan, SQS_CHANNEL, is_fifo},
 };
 
 /// From when until when, in milliseconds since the plan began.
 pub(super) type Period = RangeInclusive<u64>;
 
 /// How long a node has to be up before others can be expected to know and use it.
-const KNOWN_AFTER_MS: u64 = 5000;
+pub(super) const KNOWN_AFTER_MS: u64 = 5000;
 /// How long after a node's return the others may still lack what it has, or it what they have.
 const CATCH_UP_MS: u64 = 5000;
 /// How long a node may go on storing publishes after it was told to stop.
@@ -38,7 +39,7 @@ pub(super) const fn before(at: u64, length_ms: u64) -> Period {
     at.saturating_sub(length_ms)..=at
 }
 
-fn overlap(one: &Period, other: &Period) -> bool {
+pub(super) fn overlap(one: &Period, other: &Period) -> bool {
     one.start() <= other.end() && other.start() <= one.end()
 }
 
@@ -136,6 +137,16 @@ impl<'a> Schedule<'a> {
     pub(super) fn is_replaced(&self, node: usize, period: &Period) -> bool {
         let mut outages = self.ledger.outages.iter().filter(|outage| outage.node == self.name(node));
         outages.any(|it| matches!(it.kind, Kind::Drain | Kind::Destroy) && period.contains(&it.from_ms))
+    }
+
+    /// What puts the messages of a `topic/channel` into lines, if anything does.
+    pub(super) fn ordering(&self, queue: &str) -> Option<Ordering> {
+        let (topic, channel) = queue.split_once('/')?;
+        if is_fifo(topic) && channel == SQS_CHANNEL {
+            return Some(Ordering::Group);
+        }
+        let policy = self.plan.policies_of(queue).into_iter().find(|it| it.key == "order")?;
+        Some(Ordering::Policy(policy.pattern))
     }
 
     /// How many disks each message of a topic has to be on, whichever node serves it.

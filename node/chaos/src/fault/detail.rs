@@ -1,6 +1,6 @@
 //! The clause `with`, which says exactly how a fault goes. It is for bruit's own simulation, and not in the manual. Pure.
 //!
-//! Only the hosts of `bruit-sim` carry it out. All others do the fault without it, and their report says so.
+//! Simulated hosts carry it out. Real ones do the fault without it, and their report says so.
 //!
 //! | fault | with |
 //! |---|---|

@@ -28,9 +28,13 @@ pub enum Kind {
     Redrive,
     Expire,
     Publish,
+    Pause,
+    Import,
+    Skip,
+    Cancel,
 }
 
-pub(super) const KINDS: [(&str, Kind); 26] = [
+pub(crate) const KINDS: [(&str, Kind); 30] = [
     ("restart", Kind::Restart),
     ("kill", Kind::Kill),
     ("power-off", Kind::PowerOff),
@@ -57,6 +61,10 @@ pub(super) const KINDS: [(&str, Kind); 26] = [
     ("redrive", Kind::Redrive),
     ("expire", Kind::Expire),
     ("publish", Kind::Publish),
+    ("pause", Kind::Pause),
+    ("import", Kind::Import),
+    ("skip", Kind::Skip),
+    ("cancel", Kind::Cancel),
 ];
 
 impl Kind {
@@ -88,6 +96,10 @@ impl Kind {
                 | Self::Redrive
                 | Self::Expire
                 | Self::Publish
+                | Self::Pause
+                | Self::Import
+                | Self::Skip
+                | Self::Cancel
         )
     }
 
@@ -98,7 +110,7 @@ impl Kind {
 
     pub(super) const fn takes_for(self) -> bool {
         match self {
-            Self::Delete => true,
+            Self::Delete | Self::Pause => true,
             Self::Disconnect | Self::Damage | Self::Add | Self::Backup => false,
             _ => !self.is_of_queues(),
         }

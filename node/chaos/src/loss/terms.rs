@@ -41,6 +41,8 @@ pub(crate) struct Terms<'a> {
     expired_out_of_reach: Option<u64>,
     /// The patterns of its policy `only`, and of that of its dead letters.
     filters: Vec<String>,
+    /// The deletions of its topic that have reached all nodes.
+    topic_deletions: Vec<&'a Operation>,
     attempts: Option<&'a Attempts>,
 }
 
@@ -54,8 +56,11 @@ impl<'a> Terms<'a> {
         let removed = operations.iter().filter(|it| it.verb.removes()).map(|it| it.over()).max();
         let policies = both.iter().flat_map(|queue| plan.policies_of(queue));
         let expired = |end: End| both.iter().filter_map(|queue| expired(plan, ledger, queue, now, end)).max();
+        let deletes_topic =
+            |it: &&Operation| it.verb == Verb::Delete && it.channel.is_none() && it.missing.is_empty();
         Self {
             removed,
+            topic_deletions: operations.iter().copied().filter(deletes_topic).collect(),
             created: created(plan, ledger, queue, Subscribers::Lasting).map(|(at, _)| at),
             subscribed: created(plan, ledger, queue, Subscribers::All).map(|(at, _)| at),
             redriven: removed
@@ -110,7 +115,19 @@ impl<'a> Terms<'a> {
     pub(crate) fn may_repeat(&self, attempt: Attempt, is_found: impl Fn(u64) -> bool) -> bool {
         let is_accounted_for =
             |other: Attempt| is_found(other.body) || self.excuse(other, other.sent).is_some();
-        self.attempts.is_some_and(|all| all.may_repeat(attempt, is_accounted_for))
+        self.attempts.is_some_and(|all| {
+            all.may_repeat(attempt, |other| {
+                !self.is_deleted_between(all.answered(other), attempt.sent) && is_accounted_for(other)
+            })
+        })
+    }
+
+    /// Whether the topic, and with it every key, was deleted after one publish was `answered` and before another was `sent`.
+    fn is_deleted_between(&self, answered: Option<u64>, sent: u64) -> bool {
+        let is_between = |it: &&Operation| {
+            answered.is_some_and(|at| at < it.sent) && it.answered.is_some_and(|at| at < sent)
+        };
+        self.topic_deletions.iter().any(is_between)
     }
 }
 

@@ -296,3 +296,39 @@ fn a_backlog_that_was_not_listed_gives_a_lower_bound_or_no_count() {
     scene.ledger.is_partial = true;
     assert_eq!(lost(&scene, BILLING), Err(Reason::NoAnswer));
 }
+
+#[test]
+fn a_key_ends_with_its_topic_and_outlasts_a_channel() {
+    for (deleted, expected) in [("orders", 1), ("orders/billing", 0)] {
+        let mut scene = Scene::new("policies.orders.dedupe = '1h by upto:|'");
+        scene.publish("a|1");
+        scene.now = 10;
+        scene.operate(Verb::Delete, deleted);
+        scene.operate(Verb::Create, "orders/billing");
+        scene.now = 20;
+        scene.publish("a|2");
+        settle(&mut scene, 0, 0);
+        assert_eq!(lost(&scene, "orders/billing"), Ok(expected));
+    }
+}
+
+#[test]
+fn each_channel_that_fails_at_a_message_owes_a_letter_to_the_target_of_dead_to() {
+    let mut scene = Scene::new(
+        "audit = true
+        policies.'orders/*' = { max-attempts = 1, dead-to = 'failed' }
+        topics.failed.channels = ['log']
+        consumers.log.channel = 'failed/log'",
+    );
+    let sources = ["orders/billing", "orders/mail"];
+    scene.publish("a");
+    for source in sources {
+        scene.deliver(source, "a");
+    }
+    settle(&mut scene, 0, 0);
+
+    for (id, expected) in [(1, [1, 1]), (2, [0, 1]), (3, [0, 0])] {
+        assert_eq!(sources.map(|source| lost(&scene, source)), expected.map(Ok));
+        scene.deliver_as("failed/log", "a", &[id; 16]);
+    }
+}

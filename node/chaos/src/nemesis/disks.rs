@@ -15,7 +15,7 @@ use super::{
 use crate::{
     binary, damage,
     drive::{Drive, Image, snapshot},
-    fault::{Fault, Kind},
+    fault::{Detail, Fault, Kind},
     host::Node,
 };
 
@@ -54,7 +54,7 @@ impl Nemesis {
         let suffers = |kind| self.board.now.lock().on_node(node, kind).is_some();
         match fault.kind {
             Kind::Restore => disk.backup.lock().is_none().then_some("has no backup"),
-            Kind::Damage => {
+            Kind::Damage if fault.detail == Detail::Plain => {
                 let image = self.copy(node).unwrap_or_default();
                 damage::choose(&image, &mut self.dice(fault)).is_none().then_some("stores too few messages")
             }

@@ -45,7 +45,18 @@ impl Nemesis {
     }
 
     /// Keep nodes down until `over`.
-    pub(super) async fn outage(&self, mut nodes: Held<'_>, kind: Kind, over: impl Future) -> Result<()> {
+    pub(super) async fn outage(&self, nodes: Held<'_>, kind: Kind, over: impl Future) -> Result<()> {
+        self.outage_with(nodes, kind, over, &[]).await
+    }
+
+    /// The same, but their next starts end in `crashes`, each at that disk operation.
+    pub(super) async fn outage_with(
+        &self,
+        mut nodes: Held<'_>,
+        kind: Kind,
+        over: impl Future,
+        crashes: &[u64],
+    ) -> Result<()> {
         let names = Vec::from_iter(nodes.iter().map(|node| self.name_of(node.position)));
         let from_ms = self.board.clock();
         let outages = names.iter().map(|node| Outage {
@@ -59,6 +70,9 @@ impl Nemesis {
 
         try_join_all(nodes.iter_mut().map(|node| self.take_down(node, kind))).await?;
         over.await;
+        for operation in crashes {
+            try_join_all(nodes.iter_mut().map(|node| self.crash_in_recovery(node, kind, *operation))).await?;
+        }
         try_join_all(nodes.iter_mut().map(|node| self.bring_up(node))).await?;
 
         let text = match names.as_slice() {

@@ -1,8 +1,8 @@
 //! The faults that are requests about topics and channels, alone or several in a row.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use bruit_access::http_client::escaped;
 use bruit_policy::DEAD_SUFFIX;
 use futures_util::future::join_all;
@@ -78,6 +78,9 @@ impl Nemesis {
                 Kind::Create => self.create(&queue, step.over, node).await,
                 Kind::Redrive => self.request(Verb::Redrive, &queue, node, dead_letters).await,
                 Kind::Replay => self.request(Verb::Replay, &queue, node, None).await,
+                Kind::Skip | Kind::Cancel => self.request(Verb::Skip, &queue, node, None).await,
+                Kind::Pause => self.post_at(node, &target_of("pause", &queue)).await.map(|it| unreached(&it)),
+                Kind::Import => self.import(strike, &queue.topic, node).await,
                 Kind::Empty => self.request_over(step.over, Verb::Empty, &queue, node).await,
                 _ => self.request_over(step.over, Verb::Delete, &queue, node).await,
             };
@@ -94,33 +97,83 @@ impl Nemesis {
         }
 
         // A request that has failed may have taken effect all the same.
-        for step in fault.steps() {
-            if step.kind == Kind::Delete {
-                stage.within_plan(sleep(step.lasts)).await;
-                self.make_again(strike, step).await;
+        for step in fault.steps().filter(|step| matches!(step.kind, Kind::Delete | Kind::Pause)) {
+            stage.within_plan(sleep(step.lasts)).await;
+            let (outcome, done) = match step.kind {
+                Kind::Delete => (self.make_again(strike, step).await, "made again"),
+                _ => {
+                    let target = target_of("unpause", &Queue::named(&step.name));
+                    (
+                        self.insist(strike, step, async |node| self.post_at(node, &target).await).await,
+                        "unpaused",
+                    )
+                }
+            };
+            match outcome {
+                Ok(()) => self.mention(stage, format_args!("{} is {done}", step.name)),
+                Err(error) => self.notes.lock().push(format!("{} could not be {done}: {error}", step.name)),
             }
         }
     }
 
-    /// Create a queue as the plan has it: a topic with its channels, and paused if it was.
-    async fn make_again(&self, Strike { stage, .. }: &Strike<'_>, deletion: &Fault) {
-        let plan = &self.board.plan;
-        let is_due = |queue: &str| plan.created_at(queue).is_none_or(|at| at <= stage.began.elapsed());
-        let channels = plan.channels.iter().filter(|queue| topic_of(queue) == deletion.name && is_due(queue));
-        for queue in [&deletion.name].into_iter().chain(channels).map(|queue| Queue::named(queue)) {
-            let attempt = async || {
-                let node = self.node_to_ask(deletion).ok().or_else(|| self.any_running(deletion));
-                self.create(&queue, deletion.over, node.context("no node is running")?).await
+    /// Repeat a request until it succeeds, at the node of a `step` if that runs.
+    async fn insist<T>(
+        &self,
+        strike: &Strike<'_>,
+        step: &Fault,
+        request: impl AsyncFn(usize) -> Result<T>,
+    ) -> Result<()> {
+        loop {
+            let outcome = match self.node_to_ask(step).ok().or_else(|| self.any_running(step)) {
+                Some(node) => request(node).await.map(drop),
+                None => Err(anyhow!("no node is running")),
             };
-            while let Err(error) = attempt().await {
-                if Instant::now() > stage.end + OVERTIME {
-                    self.notes.lock().push(format!("{} could not be made again: {error}", deletion.name));
-                    return;
-                }
-                sleep(RETRY).await;
+            if outcome.is_ok() || Instant::now() > strike.stage.end + OVERTIME {
+                return outcome;
             }
+            sleep(RETRY).await;
         }
-        self.mention(stage, format_args!("{} is made again", deletion.name));
+    }
+
+    /// A queue, and if it is a topic, the channels that the plan has given it by now.
+    fn with_channels(&self, strike: &Strike<'_>, name: &str) -> impl Iterator<Item = Queue> {
+        let plan = &self.board.plan;
+        let began = strike.stage.began;
+        let is_due = move |queue: &str| plan.created_at(queue).is_none_or(|at| at <= began.elapsed());
+        let channels = plan.channels.iter().filter(move |queue| topic_of(queue) == name && is_due(queue));
+        [Queue::named(name)].into_iter().chain(channels.map(|queue| Queue::named(queue)))
+    }
+
+    /// Create a queue as the plan has it: a topic with its channels, and paused if it was.
+    async fn make_again(&self, strike: &Strike<'_>, deletion: &Fault) -> Result<()> {
+        for queue in self.with_channels(strike, &deletion.name) {
+            self.insist(strike, deletion, async |node| self.create(&queue, deletion.over, node).await)
+                .await?;
+        }
+
+        // Under this policy a new channel begins with its topic's history, whichever client has made it.
+        if self.board.plan.policy(&deletion.name, "start").is_some() {
+            let replay =
+                Operation::new(Verb::Replay, Queue::named(&deletion.name), 0, deletion.at.as_millis() as u64);
+            let answered = Some(self.board.clock());
+            self.board.ledger.lock().ask(Operation { answered, ..replay });
+        }
+        Ok(())
+    }
+
+    /// Send what `bruit import` would for a mesh that differs in everything: the plan's policies and routes, then a topic's names.
+    async fn import(&self, strike: &Strike<'_>, topic: &str, node: usize) -> Result<Unreached> {
+        // An age limit has a fault of its own, which keeps the record of its changes.
+        let is_policy =
+            |target: &&String| target.starts_with("/policies/") && !target.contains("&key=expire&");
+        for target in self.board.plan.setup.iter().filter(is_policy) {
+            self.post_at(node, target).await?;
+        }
+        let mut unreached = BTreeSet::new();
+        for queue in self.with_channels(strike, topic) {
+            unreached.extend(self.create(&queue, Api::Http, node).await?);
+        }
+        Ok(unreached.into_iter().collect())
     }
 
     async fn create(&self, queue: &Queue, api: Api, node: usize) -> Result<Unreached> {
@@ -155,6 +208,7 @@ impl Nemesis {
             Verb::Create => target_of("create", queue),
             Verb::Delete => target_of("delete", queue),
             Verb::Empty => target_of("empty", queue),
+            Verb::Skip if queue.channel.is_none() => format!("/messages/cancel?{}&to=now", queue.query()),
             Verb::Skip => format!("/messages/finish?{}", queue.query()),
             Verb::Replay => format!("/messages/give?{}", queue.query()),
             Verb::Redrive => format!("/messages/give?{}&out_of={channel}{DEAD_SUFFIX}", queue.query()),

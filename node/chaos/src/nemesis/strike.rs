@@ -61,7 +61,7 @@ impl Stage<'_> {
 
 impl Strike<'_> {
     /// Make the fault begin now, because it has had to wait.
-    fn postpone(&mut self, now_ms: u64) -> Result<(), Skipped> {
+    pub(super) fn postpone(&mut self, now_ms: u64) -> Result<(), Skipped> {
         let (at, length) = (Duration::from_millis(now_ms), self.stage.end - self.stage.began);
         if at >= length {
             return Err("the plan has ended".to_owned());
@@ -87,12 +87,16 @@ impl Nemesis {
             }
         };
 
+        if strike.fault.detail != Detail::Plain && !self.board.plan.is_simulated() {
+            let note =
+                format!("{}: only a simulation carries out `with`, so that was left out", strike.fault);
+            self.notes.lock().push(note);
+            strike.fault.detail = Detail::Plain;
+        }
+        self.await_operation(&mut strike).await;
+
         let harm = strike.fault.kind.harms_disk().then(|| self.safety.harm(strike.fault.kind));
         self.post(&strike);
-        if strike.fault.detail != Detail::Plain {
-            let note = format!("{}: only bruit-sim carries out `with`, so that was left out", strike.fault);
-            self.notes.lock().push(note);
-        }
         self.inflict(&strike, held).await?;
         self.lift(&strike);
         drop(harm);
@@ -206,8 +210,16 @@ impl Nemesis {
             (Kind::Add, _) => self.join(strike).await?,
             (Kind::Backup, _) => self.back_up(fault)?,
             (Kind::Clone, _) => self.run_clones(strike).await?,
+            (Kind::Damage, _) if fault.detail != Detail::Plain => self.flip_bits(strike).await?,
+            (Kind::FailDisk | Kind::FillDisk | Kind::SlowDisk, _) if fault.detail != Detail::Plain => {
+                self.impair_disks(strike).await;
+            }
             (Kind::Damage, _) => self.damage(strike)?,
-            (kind, Target::Nodes(_)) if kind.stops() => self.outage(held, kind, self.endure(strike)).await?,
+            (kind, Target::Nodes(_)) if kind.stops() => {
+                let crashes =
+                    if let Detail::Recoveries(operations) = &fault.detail { &operations[..] } else { &[] };
+                self.outage_with(held, kind, self.endure(strike), crashes).await?;
+            }
             _ => self.endure(strike).await,
         }
         Ok(())

@@ -1,5 +1,6 @@
 //! The plan: a mesh, its load, what fails when, and what the user expects.
 
+mod features;
 mod nodes;
 mod push;
 mod rate;
@@ -129,11 +130,19 @@ pub(crate) struct Consumer {
     /// `topic/channel`.
     pub(crate) queue: String,
     pub(crate) count: u64,
+    /// The nodes that it tries before all others.
+    pub(crate) preferred: Vec<usize>,
     pub(crate) takes: Duration,
     pub(crate) ready: u64,
     pub(crate) reconnect: Duration,
+    /// After how many messages another process takes its place.
+    pub(crate) replaced_after: Option<u64>,
     /// How many of a hundred deliveries it requeues.
     pub(crate) fails: u64,
+    /// How many of a hundred messages it requeues each time.
+    pub(crate) poison: u64,
+    /// Whether the nodes that push to it can ask if it is well.
+    pub(crate) has_health: bool,
     pub(crate) protocol: Protocol,
     pub(crate) down: Down,
     /// Whether it reaches the nodes through sidecars.
@@ -148,10 +157,14 @@ impl Consumer {
             name,
             queue,
             count: 1,
+            preferred: Vec::new(),
             takes: Duration::ZERO,
             ready: 25,
             reconnect: Duration::from_secs(1),
+            replaced_after: None,
             fails: 0,
+            poison: 0,
+            has_health: false,
             down: Down::Refuses,
             has_sidecar: false,
             protocol: Protocol::Nsq,
@@ -169,8 +182,10 @@ impl Plan {
 
     /// Whether the plan destroys a data directory, or some of what is in it.
     pub fn destroys_data(&self) -> bool {
-        let harms =
-            |kind: Kind| kind.harms_disk() || matches!(kind, Kind::Clone | Kind::Empty | Kind::Delete);
+        let harms = |kind: Kind| {
+            kind.harms_disk()
+                || matches!(kind, Kind::Clone | Kind::Empty | Kind::Delete | Kind::Skip | Kind::Cancel)
+        };
         self.faults.iter().flat_map(Fault::steps).any(|fault| harms(fault.kind))
     }
 
@@ -202,6 +217,11 @@ impl Plan {
     /// The topic in which a publish counts that names this one.
     pub(crate) fn destination<'a>(&'a self, named: &'a str) -> &'a str {
         self.producers.iter().find(|it| it.via == named).map_or(named, |it| &it.topic)
+    }
+
+    /// The topics from which routes lead the plan's messages to this one.
+    pub(crate) fn sources(&self, topic: &str) -> impl Iterator<Item = &str> {
+        self.producers.iter().filter(move |it| it.topic == topic && it.via != topic).map(|it| it.via.as_str())
     }
 
     /// Whether the plan brings producers of its own.

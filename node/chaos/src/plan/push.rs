@@ -47,7 +47,8 @@ impl Plan {
                 channel: channel.parse().ok()?,
                 url: Url::parse(&format!("http://127.0.0.1:{port}/"))?,
                 concurrency: consumer.ready as usize,
-                health: None,
+                health: Url::parse(&format!("http://127.0.0.1:{port}/health"))
+                    .filter(|_| consumer.has_health),
                 content_type: None,
             })
         })

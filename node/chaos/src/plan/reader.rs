@@ -341,13 +341,8 @@ impl<'a> Reader<'a> {
             delay if delay > longest => Err("nodes refuse more than max_defer_timeout".to_owned()),
             delay => Ok(delay),
         };
-        let names = self.names.clone();
-        let nodes = |name: &str| match names.get(name) {
-            Some(Target::Nodes(nodes)) => Ok(nodes.clone()),
-            _ => Err(format!("{name} is not a node or a zone")),
-        };
         let defer = self.field(&table, "defer", delay).unwrap_or_default();
-        let beside = self.field(&table, "at", nodes);
+        let beside = self.place(&table);
         let has_queue = self.plan.channels.contains(&format!("{topic}/{SQS_CHANNEL}"));
         let sqs_longest = if is_fifo(&topic) { Duration::ZERO } else { SQS_DELAY_MAX };
         let protocol = |text: &str| match text {
@@ -390,8 +385,10 @@ impl<'a> Reader<'a> {
     }
 
     fn consumer(&mut self, name: &str, value: &'a Value<'a>) {
-        let table =
-            self.table(Some(value), "channel count takes ready reconnect fails protocol down sidecar");
+        let table = self.table(
+            Some(value),
+            "channel count at takes ready reconnect replaced_after fails poison protocol down health sidecar",
+        );
         let queue = table.get("channel").map_or("", |channel| self.text_of(channel)).to_owned();
         if !self.plan.channels.contains(&queue) {
             self.complain(
@@ -420,14 +417,30 @@ impl<'a> Reader<'a> {
             protocol,
             has_sidecar: self.field(&table, "sidecar", sidecar).unwrap_or(false),
             count: self.field(&table, "count", number(1..=1000)).unwrap_or(usual.count),
+            preferred: self.place(&table).unwrap_or_default(),
             takes: self.field(&table, "takes", time).unwrap_or_default(),
             ready: self.field(&table, "ready", number(1..=2500)).unwrap_or(usual.ready),
             reconnect: self.field(&table, "reconnect", time).unwrap_or(usual.reconnect),
+            replaced_after: self.field(&table, "replaced_after", number(1..=u32::MAX.into())),
             fails: self.field(&table, "fails", share).unwrap_or(usual.fails),
+            poison: self.field(&table, "poison", share).unwrap_or(usual.poison),
+            has_health: self.field(&table, "health", switch).unwrap_or(usual.has_health),
             down: self.field(&table, "down", super::Down::parse).unwrap_or(usual.down),
             ..usual
         };
+        if consumer.replaced_after.is_some() && (protocol != Protocol::Nsq || consumer.ready > 1) {
+            self.complain(value, "replaced_after needs the protocol \"nsq\", and ready = 1".to_owned());
+        }
         self.plan.consumers.push(consumer);
+    }
+
+    /// The nodes that a client's key `at` names.
+    fn place(&mut self, table: &Table<'a>) -> Option<Vec<usize>> {
+        let names = self.names.clone();
+        self.field(table, "at", |name| match names.get(name) {
+            Some(Target::Nodes(nodes)) => Ok(nodes.clone()),
+            _ => Err(format!("{name} is not a node or a zone")),
+        })
     }
 
     /// Make `name` stand for `target` in faults.

@@ -135,6 +135,12 @@ impl SimDisk {
         Mount::new(self.clone(), self.state.lock().epoch)
     }
 
+    /// Return the disk's faults.
+    #[must_use]
+    pub fn faults(&self) -> Faults {
+        self.state.lock().faults
+    }
+
     /// Change the disk's faults.
     pub fn set_faults(&self, change: impl FnOnce(&mut Faults)) {
         let mut state = self.state.lock();

@@ -16,9 +16,11 @@ use bruit_wire::{
     nsq::{MessageView, message_frames},
 };
 
-/// Identifies a message within its topic.
+/// Identifies a stored message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Number {
+    /// The fingerprint of its topic's name. Routes and `dead-to` store one body in several.
+    pub(super) topic: u64,
     pub(super) owner: u64,
     pub(super) sequence: u64,
 }
@@ -79,10 +81,12 @@ impl Segment {
             let Found::Record { record: Record::Messages { topic, span, frames, .. }, .. } = found else {
                 continue;
             };
-            let owner = TopicKey::parse_replica(topic).and_then(|key| key.owner()).unwrap_or(own);
+            let key = TopicKey::parse_replica(topic);
+            let owner = key.as_ref().and_then(TopicKey::owner).unwrap_or(own);
+            let topic = fingerprint(key.as_ref().map_or(topic, |key| key.name().as_str()).as_bytes());
             let messages = message_frames(frames).filter_map(MessageView::parse_frame);
             for (sequence, message) in (span.first..).zip(messages) {
-                let (body, number) = (fingerprint(message.body), Number { owner, sequence });
+                let (body, number) = (fingerprint(message.body), Number { topic, owner, sequence });
                 self.messages.insert((body, number));
                 let known = numbers.entry(body).or_default();
                 if !known.contains(&number) {

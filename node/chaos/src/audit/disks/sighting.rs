@@ -222,7 +222,7 @@ impl Sighting<'_> {
             Kind::FailDisk | Kind::HangDisk => fault.at.as_millis() as u64 > *period.start(),
             kind => matches!(kind, Kind::Partition | Kind::Stall | Kind::Delay | Kind::SlowDisk),
         };
-        let stops_consumers = |fault: &Fault| fault.hits_consumers_of(queue);
+        let stops_consumers = |fault: &Fault| fault.hits_consumers_of(queue) || fault.pauses(queue);
         let excuse = first_excuse! {
             schedule.any(&period, stops_consumers) || !schedule.plan.keeps_consuming(queue) => ConsumersAway,
             catching_up.is_some_and(|at| self.now <= at + NOTICE_MS) => CatchingUp,

@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use bruit_policy::Policies;
+use bruit_policy::{Policies, span};
 
 use super::{lapse, may_be_on_absent_disk};
 use crate::{
@@ -20,7 +20,7 @@ use crate::{
     ledger::{Delivered, Publish},
     loss::Terms,
     operations::{Operation, Verb},
-    plan::{Plan, SQS_CHANNEL, is_fifo, topic_of},
+    plan::{SQS_CHANNEL, is_fifo, topic_of},
     report::clock,
 };
 
@@ -52,7 +52,9 @@ struct Overtaking<'a> {
 
 pub(in crate::audit) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
     let Some(attempts) = schedule.ledger.attempts.get(topic_of(queue)) else { return };
-    let Some(ordering) = ordering(schedule.plan, queue) else { return };
+    let spans_nodes =
+        |it: &Ordering| matches!(it, Ordering::Group) || schedule.plan.asks_for_home(topic_of(queue));
+    let Some(ordering) = schedule.ordering(queue).filter(spans_nodes) else { return };
     let arrivals = arrivals(schedule, queue, attempts, &ordering);
     let followers = Followers::new(&arrivals);
 
@@ -71,7 +73,7 @@ pub(in crate::audit) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut 
 
         let Some(later) = later else { continue };
         let Some(seen_again) = earlier.seen_unfinished_after(later.first) else { continue };
-        if matches!(ordering, Ordering::Group) && earlier.is_ahead_in_batch_of(later) {
+        if is_fifo(topic_of(queue)) && earlier.is_ahead_in_batch_of(later) {
             found.excuse(Check::Order, Excuse::SameReceive);
             continue;
         }
@@ -85,16 +87,6 @@ pub(in crate::audit) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut 
             )
         });
     }
-}
-
-/// What orders a channel across all nodes, if anything does.
-fn ordering(plan: &Plan, queue: &str) -> Option<Ordering> {
-    let (topic, channel) = queue.split_once('/')?;
-    if is_fifo(topic) && channel == SQS_CHANNEL {
-        return Some(Ordering::Group);
-    }
-    let policy = plan.policies_of(queue).into_iter().find(|it| it.key == "order")?;
-    plan.asks_for_home(topic).then_some(Ordering::Policy(policy.pattern))
 }
 
 /// What a channel has delivered of the messages that have a place in its order, by body.
@@ -184,10 +176,11 @@ impl Overtaking<'_> {
         let terms = Terms::of(schedule.plan, schedule.ledger, queue, self.at);
         let (sent, topic) = (self.earlier.first_sent, topic_of(queue));
         let by_request = first_excuse! {
-            self.operations().any(|it| self.is_replay(it)) => Replayed,
-            self.operations().any(|it| self.is_removal(it)) => Removed,
-            self.has_used_all_attempts() => FailedTooOften,
-        };
+                   self.operations().any(|it| self.is_replay(it)) => Replayed,
+                   self.operations().any(|it| self.is_removal(it)) => Removed,
+                   self.has_used_all_attempts() => FailedTooOften,
+        self.may_be_out_of_bounds() => NotFollowed,
+               };
         by_request.or_else(|| terms.excuse_by_policy(self.attempt(), sent)).or_else(|| {
             lapse(schedule, &(sent..=self.at)).or(first_excuse! {
                 may_be_on_absent_disk(schedule, topic, &(sent..=publish.answered), self.at) => AbsentDisk,
@@ -232,6 +225,16 @@ impl Overtaking<'_> {
         let most = self.max_attempts();
         let mut steps = self.earlier.messages.iter().flat_map(|it| &it.steps);
         most > 0 && steps.any(|step| step.at < self.at && step.attempt >= Some(most))
+    }
+
+    /// Whether `expire` or `max-depth` may have taken the earlier message after its lease was lost, so that only its FIN is late.
+    fn may_be_out_of_bounds(&self) -> bool {
+        let policy = |key| self.schedule.plan.policy(self.queue, key);
+        let age = policy("expire").and_then(|value| span(value.split(' ').next()?));
+        let is_bounded = age.is_some_and(|age| self.earlier.first_sent + age <= self.at)
+            || policy("max-depth").is_some_and(|value| !value.ends_with("refuse"));
+        let mut steps = self.earlier.messages.iter().flat_map(|it| &it.steps);
+        is_bounded && !steps.any(|step| step.attempt.is_some() && step.at >= self.at)
     }
 
     /// Whether the message that got `OK` may have left unseen, so that what consumers saw is from another publish of its body.

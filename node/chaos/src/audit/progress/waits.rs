@@ -1,0 +1,190 @@
+//! From when each delivery of a channel was possible, by what clients saw. Where that leaves a doubt, the later time counts.
+
+use std::collections::BTreeMap;
+
+use bruit_policy::Policies;
+
+use crate::{
+    attempts::Ordering,
+    audit::schedule::{Period, Schedule, overlap},
+    ledger::{Delivered, Id, STEPS_MAX, Step},
+    plan::topic_of,
+};
+
+/// A time of day in a publish is rounded up to a whole second.
+const ROUNDING_MS: u64 = 1000;
+
+/// A message could have been delivered `since` some time, and was not `until` another.
+pub(super) struct Wait {
+    pub(super) id: Id,
+    pub(super) since: u64,
+    pub(super) until: u64,
+}
+
+pub(super) struct Waits {
+    /// Those that lie within no other. So both their beginnings and their ends ascend.
+    longest: Vec<Wait>,
+    /// From each delivery until its message was out of flight at the latest, in order.
+    flights: Vec<Period>,
+    lease_ms: u64,
+}
+
+/// The messages that have one key.
+#[derive(Default)]
+struct Line {
+    last_finished: u64,
+    /// Those that were delivered and not finished, each with the time by which it is due again or given up.
+    open: BTreeMap<Id, u64>,
+}
+
+/// What decides when the messages of a channel are due.
+struct Channel<'a> {
+    schedule: &'a Schedule<'a>,
+    queue: &'a str,
+    /// By body and time of sending: when an acknowledged message is due.
+    due: BTreeMap<(u64, u64), u64>,
+    /// A lease, and the longest backoff after it.
+    retry_ms: u64,
+}
+
+impl Waits {
+    pub(super) fn of(schedule: &Schedule<'_>, policies: &Policies, queue: &str) -> Self {
+        let (topic, name) = queue.split_once('/').unwrap_or_default();
+        let timeout_ms = schedule.plan.config.limits.msg_timeout.as_millis() as u64;
+        let lease_ms = policies.lease(topic, name).map_or(0, u64::from).max(timeout_ms);
+        let backoff_ms = policies.backoff(topic, name).map_or(0, |backoff| backoff.longest);
+        let channel = Channel::new(schedule, queue, lease_ms + backoff_ms);
+        let ordering = schedule.ordering(queue);
+
+        let messages = schedule.ledger.messages(queue);
+        let mut steps =
+            Vec::from_iter(messages.flat_map(|it| (0..it.steps.len()).map(move |index| (it, index))));
+        steps.sort_by_key(|(message, index)| {
+            (message.steps[*index].place, message.steps[*index].attempt.is_none())
+        });
+
+        let mut waits = Vec::new();
+        let mut flights = Vec::new();
+        let mut lines = BTreeMap::<Option<u64>, Line>::new();
+        for (message, index) in steps {
+            let step = &message.steps[index];
+            let key = ordering.as_ref().and_then(|ordering| channel.key(message, ordering));
+            if step.attempt.is_some() {
+                let next = message.steps.get(index + 1).map_or(u64::MAX, |next| next.at);
+                flights.push(step.at..=next.min(step.at + lease_ms));
+                let since = channel.due(message, index).map(|due| due.max(free_since(&lines, key)));
+                waits.extend(since.map(|since| Wait { id: message.id, since, until: step.at }));
+            }
+            if ordering.is_some() {
+                // The ledger does not know what has followed a message's last step, if it had that many.
+                let due_again = if index + 1 == STEPS_MAX { u64::MAX } else { channel.due_again(step.at) };
+                lines.entry(key).or_default().record(message.id, step, due_again);
+            }
+        }
+
+        waits.sort_by_key(|wait| wait.since);
+        waits.dedup_by(|later, earlier| later.until <= earlier.until);
+        Self { longest: waits, flights, lease_ms }
+    }
+
+    /// When the last wait has ended.
+    pub(super) fn end(&self) -> u64 {
+        self.longest.last().map_or(0, |wait| wait.until)
+    }
+
+    pub(super) fn throughout(&self, window: &Period) -> Option<&Wait> {
+        let begun = &self.longest[..self.longest.partition_point(|wait| wait.since <= *window.start())];
+        begun.last().filter(|wait| wait.until > *window.end())
+    }
+
+    /// The deliveries up to a time, the latest first.
+    fn flights_by(&self, time: u64) -> impl Iterator<Item = &Period> {
+        self.flights[..self.flights.partition_point(|flight| *flight.start() <= time)].iter().rev()
+    }
+
+    pub(super) fn last_delivery(&self, by: u64) -> Option<u64> {
+        self.flights_by(by).next().map(|flight| *flight.start())
+    }
+
+    /// How many messages may have been in flight at some time of `window`.
+    pub(super) fn in_flight(&self, window: &Period) -> u64 {
+        let recent =
+            self.flights_by(*window.end()).take_while(|it| it.start() + self.lease_ms >= *window.start());
+        recent.filter(|flight| overlap(flight, window)).count() as u64
+    }
+}
+
+/// Since when no other message has held a key. A key that is not known may be any.
+fn free_since(lines: &BTreeMap<Option<u64>, Line>, key: Option<u64>) -> u64 {
+    let latest = match key {
+        Some(_) => [key, None].iter().filter_map(|key| lines.get(key)).map(Line::free_since).max(),
+        None => lines.values().map(Line::free_since).max(),
+    };
+    latest.unwrap_or(0)
+}
+
+impl Line {
+    fn record(&mut self, id: Id, step: &Step, due_again: u64) {
+        if step.attempt.is_some() {
+            self.open.insert(id, due_again);
+        } else {
+            self.open.remove(&id);
+            self.last_finished = self.last_finished.max(step.at);
+        }
+    }
+
+    fn free_since(&self) -> u64 {
+        self.open.values().copied().fold(self.last_finished, u64::max)
+    }
+}
+
+impl<'a> Channel<'a> {
+    fn new(schedule: &'a Schedule<'a>, queue: &'a str, retry_ms: u64) -> Self {
+        let mut due = BTreeMap::new();
+        for publish in schedule.ledger.publishes(queue) {
+            let defer = if publish.defer > 0 { publish.defer + ROUNDING_MS } else { 0 };
+            due.extend(publish.bodies.iter().map(|body| ((*body, publish.sent), publish.answered + defer)));
+        }
+        Self { schedule, queue, due, retry_ms }
+    }
+
+    fn key(&self, message: &Delivered, ordering: &Ordering) -> Option<u64> {
+        let attempts = self.schedule.ledger.attempts.get(topic_of(self.queue))?;
+        let line = attempts.line(attempts.of(message.body).next()?, ordering);
+        // What has reached a FIFO queue by another protocol is in no group.
+        line.or(matches!(ordering, Ordering::Group).then_some(message.body))
+    }
+
+    /// When the delivery at an `index` of a message's steps was due. `None` if it follows a FIN, or a delivery that nobody saw.
+    fn due(&self, message: &Delivered, index: usize) -> Option<u64> {
+        let ledger = self.schedule.ledger;
+        let step = &message.steps[index];
+        let due = match message.steps[..index].last() {
+            Some(before) if before.attempt?.checked_add(1) == step.attempt => self.due_again(before.at),
+            None if step.attempt == Some(1) => {
+                // Any publish of its body may have made this message.
+                let attempts = ledger.attempts.get(topic_of(self.queue))?;
+                let last = attempts.of(message.body).rfind(|attempt| attempt.sent <= step.at)?;
+                *self.due.get(&(last.body, last.sent))?
+            }
+            _ => return None,
+        };
+
+        // A request may have given it to the channel, or taken away what was ahead of it.
+        let requests = ledger.operations.iter().filter(|it| it.is_about(self.queue) && it.sent <= step.at);
+        Some(requests.map(|request| request.refused.unwrap_or(request.ended())).fold(due, u64::max))
+    }
+
+    /// When a message is due again that was `delivered` and not finished. With each failover, its time may begin anew.
+    fn due_again(&self, delivered: u64) -> u64 {
+        let mut due = delivered + self.retry_ms;
+        for outage in &self.schedule.ledger.outages {
+            for change in [outage.failover_ms, outage.until_ms].into_iter().flatten() {
+                if (delivered..=due).contains(&change) {
+                    due = due.max(change + self.retry_ms);
+                }
+            }
+        }
+        due
+    }
+}
