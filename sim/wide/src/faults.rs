@@ -171,6 +171,27 @@ pub(crate) fn draw(
     schedule.lines
 }
 
+/// Give half of the crashes and failing disks a clause `with`, and a few partitions.
+pub(crate) fn add_details(lines: &mut [String], dice: &mut Dice) {
+    for line in lines {
+        let words = Vec::from_iter(line.split(' '));
+        // Faults of consumers name a `topic/channel`.
+        if words[2].contains('/') || dice.chance(500) {
+            continue;
+        }
+        let detail = match words[1] {
+            "kill" | "power-off" if dice.chance(700) => format!("operation={}", dice.between(1, 30)),
+            "kill" | "power-off" => format!("recoveries={},{}", dice.between(1, 60), dice.between(1, 60)),
+            "fail-disk" => {
+                ["syncs=once", "writes=once", "syncs=100/1000", "writes=always"][dice.index(4)].to_owned()
+            }
+            "partition" if dice.chance(150) => "only=quic".to_owned(),
+            _ => continue,
+        };
+        *line += &format!(" with {detail}");
+    }
+}
+
 impl Schedule<'_> {
     fn line(&mut self, text: impl AsRef<str>) {
         self.lines.push(format!("{}ms {}", self.now, text.as_ref()));

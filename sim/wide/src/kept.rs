@@ -32,6 +32,18 @@ fn what_was_mended_passes() {
 }
 
 #[test]
+fn dormant_faults_have_not_come_back() {
+    for path in plans_in("dormant") {
+        let failed = run(&path).failed;
+        assert!(
+            failed.is_empty(),
+            "{} fails {failed:?}: fix that, or move it to plans/failing",
+            path.display()
+        );
+    }
+}
+
+#[test]
 fn known_faults_still_fail_the_check_that_they_are_named_after() {
     for path in plans_in("failing") {
         let name = path.display().to_string();

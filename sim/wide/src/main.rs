@@ -1,15 +1,17 @@
 //! Wide plans: each seed switches features, settings and kinds of faults on and off, all on the same topics.
 //!
-//! [`mesh`] and [`faults`] draw a plan as the text that users write, so `bruit simulate` and `bruit dev --chaos` run it
-//! too. The plan asks for an audit. [`sweep`] runs many seeds and counts the [`paths`] that they reach, and [`single`]
+//! [`mesh`] and [`faults`], or [`combined`], draw a plan as the text that users write, so `bruit simulate` and `bruit dev --chaos` run it
+//! too. The plan asks for an audit. [`sweep`] runs many seeds and counts the [`pairs`] and [`paths`] that they reach, and [`single`]
 //! shrinks one that fails.
 //!
 //! **Invariant:** no plan takes a disk before the mesh has said that it can go, so every loss is the nodes' fault.
 
+mod combined;
 mod faults;
 #[cfg(test)]
 mod kept;
 mod mesh;
+mod pairs;
 mod paths;
 #[cfg(test)]
 mod rollout;

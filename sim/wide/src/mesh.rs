@@ -8,7 +8,10 @@ use bruit_machine::dice::Dice;
 use clap::ValueEnum;
 
 pub(crate) use crate::faults::Size;
-use crate::faults::{self, Focus, Targets};
+use crate::{
+    combined,
+    faults::{self, Focus, Targets},
+};
 
 /// What a plan is drawn for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -46,6 +49,9 @@ pub(crate) fn plan(seed: u64, size: Size) -> Result<Plan> {
 /// The text of a seed's plan. Only real hosts can run the binary of an `older` release.
 pub(crate) fn draw(seed: u64, size: Size, hosts: Hosts, older: Option<&Path>) -> String {
     let (dice, is_mixed) = (Dice::new(seed), older.is_some());
+    if !is_mixed && seed.is_multiple_of(3) {
+        return combined::draw(seed);
+    }
     let mut draft = Draft {
         dice: dice.fork(1),
         hosts,
@@ -83,6 +89,9 @@ pub(crate) fn draw(seed: u64, size: Size, hosts: Hosts, older: Option<&Path>) ->
 
     let mut faults = faults::draw(&draft.targets, length_s * 1000, size, is_mixed, dice.fork(2));
     faults.extend(draft.sick_applications(length_s * 1000));
+    if hosts == Hosts::Simulated {
+        faults::add_details(&mut faults, &mut dice.fork(10));
+    }
     let faults = String::from_iter(faults.iter().map(|line| format!("    {line:?},\n")));
     let rest = draft.lines.join("\n");
     let audit = !is_mixed;

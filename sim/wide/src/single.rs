@@ -67,6 +67,35 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn the_clause_with_is_carried_out() {
+        let run = |fault: &str| {
+            let text = format!(
+                r#"
+                length = "6s"
+                faults = ["1s {fault}"]
+                nodes = 2
+                topics.orders.channels = ["billing"]
+                consumers.billing.channel = "orders/billing"
+                producers.web = {{ topic = "orders", rate = "10/s" }}
+                "#
+            );
+            let plan = Plan::parse(&text, "plan".as_ref(), Mode::Simulation).unwrap();
+            let (report, paths) = paths::simulate(&plan, 1, false).unwrap();
+            assert!(report.findings.is_empty(), "{}", report.to_text());
+            (serde_json::to_value(&report).unwrap()["timeline"]["outages"][0].clone(), paths)
+        };
+        let time = |fault, key| run(fault).0[key].as_u64().unwrap();
+        let reaches = |fault, path| run(fault).1.contains(path);
+
+        assert!(time("kill n1 with operation=20", "from_ms") > time("kill n1 with operation=1", "from_ms"));
+        assert!(time("kill n1 with recoveries=5,20", "until_ms") > time("kill n1", "until_ms"));
+        assert_eq!(time("damage n1 with bits=1", "from_ms"), 1000);
+        assert!(reaches("fail-disk n1 with writes=once", "a write fails"));
+        assert!(!reaches("fail-disk n1 for 2s with reads=always", "a write fails"));
+        assert!(!reaches("fill-disk n1 for 4s with room=4000000000", "a disk is full"));
+    }
+
     /// Only `mail` has consumers on n2, which therefore does not hear of `billing` until the partition ends.
     #[test]
     fn a_channel_that_is_made_beyond_a_long_partition_gets_what_the_other_side_has_finished() {

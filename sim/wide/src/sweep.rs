@@ -1,4 +1,4 @@
-//! Runs many seeds, and sums up which checks fail, what excuses them, and which paths are reached.
+//! Runs many seeds, and sums up which checks fail, what excuses them, which paths are reached and which pairs are drawn.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,6 +11,7 @@ use bruit_sweep::Seeds;
 
 use crate::{
     mesh::{self, Size},
+    pairs::Pairs,
     paths::{self, Paths},
 };
 
@@ -26,6 +27,7 @@ struct Run {
     /// Each check that has failed, and its finding.
     findings: Vec<(&'static str, String)>,
     paths: Paths,
+    pairs: Pairs,
     acknowledged: u64,
     checks: Tally,
 }
@@ -38,6 +40,7 @@ struct Totals {
     failed: u64,
     acknowledged: u64,
     checks: Tally,
+    pairs: Pairs,
     seeds_by_check: BTreeMap<&'static str, BTreeSet<u64>>,
     runs_by_path: BTreeMap<&'static str, u64>,
 }
@@ -58,10 +61,11 @@ pub(crate) fn run(seeds: &Seeds, count: u64, size: Size) -> Result<bool> {
 }
 
 fn simulate(seed: u64, size: Size) -> Run {
-    match mesh::plan(seed, size).and_then(|plan| paths::simulate(&plan, seed, false)) {
-        Ok((report, paths)) => {
+    match mesh::plan(seed, size).and_then(|plan| Ok((paths::simulate(&plan, seed, false)?, Pairs::of(&plan))))
+    {
+        Ok(((report, paths), pairs)) => {
             let findings = report.failed.into_iter().zip(report.findings).collect();
-            Run { seed, findings, paths, acknowledged: report.published, checks: report.checks }
+            Run { seed, findings, paths, pairs, acknowledged: report.published, checks: report.checks }
         }
         Err(error) => Run { seed, findings: vec![("run", format!("{error:#}"))], ..Run::default() },
     }
@@ -72,6 +76,7 @@ impl Totals {
         self.runs += 1;
         self.failed += u64::from(!run.findings.is_empty());
         self.acknowledged += run.acknowledged;
+        self.pairs.add(&run.pairs);
         self.checks.add(&run.checks);
         for (check, _) in &run.findings {
             self.seeds_by_check.entry(check).or_default().insert(run.seed);
@@ -97,7 +102,7 @@ impl Totals {
         for path in paths::all() {
             text += &format!("{:5}  {path}\n", self.runs_by_path.get(path).unwrap_or(&0));
         }
-        text += &format!("\n{}", self.checks);
+        text += &format!("\n{}\n{}", self.pairs, self.checks);
         if self.failed > 0 {
             text += "\n RUNS  FAILED CHECK    SEEDS\n";
             for (check, seeds) in &self.seeds_by_check {
