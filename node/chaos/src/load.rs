@@ -305,7 +305,10 @@ async fn consume_at<F: Future<Output = ()>>(
         // Its successor subscribes at once, and asks for messages when it has started up.
         if is_last {
             connection.flush().await?;
-            connection = Connection::subscribing(board, node, consumer, heartbeat)?;
+            // The old one only closes its own direction. A heartbeat that met a closed socket would take the last FIN with it.
+            connection.writer.shutdown().await?;
+            let successor = Connection::subscribing(board, node, consumer, heartbeat)?;
+            let _closing = std::mem::replace(&mut connection, successor);
             connection.flush().await?;
             connection.keep_alive(heartbeat, sleep(consumer.reconnect)).await;
             nsq::put_ready(&mut connection.out, ready);
