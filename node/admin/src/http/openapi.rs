@@ -80,9 +80,6 @@ fn operation(route: &Route, components: &Value) -> Value {
         let content =
             json!({ "application/octet-stream": { "schema": { "type": "string", "format": "binary" } } });
         operation["requestBody"] = json!({ "required": true, "content": content });
-    } else if route.path == "/read" {
-        let content = json!({ "text/plain": { "schema": { "type": "string" } } });
-        operation["requestBody"] = json!({ "description": "In place of `from`", "content": content });
     }
     operation
 }
