@@ -114,6 +114,7 @@ const TESTS: &[(&str, &str)] = &[
     ("the wait of a pull", "pull::bad_requests_say_what_to_write"),
     ("messages in a pull, and receipts in a request", "pull::bad_requests_say_what_to_write"),
     ("a lease", "pull::bad_requests_say_what_to_write"),
+    ("answers to `/read` in the making", "memory::many_readers_at_once_take_turns"),
     ("leases of a channel at one node", "pull::pulls_wait_while_too_many"),
     ("channels that a node serves over HTTP", "pull::a_channel_too_many_is_refused"),
     ("levels of a field in the filter of a live tail", "requests::a_deep_body_is_searched"),
