@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use bruit_policy::Dedupe;
 use bruit_wire::{MessageId, human::span};
 
 use super::{lapse, may_be_on_absent_disk};
@@ -99,7 +100,7 @@ impl Twins<'_> {
             |it: &Try| self.is_cut_short(it) || may_be_on_absent_disk(schedule, topic, &it.open, until);
         lapse(schedule, &period).or(first_excuse! {
             self.is_deleted(&period) => TopicDeleted,
-            self.clock_error_ms(&period) > self.spare_ms => WrongClock,
+            self.clock_error_ms(&period) + self.tolerance_ms(&period) > self.spare_ms => WrongClock,
             tries.iter().any(is_on_absent_disk) => AbsentDisk,
             tries.iter().any(|it| self.may_be_refused_alone(it)) => NoCandidate,
         })
@@ -119,6 +120,13 @@ impl Twins<'_> {
     fn clock_error_ms(&self, period: &Period) -> u64 {
         let jumps = self.schedule.during(period).filter(|(fault, _)| fault.kind == Kind::Clock);
         jumps.map(|(fault, _)| fault.by.as_millis() as u64).sum()
+    }
+
+    /// By how much a home ends keys early in case that a clock was wrong. It does so only for those that it has read from time
+    /// stamps, after a node has stopped.
+    fn tolerance_ms(&self, period: &Period) -> u64 {
+        let has_stopped = self.schedule.ledger.outages.iter().any(|it| period.contains(&it.from_ms));
+        if has_stopped { Dedupe::CLOCK_TOLERANCE } else { 0 }
     }
 
     /// Whether a node or its disk died during a publish, and so may have kept it from its replica. The publisher may get `OK`
