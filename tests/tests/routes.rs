@@ -415,4 +415,5 @@ fn a_node_that_stops_leaves_no_letter_half_moved() {
         node.wait_for("t", "c.dead", state, 0);
     }
     assert_eq!(moved(&node), Some(20_000));
+    assert_eq!(node.channel_stats("t", "c.dead").expect("it exists")["timeout_count"], 0);
 }
