@@ -176,11 +176,11 @@ impl Overtaking<'_> {
         let terms = Terms::of(schedule.plan, schedule.ledger, queue, self.at);
         let (sent, topic) = (self.earlier.first_sent, topic_of(queue));
         let by_request = first_excuse! {
-                   self.operations().any(|it| self.is_replay(it)) => Replayed,
-                   self.operations().any(|it| self.is_removal(it)) => Removed,
-                   self.has_used_all_attempts() => FailedTooOften,
-        self.may_be_out_of_bounds() => NotFollowed,
-               };
+            self.operations().any(|it| self.is_replay(it)) => Replayed,
+            self.operations().any(|it| self.is_removal(it)) => Removed,
+            self.has_used_all_attempts() => FailedTooOften,
+            self.may_be_out_of_bounds() => NotFollowed,
+        };
         by_request.or_else(|| terms.excuse_by_policy(self.attempt(), sent)).or_else(|| {
             lapse(schedule, &(sent..=self.at)).or(first_excuse! {
                 may_be_on_absent_disk(schedule, topic, &(sent..=publish.answered), self.at) => AbsentDisk,
