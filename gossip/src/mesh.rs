@@ -299,6 +299,12 @@ impl Mesh {
         self.catalogue.has_room_for_policy(pattern, key)
     }
 
+    /// Return when a policy was last set or unset, in milliseconds since 1970.
+    #[must_use]
+    pub fn policy_changed_ms(&self, pattern: &str, key: &str) -> Option<u64> {
+        self.catalogue.policy_changed_ms(pattern, key)
+    }
+
     /// Return when a name was last made, in milliseconds since 1970; `None` if it does not exist.
     #[must_use]
     pub fn made_ms(&self, name: &Name) -> Option<u64> {

@@ -108,6 +108,11 @@ impl Catalogue {
         self.notes.get(&note_key(pattern, key))
     }
 
+    /// When that was, in milliseconds since 1970.
+    pub(crate) fn policy_changed_ms(&self, pattern: &str, key: &str) -> Option<u64> {
+        Some(Note::parse(&self.note_of_policy(pattern, key)?)?.stamp.bits() >> 16)
+    }
+
     /// Whether a user may set this policy without exceeding [`POLICIES_MAX`].
     pub(crate) fn has_room_for_policy(&self, pattern: &str, key: &str) -> bool {
         self.policies.len() < POLICIES_MAX || self.policies.get(&note_key(pattern, key)[..]).is_some()

@@ -511,6 +511,7 @@ impl ChannelProgress for Channel {
     fn take_pending(&self) -> Pending {
         let mut state = self.change();
         state.dirty = false;
+        state.queue.dropped.stamp(self.shared.clock.now());
         state.queue.take_pending()
     }
 

@@ -72,6 +72,7 @@ pub use self::{
     queue::{
         Output, RequeueError,
         delivery::Want,
+        dropped::DropPolicy,
         flight::Flight,
         leases::{Delivery, Found, Outcome},
         window::{NotYours, Slot, Window},

@@ -29,6 +29,7 @@ mod answers;
 pub(crate) mod bounds;
 mod cache;
 pub(crate) mod delivery;
+pub(crate) mod dropped;
 mod emptying;
 mod failed;
 pub(crate) mod filter;
@@ -55,16 +56,30 @@ mod turns;
 
 pub(crate) use bruit_consumer::{timeouts, window};
 
-use std::collections::{BTreeMap, VecDeque};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::Range,
+};
 
 use bruit_journal::{Run, checkpoint::HeldRange, ranges::RangeMap, replay::push_held, store::ReadBack};
 use bruit_policy::{Backoff, MaxAttempts, bounds::Bounds};
 use bytes::Bytes;
 
 use self::{
-    cache::Cache, failed::Failed, filter::Rules, flight::Flight, in_memory::InMemory, offers::Offers,
-    redeliveries::Redeliveries, requeued::Requeued, sorted::Sorter, source::Source, storage::Storage,
-    turns::Turns, window::Slot,
+    cache::Cache,
+    dropped::{DropPolicy, Dropped},
+    failed::Failed,
+    filter::Rules,
+    flight::Flight,
+    in_memory::InMemory,
+    offers::Offers,
+    redeliveries::Redeliveries,
+    requeued::Requeued,
+    sorted::Sorter,
+    source::Source,
+    storage::Storage,
+    turns::Turns,
+    window::Slot,
 };
 use crate::log::{
     pending::Pending,
@@ -94,6 +109,8 @@ pub(crate) struct Queue {
     deferred: BTreeMap<DeferredKey, Deferred>,
     redeliveries: Redeliveries,
     pub(super) failed: Failed,
+    /// Finished ones that may have to come back.
+    pub(super) dropped: Dropped,
 
     // Their bodies.
     /// Records read back for those that do not come from the cursor.
@@ -246,6 +263,12 @@ impl Queue {
                 // The messages may have left during the read.
                 self.free_idle_cache();
             }
+        }
+    }
+
+    fn note_dropped(&mut self, policy: DropPolicy, numbers: Range<u64>) {
+        if self.storage.journalled {
+            self.dropped.add(policy, numbers);
         }
     }
 

@@ -18,6 +18,10 @@ const NEW_FOR_MS: u64 = 60 * 60 * 1000;
 pub(super) const CUT_OFF_MS: u64 = 60 * 60 * 1000;
 /// For how long a member that is down may be beyond a partition, and create channels there, ms. After that it is probably dead.
 pub(super) const PARTED_MS: u64 = 15 * 60 * 1000;
+/// By how much two clocks can differ without anybody noticing, ms.
+pub(super) const CLOCKS_APART_MS: u64 = 2_000;
+/// The least time for which a command waits for a node.
+pub(super) const COMMAND_WAIT: Duration = Duration::from_millis(250);
 /// News that is younger than this has come in time, unless a member has come since, ms.
 const PROMPT_MS: u64 = 1000;
 

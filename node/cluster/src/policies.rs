@@ -1,14 +1,24 @@
 //! Policies of the mesh: sets them, and has the broker follow them.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
-use bruit_broker::{Broker, DEAD_TO, Gates, HOME, Policies, Policy, STORE, glob_for, is_route, named_topic};
+use bruit_broker::{
+    Broker, DEAD_TO, DropPolicy, Gates, HOME, Policies, Policy, STORE, glob_for, is_route, millis,
+    named_topic,
+};
 use bruit_config::Config;
 use bruit_gossip::{Capability, Input, View};
 use bruit_wire::ChannelName;
 use tokio::time::timeout;
 
-use super::MeshHandle;
+use crate::{
+    MeshHandle,
+    lateness::{CLOCKS_APART_MS, COMMAND_WAIT},
+};
 
 /// How long a node that starts keeps clients waiting for the policies of its mesh.
 const FIRST_NEWS: Duration = Duration::from_secs(1);
@@ -68,7 +78,9 @@ pub async fn follow(mesh: MeshHandle, broker: Arc<Broker>, configured: Vec<Polic
         let is_provisional = mesh.core.lateness(|it, now| it.is_provisional(now));
         let routes_heard = mesh.core.route_changes.lock().count();
         let view = mesh.view();
-        if broker.policies().keeps_all() != is_provisional {
+        let earlier_view = Arc::clone(&followed);
+        let before = broker.policies();
+        if before.keeps_all() != is_provisional {
             followed = apply(&mesh, &broker, &configured);
         } else if !followed.has_policies_of(&view) || view.homes_differing(&followed).next().is_some() {
             let differing = view.policies_differing(&followed);
@@ -79,11 +91,36 @@ pub async fn follow(mesh: MeshHandle, broker: Arc<Broker>, configured: Vec<Polic
                     None => apply(&mesh, &broker, &configured),
                 };
         }
+        if !followed.has_policies_of(&earlier_view) {
+            undo_late_drops(&mesh, &followed.policies_differing(&earlier_view), &before);
+        }
         if mesh.core.route_changes.lock().follow(routes_heard, broker.clock().timestamp()) {
             mesh.core.saves.ask();
         }
         mesh.core.progress.policies_followed.raise(shown);
         mesh.view_after(shown).await;
+    }
+}
+
+/// Bring back what the policies `before` have dropped here after a user had `changed` them elsewhere.
+fn undo_late_drops(mesh: &MeshHandle, changed: &[&bruit_gossip::Policy], before: &Policies) {
+    let core = &mesh.core;
+    let mut earliest = BTreeMap::new();
+    for changed in changed {
+        if let Some(policy) = DropPolicy::named(&changed.key)
+            && let Some(time_ms) = core.state.lock().mesh.policy_changed_ms(&changed.pattern, &changed.key)
+        {
+            earliest.entry(policy).and_modify(|it| *it = time_ms.min(*it)).or_insert(time_ms);
+        }
+    }
+
+    for (policy, time_ms) in earliest {
+        let late_ms = core.broker.clock().wall().saturating_sub(time_ms);
+        // Otherwise the command has not returned yet.
+        if late_ms > millis(COMMAND_WAIT) {
+            let margin_ms = if core.may_news_be_held_up() { CLOCKS_APART_MS } else { 0 };
+            core.broker.undo_drops(policy, before, late_ms + margin_ms);
+        }
     }
 }
 

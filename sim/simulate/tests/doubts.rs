@@ -33,12 +33,12 @@ impl User {
         serde_json::from_str(body).unwrap_or_default()
     }
 
-    async fn set(&self, node: &str, key: &str, value: &str) {
+    pub(crate) async fn set(&self, node: &str, key: &str, value: &str) {
         self.ask(node, &format!("POST /policies/set?pattern=t/c&key={key}&value={value}"), "").await;
     }
 
     /// Publish three messages at n1.
-    async fn publish(&self) {
+    pub(crate) async fn publish(&self) {
         self.ask("n1", "POST /mpub?topic=t", "a\nb\nc").await;
     }
 
@@ -57,7 +57,7 @@ impl User {
             .clone()
     }
 
-    async fn is_told(&self, node: &str, finding: &str) -> bool {
+    pub(crate) async fn is_told(&self, node: &str, finding: &str) -> bool {
         self.ask(node, "GET /ui/data", "").await.to_string().contains(finding)
     }
 }
@@ -126,6 +126,58 @@ fn a_node_beyond_a_partition_drops_nothing_and_says_so() {
         assert_eq!(user.at(40).await.waiting("n1").await, 6);
         assert!(user.is_told("n1", "policies_held").await && !user.is_told("n2", "policies_held").await);
         assert_eq!(user.at(85).await.waiting("n2").await, 5);
+    });
+}
+
+#[test]
+fn what_a_node_drops_before_it_knows_that_it_is_cut_off_comes_back_if_the_policy_was_relaxed() {
+    const UNSET: &str = "POST /policies/unset?pattern=t/c&key=";
+    for partition in ["10s partition n1 from n2,n3 for 6s", "10s partition n1 from n2,n3 for 50s"] {
+        story("relaxed", 3, &[partition], async |user| {
+            user.set("n1", "expire", "4s").await;
+            user.publish().await;
+            user.at(9).await.publish().await;
+            user.at(10).await.ask("n2", &format!("{UNSET}expire"), "").await;
+            assert_eq!(user.at(85).await.waiting("n2").await, 3);
+        });
+    }
+
+    for (key, value) in [("max-depth", "1+drop"), ("only", "body+%3D+x"), ("max-attempts", "1+drop")] {
+        story("unset", 3, &["10s partition n1 from n2,n3 for 30s"], async move |user| {
+            user.set("n1", key, value).await;
+            user.set("n1", "lease", "1s").await;
+            user.at(10).await.ask("n2", &format!("{UNSET}{key}"), "").await;
+            user.publish().await;
+            user.pull("n1").await;
+            assert_eq!(user.at(70).await.waiting("n2").await, 3, "{key}");
+        });
+    }
+}
+
+#[test]
+fn a_replica_that_is_cut_off_expires_nothing_of_the_nodes_that_it_takes_for_down() {
+    story("replica", 2, &["10s partition n1 from n2 for 30s"], async |user| {
+        user.set("n1", "expire", "5s").await;
+        user.at(9).await.publish().await;
+        user.at(10).await.set("n1", "expire", "1d").await;
+        assert_eq!(user.at(70).await.waiting("n1").await, 3);
+    });
+}
+
+#[test]
+fn nothing_comes_back_by_a_policy_that_is_in_time_or_stricter() {
+    story("stricter", 3, &["10s partition n1 from n2,n3 for 30s"], async |user| {
+        user.set("n1", "max-depth", "1+drop").await;
+        user.publish().await;
+        user.set("n2", "max-depth", "9+drop").await;
+        assert_eq!(user.at(3).await.waiting("n2").await, 1);
+
+        user.set("n1", "expire", "10s").await;
+        user.publish().await;
+        user.at(10).await.set("n2", "expire", "9s").await;
+        for second in 20..70 {
+            assert_eq!(user.at(second).await.waiting("n1").await, 0);
+        }
     });
 }
 

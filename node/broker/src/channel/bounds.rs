@@ -12,8 +12,11 @@ use super::{Channel, ChannelCore};
 use crate::{
     dead_letters::Cause,
     log::tail::Tail,
-    queue::{Queue, bounds::Lowest, filter::Rules},
+    queue::{Queue, bounds::Lowest, dropped::DropPolicy, filter::Rules},
 };
+
+/// How long a node has to stay in touch after a drop until that is final, ms.
+const FINAL_AFTER: u64 = 30_000;
 
 /// What is too old in a channel.
 #[derive(Debug, Clone, Copy, Default)]
@@ -100,6 +103,21 @@ impl Channel {
         if state.over_bounds {
             self.shared.over_bounds.note(&self.topic, &self.name);
         }
+    }
+
+    /// The lowest number among the [dropped](crate::queue::dropped) messages that may still come back.
+    pub(crate) fn lowest_dropped(&self) -> Option<u64> {
+        let now = self.shared.clock.now();
+        let unsure_from = self.shared.standing.lock().unsure_from;
+        // A node without a mesh misses no policy.
+        let final_before = unsure_from.map_or(u64::MAX, |from| from.min(now).saturating_sub(FINAL_AFTER));
+        self.state.lock().queue.dropped.forget_before(final_before)
+    }
+
+    /// Deliver what a policy has dropped since a node time after all. Return how many messages that is.
+    pub(crate) fn undo_drops(self: &Arc<Self>, policy: DropPolicy, since: u64) -> u64 {
+        let numbers = self.state.lock().queue.dropped.take_since(policy, since);
+        if numbers.is_empty() { 0 } else { self.redeliver(&numbers, 0, false) }
     }
 
     /// Before a delivery: note which messages are too old now, and what becomes of unwanted ones. Return whether to go on.

@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, ops::Range};
 use bruit_journal::{Held, checkpoint::HeldRange, ranges::RangeSet};
 use bruit_wire::relay::GiveBack;
 
-use super::{Deferred, DeferredKey, Moment, Queue, schedule::length_of, turns::FRONT, window::NotYours};
+use super::{
+    Deferred, DeferredKey, Moment, Queue, dropped::DropPolicy, schedule::length_of, turns::FRONT,
+    window::NotYours,
+};
 use crate::{dead_letters::Cause, log::tail::Tail, queued_at::QueuedAt};
 
 /// Why a REQ is refused.
@@ -179,6 +182,7 @@ impl Queue {
             self.make_available(sequence, attempts, tail);
         } else if self.max_attempts.drop && !self.spares_failed {
             self.complete(sequence);
+            self.note_dropped(DropPolicy::MaxAttempts, sequence..sequence + 1);
             self.dropped_count += 1;
         } else {
             self.fail(sequence, attempts, cause);

@@ -9,7 +9,7 @@ use bruit_journal::ranges::RangeSet;
 use bruit_policy::bounds::Then;
 use bruit_wire::nsq;
 
-use super::{DeferredKey, Queue};
+use super::{DeferredKey, Queue, dropped::DropPolicy};
 use crate::{dead_letters::Cause, log::tail::Tail};
 
 /// Messages over which the edge moves at once, so that consumers never wait for long.
@@ -125,6 +125,17 @@ impl Queue {
 
     /// Finish messages, or make dead letters of them. Return how many there were.
     pub(crate) fn remove_ranges(&mut self, leaving: &Leaving, cause: Cause, then: Then, tail: &Tail) -> u64 {
+        if then == Then::Drop {
+            let policy = if cause == Cause::Expired { DropPolicy::Expire } else { DropPolicy::MaxDepth };
+            let in_line =
+                (self.cursor.next < leaving.edge).then(|| tail.waiting(self.cursor.next..leaving.edge));
+            leaving
+                .held
+                .ranges()
+                .chain(in_line.into_iter().flatten())
+                .for_each(|it| self.note_dropped(policy, it));
+        }
+
         let cause = (then == Then::Dead).then_some(cause);
         let mut count = 0;
         if !leaving.held.is_empty() {

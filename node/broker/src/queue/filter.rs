@@ -14,6 +14,7 @@ use bytes::Bytes;
 use super::{
     Deferred, DeferredKey, Output, Queue,
     delivery::{Stop, Want},
+    dropped::DropPolicy,
     key_order::{KeyOrder, Turn},
     source::Current,
     turns::{FRONT, Reader},
@@ -328,7 +329,16 @@ impl Queue {
         if want.sample.as_mut().is_some_and(|keep| !keep()) {
             return Fate::Finish;
         }
-        self.rules.as_mut().map_or(Fate::Deliver, |rules| rules.decide(sequence, frame, false))
+        self.apply_rules(sequence, frame, false)
+    }
+
+    fn apply_rules(&mut self, sequence: u64, frame: &[u8], has_passed: bool) -> Fate {
+        let fate =
+            self.rules.as_mut().map_or(Fate::Deliver, |rules| rules.decide(sequence, frame, has_passed));
+        if fate == Fate::Finish {
+            self.note_dropped(DropPolicy::Only, sequence..sequence + 1);
+        }
+        fate
     }
 
     /// Have a message that was never delivered meet its fate.
@@ -381,8 +391,7 @@ impl Queue {
         {
             key_order.enter_given_back(next.first, message.content());
         }
-        let fate = frame.zip(self.rules.as_mut()).map(|(frame, rules)| rules.decide(next.first, frame, true));
-        match fate {
+        match frame.map(|frame| self.apply_rules(next.first, frame, true)) {
             Some(Fate::Finish) => self.forget_requeued(),
             Some(Fate::Wait) => {
                 self.requeued.pass(1);

@@ -72,7 +72,8 @@ pub(crate) async fn retention_of(broker: &Broker, topic: &Topic) -> Retention {
         false if topic.stored(retention.mark).difference(&retention.backlog()).is_empty() => Vec::new(),
         false => broker.shared().kept_for_channels.lock().clone(),
     };
-    let mut starts = Vec::new();
+    let dropped = topic.channels().iter().filter_map(|channel| channel.lowest_dropped()).min();
+    let mut starts = Vec::from_iter(dropped.filter(|_| broker.has_room_to_spare()));
     for keep in awaited {
         starts.push(awaited_from(broker, topic, keep).await);
     }
@@ -239,6 +240,10 @@ pub(crate) async fn pass(broker: &Arc<Broker>) {
     }
     let sealed = shared.store.sealed_below(broker.replay_from());
     if sealed.is_empty() {
+        // Drops become final all the same.
+        for channel in broker.topics().flat_map(|topic| topic.channels()) {
+            channel.lowest_dropped();
+        }
         return;
     }
     make_room(broker, &sealed).await;

@@ -1,19 +1,19 @@
 //! Keeps the list of [changed routes](crate::route_changes): what is added to it, what is taken back, and its file.
 
-use std::{collections::BTreeMap, io, time::Duration};
+use std::{collections::BTreeMap, io};
 
 use bruit_broker::{is_route, millis};
 use bruit_gossip::{Excerpt, Now, View};
 
 use super::Core;
-use crate::{joining::LastContact, lateness::CUT_OFF_MS, route_changes::RouteChange};
+use crate::{
+    joining::LastContact,
+    lateness::{CLOCKS_APART_MS, COMMAND_WAIT, CUT_OFF_MS},
+    route_changes::RouteChange,
+};
 
 /// The list as JSON. The file exists only while the list has entries.
 pub(crate) const ROUTES_FILE: &str = "late-routes";
-/// By how much two clocks can differ without anybody noticing, ms.
-const CLOCKS_APART_MS: u64 = 2_000;
-/// The least time for which a command waits for a node.
-const COMMAND_WAIT: Duration = Duration::from_millis(250);
 
 impl Core {
     /// The routes that differ between two views.
@@ -66,9 +66,13 @@ impl Core {
         now.wall_ms.saturating_sub(out_of_touch_ms).max(added_ms)
     }
 
+    pub(crate) fn may_news_be_held_up(&self) -> bool {
+        self.broker.is_unsure() || self.lateness(|it, now| it.doubted_ms(now)).is_some()
+    }
+
     /// Note that a command has brought `news` itself. Its user is told only once this node follows, unless that takes too long.
     pub(crate) fn note_routes_of_command(&self, news: &Excerpt) {
-        let may_be_held_up = self.broker.is_unsure() || self.lateness(|it, now| it.doubted_ms(now)).is_some();
+        let may_be_held_up = self.may_news_be_held_up();
         for policy in news.policies().filter(|it| is_route(&it.key)) {
             let given_up_ms = policy.set_ms + millis(COMMAND_WAIT);
             let from_ms = Some(given_up_ms).filter(|time| may_be_held_up && *time <= self.env.wall_ms());
