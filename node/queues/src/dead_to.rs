@@ -81,8 +81,8 @@ impl Destination for DeadTo {
                     queues.publisher().await.publish(target, PublishKind::Moved, messages.iter().copied());
                 published.await.map_err(|why| why.to_string())?;
             }
-            queues.settle_moved(dead, &moving, Outcome::Finish);
-            queues.settle_moved(dead, &staying, Outcome::Requeue { delay: RING_REST });
+            queues.answer_moved(dead, &moving, Outcome::Finish).await;
+            queues.answer_moved(dead, &staying, Outcome::Requeue { delay: RING_REST }).await;
             Ok(())
         })
     }

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bruit_broker::{Policies, dead_letter_channel};
 use bruit_env::{BoxFut, LogThrottle};
-use bruit_pull::{Leased, Outcome, Pull, PullError, Queue, Via};
+use bruit_pull::{Answer, Leased, Outcome, Pull, PullError, Queue, Via};
 use tokio::time::{sleep, timeout};
 
 use crate::queues::Queues;
@@ -122,13 +122,16 @@ impl Queues {
         count: u64,
     ) -> Result<usize, String> {
         let may_move = self.may_move.read().await;
-        if !*may_move {
+        // A node that retires could not store them. Whoever serves its messages next moves them.
+        if !*may_move || self.node.broker.is_draining() {
             return Ok(0);
         }
         let letters = self.take_to_move(dead, count, Duration::ZERO).await.map_err(|why| why.to_string())?;
-        if !letters.is_empty() {
-            let carried = destination.carry(source, dead, &letters).await;
-            carried.inspect_err(|_| self.settle_moved(dead, &letters, Outcome::Requeue { delay: RETRY }))?;
+        if !letters.is_empty()
+            && let Err(why) = destination.carry(source, dead, &letters).await
+        {
+            self.answer_moved(dead, &letters, Outcome::Requeue { delay: RETRY }).await;
+            return Err(why);
         }
         Ok(letters.len())
     }
@@ -151,13 +154,10 @@ impl Queues {
         self.node.pulls.pull(from, Via::Pull, pull).await
     }
 
-    /// Answer for messages that were [taken to move](Self::take_to_move).
-    pub fn settle_moved(&self, queue: &Queue, leased: &[Leased], outcome: Outcome) {
-        self.node.pulls.settle(
-            queue,
-            Via::Pull,
-            &Vec::from_iter(leased.iter().map(|it| it.receipt)),
-            outcome,
-        );
+    /// Answer for messages that were [taken to move](Self::take_to_move), also if another node has their leases by now.
+    pub async fn answer_moved(&self, queue: &Queue, leased: &[Leased], outcome: Outcome) {
+        let receipts = Vec::from_iter(leased.iter().map(|it| it.receipt));
+        // A lease that cannot be reached runs out.
+        self.node.pulls.answer(Answer::new(queue, Via::Pull, outcome), &receipts).await;
     }
 }

@@ -169,7 +169,7 @@ impl Run {
                 None => Err(Kind::InvalidParameterValue.because("CouldNotDetermineMessageSource")),
             };
             if moved.is_err() {
-                self.api.queues().settle_moved(&self.source.queue, leased, Outcome::Unseen);
+                self.api.queues().answer_moved(&self.source.queue, leased, Outcome::Unseen).await;
                 return moved;
             }
             self.update(|task| task.moved += same.len() as u64);

@@ -102,7 +102,7 @@ pub(crate) async fn carry(
     let messages = messages.ok_or_else(|| Kind::ServiceUnavailable.because("A message cannot be read."))?;
     if !messages.is_empty() {
         store(api, target, messages).await?;
-        api.queues().settle_moved(from, leased, Outcome::Finish);
+        api.queues().answer_moved(from, leased, Outcome::Finish).await;
     }
     Ok(())
 }

@@ -3,4 +3,5 @@
 mod doubts;
 mod late_routes;
 mod library;
+mod moving;
 mod sqs;
