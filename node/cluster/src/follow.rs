@@ -22,9 +22,9 @@ mod revivals;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use bruit_broker::{RangeSet, Topic};
-use bruit_gossip::{Name, NodeId};
-use bruit_wire::TopicName;
+use bruit_broker::{RangeSet, Topic, is_dead_letter_channel};
+use bruit_gossip::{Name, NodeId, Verb};
+use bruit_wire::{ChannelName, TopicName};
 
 use self::endings::Endings;
 use crate::{MeshHandle, core::Core};
@@ -98,6 +98,23 @@ impl MeshHandle {
     /// The messages of any owner that were deleted with their topic within the last week. Some node may still store them.
     pub fn deleted(&self, topic: &TopicName, owner: NodeId) -> RangeSet {
         cuts::removed(&self.core, &Name::topic(topic.clone()), owner)
+    }
+
+    /// Whether a channel is owed none of the messages that an owner had when it went away: it was created since, and is not the
+    /// first one, which would get the backlog.
+    pub fn begins_behind(&self, topic: &TopicName, channel: &ChannelName, owner: NodeId) -> bool {
+        let is_news = |channel: &ChannelName| {
+            let name = Name::channel(topic.clone(), channel.clone());
+            let mut creations = self.core.state.lock().mesh.boundaries(&name, owner);
+            creations.retain(|it| it.id.verb == Verb::Create);
+            !creations.is_empty() && creations.iter().all(|it| it.missed.is_some() && !it.is_done)
+        };
+        is_news(channel)
+            && self
+                .view()
+                .lasting_channels(topic.as_str())
+                .iter()
+                .any(|it| !is_dead_letter_channel(it) && !is_news(it))
     }
 
     /// Make a deleted topic known again, because messages have turned up that were published after its deletion.

@@ -126,7 +126,9 @@ impl<'a> Round<'a> {
             let Waiting { topic, term, .. } = &closed.waiting;
             // A home that is away, and of which nobody has copies, may have messages of its term.
             let former = self.view.home(topic.as_str()).into_iter().flat_map(|home| home.former());
-            let unheard = former.filter(|it| it.number >= closed.open && !is_answered_for(it.node));
+            let unheard = former.filter(|it| {
+                it.number >= closed.open && !is_answered_for(it.node) && self.may_be_owed(closed, it.node)
+            });
             let limit = unheard.map(|it| it.number).fold(*term, u64::min);
             let Some(found) = joined(answers, place, limit) else { continue };
 
@@ -142,6 +144,14 @@ impl<'a> Round<'a> {
             }
         }
         progress
+    }
+
+    /// Whether a channel may have messages of an owner that is away.
+    fn may_be_owed(&self, closed: &Closed, owner: NodeId) -> bool {
+        let Waiting { topic, channel, .. } = &closed.waiting;
+        let node = &self.offices.node;
+        let gets_history = node.broker.policies().start(topic.as_str(), channel.as_str()).is_some();
+        gets_history || !node.mesh.begins_behind(topic, channel, owner)
     }
 
     /// Tell this node's channels how many of their messages wait elsewhere.
