@@ -1,6 +1,6 @@
 //! Tells which publishes of this node have missed routes, and by which routes they have gone instead.
 
-use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
+use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use bruit_broker::{Policies, Policy, is_route, is_source};
 
@@ -85,6 +85,17 @@ impl MeshHandle {
             }
         }
         Some(LateRoutes { sources, periods, count })
+    }
+
+    /// For how long publishes have waited for late routes, and why, if a target refuses them.
+    pub fn stuck_routes(&self) -> Option<(Duration, String)> {
+        let list = self.core.route_changes.lock();
+        Some((self.core.now().elapsed.saturating_sub(list.all().first()?.heard_at), list.obstacle.clone()?))
+    }
+
+    /// Say why they cannot go on, or that they can.
+    pub fn set_route_obstacle(&self, obstacle: Option<String>) {
+        self.core.route_changes.lock().obstacle = obstacle;
     }
 
     /// Note that every publish that was owed these routes is durable in their targets.

@@ -42,6 +42,8 @@ pub(crate) struct RouteChanges {
     changes: Vec<RouteChange>,
     /// How many have been taken from the front.
     done: usize,
+    /// Why the first cannot be made up for, if the last try has failed.
+    pub(crate) obstacle: Option<String>,
 }
 
 impl RouteChanges {

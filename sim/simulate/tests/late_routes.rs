@@ -68,8 +68,10 @@ fn what_a_full_target_cannot_take_yet_outlasts_a_crash() {
         user.send("missed").await;
 
         assert_eq!(user.at(54).await.bodies("t").await, ["first"]);
+        assert!(user.is_told("n2", "have missed a route").await);
         user.at(65).await.post("n2", "/policies/unset?pattern=t/c&key=max-depth").await;
         assert_eq!(user.at(75).await.bodies("t").await, ["first", "missed"]);
+        assert!(!user.is_told("n2", "have missed a route").await);
     });
 }
 

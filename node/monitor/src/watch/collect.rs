@@ -76,6 +76,7 @@ impl Watch {
             unsure_ms: unsure_ms
                 .filter(|_| has_policy(&["expire", "keep", "max-depth", "max-attempts", "only"])),
             held_by_clock_ms: standing.clock_ahead.filter(|_| has_policy(&["expire", "keep"])),
+            stuck_routes: self.mesh.stuck_routes().map(|(waited, why)| (waited.as_millis() as u64, why)),
             uptime_s: self.started.elapsed().as_secs(),
             journal_bytes: journal.bytes,
             free_bytes: rates.free_bytes,

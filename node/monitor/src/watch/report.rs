@@ -153,6 +153,9 @@ pub struct HostFigures {
     pub(crate) unsure_ms: Option<u64>,
     /// By how much its clock is ahead of its peers', ms, if nothing expires for that reason.
     pub(crate) held_by_clock_ms: Option<i64>,
+    /// For how many ms messages have waited for a route that they missed, and why.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) stuck_routes: Option<(u64, String)>,
     /// Whether it stores messages with headers.
     pub(crate) has_headers: bool,
     /// The channels that it pushes, and that wait for their application.

@@ -92,9 +92,13 @@ impl LateWork {
 
     fn note_failure(&self, source: &TopicName, why: &Refused) {
         if *why != Refused::Exiting && self.failures.due().is_some() {
-            tracing::warn!("messages of {source} have missed a route, and cannot take it yet: {why}");
+            tracing::warn!("{}", why_stuck(source, why));
         }
     }
+}
+
+fn why_stuck(source: &TopicName, why: &Refused) -> String {
+    format!("messages of {source} have missed a route, and cannot take it yet: {why}")
 }
 
 impl Recents {
@@ -182,6 +186,7 @@ impl Router {
 
     /// Go on as far as the targets allow. Return what is left. A source that is stuck holds up no other.
     async fn catch_up(&self, CatchUp { routes, mut sources }: CatchUp) -> Option<CatchUp> {
+        let mut obstacle = None;
         for (topic, numbers) in &mut sources {
             let mut copies = 0;
             while !numbers.is_empty() && !topic.is_closed() {
@@ -189,6 +194,7 @@ impl Router {
                     Ok(count) => copies += count,
                     Err(why) => {
                         self.late.note_failure(topic.name(), &why);
+                        obstacle = Some(why_stuck(topic.name(), &why));
                         break;
                     }
                 }
@@ -198,6 +204,7 @@ impl Router {
             }
         }
 
+        self.mesh.set_route_obstacle(obstacle);
         sources.retain(|(topic, numbers)| !numbers.is_empty() && !topic.is_closed());
         if sources.is_empty() {
             self.mesh.finish_late_routes(&routes);

@@ -84,6 +84,10 @@ pub(super) fn accepting(mesh: &Snapshot, outcome: &mut Outcome) {
     }
     for node in mesh.answering() {
         let figures = &node.figures;
+        if let Some((waited_ms, why)) = &figures.stuck_routes {
+            let says = format!("cannot catch up: {why}.");
+            outcome.lapse(node.finding(Severity::Warn, "route_stuck", says, Some(*waited_ms)));
+        }
         if let Some(why) = &figures.refusing {
             let says = format!("refuses publishes: {why}.");
             outcome.findings.push(node.finding(Severity::Bad, "refusing", says, None));
