@@ -140,7 +140,7 @@ impl Lines {
     }
 
     pub(crate) fn is_crowded(&self) -> bool {
-        self.unanswered.load(Relaxed) >= UNANSWERED_MAX
+        self.unanswered.load(Relaxed) >= self.node().unanswered_max
     }
 
     pub(crate) fn add(
@@ -152,7 +152,7 @@ impl Lines {
         if self.node().exit.is_told() {
             return Err(Refused::Exiting);
         }
-        let frame = batch.finish().filter(|_| self.unanswered.load(Relaxed) < 2 * UNANSWERED_MAX);
+        let frame = batch.finish().filter(|_| self.unanswered.load(Relaxed) < 2 * self.node().unanswered_max);
         let frame = frame
             .ok_or_else(|| Refused::Failed("too many publishes wait for the homes of their topics".into()))?;
         self.unanswered.fetch_add(frame.len(), Relaxed);

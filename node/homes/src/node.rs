@@ -17,7 +17,7 @@ use bruit_wire::{ChannelName, TopicName};
 use parking_lot::Mutex;
 use tokio::{sync::RwLock, time::sleep};
 
-use crate::scans::Scans;
+use crate::{forward::UNANSWERED_MAX, scans::Scans};
 
 /// A batch has this many bytes at most for each that a client may send, since the smallest messages grow most. SQS's requests
 /// have a limit of their own, which the second number covers.
@@ -35,6 +35,8 @@ pub(crate) struct Node {
     pub(crate) exit: Exiting,
     /// Longest frame on a link, in bytes.
     pub(crate) frame_max: usize,
+    /// [`UNANSWERED_MAX`], or less under `--max-memory`.
+    pub(crate) unanswered_max: usize,
     pub(crate) scans: Scans,
     /// The [replays](crate::replays) that this node runs now. A channel may have several.
     pub(crate) replays: Mutex<Vec<Queue>>,
@@ -67,6 +69,7 @@ impl Node {
             replication,
             exit,
             frame_max,
+            unanswered_max: UNANSWERED_MAX.min(limits.max_routed / 2),
             scans: Scans::default(),
             replays: Mutex::default(),
             is_leaving,
