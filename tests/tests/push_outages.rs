@@ -253,3 +253,29 @@ fn errors_in_a_row_use_attempts_after_the_grace_period() {
         get_past(2, "order=all", node, app);
     });
 }
+
+#[test]
+fn a_message_that_only_gets_502_holds_up_its_key_for_the_grace_period() {
+    let handler = |request: &Request| status(if request["body"] == BAD { 502 } else { 200 });
+    at_node_and_sidecar(handler, "", &["--push-grace-period=500ms"], |node, _, app| {
+        get_past(1, "order=all", node, app);
+    });
+}
+
+fn refuses_if_bad(request: &Request) -> Answer {
+    if request["body"] == BAD { (429, "Retry-After: 3600\r\n", String::new()) } else { accepts(request) }
+}
+
+#[test]
+fn a_message_that_gets_429_takes_no_place_under_concurrency() {
+    let check = |owner: &Node, app: &App| {
+        get_past(1, "concurrency=1", owner, app);
+        owner.wait_for("t", "c", "deferred_count", 1);
+    };
+    at_node_and_sidecar(refuses_if_bad, "", &[], |node, _, app| check(node, app));
+
+    let app = App::start(refuses_if_bad);
+    let owner = Node::start();
+    let _pusher = Options::new().join(&owner).arg(format!("--push=t/c=http://{}/", app.address)).start();
+    check(&owner, &app);
+}

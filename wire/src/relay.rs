@@ -14,6 +14,7 @@
 //!           128 12 u16 | sequence u64 | left u32           detach
 //!           129 4 u16 | serial u32                         confirm
 //!           130 0 u16                                      pass
+//!           131 12 u16 | sequence u64 | delay u32          postpone; a give back follows, for nodes that skip this
 //! tells     1 tag u16                                      opened
 //!           2                                              absent
 //!           3 count u32 | len u32 | len bytes              messages: NSQ frames, as they were journalled
@@ -131,6 +132,8 @@ pub enum GiveBack {
     TimedOut,
     /// Its consumer wants it to be a dead letter at once. Only from [version](crate::peer::SIDECAR) 3 on.
     Rejected,
+    /// Like [`Unseen`](Self::Unseen), and it is to wait for so many ms. Releases up to 0.3.0 leave out the wait.
+    Postponed(u32),
 }
 
 /// What the owner sends.
@@ -243,6 +246,9 @@ impl Ask {
                 out.extend_from_slice(&timeout.to_le_bytes());
             }
             Self::GiveBack { sequence, how } => {
+                if let GiveBack::Postponed(delay) = how {
+                    put_sized(131, &[&sequence.to_le_bytes(), &delay.to_le_bytes()], out);
+                }
                 out.push(5);
                 out.extend_from_slice(&sequence.to_le_bytes());
                 out.push(how.code());
@@ -290,6 +296,10 @@ impl Ask {
                         Self::Confirm { serial: content.try_get_u32_le()? }
                     }
                     (130, []) => Self::Pass,
+                    (131, mut content) if content.len() == 12 => Self::GiveBack {
+                        sequence: content.try_get_u64_le()?,
+                        how: GiveBack::Postponed(content.try_get_u32_le()?),
+                    },
                     _ => Self::Later,
                 },
                 _ => return Ok(None),
@@ -369,7 +379,7 @@ impl Tell {
 impl GiveBack {
     const fn code(self) -> u8 {
         match self {
-            Self::Unseen => 0,
+            Self::Unseen | Self::Postponed(_) => 0,
             Self::Lost => 1,
             Self::TimedOut => 2,
             Self::Rejected => 3,

@@ -19,4 +19,10 @@ pub struct Terms {
     pub backoff: Option<(u64, u64)>,
     /// `--max-req-timeout`.
     pub longest_delay: u64,
+    /// Whether the channel has the policy `order`.
+    #[serde(default)]
+    pub is_ordered: bool,
+    /// Whether it has the policy `concurrency`.
+    #[serde(default)]
+    pub has_concurrency: bool,
 }

@@ -102,10 +102,11 @@ impl<'a> Answer<'a> {
 
     /// The path and the query with which another node is asked.
     fn request(&self, receipts: &[String]) -> (&'static str, String) {
-        let delay = |ms| if ms > 0 { format!("&delay={ms}ms") } else { String::new() };
+        let delay = |ms: u64| if ms > 0 { format!("&delay={ms}ms") } else { String::new() };
         let (path, mut more) = match self.outcome {
             Outcome::Finish => ("/ack", String::new()),
             Outcome::Unseen => ("/nack", "&unseen=true".to_owned()),
+            Outcome::Postpone { delay: ms } => ("/nack", format!("&unseen=true{}", delay(ms.into()))),
             Outcome::Requeue { delay: ms } => ("/nack", delay(ms)),
             Outcome::Reject { or_delay } => ("/nack", format!("&dead=true{}", delay(or_delay))),
             Outcome::Extend { lease } => ("/extend", format!("&lease={lease}ms")),
@@ -357,7 +358,9 @@ fn after(known: Fate, found: Fate, outcome: Outcome) -> Fate {
     let has_arrived = match outcome {
         Outcome::Finish => found == Fate::Finished,
         Outcome::Extend { .. } => false,
-        Outcome::Requeue { .. } | Outcome::Reject { .. } | Outcome::Unseen => found.is_final(),
+        Outcome::Requeue { .. } | Outcome::Reject { .. } | Outcome::Unseen | Outcome::Postpone { .. } => {
+            found.is_final()
+        }
     };
     if known == Fate::Sent && has_arrived { Fate::Done } else { known.max(found) }
 }

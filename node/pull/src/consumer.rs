@@ -174,6 +174,9 @@ impl PullConsumer {
                     .extend(ids.filter(|id| !self.subscription.reject(*id) && !self.requeue(*id, or_delay)));
             }
             Outcome::Unseen => missed.extend(ids.filter(|id| !self.give_back(*id, GiveBack::Unseen))),
+            Outcome::Postpone { delay } => {
+                missed.extend(ids.filter(|id| !self.give_back(*id, GiveBack::Postponed(delay))))
+            }
             Outcome::Extend { lease } => missed.extend(ids.filter(|id| !self.extend(*id, lease))),
         }
         for (_, fate) in receipts.iter().zip(&mut fates).filter(|(receipt, _)| missed.contains(&receipt.id)) {

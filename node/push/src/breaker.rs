@@ -53,11 +53,7 @@ mod shelf;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    mem::take,
-    time::Duration,
-};
+use std::{collections::BTreeMap, mem::take, time::Duration};
 
 use bruit_env::Backoff;
 use bruit_wire::MessageId;
@@ -135,6 +131,8 @@ pub(crate) enum Action {
     Blame { delivery: Delivery, waited: Duration },
     /// Give the message back, using no attempt.
     Spare(Delivery),
+    /// The same, and have it wait in its channel for so long.
+    Postpone(Delivery, Duration),
     /// Free the message's body and its place. It will be spared without a request.
     Shelve(Delivery),
     /// Begin the message's lease anew.
@@ -195,6 +193,9 @@ struct Outage {
 #[derive(Debug)]
 pub(crate) struct Breaker {
     concurrency: usize,
+    /// Whether the channel has the policies `order` and `concurrency`.
+    pub(crate) is_ordered: bool,
+    pub(crate) limits_flight: bool,
     outage: Option<Outage>,
     evidence: Evidence,
     grace: Grace,
@@ -207,8 +208,8 @@ pub(crate) struct Breaker {
     line: Vec<Waiting>,
     open: BTreeMap<Delivery, Request>,
     doubts: Vec<Doubt>,
-    /// Spared messages, by when they go back.
-    kept: BTreeSet<(Instant, Delivery)>,
+    /// Spared messages, by when they go back, and how.
+    kept: BTreeMap<(Instant, Delivery), Action>,
     shelf: Shelf,
     renew_at: Option<Instant>,
 
@@ -221,6 +222,8 @@ impl Breaker {
     pub(crate) fn new(concurrency: usize, grace_period: Duration) -> Self {
         Self {
             concurrency,
+            is_ordered: false,
+            limits_flight: false,
             outage: None,
             evidence: Evidence::default(),
             grace: Grace::new(grace_period),
@@ -230,7 +233,7 @@ impl Breaker {
             line: Vec::new(),
             open: BTreeMap::new(),
             doubts: Vec::new(),
-            kept: BTreeSet::new(),
+            kept: BTreeMap::new(),
             shelf: Shelf::default(),
             renew_at: None,
             last_delivery: Delivery(0),
@@ -330,11 +333,8 @@ impl Breaker {
             self.actions.push(Action::Blame { delivery: doubt.delivery, waited: now - doubt.failure.at });
         }
         self.judge(now);
-        while let Some(&(_, delivery)) =
-            self.kept.first().filter(|(until, _)| *until <= now || self.is_withdrawn)
-        {
-            self.kept.pop_first();
-            self.actions.push(Action::Spare(delivery));
+        while let Some(kept) = self.kept.first_entry().filter(|it| it.key().0 <= now || self.is_withdrawn) {
+            self.actions.push(kept.remove());
         }
         if self.shelf.until().is_some_and(|until| until <= now || self.is_withdrawn) {
             self.actions.extend(self.shelf.clear().map(Action::Spare));
@@ -371,7 +371,7 @@ impl Breaker {
         let times = [
             self.outage.map(|outage| outage.until),
             self.doubts.first().map(|doubt| self.deadline(doubt)),
-            self.kept.first().map(|(until, _)| *until),
+            self.kept.keys().next().map(|(until, _)| *until),
             self.outage.and(self.line.last()).map(|last| last.since + PROBE_PATIENCE),
             self.shelf.until(),
             self.sorting_until,
@@ -543,25 +543,31 @@ impl Breaker {
         let Doubt { delivery, failure, retry_after } = doubt;
         if !self.is_withdrawn && failure.symptom == Symptom::Error && self.evidence.healthy_at.is_some() {
             self.grace.unvouched.push(doubt);
-        } else if !self.is_withdrawn && self.grace.blames(&failure) {
+        } else if !self.is_withdrawn && self.grace.blames(&failure, self.is_ordered) {
             self.actions.push(Action::Blame { delivery, waited: now - failure.at });
         } else {
             self.keep(delivery, failure.message, retry_after, now);
         }
     }
 
-    /// Spare a message that has failed. It waits here first, and longer each time: a channel knows no delay without an attempt.
+    /// Spare a message that has failed. It waits first, and longer each time. It does so here, which works with owners of any
+    /// release, unless it would take the place of another.
     fn keep(&mut self, delivery: Delivery, message: MessageId, retry_after: Option<Duration>, now: Instant) {
         let doublings = self.evidence.strikes(message).saturating_sub(1).min(16);
         let usual = (PAUSES.first * (1 << doublings)).min(PAUSES.max);
         let asked = retry_after.unwrap_or_default().min(ASKED_MAX);
-        self.kept.insert((now + usual.max(asked), delivery));
+        match usual.max(asked) {
+            wait if self.limits_flight && wait > PAUSES.first => self
+                .kept
+                .insert((now + PAUSES.first, delivery), Action::Postpone(delivery, wait - PAUSES.first)),
+            wait => self.kept.insert((now + wait, delivery), Action::Spare(delivery)),
+        };
     }
 
     fn renew(&mut self, now: Instant) {
         let mut held = (self.line.iter().map(|waiting| waiting.delivery))
             .chain(self.doubts.iter().chain(&self.grace.unvouched).map(|doubt| doubt.delivery))
-            .chain(self.kept.iter().map(|(_, delivery)| *delivery))
+            .chain(self.kept.keys().map(|(_, delivery)| *delivery))
             .chain(self.shelf.deliveries())
             .peekable();
         if held.peek().is_none() {

@@ -269,6 +269,10 @@ impl<'a> Work<'a> {
                 Action::Spare(delivery) => {
                     spared.extend(self.messages.remove(&delivery).map(|it| it.receipt))
                 }
+                Action::Postpone(delivery, delay) => {
+                    let receipts = Vec::from_iter(self.messages.remove(&delivery).map(|it| it.receipt));
+                    self.settle(receipts, Outcome::Postpone { delay: millis(delay) as u32 }, None);
+                }
                 Action::Shelve(delivery) => {
                     self.messages.entry(delivery).and_modify(|message| message.unposted = None);
                 }
@@ -365,6 +369,11 @@ impl<'a> Work<'a> {
     /// The messages that have succeeded are finished together.
     fn answered(&mut self, answers: Vec<(Delivery, Verdict)>) {
         let (now, mut finished) = (Instant::now(), Vec::new());
+        if answers.iter().any(|(_, verdict)| verdict.answer != Answer::Handled) {
+            let terms = self.pusher.shared.source.terms(&self.pusher.queue);
+            self.breaker.is_ordered = terms.is_ordered;
+            self.breaker.limits_flight = terms.has_concurrency;
+        }
         for (delivery, verdict) in answers {
             let Some(mut message) = self.messages.remove(&delivery) else { continue };
             let time_limit = Duration::from_millis(message.time_limit.into());

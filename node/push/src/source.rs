@@ -72,6 +72,9 @@ pub struct Terms {
     pub backoff: Option<Backoff>,
     /// `--max-req-timeout`.
     pub longest_delay: Duration,
+    /// Whether it has the policies `order` and `concurrency`.
+    pub is_ordered: bool,
+    pub has_concurrency: bool,
 }
 
 /// Roughly the most bytes in one pull.
@@ -138,8 +141,15 @@ impl Source for OwnNode {
     }
 
     fn terms(&self, queue: &Queue) -> Terms {
-        let backoff = self.broker.policies().backoff(queue.topic.as_str(), queue.channel.as_str());
-        Terms { time_limit: self.pulls.lease(queue), backoff, longest_delay: self.longest_delay }
+        let policies = self.broker.policies();
+        let (topic, channel) = (queue.topic.as_str(), queue.channel.as_str());
+        Terms {
+            time_limit: self.pulls.lease(queue),
+            backoff: policies.backoff(topic, channel),
+            longest_delay: self.longest_delay,
+            is_ordered: policies.order(topic, channel).is_some(),
+            has_concurrency: policies.throttle(topic, channel).is_some_and(|it| it.concurrency.is_some()),
+        }
     }
 
     fn knows<'a>(&'a self, topic: &'a TopicName) -> BoxFut<'a, bool> {

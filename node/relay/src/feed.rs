@@ -265,6 +265,11 @@ impl Feed {
         let mut state = self.state.lock();
         let (far_end, inbound) = state.link_of(id).ok_or(NotYours::NotInFlight)?;
         debug_assert!(how != GiveBack::Rejected || far_end.version >= SIDECAR, "it would close the link");
+        let how = if matches!(how, GiveBack::Postponed(_)) && far_end.version < SIDECAR {
+            GiveBack::Unseen
+        } else {
+            how
+        };
         inbound.return_held(id.sequence(), client.id, how)?;
         client.in_flight.fetch_sub(1, Ordering::Relaxed);
         Ok(())

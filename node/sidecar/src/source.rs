@@ -44,7 +44,13 @@ const WAIT: Duration = Duration::from_secs(5);
 /// How often the topics are listed for a pattern.
 const LIST_EVERY: Duration = Duration::from_secs(2);
 /// What a node of 0.2.0 is taken to mean, since it does not say.
-const USUAL_TERMS: sidecar::Terms = sidecar::Terms { lease: 60_000, backoff: None, longest_delay: 3_600_000 };
+const USUAL_TERMS: sidecar::Terms = sidecar::Terms {
+    lease: 60_000,
+    backoff: None,
+    longest_delay: 3_600_000,
+    is_ordered: false,
+    has_concurrency: false,
+};
 
 #[derive(Clone)]
 pub(crate) struct Remote(Arc<Shared>);
@@ -230,6 +236,9 @@ impl Remote {
         Some(match outcome {
             Outcome::Finish => ("/ack", String::new()),
             Outcome::Unseen => ("/nack", "&unseen=true".to_owned()),
+            Outcome::Postpone { delay } => {
+                ("/nack", format!("&unseen=true&delay={}ms", longest.min(delay.into())))
+            }
             Outcome::Requeue { delay } => ("/nack", format!("&delay={}ms{error}", delay.min(longest))),
             Outcome::Reject { or_delay } => {
                 ("/nack", format!("&dead=true&delay={}ms{error}", or_delay.min(longest)))
@@ -296,10 +305,16 @@ impl Source for Remote {
     }
 
     fn terms(&self, queue: &Queue) -> Terms {
-        let sidecar::Terms { lease, backoff, longest_delay } =
+        let sidecar::Terms { lease, backoff, longest_delay, is_ordered, has_concurrency } =
             self.with_channel(queue, |channel| channel.terms);
         let backoff = backoff.map(|(first, longest)| Backoff { first, longest });
-        Terms { time_limit: lease, backoff, longest_delay: Duration::from_millis(longest_delay) }
+        Terms {
+            time_limit: lease,
+            backoff,
+            longest_delay: Duration::from_millis(longest_delay),
+            is_ordered,
+            has_concurrency,
+        }
     }
 
     fn knows<'a>(&'a self, topic: &'a TopicName) -> BoxFut<'a, bool> {

@@ -106,8 +106,13 @@ impl Queue {
         let slot = self.flight.window.take(sequence, client)?;
         self.timeout_count += u64::from(how == GiveBack::TimedOut);
         match how {
+            GiveBack::Postponed(delay) if self.can_defer() => {
+                self.postpone(now.node + u64::from(delay), sequence, slot.attempts - 1)
+            }
             // No consumer has had it, so that was no attempt.
-            GiveBack::Unseen => self.make_available(sequence, slot.attempts - 1, tail),
+            GiveBack::Unseen | GiveBack::Postponed(_) => {
+                self.make_available(sequence, slot.attempts - 1, tail)
+            }
             GiveBack::Lost => self.retry_or_fail(sequence, slot.attempts, Cause::ConnectionLost, tail),
             GiveBack::TimedOut => self.back_off_or_fail(now, sequence, slot.attempts, Cause::TimedOut, tail),
             GiveBack::Rejected => {
@@ -135,7 +140,7 @@ impl Queue {
             }
             self.line_up_behind(sequence, 1, attempts, tail);
             // The journal knows when a message that was published deferred was due. Here nothing else does.
-            if self.kept.is_some() && attempts == 0 {
+            if self.kept.is_some() && attempts == 0 && due > 0 {
                 self.redeliveries.begin(sequence, sequence + 1, due);
             }
         }
@@ -169,6 +174,14 @@ impl Queue {
         self.deferred
             .insert(DeferredKey { at: now.node + delay, sequence }, Deferred { attempts, due, length });
         self.journal_held(Held { sequence, due, attempts, length });
+    }
+
+    /// Defer a message until the node time `at`, or until a restart. With a due time and no attempt, the journal would take it
+    /// for a scheduled one, which later ones of its key may pass.
+    fn postpone(&mut self, at: u64, sequence: u64, attempts: u16) {
+        self.keep(sequence);
+        self.deferred.insert(DeferredKey { at, sequence }, Deferred { attempts, due: 0, length: 0 });
+        self.journal_waiting(sequence, attempts);
     }
 
     /// Whether a message's due times need the mark [`QueuedAt::in_failover`].

@@ -46,6 +46,10 @@ pub enum Outcome {
     },
     /// No worker has seen it, so this delivery counts as no attempt.
     Unseen,
+    /// The same, and it comes again after this delay.
+    Postpone {
+        delay: u32,
+    },
     /// End the lease this long from now.
     Extend {
         lease: u32,
@@ -165,6 +169,7 @@ impl Queue {
             Outcome::Requeue { .. } => GiveBack::Lost,
             Outcome::Reject { .. } => GiveBack::Rejected,
             Outcome::Unseen => GiveBack::Unseen,
+            Outcome::Postpone { delay } => GiveBack::Postponed(delay),
         };
         let _ = self.return_unanswered(now, sequence, NOBODY, how, tail);
     }
@@ -191,7 +196,8 @@ impl Queue {
                 }
             }
             // They are back already.
-            Outcome::Requeue { .. } | Outcome::Reject { .. } | Outcome::Unseen => {}
+            Outcome::Requeue { .. } | Outcome::Reject { .. } | Outcome::Unseen | Outcome::Postpone { .. } => {
+            }
         }
     }
 

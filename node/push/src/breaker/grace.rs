@@ -47,9 +47,12 @@ impl Grace {
     }
 
     /// Note a failure that looks like part of an outage, and return whether it uses an attempt all the same.
-    pub(super) fn blames(&mut self, failure: &Failure) -> bool {
-        // A proxy says the same of an application that is away, for as long as it is.
-        if matches!(failure.symptom, Symptom::HangUp | Symptom::Unavailable) && !failure.is_relapse {
+    pub(super) fn blames(&mut self, failure: &Failure, is_ordered: bool) -> bool {
+        // A proxy says the same of an application that is away, for as long as it is. Only under `order` can such a message keep
+        // all others from showing which it is.
+        let is_ambiguous =
+            matches!(failure.symptom, Symptom::HangUp | Symptom::Unavailable) && !failure.is_relapse;
+        if is_ambiguous && !is_ordered {
             return false;
         }
 
@@ -62,7 +65,12 @@ impl Grace {
             return false;
         }
 
-        self.suspect.take_if(|suspect| suspect.expected_at + LATE < failure.sent);
+        let has_gone = self.suspect.take_if(|suspect| suspect.expected_at + LATE < failure.sent).is_some();
+        if has_gone && is_ambiguous {
+            // So an application that is away costs one message in each period.
+            self.used = Duration::ZERO;
+            return false;
+        }
         let next = Suspect { message: failure.message, expected_at: failure.at, was_last_probe: true };
         self.suspect.get_or_insert(next).message == failure.message
     }

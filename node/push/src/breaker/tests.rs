@@ -1,6 +1,6 @@
 //! The breaker between a small channel and an application that is a function.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use super::*;
 
@@ -82,6 +82,7 @@ impl World {
 
     /// Go on for `length`, or until no message is left. The application says how long a request takes, and how it ends.
     fn run(&mut self, length: u64, mut application: impl FnMut(&Self, u64) -> (u64, Answer)) {
+        self.breaker.is_ordered = self.order == Order::Strict;
         let end = self.now + length;
         while self.now < end && !self.is_done() {
             self.now += TICK_MS;
@@ -184,6 +185,10 @@ impl World {
                     }
                 }
                 Action::Spare(delivery) => self.given_back.push_back(self.taken.remove(&delivery).unwrap()),
+                Action::Postpone(delivery, delay) => {
+                    self.deferred
+                        .push((self.now + delay.as_millis() as u64, self.taken.remove(&delivery).unwrap()));
+                }
                 Action::Renew(delivery) | Action::Shelve(delivery) => {
                     assert!(self.taken.contains_key(&delivery))
                 }
@@ -447,5 +452,18 @@ fn an_application_that_is_away_uses_up_no_grace() {
         world.run(2 * GRACE_MS, |_, _| (TICK_MS, answer));
         world.run(300_000, |_, _| (TICK_MS, ERROR));
         assert!(world.blamed.is_empty(), "{answer:?}");
+    }
+}
+
+#[test]
+fn under_order_each_grace_period_gets_past_one_message_that_is_cut_off() {
+    for answer in [HANG_UP, UNAVAILABLE] {
+        let mut world = World::new(16, 20);
+        world.order = Order::Strict;
+        let dead = [GRACE_MS - 1_000, GRACE_MS, 90_000].map(|length| {
+            world.run(length, |_, number| (TICK_MS, if number < 2 { answer } else { OK }));
+            world.dead.len()
+        });
+        assert_eq!((dead, world.finished), ([0, 1, 2], 18), "{answer:?}");
     }
 }

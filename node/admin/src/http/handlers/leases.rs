@@ -27,7 +27,8 @@ pub(crate) async fn nack(call: Call) -> Answer {
     // A delay of 0 wins over the backoff, like any other that a worker names.
     let delay = delay.map_or(0, |delay| millis(delay).max(1));
     if call.query.flag("unseen", false) {
-        return settle(call, Outcome::Unseen).await;
+        let delay = u32::try_from(delay).unwrap_or(u32::MAX);
+        return settle(call, if delay > 1 { Outcome::Postpone { delay } } else { Outcome::Unseen }).await;
     }
     let is_dead = call.query.flag("dead", false);
     settle(call, if is_dead { Outcome::Reject { or_delay: delay } } else { Outcome::Requeue { delay } }).await

@@ -61,11 +61,15 @@ pub(crate) async fn pull(call: Call) -> Answer {
 }
 
 fn terms(state: &HttpState, queue: &Queue) -> Terms {
-    let backoff = state.broker.policies().backoff(queue.topic.as_str(), queue.channel.as_str());
+    let policies = state.broker.policies();
+    let (topic, channel) = (queue.topic.as_str(), queue.channel.as_str());
+    let backoff = policies.backoff(topic, channel);
     Terms {
         lease: state.pulls.lease(queue),
         backoff: backoff.map(|it| (it.first, it.longest)),
         longest_delay: millis(state.config.limits.max_req_timeout),
+        is_ordered: policies.order(topic, channel).is_some(),
+        has_concurrency: policies.throttle(topic, channel).is_some_and(|it| it.concurrency.is_some()),
     }
 }
 
