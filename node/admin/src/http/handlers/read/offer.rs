@@ -148,7 +148,9 @@ impl Reader<'_> {
         } else if messages.is_empty() && topic.stats().message_count == 0 && owner == self.me {
             return Ok(None);
         } else {
-            gone_at = self.has_lost_expected(topic, owner).await.then_some(0);
+            // A new reader misses nothing before its first message, unless it expects that.
+            let in_between = gone_at.filter(|at| messages.first().is_some_and(|(first, _)| first < at));
+            gone_at = self.has_lost_expected(topic, owner).await.then_some(0).or(in_between);
         }
         // In a mesh, each start takes numbers that no reader has passed.
         let coming = topic.end();
