@@ -65,6 +65,8 @@ pub(crate) struct Conditions {
     pub(crate) clients: BTreeMap<u64, Client>,
     /// How many connections there have been.
     pub(crate) connections: u64,
+    /// When each node last got one.
+    pub(crate) connected_at: BTreeMap<usize, Instant>,
     /// The faults that have met a client, by position.
     pub(crate) met: BTreeSet<usize>,
     /// The channels whose next ack over HTTP a `disconnect` is waiting for.

@@ -4,7 +4,10 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use bruit_client::Builder;
 use bruit_env::Conn;
-use tokio::{io::duplex, time::sleep};
+use tokio::{
+    io::duplex,
+    time::{Instant, sleep},
+};
 
 use crate::{
     board::{Board, Client, Conditions},
@@ -120,6 +123,7 @@ impl Valve {
         now.met.extend(
             now.faults.iter().filter(|(_, fault)| client.is_hit_by(fault)).map(|(position, _)| position),
         );
+        now.connected_at.insert(self.node, Instant::now());
         now.connections += 1;
         now.clients.insert(now.connections, client);
         now.connections

@@ -23,6 +23,8 @@ use crate::{
 
 /// Every fault stays on the board for this long, so that those whom it hits see it.
 const MOMENT: Duration = Duration::from_millis(2);
+/// A client that connects for each request uses its node for this long after each. Nobody sees it try a closed port.
+const BETWEEN_REQUESTS: Duration = Duration::from_secs(1);
 
 /// What all faults of a run have to know.
 pub(super) struct Stage<'a> {
@@ -182,8 +184,10 @@ impl Nemesis {
                 }
                 hit += 1;
             }
+            let is_used = |node| now.connected_at.get(node).is_some_and(|at| at.elapsed() < BETWEEN_REQUESTS);
             let whom = match (hit, &fault.target) {
                 (_, Target::Program) => String::new(),
+                (0, _) if fault.nodes().iter().any(is_used) => ": between two requests".to_owned(),
                 (0, _) => return ": met nobody".to_owned(),
                 _ => format!(": {}", counted(hit, "connection")),
             };
