@@ -127,6 +127,8 @@ pub(crate) struct DiskAudit {
     catching_up: BTreeMap<String, u64>,
     /// By channel and finished message: when the latest replay began after which it has come again.
     replayed: BTreeMap<(String, u64), u64>,
+    /// By channel and message: when those are due that it need not deliver, and has not.
+    excused: BTreeMap<(String, u64), u64>,
     idle_owners: IdleOwners,
 }
 
@@ -149,16 +151,15 @@ impl DiskAudit {
                 let Some(message) = self.open.get_mut(&body).filter(|it| it.queues.contains_key(&queue))
                 else {
                     self.note_replayed(schedule, &queue, body, now);
+                    if let Some(due) = self.excused.remove(&(queue.clone(), body)) {
+                        self.note_progress(schedule, &queue, due, now);
+                    }
                     self.early.entry(body).or_default().entry(queue).or_insert(0);
                     return;
                 };
                 message.queues.insert(queue.clone(), true);
-                // In a sorted channel, old messages rightly wait for new ones.
-                let is_sorted =
-                    ["priority", "fair"].iter().any(|key| schedule.plan.policy(&queue, key).is_some());
-                if now > message.due + NOTICE_MS || is_sorted {
-                    self.catching_up.insert(queue, now);
-                }
+                let due = message.due;
+                self.note_progress(schedule, &queue, due, now);
             }
             News::Finished(queue, body) => {
                 tracing::debug!("audit: {queue} finishes {body:x}");
@@ -167,6 +168,15 @@ impl DiskAudit {
                     *self.early.entry(body).or_default().entry(queue.to_owned()).or_insert(0) += 1;
                 }
             }
+        }
+    }
+
+    /// Note the delivery of a message that was `due` at some time.
+    fn note_progress(&mut self, schedule: &Schedule<'_>, queue: &str, due: u64, now: u64) {
+        // In a sorted channel, old messages rightly wait for new ones.
+        let is_sorted = ["priority", "fair"].iter().any(|key| schedule.plan.policy(queue, key).is_some());
+        if now > due + NOTICE_MS || is_sorted {
+            self.catching_up.insert(queue.to_owned(), now);
         }
     }
 
@@ -208,6 +218,9 @@ impl DiskAudit {
                 found.judge(Check::Stored, 1);
                 if let Some(excuse) = excuse {
                     found.excuse(Check::Stored, excuse);
+                    if !early.contains_key(*queue) {
+                        self.excused.insert(((*queue).clone(), body), publish.sent + publish.defer);
+                    }
                     continue;
                 }
 
@@ -325,8 +338,11 @@ impl DiskAudit {
             plan.channels.iter().map(|queue| (queue, Terms::of(plan, ledger, queue, now))),
         );
         self.open.retain(|&body, Open { queues, sent, due, .. }| {
-            queues.retain(|queue, _| {
+            queues.retain(|queue, is_delivered| {
                 let excuse = terms[queue].excuse(Attempt { body, sent: *sent }, *due);
+                if excuse.is_some() && !*is_delivered {
+                    self.excused.insert((queue.clone(), body), *due);
+                }
                 excuse.inspect(|excuse| found.excuse(Check::Stored, *excuse)).is_none()
             });
             !queues.is_empty()

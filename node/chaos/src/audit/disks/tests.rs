@@ -419,3 +419,43 @@ fn doctor_need_not_know_of_a_new_node_that_has_been_cut_off_since_its_start() {
         assert!(is_untold(partition, 2), "{partition}");
     }
 }
+
+#[test]
+fn consumers_are_not_idle_while_they_get_messages_that_a_removal_has_left() {
+    let checks = |next: fn(usize) -> usize| {
+        let mut scene = Scene::audited(WITH_CONSUMER);
+        (0..30).for_each(|number| scene.publish(&number.to_string()));
+        scene.now = 1000;
+        scene.operate(Verb::Empty, "orders/billing");
+        scene.now = 20_000;
+        scene.publish("a");
+
+        let mut audit = DiskAudit::default();
+        let mut found = Violations::default();
+        let mut disks = Fixed(TWO, OPEN);
+        let schedule = Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap();
+        for index in 0..=30 {
+            audit.hear(
+                News::Acknowledged("orders".to_owned(), index),
+                &schedule,
+                &mut disks,
+                scene.now,
+                &mut found,
+            );
+        }
+        for (round, now) in (scene.now..130_000).step_by(INTERVAL_MS as usize).enumerate() {
+            audit.look(&schedule, &disks, now, &mut found);
+            let body = fingerprint(next(round).to_string().as_bytes());
+            audit.hear(
+                News::Delivered("orders/billing".to_owned(), body),
+                &schedule,
+                &mut disks,
+                now,
+                &mut found,
+            );
+        }
+        found.checks()
+    };
+    assert_eq!(checks(|round| round), []);
+    assert_eq!(checks(|_| 1), [Check::Served], "the same one again and again");
+}
