@@ -278,10 +278,8 @@ impl DiskAudit {
         // How many messages lack a copy, by the check and the nodes that would have to say so.
         let mut short: BTreeMap<(Check, Vec<usize>), (u64, String)> = BTreeMap::new();
         for (&body, message) in &mut self.open {
-            // A node that lacks its mesh's routes keeps a message until it has them. One that never arrives fails `lost`.
-            if schedule.plan.sources(&message.topic).next().is_some()
-                && disks.is_on_its_way_to(&message.topic, body)
-            {
+            if may_await_route(schedule, message, now) && disks.is_on_its_way_to(&message.topic, body) {
+                found.excuse(Check::Stored, Excuse::CreationUnheard);
                 continue;
             }
             let nodes = 0..schedule.plan.nodes.len();
@@ -348,6 +346,18 @@ impl DiskAudit {
             !queues.is_empty()
         });
     }
+}
+
+/// Whether a node may have taken a message without knowing its route, and may not have made up for that yet.
+fn may_await_route(schedule: &Schedule<'_>, message: &Open, now: u64) -> bool {
+    let is_troubled = |at| schedule.any(&before(at, NOTICE_MS), |fault| !fault.nodes().is_empty());
+    let refuses = |queue: &String| {
+        topic_of(queue) == message.topic
+            && schedule.plan.policy(queue, "max-depth").is_some_and(|value| value.ends_with("refuse"))
+    };
+    schedule.plan.sources(&message.topic).next().is_some()
+        && is_troubled(message.taken)
+        && (is_troubled(now) || schedule.plan.channels.iter().any(refuses))
 }
 
 /// Why a node's latest count of messages at risk need not be complete.

@@ -23,6 +23,10 @@ impl Disks for Fixed {
         self.1[node]
     }
 
+    fn is_on_its_way_to(&self, _: &str, _: u64) -> bool {
+        self.0 == [Copy::Absent; 3]
+    }
+
     fn has_copies(&self, node: usize, _: &str, topic: &str) -> bool {
         self.0[node] == Copy::Intact && topic == "orders"
     }
@@ -458,4 +462,18 @@ fn consumers_are_not_idle_while_they_get_messages_that_a_removal_has_left() {
     };
     assert_eq!(checks(|round| round), []);
     assert_eq!(checks(|_| 1), [Check::Served], "the same one again and again");
+}
+
+#[test]
+fn a_message_waits_for_its_route_only_while_its_node_may_be_out_of_touch() {
+    let routed =
+        "policies.in.'route:orders' = 'all'\nproducers.web = { topic = 'orders', via = 'in', rate = '1/s' }";
+    let checks = |more, fault| {
+        let plan = format!("faults = ['0s disconnect billing', '{fault}']\n{more}");
+        audit(&plan, Fixed([Copy::Absent; 3], OPEN), 0, vec![])
+    };
+    assert_eq!(checks(routed, "5s partition n1 for 3m"), []);
+    assert_eq!(checks(routed, "5s partition n1 for 20s"), [Check::Stored]);
+    assert_eq!(checks(routed, "11s partition n1 for 3m"), [Check::Stored]);
+    assert_eq!(checks("", "5s partition n1 for 3m"), [Check::Stored]);
 }
