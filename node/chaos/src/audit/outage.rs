@@ -98,6 +98,24 @@ fn cases(pushes: &[Pushed]) -> Vec<Case> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::scene::Scene;
+
+    #[test]
+    fn another_consumer_settles_a_push_only_if_it_gets_the_same_attempt_next() {
+        let is_settled = |at, attempt| {
+            let mut scene = Scene::audited("");
+            scene.now = at;
+            let (id, _) = scene.deliver("orders/billing", "a");
+            scene.ledger.channel("orders/billing").get_mut(&id).unwrap().steps[0].attempt = Some(attempt);
+            let push = Pushed { at: 1000, node: 0, id, attempts: 1, has_succeeded: None };
+            is_taken_over(
+                &Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap(),
+                "orders/billing",
+                &push,
+            )
+        };
+        assert!(is_settled(2000, 1) && !is_settled(2000, 2) && !is_settled(1000, 1));
+    }
 
     #[test]
     fn only_the_middle_of_an_outage_is_judged_and_each_node_has_to_see_it() {

@@ -177,6 +177,25 @@ mod tests {
     }
 
     #[test]
+    fn only_a_removal_during_a_job_frees_its_place() {
+        let with = |verb, queue, at| {
+            let mut scene = Scene::audited(&format!("policies.'{BILLING}'.concurrency = 1"));
+            scene.now = at;
+            scene.operate(verb, queue);
+            for (now, body) in [(60_000, "a"), (62_000, "b")] {
+                scene.now = now;
+                scene.deliver(BILLING, body);
+                scene.now += 5000;
+                scene.finish(BILLING, body);
+            }
+            failed(&scene).is_empty()
+        };
+        assert!(with(Verb::Empty, BILLING, 61_000) && with(Verb::Delete, BILLING, 61_000));
+        assert!(!with(Verb::Empty, BILLING, 40_000) && !with(Verb::Empty, "orders/mail", 61_000));
+        assert!(!with(Verb::Replay, BILLING, 61_000));
+    }
+
+    #[test]
     fn a_message_passes_a_higher_priority_only_for_a_moment_or_amid_faults() {
         let with = |fault: &str, published| {
             let mut scene =

@@ -198,3 +198,27 @@ fn a_topic_with_a_home_is_refused_anywhere_while_no_node_can_be_its_home() {
     assert!(!is_excused(HOME, "faults = '25s restart n2 for 1m'"));
     assert!(!is_excused(HOME, "faults = '25s drain n2 for 1m'"));
 }
+
+#[test]
+fn only_a_refusal_that_names_a_full_channel_is_put_down_to_max_depth() {
+    let checks = |error| {
+        let mut scene = Scene::audited("");
+        scene.ledger.refuse("n1", None, error, 20_000);
+        judged(&scene)
+    };
+    assert_eq!(checks("E_PUB_FAILED orders: channel billing is full"), []);
+    assert_eq!(checks("E_PUB_FAILED the disk is full"), [Check::CalmRefusals]);
+}
+
+#[test]
+fn a_fin_finds_no_node_only_while_all_are_down() {
+    let may_be_lost = |nodes| {
+        let scene = Scene::audited(&format!("faults = '1s restart {nodes} for 1m'"));
+        may_have_lost_fin(
+            &Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap(),
+            BILLING,
+            30_000,
+        )
+    };
+    assert!(may_be_lost("n1,n2,n3") && !may_be_lost("n1,n2"));
+}

@@ -198,3 +198,33 @@ fn an_ok_on_one_disk_is_overtaken_only_while_that_disk_may_be_absent() {
     assert!(!with("", "'45s drain n1 for 20s'"));
     assert!(!with("settings.when_alone = 'refuse'", "'45s kill n1 for 20s'"));
 }
+
+#[test]
+fn a_bound_excuses_a_late_fin_and_no_late_delivery() {
+    let with = |policy, last| {
+        let script = format!("{PUBLISHED}, 50 deliver a-1, 61 deliver a-2, 62 {last} a-1");
+        passes(&format!("policies.'{BILLING}'.{policy}"), &script)
+    };
+    for policy in ["max-depth = '5 dead'", "expire = '25s dead'"] {
+        assert!(with(policy, "finish") && !with(policy, "deliver"), "{policy}");
+    }
+    assert!(!with("max-depth = '5 refuse'", "finish") && !with("expire = '35s dead'", "finish"));
+}
+
+#[test]
+fn only_the_channels_of_a_fifo_queue_deliver_several_messages_of_a_key_at_once() {
+    let passes = |topic: &str| {
+        let mut scene =
+            Scene::audited("policies.'orders*'.home = 'one'\npolicies.'orders*/billing'.order = 'all'");
+        let queue = format!("{topic}/billing");
+        for body in ["a", "b"] {
+            if is_fifo(topic) { scene.send_to_fifo(body, 1) } else { scene.publish(body) }
+        }
+        scene.deliver(&queue, "a");
+        scene.deliver(&queue, "b");
+        scene.now += 1000;
+        scene.finish(&queue, "a");
+        judged(&scene, &queue).is_empty()
+    };
+    assert!(passes("orders.fifo") && !passes("orders"));
+}
