@@ -18,6 +18,7 @@ use crate::queue::{
     filter::Rules,
     leases::{GRACE, NOBODY, Recorded},
     ranges::Pace,
+    schedule::length_of,
     storage::Storage,
 };
 use crate::{
@@ -419,7 +420,9 @@ impl World {
         }
         let now = self.now;
         let monotonic = |due| (due > now).then_some(due);
-        self.queue = Queue::recovered(&state, &self.tail, self.queue.storage, |due, _| monotonic(due));
+        // As a `Schedule` has it, a retry without a delay comes at once, whatever time it is stored with.
+        let at = |due, length| monotonic(due).filter(|_| length != length_of(0));
+        self.queue = Queue::recovered(&state, &self.tail, self.queue.storage, at);
         let held = BTreeMap::from_iter(
             state.held.iter().flat_map(HeldRange::each).map(|held| (held.sequence, held)),
         );
@@ -508,4 +511,16 @@ fn what_was_lost_and_came_back_is_counted_like_the_rest() {
     let run = Run { span: Span { first: 3, count: 4 }, segment: 1, offset: 0, len: 400, own: 400, due: 1 };
     world.queue.restore(&run, &RangeSet::from_iter([(4, 5)]), None);
     assert_eq!((sum(&world), world.queue.unfinished(&world.tail)), (before, 3));
+}
+
+#[test]
+fn a_paced_redelivery_that_was_leased_early_and_requeued_comes_at_once_after_a_restart() {
+    let mut world = World::new(false, false);
+    world.publish(3, 0);
+    world.apply(&Step::Empty);
+    world.redeliver(3, 3, Some(1));
+    for step in [Step::Learn { nth: 2 }, Step::Requeue { nth: 0, delay: 0 }, Step::Restart] {
+        world.apply(&step);
+        world.check();
+    }
 }
