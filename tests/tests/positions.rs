@@ -287,3 +287,19 @@ fn a_position_can_be_the_body() {
     assert_eq!(node.http().post("/read?topic=t&from=first", position).status, 400);
     assert!(node.http().post("/read?topic=t", "{}").text().contains("from is missing"));
 }
+
+#[test]
+fn a_new_reader_hears_of_a_gap_within_its_first_response() {
+    let node = Node::start();
+    node.http().post_ok("/topic/create?topic=t", "");
+    node.http().post_ok("/channel/create?topic=t&channel=c", "");
+    node.client().publish("t", "0");
+    node.http().post_ok("/topic/pause?topic=t", "");
+    node.client().publish("t", "emptied");
+    node.http().post_ok("/topic/empty?topic=t", "");
+    node.client().publish("t", "1");
+
+    let mut reader = Reader::at("first");
+    reader.ask(&node, "wait=0");
+    assert_eq!((&reader.bodies, reader.gone), (&numbers(0..2), 1));
+}
