@@ -93,6 +93,11 @@ class Broken(Chaos):
         self.assertIn("the program was cut off", self.play(plan, *suite, "600", code=5))
         self.play(plan, "--wait", *suite, "3", code=9)
 
+    def test_a_fault_meets_a_program_that_connects_for_each_request(self):
+        plan = 'length = "5s"\nsettle = "1s"\nfaults = "3s kill n1 for 1s"\ntopics.t = {}'
+        publish = 'curl -s -d x "http://$NSQD_HTTP_ADDRESS/pub?topic=t"; sleep 0.1'
+        self.play(plan, "--wait", "--", "sh", "-c", f"for _ in $(seq 60); do {publish}; done")
+
     def test_all_problems_of_a_plan_are_named_with_their_lines(self):
         lines = {
             'lenght = "1m"': "did you mean length?",
