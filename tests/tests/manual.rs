@@ -24,7 +24,7 @@ const FIXED: &[(&str, &str)] = &[
     ("gaps in the backlog of a channel with `priority` or `fair`", "sorted::RANGES_MAX"),
     ("topics that the [routes](routes.md) of a message reach", "table::TARGETS_MAX"),
     ("all copies that routes make of one publish", "config::ROUTED_MAX bytes"),
-    ("publishes on their way to homes", "forward::UNANSWERED_MAX bytes"),
+    ("publishes on their way to homes", "node::UNANSWERED_MAX bytes"),
     ("messages of a channel that wait behind others of their key", "key_order::BEHIND_MAX"),
     ("those of a channel of an `#ephemeral` topic", "key_order::BEHIND_IN_MEMORY_MAX"),
     (

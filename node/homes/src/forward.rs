@@ -37,8 +37,6 @@ use crate::{
     older,
 };
 
-/// With this many bytes on their way, publishers send nothing more before they have their answers. Twice as many are refused.
-pub(crate) const UNANSWERED_MAX: usize = 64 * 1024 * 1024;
 /// How long a link stays without a publish.
 const IDLE: Duration = Duration::from_secs(5);
 /// How long a home that has gone may still answer.

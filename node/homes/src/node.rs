@@ -17,8 +17,10 @@ use bruit_wire::{ChannelName, TopicName};
 use parking_lot::Mutex;
 use tokio::{sync::RwLock, time::sleep};
 
-use crate::{forward::UNANSWERED_MAX, scans::Scans};
+use crate::scans::Scans;
 
+/// With this many bytes on their way, publishers send nothing more before they have their answers. Twice as many are refused.
+const UNANSWERED_MAX: usize = 64 * 1024 * 1024;
 /// A batch has this many bytes at most for each that a client may send, since the smallest messages grow most. SQS's requests
 /// have a limit of their own, which the second number covers.
 const BATCH_GROWTH: (usize, usize) = (9, 8 * 1024 * 1024);
