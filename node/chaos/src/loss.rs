@@ -241,6 +241,13 @@ pub(crate) fn obstacle(plan: &Plan, ledger: &Ledger, queue: &str) -> Option<Reas
     if queue.ends_with(DEAD_SUFFIX) {
         return Some(Reason::DeadLetters);
     }
+    // Such letters leave without a delivery, and only an audit recognises them in their target.
+    let mut all = plan.policies_of(queue);
+    all.extend(ledger.policies_of(queue).map(|it| it.policy.clone()));
+    let buries = |it: &Policy| matches!(it.key.as_str(), "expire" | "max-depth") && it.makes_dead_letters();
+    if !plan.is_audited && all.iter().any(buries) && all.iter().any(|it| it.key == "dead-to") {
+        return Some(Reason::Policy("dead-to".to_owned()));
+    }
     // No client is told how deep a channel is at each node and moment.
     let drops_oldest = |it: &Policy| it.key == "max-depth" && it.value.ends_with("drop");
     // Only the plan's were tried on the messages as they passed.

@@ -150,6 +150,7 @@ fn what_a_node_drops_before_it_knows_that_it_is_cut_off_comes_back_if_the_policy
             user.publish().await;
             user.pull("n1").await;
             assert_eq!(user.at(70).await.waiting("n2").await, 3, "{key}");
+            user.ask("n2", "POST /messages/finish?topic=t&channel=c", "").await;
         });
     }
 }
