@@ -58,16 +58,16 @@ const TESTS: &[(&str, &str)] = &[
     ("channels of a topic", NUMBERS),
     (
         "priorities or keys that a channel tells apart",
-        "node/consumer/src/tracks.rs::classes_beyond_the_limit",
+        "node/delivery/src/tracks.rs::classes_beyond_the_limit",
     ),
     (
         "gaps in the backlog of a channel with `priority` or `fair`",
-        "node/broker/src/queue/tests/sorted.rs::a_channel_that_is_too_scattered",
+        "node/delivery/src/queue/tests/sorted.rs::a_channel_that_is_too_scattered",
     ),
     ("consumers of a channel", NUMBERS),
     (
         "messages of a channel that wait behind others of their key",
-        "node/broker/src/queue/key_order.rs::one_key_that_is_never_done",
+        "node/delivery/src/queue/key_order.rs::one_key_that_is_never_done",
     ),
     ("those of a channel of an `#ephemeral` topic", "key_order::an_ephemeral_topic_looks_less_far"),
     ("messages in line in an `#ephemeral` topic or channel", "lifecycle::an_ephemeral_topic_forgets"),
@@ -77,7 +77,7 @@ const TESTS: &[(&str, &str)] = &[
     ("memory for recent messages, all topics", "delivery::a_backlog_larger_than_memory"),
     (
         "memory for retries, replays and waiting keys that were read from disk, each channel",
-        "node/broker/src/queue/tests/reads.rs::more_keys_than_runs_fit",
+        "node/delivery/src/queue/tests/reads.rs::more_keys_than_runs_fit",
     ),
     (
         "publishes waiting for a sync, all topics",

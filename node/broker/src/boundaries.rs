@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use bruit_delivery::dead_letters::dead_letter_channel;
 use bruit_wire::{ChannelName, TopicKey, TopicName};
 
 use crate::{
     channel::boundaries::Reentries,
-    dead_letters::dead_letter_channel,
     floors::Reach,
     registry::Broker,
     topic::{

@@ -5,9 +5,17 @@ use std::sync::{
     atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering},
 };
 
-use bruit_consumer::{
+use bruit_delivery::{
     client::Client,
+    dead_letters::dead_letter_channel,
     latency::Latencies,
+    pending::Pending,
+    queue::{
+        Moment, Output, Queue,
+        delivery::{Stop, Taken, Want},
+        in_order,
+    },
+    tail::{DeferredRecord, Tail},
     wait_queue::{Action, Consumer, WaitQueue, WaitState},
 };
 use bruit_journal::{
@@ -20,22 +28,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
 use self::allowance::Allowance;
-use crate::{
-    clock::millis,
-    dead_letters::dead_letter_channel,
-    log::{
-        commits::ChannelProgress,
-        pending::Pending,
-        tail::{DeferredRecord, Tail},
-    },
-    queue::{
-        Moment, Output, Queue,
-        delivery::{Stop, Taken, Want},
-        in_order,
-    },
-    shared::Shared,
-    timer::Timed,
-};
+use crate::{clock::millis, log::commits::ChannelProgress, shared::Shared, timer::Timed};
 
 pub(crate) mod allowance;
 mod answers;

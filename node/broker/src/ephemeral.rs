@@ -17,7 +17,7 @@
 
 use std::{cmp::Reverse, sync::Arc};
 
-use bruit_consumer::client::Client;
+use bruit_delivery::client::Client;
 use bruit_wire::ChannelName;
 
 use crate::{channel::Channel, log::commits::Ticket, registry::Broker, topic::Topic};

@@ -2,12 +2,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use bruit_delivery::queue::leases::{Delivery, Found, Outcome};
 use bruit_wire::{ChannelName, TopicKey};
 
-use crate::{
-    queue::leases::{Delivery, Found, Outcome},
-    registry::Broker,
-};
+use crate::registry::Broker;
 
 impl Broker {
     /// Act on a worker's answers for deliveries that no client has, and return what became of each. If `takes_late`, an answer

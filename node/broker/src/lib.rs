@@ -1,8 +1,8 @@
 //! The broker: topics, channels, and the commit loop that makes publishes durable.
 //!
 //! A publish to a [`topic`] is staged in the [`log`] and written by the commit loop, one of the [`tasks`]. The topic's
-//! channels then see it. A [`channel`] delivers it to a [consumer](bruit_consumer), as its [policy](bruit_policy) allows;
-//! the channel's state is the pure [`queue`]. [`replication`] stores and serves other nodes' topics. [`registry`] knows
+//! channels then see it. A [`channel`] delivers it to a [consumer](bruit_delivery), as its [policy](bruit_policy) allows;
+//! the channel's state is the pure [`queue`](bruit_delivery::queue). [`replication`] stores and serves other nodes' topics. [`registry`] knows
 //! all topics, and [`opening`] starts everything.
 //!
 //! **Invariants:** no message body is copied between the journal's buffer and a consumer's socket on first delivery. No
@@ -13,16 +13,12 @@ mod changes;
 mod channel;
 mod clock;
 mod config;
-mod dead_letters;
 mod ephemeral;
 mod floors;
 mod full;
 mod leases;
 mod log;
-mod meter;
 mod opening;
-mod queue;
-mod queued_at;
 mod registry;
 mod removals;
 mod replication;
@@ -34,13 +30,23 @@ mod timer;
 mod topic;
 mod unclaimed;
 mod unheard;
+mod worklist;
 
-pub use bruit_consumer::{
+pub use bruit_delivery::{
     Signal,
     client::{Client, ClientStats, Identity},
+    dead_letters::{Cause, DeadLetters, dead_letter_channel, is_dead_letter_channel, source_channel},
     latency::{Sketch, quantiles},
     proximity::Location,
+    queue::{
+        Output, RequeueError,
+        delivery::Want,
+        dropped::DropPolicy,
+        flight::Flight,
+        leases::{Delivery, Found, Outcome},
+    },
     wait_queue::WaitState,
+    window::{NotYours, Slot, Window},
 };
 pub use bruit_journal::{admission::Refused, numbering::Numbering, ranges::RangeSet};
 pub use bruit_policy::{
@@ -62,21 +68,12 @@ pub use self::{
     },
     clock::{Clock, millis},
     config::{LatencyConfig, Limits, ReplicationConfig, WhenAlone},
-    dead_letters::{Cause, DeadLetters, dead_letter_channel, is_dead_letter_channel, source_channel},
     log::{
         chunk::{Chunk, Scattered},
         commits::{Commits, ReplicaRecords, Settled, Ticket},
         outbox::{Behind, Cargo, Outbox, Overdue, Parcel},
     },
     opening::{Opening, Tasks},
-    queue::{
-        Output, RequeueError,
-        delivery::Want,
-        dropped::DropPolicy,
-        flight::Flight,
-        leases::{Delivery, Found, Outcome},
-        window::{NotYours, Slot, Window},
-    },
     registry::{Beginnings, Broker, JournalStats},
     removals::Missed,
     replication::{

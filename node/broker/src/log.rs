@@ -1,5 +1,5 @@
 //! The write path. A publish passes [`dedupe`], is staged ([`stage`]), waits in [`commits`] with what channels have
-//! [`pending`], goes to replicas through the [`outbox`], and ends up in its topic's [`tail`] for as long as
+//! [`pending`](bruit_delivery::pending), goes to replicas through the [`outbox`], and ends up in its topic's [`tail`](bruit_delivery::tail) for as long as
 //! [`retention`] requires.
 
 pub(crate) mod chunk;
@@ -7,8 +7,6 @@ pub(crate) mod commits;
 pub(crate) mod dedupe;
 pub(crate) mod gathering;
 pub(crate) mod outbox;
-pub(crate) mod pending;
 pub(crate) mod retention;
 pub(crate) mod stage;
 pub(crate) mod stamps;
-pub(crate) mod tail;

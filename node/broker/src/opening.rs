@@ -8,6 +8,7 @@ use std::{
     },
 };
 
+use bruit_delivery::meter::Meters;
 use bruit_env::{Env, Spawn, exit::Exiting};
 use bruit_journal::{
     JournalConfig, OpenError, RecoveryReport, admission::Admission, numbering::Numbering, upkeep,
@@ -20,16 +21,15 @@ use crate::{
     changes::Changes,
     clock::Clock,
     config::{LatencyConfig, Limits, ReplicationConfig},
-    dead_letters::Worklist,
     floors::Floors,
     full::Full,
     log::commits::Commits,
-    meter::Meters,
     registry::{Broker, Checkpoints},
     shared::Shared,
     tasks::{bounds, checkpoints, committer::Committer, dead_lettering, reclaim, scrub},
     timer::Timer,
     topic::Topic,
+    worklist::Worklist,
 };
 
 /// What [`Broker::open`] needs.

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use bruit_consumer::client::{Client, ClientStats};
+use bruit_delivery::client::{Client, ClientStats};
 use bruit_env::Rising;
 use bruit_journal::{Replicas, admission::Refused};
 use bruit_policy::{EVENTS, Policies};

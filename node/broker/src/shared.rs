@@ -8,6 +8,7 @@ use std::{
     },
 };
 
+use bruit_delivery::{meter::Meters, queue::bounds::Lowest};
 use bruit_env::Env;
 use bruit_journal::{Durability, JournalConfig, Store, admission::Admission};
 use bruit_policy::{
@@ -22,13 +23,11 @@ use crate::{
     changes::Changes,
     clock::Clock,
     config::{LatencyConfig, Limits},
-    dead_letters::Worklist,
     full::Full,
     log::{commits::Commits, stamps::StampCache},
-    meter::Meters,
-    queue::bounds::Lowest,
     timer::Timer,
     unclaimed::Unclaimed,
+    worklist::Worklist,
 };
 
 pub(crate) struct Shared {

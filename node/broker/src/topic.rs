@@ -9,6 +9,11 @@ use std::{
     },
 };
 
+use bruit_delivery::{
+    queue::{Queue, schedule::Schedule, storage::Storage},
+    queued_at::QueuedAt,
+    tail::{Committed, Tail},
+};
 use bruit_journal::{
     Durability, Op, Run,
     admission::Refused,
@@ -27,10 +32,7 @@ use crate::{
         dedupe::DedupeWindow,
         retention::Retention,
         stage::{Stage, Staged},
-        tail::{Committed, Tail},
     },
-    queue::{Queue, schedule::Schedule, storage::Storage},
-    queued_at::QueuedAt,
     shared::Shared,
 };
 
@@ -308,7 +310,8 @@ impl Topic {
     }
 
     fn storage(&self, channel: &ChannelName) -> Storage {
-        Storage::of(self.name(), channel, &self.shared.limits)
+        let limits = &self.shared.limits;
+        Storage::of(self.name(), channel, limits.mem_queue_size, limits.max_deferred)
     }
 
     fn make_channel(&self, name: ChannelName, queue: Queue) -> Arc<Channel> {

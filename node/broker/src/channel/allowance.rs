@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use bruit_consumer::Signal;
+use bruit_delivery::Signal;
 use bruit_policy::Throttle;
 
 use super::{Channel, ChannelCore};

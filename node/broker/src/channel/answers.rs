@@ -2,14 +2,14 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use bruit_consumer::client::Client;
+use bruit_delivery::{
+    client::Client,
+    queue::RequeueError,
+    window::{NotYours, Slot},
+};
 use bruit_wire::relay::GiveBack;
 
 use super::Channel;
-use crate::queue::{
-    RequeueError,
-    window::{NotYours, Slot},
-};
 
 impl Channel {
     /// Finish several messages under one lock. `refused` gets those that the client does not hold.

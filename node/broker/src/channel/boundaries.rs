@@ -1,17 +1,17 @@
 //! Takes out of a channel what it had at some position, and nothing that has entered it since.
 //!
 //! A sequence number alone does not say that: a redrive, a replay or a death puts an old number into a channel. Each such
-//! entry has a [`QueuedAt`](crate::queued_at::QueuedAt), which serves as its identity here. It is only tested for equality.
+//! entry has a [`QueuedAt`](bruit_delivery::queued_at::QueuedAt), which serves as its identity here. It is only tested for equality.
 
 use std::sync::{Arc, atomic::Ordering};
 
+use bruit_delivery::queued_at::GRAIN;
 use bruit_journal::{
     checkpoint::HeldRange,
     ranges::{RangeMap, RangeSet},
 };
 
 use super::{Channel, ChannelCore};
-use crate::queued_at::GRAIN;
 
 /// The messages that may have entered a channel in another way than by being published.
 #[derive(Debug, Default, Clone)]

@@ -2,6 +2,11 @@
 
 use std::{ops::Range, sync::Arc};
 
+use bruit_delivery::{
+    dead_letters::Cause,
+    queue::{Queue, bounds::Lowest, dropped::DropPolicy, filter::Rules},
+    tail::Tail,
+};
 use bruit_policy::{
     Policies,
     bounds::{Bounds, Then},
@@ -9,11 +14,6 @@ use bruit_policy::{
 };
 
 use super::{Channel, ChannelCore};
-use crate::{
-    dead_letters::Cause,
-    log::tail::Tail,
-    queue::{Queue, bounds::Lowest, dropped::DropPolicy, filter::Rules},
-};
 
 /// How long a node has to stay in touch after a drop until that is final, ms.
 const FINAL_AFTER: u64 = 30_000;
@@ -105,7 +105,7 @@ impl Channel {
         }
     }
 
-    /// The lowest number among the [dropped](crate::queue::dropped) messages that may still come back.
+    /// The lowest number among the [dropped](bruit_delivery::queue::dropped) messages that may still come back.
     pub(crate) fn lowest_dropped(&self) -> Option<u64> {
         let now = self.shared.clock.now();
         let unsure_from = self.shared.standing.lock().unsure_from;

@@ -2,6 +2,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use bruit_delivery::{
+    queue::schedule::Schedule,
+    queued_at::{GRAIN, QueuedAt},
+};
 use bruit_journal::{
     Held,
     checkpoint::HeldRange,
@@ -9,10 +13,6 @@ use bruit_journal::{
 };
 
 use super::Channel;
-use crate::{
-    queue::schedule::Schedule,
-    queued_at::{GRAIN, QueuedAt},
-};
 
 impl Channel {
     /// The unfinished messages that were replayed or redriven while their owner was away.

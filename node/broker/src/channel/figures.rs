@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-use bruit_consumer::{
+use bruit_delivery::{
     client::{Client, ClientStats},
     latency::Sketch,
 };

@@ -1,12 +1,14 @@
-//! The locked side of [leases](crate::queue::leases), and a channel that hands its deliveries over to the next server.
+//! The locked side of [leases](bruit_delivery::queue::leases), and a channel that hands its deliveries over to the next server.
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
-use bruit_consumer::client::Client;
+use bruit_delivery::{
+    client::Client,
+    queue::leases::{Delivery, Found, NOBODY, Outcome, Recorded},
+};
 use bruit_journal::Held;
 
 use super::{Channel, ChannelCore};
-use crate::queue::leases::{Delivery, Found, NOBODY, Outcome, Recorded};
 
 impl Channel {
     /// Take deliveries from a client that cannot answer for them much longer. Each comes with the ms that are left of it. They
@@ -56,7 +58,7 @@ impl Channel {
     }
 
     /// Take over the leases and delays that a journal knows of. `at` converts a due time and its length to node time, unless it has passed.
-    /// See [`Queue::learn`](crate::queue::Queue::learn) for `is_returning`.
+    /// See [`Queue::learn`](bruit_delivery::queue::Queue::learn) for `is_returning`.
     pub(crate) fn learn(
         self: &Arc<Self>,
         held: impl Iterator<Item = Held>,

@@ -5,17 +5,17 @@ use std::{
     sync::Arc,
 };
 
+use bruit_delivery::{
+    dead_letters::{Cause, DeadLetters},
+    queue::{in_order, ranges::Pace},
+    queued_at::{GRAIN, QueuedAt},
+};
 use bruit_journal::{
     Run,
     ranges::{RangeMap, RangeSet},
 };
 
 use super::{Channel, ChannelCore, unfinished::Unfinished};
-use crate::{
-    dead_letters::{Cause, DeadLetters},
-    queue::{in_order, ranges::Pace},
-    queued_at::{GRAIN, QueuedAt},
-};
 
 /// Messages that are redelivered at a high rate come in parts of about this size: new ones wait behind a part, and each takes an entry
 /// in memory.

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use bruit_delivery::queue::Reader;
 use bruit_env::Backoff;
 use bruit_journal::Run;
 
 use super::{Channel, ChannelCore};
-use crate::queue::Reader;
 
 /// Shortest and longest delay before a failed read from the journal is tried again.
 const BACKOFF: Backoff = Backoff::millis(100, 5_000);

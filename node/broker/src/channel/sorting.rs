@@ -2,8 +2,9 @@
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
+use bruit_delivery::queue::delivery::Stop;
+
 use super::{Channel, ChannelCore};
-use crate::queue::delivery::Stop;
 
 impl Channel {
     /// The highest priority that waits here, as a number that rises with it. It is the lowest of all if none does.

@@ -1,12 +1,11 @@
 //! Where single messages are in a channel, for somebody who looks for them.
 
-use bruit_consumer::client::ClientStats;
+use bruit_delivery::{client::ClientStats, dead_letters::Cause, queued_at::QueuedAt};
 
 use super::{
     Channel,
     unfinished::{MessageState, Whereabouts},
 };
-use crate::{dead_letters::Cause, queued_at::QueuedAt};
 
 /// Where a message is in a channel. Times are milliseconds since 1970.
 #[derive(Debug, Clone)]

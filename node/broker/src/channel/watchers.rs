@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bruit_consumer::client::Client;
+use bruit_delivery::client::Client;
 
 use super::{Channel, ChannelCore};
 

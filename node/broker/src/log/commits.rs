@@ -13,15 +13,13 @@ use std::{
     time::Duration,
 };
 
-use bruit_consumer::Signal;
+use bruit_delivery::{Signal, pending::Pending, tail::Committed};
 use bruit_journal::{Durability, Op, Run, Span, admission::Refused};
 use bruit_wire::{ChannelName, TopicKey};
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
-use super::{
-    chunk::Chunk, gathering::Awaited, outbox::Outbox, pending::Pending, stage::Staged, tail::Committed,
-};
+use super::{chunk::Chunk, gathering::Awaited, outbox::Outbox, stage::Staged};
 use crate::config::{Limits, ReplicationConfig};
 
 /// A node whose disk owes one write for this long is not healthy.

@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_consumer::Signal;
+use bruit_delivery::Signal;
 use parking_lot::Mutex;
 use tokio::{
     sync::Notify,

@@ -19,7 +19,7 @@ use std::{
     },
 };
 
-use bruit_consumer::Signal;
+use bruit_delivery::Signal;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bruit_consumer::Signal;
+use bruit_delivery::{Signal, tail::Committed};
 use bruit_journal::Span;
 use bruit_policy::Dedupe;
 use bruit_wire::{
@@ -11,7 +11,7 @@ use bruit_wire::{
 };
 use bytes::BytesMut;
 
-use super::{dedupe::DedupeWindow, tail::Committed};
+use super::dedupe::DedupeWindow;
 
 /// A record takes no further publish once it holds this many bytes. This bounds what one damaged byte can cost.
 const RECORD_SOFT_MAX: usize = 256 * 1024;

@@ -2,6 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use bruit_delivery::{
+    dead_letters::{Cause, DeadLetters, dead_letter_channel, is_dead_letter_channel, source_channel},
+    queued_at::QueuedAt,
+};
 use bruit_env::AlignedBuf;
 use bruit_journal::{
     Held, NewRecord, Op,
@@ -13,13 +17,7 @@ use bruit_journal::{
 use bruit_wire::{ChannelName, TopicKey, TopicName};
 
 use super::inventory;
-use crate::{
-    dead_letters::{Cause, DeadLetters, dead_letter_channel, is_dead_letter_channel, source_channel},
-    log::chunk::Chunk,
-    queued_at::QueuedAt,
-    registry::Broker,
-    topic::Topic,
-};
+use crate::{log::chunk::Chunk, registry::Broker, topic::Topic};
 
 /// What another node knows of a topic that it is a replica of.
 #[derive(Debug, Default)]

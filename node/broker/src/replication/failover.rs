@@ -5,9 +5,10 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
+use bruit_delivery::dead_letters::is_dead_letter_channel;
 use bruit_wire::{ChannelName, TopicName};
 
-use crate::{dead_letters::is_dead_letter_channel, registry::Broker, topic::Topic};
+use crate::{registry::Broker, topic::Topic};
 
 impl Broker {
     /// Serve an owner's backlog and history. Return how many topics were not being served yet.

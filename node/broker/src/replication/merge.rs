@@ -4,10 +4,15 @@
 //! too. A redrive takes a dead letter only while the message is in its channel here. And a replay or redrive wins over a node
 //! that has not heard of it. When in doubt, a message is delivered again.
 //!
-//! Leases and delays are merged by their attempts: see [`Queue::learn`](crate::queue::Queue::learn).
+//! Leases and delays are merged by their attempts: see [`Queue::learn`](bruit_delivery::queue::Queue::learn).
 
 use std::sync::Arc;
 
+use bruit_delivery::{
+    dead_letters::{DeadLetters, dead_letter_channel, is_dead_letter_channel, without},
+    queue::schedule::Schedule,
+    queued_at::QueuedAt,
+};
 use bruit_env::AlignedBuf;
 use bruit_journal::{
     NewRecord, Op, Span,
@@ -19,15 +24,7 @@ use bruit_journal::{
 use bruit_wire::{ChannelName, TopicKey};
 
 use super::description::Description;
-use crate::{
-    channel::Channel,
-    dead_letters::{DeadLetters, dead_letter_channel, is_dead_letter_channel, without},
-    log::chunk::Chunk,
-    queue::schedule::Schedule,
-    queued_at::QueuedAt,
-    registry::Broker,
-    topic::Topic,
-};
+use crate::{channel::Channel, log::chunk::Chunk, registry::Broker, topic::Topic};
 
 /// Most spans to write for one record, whatever number another node names. They cover more messages than any topic has.
 const SPANS_MAX: usize = 4096;

@@ -3,7 +3,7 @@
 
 use std::{future::poll_fn, sync::Arc, task::Poll};
 
-use bruit_consumer::Signal;
+use bruit_delivery::Signal;
 use bruit_journal::{Op, Run, checkpoint::TopicState, ranges::RangeSet};
 use bruit_wire::{TopicKey, TopicName};
 

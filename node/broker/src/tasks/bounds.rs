@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use bruit_delivery::queue::dropped::DropPolicy;
 use bruit_env::exit::Exiting;
 use bruit_policy::{Keep, Policies, Policy, bounds::Then, standing::Standing};
 use bruit_wire::nsq::MessageView;
@@ -13,9 +14,8 @@ use tokio::time::Instant;
 
 use crate::{
     channel::{Channel, bounds::Age},
-    queue::dropped::DropPolicy,
     registry::Broker,
-    topic::Topic,
+    topic::{Topic, times::came_before_in_memory},
 };
 
 /// Time between two looks at all channels.
@@ -243,7 +243,10 @@ impl Topic {
         };
         let nothing = Age { lowest, first, end: first, is_ahead: false };
         if !self.is_journalled() {
-            return Age { end: self.with_tail(|tail| tail.came_before(first, lowest.stamp, now)), ..nothing };
+            return Age {
+                end: self.with_tail(|tail| came_before_in_memory(tail, first, lowest.stamp, now)),
+                ..nothing
+            };
         }
         // Mostly nothing is too old, which costs one look.
         let published = self.published_ms(first).await;

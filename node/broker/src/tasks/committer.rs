@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use bruit_delivery::pending::Pending;
 use bruit_env::{ALIGNMENT, Backoff, LogThrottle, exit::Exiting};
 use bruit_journal::{
     Durability, NewRecord, Run, Span, Writer,
@@ -30,7 +31,6 @@ use crate::{
         commits::{Batch, Change, ChannelProgress, CommitSource, Move, ReplicaRecords, Stored},
         gathering::Gathering,
         outbox::Posting,
-        pending::Pending,
         stage::Staged,
     },
     registry::Broker,

@@ -10,12 +10,12 @@
 
 use std::{sync::Arc, time::Duration};
 
+use bruit_delivery::dead_letters::{DeadLetters, dead_letter_channel};
 use bruit_env::exit::Exiting;
 use bruit_journal::{admission::Refused, ranges::RangeSet};
 
 use crate::{
     channel::Channel,
-    dead_letters::{DeadLetters, dead_letter_channel},
     registry::Broker,
     topic::{
         Topic,

@@ -8,12 +8,13 @@ use std::{
     time::Duration,
 };
 
+use bruit_delivery::tail::unread;
 use bruit_env::exit::Exiting;
 use bruit_journal::{Run, Span, ranges::RangeSet, store::ReadBack};
 use bruit_wire::TopicKey;
 use tokio::time::sleep;
 
-use crate::{log::tail::unread, registry::Broker, topic::Topic};
+use crate::{registry::Broker, topic::Topic};
 
 /// Bytes per second during a pass.
 const RATE: f64 = 8e6;

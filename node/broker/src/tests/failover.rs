@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use bruit_consumer::wait_queue::WaitState;
+use bruit_delivery::wait_queue::WaitState;
 use bruit_env::AlignedBuf;
 use bruit_journal::{JournalConfig, NewRecord, ranges::RangeSet, record::Record};
 use bruit_wire::{ChannelName, TopicKey};
@@ -481,7 +481,10 @@ async fn a_message_that_is_replayed_during_a_failover_and_expires_says_so() {
     let theirs = Description::parse(&replica.broker.describe_replica(served.key()).unwrap());
     owner.broker.merge(&topic, &theirs[served.key()], |_| false).await.unwrap();
     for topic in [served, topic] {
-        assert_eq!(topic.channel("c.dead").unwrap().deaths().0, [crate::dead_letters::Cause::Expired].into());
+        assert_eq!(
+            topic.channel("c.dead").unwrap().deaths().0,
+            [bruit_delivery::dead_letters::Cause::Expired].into()
+        );
     }
 }
 

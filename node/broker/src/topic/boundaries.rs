@@ -5,15 +5,12 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
+use bruit_delivery::{dead_letters::dead_letter_channel, queue::Queue};
 use bruit_journal::{LEFT_OUT, Op, Run, Span, admission::Refused, checkpoint::TopicState, ranges::RangeSet};
 use bruit_wire::ChannelName;
 
 use super::Topic;
-use crate::{
-    channel::{Channel, boundaries::Reentries},
-    dead_letters::dead_letter_channel,
-    queue::Queue,
-};
+use crate::channel::{Channel, boundaries::Reentries};
 
 /// How far one owner's log of a topic had got at some moment. The default has seen nothing.
 #[derive(Debug, Default, Clone)]

@@ -2,12 +2,13 @@
 
 use std::{io, sync::Arc};
 
+use bruit_delivery::tail::Lookup;
 use bruit_journal::{LEFT_OUT, Run};
 use bruit_wire::nsq;
 use bytes::Bytes;
 
 use super::Topic;
-use crate::{channel::Channel, log::tail::Lookup};
+use crate::channel::Channel;
 
 /// Messages of a topic in the order of their numbers.
 #[derive(Debug, Default)]

@@ -2,10 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
-use bruit_consumer::latency::Sketch;
+use bruit_delivery::{latency::Sketch, tail::Hidden};
 
 use super::Topic;
-use crate::log::tail::Hidden;
 
 /// A topic's figures (PROTOCOL.md, "Figures").
 #[derive(Debug, Clone, Copy, Default)]

@@ -2,19 +2,16 @@
 
 use std::{io, sync::Arc};
 
+use bruit_delivery::{dead_letters::Cause, queued_at::QueuedAt};
 use bruit_journal::{LEFT_OUT, ranges::RangeSet};
 use bruit_policy::{Conditions, Keep};
 use bruit_wire::nsq::MessageView;
 use bytes::Bytes;
 
 use super::Topic;
-use crate::{
-    channel::{
-        Channel,
-        unfinished::{MessageState, Whereabouts},
-    },
-    dead_letters::Cause,
-    queued_at::QueuedAt,
+use crate::channel::{
+    Channel,
+    unfinished::{MessageState, Whereabouts},
 };
 
 /// Bytes that one search looks through. The answer says where to go on.

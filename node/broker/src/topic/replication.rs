@@ -2,6 +2,11 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use bruit_delivery::{
+    dead_letters::{DeadLetters, without},
+    queued_at::QueuedAt,
+    tail::{Committed, Returned, Tail},
+};
 use bruit_journal::{
     LEFT_OUT, Op, Run, admission::Refused, checkpoint::TopicState, ranges::RangeSet, replicas::CHANGES_MAX,
     store::ReadBack,
@@ -9,15 +14,7 @@ use bruit_journal::{
 use bruit_wire::ChannelName;
 
 use super::{Core, Topic};
-use crate::{
-    channel::Channel,
-    dead_letters::{DeadLetters, without},
-    log::{
-        retention::Retention,
-        tail::{Committed, Returned, Tail},
-    },
-    queued_at::QueuedAt,
-};
+use crate::{channel::Channel, log::retention::Retention};
 
 /// A higher number from another node is not believed: ids have 48 bits, and the topic needs room to go on.
 const NEXT_MAX: u64 = (1 << 47) + (1 << 46);

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_consumer::Signal;
+use bruit_delivery::Signal;
 use bruit_journal::admission::Refused;
 use bruit_wire::nsq::{Content, Headers};
 use parking_lot::MutexGuard;

@@ -2,12 +2,12 @@
 
 use std::{collections::BTreeMap, io, ops::Range, sync::Arc};
 
+use bruit_delivery::queue::key_order::BEHIND_MAX;
 use bruit_journal::ranges::RangeSet;
 use bruit_policy::{Clearance, Gate, Order};
 use bruit_wire::nsq::MessageView;
 
 use super::Topic;
-use crate::queue::key_order::BEHIND_MAX;
 
 /// The size of one read in bytes, and what it counts for at least.
 const READ: usize = 1024 * 1024;

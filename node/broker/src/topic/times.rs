@@ -18,11 +18,11 @@
 //! Neither reads the whole topic. Both look at the first stamp of some runs, and bisect between two that lie on different sides
 //! of the time. So they may miss that a clock was wrong between two looks.
 
+use bruit_delivery::tail::Tail;
 use bruit_journal::{Run, ranges::RangeSet};
 use bruit_wire::nsq;
 
 use super::{Topic, browse::split};
-use crate::log::tail::Tail;
 
 /// At how many places of a topic [`Topic::stamped_before`] looks first.
 const PLACES: usize = 128;
@@ -182,12 +182,10 @@ impl Topic {
     }
 }
 
-impl Tail {
-    /// What [`Topic::came_before`] answers, for a topic in memory.
-    pub(crate) fn came_before(&self, first: u64, time_ms: u64, now: u64) -> u64 {
-        let stamps = self.in_memory().flat_map(|(span, frames)| stamps(span.first, frames));
-        end_of_old(first, stamps, time_ms, now)
-    }
+/// What [`Topic::came_before`] answers, for a topic in memory.
+pub(crate) fn came_before_in_memory(tail: &Tail, first: u64, time_ms: u64, now: u64) -> u64 {
+    let stamps = tail.in_memory().flat_map(|(span, frames)| stamps(span.first, frames));
+    end_of_old(first, stamps, time_ms, now)
 }
 
 /// The number behind the last message from `first` on that came before `time_ms`.

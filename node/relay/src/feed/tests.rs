@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use bruit_consumer::wait_queue::{WaitQueue, WaitState};
+use bruit_delivery::wait_queue::{WaitQueue, WaitState};
 use bruit_wire::{nsq, relay::Ask};
 use bytes::BytesMut;
 use proptest::prelude::*;

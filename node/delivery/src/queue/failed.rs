@@ -1,0 +1,72 @@
+//! Messages that a channel delivers no more, until they are handed over to the channel of its dead letters. Pure.
+
+use bruit_journal::{
+    checkpoint::HeldRange,
+    ranges::{RangeMap, RangeSet},
+};
+
+use crate::dead_letters::{Cause, DeadLetters};
+
+#[derive(Debug, Default)]
+pub struct Failed {
+    /// Deliveries so far, and why there are no more.
+    ranges: RangeMap<(u16, Cause)>,
+    count: u64,
+}
+
+impl Failed {
+    /// Add messages that are in no other place of the channel.
+    pub(super) fn add(&mut self, first: u64, end: u64, attempts: u16, cause: Cause) {
+        self.ranges.set(first, end, (attempts, cause));
+        self.count += end - first;
+    }
+
+    /// Number of messages.
+    pub(super) const fn len(&self) -> u64 {
+        self.count
+    }
+
+    /// Whether there are no messages.
+    pub const fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    /// The messages by the cause.
+    pub fn by_cause(&self) -> DeadLetters {
+        let mut causes = DeadLetters::new();
+        for (first, end, (_, cause)) in self.parts() {
+            causes.entry(cause).or_default().insert(first, end);
+        }
+        causes
+    }
+
+    pub(super) fn held(&self) -> impl Iterator<Item = HeldRange> + '_ {
+        let held = |(first, end, (attempts, _))| HeldRange {
+            first,
+            count: end - first,
+            due: 0,
+            attempts,
+            length: 0,
+        };
+        self.parts().map(held)
+    }
+
+    /// Take out the messages in `ranges`.
+    pub(super) fn take(&mut self, ranges: &RangeSet) -> Vec<HeldRange> {
+        let within = |held: HeldRange| {
+            let parts = ranges.within(held.first, held.first + held.count);
+            parts.map(move |(first, end)| HeldRange { first, count: end - first, ..held })
+        };
+        let taken: Vec<HeldRange> = self.held().flat_map(within).collect();
+        for held in &taken {
+            self.ranges.remove(held.first, held.first + held.count);
+            self.count -= held.count;
+        }
+        taken
+    }
+
+    fn parts(&self) -> impl Iterator<Item = (u64, u64, (u16, Cause))> + '_ {
+        let parts = self.ranges.iter().flat_map(|(first, end)| self.ranges.parts(first, end));
+        parts.filter_map(|(first, end, value)| Some((first, end, value?)))
+    }
+}
