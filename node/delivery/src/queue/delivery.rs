@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use super::{
     Output, Queue,
     source::{Current, Next, Source, from},
-    turns::{FRONT, Reader},
+    turns::{FRONT, Place, Reader},
 };
 use crate::{
     tail::{Lookup, Tail},
@@ -174,7 +174,9 @@ impl Queue {
         let has_new = !(is_ordered && is_behind || is_crowded);
         let has_redeliveries = redeliveries && !(is_ordered && is_old || is_crowded);
         let mut line = [
-            again.map(|place| (place.max(self.turns.place(Reader::Again)), Reader::Again)),
+            again
+                .and_then(Place::in_line)
+                .map(|place| (place.max(self.turns.place(Reader::Again)), Reader::Again)),
             has_redeliveries.then(|| (self.turns.place(Reader::Redeliveries), Reader::Redeliveries)),
             has_new.then(|| (self.turns.place(Reader::Cursor), Reader::Cursor)),
         ];

@@ -7,7 +7,7 @@ use super::{
     DeferredKey, Output, Queue,
     delivery::{Stop, Want},
     key_order::KeyOrder,
-    turns::FRONT,
+    turns::{FRONT, Place},
 };
 use crate::tail::Tail;
 
@@ -76,7 +76,7 @@ impl Queue {
         Ok(())
     }
 
-    fn make_ready(&mut self, sequence: u64, place: u64) {
+    fn make_ready(&mut self, sequence: u64, place: Place) {
         if let Some(deferred) = self.deferred.remove(&DeferredKey::without_time(sequence)) {
             self.requeued.put(place, sequence, 1, deferred.attempts);
         }

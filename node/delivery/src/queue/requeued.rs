@@ -1,22 +1,21 @@
 //! Messages that a channel is to deliver again, or whose delay is over, in the order of their turns. Pure.
 
-use std::{
-    collections::BTreeMap,
-    ops::{Range, RangeInclusive},
-};
+use std::{collections::BTreeMap, ops::Range};
 
 use bruit_journal::{checkpoint::HeldRange, ranges::RangeSet};
+
+use super::turns::Place;
 
 #[derive(Debug, Default)]
 pub(super) struct Requeued {
     /// By place in the line and first number: how many messages, and their deliveries so far.
-    ranges: BTreeMap<(u64, u64), (u64, u16)>,
+    ranges: BTreeMap<(Place, u64), (u64, u16)>,
     messages: u64,
 }
 
 impl Requeued {
-    /// Add messages that are in no other place of the channel. See [`Turns`](super::turns::Turns) for `place`.
-    pub(super) fn put(&mut self, place: u64, first: u64, count: u64, attempts: u16) {
+    /// Add messages that are in no other place of the channel.
+    pub(super) fn put(&mut self, place: Place, first: u64, count: u64, attempts: u16) {
         self.messages += count;
         let after = self.ranges.get(&(place, first + count)).filter(|range| range.1 == attempts);
         let whole = count + after.map_or(0, |range| range.0);
@@ -31,7 +30,7 @@ impl Requeued {
     }
 
     /// The messages whose turn comes first, and their place in the line.
-    pub(super) fn front(&self) -> Option<(u64, HeldRange)> {
+    pub(super) fn front(&self) -> Option<(Place, HeldRange)> {
         self.ranges.first_key_value().map(|(key, range)| (key.0, held(key, range)))
     }
 
@@ -45,7 +44,7 @@ impl Requeued {
     }
 
     /// The first of these `numbers` that have a place, as far as they are one range.
-    pub(super) fn first_within(&self, place: u64, numbers: Range<u64>) -> Option<HeldRange> {
+    pub(super) fn first_within(&self, place: Place, numbers: Range<u64>) -> Option<HeldRange> {
         let before = self.ranges.range((place, 0)..(place, numbers.start)).next_back();
         let within = self.ranges.range((place, numbers.start)..(place, numbers.end));
         before.into_iter().chain(within).find_map(|((_, first), (count, attempts))| {
@@ -61,7 +60,7 @@ impl Requeued {
     }
 
     /// Give messages another place. They are [part of one range](Self::first_within).
-    pub(super) fn move_range(&mut self, from: u64, numbers: Range<u64>, to: u64) {
+    pub(super) fn move_range(&mut self, from: Place, numbers: Range<u64>, to: Place) {
         let found = self.ranges.range((from, 0)..=(from, numbers.start)).next_back();
         let Some((&(_, first), &(count, attempts))) = found else { return };
         debug_assert!(!numbers.is_empty() && numbers.end <= first + count, "they are not all there");
@@ -75,11 +74,16 @@ impl Requeued {
         self.put(to, numbers.start, numbers.end - numbers.start, attempts);
     }
 
-    /// Give all messages with these places another one, which is not among them.
-    pub(super) fn move_places(&mut self, from: RangeInclusive<u64>, to: u64) {
-        while let Some((&(place, first), &(count, _))) =
-            self.ranges.range((*from.start(), 0)..=(*from.end(), u64::MAX)).next()
-        {
+    /// Have all messages that are in line sorted.
+    pub(super) fn leave_line(&mut self) {
+        while let Some((place @ Place::InLine(_), held)) = self.front() {
+            self.move_range(place, held.first..held.first + held.count, Place::Unsorted);
+        }
+    }
+
+    /// Give all messages that are not in line a place there.
+    pub(super) fn enter_line(&mut self, to: Place) {
+        while let Some((&(place, first), &(count, _))) = self.ranges.range((Place::Unsorted, 0)..).next() {
             self.move_range(place, first..first + count, to);
         }
     }
@@ -123,7 +127,7 @@ impl Requeued {
     }
 }
 
-const fn held((_, first): &(u64, u64), (count, attempts): &(u64, u16)) -> HeldRange {
+const fn held((_, first): &(Place, u64), (count, attempts): &(u64, u16)) -> HeldRange {
     HeldRange { first: *first, count: *count, due: 0, attempts: *attempts, length: 0 }
 }
 
@@ -135,15 +139,15 @@ mod tests {
     fn neighbours_with_one_place_are_one_range_in_whatever_order_they_come() {
         let mut requeued = Requeued::default();
         for first in [5, 3, 4, 7, 6] {
-            requeued.put(9, first, 1, 2);
+            requeued.put(Place::InLine(9), first, 1, 2);
         }
-        requeued.put(9, 8, 1, 3);
-        requeued.put(1, 2, 1, 2);
+        requeued.put(Place::InLine(9), 8, 1, 3);
+        requeued.put(Place::InLine(1), 2, 1, 2);
         assert_eq!(requeued.ranges().collect::<Vec<_>>(), [(2, 3), (3, 8), (8, 9)]);
         requeued.pass(1);
         requeued.pass(2);
         let held = |first, count| HeldRange { first, count, due: 0, attempts: 2, length: 0 };
-        assert_eq!((requeued.front(), requeued.messages()), (Some((9, held(5, 3))), 4));
+        assert_eq!((requeued.front(), requeued.messages()), (Some((Place::InLine(9), held(5, 3))), 4));
         assert_eq!(requeued.take(&RangeSet::from_iter([(6, 7)])), [held(6, 1)]);
         assert_eq!((requeued.ranges().next(), requeued.messages()), (Some((5, 6)), 3));
     }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  cursor ----------------------------------+
-//!  retries, due and replayed messages --> UNSORTED --read--> SORTED --its track's turn--> FRONT --> delivered
+//!  retries, due and replayed messages --> Unsorted --read--> Sorted --its track's turn--> FRONT --> delivered
 //! ```
 //!
 //! The three are places in [`requeued`](super::requeued), so everything else treats these messages as any that wait there, and
@@ -22,12 +22,13 @@ use super::{
     Output, Queue,
     delivery::{Stop, Want},
     source::{Current, Next},
-    turns::{FRONT, Reader},
+    turns::{
+        FRONT,
+        Place::{Sorted, Unsorted},
+        Reader,
+    },
 };
 use crate::{tail::Tail, tracks::Tracks};
-
-const UNSORTED: u64 = u64::MAX - 1;
-const SORTED: u64 = u64::MAX;
 
 /// With so many ranges of waiting messages, the oldest are delivered first until there are fewer.
 const RANGES_MAX: usize = 100_000;
@@ -86,7 +87,7 @@ impl Queue {
         if self.sorter.as_ref().map(|sorter| &sorter.sort) == sort.as_ref() {
             return;
         }
-        self.requeued.move_places(UNSORTED..=SORTED, FRONT);
+        self.requeued.enter_line(FRONT);
         self.sorter = sort.map(|sort| {
             let tracks = if matches!(*sort, Sort::Fair(_)) { Tracks::in_turns() } else { Tracks::by_rank() };
             Box::new(Sorter {
@@ -134,9 +135,9 @@ impl Queue {
     /// Some messages are left: they have to be read back first, or others have their turn.
     pub fn sort(&mut self, now: u64, tail: &Tail) -> Result<(), Stop> {
         let Some(mut sorter) = self.sorter.take() else { return Ok(()) };
-        self.requeued.move_places(FRONT..=UNSORTED - 1, UNSORTED);
+        self.requeued.leave_line();
         for (first, end) in self.redeliveries.take_ready() {
-            self.requeued.put(UNSORTED, first, end - first, 0);
+            self.requeued.put(Unsorted, first, end - first, 0);
         }
 
         // Neither kind waits for the other: after a restart the old ones may be millions.
@@ -161,7 +162,7 @@ impl Queue {
         let Some(sorter) = self.sorter.as_mut().filter(|it| it.tracks.highest().is_some()) else { return };
         for _ in 0..GONE_MAX {
             match sorter.tracks.next(0) {
-                Some((class, next)) if self.requeued.first_within(SORTED, next.clone()).is_none() => {
+                Some((class, next)) if self.requeued.first_within(Sorted, next.clone()).is_none() => {
                     sorter.tracks.pass(class, next.end, false);
                 }
                 _ => return,
@@ -172,7 +173,7 @@ impl Queue {
 
     fn sort_old(&mut self, sorter: &mut Sorter, tail: &Tail) -> Result<(), Stop> {
         while let Some(range) =
-            self.requeued.first_within(UNSORTED, 0..u64::MAX).filter(|_| sorter.tracks.bytes() < INDEX_MAX)
+            self.requeued.first_within(Unsorted, 0..u64::MAX).filter(|_| sorter.tracks.bytes() < INDEX_MAX)
         {
             if sorter.room == 0 {
                 return Err(Stop::Turn);
@@ -181,7 +182,7 @@ impl Queue {
             let missing = || Current { next: range.first, end: range.first + 1, frames: Bytes::new() };
             let record = self.record_of(range.first, tail)?.unwrap_or_else(missing);
             let rest = sorter.add(record, end, Some(range.attempts));
-            self.requeued.move_range(UNSORTED, range.first..rest.next, SORTED);
+            self.requeued.move_range(Unsorted, range.first..rest.next, Sorted);
             self.cache.set_bookmark(Some(rest));
         }
         Ok(())
@@ -204,7 +205,7 @@ impl Queue {
             };
             let (first, end) = (record.next, record.end);
             sorter.add(record, end, None);
-            self.requeued.put(SORTED, first, end - first, 0);
+            self.requeued.put(Sorted, first, end - first, 0);
             self.cursor.pass(end);
         }
         Ok(())
@@ -219,7 +220,7 @@ impl Queue {
         let Some(sorter) = &mut self.sorter else { return Ok(()) };
         sorter.wanted = None;
         let has_waited = sorter.behind_since.is_some_and(|since| now >= since + PATIENCE);
-        if has_waited && self.requeued.first_within(SORTED, 0..u64::MAX).is_some() { Ok(()) } else { sorted }
+        if has_waited && self.requeued.first_within(Sorted, 0..u64::MAX).is_some() { Ok(()) } else { sorted }
     }
 
     /// Deliver from the track whose turn it is.
@@ -258,7 +259,7 @@ impl Queue {
     }
 
     fn choose_sorted(&mut self, sorter: &mut Sorter, most: u64, tail: &Tail) -> Result<bool, Stop> {
-        let Some(oldest) = self.requeued.first_within(SORTED, 0..u64::MAX) else {
+        let Some(oldest) = self.requeued.first_within(Sorted, 0..u64::MAX) else {
             sorter.tracks.clear();
             return Err(if sorter.has_left_some { Stop::Turn } else { Stop::Empty });
         };
@@ -267,13 +268,13 @@ impl Queue {
         // A message is on no track if it is gone, or its frame is malformed.
         if self.requeued.len() >= RANGES_MAX || sorter.tracks.next(0).is_none() {
             let end = self.end_in_memory(oldest.first, tail)?.min(oldest.first + oldest.count.min(most));
-            self.requeued.move_range(SORTED, oldest.first..end, FRONT);
+            self.requeued.move_range(Sorted, oldest.first..end, FRONT);
             return Ok(true);
         }
 
         for passed in 0..PASSED_MAX {
             let Some((class, next)) = sorter.tracks.next(passed) else { break };
-            let Some(waiting) = self.requeued.first_within(SORTED, next.clone()) else {
+            let Some(waiting) = self.requeued.first_within(Sorted, next.clone()) else {
                 sorter.tracks.pass(class, next.end, false);
                 return Ok(false);
             };
@@ -281,7 +282,7 @@ impl Queue {
                 Ok(end) => {
                     let end = end.min(waiting.first + waiting.count.min(most).min(sorter.tracks.turn_len()));
                     sorter.tracks.pass(class, end, true);
-                    self.requeued.move_range(SORTED, waiting.first..end, FRONT);
+                    self.requeued.move_range(Sorted, waiting.first..end, FRONT);
                     return Ok(true);
                 }
                 // It keeps its turn. Waiting for it would cost a read for each message where many keys lie far apart.
@@ -303,7 +304,7 @@ impl Queue {
     /// End a take, and return what to read back while the consumer is busy.
     pub(super) fn end_sorted(&mut self, tail: &Tail) -> Option<(Run, Reader)> {
         self.forget_gone();
-        let has_sorted = self.requeued.first_within(SORTED, 0..u64::MAX).is_some();
+        let has_sorted = self.requeued.first_within(Sorted, 0..u64::MAX).is_some();
         let sorter = self.sorter.as_mut()?;
         if !has_sorted {
             sorter.tracks.clear();

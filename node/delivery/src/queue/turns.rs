@@ -7,7 +7,23 @@
 /// does not go through its whole backlog meanwhile.
 const WIDTH: u64 = 8;
 /// The place before all others.
-pub(super) const FRONT: u64 = 0;
+pub(super) const FRONT: Place = Place::InLine(0);
+
+/// Where messages wait that the cursor has passed, and that can be delivered now. The upper ones come first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Place {
+    InLine(u64),
+    /// Under `priority` or `fair`: their class has yet to be read.
+    Unsorted,
+    /// They wait for the turn of their class.
+    Sorted,
+}
+
+impl Place {
+    pub(super) const fn in_line(self) -> Option<u64> {
+        if let Self::InLine(place) = self { Some(place) } else { None }
+    }
+}
 
 /// From where messages are delivered, and for what they are read back. Where two have the same place in the line, the upper one
 /// comes first.
@@ -43,13 +59,13 @@ impl Turns {
 
     /// The place of a message after so many deliveries, while `waiting` others wait: behind at most 10 of them after the
     /// first, 100 after the second, and so on. One that was never delivered waits for none.
-    pub(super) fn behind(&self, attempts: u16, waiting: u64) -> u64 {
+    pub(super) fn behind(&self, attempts: u16, waiting: u64) -> Place {
         let last = self.next.into_iter().fold(self.now, u64::max);
         let most = if attempts == 0 { 0 } else { 10_u64.pow(attempts.min(12).into()) };
         let distance = most.min(waiting) * WIDTH;
         // Neighbours that are far from their turn share a place, and so an entry in memory.
         let grain = 1 << (distance / 8).max(1).ilog2();
-        (last + distance) / grain * grain
+        Place::InLine((last + distance) / grain * grain)
     }
 }
 
@@ -61,7 +77,8 @@ mod tests {
     fn a_message_goes_further_back_each_time_but_never_behind_later_ones() {
         let mut turns = Turns::default();
         turns.served(Reader::Cursor, 1000, 0);
-        let others = |attempts, waiting| (turns.behind(attempts, waiting) - 1000).div_ceil(WIDTH);
+        let others =
+            |attempts, waiting| (turns.behind(attempts, waiting).in_line().unwrap() - 1000).div_ceil(WIDTH);
         assert_eq!([0, 1, 2, 3].map(|attempts| others(attempts, 5)), [0, 5, 5, 5]);
         let far = [1, 2, 3].map(|attempts| others(attempts, 1_000_000));
         assert!(far[0] == 10 && (88..=100).contains(&far[1]) && (875..=1000).contains(&far[2]), "{far:?}");
