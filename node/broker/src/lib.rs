@@ -14,12 +14,14 @@ mod channel;
 mod clock;
 mod config;
 mod ephemeral;
+mod evictions;
 mod floors;
 mod full;
 mod leases;
 mod log;
 mod opening;
 mod registry;
+mod regrouping;
 mod removals;
 mod replication;
 mod shared;
@@ -68,6 +70,7 @@ pub use self::{
     },
     clock::{Clock, millis},
     config::{LatencyConfig, Limits, ReplicationConfig, WhenAlone},
+    evictions::Evicted,
     log::{
         chunk::{Chunk, Scattered},
         commits::{Commits, ReplicaRecords, Settled, Ticket},

@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use bruit_delivery::meter::Meters;
+use bruit_delivery::{meter::Meters, read_cache::ReadCache};
 use bruit_env::{Env, Spawn, exit::Exiting};
 use bruit_journal::{
     JournalConfig, OpenError, RecoveryReport, admission::Admission, numbering::Numbering, upkeep,
@@ -25,6 +25,7 @@ use crate::{
     full::Full,
     log::commits::Commits,
     registry::{Broker, Checkpoints},
+    regrouping::Regrouping,
     shared::Shared,
     tasks::{bounds, checkpoints, committer::Committer, dead_lettering, reclaim, scrub},
     timer::Timer,
@@ -100,6 +101,8 @@ impl Broker {
             env: env.clone(),
             clock: clock.clone(),
             limits,
+            read_cache: ReadCache::new(journal.cache_bytes),
+            regrouping: Regrouping::new(store.segment_size),
             journal,
             latency,
             commits,

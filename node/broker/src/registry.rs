@@ -21,6 +21,7 @@ use crate::{
     changes::Changes,
     channel::Channel,
     clock::Clock,
+    evictions::Evictions,
     floors::{Floors, Reach},
     log::commits::{Commits, Ticket},
     shared::Shared,
@@ -67,10 +68,11 @@ pub struct Broker {
     pub(super) has_room_to_spare: AtomicBool,
     /// Messages that the journal had lost, and that replicas have sent back since the start.
     pub(super) fetched_back: AtomicU64,
-    /// The oldest segment in which topics may keep what everybody is done with.
-    pub(super) history_from: AtomicU64,
-    /// The oldest segment in which replicas may keep history.
-    pub(super) replica_history_from: AtomicU64,
+    pub(super) evictions: Mutex<Evictions>,
+    /// While somebody else has this, the cleaner moves no message and drops no segment.
+    pub(super) cleaning: tokio::sync::Mutex<()>,
+    /// The segments below this number have space that is wanted back, even if that takes more checkpoints.
+    pub(super) wanted_below: AtomicU64,
     /// For served topics: the number behind the history that has expired or given way here.
     pub(super) history_given_up: Mutex<BTreeMap<TopicKey, u64>>,
     last_error: Mutex<Option<Arc<str>>>,
@@ -138,8 +140,9 @@ impl Broker {
             fetched_back: AtomicU64::new(0),
             live_bytes: AtomicU64::new(0),
             has_room_to_spare: AtomicBool::new(true),
-            history_from: AtomicU64::new(0),
-            replica_history_from: AtomicU64::new(0),
+            evictions: Mutex::default(),
+            cleaning: tokio::sync::Mutex::default(),
+            wanted_below: AtomicU64::new(0),
             history_given_up: Mutex::default(),
             last_error: Mutex::default(),
             checkpoints: Mutex::new(checkpoints),
@@ -508,12 +511,10 @@ impl Broker {
 
     /// The segment that should end early, so that another checkpoint is written.
     ///
-    /// A burst can put many segments between the two checkpoints, and none of them may be dropped. If they fill the disk,
-    /// no publish comes that would end the segment.
+    /// No segment may be dropped from the older checkpoint on. If those fill the disk, no publish comes that would end one.
     pub(super) fn segment_to_end(&self) -> Option<u64> {
         let Checkpoints { newest, fallback } = *self.checkpoints.lock();
-        let is_full = || matches!(self.shared.admission.refusal(), Some(Refused::DiskFull(_)));
-        (newest > fallback + 1 && is_full()).then_some(newest)
+        (fallback < self.wanted_below.load(Ordering::Relaxed)).then_some(newest)
     }
 
     /// Wait for the next checkpoint.

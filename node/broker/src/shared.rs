@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use bruit_delivery::{meter::Meters, queue::bounds::Lowest};
+use bruit_delivery::{meter::Meters, queue::bounds::Lowest, read_cache::ReadCache};
 use bruit_env::Env;
 use bruit_journal::{Durability, JournalConfig, Store, admission::Admission};
 use bruit_policy::{
@@ -25,6 +25,7 @@ use crate::{
     config::{LatencyConfig, Limits},
     full::Full,
     log::{commits::Commits, stamps::StampCache},
+    regrouping::Regrouping,
     timer::Timer,
     unclaimed::Unclaimed,
     worklist::Worklist,
@@ -43,6 +44,8 @@ pub(crate) struct Shared {
     pub(super) commits: Commits,
     pub(super) timer: Arc<Timer>,
     pub(super) store: Arc<Store>,
+    pub(super) read_cache: ReadCache,
+    pub(super) regrouping: Regrouping,
     pub(super) admission: Arc<Admission>,
     pub(super) changes: Changes,
     /// Channels with messages that have failed for the last time.

@@ -5,5 +5,6 @@ pub(crate) mod checkpoints;
 pub(crate) mod committer;
 pub(crate) mod dead_lettering;
 pub(crate) mod dedupe_recovery;
+mod logs;
 pub(crate) mod reclaim;
 pub(crate) mod scrub;

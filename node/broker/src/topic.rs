@@ -30,7 +30,6 @@ use crate::{
     log::{
         commits::{Change, CommitSource, Stored, Ticket},
         dedupe::DedupeWindow,
-        retention::Retention,
         stage::{Stage, Staged},
     },
     shared::Shared,
@@ -126,13 +125,14 @@ impl Topic {
         Self::build(name.into(), shared, unknown.end, tail, is_restored)
     }
 
-    fn build(key: TopicKey, shared: Arc<Shared>, next: u64, tail: Tail, is_restored: bool) -> Arc<Self> {
+    fn build(key: TopicKey, shared: Arc<Shared>, next: u64, mut tail: Tail, is_restored: bool) -> Arc<Self> {
         let policies = shared.policies();
         let mut stage = Stage::new(shared.node, next);
         stage.follow(policies.dedupe(key.name().as_str()), &shared.secret);
         let stage = Mutex::new(stage);
-        let tail = Arc::new(Mutex::new(tail));
         let number = shared.numbers.fetch_add(1, Ordering::Relaxed);
+        tail.read_cache = shared.read_cache.of_topic(number);
+        let tail = Arc::new(Mutex::new(tail));
         let syncs = AtomicBool::new(shared.syncs(key.name(), &policies));
         let is_replicated = AtomicBool::new(shared.replicates(&key, &policies));
         let entrance = entrance::Entrance::new(&policies, key.name().as_str());
@@ -452,14 +452,6 @@ impl Topic {
     /// Whether the topic was deleted.
     pub fn is_closed(&self) -> bool {
         self.stage.lock().closed
-    }
-
-    /// Which messages the topic's channels still need.
-    pub(super) fn retention(&self) -> Retention {
-        // Read the mark first: it only grows, and messages above it are needed anyway.
-        let (redeliveries, mark) = self.with_tail(|tail| (tail.redeliveries, tail.mark()));
-        let channels = self.channels().iter().map(|channel| channel.cursor_and_held()).collect();
-        Retention { redeliveries, mark, channels, kept: None }
     }
 
     pub(super) const fn shared(&self) -> &Arc<Shared> {

@@ -12,6 +12,7 @@ pub mod pending;
 pub mod proximity;
 pub mod queue;
 pub mod queued_at;
+pub mod read_cache;
 mod signal;
 pub mod tail;
 pub mod timeouts;

@@ -59,7 +59,7 @@ use std::{
     ops::Range,
 };
 
-use bruit_journal::{Run, checkpoint::HeldRange, ranges::RangeMap, replay::push_held, store::ReadBack};
+use bruit_journal::{checkpoint::HeldRange, ranges::RangeMap, replay::push_held, store::ReadBack};
 use bruit_policy::{Backoff, MaxAttempts, bounds::Bounds};
 use bytes::Bytes;
 
@@ -198,7 +198,8 @@ impl Queue {
         let next = if storage.follows { tail.mark() } else { PAST_EVERYTHING };
         let cursor = Source::cursor(next, tail.shown());
         let kept = storage.in_memory.then(|| InMemory::new(tail));
-        Self { cursor, count_base: next, storage, kept, ..Self::default() }
+        let cache = Cache::new(tail.read_cache.clone());
+        Self { cursor, cache, count_base: next, storage, kept, ..Self::default() }
     }
 
     /// Whether the channel gets what is published, and not only redeliveries.
@@ -250,12 +251,12 @@ impl Queue {
         }
     }
 
-    /// Add the records of a run that was read back from the journal.
-    pub fn loaded(&mut self, run: &Run, reader: Reader, records: Vec<ReadBack>) {
+    /// Add records that were read back from the journal.
+    pub fn loaded(&mut self, reader: Reader, records: Vec<ReadBack>) {
         match reader {
             Reader::Cursor => self.cursor.loaded(records),
             Reader::Again | Reader::Redeliveries => {
-                self.cache.add(records, run.len as usize);
+                self.cache.add(&records);
                 // The messages may have left during the read.
                 self.free_idle_cache();
             }
@@ -271,7 +272,7 @@ impl Queue {
     fn forget_records(&mut self) {
         self.cursor.forget_records();
         self.redeliveries.forget_records();
-        self.cache = Cache::default();
+        self.cache.clear();
     }
 
     /// When to call [`Self::expire`] next, in node time.

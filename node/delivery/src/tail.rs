@@ -30,7 +30,10 @@ use bruit_journal::{Run, RunList, Span, ranges::RangeSet};
 use bruit_wire::nsq;
 use bytes::{Buf, Bytes};
 
-use crate::meter::{Charge, Meters};
+use crate::{
+    meter::{Charge, Meters},
+    read_cache::TopicCache,
+};
 
 pub use self::{
     lookup::Lookup,
@@ -86,6 +89,8 @@ pub struct Tail {
     runs: RunList,
     /// Where a topic in memory counts its messages.
     pub meters: Option<Meters>,
+    /// Where its channels keep what they have read back.
+    pub read_cache: TopicCache,
     /// The fan-out mark: channels see only messages below it. It is at most `end`.
     mark: u64,
     /// The number after the last committed message.

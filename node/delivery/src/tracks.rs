@@ -78,6 +78,11 @@ impl Tracks {
         Some(self.by_class.get(&self.highest()?)?.len)
     }
 
+    /// How many classes take turns.
+    pub fn in_turn(&self) -> usize {
+        self.turns.as_ref().map_or(0, VecDeque::len)
+    }
+
     /// The most messages that a class may deliver in one turn.
     pub fn turn_len(&self) -> u64 {
         if self.turns.as_ref().is_some_and(|turns| turns.len() > 1) { 1 } else { u64::MAX }

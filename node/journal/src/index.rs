@@ -16,6 +16,12 @@ const ADJACENT_MAX: u32 = 1024 * 1024;
 const SPARSE_MAX: u32 = 256 * 1024;
 /// Longest stretch for messages of the past, which few will ask for, and bytes of messages that share an entry then.
 const PAST_MAX: (u32, u64) = (10 * 1024 * 1024, 512 * 1024);
+/// Adjacent records of so many bytes are worth an entry of their own, where a shared one would be mostly other topics'.
+const APART_MIN: u32 = 8 * 1024;
+/// What a read fetches on average beyond its bytes, since it covers whole blocks.
+pub const READ_OVERHEAD: u64 = 4096;
+/// Messages are *scattered* if reading them takes more than this many times their bytes.
+pub const SCATTERED: u64 = 3;
 /// The fewest numbers that a start leaves out. A narrower gap comes from damage or a failed write.
 pub const LEFT_OUT: u64 = 1 << 24;
 
@@ -39,7 +45,7 @@ pub struct Run {
 
 impl Run {
     /// The first offset after the run.
-    const fn end_offset(&self) -> u32 {
+    pub const fn end_offset(&self) -> u32 {
         self.offset.saturating_add(self.len)
     }
 
@@ -52,6 +58,32 @@ impl Run {
             && next.due == 0
             && self.span.count.checked_add(next.span.count).is_some()
             && next.end_offset().saturating_sub(self.offset) <= most
+            && !self.is_better_apart(next)
+    }
+
+    fn is_better_apart(&self, next: &Self) -> bool {
+        let gap = u64::from(next.offset - self.end_offset());
+        [self, next]
+            .iter()
+            .any(|run| run.own >= APART_MIN && !run.is_scattered() && gap > SCATTERED * u64::from(run.own))
+    }
+
+    /// How many bytes the disk reads for it.
+    pub fn read_cost(&self) -> u64 {
+        u64::from(self.len) + READ_OVERHEAD
+    }
+
+    /// Whether most of those are not its own.
+    pub fn is_scattered(&self) -> bool {
+        self.read_cost() > SCATTERED * u64::from(self.own)
+    }
+
+    /// The same stretch, for only those of its messages with the numbers `first..end`.
+    #[must_use]
+    pub fn part(&self, first: u64, end: u64) -> Self {
+        let first = first.max(self.span.first);
+        let count = end.min(self.span.end()).saturating_sub(first);
+        Self { span: Span { first, count: count as u32 }, own: self.bytes_of(count), ..*self }
     }
 
     /// About as many bytes as `count` of its messages take.
@@ -113,8 +145,28 @@ impl RunList {
 
     /// Insert `run` where its sequence numbers belong, replacing whatever overlaps it.
     fn replace(&mut self, run: Run) {
+        let at = self.position(run.span.first);
+        // Removing and inserting would each shift all runs on one side.
+        if let Some(same) = self.runs.get_mut(at).filter(|old| old.span == run.span && run.due > 0) {
+            *same = run;
+            return;
+        }
+
         self.remove(run.span.first, run.span.end());
-        self.runs.insert(self.position(run.span.first), run);
+        let at = self.position(run.span.first);
+        match at.checked_sub(1).map(|before| &mut self.runs[before]) {
+            Some(before) if before.end_offset() == run.offset && before.takes(&run, ADJACENT_MAX) => {
+                before.append(&run)
+            }
+            _ => self.runs.insert(at, run),
+        }
+    }
+
+    /// Point to where the cleaner has copied messages, as far as they still lie in the segment `from`.
+    pub fn relocate(&mut self, from: u64, run: Run) {
+        let old = self.between(run.span.first, run.span.end()).filter(|old| old.segment == from);
+        let numbers: RangeSet = old.map(|old| old.span.first..old.span.end()).collect();
+        numbers.iter().for_each(|(first, end)| self.replace(run.part(first, end)));
     }
 
     /// Index of the first run that ends after `sequence`.
@@ -156,10 +208,10 @@ impl RunList {
         while let Some(old) = self.runs.get(to).filter(|old| old.span.first < end) {
             // A cut run keeps its whole stretch: a reader picks records by their numbers.
             if old.span.first < first {
-                rest.push(cut(old, old.span.first, first));
+                rest.push(old.part(old.span.first, first));
             }
             if end < old.span.end() {
-                rest.push(cut(old, end, old.span.end()));
+                rest.push(old.part(end, old.span.end()));
             }
             to += 1;
         }
@@ -208,11 +260,6 @@ impl RunList {
     pub fn between(&self, from: u64, to: u64) -> impl Iterator<Item = &Run> {
         self.runs.range(self.position(from)..).take_while(move |run| run.span.first < to)
     }
-}
-
-fn cut(run: &Run, first: u64, end: u64) -> Run {
-    let count = u32::try_from(end - first).expect("a part of a run is no longer than the run");
-    Run { span: Span { first, count }, own: run.bytes_of(count.into()), ..*run }
 }
 
 #[cfg(test)]
@@ -290,6 +337,25 @@ mod tests {
         assert_eq!(list.missing(0, 200), []);
         list.push(run(200, 1, 3, 0, 10));
         assert_eq!(list.at_or_after(200).map(|run| run.segment), Some(3));
+    }
+
+    #[test]
+    fn what_has_left_a_segment_meanwhile_is_not_relocated() {
+        let mut list = RunList::default();
+        list.push(run(0, 30, 1, 0, 3000));
+        list.remove(10, 12);
+        list.push(run(20, 2, 5, 0, 200));
+        list.relocate(1, run(0, 25, 9, 0, 2500));
+        assert_eq!(spans(&list), [(0, 10, 9), (12, 20, 9), (20, 22, 5), (22, 25, 9), (25, 30, 1)]);
+    }
+
+    #[test]
+    fn regrouped_messages_are_not_scattered_again_by_sharing_an_entry() {
+        let mut list = RunList::default();
+        list.push(run(0, 10, 1, 0, 10_000));
+        list.push(run(10, 10, 1, 200_000, 10_000));
+        list.merge_below(u64::MAX, 1000);
+        assert_eq!(list.len(), 2);
     }
 
     #[test]

@@ -33,7 +33,7 @@ pub use self::{
     open::{OpenError, RecoveryReport},
 };
 pub use self::{
-    index::{LEFT_OUT, Run, RunList},
+    index::{LEFT_OUT, READ_OVERHEAD, Run, RunList, SCATTERED},
     open::{Opened, open},
     record::{Held, NewRecord, Op, Redelivery, Span},
     store::Store,

@@ -206,12 +206,20 @@ impl Replicas {
         self.get(name).map_or_else(Vec::new, |topic| topic.runs.iter().copied().collect())
     }
 
+    /// Those that lie in one segment.
+    pub fn runs_in(&self, name: &TopicKey, segment: u64) -> Vec<Run> {
+        self.get(name)
+            .iter()
+            .flat_map(|it| it.runs.iter())
+            .filter(|run| run.segment == segment)
+            .copied()
+            .collect()
+    }
+
     /// Point the index to where the cleaner has moved messages from segment `from`.
     pub fn moved(&mut self, name: &TopicKey, from: u64, run: Run) {
         let Some(topic) = self.unpack(name.as_str()) else { return };
-        if topic.runs.lies_in(from, run.span) {
-            topic.runs.push(run);
-        }
+        topic.runs.relocate(from, run);
     }
 }
 

@@ -25,6 +25,10 @@ use super::segment::spare_name;
 const KEPT_MAX: usize = 3;
 /// Size of the first segments, bytes.
 const FIRST_SIZE: u64 = 2 * 1024 * 1024;
+/// The smallest segment on a disk that is small or nearly full, bytes.
+const SIZE_MIN: u64 = 64 * 1024;
+/// A disk has room for at least so many segments. Space comes back a segment at a time, and never from the last two.
+const SEGMENTS_MIN: u64 = 16;
 /// Bytes zeroed in one write.
 const FILL_STEP: usize = 256 * 1024;
 
@@ -46,6 +50,9 @@ pub(super) struct Spares {
     pub(super) lacking: Notify,
     /// Bytes that the journal held at the start, and has taken since.
     used: AtomicU64,
+    /// Bytes that were free at the last look, and those together with the journal's.
+    free: AtomicU64,
+    capacity: AtomicU64,
     /// Counts commits, to which zeroing gives way.
     commits: AtomicU64,
 }
@@ -61,6 +68,8 @@ impl Spares {
             wanted: AtomicUsize::new(0),
             lacking: Notify::new(),
             used: AtomicU64::new(0),
+            free: AtomicU64::new(u64::MAX),
+            capacity: AtomicU64::new(u64::MAX),
             commits: AtomicU64::new(0),
         }
     }
@@ -91,6 +100,27 @@ impl Spares {
         self.ready.lock().len()
     }
 
+    /// Note how many bytes are `free`, and how many the `segments` take.
+    pub(super) fn note_space(&self, free: u64, segments: u64) {
+        let spares: u64 = self.ready.lock().iter().map(|spare| spare.len).sum();
+        self.free.store(free, Relaxed);
+        self.capacity.store(free.saturating_add(segments + spares), Relaxed);
+    }
+
+    pub(super) fn full_size(&self) -> u64 {
+        self.segment_size.min(size_within(self.capacity.load(Relaxed) / SEGMENTS_MIN))
+    }
+
+    /// The most that the next spare may take. So the disk keeps room for the records and checkpoints that free space.
+    fn size_left(&self) -> u64 {
+        size_within(self.free.load(Relaxed) / 2)
+    }
+
+    /// Whether the size of the next spare depends on what is free.
+    pub(super) fn is_cramped(&self) -> bool {
+        self.size_left() < self.segment_size
+    }
+
     /// Count bytes that the journal has taken.
     pub(super) fn note_used(&self, bytes: u64) {
         // More than a segment changes no size, and a damaged checkpoint may name any number.
@@ -110,21 +140,22 @@ impl Spares {
 
     /// Make a spare of the file of a segment that is no longer needed, or remove it.
     pub(super) async fn recycle(&self, segment: &Path, len: u64) -> io::Result<()> {
-        if len < self.segment_size || self.count() >= KEPT_MAX {
+        let size = self.full_size();
+        if len < size || self.count() >= KEPT_MAX {
             return self.disk.remove(segment).await;
         }
         let path = self.next_path();
         self.disk.rename(segment, &path).await?;
         // Its index, or one large record, has made it longer.
-        if len > self.segment_size && self.cut(&path).await.is_err() {
+        if len > size && self.cut(&path, size).await.is_err() {
             return self.disk.remove(&path).await;
         }
-        self.ready.lock().push_back(Spare { path, len: self.segment_size });
+        self.ready.lock().push_back(Spare { path, len: size });
         Ok(())
     }
 
-    async fn cut(&self, path: &Path) -> io::Result<()> {
-        self.disk.open(path, Open::Direct).await?.set_len(self.segment_size).await
+    async fn cut(&self, path: &Path, len: u64) -> io::Result<()> {
+        self.disk.open(path, Open::Direct).await?.set_len(len).await
     }
 
     /// Note that a commit of `bytes` begins.
@@ -139,7 +170,9 @@ impl Spares {
     /// # Errors
     /// Disk errors; the unfinished file is removed.
     pub(super) async fn prepare(&self, is_waiting: bool) -> io::Result<()> {
-        let (path, len) = (self.next_path(), size_after(self.used.load(Relaxed), self.segment_size));
+        let path = self.next_path();
+        let len = size_after(self.used.load(Relaxed), self.full_size()).min(self.size_left());
+        self.free.store(self.free.load(Relaxed).saturating_sub(len), Relaxed);
         let filled = self.fill(&path, len, is_waiting).await;
         if filled.is_err() {
             // Best effort: a leftover is found at the next start, and used or removed.
@@ -167,6 +200,11 @@ impl Spares {
 /// The size of the next segment of a journal that has taken `used` bytes.
 fn size_after(used: u64, segment_size: u64) -> u64 {
     (2 * used.min(segment_size)).next_power_of_two().max(FIRST_SIZE).min(segment_size)
+}
+
+/// The size of a segment that may take so many `bytes`.
+fn size_within(bytes: u64) -> u64 {
+    1 << bytes.max(SIZE_MIN).ilog2()
 }
 
 async fn zero(file: &dyn DiskFile, len: u64, gives_way: impl Fn() -> bool) -> io::Result<()> {

@@ -1,4 +1,10 @@
 //! The segment files of a data directory: their list, and reading them.
+//!
+//! Every reader of records is a [`Scan`] over stretches of one segment. [`run_map`] finds single messages within a run.
+
+mod read_back;
+mod run_map;
+mod scan;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -11,22 +17,30 @@ use std::{
 };
 
 use bruit_env::{Disk, DiskFile, Env, Open};
-use bruit_wire::{TopicKey, nsq};
+use bruit_wire::TopicKey;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
+use self::run_map::RunMaps;
+pub use self::{
+    read_back::{Joined, ReadBack, excerpt},
+    scan::{NEAR, Placed, Scan, Stretches},
+};
 use super::{
     checkpoint::SealedSegment,
     index::Run,
-    record::{Found, PUBLISHED_HEAD, Record, Span, Walk, published},
+    record::{PUBLISHED_HEAD, published},
     segment::segment_name,
     spares::Spares,
 };
 
 /// Files kept open for reading. Beyond that, the one opened first is closed.
 const OPEN_MAX: usize = 64;
-/// Bytes of a segment to read at once where other records lie between those that are wanted.
-const READ_STEP: u32 = 1024 * 1024;
+/// Most reads at a time. Each takes a thread, and a commit may have to wait behind all of them.
+const READS_MAX: usize = 4;
+/// A run with fewer bytes of its own is copied out of the buffer that it was read into.
+const SLICED_MIN: u32 = 64 * 1024;
 /// Places with damage that are remembered.
 const DAMAGED_PLACES_MAX: usize = 1024;
 
@@ -38,6 +52,11 @@ pub struct Store {
     pub segment_size: u64,
     segments: Mutex<BTreeMap<u64, Known>>,
     readers: Mutex<VecDeque<(u64, Arc<dyn DiskFile>)>>,
+    reads: Semaphore,
+    maps: Mutex<RunMaps>,
+    /// Whether a commit is being written, and where the last one has ended.
+    pub(super) is_committing: AtomicBool,
+    pub(super) committed: AtomicU64,
     pub(super) spares: Spares,
     /// The file of the segment that is being written.
     written: Mutex<Option<Weak<dyn DiskFile>>>,
@@ -63,32 +82,6 @@ struct Known {
 #[derive(Debug)]
 pub struct Retired(Known);
 
-/// Messages of one topic with consecutive numbers, read back from a segment.
-#[derive(Debug, Clone)]
-pub struct ReadBack {
-    /// The sequence numbers.
-    pub span: Span,
-    /// Due time, milliseconds since the epoch; 0 if not deferred.
-    pub due: u64,
-    /// The wire frames.
-    pub frames: Bytes,
-}
-
-impl ReadBack {
-    /// Those of these messages that have the numbers `first..end`. `None` if there are none, or the frames are malformed.
-    pub fn part(&self, first: u64, end: u64) -> Option<Self> {
-        let (first, end) = (first.max(self.span.first), end.min(self.span.end()));
-        let span =
-            Span { first, count: u32::try_from(end.checked_sub(first)?).ok().filter(|count| *count > 0)? };
-        if span == self.span {
-            return Some(self.clone());
-        }
-        let start = nsq::messages_len(&self.frames, first - self.span.first)?;
-        let len = nsq::messages_len(&self.frames[start..], span.count.into())?;
-        Some(Self { span, due: self.due, frames: self.frames.slice(start..start + len) })
-    }
-}
-
 impl Store {
     pub(super) fn new(env: Env, dir: PathBuf, segment_size: u64) -> Self {
         Self {
@@ -98,6 +91,10 @@ impl Store {
             segment_size,
             segments: Mutex::default(),
             readers: Mutex::default(),
+            reads: Semaphore::new(READS_MAX),
+            maps: Mutex::default(),
+            is_committing: AtomicBool::new(false),
+            committed: AtomicU64::new(0),
             written: Mutex::default(),
             is_removed: AtomicBool::new(false),
             has_headers: AtomicBool::new(false),
@@ -134,6 +131,7 @@ impl Store {
 
     /// Note the file that is written from now on.
     pub(super) fn begin(&self, file: &Arc<dyn DiskFile>) {
+        self.committed.store(0, Ordering::Relaxed);
         *self.written.lock() = Some(Arc::downgrade(file));
     }
 
@@ -162,6 +160,26 @@ impl Store {
     pub fn sealed_below(&self, number: u64) -> Vec<SealedSegment> {
         let segments = self.segments.lock();
         segments.range(..number).filter(|(_, known)| known.is_sealed).map(|(_, known)| known.sealed).collect()
+    }
+
+    /// Each segment's number, with how many bytes were written to it. The last one may still grow.
+    pub fn written_bytes(&self) -> Vec<(u64, u64)> {
+        let end = |known: &Known| {
+            if known.is_sealed { known.sealed.end } else { self.committed.load(Ordering::Relaxed) }
+        };
+        self.segments.lock().iter().map(|(number, known)| (*number, end(known))).collect()
+    }
+
+    /// The size that segments grow to on this disk, bytes. On a small one that is less than [`segment_size`](Self::segment_size).
+    pub fn full_size(&self) -> u64 {
+        self.spares.full_size()
+    }
+
+    /// Bytes that are free on the disk; `u64::MAX` if it does not say.
+    pub async fn free_bytes(&self) -> u64 {
+        let free = self.disk().free_bytes(&self.dir).await.unwrap_or(u64::MAX);
+        self.spares.note_space(free, self.usage().1);
+        free
     }
 
     /// The size of a segment's file, bytes; 0 if there is no such segment.
@@ -210,6 +228,18 @@ impl Store {
         Ok((file, stamp))
     }
 
+    /// Read bytes of a segment, and return them with its stamp.
+    async fn read_at(&self, segment: u64, offset: u32, len: usize) -> io::Result<(Bytes, u64)> {
+        let _turn = self.reads.acquire().await;
+        let (file, stamp) = self.reader(segment).await?;
+        let bytes = file.read_at(offset.into(), len).await?;
+        // A segment may be released while it is read; its file then holds something else.
+        if !self.segments.lock().contains_key(&segment) {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        Ok((bytes, stamp))
+    }
+
     /// Read the messages of `topic` that lie in `run`. Damaged records are counted and skipped.
     ///
     /// A record may hold more than the run: the rest was removed, or has a newer record. It is cut off.
@@ -217,61 +247,47 @@ impl Store {
     /// # Errors
     /// Disk errors, and [`io::ErrorKind::NotFound`] if the segment is no longer there.
     pub async fn read(&self, topic: &TopicKey, run: &Run) -> io::Result<Vec<ReadBack>> {
-        let (file, stamp) = self.reader(run.segment).await?;
-        let mut found = Vec::new();
-        let least = if run.own < run.len { READ_STEP } else { run.len };
-        let (mut at, mut step) = (0, least);
-        loop {
-            let len = step.min(run.len.saturating_sub(at));
-            let bytes = file.read_at(u64::from(run.offset) + u64::from(at), len as usize).await?;
-            // A segment may be released while it is read; its file then holds something else.
-            if !self.segments.lock().contains_key(&run.segment) {
-                return Err(io::ErrorKind::NotFound.into());
-            }
-            let whole = self.pick(topic, run, at, (&bytes, stamp), &mut found);
-            if at + len >= run.len || bytes.len() < len as usize {
-                let rest = bytes.len().saturating_sub(whole);
-                if rest > 0 || bytes.len() < len as usize {
-                    self.note_damaged_run(topic, run, at as usize + whole, rest);
-                }
-                return Ok(found);
-            }
-            // The next record may be longer than what was read.
-            step = if whole == 0 { step.saturating_mul(2) } else { least };
-            at += u32::try_from(whole).unwrap_or(len);
-        }
+        self.read_runs(topic, std::slice::from_ref(run)).await
     }
 
-    /// Add the messages of a run that lie in `bytes`, which were read `at` its offset, to `found`. Return where the last whole
-    /// record ends.
-    fn pick(
+    /// The same for runs that follow each other in one segment.
+    ///
+    /// # Errors
+    /// As [`read`](Self::read).
+    pub async fn read_runs(&self, topic: &TopicKey, runs: &[Run]) -> io::Result<Vec<ReadBack>> {
+        let mut found = Vec::new();
+        let mut copied = Joined::new(SLICED_MIN as usize);
+        let is_sliced = runs.iter().all(|run| run.own >= SLICED_MIN && !run.is_scattered());
+        self.visit_runs(
+            topic,
+            runs,
+            |_, record| if is_sliced { found.push(record) } else { copied.add(&record) },
+        )
+        .await?;
+        Ok(if is_sliced { found } else { copied.take() })
+    }
+
+    /// Call `visit` with each of their records, and with the messages in it that belong to them.
+    async fn visit_runs(
         &self,
         topic: &TopicKey,
-        run: &Run,
-        at: u32,
-        (bytes, stamp): (&Bytes, u64),
-        found: &mut Vec<ReadBack>,
-    ) -> usize {
-        // Slices would keep a long stretch in memory for a few messages.
-        let replicas = run.own < run.len && run.len > READ_STEP;
-        let mut walk = Walk::new(bytes, stamp, 0);
-        for item in walk.by_ref() {
-            match item {
-                Found::Record { record: Record::Messages { topic: name, span, due, frames }, .. } => {
-                    let wanted = span.first < run.span.end() && run.span.first < span.end();
-                    if name == topic.as_str() && wanted {
-                        let frames =
-                            if replicas { Bytes::copy_from_slice(frames) } else { bytes.slice_ref(frames) };
-                        found.extend(ReadBack { span, due, frames }.part(run.span.first, run.span.end()));
-                    }
-                }
-                Found::Record { .. } => {}
-                Found::Damage { offset, len } | Found::Unsynced { offset, len } => {
-                    self.note_damaged_run(topic, run, at as usize + offset, len)
+        runs: &[Run],
+        mut visit: impl FnMut(&Placed<'_>, ReadBack),
+    ) -> io::Result<()> {
+        let Some(first) = runs.first() else { return Ok(()) };
+        let mut scan = self.scan(first.segment, runs.iter().collect());
+        let mut next = 0;
+        let mut pick = |placed: Placed<'_>| {
+            for record in placed.within(if placed.topic == topic.as_str() { runs } else { &[] }) {
+                // The cleaner may have written a second copy into the same stretch.
+                if let Some(record) = record.part(next, u64::MAX) {
+                    next = record.span.end();
+                    visit(&placed, record);
                 }
             }
-        }
-        walk.offset()
+        };
+        while scan.step(&mut pick).await?.is_some() {}
+        Ok(())
     }
 
     /// Read the number of the message at the offset of `run`, and when it was published, in nanoseconds since 1970. That is
@@ -280,30 +296,27 @@ impl Store {
     /// # Errors
     /// As [`read`](Self::read).
     pub async fn published(&self, run: &Run) -> io::Result<(u64, i64)> {
-        let (file, stamp) = self.reader(run.segment).await?;
-        let bytes = file.read_at(u64::from(run.offset), PUBLISHED_HEAD.min(run.len as usize)).await?;
+        let (bytes, stamp) =
+            self.read_at(run.segment, run.offset, PUBLISHED_HEAD.min(run.len as usize)).await?;
         published(&bytes, stamp).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    fn note_damaged_run(&self, topic: &TopicKey, run: &Run, offset: usize, len: usize) {
-        let at = u64::from(run.offset) + offset as u64;
+    fn note_unreadable(&self, segment: u64, at: u64, len: usize) {
         let mut known = self.damaged_places.lock();
-        if !known.insert((run.segment, at)) {
+        if !known.insert((segment, at)) {
             return;
         }
         if known.len() > DAMAGED_PLACES_MAX {
             known.pop_first();
         }
-        self.note_damage(&format!(
-            "segment {} at {at}: {len} bytes unreadable in topic {topic}",
-            run.segment
-        ));
+        self.note_damage(&format!("segment {segment} at {at}: {len} bytes are unreadable"));
     }
 
     /// Take a segment that is no longer needed off the list.
     pub fn retire(&self, number: u64) -> Option<Retired> {
         let known = self.segments.lock().remove(&number)?;
         self.readers.lock().retain(|(open, _)| *open != number);
+        self.maps.lock().forget(number);
         Some(Retired(known))
     }
 
@@ -318,5 +331,13 @@ impl Store {
     /// Disk errors; the file stays and is found at the next start.
     pub async fn release(&self, Retired(known): &Retired) -> io::Result<()> {
         self.spares.recycle(&self.path(&segment_name(known.sealed.number)), known.len).await
+    }
+
+    /// Remove the file of a retired segment, where space counts for more than a spare.
+    ///
+    /// # Errors
+    /// As [`release`](Self::release).
+    pub async fn remove(&self, Retired(known): &Retired) -> io::Result<()> {
+        self.disk().remove(&self.path(&segment_name(known.sealed.number))).await
     }
 }

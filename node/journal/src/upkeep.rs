@@ -14,6 +14,8 @@ use super::{
 
 /// How often the free disk space is checked.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// Bytes that publishes leave free in any case. Without them, not even a deletion could be written.
+const RESERVE: u64 = 1024 * 1024;
 /// Checkpoints kept: the newest, and one to fall back on if it is damaged.
 const CHECKPOINTS_KEPT: usize = 2;
 
@@ -27,6 +29,7 @@ pub async fn keep(
     changed: Arc<Notify>,
     exit: Exiting,
 ) {
+    let min_free_bytes = min_free_bytes.max(RESERVE.min(store.segment_size));
     let mut was_full = false;
     loop {
         // An idle node would notice only at its next commit.
@@ -34,7 +37,7 @@ pub async fn keep(
             changed.notify_one();
             return exit.told().await;
         }
-        let free = store.disk().free_bytes(&store.dir).await.unwrap_or(u64::MAX);
+        let free = store.free_bytes().await;
         let mut full = (free < min_free_bytes).then(|| too_little(&store, free, min_free_bytes));
         while full.is_none() && store.spares.are_too_few() {
             match store.spares.prepare(false).await {

@@ -1,12 +1,16 @@
 //! Reads messages of a channel back from the journal.
 
-use std::sync::Arc;
+use std::{io, sync::Arc};
 
 use bruit_delivery::queue::Reader;
 use bruit_env::Backoff;
-use bruit_journal::Run;
+use bruit_journal::{
+    Run,
+    store::{ReadBack, excerpt},
+};
 
 use super::{Channel, ChannelCore};
+use crate::regrouping::BULK_WAIT;
 
 /// Shortest and longest delay before a failed read from the journal is tried again.
 const BACKOFF: Backoff = Backoff::millis(100, 5_000);
@@ -17,18 +21,17 @@ impl Channel {
         if std::mem::replace(&mut state.loading, true) {
             return;
         }
+        let bytes = (reader != Reader::Cursor).then(|| state.queue.size_read(&run));
         let channel = Arc::clone(self);
-        self.shared.env.spawn.spawn(Box::pin(async move { channel.read_back(run, reader).await }));
+        self.shared.env.spawn.spawn(Box::pin(async move { channel.read_back(run, bytes, reader).await }));
     }
 
-    async fn read_back(self: Arc<Self>, run: Run, reader: Reader) {
+    async fn read_back(self: Arc<Self>, run: Run, bytes: Option<u32>, reader: Reader) {
         let mut delay = BACKOFF.first;
         // A failed read does not prove that messages are damaged. The channel waits, and drops none.
         let records = loop {
-            match self.shared.store.read(&self.topic, &run).await {
+            match self.read(run, bytes).await {
                 Ok(records) => break records,
-                // The cleaner has moved the messages and updated the index, or their file is gone.
-                Err(error) if error.kind() == std::io::ErrorKind::NotFound => break Vec::new(),
                 Err(error) => {
                     tracing::error!(
                         "cannot read back topic {}: {error}; trying again in {delay:?}",
@@ -43,16 +46,49 @@ impl Channel {
             }
         };
         let mut state = self.change();
-        let mut tail = self.tail.lock();
-        if tail.forget_unread(&run, &records) {
-            self.shared.request_resync(&self.topic);
-        }
-        drop(tail);
-        state.queue.loaded(&run, reader, records);
+        state.queue.loaded(reader, records);
         state.loading = false;
         if state.queue.expect_unsorted() {
             self.schedule(&mut state);
         }
         state.waiters.wake_all();
+    }
+
+    /// Read all of a run, or about so many `bytes` from its first message on. Without a result, the messages have moved or are
+    /// damaged, and the index says so.
+    async fn read(&self, wanted: Run, bytes: Option<u32>) -> io::Result<Vec<ReadBack>> {
+        let store = &self.shared.store;
+        let first = wanted.span.first;
+        let runs = bytes.map_or_else(|| vec![wanted], |bytes| self.tail.lock().runs_near(first, bytes));
+        let Some(run) = runs.first() else { return Ok(Vec::new()) };
+
+        let part = bytes.filter(|bytes| run.span.count > 1 && run.len > *bytes);
+        if let Some(bytes) = part
+            && let Some(records) = store.read_part(&self.topic, run, first, bytes).await
+        {
+            return Ok(records);
+        }
+        if self.shared.regrouping.await_for(run, BULK_WAIT).await {
+            return Ok(Vec::new());
+        }
+
+        let (read, runs) = match part {
+            Some(_) => (store.read_and_map(&self.topic, run).await, &runs[..1]),
+            None => (store.read_runs(&self.topic, &runs).await, &runs[..]),
+        };
+        let records = match read {
+            // The cleaner has moved the messages and updated the index, or their file is gone.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            read => read?,
+        };
+        for run in runs {
+            if self.tail.lock().forget_unread(run, &records) {
+                self.shared.request_resync(&self.topic);
+            }
+        }
+        Ok(match part {
+            Some(bytes) => excerpt(&records, first, bytes),
+            None => records,
+        })
     }
 }

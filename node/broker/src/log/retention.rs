@@ -1,6 +1,6 @@
 //! Which messages of a topic its channels still need. Pure.
 
-use bruit_journal::{Run, Span, checkpoint::HeldRange, ranges::RangeSet, store::ReadBack};
+use bruit_journal::{Run, checkpoint::HeldRange, ranges::RangeSet};
 
 pub(crate) struct Retention {
     /// `Tail::redeliveries` before the channels were asked.
@@ -9,9 +9,8 @@ pub(crate) struct Retention {
     pub(crate) mark: u64,
     /// Each channel's cursor, and its messages in flight, requeued or deferred, in order.
     pub(crate) channels: Vec<(u64, Vec<HeldRange>)>,
-    /// What the topic keeps although everybody is done with it: the lowest number, and the oldest segment. History in
-    /// older segments has given way to new messages.
-    pub(crate) kept: Option<(u64, u64)>,
+    /// The lowest number that the topic keeps although everybody is done with it.
+    pub(crate) kept: Option<u64>,
 }
 
 impl Retention {
@@ -19,7 +18,7 @@ impl Retention {
     pub(crate) fn needs(&self, run: &Run) -> bool {
         let (first, end) = (run.span.first, run.span.end());
         let holds = |(_, held): &(u64, Vec<HeldRange>)| overlap(held, first, end).next().is_some();
-        end > self.from(run) || self.channels.iter().any(holds)
+        end > self.from() || self.channels.iter().any(holds)
     }
 
     /// Everybody is done with the messages below this number.
@@ -28,16 +27,28 @@ impl Retention {
         self.channels.iter().map(|(next, _)| *next).chain(held).min().unwrap_or(self.mark).min(self.mark)
     }
 
-    /// From which number on all messages of `run` are needed.
-    fn from(&self, run: &Run) -> u64 {
-        let kept = self.kept.filter(|(_, segment)| run.segment >= *segment).map(|(from, _)| from);
-        self.channels.iter().map(|(next, _)| *next).chain(kept).min().unwrap_or(self.mark).min(self.mark)
+    /// From which number on no message is finished by everybody.
+    fn unfinished_from(&self) -> u64 {
+        self.channels.iter().map(|(next, _)| *next).fold(self.mark, u64::min)
+    }
+
+    /// From which number on all messages are needed.
+    fn from(&self) -> u64 {
+        self.kept.into_iter().fold(self.unfinished_from(), u64::min)
     }
 
     /// Estimate how many bytes of `run` are needed.
     pub(crate) fn live_bytes(&self, run: &Run) -> u64 {
+        self.bytes_from(self.from(), run)
+    }
+
+    /// The same without history.
+    pub(crate) fn unfinished_bytes(&self, run: &Run) -> u64 {
+        self.bytes_from(self.unfinished_from(), run)
+    }
+
+    fn bytes_from(&self, from: u64, run: &Run) -> u64 {
         let (first, end) = (run.span.first, run.span.end());
-        let from = self.from(run);
         if first >= from {
             return run.own.into();
         }
@@ -47,17 +58,11 @@ impl Retention {
         run.bytes_of((ahead + held).min(run.span.count.into())).into()
     }
 
-    /// The needed messages of `record` that are also part of `run`.
-    pub(crate) fn needed(&self, run: &Run, record: &ReadBack) -> Vec<Span> {
-        let needed = self.within(run).within(record.span.first, record.span.end());
-        needed.flat_map(|(first, end)| Span::over(first, end)).collect()
-    }
-
     /// The needed messages of `run`.
     pub(crate) fn within(&self, run: &Run) -> RangeSet {
         let (first, end) = (run.span.first, run.span.end());
         let held = self.channels.iter().flat_map(|(_, held)| overlap(held, first, end));
-        held.chain([(self.from(run).max(first), end)]).collect()
+        held.chain([(self.from().max(first), end)]).collect()
     }
 
     /// The numbers that some channel has not finished, or that none has seen.
@@ -79,6 +84,8 @@ fn overlap(held: &[HeldRange], first: u64, end: u64) -> impl Iterator<Item = (u6
 
 #[cfg(test)]
 mod tests {
+    use bruit_journal::Span;
+
     use super::*;
 
     fn run(first: u64, count: u32) -> Run {
@@ -101,9 +108,8 @@ mod tests {
         assert!(!needs.needs(&run(10, 70)));
         assert!(needs.needs(&run(70, 11)));
         assert!(needs.needs(&run(100, 5)));
-        let kept = Retention { kept: Some((40, 1)), ..needs };
+        let kept = Retention { kept: Some(40), ..needs };
         assert!(kept.needs(&run(40, 1)) && !kept.needs(&run(30, 10)));
-        assert!(!Retention { kept: Some((40, 2)), ..kept }.needs(&run(40, 1)), "its segment has given way");
         let unread = Retention { redeliveries: 0, mark: 3, channels: vec![], kept: None };
         assert!(!unread.needs(&run(0, 3)));
         assert!(unread.needs(&run(2, 2)));
@@ -117,8 +123,7 @@ mod tests {
             channels: vec![(20, vec![held(3, 2), held(9, 1)])],
             kept: None,
         };
-        let record = ReadBack { span: Span { first: 0, count: 30 }, due: 0, frames: bytes::Bytes::new() };
-        let spans = needs.needed(&run(0, 25), &record);
+        let spans = Vec::from_iter(needs.within(&run(0, 25)).spans());
         assert_eq!(
             spans,
             [Span { first: 3, count: 2 }, Span { first: 9, count: 1 }, Span { first: 20, count: 5 }]

@@ -3,11 +3,14 @@
 use std::{collections::VecDeque, io, sync::Arc};
 
 use bruit_env::AlignedBuf;
-use bruit_journal::{NewRecord, Run, Span, ranges::RangeSet, store::ReadBack};
-use bruit_wire::{TopicKey, nsq::has_headers};
-use bytes::BytesMut;
+use bruit_journal::{
+    NewRecord, Run,
+    ranges::RangeSet,
+    store::{Joined, ReadBack},
+};
+use bruit_wire::TopicKey;
 
-use crate::{log::chunk::Chunk, registry::Broker, topic::Topic};
+use crate::{log::chunk::Chunk, registry::Broker, regrouping::BULK_WAIT, topic::Topic};
 
 /// Bytes of messages from which a piece takes no more.
 const PIECE: usize = 256 * 1024;
@@ -23,13 +26,6 @@ pub struct CatchUp {
     is_served: bool,
     /// The last place whose segment was gone.
     gone: Option<Run>,
-}
-
-/// Messages that become one record.
-struct Part {
-    span: Span,
-    due: u64,
-    frames: BytesMut,
 }
 
 impl Broker {
@@ -82,36 +78,46 @@ impl CatchUp {
     /// # Errors
     /// The disk cannot be read.
     pub async fn read_until(&mut self, stamp: u64, enough: u64) -> io::Result<Option<Chunk>> {
-        let (mut parts, mut size) = (Vec::new(), 0);
+        let mut joined = Joined::new(2 * PIECE);
+        let mut size = 0;
         while size < PIECE && (size as u64) < enough {
             match self.read_ahead.pop_front() {
-                Some(messages) => size += add(&mut parts, &messages),
+                Some(messages) => {
+                    joined.add(&messages);
+                    size += messages.frames.len();
+                }
                 None if self.read_run().await? => {}
                 None => break,
             }
         }
+        let parts = joined.take();
         if parts.is_empty() {
             return Ok(None);
         }
         let (topic, mut records) = (self.topic.key().as_str(), AlignedBuf::with_capacity(size));
-        for Part { span, due, frames } in &parts {
+        for ReadBack { span, due, frames } in &parts {
             NewRecord::Messages { topic, span: *span, due: *due, frames }.encode(stamp, &mut records);
         }
         Ok(Some(Chunk { stamp, records: records.freeze() }))
     }
 
-    /// Read ahead what is wanted of the next run, which may be nothing. Return false if no run is left.
+    /// Read ahead what is wanted of the next few runs, which may be nothing. Return false if no run is left.
     async fn read_run(&mut self) -> io::Result<bool> {
-        let next = self.wanted.iter().next();
-        let Some(run) = next.and_then(|(next, _)| self.topic.with_tail(|tail| tail.run_from(next))) else {
+        let Some((next, _)) = self.wanted.iter().next() else { return Ok(false) };
+        let runs = self.topic.with_tail(|tail| tail.runs_near(next, PIECE as u32));
+        let Some((&run, end)) = runs.first().zip(runs.last().map(|last| last.span.end())) else {
             return Ok(false);
         };
-        let wanted: RangeSet = self.wanted.within(run.span.first, run.span.end()).collect();
+        let wanted: RangeSet = self.wanted.within(run.span.first, end).collect();
         if wanted.is_empty() {
-            self.wanted.remove(0, run.span.end());
+            self.wanted.remove(0, end);
             return Ok(true);
         }
-        let records = match self.topic.store().read(self.topic.key(), &run).await {
+        // The index of a replica that is not served is a snapshot, and would not follow.
+        if self.is_served && self.topic.shared().regrouping.await_for(&run, BULK_WAIT).await {
+            return Ok(true);
+        }
+        let records = match self.topic.store().read_runs(self.topic.key(), &runs).await {
             Ok(records) => records,
             // The cleaner has moved the messages meanwhile. The index says where to, unless it is an old copy.
             Err(error) if error.kind() == io::ErrorKind::NotFound && self.gone != Some(run) => {
@@ -120,10 +126,10 @@ impl CatchUp {
             }
             Err(error) => return Err(error),
         };
-        self.wanted.remove(0, run.span.end());
+        self.wanted.remove(0, end);
         if self.is_served {
             // Otherwise the reader would count as complete, and a replica with an intact copy could be released.
-            self.topic.note_unread(&run, &records);
+            runs.iter().for_each(|run| self.topic.note_unread(run, &records));
         }
         for record in &records {
             // What is malformed cannot be delivered either.
@@ -132,17 +138,4 @@ impl CatchUp {
         }
         Ok(true)
     }
-}
-
-/// Add messages to the last part, or as a new one. Return their size.
-fn add(parts: &mut Vec<Part>, ReadBack { span, due, frames, .. }: &ReadBack) -> usize {
-    let is_alike = |last: &Part| last.due == *due && has_headers(&last.frames) == has_headers(frames);
-    match parts.last_mut() {
-        Some(last) if last.span.end() == span.first && is_alike(last) => {
-            last.span.count += span.count;
-            last.frames.extend_from_slice(frames);
-        }
-        _ => parts.push(Part { span: *span, due: *due, frames: BytesMut::from(&frames[..]) }),
-    }
-    frames.len()
 }

@@ -59,7 +59,7 @@ impl Broker {
             topic.with_tail(|tail| tail.lost = tail.lost.intersection(&tail.damaged));
         }
         // History that has given way for lack of space would only fill the disk again.
-        let has_given_way = self.history_from.load(Ordering::Relaxed) > 0;
+        let has_given_way = self.evictions.lock().has_hit_own;
         let worth_fetching = if has_given_way { theirs.backlog() } else { theirs.present.clone() };
         let needed_there =
             theirs.channels.values().flat_map(|channel| channel.dead.values().flat_map(RangeSet::iter));

@@ -1,9 +1,13 @@
 //! Learns at the start of a node what was published before, so that publishes that repeat it are found.
 
-use std::io;
+use std::{collections::BTreeMap, io, sync::Arc};
 
+use bruit_journal::{
+    Run,
+    store::{Placed, ReadBack},
+};
 use bruit_policy::{Dedupe, Gate};
-use bruit_wire::nsq::MessageView;
+use bruit_wire::nsq::{self, MessageView};
 use bytes::Bytes;
 
 use crate::{log::dedupe::REMEMBERED_MAX, registry::Broker, topic::Topic};
@@ -11,46 +15,114 @@ use crate::{log::dedupe::REMEMBERED_MAX, registry::Broker, topic::Topic};
 /// Bytes of the journal to read at once.
 const READ: usize = 4 * 1024 * 1024;
 
+/// What has been read of one topic.
+struct Recovery {
+    topic: Arc<Topic>,
+    /// By sequence number: the hash of a message's key, when it was published, and by how much it says that this is too late.
+    keys: Vec<(u64, u128, u64, u64)>,
+    /// The highest number so far, and what [`Topic::last_ahead_ms`] makes of it.
+    newest: (u64, u64),
+}
+
 impl Broker {
     /// Learn from the journal what was published before this start, so that repeats of it are found. Call this before publishes
     /// are taken.
     pub async fn recover_dedupe(&self) {
+        let _still = self.cleaning.lock().await;
+        let mut topics = BTreeMap::new();
+        let mut segments = BTreeMap::<u64, BTreeMap<String, Vec<Run>>>::new();
         for topic in self.topics() {
-            if let Some(policy) = self.shared().policies().dedupe(topic.name().as_str())
-                && let Err(error) = topic.recover_dedupe(&policy).await
-            {
-                tracing::warn!(
-                    "what was published to {} before cannot be read: publishes that repeat it count as new: {error}",
-                    topic.name()
-                );
+            let Some(policy) = self.policies().dedupe(topic.name().as_str()) else { continue };
+            let name = topic.key().to_string();
+            for run in topic.recent_runs(policy.within).await {
+                segments.entry(run.segment).or_default().entry(name.clone()).or_default().push(run);
+            }
+            topics.insert(name, Recovery { topic, keys: Vec::new(), newest: (0, 0) });
+        }
+
+        // Each segment is read once, for all topics together.
+        for (segment, runs) in segments {
+            let mut scan = self.shared().store.scan(segment, runs.values().flatten().collect());
+            let mut note = |placed: Placed<'_>| {
+                if let Some((runs, recovery)) = runs.get(placed.topic).zip(topics.get_mut(placed.topic)) {
+                    placed.within(runs).for_each(|record| recovery.add(&record));
+                }
+            };
+            while let Some(read) = scan.step(&mut note).await.transpose() {
+                if let Err(error) = read {
+                    tracing::warn!(
+                        "a part of segment {segment} cannot be read: publishes that repeat it count as new: {error}"
+                    );
+                }
             }
         }
+        topics.into_values().for_each(Recovery::finish);
+    }
+}
+
+impl Recovery {
+    fn add(&mut self, record: &ReadBack) {
+        let frames = (record.span.first..).zip(nsq::message_frames(&record.frames));
+        let mut last = None;
+        self.topic.with_dedupe(|dedupe| {
+            for (sequence, message) in
+                frames.filter_map(|(it, frame)| Some((it, MessageView::parse_frame(frame)?)))
+            {
+                let published = u64::try_from(message.timestamp / 1_000_000).unwrap_or(0);
+                let hash = dedupe.hash(message.content());
+                self.keys
+                    .extend(hash.map(|hash| (sequence, hash, published, Gate::ahead_ms(message.headers))));
+                last = Some((sequence, message));
+            }
+        });
+        if let Some((sequence, message)) = last {
+            self.newest = self.newest.max((sequence, self.topic.ahead_ms(&message)));
+        }
+    }
+
+    fn finish(mut self) {
+        let clock = &self.topic.shared().clock;
+        let now = clock.now();
+        let wall = clock.wall();
+        // The cleaner may have moved older messages behind newer ones.
+        self.keys.sort_unstable();
+        self.topic.with_dedupe(|dedupe| {
+            for (sequence, hash, published, ahead_ms) in self.keys {
+                let published = published.saturating_sub(ahead_ms.max(self.newest.1));
+                dedupe.add_earlier(
+                    now,
+                    hash,
+                    wall.saturating_sub(published) + Dedupe::CLOCK_TOLERANCE,
+                    sequence,
+                );
+            }
+        });
     }
 }
 
 impl Topic {
-    async fn recover_dedupe(&self, policy: &Dedupe) -> io::Result<()> {
-        let clock = &self.shared().clock;
-        let last_ahead_ms = self.last_ahead_ms().await?;
-        let remember = |messages: &[(u64, Bytes)]| {
-            self.with_dedupe(|dedupe| {
-                for (sequence, frame) in messages {
-                    let Some(message) = MessageView::parse_frame(frame) else { continue };
-                    let published = u64::try_from(message.timestamp / 1_000_000).unwrap_or(0);
-                    let published =
-                        published.saturating_sub(Gate::ahead_ms(message.headers).max(last_ahead_ms));
-                    if let Some(hash) = dedupe.hash(message.content()) {
-                        dedupe.add_earlier(
-                            clock.now(),
-                            hash,
-                            clock.wall().saturating_sub(published) + Dedupe::CLOCK_TOLERANCE,
-                            *sequence,
-                        );
-                    }
-                }
-            });
-        };
-        self.read_recent(policy.within, remember).await
+    /// The runs with [recent messages](Self::first_recent). The first may begin with older ones, since only the heads of a few
+    /// are read.
+    async fn recent_runs(&self, within: u64) -> Vec<Run> {
+        let since_ms = self.shared().clock.wall().saturating_sub(within);
+        let first = self.last(REMEMBERED_MAX as u64);
+        let mut runs: Vec<Run> =
+            self.with_tail(|tail| tail.runs().filter(|run| run.span.end() > first).copied().collect());
+
+        let mut old = 0;
+        let mut young = runs.len();
+        while young > old + 1 {
+            let middle = old.midpoint(young);
+            // A run that has lost its beginning has the head of an earlier one, and says nothing of those in between.
+            let head = self.store().published(&runs[middle]).await;
+            match head.is_ok_and(|(first, ns)| {
+                first == runs[middle].span.first && ns.unsigned_abs() / 1_000_000 < since_ms
+            }) {
+                true => old = middle,
+                false => young = middle,
+            }
+        }
+        runs.split_off(old)
     }
 
     /// By how much the newest message's timestamp is too late at least: it [says so](Gate::AHEAD), or lies in the future. Either is
@@ -61,14 +133,16 @@ impl Topic {
     pub async fn last_ahead_ms(&self) -> io::Result<u64> {
         let newest = self.browse(self.last(1), 1, READ).await?.messages.pop();
         let newest = newest.as_ref().and_then(|(_, frame)| MessageView::parse_frame(frame));
-        let Some(newest) = newest else { return Ok(0) };
+        Ok(newest.map_or(0, |newest| self.ahead_ms(&newest)))
+    }
 
+    fn ahead_ms(&self, newest: &MessageView<'_>) -> u64 {
         // To a clock that is behind the mesh's, right timestamps lie in the future too.
         let behind_ms =
             self.shared().standing.lock().clock_ahead.map_or(0, |ahead| ahead.min(0).unsigned_abs());
         let now_ms = self.shared().clock.wall().saturating_add(behind_ms);
         let future_ms = (newest.timestamp.unsigned_abs() / 1_000_000).saturating_sub(now_ms);
-        Ok(Gate::ahead_ms(newest.headers).max(future_ms))
+        Gate::ahead_ms(newest.headers).max(future_ms)
     }
 
     /// The number at which the messages of the last `within` ms begin, as many as `dedupe` remembers.

@@ -1,20 +1,27 @@
 //! Reads stored messages back before they are needed, so that damage is found while the other copy is intact.
 //!
+//! A pass reads each segment once, for all topics together. Only where that meets damage does it look which messages are hit.
+//!
 //! A message that cannot be read is forgotten here. The streams of its owner then begin again, both ends compare what they
 //! have, and the message comes back from the other one.
 
 use std::{
+    collections::BTreeMap,
+    io,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
-use bruit_delivery::tail::unread;
 use bruit_env::exit::Exiting;
-use bruit_journal::{Run, Span, ranges::RangeSet, store::ReadBack};
-use bruit_wire::TopicKey;
+use bruit_journal::{
+    Run,
+    ranges::RangeSet,
+    store::{Placed, Stretches},
+};
 use tokio::time::sleep;
 
-use crate::{registry::Broker, topic::Topic};
+use super::logs::Log;
+use crate::registry::Broker;
 
 /// Bytes per second during a pass.
 const RATE: f64 = 8e6;
@@ -76,15 +83,17 @@ pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
 
 /// Read one part of all topics once. Return how many bytes that counts for.
 pub(crate) async fn pass(broker: &Broker, part: Part) -> u64 {
-    let mut reader = Reader::new(broker, part, RATE);
     // A node without replicas could mend nothing. Any other has to know of damage when its replica is back.
-    if broker.commits().outbox.is_on() || broker.shared().has_holders.load(Ordering::Relaxed) {
-        reader.all_own().await;
-    }
-    for key in broker.replica_keys() {
-        reader.copy(&key).await;
-    }
+    let has_replicas = broker.commits().outbox.is_on() || broker.has_holders();
+    let own = own_logs(broker).filter(|_| has_replicas);
+    let logs = Vec::from_iter(own.chain(broker.replica_keys().map(Log::Copy)));
+    let mut reader = Reader::new(broker, part, RATE);
+    reader.read_all(&logs).await;
     reader.bytes
+}
+
+fn own_logs(broker: &Broker) -> impl Iterator<Item = Log> {
+    broker.topics().filter(|topic| topic.is_replicated()).map(Log::Own)
 }
 
 impl Broker {
@@ -100,15 +109,14 @@ impl Broker {
 
     /// Read an owner's unfinished messages back now; `None` is this node. Return whether all of them are intact.
     pub async fn read_back(&self, owner: Option<u64>) -> bool {
+        let logs = match owner {
+            None => Vec::from_iter(own_logs(self)),
+            Some(owner) => self.replicas_of(owner).map(Log::Copy).collect(),
+        };
         let mut reader = Reader::new(self, Part::Backlog, AWAITED_RATE);
-        match owner {
-            None => reader.all_own().await,
-            Some(owner) => {
-                for key in self.replicas_of(owner) {
-                    reader.copy(&key).await;
-                }
-            }
-        }
+        // What the cleaner moved meanwhile would not be read.
+        let _still = self.cleaning.lock().await;
+        reader.read_all(&logs).await;
         reader.is_intact
     }
 }
@@ -130,62 +138,79 @@ impl<'a> Reader<'a> {
         Self { broker, part, rate, is_intact: true, bytes: 0, unpaid: 0 }
     }
 
-    async fn all_own(&mut self) {
-        for topic in self.broker.topics().filter(|topic| topic.is_replicated()) {
-            self.own(&topic).await;
+    async fn read_all(&mut self, logs: &[Log]) {
+        let mut segments = BTreeMap::<u64, Stretches>::new();
+        for log in logs {
+            self.each_run(log, |run| segments.entry(run.segment).or_default().add(run)).await;
+            self.pay(LOOK).await;
         }
-    }
 
-    /// Read the records of a run. An error says nothing about its messages: a segment may have been cleaned, or the disk may
-    /// come back.
-    async fn read(&mut self, key: &TopicKey, run: &Run) -> Option<Vec<ReadBack>> {
-        let records = self.broker.shared().store.read(key, run).await.ok();
-        self.is_intact &= records.as_ref().is_some_and(|records| unread(run, records).is_empty());
-        records
-    }
-
-    async fn own(&mut self, topic: &Topic) {
-        let needed = match self.part {
-            Part::Backlog => topic.backlog(),
-            Part::History => topic.retained().await,
-        };
-        self.pay(LOOK).await;
-
-        let mut at = 0;
-        // The cleaner may move runs meanwhile, so each is looked up when its turn has come.
-        while let Some(run) =
-            next_number(&needed, at).and_then(|at| topic.with_tail(|tail| tail.run_from(at)))
-        {
-            at = run.span.end();
-            if let Some(records) = self.read(topic.key(), &run).await {
-                topic.note_unread(&run, &records);
-            }
-            self.pay(run.len.max(READ_MIN)).await;
-        }
-    }
-
-    async fn copy(&mut self, key: &TopicKey) {
-        let broker = self.broker;
-        // Each node that has ever retired leaves events, and those have no other copy.
-        let name = key.name().as_str();
-        let has_history = || !broker.is_reserved(name) && broker.policies().history(name).is_some();
-        let runs = match self.part {
-            Part::Backlog => broker.replicas.lock().unfinished_runs(key),
-            Part::History if has_history() => broker.replica_runs(key),
-            Part::History => Vec::new(),
-        };
-        self.pay(LOOK).await;
-
-        for run in runs {
-            if let Some(records) = self.read(key, &run).await {
-                for span in unread(&run, &records).into_iter().flat_map(|it| Span::over(it.start, it.end)) {
-                    if broker.replicas.lock().forget_damaged(key, run.segment, span) {
-                        broker.shared().request_resync(key);
-                    }
+        for (segment, stretches) in segments {
+            let mut scan = self.broker.shared().store.scan(segment, stretches);
+            loop {
+                match scan.step_in_background(|_| {}).await {
+                    Ok(Some(bytes)) => self.pay(bytes.max(READ_MIN)).await,
+                    Ok(None) => break,
+                    // That says nothing about the messages: the segment may have been cleaned, or the disk may come back.
+                    Err(_) => self.is_intact = false,
                 }
             }
-            self.pay(run.len.max(READ_MIN)).await;
+            if scan.has_found_damage() && self.forget_damaged(logs, segment).await.is_err() {
+                self.is_intact = false;
+            }
         }
+    }
+
+    /// Call `visit` with the runs of a log that this pass is about.
+    async fn each_run(&self, log: &Log, mut visit: impl FnMut(&Run)) {
+        let broker = self.broker;
+        match (log, self.part) {
+            (Log::Own(topic), part) => {
+                let needed = if part == Part::Backlog { topic.backlog() } else { topic.retained().await };
+                let is_needed = |run: &&Run| needed.within(run.span.first, run.span.end()).next().is_some();
+                topic.with_tail(|tail| tail.runs().filter(is_needed).for_each(visit));
+            }
+            (Log::Copy(key), Part::Backlog) => {
+                broker.replicas.lock().unfinished_runs(key).iter().for_each(visit)
+            }
+            (Log::Copy(key), Part::History) => {
+                // Each node that has ever retired leaves events, and those have no other copy.
+                let name = key.name().as_str();
+                if !broker.is_reserved(name) && broker.policies().history(name).is_some() {
+                    broker.replica_runs(key).iter().for_each(&mut visit);
+                }
+            }
+        }
+    }
+
+    /// Read a segment again, and forget the messages that it lacks.
+    async fn forget_damaged(&mut self, logs: &[Log], segment: u64) -> io::Result<()> {
+        let broker = self.broker;
+        let mut by_name = BTreeMap::new();
+        for log in logs {
+            let mut runs = Vec::new();
+            self.each_run(log, |run| runs.extend(Some(*run).filter(|_| run.segment == segment))).await;
+            by_name.insert(log.key().as_str(), (log, runs, RangeSet::default()));
+        }
+
+        let stretches = by_name.values().flat_map(|(_, runs, _)| runs).collect();
+        let mut scan = broker.shared().store.scan(segment, stretches);
+        let mut note = |placed: Placed<'_>| {
+            if let Some((_, runs, found)) = by_name.get_mut(placed.topic) {
+                found.extend(placed.within(runs).map(|record| record.span.first..record.span.end()));
+            }
+        };
+        while scan.step_in_background(&mut note).await?.is_some() {}
+
+        for (log, runs, found) in by_name.into_values() {
+            for run in runs {
+                for (first, end) in found.missing(run.span.first, run.span.end()) {
+                    self.is_intact = false;
+                    log.forget_damaged(broker, &run.part(first, end));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Count a read, or a look at a topic, and pause if enough have come together.
@@ -197,9 +222,4 @@ impl<'a> Reader<'a> {
             sleep(Duration::from_secs_f64(std::mem::take(&mut self.unpaid) as f64 / self.rate)).await;
         }
     }
-}
-
-/// The first number of `set` from `at` on.
-fn next_number(set: &RangeSet, at: u64) -> Option<u64> {
-    set.iter().find(|(_, end)| at < *end).map(|(first, _)| first.max(at))
 }

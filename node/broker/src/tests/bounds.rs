@@ -264,7 +264,7 @@ async fn an_unsure_node_keeps_its_history() {
     let topic = node.topic("t");
     follow(&node, &[("t", "keep", "1h")]);
     publish_old(&node, &topic, 2 * HOUR, &["old"]).await;
-    let kept_from = async || crate::tasks::reclaim::retention_of(&node.broker, &topic).await.kept.unwrap().0;
+    let kept_from = async || crate::tasks::reclaim::retention_of(&node.broker, &topic).await.kept.unwrap();
     assert_eq!(kept_from().await, topic.end());
     be_unsure(&node);
     assert_eq!(kept_from().await, 0);

@@ -1,6 +1,6 @@
 //! Replicas, and the topics that a node serves for an absent owner.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::Arc;
 
 use bruit_delivery::wait_queue::WaitState;
 use bruit_env::AlignedBuf;
@@ -340,10 +340,10 @@ async fn lost_history_is_not_fetched_once_history_has_given_way_on_a_full_disk()
     slow.consume(1).await;
     replicate(&owner, &topic, &replica, (1, 4)).await;
 
-    for (history_from, fetched) in [(0, (1, 4)), (1, (2, 4))] {
+    for (has_given_way, fetched) in [(false, (1, 4)), (true, (2, 4))] {
         let restored = start().await;
         follow(&restored, &[("t", "keep", "7d")]);
-        restored.broker.history_from.store(history_from, Ordering::Relaxed);
+        restored.broker.evictions.lock().has_hit_own = has_given_way;
         let lost = restored.broker.topic_lost(topic.name()).unwrap();
         lost.restore_channel(fast.channel.name());
         let missing = restored.broker.missing_from_topic(&lost, &mut greeting(&replica, &topic).1).await;

@@ -8,7 +8,7 @@ use bruit_wire::nsq;
 use bytes::Bytes;
 
 use super::Topic;
-use crate::channel::Channel;
+use crate::{channel::Channel, regrouping::INTERACTIVE_WAIT};
 
 /// Messages of a topic in the order of their numbers.
 #[derive(Debug, Default)]
@@ -52,7 +52,20 @@ impl Topic {
             let found = self.with_tail(|tail| tail.browse(browsed.next));
             let records = match found {
                 Lookup::Cached(span, frames) => vec![(span, frames)],
-                Lookup::Cold(run) => self.read_run(&run).await?,
+                Lookup::Cold(run) if self.shared.regrouping.await_for(&run, INTERACTIVE_WAIT).await => {
+                    continue;
+                }
+                Lookup::Cold(run) => match self.read_run(&run).await {
+                    // The cleaner has moved the messages meanwhile.
+                    Err(_)
+                        if self
+                            .with_tail(|tail| tail.run_from(browsed.next))
+                            .is_none_or(|now| now.segment != run.segment) =>
+                    {
+                        continue;
+                    }
+                    read => read?,
+                },
                 Lookup::Skip(_) | Lookup::End => break,
             };
             let end = records.last().map(|(span, _)| span.end());

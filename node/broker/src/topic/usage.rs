@@ -30,6 +30,14 @@ pub struct Usage {
 }
 
 impl Topic {
+    /// Which messages the topic's channels still need.
+    pub(crate) fn retention(&self) -> Retention {
+        // Read the mark first: it only grows, and messages above it are needed anyway.
+        let (redeliveries, mark) = self.with_tail(|tail| (tail.redeliveries, tail.mark()));
+        let channels = self.channels().iter().map(|channel| channel.cursor_and_held()).collect();
+        Retention { redeliveries, mark, channels, kept: None }
+    }
+
     /// List who needs messages of the topic on disk.
     pub async fn usage(self: &Arc<Self>) -> Vec<Usage> {
         let bytes = |retention: &Retention| -> u64 {

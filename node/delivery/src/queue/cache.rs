@@ -1,157 +1,110 @@
-//! What a channel has read back from the journal for messages that do not come from its cursor. Pure.
+//! How a channel reads the messages that do not come from its cursor: through the node's [cache](crate::read_cache), and as far
+//! ahead as that pays.
 //!
-//! The journal is read in runs of about 1 MiB, while such messages are wanted one by one: between those that were skipped, or
-//! at one place in the log for each key. So a run is kept for the messages that follow.
-//!
-//! When room is short, a run shrinks to an *excerpt*: the next messages behind its last delivery. Dropping it would have a few
-//! more keys than there is room for push each other out, and cost a run for each message.
+//! A replay wants one message after the other, and does best with long reads. Keys that take turns each want a few from a place
+//! of their own, and long reads would push each other out. So reads grow while each begins where the last has ended, and
+//! otherwise fall back to what the cache can keep for every key.
 
-use std::collections::VecDeque;
+use std::{cell::Cell, ops::Range};
 
-use bruit_journal::{Span, store::ReadBack};
-use bruit_wire::nsq;
-use bytes::Bytes;
+use bruit_journal::{
+    READ_OVERHEAD, Run,
+    store::{Joined, NEAR, ReadBack},
+};
 
 use super::{
     Queue,
     leases::NOBODY,
     source::{Current, from},
 };
-use crate::tail::Lookup;
+use crate::{
+    read_cache::{TopicCache, WALK_MAX},
+    tail::Lookup,
+};
 
-/// Bytes that a channel keeps. Only runs with unusually large records exceed it, because [`SPARED`] of them always stay.
-const CACHE_MAX: usize = 8 * 1024 * 1024;
-/// Runs and excerpts that a channel keeps.
-const STRETCHES_MAX: usize = 64;
-/// Bytes of an excerpt. All of them together leave half of the room for whole runs.
-const EXCERPT: usize = CACHE_MAX / 2 / STRETCHES_MAX;
-/// The latest runs stay whole: the one that is being delivered, and the one that was read ahead of it.
-const SPARED: usize = 2;
+/// The shortest and the longest read, bytes.
+const READ_MIN: usize = 4096;
+const READ_MAX: usize = 1024 * 1024;
+/// Small records are joined up to so many bytes.
+const RECORD_MAX: usize = 32 * 1024;
 /// The cache is kept for what is due within this many ms. A paced replay never pauses for so long.
 const SOON: u64 = 2_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Cache {
-    /// The one that was used last is at the back.
-    stretches: VecDeque<Stretch>,
-    /// The record that was looked at last, from that message on. Finding a message in a record takes a walk over those before it.
+    shared: TopicCache,
+    has_joined: Cell<bool>,
+    /// The record that was looked at last, from that message on.
     bookmark: Option<Current>,
+    /// The numbers that the last read has brought, and how many bytes it was to have.
+    last_read: Range<u64>,
+    read_size: Option<usize>,
 }
 
-/// A run or an excerpt.
-#[derive(Debug, Default)]
-struct Stretch {
-    /// In the order of their numbers.
-    records: Vec<ReadBack>,
-    /// The memory that they keep.
-    bytes: usize,
-    /// The number behind the last delivery from it, if there was one.
-    next: Option<u64>,
-}
-
-impl Stretch {
-    /// Copy the messages from `first` on, as far as they fit into `most` bytes. Slices would keep all that was read with them.
-    fn copy<'a>(records: impl Iterator<Item = &'a ReadBack>, first: u64, most: usize) -> Self {
-        let mut copy = Self::default();
-        for record in records.filter_map(|record| record.part(first, u64::MAX)) {
-            let room = most.saturating_sub(copy.bytes + size_of::<ReadBack>());
-            let (mut count, mut len) = (0, 0);
-            for frame in nsq::message_frames(&record.frames).take(record.span.count as usize) {
-                if len + frame.len() > room {
-                    break;
-                }
-                (count, len) = (count + 1, len + frame.len());
-            }
-
-            if count > 0 {
-                let frames = Bytes::copy_from_slice(&record.frames[..len]);
-                copy.records.push(ReadBack { span: Span { count, ..record.span }, due: record.due, frames });
-                copy.bytes += len + size_of::<ReadBack>();
-            }
-            if count < record.span.count {
-                break;
-            }
-        }
-        copy
-    }
-
-    /// What is likely to be wanted next. That is nothing if none of it was delivered yet.
-    fn excerpt(&self) -> Self {
-        let Some(next) = self.next else { return Self::default() };
-        Self { next: self.next, ..Self::copy(self.records.iter(), next, EXCERPT) }
-    }
-
-    fn record_with(&self, sequence: u64) -> Option<&ReadBack> {
-        let at = self.records.partition_point(|record| record.span.end() <= sequence);
-        self.records.get(at).filter(|record| record.span.first <= sequence)
-    }
-
-    /// The number behind its last message.
-    fn end(&self) -> u64 {
-        self.records.last().map_or(0, |record| record.span.end())
+impl Drop for Cache {
+    fn drop(&mut self) {
+        self.clear();
     }
 }
 
 impl Cache {
-    /// Keep the records of a run. They are slices of the `len` bytes that were read.
-    pub(super) fn add(&mut self, records: Vec<ReadBack>, len: usize) {
-        self.push(Stretch { bytes: len + size_of_val(records.as_slice()), records, next: None });
+    pub(super) const fn new(shared: TopicCache) -> Self {
+        Self { shared, has_joined: Cell::new(false), bookmark: None, last_read: 0..0, read_size: None }
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.bookmark = None;
+        if self.has_joined.take() {
+            self.shared.leave();
+        }
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        !self.has_joined.get() && self.bookmark.is_none()
+    }
+
+    fn join(&self) {
+        if !self.has_joined.replace(true) {
+            self.shared.join();
+        }
+    }
+
+    /// Keep what a read has brought.
+    pub(super) fn add(&mut self, records: &[ReadBack]) {
+        if let Some((first, last)) = records.first().zip(records.last()) {
+            self.last_read = first.span.first..last.span.end();
+        }
+        self.add_copy(records.iter(), 0);
     }
 
     /// Keep a copy of the messages from `first` on.
-    pub(super) fn add_copy<'a>(&mut self, records: impl Iterator<Item = &'a ReadBack>, first: u64) {
-        self.push(Stretch::copy(records, first, usize::MAX));
+    fn add_copy<'a>(&self, records: impl Iterator<Item = &'a ReadBack>, first: u64) {
+        let mut copy = Joined::new(RECORD_MAX);
+        records.filter_map(|record| record.part(first, u64::MAX)).for_each(|record| copy.add(&record));
+        self.join();
+        self.shared.add(&copy.take());
     }
 
-    fn push(&mut self, stretch: Stretch) {
-        self.stretches.push_back(stretch);
-
-        let mut bytes = self.bytes();
-        let older = self.stretches.len().saturating_sub(SPARED);
-        for stretch in self.stretches.iter_mut().take(older) {
-            if bytes > CACHE_MAX && stretch.bytes > EXCERPT {
-                bytes -= stretch.bytes;
-                *stretch = stretch.excerpt();
-                bytes += stretch.bytes;
-            }
-        }
-
-        self.stretches.retain(|stretch| !stretch.records.is_empty());
-        if self.stretches.len() > STRETCHES_MAX {
-            self.stretches.pop_front();
-        }
-    }
-
-    pub(super) fn bytes(&self) -> usize {
-        self.stretches.iter().map(|stretch| stretch.bytes).sum()
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.stretches.is_empty() && self.bookmark.is_none()
-    }
-
-    fn position(&self, sequence: u64) -> Option<usize> {
-        self.stretches.iter().rposition(|stretch| stretch.record_with(sequence).is_some())
-    }
-
-    /// Where the run or excerpt with this message ends, if it is here.
+    /// Where the read or the record with this message ends, if it is here.
     pub(super) fn end_of(&self, sequence: u64) -> Option<u64> {
-        self.position(sequence).map(|at| self.stretches[at].end())
+        let end = self.shared.end_of(sequence)?;
+        Some(if self.last_read.contains(&sequence) { self.last_read.end } else { end })
     }
 
-    /// Improve on what the topic has `found` at `sequence`: a message that is here need not be read.
+    /// Improve on what the topic has `found` at `sequence`. A message that is here need not be read, nor be searched for in a long
+    /// record. Any other is read from that message on.
     pub(super) fn improve(&self, sequence: u64, found: Lookup) -> Lookup {
-        let Lookup::Cold(_) = found else { return found };
-        let record = self.stretches.iter().rev().find_map(|stretch| stretch.record_with(sequence));
-        record.map_or(found, |record| Lookup::Cached(record.span, record.frames.clone()))
-    }
-
-    /// Note a delivery of the messages up to `next`. A run is dropped with its last message, unless the channel `is_ordered`:
-    /// other keys may not have come as far.
-    pub(super) fn delivered(&mut self, next: u64, is_ordered: bool) {
-        let stretch = self.position(next.saturating_sub(1)).and_then(|at| self.stretches.remove(at));
-        if let Some(stretch) = stretch.filter(|stretch| is_ordered || next < stretch.end()) {
-            self.stretches.push_back(Stretch { next: Some(next), ..stretch });
+        let cached = || self.shared.get(sequence).map(|record| Lookup::Cached(record.span, record.frames));
+        match &found {
+            Lookup::Cold(run) => cached().unwrap_or_else(|| Lookup::Cold(run.part(sequence, u64::MAX))),
+            Lookup::Cached(span, frames) if sequence > span.first + 4 * WALK_MAX => {
+                cached().unwrap_or_else(|| {
+                    self.join();
+                    self.shared.add(&[ReadBack { span: *span, due: 0, frames: frames.clone() }]);
+                    Lookup::Cached(*span, frames.clone())
+                })
+            }
+            _ => found,
         }
     }
 
@@ -159,14 +112,34 @@ impl Cache {
         self.bookmark = record;
     }
 
-    /// The record with the bookmark from `sequence` on, if that message is in the rest of it.
+    /// The record with the bookmark from `sequence` on, if that message is close behind it.
     pub(super) fn behind_bookmark(&self, sequence: u64) -> Option<Current> {
-        let rest = self.bookmark.as_ref().filter(|rest| (rest.next..rest.end).contains(&sequence))?;
+        let is_close = |rest: &&Current| (rest.next..rest.end.min(rest.next + WALK_MAX)).contains(&sequence);
+        let rest = self.bookmark.as_ref().filter(is_close)?;
         from(sequence, rest.next, rest.end, &rest.frames)
     }
 }
 
 impl Queue {
+    /// How many bytes to read from the first message of `wanted` on, which does not come from the cursor.
+    pub fn size_read(&mut self, wanted: &Run) -> u32 {
+        let keys = self.key_order().map_or_else(|| self.keys_in_turn(), |keys| keys.count()).max(1);
+        let cache = &mut self.cache;
+        cache.join();
+        // Half of the room is for what has been delivered, and has yet to be pushed out.
+        let room = cache.shared.share() / 2;
+
+        let skipped = wanted.span.first.checked_sub(cache.last_read.end);
+        let near = if keys > 1 { READ_OVERHEAD } else { NEAR.into() };
+        let goes_on = skipped.is_some_and(|count| count.saturating_mul(wanted.bytes_of(1).into()) <= near);
+        let size = match cache.read_size {
+            Some(last) if goes_on => 2 * last,
+            Some(last) if keys == 1 => last / 2,
+            _ => room / keys,
+        };
+        *cache.read_size.insert(size.min(room).clamp(READ_MIN, READ_MAX)) as u32
+    }
+
     /// Free the cache if no message waits that it could be of use for.
     pub(super) fn free_idle_cache(&mut self) {
         let waits = || {
@@ -174,7 +147,7 @@ impl Queue {
             !self.has_only_new() || self.blocked_by_key() > 0 || self.lacks_keys() || is_offered
         };
         if !self.cache.is_empty() && !waits() {
-            self.cache = Cache::default();
+            self.cache.clear();
         }
     }
 

@@ -238,9 +238,6 @@ impl Queue {
 
     /// Move a source behind what was delivered of a record, and keep the rest.
     pub(super) fn go_on(&mut self, reader: Reader, rest: Current) {
-        if reader == Reader::Redeliveries {
-            self.cache.delivered(rest.next, self.is_ordered());
-        }
         let source = |source: &mut Source| {
             source.pass(rest.next);
             source.put_back(rest);
@@ -296,7 +293,6 @@ impl Queue {
             return Ok(0);
         }
         self.requeued.pass(count);
-        self.cache.delivered(record.next, self.is_ordered() || self.sorter.is_some());
         self.flight.deliver(range.first, count, slot);
         Ok(count)
     }

@@ -94,6 +94,11 @@ pub(super) enum Turn {
 }
 
 impl KeyOrder {
+    /// How many keys have a message out.
+    pub(super) fn count(&self) -> usize {
+        self.key_order.len()
+    }
+
     pub(super) fn new(order: Arc<Order>) -> Self {
         let (key_order, of, next, unknown) = Default::default();
         Self {

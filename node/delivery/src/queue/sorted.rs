@@ -122,6 +122,11 @@ impl Queue {
         self.sorter.as_ref()?.tracks.len_of_highest()
     }
 
+    /// How many keys take turns under `fair`.
+    pub(super) fn keys_in_turn(&self) -> usize {
+        self.sorter.as_ref().map_or(0, |sorter| sorter.tracks.in_turn())
+    }
+
     /// Whether a limit keeps the channel from delivering as its policy says.
     pub fn is_beyond_sorting(&self) -> bool {
         self.sorter

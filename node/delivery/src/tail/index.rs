@@ -2,7 +2,9 @@
 
 use std::ops::Range;
 
-use bruit_journal::{Run, Span, checkpoint::HeldRange, ranges::RangeSet, record::RECORD_OVERHEAD_MAX};
+use bruit_journal::{
+    Run, Span, checkpoint::HeldRange, ranges::RangeSet, record::RECORD_OVERHEAD_MAX, store::NEAR,
+};
 use bruit_wire::nsq;
 
 use super::Tail;
@@ -22,12 +24,25 @@ impl Tail {
         self.runs.at_or_after(sequence).copied()
     }
 
+    /// The same with the runs that follow it closely on disk, within so many `bytes` of its beginning.
+    pub fn runs_near(&self, sequence: u64, bytes: u32) -> Vec<Run> {
+        let mut near: Vec<Run> = Vec::new();
+        for run in self.runs.between(sequence, u64::MAX) {
+            if let Some((first, last)) = near.first().zip(near.last()) {
+                let follows = (last.offset..=last.end_offset().saturating_add(NEAR)).contains(&run.offset);
+                if run.segment != last.segment || !follows || run.end_offset() - first.offset > bytes {
+                    break;
+                }
+            }
+            near.push(*run);
+        }
+        near
+    }
+
     /// Point the index to where the cleaner has moved messages, unless they have left the old segment for another
     /// reason meanwhile.
     pub fn moved(&mut self, from: u64, run: Run) {
-        if self.runs.lies_in(from, run.span) {
-            self.runs.push(run);
-        }
+        self.runs.relocate(from, run);
     }
 
     /// Forget the runs for which `needed` is false. Channels are done with the messages below `past`, so those may take

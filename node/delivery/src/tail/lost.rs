@@ -17,11 +17,12 @@ pub enum Returned {
     Unwanted,
 }
 
-/// The messages of `run` that are missing from `records`, which were read back from it.
+/// The messages of `run` that are missing from `records`, which were read back from it and perhaps its neighbours.
 pub fn unread(run: &Run, records: &[ReadBack]) -> Vec<Range<u64>> {
     let mut at = run.span.first;
     let mut missing = Vec::new();
-    for record in records {
+    let later = &records[records.partition_point(|record| record.span.end() <= at)..];
+    for record in later.iter().take_while(|record| record.span.first < run.span.end()) {
         if at < record.span.first {
             missing.push(at..record.span.first);
         }

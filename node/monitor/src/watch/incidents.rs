@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bruit_replication::RESTORED;
-use bruit_wire::human::counted;
+use bruit_wire::human::{bytes, counted};
 
 use super::{
     Watch,
@@ -14,6 +14,9 @@ use super::{
 };
 use crate::events::event::{Event, Level};
 
+/// How often an event tells of evicted history at most, and how many topics it names.
+const EVICTIONS_EVERY_MS: u64 = 60_000;
+const EVICTIONS_NAMED: usize = 5;
 /// The kinds of finding: messages are gone, they are gone unless an absent node has them, and records are damaged.
 pub(super) const LOST: &str = "lost";
 pub(super) const MISSING: &str = "missing";
@@ -31,6 +34,8 @@ pub(super) struct Incidents {
     read: BTreeSet<u64>,
     /// The counts of damaged records and of messages fetched back that events have told.
     told: (u64, u64),
+    /// The node time from which evictions are told again.
+    evictions_due: u64,
 }
 
 pub(super) fn is_incident(event: &Event) -> bool {
@@ -171,6 +176,37 @@ impl Watch {
                 ..Event::new("messages_fetched", Level::Info, text)
             });
         }
+        self.record_evictions(&host);
+    }
+
+    /// Record what history was deleted for lack of space. A node can go on like that for months, so it is summed up.
+    fn record_evictions(&self, host: &str) {
+        let now = self.broker.clock().now();
+        if now < self.incidents.lock().evictions_due {
+            return;
+        }
+        let mut evicted = Vec::from_iter(self.broker.take_evicted());
+        evicted.sort_by_key(|(_, gone)| std::cmp::Reverse(gone.bytes));
+        let Some((largest, _)) = evicted.first() else { return };
+        self.incidents.lock().evictions_due = now + EVICTIONS_EVERY_MS;
+
+        let (named, others) = evicted.split_at(evicted.len().min(EVICTIONS_NAMED));
+        let mut parts =
+            Vec::from_iter(named.iter().map(|(topic, gone)| format!("{} of {topic}", bytes(gone.bytes))));
+        if !others.is_empty() {
+            let size = bytes(others.iter().map(|(_, gone)| gone.bytes).sum());
+            parts.push(format!("{size} of {}", counted(others.len() as u64, "other topic")));
+        }
+        let text = format!(
+            "{host} has deleted its oldest history, because the disk is nearly full: {}",
+            parts.join(", ")
+        );
+        tracing::warn!("{text}");
+        self.events.record(Event {
+            topic: largest.to_string(),
+            messages: Some(evicted.iter().map(|(_, gone)| gone.messages).sum()),
+            ..Event::new("history_evicted", Level::Warning, text)
+        });
     }
 
     /// Record that the data directory comes from a backup, if this is its first start since.

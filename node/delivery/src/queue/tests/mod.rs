@@ -12,7 +12,10 @@ mod sorted;
 
 use std::collections::BTreeMap;
 
-use bruit_journal::{Run, RunList, Span, store::ReadBack};
+use bruit_journal::{
+    Run, RunList, Span,
+    store::{ReadBack, excerpt},
+};
 use bruit_policy::{Gate, Policies, Policy};
 use bruit_wire::{MessageId, TopicKey, nsq};
 use bytes::BytesMut;
@@ -125,9 +128,13 @@ impl Bench {
     }
 
     fn read_back(&mut self, run: &Run, reader: Reader) {
-        self.read += u64::from(run.len);
-        let records = self.disk.range(run.span.first..run.span.end()).map(|(_, record)| record.clone());
-        self.queue.loaded(run, reader, records.collect());
+        let bytes = if reader == Reader::Cursor { u32::MAX } else { self.queue.size_read(run) };
+        let whole = self.tail.run_from(run.span.first).unwrap().span;
+        let records =
+            Vec::from_iter(self.disk.range(whole.first..whole.end()).map(|(_, record)| record.clone()));
+        let records = excerpt(&records, run.span.first, bytes);
+        self.read += records.iter().map(|record| record.frames.len() as u64).sum::<u64>();
+        self.queue.loaded(reader, records);
     }
 
     /// The numbers of the first batch that a consumer gets, if it waits for the disk.

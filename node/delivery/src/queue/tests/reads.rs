@@ -16,7 +16,7 @@ impl Bench {
     #[track_caller]
     fn expect_readings(&self, times: u64) {
         assert!(self.read <= times * u64::from(self.written), "read {} of {} bytes", self.read, self.written);
-        assert!(self.queue.cache.is_empty());
+        assert!(self.queue.cache.is_empty() && self.tail.read_cache.bytes() == 0);
     }
 
     fn skip(&mut self, numbers: impl Iterator<Item = u64>) {
@@ -77,7 +77,7 @@ fn a_paced_replay_is_read_once() {
     for second in 0..20 {
         bench.pass_to(5 + second * 1_000);
         assert_eq!(bench.work_off(100, false).len(), 100);
-        assert!(bench.queue.cache.bytes() < 3 * MIB, "runs are dropped once they are delivered");
+        assert!(bench.tail.read_cache.bytes() <= 4 * MIB);
     }
     bench.expect_readings(1);
 }
@@ -98,7 +98,7 @@ fn keys_far_apart(keys: u64, each: u64) -> Bench {
         bench.finish(&batch);
         batch =
             std::iter::repeat_with(|| bench.take(1, false)).map_while(|one| one.first().copied()).collect();
-        assert!(bench.queue.cache.bytes() <= 8 * MIB);
+        assert!(bench.tail.read_cache.bytes() <= 4 * MIB);
     }
     assert_eq!(count, keys * each);
     bench
@@ -114,5 +114,5 @@ fn the_backlog_of_one_key_or_of_a_few_is_read_once() {
 #[test]
 fn more_keys_than_runs_fit_do_not_cost_a_run_for_each_message() {
     // A run has 200 of these messages.
-    keys_far_apart(20, 400).expect_readings(16);
+    keys_far_apart(20, 400).expect_readings(2);
 }

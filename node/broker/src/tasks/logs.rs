@@ -1,0 +1,51 @@
+//! What the cleaner and the scrubber work on alike.
+
+use std::sync::Arc;
+
+use bruit_journal::Run;
+use bruit_wire::TopicKey;
+
+use crate::{registry::Broker, topic::Topic};
+
+/// The messages of one owner's topic in this node's journal.
+#[derive(Debug, Clone)]
+pub(super) enum Log {
+    Own(Arc<Topic>),
+    Copy(TopicKey),
+}
+
+impl Log {
+    pub(super) fn all(broker: &Broker) -> impl Iterator<Item = Self> {
+        let own = broker.topics().filter(|topic| topic.is_journalled());
+        own.map(Self::Own).chain(broker.replica_keys().map(Self::Copy))
+    }
+
+    pub(super) fn key(&self) -> &TopicKey {
+        match self {
+            Self::Own(topic) => topic.key(),
+            Self::Copy(key) => key,
+        }
+    }
+
+    /// Its runs, in one segment or in all.
+    pub(super) fn runs(&self, broker: &Broker, segment: Option<u64>) -> Vec<Run> {
+        let is_meant = |run: &&Run| segment.is_none_or(|number| run.segment == number);
+        match (self, segment) {
+            (Self::Own(topic), _) => topic.with_tail(|tail| tail.runs().filter(is_meant).copied().collect()),
+            (Self::Copy(key), Some(segment)) => broker.replicas.lock().runs_in(key, segment),
+            (Self::Copy(key), None) => broker.replica_runs(key),
+        }
+    }
+
+    /// Forget messages that cannot be read, and have them fetched from another copy.
+    pub(super) fn forget_damaged(&self, broker: &Broker, run: &Run) {
+        match self {
+            Self::Own(topic) => topic.note_unread(run, &[]),
+            Self::Copy(key) => {
+                if broker.replicas.lock().forget_damaged(key, run.segment, run.span) {
+                    broker.shared().request_resync(key);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Gives up history before the disk is so full that publishes are refused: the oldest of whoever has most.
+
+use std::collections::BTreeMap;
+
+use bruit_policy::{ERRORS, EVENTS};
+use bruit_wire::TopicName;
+
+use super::{choice::level, needs::Needs};
+use crate::{evictions::Evicted, registry::Broker, tasks::logs::Log};
+
+/// Whose history it is. Other nodes' goes first: they have it themselves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Whose {
+    Others,
+    /// This node's, and that of the absent owners that it serves.
+    Served,
+}
+
+impl Broker {
+    /// The history that was deleted for lack of space since the last call, by topic.
+    pub fn take_evicted(&self) -> BTreeMap<TopicName, Evicted> {
+        std::mem::take(&mut self.evictions.lock().untold)
+    }
+}
+
+/// Give up about so many `bytes` of the logs' `history`. Return whether there was any.
+pub(super) async fn evict(broker: &Broker, history: &[(Log, u64)], whose: Whose, bytes: u64) -> bool {
+    let is_meant = |(log, _): &&(Log, u64)| {
+        let is_served = broker.topic_here(log.key().as_str()).is_some();
+        // They are small, and say what has happened.
+        ![EVENTS, ERRORS].contains(&log.key().name().as_str()) && is_served == (whose == Whose::Served)
+    };
+    let users = Vec::from_iter(history.iter().filter(is_meant));
+    let level = level(users.iter().map(|(_, size)| *size).collect(), bytes);
+
+    let mut has_evicted = false;
+    for (log, size) in users {
+        if *size > level {
+            has_evicted |= evict_oldest(broker, log, size - level).await;
+        }
+    }
+    has_evicted
+}
+
+async fn evict_oldest(broker: &Broker, log: &Log, bytes: u64) -> bool {
+    let needs = Needs::of(broker, log).await;
+    let mut gone = Evicted::default();
+    let mut below = 0;
+    for run in log.runs(broker, None) {
+        let count = needs.within(&run).count() - needs.unfinished_in(&run);
+        if count > 0 && gone.bytes < bytes {
+            gone.messages += count;
+            gone.bytes += u64::from(run.bytes_of(count));
+            below = run.span.end();
+        }
+    }
+    if gone.messages == 0 {
+        return false;
+    }
+
+    let key = log.key();
+    let is_wanted = broker.policies().history(key.name().as_str()).is_some();
+    let mut evictions = broker.evictions.lock();
+    evictions.below.insert(key.clone(), below);
+    evictions.has_hit_own |= !key.is_replica();
+    // The rest was only kept just in case.
+    if is_wanted {
+        let untold = evictions.untold.entry(key.name().clone()).or_default();
+        untold.messages += gone.messages;
+        untold.bytes += gone.bytes;
+    }
+    true
+}

@@ -1,0 +1,181 @@
+//! The messages that a node's channels have read back, and do not deliver straight away. All topics share one budget.
+//!
+//! A topic's messages stay only while one of its channels uses the cache. When room is short, the oldest records go, except those
+//! that were used since they were last passed over.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
+
+use bruit_journal::store::ReadBack;
+use parking_lot::Mutex;
+
+/// The least budget, bytes.
+const BUDGET_MIN: usize = 4 * 1024 * 1024;
+/// What a record takes beside its frames, bytes.
+const RECORD_OVERHEAD: usize = 192;
+/// Finding a message takes a walk over those before it in its record. Beyond so many, the record is cut into pieces.
+pub(crate) const WALK_MAX: u64 = 32;
+const PIECE: usize = 2048;
+
+/// A topic's number, and a record's first sequence number.
+type Key = (u64, u64);
+
+/// The cache of a node. No other lock is taken while its own is held.
+#[derive(Debug, Default, Clone)]
+pub struct ReadCache(Arc<Mutex<Records>>);
+
+/// One topic's part of it.
+#[derive(Debug, Default, Clone)]
+pub struct TopicCache {
+    cache: ReadCache,
+    topic: u64,
+}
+
+#[derive(Debug, Default)]
+struct Records {
+    budget: usize,
+    bytes: usize,
+    /// No two have the same message.
+    by_number: BTreeMap<Key, Entry>,
+    by_age: VecDeque<Key>,
+    /// How many channels use the cache, in all and by topic.
+    users: usize,
+    users_of: BTreeMap<u64, usize>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    record: ReadBack,
+    /// Slices of the record, once a lookup has gone far into it.
+    pieces: Vec<ReadBack>,
+    was_used: bool,
+}
+
+impl ReadCache {
+    pub fn new(budget: usize) -> Self {
+        Self(Arc::new(Mutex::new(Records { budget, ..Records::default() })))
+    }
+
+    /// `topic` is a number that no other topic has had on this node.
+    pub fn of_topic(&self, topic: u64) -> TopicCache {
+        TopicCache { cache: self.clone(), topic }
+    }
+}
+
+impl Records {
+    fn budget(&self) -> usize {
+        self.budget.max(BUDGET_MIN)
+    }
+
+    fn entry_with(&mut self, topic: u64, sequence: u64) -> Option<&mut Entry> {
+        let (_, entry) = self.by_number.range_mut((topic, 0)..=(topic, sequence)).next_back()?;
+        (sequence < entry.record.span.end()).then_some(entry)
+    }
+
+    /// The first number from `sequence` on that is not here, looking no further than `limit`.
+    fn first_missing(&mut self, topic: u64, mut sequence: u64, limit: u64) -> u64 {
+        while let Some(entry) = self.entry_with(topic, sequence).filter(|_| sequence < limit) {
+            sequence = entry.record.span.end();
+        }
+        sequence
+    }
+
+    /// Add those of a record's messages that are not here yet.
+    fn insert(&mut self, topic: u64, whole: &ReadBack) {
+        let end = whole.span.end();
+        let mut first = self.first_missing(topic, whole.span.first, end);
+        while first < end {
+            let next =
+                self.by_number.range((topic, first)..(topic, end)).next().map_or(end, |(key, _)| key.1);
+            if let Some(mut record) = whole.part(first, next) {
+                if record.span != whole.span {
+                    record.frames = bytes::Bytes::copy_from_slice(&record.frames);
+                }
+                self.bytes += size(&record);
+                self.by_number.insert((topic, first), Entry { record, pieces: Vec::new(), was_used: false });
+                self.by_age.push_back((topic, first));
+            }
+            first = self.first_missing(topic, next, end);
+        }
+    }
+
+    fn make_room(&mut self, bytes: usize) {
+        while self.bytes + bytes > self.budget()
+            && let Some(key) = self.by_age.pop_front()
+        {
+            if self.by_number.get_mut(&key).is_some_and(|entry| std::mem::take(&mut entry.was_used)) {
+                self.by_age.push_back(key);
+            } else {
+                self.bytes -= self.by_number.remove(&key).map_or(0, |entry| size(&entry.record));
+            }
+        }
+    }
+}
+
+fn size(record: &ReadBack) -> usize {
+    record.frames.len() + RECORD_OVERHEAD
+}
+
+impl TopicCache {
+    /// Note that one more channel uses the cache.
+    pub(crate) fn join(&self) {
+        let mut all = self.cache.0.lock();
+        all.users += 1;
+        *all.users_of.entry(self.topic).or_default() += 1;
+    }
+
+    pub(crate) fn leave(&self) {
+        let Records { bytes, by_number, by_age, users, users_of, .. } = &mut *self.cache.0.lock();
+        *users -= 1;
+        let left = users_of.entry(self.topic).or_insert(1);
+        *left -= 1;
+        if *left == 0 {
+            users_of.remove(&self.topic);
+            by_age.retain(|key| {
+                let removed = (key.0 == self.topic).then(|| by_number.remove(key)).flatten();
+                *bytes -= removed.map_or(0, |entry| size(&entry.record));
+                key.0 != self.topic
+            });
+        }
+    }
+
+    /// The bytes that each user can count on.
+    pub(crate) fn share(&self) -> usize {
+        let all = self.cache.0.lock();
+        all.budget() / all.users.max(1)
+    }
+
+    /// Keep records, even if they alone exceed the budget.
+    pub(crate) fn add(&self, records: &[ReadBack]) {
+        let mut all = self.cache.0.lock();
+        all.make_room(records.iter().map(size).sum());
+        records.iter().for_each(|record| all.insert(self.topic, record));
+    }
+
+    /// A message, with some that come before it and behind it.
+    pub(crate) fn get(&self, sequence: u64) -> Option<ReadBack> {
+        let mut all = self.cache.0.lock();
+        let Entry { record, pieces, was_used } = all.entry_with(self.topic, sequence)?;
+        *was_used = true;
+        if sequence - record.span.first <= WALK_MAX {
+            return Some(record.clone());
+        }
+        if pieces.is_empty() {
+            pieces.extend(record.pieces(PIECE));
+        }
+        Some(pieces.get(pieces.partition_point(|it| it.span.end() <= sequence)).unwrap_or(record).clone())
+    }
+
+    /// Where the record with this message ends, if it is here.
+    pub(crate) fn end_of(&self, sequence: u64) -> Option<u64> {
+        Some(self.cache.0.lock().entry_with(self.topic, sequence)?.record.span.end())
+    }
+
+    /// Bytes of all topics.
+    #[cfg(test)]
+    pub(crate) fn bytes(&self) -> usize {
+        self.cache.0.lock().bytes
+    }
+}
