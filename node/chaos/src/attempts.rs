@@ -158,11 +158,21 @@ impl Attempts {
 
     /// Whether an acknowledged message may have been dropped as the repeat of one for which `holds` is true.
     pub(crate) fn may_repeat(&self, attempt: Attempt, holds: impl Fn(Attempt) -> bool) -> bool {
+        self.may_repeat_until(attempt, 0, holds)
+    }
+
+    /// The same for a message that may have reached its topic only at the time `arrival`.
+    pub(crate) fn may_repeat_until(
+        &self,
+        attempt: Attempt,
+        arrival: u64,
+        holds: impl Fn(Attempt) -> bool,
+    ) -> bool {
         let Some(&Marks { key: Some(key), answered: Some(answered), .. }) = self.all.get(&attempt) else {
             return false;
         };
         let same = &self.by_key[&key.hash];
-        let earlier = &same[..same.partition_point(|other| other.sent <= answered)];
+        let earlier = &same[..same.partition_point(|other| other.sent <= answered.max(arrival))];
         let own = earlier.iter().rposition(|other| *other == attempt);
 
         // One that got no answer may have been stored at any time.

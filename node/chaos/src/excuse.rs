@@ -78,7 +78,7 @@ pub enum Excuse {
     DiskLost,
     /// A replay or redrive has asked for the message again, after its removal or its FIN.
     Replayed,
-    /// The channel was deleted before the publish, and not made again before the removal.
+    /// The channel was deleted before the publish, and not made again before the removal. Or its topic was paused that long.
     NoChannel,
     /// It arrives within the network's delay of the answer.
     OnItsWay,

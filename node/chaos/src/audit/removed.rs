@@ -72,7 +72,7 @@ impl Comeback<'_> {
         let sets_back = |fault: &Fault| matches!(fault.kind, Kind::Restore | Kind::Clone);
         first_excuse! {
             self.is_replayed() => Replayed,
-            self.was_in_no_channel() => NoChannel,
+            self.was_in_no_channel() || self.was_held_back() => NoChannel,
             self.was_on_its_way() => OnItsWay,
             self.may_be_another_attempt() => OtherAttempt,
             owners.iter().any(is_unreached) => OwnerDidNotFollow,
@@ -108,6 +108,14 @@ impl Comeback<'_> {
         let mut earlier =
             self.operations().filter(|it| it.verb == Verb::Delete && it.sent <= self.publish.answered);
         self.removal.channel.is_some() && earlier.any(|it| !is_made_again(it))
+    }
+
+    /// Whether its topic was paused from the publish until a channel was emptied or deleted.
+    fn was_held_back(&self) -> bool {
+        let published = self.publish.answered..=self.publish.answered;
+        let mut faults = self.schedule.during(&published);
+        self.removal.channel.is_some()
+            && faults.any(|(it, lasts)| it.pauses(topic_of(self.queue)) && lasts.contains(&self.removal.sent))
     }
 
     /// Whether it may have left its node before the answer.
@@ -271,6 +279,16 @@ mod tests {
         assert!(!may_deliver(emptied("'50s kill n3 for 20s'"), 90_000));
         assert!(!may_deliver(emptied("'65s kill n1 for 1m'"), 90_000));
         assert!(may_deliver(emptied("'50s kill n3 for 20s', '65s kill n1 for 1m'"), 90_000));
+    }
+
+    #[test]
+    fn emptying_a_channel_leaves_only_what_its_paused_topic_holds_back() {
+        assert!(may_deliver(emptied("'10s pause orders for 1m'"), 90_000));
+        for other in
+            ["'30s pause orders for 1m'", "'10s pause orders for 20s'", "'10s pause orders/billing for 1m'"]
+        {
+            assert!(!may_deliver(emptied(other), 90_000), "{other}");
+        }
     }
 
     #[test]

@@ -110,7 +110,8 @@ impl<'a> Schedule<'a> {
         if !self.plan.has_home(topic) {
             return Vec::from_iter(self.position(asked));
         }
-        self.running(period).collect()
+        // The one that has answered ran, however long it has taken to stop.
+        BTreeSet::from_iter(self.running(period).chain(self.position(asked))).into_iter().collect()
     }
 
     /// The nodes that ran at some time of `period`.

@@ -8,15 +8,17 @@
 //! ```
 //!
 //! Only the last removal matters, since it may take all that came before. All times are those of the one clock that the
-//! clients share. No node's clock counts, nor the time that news takes to spread, nor any fault.
+//! clients share. No node's clock counts, nor the time that news takes to spread, nor any fault, except for which of
+//! two repeats [arrives first](unrouted).
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::RangeInclusive};
 
 use bruit_policy::{DEAD_SUFFIX, Policy, span};
 
 use crate::{
     attempts::{Attempt, Attempts},
     excuse::{Excuse, first_excuse},
+    fault::{Fault, Kind},
     ledger::{Delivered, Ledger},
     operations::{Operation, PolicyChange, REJOIN_MS, Subscription, Verb},
     plan::{Plan, topic_of},
@@ -43,6 +45,8 @@ pub(crate) struct Terms<'a> {
     filters: Vec<String>,
     /// The deletions of its topic that have reached all nodes.
     topic_deletions: Vec<&'a Operation>,
+    /// See [`unrouted`].
+    unrouted: Vec<RangeInclusive<u64>>,
     attempts: Option<&'a Attempts>,
 }
 
@@ -69,6 +73,7 @@ impl<'a> Terms<'a> {
             expired: expired(|next| next.answered),
             expired_out_of_reach: expired(|next| next.shown),
             filters: policies.filter(|it| it.key == "only").map(|it| it.pattern).collect(),
+            unrouted: unrouted(plan, ledger, topic_of(queue)),
             attempts: ledger.attempts.get(topic_of(queue)),
         }
     }
@@ -115,8 +120,10 @@ impl<'a> Terms<'a> {
     pub(crate) fn may_repeat(&self, attempt: Attempt, is_found: impl Fn(u64) -> bool) -> bool {
         let is_accounted_for =
             |other: Attempt| is_found(other.body) || self.excuse(other, other.sent).is_some();
+        let unrouted = self.unrouted.iter().filter(|period| period.contains(&attempt.sent));
+        let arrival = unrouted.map(|period| period.end().saturating_add(REJOIN_MS)).max().unwrap_or(0);
         self.attempts.is_some_and(|all| {
-            all.may_repeat(attempt, |other| {
+            all.may_repeat_until(attempt, arrival, |other| {
                 !self.is_deleted_between(all.answered(other), attempt.sent) && is_accounted_for(other)
             })
         })
@@ -129,6 +136,17 @@ impl<'a> Terms<'a> {
         };
         self.topic_deletions.iter().any(is_between)
     }
+}
+
+/// When a node may have lacked the routes to `topic`, because it was cut off from its start. What it took then reaches the topic
+/// after newer messages, so of two with the same key, `dedupe` keeps the newer one.
+fn unrouted(plan: &Plan, ledger: &Ledger, topic: &str) -> Vec<RangeInclusive<u64>> {
+    let of_kind = |kind| ledger.faults.values().filter(move |(fault, _)| fault.kind == kind);
+    let began = |fault: &Fault| fault.at.as_millis() as u64;
+    let partitions = of_kind(Kind::Partition).map(|(fault, end)| began(fault)..=*end);
+    let meets_new_node =
+        |period: &RangeInclusive<u64>| of_kind(Kind::Add).any(|(it, _)| period.contains(&began(it)));
+    partitions.filter(|it| plan.sources(topic).next().is_some() && meets_new_node(it)).collect()
 }
 
 /// Whose subscriptions make a deleted channel again.

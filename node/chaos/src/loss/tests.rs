@@ -332,3 +332,23 @@ fn each_channel_that_fails_at_a_message_owes_a_letter_to_the_target_of_dead_to()
         scene.deliver_as("failed/log", "a", &[id; 16]);
     }
 }
+
+#[test]
+fn a_later_message_with_the_same_key_stands_only_for_one_that_is_routed_late() {
+    let is_lost = |route: &str, faults: &str, later| {
+        let mut scene =
+            Scene::audited(&format!("policies.orders.dedupe = '1h by upto:|'\n{route}\nfaults = [{faults}]"));
+        for (now, body) in [(11_000, "a|first"), (later, "a|repeat")] {
+            scene.now = now;
+            scene.publish(body);
+        }
+        scene.deliver(BILLING, "a|repeat");
+        scene.finish(BILLING, "a|repeat");
+        lost_times(&mut scene, BILLING) == [11_000]
+    };
+    let route = "policies.in.'route:orders' = 'all'";
+    let new_node = "'10s add n3', '10s partition n3 for 5s'";
+    assert!(!is_lost(route, new_node, 12_000));
+    assert!(is_lost(route, new_node, 30_000) && is_lost("", new_node, 12_000));
+    assert!(is_lost(route, "'10s partition n3 for 5s'", 12_000));
+}

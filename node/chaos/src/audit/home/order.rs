@@ -184,7 +184,7 @@ impl Overtaking<'_> {
         by_request.or_else(|| terms.excuse_by_policy(self.attempt(), sent)).or_else(|| {
             lapse(schedule, &(sent..=self.at)).or(first_excuse! {
                 may_be_on_absent_disk(schedule, topic, &(sent..=publish.answered), self.at) => AbsentDisk,
-                self.may_be_another_attempt() => OtherAttempt,
+                self.may_be_another_attempt(&terms) => OtherAttempt,
             })
         })
     }
@@ -238,10 +238,12 @@ impl Overtaking<'_> {
     }
 
     /// Whether the message that got `OK` may have left unseen, so that what consumers saw is from another publish of its body.
-    fn may_be_another_attempt(&self) -> bool {
+    fn may_be_another_attempt(&self, terms: &Terms<'_>) -> bool {
         let attempt = self.attempt();
         let may_be_dropped = self.attempts.may_repeat(attempt, |other| other.body != attempt.body);
-        self.attempts.of(attempt.body).nth(1).is_some() && (may_be_dropped || self.max_attempts() > 0)
+        let is_too_early = terms.excuse(attempt, attempt.sent) == Some(Excuse::BeforeCreation);
+        self.attempts.of(attempt.body).nth(1).is_some()
+            && (may_be_dropped || is_too_early || self.max_attempts() > 0)
     }
 }
 

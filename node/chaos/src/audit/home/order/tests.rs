@@ -30,6 +30,7 @@ fn play(plan: &str, script: &str) -> Scene {
             "deliver" => drop(scene.deliver(BILLING, body)),
             "finish" => scene.finish(BILLING, body),
             "empty" => scene.operate(Verb::Empty, body),
+            "create" => scene.operate(Verb::Create, body),
             "delete" => scene.operate(Verb::Delete, body),
             "replay" => scene.operate(Verb::Replay, body),
             "redrive" => scene.operate(Verb::Redrive, body),
@@ -227,4 +228,13 @@ fn only_the_channels_of_a_fifo_queue_deliver_several_messages_of_a_key_at_once()
         judged(&scene, &queue).is_empty()
     };
     assert!(passes("orders.fifo") && !passes("orders"));
+}
+
+#[test]
+fn a_body_from_before_the_channel_may_come_late_only_if_it_was_sent_again() {
+    let created =
+        format!("10 delete {BILLING}, {}", SWAPPED.replace("40", &format!("35 create {BILLING}, 40")));
+    let resent = |script: &str| script.replace("60", "50 publish a-1, 60");
+    assert!(passes("", &resent(&created)));
+    assert!(!passes("", &created) && !passes("", &resent(SWAPPED)));
 }
