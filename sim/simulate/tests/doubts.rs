@@ -231,6 +231,18 @@ fn what_a_fast_clock_has_queued_for_now_comes_now() {
 }
 
 #[test]
+fn what_a_replica_with_a_fast_clock_has_replayed_comes_when_the_owner_is_back() {
+    story("replayed", 2, &["2s clock n2 by 1h", "15s kill n1 for 30s"], async |user| {
+        user.ask("n1", "POST /policies/set?pattern=t&key=keep&value=1d", "").await;
+        user.publish().await;
+        user.at(8).await.ask("n1", "POST /messages/finish?topic=t&channel=c", "").await;
+        user.at(35).await.ask("n2", "POST /messages/give?topic=t&channel=c&from=first", "").await;
+        assert_eq!(user.at(40).await.waiting("n2").await, 3);
+        assert_eq!(user.at(70).await.waiting("n1").await, 3);
+    });
+}
+
+#[test]
 fn a_retry_that_a_fast_clock_has_put_off_comes_in_time() {
     story("retry", 3, &["2s clock n1 by 1h", "15s kill n1 for 50s"], async |user| {
         user.publish().await;

@@ -37,12 +37,12 @@ impl Channel {
         let mut tail = self.tail.lock();
         let finished: RangeSet =
             state.queue.redeliverable(&theirs.iter().collect(), &tail).into_iter().collect();
-        // Any of them may have been delivered since, and put off for as long as it says.
+        // Those that were delivered since may have been put off for as long as it says. The others only keep their pace.
         let held = |((first, end), due): ((u64, u64), u64)| HeldRange {
             first,
             count: end - first,
             due,
-            attempts: 1,
+            attempts: lengths.range(first..end).next().is_some().into(),
             length: 0,
         };
         let schedule = Schedule::of(
