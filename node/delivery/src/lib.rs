@@ -9,6 +9,7 @@ pub mod dead_letters;
 pub mod latency;
 pub mod meter;
 pub mod pending;
+mod pieces;
 pub mod proximity;
 pub mod queue;
 pub mod queued_at;

@@ -11,13 +11,12 @@ use std::{
 use bruit_journal::store::ReadBack;
 use parking_lot::Mutex;
 
+use crate::pieces::Pieces;
+
 /// The least budget, bytes.
 const BUDGET_MIN: usize = 4 * 1024 * 1024;
 /// What a record takes beside its frames, bytes.
 const RECORD_OVERHEAD: usize = 192;
-/// Finding a message takes a walk over those before it in its record. Beyond so many, the record is cut into pieces.
-pub(crate) const WALK_MAX: u64 = 32;
-const PIECE: usize = 2048;
 
 /// A topic's number, and a record's first sequence number.
 type Key = (u64, u64);
@@ -48,8 +47,7 @@ struct Records {
 #[derive(Debug)]
 struct Entry {
     record: ReadBack,
-    /// Slices of the record, once a lookup has gone far into it.
-    pieces: Vec<ReadBack>,
+    pieces: Pieces,
     was_used: bool,
 }
 
@@ -94,7 +92,8 @@ impl Records {
                     record.frames = bytes::Bytes::copy_from_slice(&record.frames);
                 }
                 self.bytes += size(&record);
-                self.by_number.insert((topic, first), Entry { record, pieces: Vec::new(), was_used: false });
+                self.by_number
+                    .insert((topic, first), Entry { record, pieces: Pieces::default(), was_used: false });
                 self.by_age.push_back((topic, first));
             }
             first = self.first_missing(topic, next, end);
@@ -159,13 +158,7 @@ impl TopicCache {
         let mut all = self.cache.0.lock();
         let Entry { record, pieces, was_used } = all.entry_with(self.topic, sequence)?;
         *was_used = true;
-        if sequence - record.span.first <= WALK_MAX {
-            return Some(record.clone());
-        }
-        if pieces.is_empty() {
-            pieces.extend(record.pieces(PIECE));
-        }
-        Some(pieces.get(pieces.partition_point(|it| it.span.end() <= sequence)).unwrap_or(record).clone())
+        Some(pieces.narrow(record.clone(), sequence))
     }
 
     /// Where the record with this message ends, if it is here.

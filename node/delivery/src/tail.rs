@@ -32,6 +32,7 @@ use bytes::{Buf, Bytes};
 
 use crate::{
     meter::{Charge, Meters},
+    pieces::Pieces,
     read_cache::TopicCache,
 };
 
@@ -73,6 +74,7 @@ pub struct Hidden {
 /// A record in memory.
 #[derive(Debug)]
 struct Cached {
+    pieces: Pieces,
     span: Span,
     due: u64,
     frames: Bytes,
@@ -182,7 +184,13 @@ impl Tail {
         // In a topic in memory, the channels keep deferred messages themselves.
         if due == 0 || is_journalled {
             let charge = self.meters.as_ref().map(|meters| meters.in_line.charge(frames.len()));
-            self.hidden_records.push_back(Cached { span, due, frames: self.counted(frames), charge });
+            self.hidden_records.push_back(Cached {
+                span,
+                due,
+                frames: self.counted(frames),
+                charge,
+                pieces: Pieces::default(),
+            });
         }
     }
 

@@ -17,10 +17,7 @@ use super::{
     leases::NOBODY,
     source::{Current, from},
 };
-use crate::{
-    read_cache::{TopicCache, WALK_MAX},
-    tail::Lookup,
-};
+use crate::{pieces::WALK_MAX, read_cache::TopicCache, tail::Lookup};
 
 /// The shortest and the longest read, bytes.
 const READ_MIN: usize = 4096;
@@ -91,19 +88,12 @@ impl Cache {
         Some(if self.last_read.contains(&sequence) { self.last_read.end } else { end })
     }
 
-    /// Improve on what the topic has `found` at `sequence`. A message that is here need not be read, nor be searched for in a long
-    /// record. Any other is read from that message on.
+    /// Improve on what the topic has `found` at `sequence`. A message that is here need not be read.
+    /// Any other is read from that message on.
     pub(super) fn improve(&self, sequence: u64, found: Lookup) -> Lookup {
         let cached = || self.shared.get(sequence).map(|record| Lookup::Cached(record.span, record.frames));
         match &found {
             Lookup::Cold(run) => cached().unwrap_or_else(|| Lookup::Cold(run.part(sequence, u64::MAX))),
-            Lookup::Cached(span, frames) if sequence > span.first + 4 * WALK_MAX => {
-                cached().unwrap_or_else(|| {
-                    self.join();
-                    self.shared.add(&[ReadBack { span: *span, due: 0, frames: frames.clone() }]);
-                    Lookup::Cached(*span, frames.clone())
-                })
-            }
             _ => found,
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use bruit_journal::{Run, Span};
+use bruit_journal::{Run, Span, store::ReadBack};
 use bytes::Bytes;
 
 use super::{Cached, Tail};
@@ -20,6 +20,14 @@ pub enum Lookup {
     End,
 }
 
+impl Cached {
+    fn around(&self, sequence: u64) -> Lookup {
+        let whole = ReadBack { span: self.span, due: self.due, frames: self.frames.clone() };
+        let ReadBack { span, frames, .. } = self.pieces.narrow(whole, sequence);
+        Lookup::Cached(span, frames)
+    }
+}
+
 impl Tail {
     /// What a channel's cursor finds at `sequence`. It skips deferred messages, which are delivered when they are due.
     pub fn at_cursor(&self, sequence: u64) -> Lookup {
@@ -28,7 +36,10 @@ impl Tail {
 
     /// What a redelivery finds at `sequence`. It has a due time of its own, so it skips no message.
     pub fn at_redelivery(&self, sequence: u64) -> Lookup {
-        self.below_mark(sequence, |_| false)
+        match self.below_mark(sequence, |_| false) {
+            Lookup::Cached(..) => self.message(sequence),
+            other => other,
+        }
     }
 
     /// `is_skipped` gets the due time of the message that is found.
@@ -56,7 +67,7 @@ impl Tail {
     /// Find exactly the message `sequence`, deferred or not.
     pub fn message(&self, sequence: u64) -> Lookup {
         if let Some(record) = self.shown_record_with(sequence) {
-            return Lookup::Cached(record.span, record.frames.clone());
+            return record.around(sequence);
         }
         self.run_with(sequence).map_or(Lookup::End, |run| Lookup::Cold(*run))
     }
