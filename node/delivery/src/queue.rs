@@ -103,6 +103,8 @@ pub struct Queue {
     pub flight: Flight,
     requeued: Requeued,
     deferred: BTreeMap<DeferredKey, Deferred>,
+    /// Those that wait for no time, but behind another one with their key or for a filter. Each has its deliveries so far.
+    parked: BTreeMap<u64, u16>,
     redeliveries: Redeliveries,
     pub failed: Failed,
     /// Finished ones that may have to come back.
@@ -173,15 +175,6 @@ struct Deferred {
     due: u64,
     /// See [`HeldRange::length`].
     length: u32,
-}
-
-impl DeferredKey {
-    const NO_TIME: u64 = u64::MAX;
-
-    /// For a message that waits behind another one with its key, and not for a time.
-    const fn without_time(sequence: u64) -> Self {
-        Self { at: Self::NO_TIME, sequence }
-    }
 }
 
 /// Sort ranges by number, and merge neighbours that are alike.
@@ -282,7 +275,7 @@ impl Queue {
 
     /// When the next deferred message or part of a replay is due, in node time.
     fn next_due(&self) -> Option<u64> {
-        let due = self.deferred.keys().next().map(|key| key.at).filter(|at| *at != DeferredKey::NO_TIME);
+        let due = self.deferred.keys().next().map(|key| key.at);
         due.into_iter().chain(self.redeliveries.next_due()).min()
     }
 
@@ -305,7 +298,7 @@ impl Queue {
         self.pending = pending;
     }
 
-    /// The messages in all five places, unsorted: see [`in_order`].
+    /// The messages in all places behind the cursor, unsorted: see [`in_order`].
     pub fn held(&self) -> Vec<HeldRange> {
         let in_flight =
             self.flight.window.iter().map(|(sequence, slot)| self.held_in_flight(sequence, slot).into());
@@ -316,7 +309,14 @@ impl Queue {
             attempts,
             length,
         });
-        let others = self.redeliveries.held().chain(self.failed.held());
+        let parked = self.parked.iter().map(|(&first, &attempts)| HeldRange {
+            first,
+            count: 1,
+            due: 0,
+            attempts,
+            length: 0,
+        });
+        let others = parked.chain(self.redeliveries.held()).chain(self.failed.held());
         in_flight.chain(self.requeued.iter()).chain(deferred).chain(others).collect()
     }
 
@@ -343,7 +343,8 @@ impl Queue {
     }
 
     pub fn deferred_count(&self) -> u64 {
-        (self.deferred.len() - self.blocked_by_key()) as u64 + self.redeliveries.deferred()
+        (self.deferred.len() + self.parked.len() - self.blocked_by_key()) as u64
+            + self.redeliveries.deferred()
     }
 
     /// Number of entries for deferred and requeued messages, which deferred publishes add to.
@@ -351,12 +352,13 @@ impl Queue {
     /// Those that wait behind their key have a limit of their own. Only deferred publishes that are due can exceed it, and
     /// then they count here.
     pub fn set_aside(&self) -> usize {
-        self.deferred.len() - self.blocked_by_key().min(key_order::BEHIND_MAX) + self.requeued.len()
+        self.deferred.len() + self.parked.len() - self.blocked_by_key().min(key_order::BEHIND_MAX)
+            + self.requeued.len()
     }
 
     /// The same with all that wait behind their key.
     pub fn held_entries(&self) -> usize {
-        self.deferred.len() + self.requeued.len()
+        self.deferred.len() + self.parked.len() + self.requeued.len()
     }
 
     /// Number of messages that the channel is not done with.

@@ -148,7 +148,7 @@ impl Queue {
 
     /// Whether there is room for one more deferred message.
     fn can_defer(&self) -> bool {
-        self.deferred.len() - self.blocked_by_key() < self.storage.deferred_max
+        self.deferred.len() + self.parked.len() - self.blocked_by_key() < self.storage.deferred_max
     }
 
     /// Like [`Self::retry_or_fail`], after the channel's backoff. Without room to defer it, the message comes at once.

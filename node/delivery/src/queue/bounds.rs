@@ -9,7 +9,7 @@ use bruit_journal::ranges::RangeSet;
 use bruit_policy::bounds::Then;
 use bruit_wire::nsq;
 
-use super::{DeferredKey, Queue, dropped::DropPolicy};
+use super::{Queue, dropped::DropPolicy};
 use crate::{dead_letters::Cause, tail::Tail};
 
 /// Messages over which the edge moves at once, so that consumers never wait for long.
@@ -168,8 +168,7 @@ impl Queue {
     fn remove_blocked(&mut self, ranges: &RangeSet, cause: Option<Cause>) -> u64 {
         let blocked = Vec::from_iter(ranges.ranges().flat_map(|range| self.blocked_among(range)));
         for &sequence in &blocked {
-            let attempts =
-                self.deferred.remove(&DeferredKey::without_time(sequence)).map_or(0, |it| it.attempts);
+            let attempts = self.parked.remove(&sequence).unwrap_or(0);
             self.complete_range(sequence, sequence + 1, attempts, cause);
         }
         blocked.len() as u64

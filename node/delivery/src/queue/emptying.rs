@@ -20,6 +20,7 @@ impl Queue {
         self.flight.clear();
         self.requeued = Requeued::default();
         self.deferred.clear();
+        self.parked.clear();
         self.release_keys(0, u64::MAX);
         self.redeliveries.clear();
         self.failed = Failed::default();
@@ -43,6 +44,7 @@ impl Queue {
         }
 
         self.deferred.retain(|key, _| key.sequence >= end);
+        self.parked = self.parked.split_off(&end);
         self.release_keys(0, end);
         let dropped = RangeSet::from_iter([(0, end)]);
         self.requeued.take(&dropped);

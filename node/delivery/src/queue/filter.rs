@@ -12,7 +12,7 @@ use bruit_wire::{
 use bytes::Bytes;
 
 use super::{
-    Deferred, DeferredKey, Output, Queue,
+    Output, Queue,
     delivery::{Stop, Want},
     dropped::DropPolicy,
     key_order::{KeyOrder, Turn},
@@ -35,7 +35,7 @@ pub struct Rules {
     key_order: Option<KeyOrder>,
     /// Holds messages back while older ones are unfinished at other nodes. Only an ordered channel has one.
     gate: Option<Gate>,
-    /// Unwanted messages that are set aside. They wait in [`Queue::deferred`] without a due time.
+    /// Unwanted messages that are set aside. They wait in [`Queue::parked`].
     unwanted: Vec<u64>,
     /// Whether unwanted messages are set aside instead of finished.
     sets_aside: bool,
@@ -122,10 +122,8 @@ impl Queue {
             (None, None) => {}
             (key_order, _) => {
                 let is_ordered = key_order.is_some();
-                for (DeferredKey { sequence, .. }, deferred) in
-                    self.deferred.split_off(&DeferredKey::without_time(0))
-                {
-                    self.requeued.put(FRONT, sequence, 1, deferred.attempts);
+                for (sequence, attempts) in std::mem::take(&mut self.parked) {
+                    self.requeued.put(FRONT, sequence, 1, attempts);
                 }
                 if is_ordered {
                     self.line_up();
@@ -157,8 +155,8 @@ impl Queue {
         let Some(rules) = self.rules.as_mut().filter(|rules| !rules.unwanted.is_empty()) else { return };
         rules.key_order.iter_mut().for_each(KeyOrder::wake);
         for sequence in std::mem::take(&mut rules.unwanted) {
-            if let Some(deferred) = self.deferred.remove(&DeferredKey::without_time(sequence)) {
-                self.requeued.put(FRONT, sequence, 1, deferred.attempts);
+            if let Some(attempts) = self.parked.remove(&sequence) {
+                self.requeued.put(FRONT, sequence, 1, attempts);
             }
         }
     }
@@ -236,8 +234,7 @@ impl Queue {
 
     /// Those of them that are among `numbers`, in order.
     pub(super) fn blocked_among(&self, numbers: Range<u64>) -> impl Iterator<Item = u64> + '_ {
-        let untimed =
-            self.deferred.range(DeferredKey::without_time(numbers.start)..).map(|(key, _)| key.sequence);
+        let untimed = self.parked.range(numbers.start..).map(|(sequence, _)| *sequence);
         // The others are unwanted, and set aside.
         let is_blocked = |sequence: &u64| self.key_order().is_some_and(|keys| keys.knows(*sequence));
         let has_any = self.blocked_by_key() > 0;
@@ -344,8 +341,7 @@ impl Queue {
     fn put_away(&mut self, sequence: u64, frame: &Bytes, fate: Fate) {
         self.done_count += u64::from(fate == Fate::Finish);
         if fate == Fate::Wait {
-            self.deferred
-                .insert(DeferredKey::without_time(sequence), Deferred { attempts: 0, due: 0, length: 0 });
+            self.parked.insert(sequence, 0);
             self.keep_read_ahead(sequence);
             if let Some(kept) = &mut self.kept {
                 kept.copy(Span { first: sequence, count: 1 }, frame);
@@ -394,8 +390,7 @@ impl Queue {
             Some(Fate::Finish) => self.forget_requeued(),
             Some(Fate::Wait) => {
                 self.requeued.pass(1);
-                let waiting = Deferred { attempts: next.attempts, due: 0, length: 0 };
-                self.deferred.insert(DeferredKey::without_time(next.first), waiting);
+                self.parked.insert(next.first, next.attempts);
             }
             _ => return self.retry(now, tail, want, out, 1),
         }

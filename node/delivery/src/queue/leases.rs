@@ -292,7 +292,10 @@ impl Queue {
             note(first, first + count, attempts, can_move);
         }
         for (key, deferred) in &self.deferred {
-            note(key.sequence, key.sequence + 1, deferred.attempts, key.at != DeferredKey::NO_TIME);
+            note(key.sequence, key.sequence + 1, deferred.attempts, true);
+        }
+        for (&sequence, &attempts) in &self.parked {
+            note(sequence, sequence + 1, attempts, false);
         }
         for (first, end) in wanted.within(self.cursor.next, tail.mark()) {
             tail.waiting(first..end).into_iter().for_each(|range| note(range.start, range.end, 0, true));
@@ -307,6 +310,7 @@ impl Queue {
         }
         self.requeued.take(ranges);
         self.deferred.retain(|key, _| !ranges.contains(key.sequence));
+        self.parked.retain(|sequence, _| !ranges.contains(*sequence));
         self.redeliveries.finish(ranges);
         self.take_waiting(ranges, tail);
     }

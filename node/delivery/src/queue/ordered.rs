@@ -4,7 +4,7 @@
 //! [`requeued`](super::requeued), from where it is delivered.
 
 use super::{
-    DeferredKey, Output, Queue,
+    Output, Queue,
     delivery::{Stop, Want},
     key_order::KeyOrder,
     turns::{FRONT, Place},
@@ -77,8 +77,8 @@ impl Queue {
     }
 
     fn make_ready(&mut self, sequence: u64, place: Place) {
-        if let Some(deferred) = self.deferred.remove(&DeferredKey::without_time(sequence)) {
-            self.requeued.put(place, sequence, 1, deferred.attempts);
+        if let Some(attempts) = self.parked.remove(&sequence) {
+            self.requeued.put(place, sequence, 1, attempts);
         }
     }
 }

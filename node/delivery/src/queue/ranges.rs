@@ -48,6 +48,10 @@ impl Queue {
             let attempts = self.deferred.remove(&key).map_or(0, |deferred| deferred.attempts);
             self.complete_range(key.sequence, key.sequence + 1, attempts, cause);
         }
+        for sequence in Vec::from_iter(self.parked.keys().copied().filter(|it| ranges.contains(*it))) {
+            let attempts = self.parked.remove(&sequence).unwrap_or(0);
+            self.complete_range(sequence, sequence + 1, attempts, cause);
+        }
         for (first, end) in self.redeliveries.finish(ranges) {
             self.complete_range(first, end, 0, cause);
         }

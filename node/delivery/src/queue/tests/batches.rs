@@ -40,7 +40,7 @@ fn the_look_ahead_is_bounded_and_does_not_grow_from_take_to_take() {
     let mut bench = by_turns(5_000, 5_000, 0);
     for first in (1..1_000).step_by(10) {
         assert_eq!(bench.take(10, true), Vec::from_iter(first..first + 10));
-        assert!(bench.queue.deferred.len() <= 1_024);
+        assert!(bench.queue.parked.len() <= 1_024);
     }
 }
 

@@ -57,7 +57,7 @@ fn a_single_sequence_leaves_its_messages_in_line() {
     let mut bench = Bench::new(Some("all"));
     bench.publish(0..1_000, 0);
     assert_eq!(bench.take(10, false), [1]);
-    assert_eq!((bench.queue.deferred.len(), bench.queue.depth(&bench.tail)), (0, 999));
+    assert_eq!((bench.queue.parked.len(), bench.queue.depth(&bench.tail)), (0, 999));
     bench.finish(&[1]);
     assert!(bench.queue.take_wakeup());
     assert_eq!(bench.take(3, true), [2, 3, 4]);
