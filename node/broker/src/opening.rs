@@ -27,7 +27,7 @@ use crate::{
     registry::{Broker, Checkpoints},
     regrouping::Regrouping,
     shared::Shared,
-    tasks::{bounds, checkpoints, committer::Committer, dead_lettering, reclaim, scrub},
+    tasks::{bounds, checkpoints, committer::Committer, dead_lettering, idle_topics, reclaim, scrub},
     timer::Timer,
     topic::Topic,
     worklist::Worklist,
@@ -150,6 +150,7 @@ impl Broker {
         env.background.spawn(Box::pin(dead_lettering::run(Arc::clone(&broker), exit.clone())));
         env.background.spawn(Box::pin(bounds::run(Arc::clone(&broker), exit.clone())));
         env.background.spawn(Box::pin(scrub::run(Arc::clone(&broker), exit.clone())));
+        env.spawn_until(&exit, idle_topics::run(Arc::clone(&broker)));
         let (store, admission) = (Arc::clone(&shared.store), Arc::clone(&shared.admission));
         let (min_free, changed) = (shared.journal.min_free_bytes, Arc::clone(&shared.commits.changed));
         let upkeep = upkeep::keep(store, admission, min_free, changed, exit.clone());

@@ -5,6 +5,7 @@ pub(crate) mod checkpoints;
 pub(crate) mod committer;
 pub(crate) mod dead_lettering;
 pub(crate) mod dedupe_recovery;
+pub(crate) mod idle_topics;
 mod logs;
 pub(crate) mod reclaim;
 pub(crate) mod scrub;

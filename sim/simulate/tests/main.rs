@@ -2,6 +2,7 @@
 
 mod doubts;
 mod late_routes;
+mod leftovers;
 mod library;
 mod moving;
 mod sqs;

@@ -38,6 +38,12 @@ impl Topic {
         Retention { redeliveries, mark, channels, kept: None }
     }
 
+    /// Whether the topic is paused, or has delayed messages that no channel has got.
+    pub(crate) fn is_held_back(&self) -> bool {
+        let is_paused = self.core.lock().paused;
+        is_paused || self.with_tail(|tail| tail.has_hidden_due_after(self.shared.clock.wall()))
+    }
+
     /// List who needs messages of the topic on disk.
     pub async fn usage(self: &Arc<Self>) -> Vec<Usage> {
         let bytes = |retention: &Retention| -> u64 {

@@ -64,6 +64,11 @@ impl Tail {
         }
     }
 
+    /// Whether a message that no channel has seen is due only after the time `wall`.
+    pub fn has_hidden_due_after(&self, wall: u64) -> bool {
+        self.deferred.iter().any(|record| record.due > wall)
+    }
+
     /// Find exactly the message `sequence`, deferred or not.
     pub fn message(&self, sequence: u64) -> Lookup {
         if let Some(record) = self.shown_record_with(sequence) {
