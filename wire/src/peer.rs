@@ -66,7 +66,8 @@ pub enum Purpose {
     /// Have a node follow a change before its user gets an answer: see `node/cluster/src/barrier`.
     Barrier = 10,
     /// Compare clocks. The caller gets a blob: the node's time in milliseconds since 1970 (u64 LE), and 1 if the node is sure
-    /// to have the mesh's policies, or else 0. More may follow.
+    /// to have the mesh's policies, or else 0. From 0.4.0 on, up to 120 ids follow (u64 LE): members that are down, and that a
+    /// majority has outlived.
     Clock = 11,
     /// Ask a node to open links; see [`invitation`](crate::invitation).
     Invite = 12,

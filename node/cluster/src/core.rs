@@ -53,6 +53,7 @@ use super::{
     joining::{Joining, PreviousLife, Stage},
     lateness::Lateness,
     limits::Refusals,
+    outlived::Outlived,
     quic::Pool,
     report::MeshReport,
     route_changes::RouteChanges,
@@ -104,6 +105,7 @@ pub(super) struct Core {
     pub(super) agenda: Mutex<Agenda>,
     pub(super) subscriptions: Mutex<Subscriptions>,
     pub(super) route_changes: Mutex<RouteChanges>,
+    pub(super) outlived: Mutex<Outlived>,
     /// Whether a member may be beyond a partition, or has just come back from one.
     pub(super) is_anybody_silent: AtomicBool,
     /// Told when the agenda has something [to spread](Agenda::to_spread).
@@ -160,6 +162,7 @@ impl Core {
             agenda: Mutex::default(),
             subscriptions: Mutex::default(),
             route_changes: Mutex::default(),
+            outlived: Mutex::default(),
             is_anybody_silent: AtomicBool::new(false),
             has_news_to_spread: Notify::new(),
             silent: Mutex::default(),

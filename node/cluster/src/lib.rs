@@ -37,6 +37,7 @@ mod names;
 mod older;
 mod original;
 mod out_of_reach;
+mod outlived;
 pub mod policies;
 mod quic;
 mod reach;

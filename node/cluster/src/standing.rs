@@ -20,7 +20,9 @@ use tokio::{
 };
 
 use self::{clocks::Reading, lease::Lease};
-use super::{MeshHandle, ask, core::Core, exchange, quic::PeerStream, recall, saved::Peers};
+use super::{
+    MeshHandle, ask, core::Core, exchange, outlived::Outlived, quic::PeerStream, recall, saved::Peers,
+};
 
 /// Pause between two rounds of questions, and for a node that has just become unsure.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -43,6 +45,7 @@ struct Answer {
     /// `None` if its release does not tell the time.
     reading: Option<Reading>,
     is_sure: bool,
+    outlived: Vec<NodeId>,
 }
 
 /// Who is around this node.
@@ -84,6 +87,7 @@ pub(super) fn start(mesh: &MeshHandle, saved: &Peers, exit: &Exiting) {
     }
     inquiry.tell_broker();
     core.env.spawn_until(exit, beat(Arc::clone(core), Arc::clone(&inquiry.lease)));
+    core.env.spawn_until(exit, outlive(mesh.clone()));
     core.env.spawn_until(exit, async move {
         loop {
             let is_hurried = inquiry.unsure_for().is_some_and(|lasted| lasted < SURE_FOR);
@@ -107,6 +111,33 @@ async fn beat(core: Arc<Core>, lease: Arc<Mutex<Lease>>) {
     }
 }
 
+/// Find out whether missing members are [`Outlived`]. That takes a request to every peer, so it waits until they are many.
+async fn outlive(mesh: MeshHandle) {
+    let core = &mesh.core;
+    // Until then, some that are away are not shown.
+    sleep(recall::PATIENCE + INTERVAL).await;
+    loop {
+        let view = mesh.view();
+        let (peers, missing) = (peers(&view), missing(&mesh, &view));
+        let live = 1 + peers.len();
+        if !mesh.has_left() && (live.div_ceil(4)..live).contains(&missing.len()) {
+            let present = 1 + ask_all(core, peers.iter()).await.len();
+            core.outlived.lock().count(present, live, missing);
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+/// The members that are down, and may be running out of reach.
+fn missing(mesh: &MeshHandle, view: &View) -> Vec<NodeId> {
+    let down = view.members().iter().filter(|it| it.state == MemberState::Down).map(|it| it.peer.id);
+    // Sidecars come and go without a word. Those of one day would outnumber any mesh.
+    down.filter(|id| view.storage(*id).is_none_or(|disk| disk.holds_copies))
+        .filter(|id| !mesh.core.outlived.lock().contains(*id))
+        .filter(|id| !mesh.was_written_off(*id))
+        .collect()
+}
+
 impl Inquiry {
     fn now(&self) -> u64 {
         self.mesh.core.broker.clock().now()
@@ -119,6 +150,7 @@ impl Inquiry {
     async fn round(&mut self) {
         let began = self.now();
         let answers = self.ask_peers().await;
+        self.revise_outlived(&answers);
         if answers.is_empty() {
             // A clock does not become right because its witnesses are away. Those that are gone for good have no say.
             let view = self.mesh.view();
@@ -147,6 +179,13 @@ impl Inquiry {
         self.revise_lags();
     }
 
+    fn revise_outlived(&self, answers: &[Answer]) {
+        let view = self.mesh.view();
+        let named = answers.iter().flat_map(|it| &it.outlived).copied();
+        let is_down = |node| view.member(node).is_some_and(|it| it.state == MemberState::Down);
+        self.mesh.core.outlived.lock().revise(named, is_down);
+    }
+
     fn company(&self) -> Company {
         if self.mesh.has_left() {
             return Company::Alone;
@@ -155,14 +194,10 @@ impl Inquiry {
         let uptime = self.mesh.core.now().elapsed;
         let live = 1 + peers(&view).len();
 
-        // Sidecars come and go without a word. Those of one day would outnumber any mesh.
-        let down = view.members().iter().filter(|member| member.state == MemberState::Down);
-        let down = down
-            .map(|member| member.peer.id)
-            .filter(|id| view.storage(*id).is_none_or(|disk| disk.holds_copies));
         let is_early = uptime < recall::PATIENCE + INTERVAL;
         let unheard_of = self.recalled.iter().copied().filter(|id| is_early && view.member(*id).is_none());
-        let missing = down.chain(unheard_of).filter(|id| !self.mesh.was_written_off(*id)).count();
+        let missing = missing(&self.mesh, &view).len()
+            + unheard_of.filter(|id| !self.mesh.was_written_off(*id)).count();
 
         match live {
             _ if missing >= live => Company::CutOff,
@@ -270,17 +305,17 @@ async fn ask_all(core: &Arc<Core>, peers: impl Iterator<Item = &Peer>) -> Vec<An
 
 async fn ask_one(core: &Core, peer: Peer) -> io::Result<Answer> {
     let asked = core.now();
-    let (wall_ms, is_sure) = if core.view().lacks(peer.id, Capability::Clock) {
-        (time_of_older(core, &peer).await?, false)
+    let (wall_ms, is_sure, outlived) = if core.view().lacks(peer.id, Capability::Clock) {
+        (time_of_older(core, &peer).await?, false, Vec::new())
     } else {
         let answer = core.pool()?.open(&peer, Purpose::Clock).await?.recv(ANSWER_MAX).await?;
-        let Some((time, [is_sure, ..])) = answer.split_first_chunk() else {
+        let Some((time, [is_sure, outlived @ ..])) = answer.split_first_chunk() else {
             return Err(io::ErrorKind::InvalidData.into());
         };
-        (Some(u64::from_le_bytes(*time)), *is_sure == 1)
+        (Some(u64::from_le_bytes(*time)), *is_sure == 1, Outlived::decode(outlived))
     };
     let reading = wall_ms.map(|wall_ms| Reading { node: peer.id, wall_ms, asked, answered: core.now() });
-    Ok(Answer { peer, reading, is_sure })
+    Ok(Answer { peer, reading, is_sure, outlived })
 }
 
 /// Earlier releases tell the time with their backlog, except for the first, which takes no questions.
@@ -299,7 +334,9 @@ async fn time_of_older(core: &Core, peer: &Peer) -> io::Result<Option<u64>> {
 /// The stream broke.
 pub(super) async fn serve(core: &Core, mut stream: PeerStream) -> io::Result<()> {
     let is_sure = core.broker.standing().unsure_for(core.broker.clock().now()).is_none();
-    stream.send(&[&core.env.wall_ms().to_le_bytes()[..], &[is_sure.into()]].concat()).await?;
+    let wall_ms = core.env.wall_ms();
+    let outlived = core.outlived.lock().encode(wall_ms);
+    stream.send(&[&wall_ms.to_le_bytes()[..], &[is_sure.into()], &outlived].concat()).await?;
     stream.finish().await;
     Ok(())
 }

@@ -43,7 +43,7 @@ impl User {
     }
 
     /// How many messages wait, in the part of the mesh that `node` reaches.
-    async fn waiting(&self, node: &str) -> usize {
+    pub(crate) async fn waiting(&self, node: &str) -> usize {
         self.ask(node, "GET /messages?topic=t&channel=c&state=waiting", "").await["messages"]
             .as_array()
             .unwrap()
@@ -65,7 +65,7 @@ impl User {
 /// Run a story of at most 90 seconds.
 pub(crate) fn story(name: &str, nodes: usize, faults: &[&str], tell: impl AsyncFn(&User) + Copy + 'static) {
     let path = format!("{}/doubts-{name}.toml", env!("CARGO_TARGET_TMPDIR"));
-    let nodes = &["n1", "n2", "n3"][..nodes];
+    let nodes = &["n1", "n2", "n3", "n4", "n5"][..nodes];
     // A run has to publish something that its report can follow.
     let load = "topics.other = {}\nproducers.other = { topic = 'other', rate = '1/s' }";
     std::fs::write(&path, format!("length = '90s'\nfaults = {faults:?}\nnodes.all = {nodes:?}\n{load}"))

@@ -21,3 +21,22 @@ fn an_ephemeral_topic_goes_only_if_it_is_idle_and_nothing_is_to_come_of_it() {
         }
     });
 }
+
+#[test]
+fn hosts_that_die_one_by_one_do_not_suspend_expiry_even_at_a_node_that_restarts() {
+    let faults = ["2s kill n5 for 87s", "15s kill n4 for 74s", "32s kill n3 for 57s", "50s restart n1"];
+    story("outlived", 5, &faults, async |user| {
+        user.set("n1", "expire", "5s").await;
+        user.at(65).await.publish().await;
+        assert_eq!(user.at(80).await.waiting("n1").await, 0);
+    });
+}
+
+#[test]
+fn a_minority_that_is_cut_off_outlives_nobody() {
+    story("minority", 5, &["20s partition n1,n2 from n3,n4,n5 for 65s"], async |user| {
+        user.set("n1", "expire", "5s").await;
+        user.at(55).await.publish().await;
+        assert_eq!(user.at(80).await.waiting("n1").await, 3);
+    });
+}
