@@ -3,7 +3,7 @@
 //! - *Facts* ([`fact`](crate::fact)): what each node holds and says about itself. Each fact has one writer, so
 //!   there are no conflicts; of two generations of a node the later one counts.
 //! - *Names* ([`names`](crate::names)): that a topic or channel was made or deleted. Any node writes them, and the
-//!   last writer wins. Deleting a topic deletes its channels. Deleted names are remembered for a week.
+//!   last writer wins. Deleting a topic deletes its channels. Deleted names are remembered for 90 days.
 //! - *Notes* ([`notes`]): whatever newer versions have to tell each other. Any node writes them, and the last
 //!   writer wins.
 //!
@@ -81,7 +81,10 @@ pub(crate) use storage::Statement;
 pub use storage::{Seniority, Storage};
 
 /// How long a deleted name is remembered. A node that was away for longer may bring it back.
-const TOMBSTONE_MS: u64 = 7 * 24 * 60 * 60 * 1000;
+const TOMBSTONE_MS: u64 = 90 * DAY_MS;
+/// How long a note is remembered that says that something is gone.
+const WEEK_MS: u64 = 7 * DAY_MS;
+const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// Time after the start by which everything found in the journal has been reported.
 const RECOVERED_BY: Duration = Duration::from_secs(60);
 const TICK: Duration = Duration::from_secs(1);
@@ -310,11 +313,10 @@ impl Catalogue {
             return;
         }
         self.ticked = Some(now.elapsed);
-        let week_ago = self.week_ago(now);
-        if self.names.forget_until(week_ago) {
+        if self.names.forget_until(self.ago(now, TOMBSTONE_MS)) {
             self.names_changed();
         }
-        self.notes.forget_until(week_ago);
+        self.notes.forget_until(self.ago(now, WEEK_MS));
         let spared = self.doomed.iter().filter(|(_, until)| **until <= now.elapsed);
         for name in Vec::from_iter(spared.map(|(name, _)| name.clone())) {
             self.doomed.remove(&name);
@@ -428,12 +430,12 @@ impl Catalogue {
         }
     }
 
-    /// Return the stamp up to which deletes are forgotten. The week is measured by the monotonic clock, since the
+    /// Return the stamp of so many `ms` ago. That is measured by the monotonic clock, since the
     /// wall clock may jump.
-    fn week_ago(&self, now: Now) -> Stamp {
+    fn ago(&self, now: Now, ms: u64) -> Stamp {
         let started = self.started.unwrap_or(now);
         let passed = now.elapsed.saturating_sub(started.elapsed).as_millis() as u64;
-        Stamp::at(started.wall_ms.saturating_add(passed).saturating_sub(TOMBSTONE_MS))
+        Stamp::at(started.wall_ms.saturating_add(passed).saturating_sub(ms))
     }
 
     fn intern(&mut self, name: &Name) -> Option<Handle> {

@@ -321,7 +321,7 @@ impl Catalogue {
     /// Merge a checked mark, unless it would be forgotten at once. Return whether it was new.
     pub(super) fn accept_mark(&mut self, now: Now, handle: Handle, mark: Mark) -> bool {
         let is_dead = mark.made <= mark.gone;
-        if is_dead && (mark.gone <= self.week_ago(now) || self.names.is_too_old(mark.gone)) {
+        if is_dead && (mark.gone <= self.ago(now, super::TOMBSTONE_MS) || self.names.is_too_old(mark.gone)) {
             return false;
         }
         let Some(name) = self.names.name(handle).cloned() else { return false };

@@ -277,7 +277,7 @@ impl Catalogue {
         if let Err(why) = self.check_mark(now, Mark { made: note.stamp, gone: Stamp::NEVER }) {
             return Heard::Refused(why);
         }
-        let is_forgotten = note.worth() == Worth::Expiring && note.stamp <= self.week_ago(now);
+        let is_forgotten = note.worth() == Worth::Expiring && note.stamp <= self.ago(now, super::WEEK_MS);
         if is_forgotten || self.is_void(&note) || self.keep_note(bytes).is_none() {
             return Heard::Known;
         }

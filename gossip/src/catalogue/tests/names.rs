@@ -334,15 +334,16 @@ fn a_hidden_producer_comes_back_in_time_or_with_a_new_topic() {
 }
 
 #[test]
-fn a_deleted_name_is_forgotten_after_a_week_however_the_wall_clock_jumps() {
+fn a_deleted_name_is_forgotten_after_90_days_however_the_wall_clock_jumps() {
     const DAY: u64 = 24 * 60 * 60 * 1000;
     let mut node = Node::new(1);
     node.make(now(0), &name("t"));
     node.delete(now(1), &name("t"));
-    let jumped = Now { elapsed: Duration::from_secs(60), wall_ms: WALL_MS + 30 * DAY };
+    let jumped = Now { elapsed: Duration::from_secs(60), wall_ms: WALL_MS + 300 * DAY };
     node.catalogue.tick(jumped);
+    node.catalogue.tick(now(89 * DAY));
     assert!(node.view(&[]).was_deleted("t"));
-    node.catalogue.tick(now(8 * DAY));
+    node.catalogue.tick(now(91 * DAY));
     assert!(!node.view(&[]).was_deleted("t"));
     assert_eq!(node.catalogue.names.counts(), (0, 0));
 }
