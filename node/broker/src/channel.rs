@@ -413,7 +413,7 @@ impl Channel {
         self.state.lock().queue.set_aside()
     }
 
-    /// The same with those that wait behind their key. Listing the channel's messages takes that long.
+    /// The same with those that wait behind their key, and redeliveries. Listing the channel's messages takes that long.
     pub(super) fn held_entries(&self) -> usize {
         self.state.lock().queue.held_entries()
     }

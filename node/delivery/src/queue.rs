@@ -13,7 +13,8 @@
 //! |---|---|---|
 //! | in [`flight`] (`F`) | a delivery | its consumer answers or goes, or its time is up; see [`leases`] for those without one |
 //! | [`requeued`] (`R`) | a failed delivery, a delay that is over, or [sorting](sorted) | it is delivered |
-//! | deferred (`D`) | REQ with a delay, a backoff, DPUB, or a [key](key_order) that is busy | it is due, or its key is free |
+//! | deferred (`D`) | REQ with a delay, a backoff, or DPUB | it is due |
+//! | parked | a [key](key_order) that is busy, or a filter that may be outdated | its key is free, or the filter is certain |
 //! | [`redeliveries`] | a replay, a redrive, or a copy fetched from another node | it is delivered |
 //! | [`failed`] | the last attempt, or a bound | it has become a dead letter |
 //!
@@ -358,7 +359,7 @@ impl Queue {
 
     /// The same with all that wait behind their key.
     pub fn held_entries(&self) -> usize {
-        self.deferred.len() + self.parked.len() + self.requeued.len()
+        self.deferred.len() + self.parked.len() + self.requeued.len() + self.redeliveries.entries()
     }
 
     /// Number of messages that the channel is not done with.

@@ -36,7 +36,10 @@ use self::{
     cleaner::{Selection, clean, window},
     eviction::{Whose, evict},
 };
-use crate::{log::commits::Change, registry::Broker};
+use crate::{
+    log::{commits::Change, rest},
+    registry::Broker,
+};
 
 /// Pause between two passes, and while publishes are refused. Each checkpoint and each request of a reader ends it too.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -56,6 +59,8 @@ struct Reclaimer {
     /// indexes it would chase for ever. So this moves only with the space and the needed bytes that are noted beside it.
     horizon: u64,
     horizon_at: (Space, u64),
+    /// After a census that found nothing to do, the timer starts none until then, unless space gets short or a segment cold.
+    rests_until: Option<Instant>,
 }
 
 /// The disk at the beginning of a pass.
@@ -81,7 +86,7 @@ pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
         loop {
             tokio::select! {
                 biased;
-                () = broker.checkpoint_written() => {}
+                () = broker.checkpoint_written() => reclaimer.rests_until = None,
                 () = broker.shared().regrouping.requested.notified() => {}
                 () = sleep(if broker.is_disk_full() { FULL_INTERVAL } else { INTERVAL }) => {}
             }
@@ -180,10 +185,10 @@ impl Reclaimer {
         let _cleaning = broker.cleaning.lock().await;
         self.note_age(broker.segment_begun.now());
         let requests = shared.regrouping.requests();
-        if shared.store.sealed_below(broker.replay_from()).is_empty()
-            && requests.is_empty()
-            && !broker.is_disk_full()
-        {
+        let rests = self.rests_until.is_some_and(|until| Instant::now() < until)
+            && broker.room_for_history().await > 0;
+        let is_needless = rests || shared.store.sealed_below(broker.replay_from()).is_empty();
+        if is_needless && requests.is_empty() && !broker.is_disk_full() {
             // Drops become final all the same.
             for channel in broker.topics().flat_map(|topic| topic.channels()) {
                 channel.lowest_dropped();
@@ -191,6 +196,7 @@ impl Reclaimer {
             return false;
         }
 
+        self.rests_until = None;
         let survey = Survey::take(broker).await;
         let mut has_dropped = false;
         for segment in survey.droppable() {
@@ -206,9 +212,11 @@ impl Reclaimer {
         if has_dropped && survey.space != Space::Plenty {
             return true;
         }
-        self.make_room(broker, &survey).await
+        let goes_on = self.make_room(broker, &survey).await
             || self.clean(broker, &survey).await
-            || self.regroup(broker, &survey).await
+            || self.regroup(broker, &survey).await;
+        self.rests_until = (!goes_on).then(|| Instant::now() + rest::after(survey.census.entries));
+        goes_on
     }
 
     fn note_age(&mut self, active: u64) {
@@ -217,6 +225,7 @@ impl Reclaimer {
         }
         while let Some(&(_, number)) = self.begun.front().filter(|(at, _)| at.elapsed() >= COLD_AFTER) {
             self.cold_below = number;
+            self.rests_until = None;
             self.begun.pop_front();
         }
     }

@@ -191,6 +191,12 @@ impl Topic {
         self.with_tail(|tail| unfinished.ranges().flat_map(|range| tail.existing(range)).collect())
     }
 
+    /// For how long no timer should list the [backlog](Self::backlog) again, if nothing changes.
+    pub fn rest_after_listing(&self) -> std::time::Duration {
+        let held: usize = self.channels().iter().map(|channel| channel.held_entries()).sum();
+        crate::log::rest::after(held + self.with_tail(|tail| tail.run_count()))
+    }
+
     /// How many messages the [backlog](Self::backlog) has. Channels may be waiting for different ones.
     pub fn backlog_count(&self) -> u64 {
         let channels = self.unfinished_channels();

@@ -175,6 +175,11 @@ impl Redeliveries {
         *self = Self { total: self.total, ..Self::default() };
     }
 
+    /// Number of ranges.
+    pub(super) fn entries(&self) -> usize {
+        self.ready.len() + self.later.len()
+    }
+
     /// Messages to deliver now.
     pub(super) const fn waiting(&self) -> u64 {
         self.waiting

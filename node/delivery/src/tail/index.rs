@@ -10,6 +10,10 @@ use bruit_wire::nsq;
 use super::Tail;
 
 impl Tail {
+    pub fn run_count(&self) -> usize {
+        self.runs.len()
+    }
+
     pub fn runs(&self) -> impl Iterator<Item = &Run> {
         self.runs.iter()
     }

@@ -5,7 +5,7 @@
 //! had dropped messages that are now replayed, was short of space for history, or heard of a `keep` late.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     io,
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -53,8 +53,13 @@ struct Question {
     topic: Arc<Topic>,
     /// Messages from this number on may reach the replica after the question does.
     end: u64,
+    /// [`Topic::moves`] before its backlog was looked at.
+    moves: u64,
     has_backlog: bool,
 }
+
+/// The topics whose backlog the replica has, and which is costly to list: by number, end and moves, until when that is believed.
+type Resting = BTreeMap<(u64, u64, u64), Instant>;
 
 /// What a replica lacks.
 #[derive(Default)]
@@ -93,6 +98,7 @@ impl Sender {
         };
         // A replica with a shorter `keep` of its own would drop the same history again and again.
         let mut history_sent = BTreeSet::new();
+        let mut resting = Resting::new();
         let (mut interval, mut has_just_sent) = (INTERVAL.first, false);
         loop {
             let wanted_sooner = self.task.compare.notified();
@@ -101,10 +107,12 @@ impl Sender {
                 (history_sent, interval) = (BTreeSet::new(), INTERVAL.first);
             }
 
-            let (questions, topics) = self.questions().await;
+            resting
+                .retain(|_, until| Instant::now() < *until && !is_awaited && !self.replication.is_draining());
+            let (questions, topics) = self.questions(&resting).await;
             let answer = self.ask(&questions, &mut replica, &mut answers).await?;
             let Difference { backlog, history, mut backlog_to_send, history_to_send } =
-                self.difference(questions, answer, &history_sent).await;
+                self.difference(questions, answer, &history_sent, &mut resting).await;
 
             // What is still lacking right after it was sent cannot be read here. That must not keep the stream busy.
             if has_just_sent {
@@ -132,13 +140,15 @@ impl Sender {
     }
 
     /// The topics with a backlog or history, and how many topics there are in all.
-    async fn questions(&self) -> (Vec<Question>, u32) {
+    async fn questions(&self, resting: &Resting) -> (Vec<Question>, u32) {
         let mut questions = Vec::new();
         let mut count = 0;
         for topic in self.topics() {
-            let (end, has_backlog) = (topic.end(), !topic.is_hidden() && !topic.backlog().is_empty());
+            let (end, moves) = (topic.end(), topic.moves());
+            let rests = resting.contains_key(&(topic.number(), end, moves));
+            let has_backlog = !rests && !topic.is_hidden() && !topic.backlog().is_empty();
             if has_backlog || (self.replication.broker.copies_finished(topic.key()) && !topic.is_bare()) {
-                questions.push(Question { topic, end, has_backlog });
+                questions.push(Question { topic, end, moves, has_backlog });
             }
             count += 1;
             if count % AT_A_TIME == 0 {
@@ -188,9 +198,10 @@ impl Sender {
         questions: Vec<Question>,
         mut answer: Answer,
         history_sent: &BTreeSet<TopicKey>,
+        resting: &mut Resting,
     ) -> Difference {
         let mut difference = Difference::default();
-        for (count, Question { topic, end, has_backlog }) in (1..).zip(questions) {
+        for (count, Question { topic, end, moves, has_backlog }) in (1..).zip(questions) {
             let key = topic.key();
             let lacking = |mut needed: RangeSet, has: Option<&RangeSet>| {
                 needed.remove(end, u64::MAX);
@@ -203,6 +214,9 @@ impl Sender {
                 RangeSet::default()
             };
             difference.backlog += backlog.count();
+            if has_backlog && backlog.is_empty() {
+                resting.insert((topic.number(), end, moves), Instant::now() + topic.rest_after_listing());
+            }
             tracing::debug!(
                 "{} lacks {backlog:?} of {key}, which needs {:?}",
                 self.task.route.peer.id,

@@ -17,12 +17,15 @@ pub(super) struct Census {
     pub(super) segments: BTreeMap<u64, SegmentUse>,
     /// The logs that keep finished messages, each with their bytes.
     pub(super) history: Vec<(Log, u64)>,
+    /// The runs and ranges that it has walked over.
+    pub(super) entries: usize,
 }
 
 /// Counts one log.
 struct Tally<'a> {
     segments: &'a mut BTreeMap<u64, SegmentUse>,
     history: u64,
+    entries: usize,
     last: Option<Run>,
 }
 
@@ -30,11 +33,12 @@ impl Census {
     pub(super) async fn take(broker: &Broker) -> Self {
         let mut census = Self::default();
         for log in Log::all(broker) {
-            let mut tally = Tally { segments: &mut census.segments, history: 0, last: None };
+            let mut tally = Tally { segments: &mut census.segments, history: 0, entries: 0, last: None };
             match &log {
                 Log::Own(topic) => tally.own(broker, topic).await,
                 Log::Copy(key) => tally.copy(broker, key).await,
             }
+            census.entries += tally.entries;
             census.history.extend((tally.history > 0).then_some((log, tally.history)));
         }
         census
@@ -51,6 +55,7 @@ impl Tally<'_> {
         let last = self.last.replace(*run);
         let follows = last
             .is_some_and(|it| it.segment == run.segment && it.span.end() == run.span.first && it.due == 0);
+        self.entries += 1;
         self.history += live.saturating_sub(unfinished);
 
         let usage = self.segments.entry(run.segment).or_default();
@@ -63,6 +68,7 @@ impl Tally<'_> {
 
     async fn own(&mut self, broker: &Broker, topic: &Topic) {
         let retention = retention_of(broker, topic).await;
+        self.entries += retention.channels.iter().map(|(_, held)| held.len()).sum::<usize>();
         topic.with_tail(|tail| {
             tail.progress.note(tail.end(), broker.clock().now());
             // A channel may have queued redeliveries since it was asked.
@@ -95,6 +101,7 @@ impl Tally<'_> {
         let mut dropped_below = 0;
         broker.replicas.lock().retain(key, |run, mut needed| {
             let unfinished = needed.count();
+            self.entries += needed.iter().count();
             needed.extend(retention.within(run).iter());
             let stays = !needed.is_empty() || listed.within(run.span.first, run.span.end()).next().is_some();
             if stays {
