@@ -163,6 +163,11 @@ impl RangeSet {
         self.iter().flat_map(|(first, end)| Span::over(first, end))
     }
 
+    /// Whether the set has all of `first..end`, which is not empty.
+    pub(crate) fn covers(&self, first: u64, end: u64) -> bool {
+        self.ranges.range(..=first).next_back().is_some_and(|(_, (stop, ()))| end <= *stop)
+    }
+
     pub fn contains(&self, number: u64) -> bool {
         self.at(number).is_some()
     }

@@ -38,6 +38,15 @@ pub struct Replicas {
     packed: BTreeMap<Box<str>, Box<[u8]>>,
     /// How many replicas were too large to pack last time.
     large: usize,
+    /// The counts of large replicas that have not changed since. They are asked for every second.
+    counts: BTreeMap<Box<str>, Counts>,
+}
+
+/// How many messages of a replica this node has.
+#[derive(Debug, Default, Clone, Copy)]
+pub struct Counts {
+    pub all: u64,
+    pub unfinished: u64,
 }
 
 impl Replicas {
@@ -79,6 +88,7 @@ impl Replicas {
     /// Make a replica ready to be changed.
     fn unpack(&mut self, key: &str) -> Option<&mut TopicReplay> {
         self.pack();
+        self.counts.remove(key);
         if let Some(bytes) = self.packed.remove(key) {
             self.replay.topics.insert(key.into(), unpacked(key, &bytes));
         }
@@ -157,9 +167,26 @@ impl Replicas {
     /// Where the unfinished messages of a replica lie.
     pub fn unfinished_runs(&self, name: &TopicKey) -> Vec<Run> {
         let Some(topic) = self.get(name) else { return Vec::new() };
-        let backlog = unfinished(&topic, 0, u64::MAX);
-        let is_needed = |run: &Run| backlog.within(run.span.first, run.span.end()).next().is_some();
+        let is_followed = topic.channels.values().any(|channel| channel.follows());
+        let is_needed = |Run { span, .. }: &Run| {
+            let is_unseen = !is_followed && span.end() > topic.state.mark;
+            is_unseen || topic.channels.values().any(|it| !it.finished.covers(span.first, span.end()))
+        };
         topic.runs.iter().copied().filter(is_needed).collect()
+    }
+
+    pub fn counts(&mut self, name: &TopicKey) -> Counts {
+        if let Some(counts) = self.counts.get(name.as_str()) {
+            return *counts;
+        }
+        let Some(topic) = self.get(name) else { return Counts::default() };
+        let present = topic.runs.numbers();
+        let unfinished = present.intersection(&unfinished(&topic, 0, u64::MAX)).count();
+        let counts = Counts { all: present.count(), unfinished };
+        if topic.entries() > PACKED_ENTRIES_MAX {
+            self.counts.insert(name.as_str().into(), counts);
+        }
+        counts
     }
 
     /// The messages that this node has.

@@ -126,13 +126,13 @@ impl Broker {
         if self.is_replica_hidden(key) {
             return 0;
         }
-        let replicas = self.replicas.lock();
-        replicas.present(key).intersection(&replicas.unfinished(key, 0, u64::MAX)).count()
+        self.replicas.lock().counts(key).unfinished
     }
 
     /// Messages of a replica that are unfinished or retained as history.
     pub fn replica_messages(&self, key: &TopicKey) -> u64 {
-        self.worth_having(key).intersection(&self.replicas.lock().present(key)).count()
+        let counts = self.replicas.lock().counts(key);
+        if self.copies_finished(key) { counts.all } else { counts.unfinished }
     }
 
     /// The numbers whose messages a replica has a use for: all of them if the topic retains history.

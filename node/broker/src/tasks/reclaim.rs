@@ -59,7 +59,7 @@ struct Reclaimer {
     /// indexes it would chase for ever. So this moves only with the space and the needed bytes that are noted beside it.
     horizon: u64,
     horizon_at: (Space, u64),
-    /// After a census that found nothing to do, the timer starts none until then, unless space gets short or a segment cold.
+    /// After a census that found nothing to do, the timer starts none until then, unless space gets short.
     rests_until: Option<Instant>,
 }
 
@@ -183,7 +183,8 @@ impl Reclaimer {
     async fn pass(&mut self, broker: &Arc<Broker>) -> bool {
         let shared = broker.shared();
         let _cleaning = broker.cleaning.lock().await;
-        self.note_age(broker.segment_begun.now());
+        let active = broker.segment_begun.now();
+        self.note_age(active);
         let requests = shared.regrouping.requests();
         let rests = self.rests_until.is_some_and(|until| Instant::now() < until)
             && broker.room_for_history().await > 0;
@@ -215,7 +216,10 @@ impl Reclaimer {
         let goes_on = self.make_room(broker, &survey).await
             || self.clean(broker, &survey).await
             || self.regroup(broker, &survey).await;
-        self.rests_until = (!goes_on).then(|| Instant::now() + rest::after(survey.census.entries));
+        let mut recent = survey.segments.iter().filter(|it| (self.cold_below..active).contains(&it.number));
+        if !goes_on && !recent.any(|it| survey.regroups(broker, it, Selection::Backlog)) {
+            self.rests_until = Some(Instant::now() + rest::after(survey.census.entries));
+        }
         goes_on
     }
 
@@ -225,7 +229,6 @@ impl Reclaimer {
         }
         while let Some(&(_, number)) = self.begun.front().filter(|(at, _)| at.elapsed() >= COLD_AFTER) {
             self.cold_below = number;
-            self.rests_until = None;
             self.begun.pop_front();
         }
     }

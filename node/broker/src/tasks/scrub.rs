@@ -165,6 +165,12 @@ impl<'a> Reader<'a> {
     async fn each_run(&self, log: &Log, mut visit: impl FnMut(&Run)) {
         let broker = self.broker;
         match (log, self.part) {
+            // Without history, few runs are not needed, and picking them out would cost more than reading them.
+            (Log::Own(topic), Part::Backlog)
+                if topic.rest_after_listing() > BACKLOG_REST && !broker.copies_finished(topic.key()) =>
+            {
+                topic.with_tail(|tail| tail.runs().for_each(visit));
+            }
             (Log::Own(topic), part) => {
                 let needed = if part == Part::Backlog { topic.backlog() } else { topic.retained().await };
                 let is_needed = |run: &&Run| needed.within(run.span.first, run.span.end()).next().is_some();

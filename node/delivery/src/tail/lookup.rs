@@ -128,7 +128,7 @@ impl Tail {
 
     /// How many of the `depth` messages that wait from `from` on are on disk only.
     pub fn on_disk(&self, depth: u64, from: u64) -> u64 {
-        if self.runs.is_empty() {
+        if depth == 0 || self.runs.is_empty() {
             return 0;
         }
         let newest_first = self.shown_records.iter().chain(&self.hidden_records).rev();
