@@ -73,7 +73,7 @@ impl CatchUp {
         self.read_until(stamp, u64::MAX).await
     }
 
-    /// Like [`Self::read`], but take no further commit once there are `enough` bytes.
+    /// Like [`Self::read`], but take no further message once there are `enough` bytes.
     ///
     /// # Errors
     /// The disk cannot be read.
@@ -83,8 +83,15 @@ impl CatchUp {
         while size < PIECE && (size as u64) < enough {
             match self.read_ahead.pop_front() {
                 Some(messages) => {
-                    joined.add(&messages);
-                    size += messages.frames.len();
+                    let room = usize::try_from(enough - size as u64).unwrap_or(usize::MAX);
+                    let piece =
+                        (messages.frames.len() > room).then(|| messages.pieces(room).next()).flatten();
+                    let piece = piece.as_ref().unwrap_or(&messages);
+                    joined.add(piece);
+                    size += piece.frames.len();
+                    if let Some(rest) = messages.part(piece.span.end(), u64::MAX) {
+                        self.read_ahead.push_front(rest);
+                    }
                 }
                 None if self.read_run().await? => {}
                 None => break,

@@ -122,7 +122,7 @@ pub(super) async fn replicate(owner: &Fixture, topic: &Arc<Topic>, replica: &Fix
 }
 
 #[tokio::test]
-async fn a_run_is_sent_in_pieces_that_end_with_the_commit_that_fills_them() {
+async fn a_run_is_sent_in_pieces_that_end_with_the_message_that_fills_them() {
     let owner = Fixture::start(Limits::default()).await;
     let topic = owner.topic("t");
     let _consumer = owner.consumer(&topic, "c");
