@@ -100,3 +100,10 @@ fn a_topic_in_memory_keeps_the_newest_that_wait() {
     tail.forget_below(10);
     assert!(matches!(tail.at_cursor(8), Lookup::Skip(10)));
 }
+
+#[test]
+fn deferred_messages_are_found_from_the_middle_of_their_run() {
+    let mut tail = Tail::new(RunList::default(), 1, 1);
+    tail.push(committed(1, 5, 99));
+    assert_eq!(Vec::from_iter(tail.deferred_in(3..6).map(|run| run.span)), [Span { first: 3, count: 3 }]);
+}
