@@ -346,7 +346,7 @@ fn a_later_message_with_the_same_key_stands_only_for_one_that_is_routed_late() {
         scene.finish(BILLING, "a|repeat");
         lost_times(&mut scene, BILLING) == [11_000]
     };
-    let route = "policies.in.'route:orders' = 'all'";
+    let route = "policies.in.'route:orders' = 'all'\nproducers.routed = { topic = 'orders', via = 'in', rate = '1/s' }";
     let new_node = "'10s add n3', '10s partition n3 for 5s'";
     assert!(!is_lost(route, new_node, 12_000));
     assert!(is_lost(route, new_node, 30_000) && is_lost("", new_node, 12_000));

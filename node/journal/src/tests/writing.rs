@@ -237,8 +237,8 @@ async fn messages_far_apart_are_read_together() {
     assert_eq!(runs.len(), 1);
     let topic = TopicKey::parse("t").unwrap();
     let read = journal.store.read(&topic, runs.iter().next().unwrap()).await.unwrap();
-    let whole = read.iter().zip(1..).filter(|(read, number)| read.frames == frames("t", *number, 1));
-    assert_eq!((whole.count(), journal.store.damaged_records()), (40, 0));
+    let read = Vec::from_iter(read.into_iter().flat_map(|record| record.frames));
+    assert_eq!((read, journal.store.damaged_records()), (frames("t", 1, 40).to_vec(), 0));
 }
 
 #[tokio::test]
