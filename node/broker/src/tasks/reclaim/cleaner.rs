@@ -90,6 +90,8 @@ async fn sources(broker: &Arc<Broker>, segment: u64, selection: Selection) -> BT
     let mut sources = BTreeMap::new();
     for log in Log::all(broker) {
         let mut runs = log.runs(broker, Some(segment));
+        // Some of the segment may have been regrouped into it.
+        runs.retain(|run| selection == Selection::Needed || run.is_scattered());
         if runs.is_empty() {
             continue;
         }
