@@ -187,8 +187,12 @@ impl Topic {
         let (redeliveries, mark) = self.with_tail(|tail| (tail.redeliveries, tail.mark()));
         let lasting = self.channels().into_iter().filter(|channel| !channel.name().is_ephemeral());
         let channels = lasting.map(|channel| channel.cursor_and_held()).collect();
-        let unfinished = Retention { redeliveries, mark, channels, kept: None }.backlog();
-        self.with_tail(|tail| unfinished.ranges().flat_map(|range| tail.existing(range)).collect())
+        let mut unfinished = Retention { redeliveries, mark, channels, kept: None }.backlog();
+        let lowest = unfinished.iter().next().map_or(0, |(first, _)| first);
+        for (first, end) in self.with_tail(|tail| tail.gaps(lowest..u64::MAX)).iter() {
+            unfinished.remove(first, end);
+        }
+        unfinished
     }
 
     /// For how long no timer should list the [backlog](Self::backlog) again, if nothing changes.

@@ -146,7 +146,9 @@ impl Sender {
         for topic in self.topics() {
             let (end, moves) = (topic.end(), topic.moves());
             let rests = resting.contains_key(&(topic.number(), end, moves));
-            let has_backlog = !rests && !topic.is_hidden() && !topic.backlog().is_empty();
+            // A needless question costs less than listing a large backlog twice.
+            let is_large = || topic.rest_after_listing() > INTERVAL.first && topic.unfinished() > 0;
+            let has_backlog = !rests && !topic.is_hidden() && (is_large() || !topic.backlog().is_empty());
             if has_backlog || (self.replication.broker.copies_finished(topic.key()) && !topic.is_bare()) {
                 questions.push(Question { topic, end, moves, has_backlog });
             }
