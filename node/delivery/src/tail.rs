@@ -305,8 +305,8 @@ impl Tail {
     /// Take from the index what is above the mark.
     fn recount_hidden(&mut self) {
         let hidden = self.mark..self.end;
-        let record = |run: &Run| DeferredRecord { span: run.span, due: run.due, frames: None };
-        self.deferred = self.deferred_in(hidden.clone()).map(|run| record(&run)).collect();
+        let record = |run: Run| DeferredRecord { span: run.span, due: run.due, frames: None };
+        self.deferred = self.deferred_in(hidden.clone()).map(record).collect();
         self.hidden = Hidden { waiting: self.count(hidden), deferred: self.count_deferred() };
     }
 

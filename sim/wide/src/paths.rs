@@ -20,7 +20,7 @@ use tracing_subscriber::{
 };
 
 /// Each path, and a part of the line that a node logs on it.
-const LOGGED: [(&str, &str); 16] = [
+const LOGGED: [(&str, &str); 18] = [
     ("a failover begins", "is away: this node serves"),
     ("a failover is handed on", "serves the messages of"),
     ("an owner fetches what it has lost", "that this one has lost"),
@@ -30,6 +30,8 @@ const LOGGED: [(&str, &str); 16] = [
     ("damage is noticed", "journal damaged"),
     ("a write fails", "cannot write to the journal"),
     ("a read fails", "cannot read back topic"),
+    ("a segment is cleaned", "is cleaned: "),
+    ("a backlog is regrouped", "is regrouped: "),
     ("a disk is full", "refused until there is room"),
     ("messages become dead letters", "are dead letters now"),
     ("history is replayed", "redelivering"),
@@ -75,7 +77,8 @@ struct Listener {
 
 impl<S: Subscriber> Layer<S> for Listener {
     fn enabled(&self, metadata: &Metadata<'_>, _: Context<'_, S>) -> bool {
-        let level = if self.trace { Level::DEBUG } else { Level::INFO };
+        let level =
+            if self.trace || metadata.target().ends_with("::cleaner") { Level::DEBUG } else { Level::INFO };
         metadata.is_event() && *metadata.level() <= level && metadata.target().starts_with("bruit")
     }
 

@@ -4,6 +4,7 @@ mod bounds;
 mod checkpoints;
 mod clocks;
 mod committing;
+mod costs;
 mod damage;
 mod dead;
 mod ephemeral;
@@ -13,6 +14,8 @@ mod late;
 mod limits;
 mod ranges;
 mod replicas;
+mod simulated;
+mod space;
 
 use std::{
     sync::Arc,

@@ -72,6 +72,15 @@ impl Wear {
     }
 }
 
+/// Bytes that have gone to and from a disk.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Traffic {
+    /// In whole blocks, as direct IO reads them.
+    pub read: u64,
+    /// Without the zeroes that prepare a file.
+    pub written: u64,
+}
+
 /// A bit that was flipped at rest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Flip {
@@ -98,6 +107,7 @@ struct DiskState {
     freeze_at: Option<u64>,
     frozen: bool,
     wear: Wear,
+    traffic: Traffic,
 }
 
 #[derive(Debug)]
@@ -125,6 +135,7 @@ impl SimDisk {
             freeze_at: None,
             frozen: false,
             wear: Wear::default(),
+            traffic: Traffic::default(),
         };
         Self { state: Arc::new(Mutex::new(state)), trace }
     }
@@ -133,6 +144,11 @@ impl SimDisk {
     #[must_use]
     pub fn mount(&self) -> Mount {
         Mount::new(self.clone(), self.state.lock().epoch)
+    }
+
+    /// Return the traffic since the last call.
+    pub fn take_traffic(&self) -> Traffic {
+        std::mem::take(&mut self.state.lock().traffic)
     }
 
     /// Return the disk's faults.

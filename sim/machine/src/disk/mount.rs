@@ -262,6 +262,8 @@ impl File {
         self.mount.take(delay, freeze).await;
         self.effect(|state| {
             state.writing.remove(&ticket);
+            let is_blank = data.iter().take(ALIGNMENT).all(|byte| *byte == 0);
+            state.traffic.written += if is_blank { 0 } else { data.len() as u64 };
             state.write(self.inode, offset, data)
         })?;
         freeze.hold().await;
@@ -319,7 +321,9 @@ impl DiskFile for File {
             }
             let cache = state.inodes.get(&self.inode).map_or(&[][..], super::Inode::cache);
             let start = usize::try_from(offset).unwrap_or(usize::MAX).min(cache.len());
-            Ok(Bytes::copy_from_slice(&cache[start..start.saturating_add(len).min(cache.len())]))
+            let end = start.saturating_add(len).min(cache.len());
+            state.traffic.read += ((end.div_ceil(ALIGNMENT) - start / ALIGNMENT) * ALIGNMENT) as u64;
+            Ok(Bytes::copy_from_slice(&cache[start..end]))
         })
     }
 
