@@ -76,7 +76,7 @@ const TESTS: &[(&str, &str)] = &[
     ("free disk space", "data_directory::a_full_disk_refuses_publishes_and_recovers"),
     ("memory for recent messages, all topics", "delivery::a_backlog_larger_than_memory"),
     (
-        "memory for retries, replays and waiting keys that were read from disk, each channel",
+        "memory for retries, replays and waiting keys that were read from disk, all channels",
         "node/delivery/src/queue/tests/reads.rs::more_keys_than_runs_fit",
     ),
     (

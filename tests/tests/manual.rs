@@ -27,10 +27,6 @@ const FIXED: &[(&str, &str)] = &[
     ("publishes on their way to homes", "node::UNANSWERED_MAX bytes"),
     ("messages of a channel that wait behind others of their key", "key_order::BEHIND_MAX"),
     ("those of a channel of an `#ephemeral` topic", "key_order::BEHIND_IN_MEMORY_MAX"),
-    (
-        "memory for retries, replays and waiting keys that were read from disk, each channel",
-        "cache::CACHE_MAX bytes",
-    ),
     ("publishes waiting for a sync, all topics", "config::STAGED_MAX bytes"),
     ("seconds over which a replay with a rate is spread", "picked::SPREAD_MAX"),
     ("a TLS handshake", "shell::HANDSHAKE_MAX"),
