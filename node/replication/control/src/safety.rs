@@ -57,8 +57,11 @@ impl Control {
     }
 
     /// Whether a replica has all unfinished messages of its share, and has been sent the history.
+    ///
+    /// That is not known until all others are heard. After a restore, they may have messages that this node has yet to fetch.
     pub fn is_complete(&self, owner: NodeId, stream: &Stream) -> bool {
         stream.cargo.get(&owner).is_some_and(|share| *share != Share::Progress)
+            && self.streams_of(owner).all(|(_, other)| other.heard().is_some())
             && self.lacking(owner, stream) == Some(0)
             && stream.comparison.is_some_and(|comparison| comparison.is_final)
     }

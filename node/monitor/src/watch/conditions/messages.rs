@@ -95,13 +95,31 @@ pub(super) fn unprotected(mesh: &Snapshot) -> Vec<Finding> {
     // If the node went now, such a witness would report a loss.
     let lapses = mesh.answering().filter_map(|node| node.lapses.as_ref());
     let doubted = BTreeSet::from_iter(lapses.flat_map(|lapses| &lapses.doubted));
+    let with_unknown_copies = with_unknown_copies(mesh);
     let lacks = |node: &&NodeRow| {
         let wanted = node.copies.wanted.saturating_sub(1).min(keepers - usize::from(node.keeps_copies));
         let complete = node.copies.holders.iter().filter(|replica| replica.complete);
         complete.filter(|replica| answering.contains(&*replica.node.to_string())).count() < wanted
             || doubted.contains(&node.id)
+            || with_unknown_copies.contains(&node.id)
     };
     let lacking = mesh.answering().filter(|node| node.takes_messages && !node.draining).filter(lacks);
     let says = "waits for a replica to catch up.";
     lacking.map(|node| node.finding(Severity::Warn, "unprotected", says.to_owned(), None)).collect()
+}
+
+/// The nodes of which another has unfinished messages, and is not named as a replica. After a restore, those may be the only copy.
+///
+/// Neither node can tell this alone: their reports are from different moments, and the owner may ask for the copies in between.
+fn with_unknown_copies(mesh: &Snapshot) -> BTreeSet<String> {
+    let mut named = BTreeSet::new();
+    for owner in mesh.answering() {
+        let replicas = owner.copies.holders.iter().chain(&owner.copies.extra_holders);
+        named.extend(replicas.map(|replica| (owner.id.clone(), replica.node.to_string())));
+    }
+    let kept = mesh.answering().flat_map(|keeper| {
+        let owners = keeper.copies.owners.iter().filter(|it| it.messages > 0 && !it.handed_out);
+        owners.map(|owner| (owner.node.to_string(), keeper.id.clone()))
+    });
+    kept.filter(|pair| !named.contains(pair)).map(|(owner, _)| owner).collect()
 }

@@ -123,3 +123,16 @@ fn a_node_is_open_only_beside_one_that_guards_the_same_way_in() {
         ["h2 lets anybody change the mesh over HTTP, while h1 asks for a token."]
     );
 }
+
+#[test]
+fn a_node_is_unprotected_while_it_does_not_know_of_copies_that_have_messages() {
+    let with_copies_at = |keeper: usize, messages| {
+        let copies = Owner { node: NodeId::new(1), host: "h1".into(), messages, handed_out: false };
+        codes(&checked(|mesh| {
+            mesh.nodes.push(node(3));
+            mesh.nodes[keeper].copies.owners.push(copies);
+        }))
+    };
+    assert_eq!(with_copies_at(2, 5), ["unprotected"]);
+    assert!(with_copies_at(1, 5).is_empty() && with_copies_at(2, 0).is_empty());
+}

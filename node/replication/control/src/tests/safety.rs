@@ -74,3 +74,16 @@ fn a_node_that_has_refused_is_not_counted_on_for_fifteen_seconds() {
     scene.end(ME, refuses, End::Refused);
     assert_eq!(scene.time_until(|it| it.control.safety(ME).unwrap().wanted == 1), 15_000);
 }
+
+#[test]
+fn no_replica_is_complete_while_another_may_have_messages_that_this_node_has_lost() {
+    let [new, former] = ranked(ME);
+    let mut scene = Scene::starting(1, &[new, former], &[new, former], &[]);
+    let is_complete = |scene: &Scene| scene.control.is_complete(ME, scene.stream(ME, new).unwrap().1);
+    scene.wait(0);
+    scene.complete(ME, new);
+    scene.report(ME, former, Progress::Answered { is_full: false });
+    assert!(!is_complete(&scene));
+    scene.shake_hands(ME, former);
+    assert!(is_complete(&scene));
+}
