@@ -95,7 +95,10 @@ fn dependencies(folder: &str) -> BTreeSet<String> {
         folder == "sim/turmoil" || !manifest.contains("turmoil"),
         "only the simulation names turmoil, not {folder}"
     );
-    let names = manifest.lines().filter_map(|line| line.strip_prefix("bruit-")?.split(['.', ' ']).next());
+    // What only a crate's tests use is no part of the architecture. The black-box tests are nothing but tests.
+    let counts = |table: &&str| folder == "tests" || !table.starts_with("dev-dependencies]");
+    let lines = manifest.split("\n[").filter(counts).flat_map(str::lines);
+    let names = lines.filter_map(|line| line.strip_prefix("bruit-")?.split(['.', ' ']).next());
     names.map(str::to_owned).collect()
 }
 
