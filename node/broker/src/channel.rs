@@ -13,13 +13,12 @@ use bruit_delivery::{
     queue::{
         Moment, Output, Queue,
         delivery::{Stop, Taken, Want},
-        in_order,
     },
     tail::{DeferredRecord, Tail},
     wait_queue::{Action, Consumer, WaitQueue, WaitState},
 };
 use bruit_journal::{
-    checkpoint::{ChannelState, HeldRange},
+    checkpoint::ChannelState,
     ranges::{RangeMap, RangeSet},
 };
 use bruit_policy::standing::Ruling;
@@ -396,11 +395,13 @@ impl Channel {
     }
 
     /// The cursor, and the messages in flight, requeued or deferred; for reclaim.
-    pub(super) fn cursor_and_held(&self) -> (u64, Vec<HeldRange>) {
+    pub(super) fn cursor_and_held(&self) -> (u64, RangeSet) {
         let state = self.state.lock();
-        let (next, held) = (state.queue.cursor.next, state.queue.held());
+        let next = state.queue.cursor.next;
+        let mut held = state.queue.held_numbers();
         drop(state);
-        (next, in_order(held))
+        held.sort_unstable_by_key(|(first, _)| *first);
+        (next, held.into_iter().collect())
     }
 
     /// The lowest number of a message that waits to be delivered or answered.

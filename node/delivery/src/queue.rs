@@ -60,7 +60,7 @@ use std::{
     ops::Range,
 };
 
-use bruit_journal::{checkpoint::HeldRange, ranges::RangeMap, replay::push_held, store::ReadBack};
+use bruit_journal::{checkpoint::HeldRange, dense_map::DenseMap, ranges::RangeMap, store::ReadBack};
 use bruit_policy::{Backoff, MaxAttempts, bounds::Bounds};
 use bytes::Bytes;
 
@@ -103,7 +103,7 @@ pub struct Queue {
     pub cursor: Source,
     pub flight: Flight,
     requeued: Requeued,
-    deferred: BTreeMap<DeferredKey, Deferred>,
+    deferred: DenseMap<DeferredKey, Deferred>,
     /// Those that wait for no time, but behind another one with their key or for a filter. Each has its deliveries so far.
     parked: BTreeMap<u64, u16>,
     redeliveries: Redeliveries,
@@ -181,9 +181,12 @@ struct Deferred {
 /// Sort ranges by number, and merge neighbours that are alike.
 pub fn in_order(mut held: Vec<HeldRange>) -> Vec<HeldRange> {
     held.sort_unstable_by_key(|range| range.first);
-    let mut merged = Vec::with_capacity(held.len().min(1024));
-    held.into_iter().for_each(|range| push_held(&mut merged, range));
-    merged
+    held.dedup_by(|next, last| {
+        let continues = *next == HeldRange { first: last.first + last.count, count: next.count, ..*last };
+        last.count += if continues { next.count } else { 0 };
+        continues
+    });
+    held
 }
 
 impl Queue {
@@ -276,7 +279,7 @@ impl Queue {
 
     /// When the next deferred message or part of a replay is due, in node time.
     fn next_due(&self) -> Option<u64> {
-        let due = self.deferred.keys().next().map(|key| key.at);
+        let due = self.deferred.first().map(|(key, _)| key.at);
         due.into_iter().chain(self.redeliveries.next_due()).min()
     }
 
@@ -290,10 +293,7 @@ impl Queue {
     pub fn restore_pending(&mut self, mut pending: Pending) {
         if !pending.redeliveries.is_empty() {
             // Redeliveries that were emptied since must not come back.
-            let held = self.held();
-            pending.keep_redeliveries(
-                &held.iter().map(|range| (range.first, range.first + range.count)).collect(),
-            );
+            pending.keep_redeliveries(&self.held_numbers().into_iter().collect());
         }
         pending.append(self.take_pending());
         self.pending = pending;
@@ -301,9 +301,26 @@ impl Queue {
 
     /// The messages in all places behind the cursor, unsorted: see [`in_order`].
     pub fn held(&self) -> Vec<HeldRange> {
+        self.list_held(|held| held)
+    }
+
+    /// Only their numbers, which takes half the memory.
+    pub fn held_numbers(&self) -> Vec<(u64, u64)> {
+        self.list_held(|held| (held.first, held.first + held.count))
+    }
+
+    fn list_held<T>(&self, entry: impl Fn(HeldRange) -> T) -> Vec<T> {
+        // A list that grows leaves its smaller forms behind in the heap.
+        let mut list = Vec::with_capacity(self.held_entries() + self.flight.window.len() as usize);
+        self.held_from(0).for_each(|held| list.push(entry(held)));
+        list
+    }
+
+    /// The held ranges that reach the number `from`.
+    fn held_from(&self, from: u64) -> impl Iterator<Item = HeldRange> + '_ {
         let in_flight =
             self.flight.window.iter().map(|(sequence, slot)| self.held_in_flight(sequence, slot).into());
-        let deferred = self.deferred.iter().map(|(key, &Deferred { attempts, due, length })| HeldRange {
+        let deferred = self.deferred.iter().map(|&(key, Deferred { attempts, due, length })| HeldRange {
             first: key.sequence,
             count: 1,
             due,
@@ -317,8 +334,12 @@ impl Queue {
             attempts,
             length: 0,
         });
-        let others = parked.chain(self.redeliveries.held()).chain(self.failed.held());
-        in_flight.chain(self.requeued.iter()).chain(deferred).chain(others).collect()
+        // A new dead letter usually has a higher number than all earlier ones, which may be millions.
+        let redeliveries =
+            (from < self.redeliveries.end).then(|| self.redeliveries.held()).into_iter().flatten();
+        let others = parked.chain(redeliveries).chain(self.failed.held());
+        let all = in_flight.chain(self.requeued.iter()).chain(deferred).chain(others);
+        all.filter(move |held| from < held.first + held.count)
     }
 
     /// When messages were queued for redelivery in the channel that it is not done with.

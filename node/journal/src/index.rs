@@ -123,16 +123,16 @@ impl RunList {
     /// Let more neighbours below the number `end` share an entry, although a reader has to look through longer stretches then.
     /// `mean` is the size of a message.
     pub fn merge_below(&mut self, end: u64, mean: u64) {
-        if self.position(end) < 2 {
+        let past = self.position(end);
+        if past < 2 {
             return;
         }
         let (stretch, bytes) = PAST_MAX;
         let mut merged: VecDeque<Run> = VecDeque::new();
-        for run in self.runs.drain(..) {
+        for run in self.runs.drain(..past) {
             match merged.back_mut() {
                 Some(last)
-                    if run.span.end() <= end
-                        && last.takes(&run, stretch)
+                    if last.takes(&run, stretch)
                         && (run.span.end() - last.span.first).saturating_mul(mean) <= bytes =>
                 {
                     last.append(&run);
@@ -140,7 +140,8 @@ impl RunList {
                 _ => merged.push_back(run),
             }
         }
-        self.runs = merged;
+        merged.into_iter().rev().for_each(|run| self.runs.push_front(run));
+        self.runs.shrink_to(self.runs.len() * 2);
     }
 
     /// Insert `run` where its sequence numbers belong, replacing whatever overlaps it.

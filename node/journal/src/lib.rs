@@ -10,6 +10,7 @@
 pub mod admission;
 pub mod checkpoint;
 mod config;
+pub mod dense_map;
 pub(crate) mod index;
 pub mod numbering;
 mod op;

@@ -1,10 +1,10 @@
 //! Sequence numbers stored as ranges: those a channel has finished, and those it holds.
 
-use std::{collections::BTreeMap, ops::Range};
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::record::Span;
+use super::{dense_map::DenseMap, record::Span};
 
 /// A set of numbers.
 pub type RangeSet = RangeMap<()>;
@@ -13,12 +13,12 @@ pub type RangeSet = RangeMap<()>;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeMap<V> {
     /// For the first number of each range: the number after its last, and its value.
-    ranges: BTreeMap<u64, (u64, V)>,
+    ranges: DenseMap<u64, (u64, V)>,
 }
 
 impl<V> Default for RangeMap<V> {
     fn default() -> Self {
-        Self { ranges: BTreeMap::new() }
+        Self { ranges: DenseMap::default() }
     }
 }
 
@@ -28,14 +28,18 @@ impl<V: Copy + PartialEq> RangeMap<V> {
         if first >= end {
             return;
         }
-        self.remove(first, end);
-        let before = self.ranges.range(..first).next_back();
-        let joined = before.filter(|(_, range)| **range == (first, value)).map(|(&start, _)| start);
-        let after = self.ranges.get(&end).filter(|range| range.1 == value).map(|range| range.0);
-        if after.is_some() {
-            self.ranges.remove(&end);
+        let mut stop = end;
+        if first < self.end() {
+            self.remove(first, end);
+            if let Some(&(after, _)) = self.ranges.get(&end).filter(|range| range.1 == value) {
+                self.ranges.remove(&end);
+                stop = after;
+            }
         }
-        self.ranges.insert(joined.unwrap_or(first), (after.unwrap_or(end), value));
+        match self.ranges.last_below_mut(&first) {
+            Some((_, before)) if *before == (first, value) => before.0 = stop,
+            _ => self.ranges.insert(first, (stop, value)),
+        }
     }
 
     /// Remove the numbers `first..end`.
@@ -43,29 +47,45 @@ impl<V: Copy + PartialEq> RangeMap<V> {
         if first >= end {
             return;
         }
-        while let Some((&start, &(stop, value))) = self.ranges.range(..end).next_back() {
-            if stop <= first {
-                break;
-            }
-            self.ranges.remove(&start);
+        while let Some((start, range)) = self.ranges.last_below_mut(&end).filter(|(_, range)| first < range.0)
+        {
+            let (stop, value) = *range;
             if start < first {
-                self.ranges.insert(start, (first, value));
+                range.0 = first;
+            } else {
+                self.ranges.remove(&start);
             }
             if end < stop {
                 self.ranges.insert(end, (stop, value));
+            }
+            if start <= first {
+                break;
             }
         }
     }
 
     /// The value of a number.
     pub fn at(&self, number: u64) -> Option<V> {
-        let (_, &(end, value)) = self.ranges.range(..=number).next_back()?;
-        (number < end).then_some(value)
+        self.overlapping(number, number.saturating_add(1)).next().map(|(.., value)| value)
+    }
+
+    /// The ranges of `from..to` that have a value, each with it.
+    pub fn overlapping(&self, from: u64, to: u64) -> impl Iterator<Item = (u64, u64, V)> + '_ {
+        self.ranges.skip_while(move |(_, (stop, _))| *stop <= from).map_while(
+            move |&(start, (stop, value))| {
+                (start.max(from) < to).then_some((start.max(from), stop.min(to), value))
+            },
+        )
+    }
+
+    /// How many numbers of `from..to` have a value.
+    pub fn count_within(&self, from: u64, to: u64) -> u64 {
+        self.overlapping(from, to).map(|(first, end, _)| end - first).sum()
     }
 
     /// The value of each range, in order.
     pub fn values(&self) -> impl Iterator<Item = V> + '_ {
-        self.ranges.values().map(|(_, value)| *value)
+        self.ranges.iter().map(|(_, (_, value))| *value)
     }
 
     /// Whether no number has a value.
@@ -75,7 +95,7 @@ impl<V: Copy + PartialEq> RangeMap<V> {
 
     /// The ranges in order, each as its first number and the number after its last.
     pub fn iter(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
-        self.ranges.iter().map(|(&first, &(end, _))| (first, end))
+        self.ranges.iter().map(|&(first, (end, _))| (first, end))
     }
 
     /// The ranges in order.
@@ -85,11 +105,11 @@ impl<V: Copy + PartialEq> RangeMap<V> {
 
     /// The number after the highest one, or 0 if there is none.
     pub(crate) fn end(&self) -> u64 {
-        self.ranges.last_key_value().map_or(0, |(_, &(end, _))| end)
+        self.ranges.last().map_or(0, |&(_, (end, _))| end)
     }
 
     /// Number of ranges.
-    pub(crate) fn entries(&self) -> usize {
+    pub fn entries(&self) -> usize {
         self.ranges.len()
     }
 
@@ -102,36 +122,40 @@ impl<V: Copy + PartialEq> RangeMap<V> {
 
     /// Split `from..to` into ranges that have the same value, or none.
     pub fn parts(&self, from: u64, to: u64) -> Vec<(u64, u64, Option<V>)> {
-        let mut parts = Vec::new();
-        let mut at = from;
-        let lowest = self.ranges.range(..=from).next_back().map_or(from, |(&start, _)| start);
-        for (&start, &(stop, value)) in self.ranges.range(lowest..to.max(lowest)) {
-            let (first, end) = (start.max(from), stop.min(to));
-            if first >= end {
-                continue;
-            }
-            if at < first {
-                parts.push((at, first, None));
-            }
-            parts.push((first, end, Some(value)));
-            at = end;
-        }
-        if at < to {
-            parts.push((at, to, None));
-        }
-        parts
+        self.each_part(from, to).collect()
+    }
+
+    /// The same [parts](Self::parts), without a list.
+    pub fn each_part(&self, mut from: u64, to: u64) -> impl Iterator<Item = (u64, u64, Option<V>)> + '_ {
+        let mut ranges = self.overlapping(from, to);
+        let mut next = ranges.next();
+        std::iter::from_fn(move || {
+            let (end, value) = match next {
+                _ if from >= to => return None,
+                Some((first, end, value)) if first == from => {
+                    next = if end < to { ranges.next() } else { None };
+                    (end, Some(value))
+                }
+                Some((first, ..)) => (first, None),
+                None => (to, None),
+            };
+            Some((std::mem::replace(&mut from, end), end, value))
+        })
     }
 
     /// The ranges of `from..to` that have a value.
     pub fn within(&self, from: u64, to: u64) -> impl Iterator<Item = (u64, u64)> + use<V> {
-        let parts = self.parts(from, to).into_iter();
-        parts.filter(|(.., value)| value.is_some()).map(|(first, end, _)| (first, end))
+        Vec::from_iter(self.overlapping(from, to).map(|(first, end, _)| (first, end))).into_iter()
     }
 
     /// The ranges of `from..to` that have no value.
     pub fn missing(&self, from: u64, to: u64) -> impl Iterator<Item = (u64, u64)> + use<V> {
-        let parts = self.parts(from, to).into_iter();
-        parts.filter(|(.., value)| value.is_none()).map(|(first, end, _)| (first, end))
+        Vec::from_iter(self.gaps(from, to)).into_iter()
+    }
+
+    /// The same, without a list.
+    pub(crate) fn gaps(&self, from: u64, to: u64) -> impl Iterator<Item = (u64, u64)> + '_ {
+        self.each_part(from, to).filter(|(.., value)| value.is_none()).map(|(first, end, _)| (first, end))
     }
 }
 
@@ -146,16 +170,28 @@ impl RangeSet {
         self.iter().map(|(first, end)| end - first).sum()
     }
 
+    /// The numbers that are in either set.
+    #[must_use]
+    pub fn union(self, other: Self) -> Self {
+        let (mut larger, smaller) =
+            if self.entries() >= other.entries() { (self, other) } else { (other, self) };
+        larger.extend(smaller.iter());
+        larger
+    }
+
     /// The numbers that are in both sets.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
-        self.iter().flat_map(|(first, end)| other.within(first, end)).collect()
+        self.iter()
+            .flat_map(|(first, end)| other.overlapping(first, end))
+            .map(|(first, end, ())| (first, end))
+            .collect()
     }
 
     /// The numbers that are not in `other`.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Self {
-        self.iter().flat_map(|(first, end)| other.missing(first, end)).collect()
+        self.iter().flat_map(|(first, end)| other.gaps(first, end)).collect()
     }
 
     /// The ranges as the journal writes them.
@@ -165,7 +201,7 @@ impl RangeSet {
 
     /// Whether the set has all of `first..end`, which is not empty.
     pub(crate) fn covers(&self, first: u64, end: u64) -> bool {
-        self.ranges.range(..=first).next_back().is_some_and(|(_, (stop, ()))| end <= *stop)
+        self.overlapping(first, end).next() == Some((first, end, ()))
     }
 
     pub fn contains(&self, number: u64) -> bool {
@@ -193,22 +229,26 @@ impl Extend<(u64, u64)> for RangeSet {
 
 impl FromIterator<(u64, u64)> for RangeSet {
     fn from_iter<I: IntoIterator<Item = (u64, u64)>>(ranges: I) -> Self {
-        // Most lists are in order already. A tree is built from one many times faster than by inserting each range.
-        let mut ranges: Vec<(u64, u64)> = ranges.into_iter().filter(|(first, end)| first < end).collect();
-        ranges.sort_unstable();
-        ranges.dedup_by(|(first, end), (_, earlier_end)| {
-            let joins = first <= earlier_end;
-            if joins {
-                *earlier_end = (*end).max(*earlier_end);
-            }
-            joins
-        });
-        Self { ranges: ranges.into_iter().map(|(first, end)| (first, (end, ()))).collect() }
+        // Appending is many times faster than inserting. Most lists are in order already, and need no copy.
+        let mut set = Self::default();
+        let mut ranges = ranges.into_iter().filter(|(first, end)| first < end).peekable();
+        while let Some((first, end)) = ranges.next_if(|(first, _)| *first >= set.end()) {
+            set.insert(first, end);
+        }
+        if ranges.peek().is_some() {
+            let mut all = Vec::from_iter(std::mem::take(&mut set).iter().chain(ranges));
+            // These are often a few sorted lists in a row, which only the stable sort merges in one pass.
+            all.sort_by_key(|(first, _)| *first);
+            all.into_iter().for_each(|(first, end)| set.insert(first.max(set.end()), end));
+        }
+        set
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -244,6 +284,7 @@ mod tests {
         fn a_set_contains_what_was_inserted(inserted in prop::collection::vec((0_u64..40, 0_u64..12), 0..10)) {
             let mut set = RangeSet::default();
             inserted.iter().for_each(|&(first, len)| set.insert(first, first + len));
+            prop_assert_eq!(&RangeSet::from_iter(inserted.iter().map(|&(first, len)| (first, first + len))), &set);
             for n in 0..60 {
                 let expected = inserted.iter().any(|&(first, len)| (first..first + len).contains(&n));
                 prop_assert_eq!(set.contains(n), expected);

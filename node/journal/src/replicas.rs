@@ -110,6 +110,17 @@ impl Replicas {
         keys.into_iter().take(count).filter_map(TopicKey::parse_replica).collect()
     }
 
+    /// Roughly how many runs and held ranges the large replicas have.
+    pub fn entries(&self) -> usize {
+        let held = |topic: &TopicReplay| topic.channels.values().map(|it| it.held_entries()).sum::<usize>();
+        self.replay.topics.values().map(|topic| topic.runs.len() + held(topic)).sum()
+    }
+
+    /// How many runs a replica has.
+    pub fn run_count(&self, name: &TopicKey) -> usize {
+        self.get(name).map_or(0, |topic| topic.runs.len())
+    }
+
     /// Whether there is a replica of this name.
     pub fn contains(&self, name: &TopicKey) -> bool {
         self.get(name).is_some()
@@ -125,6 +136,13 @@ impl Replicas {
         let Some(topic) = self.get(name) else { return RangeSet::default() };
         let channel = topic.channels.get(channel).filter(|channel| channel.follows());
         channel.map(|channel| channel.finished.clone()).unwrap_or_default()
+    }
+
+    /// The `numbers` that are not among [those](Self::finished).
+    pub fn without_finished(&self, name: &TopicKey, channel: &str, numbers: RangeSet) -> RangeSet {
+        let topic = self.get(name);
+        let channel = topic.as_ref().and_then(|topic| topic.channels.get(channel)).filter(|it| it.follows());
+        channel.map(|channel| numbers.difference(&channel.finished)).unwrap_or(numbers)
     }
 
     /// The number of the latest change of a replica; 0 if there is no such replica.
@@ -156,7 +174,13 @@ impl Replicas {
 
     /// What a start would make of a replica, to deliver its messages.
     pub fn recovered(&self, name: &TopicKey) -> Option<RecoveredTopic> {
-        self.get(name).map(|topic| topic.for_failover())
+        self.recovery(name).map(|recover| recover())
+    }
+
+    /// The same in two steps. The second one takes far longer, and needs no lock on the replicas, for which commits would wait.
+    pub fn recovery(&self, name: &TopicKey) -> Option<impl FnOnce() -> RecoveredTopic + use<>> {
+        let topic = self.get(name)?.into_owned();
+        Some(move || topic.finish_for_failover())
     }
 
     /// The numbers in `first..end` that some channel has not finished, whether or not this node has their messages.
@@ -166,13 +190,20 @@ impl Replicas {
 
     /// Where the unfinished messages of a replica lie.
     pub fn unfinished_runs(&self, name: &TopicKey) -> Vec<Run> {
-        let Some(topic) = self.get(name) else { return Vec::new() };
+        let mut runs = Vec::new();
+        self.each_unfinished_run(name, |run| runs.push(*run));
+        runs
+    }
+
+    /// The same, without a list.
+    pub fn each_unfinished_run(&self, name: &TopicKey, visit: impl FnMut(&Run)) {
+        let Some(topic) = self.get(name) else { return };
         let is_followed = topic.channels.values().any(|channel| channel.follows());
         let is_needed = |Run { span, .. }: &Run| {
             let is_unseen = !is_followed && span.end() > topic.state.mark;
             is_unseen || topic.channels.values().any(|it| !it.finished.covers(span.first, span.end()))
         };
-        topic.runs.iter().copied().filter(is_needed).collect()
+        topic.runs.iter().filter(|run| is_needed(run)).for_each(visit);
     }
 
     pub fn counts(&mut self, name: &TopicKey) -> Counts {
@@ -181,7 +212,8 @@ impl Replicas {
         }
         let Some(topic) = self.get(name) else { return Counts::default() };
         let present = topic.runs.numbers();
-        let unfinished = present.intersection(&unfinished(&topic, 0, u64::MAX)).count();
+        let backlog = unfinished(&topic, 0, u64::MAX);
+        let unfinished = present.iter().map(|(first, end)| backlog.count_within(first, end)).sum();
         let counts = Counts { all: present.count(), unfinished };
         if topic.entries() > PACKED_ENTRIES_MAX {
             self.counts.insert(name.as_str().into(), counts);
@@ -206,9 +238,16 @@ impl Replicas {
 
     /// Forget the runs that `keep` rejects. It is also told which of a run's messages are unfinished.
     pub fn retain(&mut self, name: &TopicKey, mut keep: impl FnMut(&Run, RangeSet) -> bool) {
+        self.retain_by_backlog(name, |run, backlog| {
+            keep(run, backlog.within(run.span.first, run.span.end()).collect())
+        });
+    }
+
+    /// The same, but `keep` gets all unfinished numbers of the replica, so that no set is made for each run.
+    pub fn retain_by_backlog(&mut self, name: &TopicKey, mut keep: impl FnMut(&Run, &RangeSet) -> bool) {
         let Some(topic) = self.unpack(name.as_str()) else { return };
         let backlog = unfinished(topic, 0, u64::MAX);
-        topic.runs.retain(|run| keep(run, backlog.within(run.span.first, run.span.end()).collect()));
+        topic.runs.retain(|run| keep(run, &backlog));
         if let Some(mean) = topic.state.message_bytes.checked_div(topic.state.message_count) {
             let waits = |&(first, end): &(u64, u64)| {
                 Some(topic.runs.between(first, end).next()?.span.first.max(first))
@@ -253,7 +292,8 @@ impl Replicas {
 /// The parts of `first..end` that some channel of the topic has not finished; all of it if no channel has seen it.
 fn unfinished(topic: &TopicReplay, first: u64, end: u64) -> RangeSet {
     let channels = topic.channels.values();
-    let mut needed: RangeSet = channels.flat_map(|channel| channel.finished.missing(first, end)).collect();
+    let each = channels.map(|channel| channel.finished.gaps(first, end).collect());
+    let mut needed = each.fold(RangeSet::default(), RangeSet::union);
     if !topic.channels.values().any(|channel| channel.follows()) {
         needed.insert(first.max(topic.state.mark), end);
     }
@@ -287,7 +327,7 @@ pub fn describe(state: &TopicState, number: u64, stamp: u64, out: &mut AlignedBu
                 change(name, Op::ChannelPaused { paused: true }, out);
             }
             put_finished(topic, name, channel.finished.iter().copied(), stamp, out);
-            put_redeliveries(topic, name, &redeliveries, stamp, out);
+            put_redeliveries(topic, name, redeliveries, stamp, out);
             // Without its attempts, a due time is no lease and no delay.
             put_held(
                 topic,
@@ -306,7 +346,7 @@ pub fn describe(state: &TopicState, number: u64, stamp: u64, out: &mut AlignedBu
             change(name, Op::ChannelPaused { paused: true }, out);
         }
         put_finished(topic, name, finished.iter().filter(|(_, end)| *end > begin), stamp, out);
-        put_redeliveries(topic, name, &redeliveries, stamp, out);
+        put_redeliveries(topic, name, redeliveries, stamp, out);
         // A message that was delivered once, or never, needs no words.
         let told =
             channel.held.iter().filter(|held| (held.due > 0 && held.attempts > 0) || held.attempts > 1);
@@ -325,6 +365,13 @@ pub fn describe_given_back(state: &TopicState, stamp: u64, out: &mut AlignedBuf)
     }
 }
 
+/// Split entries into as many as one record takes.
+fn in_records<T>(mut entries: impl Iterator<Item = T>) -> impl Iterator<Item = Vec<T>> {
+    std::iter::from_fn(move || {
+        Some(Vec::from_iter(entries.by_ref().take(ENTRIES_MAX))).filter(|it| !it.is_empty())
+    })
+}
+
 fn put_held<'a>(
     topic: &str,
     channel: &str,
@@ -332,20 +379,17 @@ fn put_held<'a>(
     stamp: u64,
     out: &mut AlignedBuf,
 ) {
-    let held: Vec<Held> = ranges.flat_map(HeldRange::each).collect();
-    for held in held.chunks(ENTRIES_MAX) {
-        NewRecord::Requeued { topic, channel, held }.encode(stamp, out);
+    for held in in_records(ranges.flat_map(HeldRange::each)) {
+        NewRecord::Requeued { topic, channel, held: &held }.encode(stamp, out);
     }
 }
 
 /// The channel's redeliveries and deferred publishes; all that it holds if it gets nothing else.
-fn redeliveries(channel: &ChannelState) -> Vec<Redelivery> {
+fn redeliveries(channel: &ChannelState) -> impl Iterator<Item = Redelivery> {
     let is_apart = channel.next == u64::MAX;
-    let held = channel.held.iter().filter(|held| is_apart || (held.due > 0 && held.attempts == 0));
+    let held = channel.held.iter().filter(move |held| is_apart || (held.due > 0 && held.attempts == 0));
     let ranges = held.map(|held| (held.first, held.first.saturating_add(held.count), held.due));
-    ranges
-        .flat_map(|(first, end, due)| Span::over(first, end).map(move |span| Redelivery { span, due }))
-        .collect()
+    ranges.flat_map(|(first, end, due)| Span::over(first, end).map(move |span| Redelivery { span, due }))
 }
 
 fn put_finished(
@@ -355,21 +399,20 @@ fn put_finished(
     stamp: u64,
     out: &mut AlignedBuf,
 ) {
-    let spans: Vec<Span> = ranges.flat_map(|(first, end)| Span::over(first, end)).collect();
-    for spans in spans.chunks(ENTRIES_MAX) {
-        NewRecord::Finished { topic, channel, spans }.encode(stamp, out);
+    for spans in in_records(ranges.flat_map(|(first, end)| Span::over(first, end))) {
+        NewRecord::Finished { topic, channel, spans: &spans }.encode(stamp, out);
     }
 }
 
 fn put_redeliveries(
     topic: &str,
     channel: &str,
-    redeliveries: &[Redelivery],
+    redeliveries: impl Iterator<Item = Redelivery>,
     stamp: u64,
     out: &mut AlignedBuf,
 ) {
-    for redeliveries in redeliveries.chunks(ENTRIES_MAX) {
-        NewRecord::Redelivered { topic, channel, redeliveries }.encode(stamp, out);
+    for redeliveries in in_records(redeliveries) {
+        NewRecord::Redelivered { topic, channel, redeliveries: &redeliveries }.encode(stamp, out);
     }
 }
 

@@ -20,8 +20,12 @@ impl Channel {
         if !self.topic.is_replica() {
             return RangeSet::default();
         }
-        let parts = self.state.lock().queue.since().parts(0, u64::MAX).into_iter();
-        let marked = parts.filter(|(.., due)| due.is_some_and(|due| QueuedAt::decode(due).in_failover));
+        let state = self.state.lock();
+        let marked = state
+            .queue
+            .since()
+            .overlapping(0, u64::MAX)
+            .filter(|(.., due)| QueuedAt::decode(*due).in_failover);
         marked.map(|(first, end, _)| (first, end)).collect()
     }
 

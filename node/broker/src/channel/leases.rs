@@ -4,7 +4,11 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use bruit_delivery::{
     client::Client,
-    queue::leases::{Delivery, Found, NOBODY, Outcome, Recorded},
+    queue::{
+        in_order,
+        leases::{Delivery, Found, NOBODY, Outcome, Recorded},
+    },
+    queued_at::QueuedAt,
 };
 use bruit_journal::Held;
 
@@ -76,6 +80,25 @@ impl Channel {
             self.follow_up(&mut state);
             state.waiters.wake_next();
         }
+    }
+
+    /// Leave out the retries that wait here with the same attempts and due time. That is nearly all that a replica lists, and
+    /// [learning](Self::learn) them would move and write each one again.
+    pub(crate) fn without_known_delays(&self, theirs: &[Held]) -> Vec<Held> {
+        if theirs.is_empty() {
+            return Vec::new();
+        }
+        let mine = self.state.lock().queue.held();
+        let mine = in_order(mine);
+        let is_known = |held: &Held| {
+            let range = mine.get(mine.partition_point(|it| it.first + it.count <= held.sequence));
+            let is_delay = held.due > 0 && !QueuedAt::is_lease(held.due, self.follows);
+            is_delay
+                && range.is_some_and(|it| {
+                    it.first <= held.sequence && (it.attempts, it.due) == (held.attempts, held.due)
+                })
+        };
+        theirs.iter().copied().filter(|held| !is_known(held)).collect()
     }
 
     /// Whether another node, or this one's next process, is about to serve the channel. It delivers nothing, and links have to

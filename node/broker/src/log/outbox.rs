@@ -95,6 +95,8 @@ struct OutboxState {
     last: u64,
     streams: BTreeMap<u64, StreamQueue>,
     expects_replica: bool,
+    /// See [`Outbox::extend_timeouts`].
+    extra_ms: u64,
     /// The first batch that waits, and all later ones with own records. A replica that joins needs them without a gap.
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
@@ -250,6 +252,11 @@ impl Outbox {
         }
     }
 
+    /// Give replicas so much longer than usual to confirm a batch.
+    pub fn extend_timeouts(&self, extra_ms: u64) {
+        self.state.lock().extra_ms = extra_ms;
+    }
+
     /// Tell the time, and learn which replicas are overdue.
     pub fn tick(&self, now: u64) -> Overdue {
         let mut state = self.state.lock();
@@ -258,9 +265,9 @@ impl Outbox {
         for (id, stream) in &state.streams {
             let owed_since =
                 stream.unconfirmed.front().filter(|_| stream.counts).map_or(now, |(_, since)| *since);
-            if stream.is_lost || now >= owed_since + PATIENCE_MS {
+            if stream.is_lost || now >= owed_since + PATIENCE_MS + state.extra_ms {
                 overdue.late.push(*id);
-            } else if now >= owed_since + SLOW_MS {
+            } else if now >= owed_since + SLOW_MS + state.extra_ms / 2 {
                 overdue.slow.push(*id);
             }
         }
@@ -357,7 +364,7 @@ impl OutboxState {
         let counting = || self.streams.values().filter(|stream| stream.counts);
         let have = counting().filter(|stream| stream.has(batch.parcel.number)).count();
         let may_get_more = self.expects_replica || have < counting().count();
-        let waits = have < wanted && may_get_more && self.now < batch.posted + PATIENCE_MS;
+        let waits = have < wanted && may_get_more && self.now < batch.posted + PATIENCE_MS + self.extra_ms;
         (!waits).then_some(have)
     }
 

@@ -1,14 +1,14 @@
 //! Which messages of a topic its channels still need. Pure.
 
-use bruit_journal::{Run, checkpoint::HeldRange, ranges::RangeSet};
+use bruit_journal::{Run, ranges::RangeSet};
 
 pub(crate) struct Retention {
     /// `Tail::redeliveries` before the channels were asked.
     pub(crate) redeliveries: u64,
     /// The fan-out mark: no channel has seen the messages above it.
     pub(crate) mark: u64,
-    /// Each channel's cursor, and its messages in flight, requeued or deferred, in order.
-    pub(crate) channels: Vec<(u64, Vec<HeldRange>)>,
+    /// Each channel's cursor, and its messages in flight, requeued or deferred.
+    pub(crate) channels: Vec<(u64, RangeSet)>,
     /// The lowest number that the topic keeps although everybody is done with it.
     pub(crate) kept: Option<u64>,
 }
@@ -17,13 +17,13 @@ impl Retention {
     /// Whether any message of `run` is needed.
     pub(crate) fn needs(&self, run: &Run) -> bool {
         let (first, end) = (run.span.first, run.span.end());
-        let holds = |(_, held): &(u64, Vec<HeldRange>)| overlap(held, first, end).next().is_some();
+        let holds = |(_, held): &(u64, RangeSet)| overlap(held, first, end).next().is_some();
         end > self.from() || self.channels.iter().any(holds)
     }
 
     /// Everybody is done with the messages below this number.
     pub(crate) fn lowest(&self) -> u64 {
-        let held = self.channels.iter().filter_map(|(_, held)| held.first()).map(|range| range.first);
+        let held = self.channels.iter().filter_map(|(_, held)| held.iter().next()).map(|(first, _)| first);
         self.channels.iter().map(|(next, _)| *next).chain(held).min().unwrap_or(self.mark).min(self.mark)
     }
 
@@ -67,19 +67,15 @@ impl Retention {
 
     /// The numbers that some channel has not finished, or that none has seen.
     pub(crate) fn backlog(&self) -> RangeSet {
-        let channels = self
-            .channels
-            .iter()
-            .flat_map(|(next, held)| overlap(held, 0, u64::MAX).chain([(*next, u64::MAX)]));
-        channels.chain([(self.mark, u64::MAX)]).collect()
+        let from = self.unfinished_from();
+        let held = self.channels.iter().flat_map(|(_, held)| overlap(held, 0, from));
+        held.chain([(from, u64::MAX)]).collect()
     }
 }
 
-/// The parts of `held`, which is sorted, that are in `first..end`.
-fn overlap(held: &[HeldRange], first: u64, end: u64) -> impl Iterator<Item = (u64, u64)> + '_ {
-    let from = held.partition_point(|range| range.first + range.count <= first);
-    let within = held[from..].iter().take_while(move |range| range.first < end);
-    within.map(move |range| (range.first.max(first), (range.first + range.count).min(end)))
+/// The parts of `held` that are in `first..end`.
+fn overlap(held: &RangeSet, first: u64, end: u64) -> impl Iterator<Item = (u64, u64)> + '_ {
+    held.overlapping(first, end).map(|(first, end, ())| (first, end))
 }
 
 #[cfg(test)]
@@ -92,16 +88,12 @@ mod tests {
         Run { span: Span { first, count }, segment: 1, offset: 0, len: count * 10, own: count * 10, due: 0 }
     }
 
-    fn held(first: u64, count: u64) -> HeldRange {
-        HeldRange { first, count, due: 0, attempts: 1, length: 0 }
-    }
-
     #[test]
     fn a_run_is_needed_by_a_cursor_a_held_message_or_the_mark() {
         let needs = Retention {
             redeliveries: 0,
             mark: 100,
-            channels: vec![(80, vec![held(5, 1)]), (90, vec![])],
+            channels: vec![(80, RangeSet::from_iter([(5, 6)])), (90, RangeSet::default())],
             kept: None,
         };
         assert!(needs.needs(&run(0, 10)));
@@ -120,7 +112,7 @@ mod tests {
         let needs = Retention {
             redeliveries: 0,
             mark: 100,
-            channels: vec![(20, vec![held(3, 2), held(9, 1)])],
+            channels: vec![(20, RangeSet::from_iter([(3, 5), (9, 10)]))],
             kept: None,
         };
         let spans = Vec::from_iter(needs.within(&run(0, 25)).spans());

@@ -14,6 +14,10 @@ use crate::{log::chunk::Chunk, registry::Broker, regrouping::BULK_WAIT, topic::T
 
 /// Bytes of messages from which a piece takes no more.
 const PIECE: usize = 256 * 1024;
+/// Each range of retries or dead letters becomes a record at the replica, and an entry of its index. From so many in one read
+/// on, the finished messages between them are sent too, unless that makes more than so many times as much.
+const RANGES_MAX: usize = 64;
+const FILLED_MAX: u64 = 3;
 
 /// The messages of one topic that another node lacks.
 pub struct CatchUp {
@@ -57,8 +61,7 @@ impl CatchUp {
             // A run that was recovered from an index includes other topics' bytes, so the mean size is the better guess.
             let mean = if tail.message_count > 0 { tail.mean_size() } else { u64::MAX };
             let bytes = tail.runs().map(|run| {
-                let count =
-                    self.wanted.within(run.span.first, run.span.end()).map(|(first, end)| end - first).sum();
+                let count = self.wanted.count_within(run.span.first, run.span.end());
                 u64::from(run.bytes_of(count)).min(mean.saturating_mul(count))
             });
             bytes.sum()
@@ -115,7 +118,14 @@ impl CatchUp {
         let Some((&run, end)) = runs.first().zip(runs.last().map(|last| last.span.end())) else {
             return Ok(false);
         };
-        let wanted: RangeSet = self.wanted.within(run.span.first, end).collect();
+        let mut wanted: RangeSet = self.wanted.within(run.span.first, end).collect();
+        if self.is_served
+            && wanted.entries() >= RANGES_MAX
+            && wanted.count() * FILLED_MAX >= end - run.span.first
+        {
+            let last = wanted.iter().last().map_or(next, |(_, end)| end);
+            wanted.insert(next, last);
+        }
         if wanted.is_empty() {
             self.wanted.remove(0, end);
             return Ok(true);
@@ -138,10 +148,10 @@ impl CatchUp {
             // Otherwise the reader would count as complete, and a replica with an intact copy could be released.
             runs.iter().for_each(|run| self.topic.note_unread(run, &records));
         }
-        for record in &records {
+        for record in records {
             // What is malformed cannot be delivered either.
             let ranges = wanted.within(record.span.first, record.span.end());
-            self.read_ahead.extend(ranges.filter_map(|(first, end)| record.part(first, end)));
+            self.read_ahead.extend(record.parts(ranges));
         }
         Ok(true)
     }

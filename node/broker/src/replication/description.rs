@@ -163,6 +163,7 @@ impl Broker {
     /// Take `changes` by [`reserve_changes`](Self::reserve_changes) before anything that the state may contain.
     pub fn describe(&self, topic: &Topic, changes: u64, stamp: u64) -> Option<Chunk> {
         let mut state = topic.state_to_replicate()?;
+        leave_out_schedules(topic, &mut state, self.clock().wall());
         if topic.key().is_replica() {
             self.hold_what_is_lacking(topic, &mut state);
         }
@@ -175,11 +176,8 @@ impl Broker {
     /// hold, or other nodes would be told that they are finished.
     fn hold_what_is_lacking(&self, topic: &Topic, state: &mut TopicState) {
         let absent = topic.with_tail(|tail| tail.gaps(0..state.next));
-        let known = self.replica_state(topic.key()).map(|replica| replica.channels).unwrap_or_default();
-        let mut finished: BTreeMap<String, RangeSet> =
-            known.into_iter().map(|channel| (channel.name, channel.finished.into_iter().collect())).collect();
         for channel in following(state) {
-            let lacking = absent.difference(&finished.remove(&channel.name).unwrap_or_default());
+            let lacking = self.replicas.lock().without_finished(topic.key(), &channel.name, absent.clone());
             hold(channel, &lacking);
         }
     }
@@ -212,6 +210,16 @@ impl Broker {
     /// Number changes above `number` from now on.
     pub fn pass_change(&self, number: u64) {
         self.commits().pass_change(number);
+    }
+}
+
+/// A scheduled message carries its due time, so a replica need not be told. It would keep an entry for each.
+fn leave_out_schedules(topic: &Topic, state: &mut TopicState, wall: u64) {
+    let held = following(state).flat_map(|channel| &mut channel.held);
+    for held in held.filter(|held| held.attempts == 0 && held.due > wall) {
+        if topic.with_tail(|tail| tail.due(held.first)) == held.due {
+            held.due = 0;
+        }
     }
 }
 

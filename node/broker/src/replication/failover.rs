@@ -41,7 +41,8 @@ impl Broker {
             {
                 continue;
             }
-            let Some(mut recovered) = self.replicas.lock().recovered(&name) else { continue };
+            let Some(recover) = self.replicas.lock().recovery(&name) else { continue };
+            let mut recovered = recover();
             recovered.state.channels.retain(|channel| {
                 // A deletion leaves the messages that have died since.
                 let has_dead_letters = is_dead_letter_channel(&channel.name) && !channel.held.is_empty();

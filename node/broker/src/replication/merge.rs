@@ -6,10 +6,10 @@
 //!
 //! Leases and delays are merged by their attempts: see [`Queue::learn`](bruit_delivery::queue::Queue::learn).
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bruit_delivery::{
-    dead_letters::{DeadLetters, dead_letter_channel, is_dead_letter_channel, without},
+    dead_letters::{DeadLetters, dead_letter_channel, is_dead_letter_channel},
     queue::schedule::Schedule,
     queued_at::QueuedAt,
 };
@@ -24,7 +24,12 @@ use bruit_journal::{
 use bruit_wire::{ChannelName, TopicKey};
 
 use super::description::Description;
-use crate::{channel::Channel, log::chunk::Chunk, registry::Broker, topic::Topic};
+use crate::{
+    channel::Channel,
+    log::{chunk::Chunk, rest},
+    registry::Broker,
+    topic::Topic,
+};
 
 /// Most spans to write for one record, whatever number another node names. They cover more messages than any topic has.
 const SPANS_MAX: usize = 4096;
@@ -40,6 +45,7 @@ impl Broker {
         theirs: &Description,
         is_deleted: impl Fn(&ChannelName) -> bool,
     ) -> Result<(), Refused> {
+        rest::yield_after(theirs.channels.values().map(|channel| channel.finished.entries()).sum()).await;
         topic.number_above(theirs.next).await?;
         let is_current = topic.has_no_redeliveries_after(theirs.change);
         let resumed = resume_redeliveries(topic, theirs, is_deleted)?;
@@ -83,10 +89,11 @@ impl Broker {
         let is_returning = !topic.key().is_replica() && self.holds_back();
         for (name, described) in &theirs.channels {
             let Some(channel) = topic.channel(name.as_str()) else { continue };
-            let held = described.delivered.iter().copied().map(HeldRange::from);
+            let news = channel.without_known_delays(&described.delivered);
+            let held = news.iter().copied().map(HeldRange::from);
             let schedule = topic.with_tail(|tail| Schedule::of(held, !channel.follows(), tail, wall, lead));
             let at = |due, length| schedule.due(due, length).map(|due| clock.monotonic(due));
-            channel.learn(described.delivered.iter().copied(), at, is_returning);
+            channel.learn(news.into_iter(), at, is_returning);
         }
     }
 
@@ -94,6 +101,8 @@ impl Broker {
     /// finished messages, including those that it has yet to fetch. `is_wanted` gets the owner, topic and channel.
     pub fn replica_news(&self, chunk: &Chunk, is_wanted: impl Fn(u64, &str, &str) -> bool) -> Option<Chunk> {
         let (mut news, described) = (AlignedBuf::default(), Description::parse(chunk));
+        // A channel may have hundreds of records.
+        let mut exemptions = BTreeMap::new();
         for found in Walk::new(&chunk.records, chunk.stamp, 0) {
             let Found::Record { offset, len, record } = found else { continue };
             let (topic, channel) = (record.topic(), record.channel());
@@ -111,11 +120,13 @@ impl Broker {
                 let number = if is_known { self.next_change_of(key) } else { number };
                 NewRecord::Control { topic, channel, op, number }.encode(chunk.stamp, &mut news);
             };
+            let exempt = &*exemptions
+                .entry((topic, channel))
+                .or_insert_with(|| self.not_finished_here(key, channel, theirs));
             let mut finished = RangeSet::default();
             match record {
                 Record::Control { op: Op::ChannelCreated { first, follows: true }, number, .. } => {
-                    finished =
-                        self.finished_here_too(key, channel, theirs, &RangeSet::from_iter([(0, first)]));
+                    finished = RangeSet::from_iter([(0, first)]).difference(exempt);
                     if is_new {
                         let first =
                             finished.missing(0, first).next().map_or(first, |(unfinished, _)| unfinished);
@@ -124,12 +135,8 @@ impl Broker {
                     }
                 }
                 Record::Finished { spans, .. } => {
-                    finished = self.finished_here_too(
-                        key,
-                        channel,
-                        theirs,
-                        &spans.iter().map(|span| (span.first, span.end())).collect(),
-                    );
+                    let numbers = RangeSet::from_iter(spans.iter().map(|span| (span.first, span.end())));
+                    finished = numbers.difference(exempt);
                 }
                 Record::Control { op, number, .. } if is_new => change(op, number),
                 Record::Redelivered { .. } | Record::Requeued { .. } if is_new => {
@@ -139,7 +146,7 @@ impl Broker {
             }
             // Each handshake repeats all of it, and publishers wait while it is written.
             if !finished.is_empty() {
-                finished = finished.difference(&self.replicas.lock().finished(key, channel));
+                finished = self.replicas.lock().without_finished(key, channel, finished);
             }
             // The numbers of a node begin far from 0. The highest ones are those that stand for messages.
             let end = finished.iter().last().map_or(0, |(_, end)| end);
@@ -152,19 +159,13 @@ impl Broker {
         (!news.as_slice().is_empty()).then(|| Chunk { stamp: chunk.stamp, records: news.freeze() })
     }
 
-    /// The part of what another node calls `finished` that this node may finish as well.
-    fn finished_here_too(
-        &self,
-        key: &TopicKey,
-        channel: &str,
-        theirs: &Description,
-        finished: &RangeSet,
-    ) -> RangeSet {
-        let Ok(name) = ChannelName::new(channel) else { return RangeSet::default() };
+    /// What this node must not finish, even if the other one calls it finished.
+    fn not_finished_here(&self, key: &TopicKey, channel: &str, theirs: &Description) -> RangeSet {
+        let Ok(name) = ChannelName::new(channel) else { return RangeSet::from_iter([(0, u64::MAX)]) };
         let served = self.served.get(key.as_str()).and_then(|topic| topic.channel(channel));
         let replayed = served.map(|channel| channel.failover_redeliveries()).unwrap_or_default();
-        let finished = without(finished, &theirs.dead_letters(key.name(), &name));
-        finished.difference(&replayed).difference(&theirs.redriven(&name))
+        let dead = theirs.dead_letters(key.name(), &name).into_values();
+        dead.chain([theirs.redriven(&name)]).fold(replayed, RangeSet::union)
     }
 }
 
@@ -173,8 +174,8 @@ fn held_by_source(topic: &Topic, dead_channel: &ChannelName) -> RangeSet {
     let is_source = |channel: &Arc<Channel>| {
         dead_letter_channel(topic.name(), channel.name()).as_ref() == Some(dead_channel)
     };
-    let held = topic.channels().into_iter().filter(is_source).flat_map(|source| source.cursor_and_held().1);
-    held.map(|held| held.first..held.first + held.count).collect()
+    let held = topic.channels().into_iter().filter(is_source).map(|source| source.cursor_and_held().1);
+    held.fold(RangeSet::default(), RangeSet::union)
 }
 
 /// Continue the other node's replays and redrives. Return one of the channels to which that was news.

@@ -149,6 +149,19 @@ impl Broker {
         Inventory(keys.map(|key| (key.clone(), self.replicas.lock().present(&key))).collect())
     }
 
+    /// Whether listing the messages of these owners is so quick that the data plane may do it.
+    pub fn is_quick_to_list(&self, owners: impl Iterator<Item = u64>) -> bool {
+        /// About a millisecond's work, and what a topic counts for.
+        const RUNS_MAX: usize = 50_000;
+        const PER_TOPIC: usize = 100;
+
+        let mut runs = 0;
+        owners.flat_map(|owner| self.replicas_of(owner)).all(|key| {
+            runs += PER_TOPIC + self.replicas.lock().run_count(&key);
+            runs <= RUNS_MAX
+        })
+    }
+
     /// The messages that a replica has; `None` if there is no such replica.
     pub fn replica_present(&self, key: &TopicKey) -> Option<RangeSet> {
         let replicas = self.replicas.lock();
@@ -255,6 +268,13 @@ impl Broker {
                 topic.with_tail(|tail| tail.runs().map(|run| u64::from(run.span.count)).sum::<u64>())
             })
             .sum()
+    }
+
+    /// About how many scheduled messages, retries and dead letters this node keeps track of, its copies included. The start of
+    /// a stream takes time for each. Looks at every topic.
+    pub fn resting_entries(&self) -> usize {
+        let own: usize = self.topics().flat_map(|topic| topic.channels()).map(|it| it.held_entries()).sum();
+        own + self.replicas.lock().entries()
     }
 
     /// Whether this node replicates a topic of this name, or would.

@@ -12,7 +12,7 @@ use bruit_journal::{
     upkeep,
 };
 
-use crate::registry::Broker;
+use crate::{log::rest, registry::Broker};
 
 /// Topics to copy before other background tasks get their turn.
 const AT_A_TIME: usize = 64;
@@ -44,14 +44,16 @@ pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
 /// Collect the state of every topic, for a start that replays from segment `replay_from` on.
 pub(crate) async fn build(broker: &Broker, replay_from: u64) -> Checkpoint {
     let shared = broker.shared();
-    let mut topics = Vec::new();
+    let mut encoded = EncodedTopics::default();
     for (count, topic) in (1..).zip(broker.topics()) {
-        topics.extend(topic.snapshot());
+        if let Some(state) = topic.snapshot() {
+            encoded.push(&state);
+            rest::yield_after(state.channels.iter().map(|channel| channel.held.len()).sum()).await;
+        }
         if count % AT_A_TIME == 0 {
             tokio::task::yield_now().await;
         }
     }
-    let mut encoded = EncodedTopics::default();
     for name in broker.replica_keys() {
         if let Some(state) = broker.replica_state(&name) {
             encoded.push(&state);
@@ -64,7 +66,7 @@ pub(crate) async fn build(broker: &Broker, replay_from: u64) -> Checkpoint {
         // Read this after the topics, so that it covers the numbers of a topic that was deleted meanwhile.
         sequence_floor: broker.sequence_floor(),
         segments: shared.store.sealed_below(replay_from),
-        topics,
+        topics: Vec::new(),
         encoded,
     }
 }

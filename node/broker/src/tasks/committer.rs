@@ -36,6 +36,8 @@ use crate::{
     registry::Broker,
 };
 
+/// Bytes that a record in memory takes beside its frames. Each scheduled message may be one.
+const CACHED_OVERHEAD: usize = 128;
 /// Shortest and longest delay before a failed disk is tried again.
 const RETRY: Backoff = Backoff::millis(100, 5_000);
 /// How long records of finished messages may stay written but not synced. After a power cut, a few more messages
@@ -458,8 +460,9 @@ impl Committer {
         for Publishes { topic, staged: Staged { parts, .. } } in &mut written.topics {
             if topic.durability() != Durability::Memory {
                 for part in parts.iter() {
-                    self.cached_bytes += part.frames.len();
-                    self.cached.push_back((Arc::clone(topic), part.frames.len()));
+                    let bytes = part.frames.len() + CACHED_OVERHEAD;
+                    self.cached_bytes += bytes;
+                    self.cached.push_back((Arc::clone(topic), bytes));
                 }
             }
             topic.committed(std::mem::take(parts));

@@ -176,9 +176,7 @@ impl<'a> Reader<'a> {
                 let is_needed = |run: &&Run| needed.within(run.span.first, run.span.end()).next().is_some();
                 topic.with_tail(|tail| tail.runs().filter(is_needed).for_each(visit));
             }
-            (Log::Copy(key), Part::Backlog) => {
-                broker.replicas.lock().unfinished_runs(key).iter().for_each(visit)
-            }
+            (Log::Copy(key), Part::Backlog) => broker.replicas.lock().each_unfinished_run(key, visit),
             (Log::Copy(key), Part::History) => {
                 // Each node that has ever retired leaves events, and those have no other copy.
                 let name = key.name().as_str();

@@ -14,6 +14,7 @@ mod late;
 mod limits;
 mod ranges;
 mod replicas;
+mod resting;
 mod simulated;
 mod space;
 

@@ -66,7 +66,7 @@ impl Topic {
         let dead_channel =
             channel.and_then(|name| self.channel(dead_letter_channel(self.name(), name)?.as_str()));
         let dead = dead_channel.map(|channel| channel.cursor_and_held().1).unwrap_or_default();
-        let dead_letters = hull(dead.iter().map(|held| (held.first, held.first + held.count)));
+        let dead_letters = hull(dead.iter());
         Position { dead_letters, ..self.position_at(mark, end, channel, Channel::reentries) }
     }
 
@@ -207,7 +207,7 @@ impl Topic {
         // Messages that were fetched from a replica meanwhile have reached the channel already.
         let (cursor, held) = channel.cursor_and_held();
         missed.remove(cursor, u64::MAX);
-        held.iter().for_each(|held| missed.remove(held.first, held.first + held.count));
+        held.iter().for_each(|(first, end)| missed.remove(first, end));
         for run in runs {
             let parts = missed.within(run.span.first, run.span.end());
             for span in parts.flat_map(|(first, end)| Span::over(first, end)) {

@@ -75,7 +75,7 @@ impl Topic {
             tail.deferred_in(cursor..tail.mark())
                 .for_each(|run| unfinished.remove(run.span.first, run.span.end()))
         });
-        unfinished.iter().chain(held.iter().map(|held| (held.first, held.first + held.count))).collect()
+        unfinished.iter().chain(held.iter()).collect()
     }
 
     /// How far a channel's `unfinished` messages in this log let each key go on.

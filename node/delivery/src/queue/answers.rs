@@ -129,9 +129,11 @@ impl Queue {
             self.back_off_or_fail(now, sequence, slot.attempts, Cause::TimedOut, tail);
         }
 
-        while let Some(entry) = self.deferred.first_entry().filter(|entry| entry.key().at <= now.node) {
-            let (DeferredKey { sequence, .. }, deferred @ Deferred { attempts, due, .. }) =
-                entry.remove_entry();
+        while let Some(&(DeferredKey { sequence, .. }, deferred)) =
+            self.deferred.first().filter(|(key, _)| key.at <= now.node)
+        {
+            self.deferred.pop_first();
+            let Deferred { attempts, due, .. } = deferred;
             if self.offer(now.node, sequence, deferred) {
                 continue;
             }

@@ -31,6 +31,10 @@ impl Failed {
         self.count == 0
     }
 
+    pub(super) fn has_all(&self, ranges: &RangeSet) -> bool {
+        ranges.iter().all(|(first, end)| self.ranges.count_within(first, end) == end - first)
+    }
+
     /// The messages by the cause.
     pub fn by_cause(&self) -> DeadLetters {
         let mut causes = DeadLetters::new();

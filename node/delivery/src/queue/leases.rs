@@ -291,7 +291,7 @@ impl Queue {
         {
             note(first, first + count, attempts, can_move);
         }
-        for (key, deferred) in &self.deferred {
+        for (key, deferred) in self.deferred.iter() {
             note(key.sequence, key.sequence + 1, deferred.attempts, true);
         }
         for (&sequence, &attempts) in &self.parked {

@@ -61,7 +61,7 @@ impl Queue {
     pub fn offers_for(&self, client: u64) -> impl Iterator<Item = DeferredKey> + '_ {
         let offers = self.offers.iter().filter(|_| !self.paused && !self.lacks_keys());
         let open = offers.flat_map(|offers| &offers.open);
-        open.filter(move |(key, failed_at)| *failed_at != client && self.deferred.contains_key(key))
+        open.filter(move |(key, failed_at)| *failed_at != client && self.deferred.get(key).is_some())
             .map(|it| it.0)
     }
 

@@ -26,7 +26,7 @@ impl Queue {
     /// Finish all messages in `ranges` that have reached the channel: in flight, requeued, deferred, awaiting redelivery, or waiting for
     /// their first delivery. With a `cause`, make dead letters of them. Return how many messages each client had in flight.
     ///
-    /// Costs as much as the channel holds there, not as much as the ranges are long.
+    /// Costs as much as the channel holds, not as much as the ranges are long.
     pub fn finish_ranges(
         &mut self,
         ranges: &RangeSet,
@@ -34,6 +34,13 @@ impl Queue {
         tail: &Tail,
     ) -> BTreeMap<u64, u64> {
         let mut lost = BTreeMap::new();
+        // Each batch of dead letters ends here, and must not cost a walk over all retries and scheduled messages.
+        if self.failed.has_all(ranges) {
+            self.remove_failed(ranges, cause);
+            self.free_idle_cache();
+            return lost;
+        }
+
         let held = self.flight.window.iter().filter(|(sequence, _)| ranges.contains(*sequence));
         let held: Vec<_> = held.map(|(sequence, slot)| (sequence, slot.client)).collect();
         for (sequence, client) in held {
@@ -43,7 +50,7 @@ impl Queue {
             }
         }
         self.remove_requeued(ranges, cause);
-        let deferred = self.deferred.keys().filter(|key| ranges.contains(key.sequence));
+        let deferred = self.deferred.iter().map(|(key, _)| key).filter(|key| ranges.contains(key.sequence));
         for key in deferred.copied().collect::<Vec<_>>() {
             let attempts = self.deferred.remove(&key).map_or(0, |deferred| deferred.attempts);
             self.complete_range(key.sequence, key.sequence + 1, attempts, cause);
@@ -55,9 +62,7 @@ impl Queue {
         for (first, end) in self.redeliveries.finish(ranges) {
             self.complete_range(first, end, 0, cause);
         }
-        for held in self.failed.take(ranges) {
-            self.complete_range(held.first, held.first + held.count, held.attempts, cause);
-        }
+        self.remove_failed(ranges, cause);
         for Range { start: first, end } in self.take_waiting(ranges, tail) {
             if cause.is_some() {
                 self.complete_range(first, end, 0, cause);
@@ -67,6 +72,12 @@ impl Queue {
         }
         self.free_idle_cache();
         lost
+    }
+
+    fn remove_failed(&mut self, ranges: &RangeSet, cause: Option<Cause>) {
+        for held in self.failed.take(ranges) {
+            self.complete_range(held.first, held.first + held.count, held.attempts, cause);
+        }
     }
 
     /// Finish messages that wait to be delivered again, or make dead letters of them. Return how many there were.
@@ -160,7 +171,8 @@ impl Queue {
             tail.deferred_in(reached..tail.mark())
                 .flat_map(|run| ranges.within(run.span.first, run.span.end())),
         );
-        self.held().iter().for_each(|held| wanted.remove(held.first, held.first + held.count));
+        let lowest = wanted.iter().next().map_or(u64::MAX, |(first, _)| first);
+        self.held_from(lowest).for_each(|held| wanted.remove(held.first, held.first + held.count));
         wanted.ranges().flat_map(|range| tail.existing(range)).collect()
     }
 
@@ -182,7 +194,7 @@ impl Queue {
     /// where they are, and can be read again.
     pub fn repair(&mut self, run: &Run, finished: &RangeSet, at: Option<u64>, tail: &Tail) {
         let mut dropped = RangeSet::from_iter([(run.span.first, run.span.end())]);
-        self.held().iter().for_each(|held| dropped.remove(held.first, held.first + held.count));
+        self.held_from(run.span.first).for_each(|held| dropped.remove(held.first, held.first + held.count));
         for range in dropped.iter() {
             self.take_restored(range, run.due, finished, at);
         }

@@ -80,8 +80,9 @@ impl Queue {
             // A replay may be millions of messages, which must not take an entry each.
             (Some(at), 0) => self.redeliveries.add_later(first, end, at, due),
             (Some(at), _) => {
-                let keys = (first..end).map(|sequence| DeferredKey { at, sequence });
-                self.deferred.extend(keys.map(|key| (key, Deferred { attempts, due, length })));
+                for sequence in first..end {
+                    self.deferred.insert(DeferredKey { at, sequence }, Deferred { attempts, due, length });
+                }
             }
         }
     }

@@ -18,14 +18,18 @@ const SEEN: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct Redeliveries {
-    /// Ranges to deliver now, one after the other.
-    ready: VecDeque<Source>,
-    /// Messages left in `ready`.
+    /// The range that is being delivered. `None` only if none is `behind` it either.
+    front: Option<Box<Source>>,
+    /// Ranges to deliver after it, one after the other. Scattered dead letters are a range each, so this has to be small.
+    behind: VecDeque<(u64, u64)>,
+    /// Messages left in both.
     waiting: u64,
     /// Ranges to deliver later, by due time in node time and first number.
     later: BTreeMap<(u64, u64), Later>,
     /// Messages in `later`.
     deferred: u64,
+    /// No range reaches beyond this number.
+    pub(super) end: u64,
     /// Messages ever queued.
     pub(super) total: u64,
     /// When the unfinished redeliveries were queued, wherever they are now. Their age begins then. See
@@ -44,18 +48,29 @@ impl Redeliveries {
     /// Add messages to deliver now.
     pub(super) fn add(&mut self, first: u64, end: u64) {
         self.waiting += end - first;
-        match self.ready.back_mut() {
+        self.end = self.end.max(end);
+        let Some(front) = &mut self.front else {
+            self.front = Some(Box::new(Source::range(first, end)));
+            return;
+        };
+        match self.behind.back_mut().map(|(_, end)| end).or(front.end.as_mut()) {
             // The first message of a range says how old the others may be.
-            Some(last) if last.end == Some(first) && self.since.at(first) == self.since.at(first - 1) => {
-                last.end = Some(end)
-            }
-            _ => self.ready.push_back(Source::range(first, end)),
+            Some(last) if *last == first && self.since.at(first) == self.since.at(first - 1) => *last = end,
+            _ => self.behind.push_back((first, end)),
+        }
+    }
+
+    fn next_range(&mut self) {
+        self.front = self.behind.pop_front().map(|(first, end)| Box::new(Source::range(first, end)));
+        if self.front.is_none() {
+            self.behind.shrink_to_fit();
         }
     }
 
     /// Add messages to deliver at `at`, node time, which is `due` by the wall clock.
     pub(super) fn add_later(&mut self, first: u64, end: u64, at: u64, due: u64) {
         self.deferred += end - first;
+        self.end = self.end.max(end);
         self.later.insert((at, first), Later { end, due });
     }
 
@@ -100,24 +115,24 @@ impl Redeliveries {
 
     /// The range that is being delivered.
     pub(super) fn front(&self) -> Option<&Source> {
-        self.ready.front()
+        self.front.as_deref()
     }
 
     /// Call `act` with the range that is being delivered, and keep count of what that leaves.
     pub(super) fn with_front<T>(&mut self, act: impl FnOnce(&mut Source) -> T) -> Option<T> {
-        let front = self.ready.front_mut()?;
+        let front = self.front.as_deref_mut()?;
         let before = front.next;
         let done = act(front);
         self.waiting -= front.next.min(front.end.unwrap_or(front.next)) - before;
         if front.end.is_some_and(|end| front.next >= end) {
-            self.ready.pop_front();
+            self.next_range();
         }
         Some(done)
     }
 
     /// The run to read back while consumers are busy: that of the next message, or else the one that is needed after it.
     pub(super) fn prefetch(&self, tail: &Tail, cache: &Cache) -> Option<Run> {
-        let next = self.ready.front()?.next;
+        let next = self.front()?.next;
         let wanted = match cache.end_of(next) {
             None => next,
             Some(held) => {
@@ -134,13 +149,14 @@ impl Redeliveries {
     /// Remove the messages in `ranges`, and return them.
     pub(super) fn finish(&mut self, ranges: &RangeSet) -> Vec<(u64, u64)> {
         let mut finished = Vec::new();
-        let before = std::mem::take(self);
-        (self.total, self.since) = (before.total, before.since);
-        let ready = before.ready.iter().map(|source| (source.next, source.end.unwrap_or(source.next), None));
+        let mut before = std::mem::take(self);
+        self.total = before.total;
+        self.since = std::mem::take(&mut before.since);
+        let ready = before.ready().map(|(first, end)| (first, end, None));
         let later =
-            before.later.into_iter().map(|((at, first), later)| (first, later.end, Some((at, later.due))));
+            before.later.iter().map(|(&(at, first), later)| (first, later.end, Some((at, later.due))));
         for (first, end, when) in ready.chain(later) {
-            for (first, end, is_finished) in ranges.parts(first, end) {
+            for (first, end, is_finished) in ranges.each_part(first, end) {
                 match when {
                     _ if is_finished.is_some() => finished.push((first, end)),
                     None => self.add(first, end),
@@ -160,13 +176,19 @@ impl Redeliveries {
 
     /// Have the ranges to deliver now come in the order of their numbers.
     pub(super) fn sort(&mut self) {
-        self.ready.make_contiguous().sort_by_key(|source| source.next);
+        if !self.ready().is_sorted() {
+            self.behind = self.ready().collect();
+            self.behind.make_contiguous().sort_unstable();
+            self.next_range();
+        }
     }
 
     /// Take all ranges to deliver now.
     pub(super) fn take_ready(&mut self) -> Vec<(u64, u64)> {
         let ready = self.ready().collect();
-        (self.ready, self.waiting) = (VecDeque::new(), 0);
+        self.behind.clear();
+        self.next_range();
+        self.waiting = 0;
         ready
     }
 
@@ -177,7 +199,7 @@ impl Redeliveries {
 
     /// Number of ranges.
     pub(super) fn entries(&self) -> usize {
-        self.ready.len() + self.later.len()
+        usize::from(self.front.is_some()) + self.behind.len() + self.later.len()
     }
 
     /// Messages to deliver now.
@@ -192,7 +214,8 @@ impl Redeliveries {
 
     /// The ranges to deliver now.
     pub(super) fn ready(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
-        self.ready.iter().map(|source| (source.next, source.end.unwrap_or(source.next)))
+        let front = self.front.iter().map(|source| (source.next, source.end.unwrap_or(source.next)));
+        front.chain(self.behind.iter().copied())
     }
 
     pub(super) fn held(&self) -> impl Iterator<Item = HeldRange> + '_ {
@@ -204,10 +227,12 @@ impl Redeliveries {
 
     /// The lowest number to deliver now, if it is in one of the first ranges.
     pub(super) fn oldest(&self) -> Option<u64> {
-        self.ready.iter().take(SEEN).map(|source| source.next).min()
+        self.ready().take(SEEN).map(|(first, _)| first).min()
     }
 
     pub(super) fn forget_records(&mut self) {
-        self.ready.iter_mut().for_each(Source::forget_records);
+        if let Some(front) = &mut self.front {
+            front.forget_records();
+        }
     }
 }

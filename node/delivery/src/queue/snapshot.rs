@@ -1,7 +1,6 @@
 //! A channel's state for a checkpoint. Pure.
 
 use bruit_journal::{
-    Span,
     checkpoint::{ChannelState, HeldRange},
     ranges::{RangeMap, RangeSet},
 };
@@ -25,7 +24,7 @@ pub struct Snapshot {
     /// Numbers whose messages this node lacks and others may have. A cursor passes over them, but that does not finish them.
     pub unknown: RangeSet,
     /// The topic's deferred messages between cursor and mark.
-    deferred: Vec<Span>,
+    deferred: RangeSet,
 }
 
 impl Snapshot {
@@ -46,7 +45,7 @@ impl Snapshot {
         }
 
         let begun = |range: HeldRange| {
-            let parts = since.parts(range.first, range.first + range.count).into_iter();
+            let parts = since.each_part(range.first, range.first + range.count);
             parts.map(move |(first, end, since)| {
                 let part = HeldRange { first, count: end - first, ..range };
                 match since.filter(|_| range.due == 0) {
@@ -56,7 +55,15 @@ impl Snapshot {
                 }
             })
         };
-        let held = in_order(if since.is_empty() { held } else { held.into_iter().flat_map(begun).collect() });
+        if !since.is_empty() {
+            // In place, since there may be millions. Few have a second part.
+            for index in 0..held.len() {
+                let mut parts = begun(held[index]);
+                held[index] = parts.next().unwrap_or(held[index]);
+                held.extend(parts);
+            }
+        }
+        let held = in_order(held);
         debug_assert!(
             held.is_sorted_by(|one, next| one.first + one.count <= next.first),
             "a message of channel {name} is in two places: {held:?}"
@@ -64,17 +71,17 @@ impl Snapshot {
 
         // Deferred messages above the cursor that are no longer held were finished or emptied. They must not come
         // back, although the segments still have them.
-        for span in deferred {
-            let mut at = span.first;
-            let from = held.partition_point(|range| range.first + range.count <= span.first);
-            for range in held[from..].iter().take_while(|range| range.first < span.end()) {
+        for (first, end) in deferred.iter() {
+            let mut at = first;
+            let from = held.partition_point(|range| range.first + range.count <= first);
+            for range in held[from..].iter().take_while(|range| range.first < end) {
                 if at < range.first {
                     finished.push((at, range.first));
                 }
                 at = range.first + range.count;
             }
-            if at < span.end() {
-                finished.push((at, span.end()));
+            if at < end {
+                finished.push((at, end));
             }
         }
         ChannelState { name: name.to_owned(), next, paused, held, finished, message_count }
@@ -94,7 +101,7 @@ impl Queue {
             since: self.since().clone(),
             gaps: tail.gaps(next..mark),
             unknown: if self.follows() { tail.lost.clone() } else { RangeSet::default() },
-            deferred: tail.deferred_in(next..mark).map(|run| run.span).collect(),
+            deferred: tail.deferred_in(next..mark).map(|run| (run.span.first, run.span.end())).collect(),
         }
     }
 }

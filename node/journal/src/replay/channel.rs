@@ -122,7 +122,7 @@ impl ChannelReplay {
     pub(super) fn redeliver(&mut self, Redelivery { span, due }: Redelivery) {
         if !self.follows() {
             // Those that it holds already were counted when they came.
-            let held = self.finished.missing(span.first, span.end());
+            let held = self.finished.gaps(span.first, span.end());
             let held: u64 = held.map(|(first, end)| end - first).sum();
             self.message_count += u64::from(span.count).saturating_sub(held);
         }
@@ -154,8 +154,8 @@ impl ChannelReplay {
                 0 => (run.span.end().min(next), Holding { due: 0, attempts: 1, length: 0 }),
                 due => (run.span.end().min(mark), Holding { due, attempts: 0, length: 0 }),
             };
-            for (first, end) in self.finished.missing(run.span.first, end) {
-                for (first, end, known) in self.holdings.parts(first, end) {
+            for (first, end) in self.finished.gaps(run.span.first, end) {
+                for (first, end, known) in self.holdings.each_part(first, end) {
                     let Holding { due, attempts, length } = known.unwrap_or(unless_known);
                     push_held(&mut held, HeldRange { first, count: end - first, due, attempts, length });
                 }
@@ -172,16 +172,12 @@ impl ChannelReplay {
 
     /// The number behind the last message that the cursor must have passed.
     fn cursor(&self, runs: &RunList) -> u64 {
-        // Whatever is finished or requeued was delivered.
-        let mut passed = self.finished.clone();
-        passed.extend(self.holdings.ranges());
-
-        // But not by the cursor, if it was deferred, or dropped before the cursor reached it.
+        // Whatever is finished or requeued was delivered. But not by the cursor, if it was deferred, or dropped before the
+        // cursor reached it.
         let deferred = runs.iter().filter(|run| run.due > 0).map(|run| run.span.first..run.span.end());
-        for numbers in deferred.chain(self.skipped.ranges()) {
-            passed.remove(numbers.start, numbers.end);
-        }
-        passed.end()
+        let bypassed = RangeSet::from_iter(deferred.chain(self.skipped.ranges()));
+        let delivered = self.finished.iter().chain(self.holdings.iter());
+        delivered.flat_map(|(first, end)| bypassed.gaps(first, end)).map(|(_, end)| end).max().unwrap_or(0)
     }
 
     /// Messages that have reached the channel when the topic's mark is at `mark`.
@@ -206,6 +202,11 @@ impl ChannelReplay {
                 length,
             },
         )
+    }
+
+    /// The number of [those](Self::known) ranges.
+    pub(crate) fn held_entries(&self) -> usize {
+        self.holdings.entries()
     }
 
     /// Roughly how many ranges the channel consists of.

@@ -116,10 +116,9 @@ impl TopicReplay {
     }
 
     /// The topic as [`finish`](Self::finish) returns it, so that every unfinished message is delivered.
-    pub(crate) fn for_failover(&self) -> RecoveredTopic {
-        let mut topic = self.clone();
-        topic.channels.values_mut().for_each(|channel| channel.forget_skipped());
-        topic.finish()
+    pub(crate) fn finish_for_failover(mut self) -> RecoveredTopic {
+        self.channels.values_mut().for_each(|channel| channel.forget_skipped());
+        self.finish()
     }
 
     fn has_followers(&self) -> bool {

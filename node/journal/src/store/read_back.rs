@@ -1,7 +1,7 @@
 //! Messages that were read from a segment. Pure.
 
 use bruit_wire::nsq;
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 use crate::record::Span;
 
@@ -28,6 +28,16 @@ impl ReadBack {
         let start = nsq::messages_len(&self.frames, first - self.span.first)?;
         let len = nsq::messages_len(&self.frames[start..], span.count.into())?;
         Some(Self { span, due: self.due, frames: self.frames.slice(start..start + len) })
+    }
+
+    /// The [parts](Self::part) for ascending `ranges`, in one walk over the frames.
+    pub fn parts(mut self, ranges: impl Iterator<Item = (u64, u64)>) -> impl Iterator<Item = Self> {
+        ranges.filter_map(move |(first, end)| {
+            let skipped = first.clamp(self.span.first, self.span.end()) - self.span.first;
+            self.frames.advance(nsq::messages_len(&self.frames, skipped)?);
+            self.span = Span { first: self.span.first + skipped, count: self.span.count - skipped as u32 };
+            self.part(first, end)
+        })
     }
 
     /// The same messages in pieces of about `bytes` each.

@@ -55,7 +55,11 @@ pub struct Placed<'a> {
 
 impl Stretches {
     pub fn add(&mut self, run: &Run) {
-        let known = self.bytes.entry(run.offset / NEAR).or_insert(run.offset..run.offset);
+        // Scheduled messages are a run each, and come in the order of their offsets.
+        let known = match self.bytes.last_entry().filter(|last| *last.key() == run.offset / NEAR) {
+            Some(last) => last.into_mut(),
+            None => self.bytes.entry(run.offset / NEAR).or_insert(run.offset..run.offset),
+        };
         *known = known.start.min(run.offset)..known.end.max(run.end_offset());
         if run.own == run.len {
             self.record_max = self.record_max.max(run.len);
@@ -82,7 +86,7 @@ impl Placed<'_> {
         let later = &runs[runs.partition_point(|run| run.span.end() <= self.span.first)..];
         let overlapping = later.iter().take_while(|run| run.span.first < self.span.end());
         let here = overlapping.filter(|run| (run.offset..run.end_offset()).contains(&self.bytes.start));
-        here.filter_map(|run| self.messages().part(run.span.first, run.span.end()))
+        self.messages().parts(here.map(|run| (run.span.first, run.span.end())))
     }
 }
 

@@ -142,3 +142,15 @@ fn publishers_are_held_back_until_a_replica_confirms_or_patience_ends() {
     outbox.tick(PATIENCE_MS);
     assert!(!is_throttled());
 }
+
+#[test]
+fn a_replica_that_was_given_more_time_is_waited_for_and_not_given_up() {
+    let outbox = outbox(2, WhenAlone::Accept);
+    outbox.extend_timeouts(4_000);
+    join(&outbox, 8);
+    outbox.count(&[8], true);
+    publish(&outbox, 1);
+    assert_eq!((outbox.tick(PATIENCE_MS), outbox.copied()), (Overdue::default(), 0));
+    assert_eq!((outbox.tick(4_000).slow, outbox.copied()), (vec![8], 0));
+    assert_eq!((outbox.tick(PATIENCE_MS + 4_000).late, outbox.copied()), (vec![8], 1));
+}

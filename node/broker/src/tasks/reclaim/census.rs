@@ -9,7 +9,7 @@ use super::{
     choice::{SegmentUse, is_backlog},
     needs::{replica_retention, retention_of},
 };
-use crate::{registry::Broker, tasks::logs::Log, topic::Topic};
+use crate::{log::rest, registry::Broker, tasks::logs::Log, topic::Topic};
 
 #[derive(Default)]
 pub(super) struct Census {
@@ -40,6 +40,7 @@ impl Census {
             }
             census.entries += tally.entries;
             census.history.extend((tally.history > 0).then_some((log, tally.history)));
+            rest::yield_after(tally.entries).await;
         }
         census
     }
@@ -68,7 +69,7 @@ impl Tally<'_> {
 
     async fn own(&mut self, broker: &Broker, topic: &Topic) {
         let retention = retention_of(broker, topic).await;
-        self.entries += retention.channels.iter().map(|(_, held)| held.len()).sum::<usize>();
+        self.entries += retention.channels.iter().map(|(_, held)| held.entries()).sum::<usize>();
         topic.with_tail(|tail| {
             tail.progress.note(tail.end(), broker.clock().now());
             // A channel may have queued redeliveries since it was asked.
@@ -99,13 +100,17 @@ impl Tally<'_> {
             });
         }
         let mut dropped_below = 0;
-        broker.replicas.lock().retain(key, |run, mut needed| {
-            let unfinished = needed.count();
-            self.entries += needed.iter().count();
-            needed.extend(retention.within(run).iter());
-            let stays = !needed.is_empty() || listed.within(run.span.first, run.span.end()).next().is_some();
+        broker.replicas.lock().retain_by_backlog(key, |run, backlog| {
+            let (first, end) = (run.span.first, run.span.end());
+            let unfinished = backlog.count_within(first, end);
+            self.entries += backlog.overlapping(first, end).count();
+            let needed = match unfinished < end - first {
+                true => unfinished + retention.within(run).difference(backlog).count(),
+                false => unfinished,
+            };
+            let stays = needed > 0 || listed.count_within(first, end) > 0;
             if stays {
-                self.add(run, run.bytes_of(needed.count()).into(), run.bytes_of(unfinished).into());
+                self.add(run, run.bytes_of(needed).into(), run.bytes_of(unfinished).into());
             } else {
                 dropped_below = dropped_below.max(run.span.end());
             }

@@ -26,7 +26,7 @@ impl Needs {
     }
 
     pub(super) fn unfinished_in(&self, run: &Run) -> u64 {
-        self.unfinished.within(run.span.first, run.span.end()).map(|(first, end)| end - first).sum()
+        self.unfinished.count_within(run.span.first, run.span.end())
     }
 
     /// The needed messages of a run.
