@@ -236,6 +236,12 @@ impl Mesh {
         self.outputs.pop_front()
     }
 
+    /// Return the next [`Output::Send`], ahead of other things to do. Peers take a late response for a failure.
+    pub fn poll_send(&mut self) -> Option<Output> {
+        let first = self.outputs.iter().position(|output| matches!(output, Output::Send { .. }))?;
+        self.outputs.remove(first)
+    }
+
     /// Return when to pass in [`Input::Timeout`], in terms of [`Now::elapsed`].
     #[must_use]
     pub fn next_timeout(&self) -> Option<Duration> {

@@ -59,7 +59,7 @@ fn turns(node: &Node, name: &str) -> u64 {
 }
 
 #[test]
-fn workers_leave_the_thread_of_gossip_alone() {
+fn workers_leave_the_background_thread_alone() {
     const MESSAGES: u64 = 300;
     let node = Node::start();
     node.client().publish_all("t", &["x"; MESSAGES as usize]);

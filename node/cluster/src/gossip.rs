@@ -1,4 +1,4 @@
-//! The gossip task: it owns the socket and does what the machine asks for.
+//! The gossip task: it does what the machine asks for, and shows readers the result.
 
 use std::{
     net::SocketAddr,
@@ -8,52 +8,57 @@ use std::{
 
 use bruit_broker::ChangedNames;
 use bruit_env::exit::Exiting;
-use bruit_gossip::{Event, Input, Output, Peer, SealError};
+use bruit_gossip::{Event, Input, Output, Peer};
 use tokio::{
     select,
     time::{Instant, sleep_until, timeout},
 };
 
-use super::{contact, core::Core, exchange, joining::Stage, local::Local, socket::Datagrams};
+use super::{
+    contact,
+    core::Core,
+    detector::{self, Detector},
+    exchange,
+    joining::Stage,
+    local::Local,
+    socket::Datagrams,
+};
 
 /// Minimum time between two views. Readers see closer changes together.
 const VIEW_EVERY: Duration = Duration::from_millis(10);
 /// How long to wait for a peer's host to refuse a connection.
 const CHECK: Duration = Duration::from_millis(500);
-/// If the loop wakes up this much too late, the node has stood still and may have missed news.
-const PAUSED: Duration = Duration::from_secs(1);
-/// How long to sleep when the machine has no time-out pending.
-const IDLE: Duration = Duration::from_secs(3600);
 
 enum Woken {
     Exit,
     Local(u64, ChangedNames),
-    Datagrams,
-    Time,
+    Machine,
 }
 
 /// Run until `exit`, then leave the mesh.
-pub(super) async fn run(core: Arc<Core>, mut socket: Option<Datagrams>, mut local: Local, exit: Exiting) {
+pub(super) async fn run(core: Arc<Core>, socket: Option<Datagrams>, local: Local, exit: Exiting) {
+    let detector = Arc::new(Detector::new(socket.as_ref()));
+    let thread = core.env.gossip();
+    let detecting = thread.run(Arc::clone(&detector).run(Arc::clone(&core), socket, exit.clone()));
+    // The node has not stopped before both have let go of the socket.
+    let _ = tokio::join!(detecting, follow(core, &detector, local, exit));
+}
+
+async fn follow(core: Arc<Core>, detector: &Detector, mut local: Local, exit: Exiting) {
     let mut shown = Shown { at: None, waits: true };
-    let (mut sealed, mut told) = (Vec::new(), 0);
+    let mut told = 0;
     loop {
-        let wanted = core.state.lock().mesh.next_timeout();
-        let wake = core.instant(wanted.unwrap_or(core.now().elapsed + IDLE));
-        let wake = if shown.waits { wake.min(shown.next()) } else { wake };
+        // The detector wakes this task by then.
+        let expected = detector.reschedule(&core);
         let woken = select! {
             biased;
             () = exit.told() => Woken::Exit,
             (latest, changed) = core.broker.changes().next() => Woken::Local(latest, changed),
-            () = receive(socket.as_mut()) => Woken::Datagrams,
-            () = core.woken.notified() => Woken::Time,
-            () = sleep_until(wake) => Woken::Time,
+            () = core.woken.notified() => Woken::Machine,
+            () = sleep_until(shown.next()), if shown.waits => Woken::Machine,
         };
-        if wake.elapsed() > PAUSED {
-            let now = core.now();
-            let mut joining = core.joining.lock();
-            joining.lateness.suspect(now);
-            joining.note_trouble(now.elapsed.saturating_sub(wake.elapsed()), now);
-        }
+        let _turn = detector.turn.lock();
+        let has_paused = detector::note_pause(&core, expected);
         let leaving = matches!(woken, Woken::Exit);
         match woken {
             Woken::Exit => core.input(Input::Leave),
@@ -61,19 +66,19 @@ pub(super) async fn run(core: Arc<Core>, mut socket: Option<Datagrams>, mut loca
                 local.changed(&core, changed);
                 told = latest;
             }
-            Woken::Datagrams => open_all(&core, socket.as_mut()),
-            Woken::Time => {}
+            Woken::Machine => {}
         }
+        // A local change may have made something due at once. After a pause, waiting packets come first.
+        if !has_paused {
+            detector::handle_timeout(&core);
+        }
+
         let now = core.now();
-        let mut state = core.state.lock();
-        // Handle waiting packets before time-outs expire: they may be the answers.
-        if state.mesh.next_timeout().is_some_and(|due| due <= now.elapsed) {
-            state.mesh.handle(now, Input::Timeout);
-        }
+        let state = core.state.lock();
         let has_heard = state.mesh.has_names();
         let news_heard = core.progress.news_heard.load(Relaxed);
         drop(state);
-        act(&core, socket.as_ref(), &mut local, &mut sealed);
+        act(&core, detector, &mut local);
         core.progress.news_followed.raise(news_heard);
         // Deliveries wait for this after a start, and must not find what was deleted meanwhile.
         let has_names = core.has_joined() || (has_heard && core.has_caught_up());
@@ -149,81 +154,21 @@ impl Core {
     }
 }
 
-/// Wait for datagrams, or forever without a socket.
-async fn receive(socket: Option<&mut Datagrams>) {
-    let Some(socket) = socket else { return std::future::pending().await };
-    socket.receive_patiently().await;
-}
-
-/// Open the received datagrams and hand them to the machine.
-fn open_all(core: &Core, socket: Option<&mut Datagrams>) {
-    let Some(socket) = socket else { return };
-    let now = core.now();
-    let mut state = core.state.lock();
-    let state = &mut *state;
-    socket.drain(|from, packet| {
-        core.traffic.lock().packets_in += 1;
-        core.traffic.lock().sealed_bytes_in += packet.len() as u64;
-        match state.sealer.open(from, packet) {
-            Ok(opened) => {
-                let (sender, bytes) = (opened.sender, opened.bytes);
-                state.mesh.handle(now, Input::Datagram { from, sender, bytes });
-                state.sealer.outlive(state.mesh.least_seal());
-            }
-            Err(why) => {
-                state.dropped.note(from, why);
-                if why == SealError::Replayed
-                    && let Some((sender, sealed)) = state.sealer.later_life(packet)
-                {
-                    state.mesh.handle(now, Input::Outlived { from, sender, sealed });
-                }
-            }
-        }
-    });
-}
-
 /// Do what the machine asks for, until it asks for nothing more.
-pub(super) fn act(core: &Arc<Core>, socket: Option<&Datagrams>, local: &mut Local, sealed: &mut Vec<u8>) {
+pub(super) fn act(core: &Arc<Core>, detector: &Detector, local: &mut Local) {
     loop {
-        let mut state = core.state.lock();
-        let Some(output) = state.mesh.poll_output() else {
-            drop(state);
-            return local.follow(core);
-        };
+        let output = core.state.lock().mesh.poll_output();
         match output {
-            Output::Send { to, datagram } => {
-                sealed.clear();
-                state.sealer.seal(&datagram, sealed);
-                let again = state.sealer.seal_for_first_release(to, &datagram);
-                drop(state);
-                for packet in [Some(&*sealed), again.as_ref()].into_iter().flatten() {
-                    send(core, socket, to, packet);
-                }
+            Some(Output::Send { to, datagram }) => detector.send(core, to, &datagram),
+            Some(Output::Exchange { peer }) => exchange::begin(core, peer),
+            Some(Output::Check { peer }) => check(core, peer),
+            Some(Output::Broker(command)) => local.obey(core, command),
+            Some(Output::Event(event)) => {
+                contact::hear(core, &event);
+                tell(core, event);
             }
-            other => {
-                drop(state);
-                match other {
-                    Output::Exchange { peer } => exchange::begin(core, peer),
-                    Output::Check { peer } => check(core, peer),
-                    Output::Broker(command) => local.obey(core, command),
-                    Output::Event(event) => {
-                        contact::hear(core, &event);
-                        tell(core, event);
-                    }
-                    Output::Send { .. } => {}
-                }
-            }
+            None => return local.follow(core),
         }
-    }
-}
-
-fn send(core: &Core, socket: Option<&Datagrams>, to: SocketAddr, sealed: &[u8]) {
-    let Some(socket) = socket else { return };
-    if socket.send(to, sealed) {
-        core.traffic.lock().packets_out += 1;
-        core.traffic.lock().sealed_bytes_out += sealed.len() as u64;
-    } else {
-        core.traffic.lock().packets_unsent += 1;
     }
 }
 

@@ -1,7 +1,7 @@
 //! This node's part of the mesh: sockets, tasks and files around the pure state machine of `bruit-gossip`.
 //!
-//! [`start`] puts the parts together. [`gossip`] is the task that owns the socket and does what the machine asks
-//! for; [`seeds`] joins missing nodes; [`exchange`] reconciles two nodes over [`quic`]; [`tombstone`] and the [`barrier`] tell
+//! [`start`] puts the parts together. The [`detector`] gives the machine its packets and time-outs, and [`gossip`] does what
+//! it asks for; [`seeds`] joins missing nodes; [`exchange`] reconciles two nodes over [`quic`]; [`tombstone`] and the [`barrier`] tell
 //! nodes what cannot wait for gossip; [`local`] connects the machine to the broker, which has to [`follow`] what it has missed;
 //! [`joining`] says how far the node has got; [`subscriptions`] outlive deletions that come late; [`older`] adapts to earlier releases;
 //! a drain waits for [`unshared`] changes; [`saved`] keeps names and peers on disk; [`original`] refuses a clone; [`tls`]
@@ -19,6 +19,7 @@ mod bulk;
 mod contact;
 mod core;
 mod deliveries;
+mod detector;
 mod discovery;
 mod exchange;
 mod follow;
@@ -63,7 +64,7 @@ use std::{
 
 use bruit_broker::Broker;
 use bruit_config::{Config, Role, Sockets};
-use bruit_env::{Env, exit::Exiting};
+use bruit_env::{Env, Spawn, exit::Exiting};
 use bruit_gossip::{About, Identity, Keyring, Mesh, NodeId, Peer, Sealer, Setup};
 use bruit_layers::certificates::TlsError;
 use bruit_wire::peer::Purpose;
@@ -325,7 +326,7 @@ fn spawn(
     local.recovered(core);
     // A crash may have come between a topic and the channels with which it begins: they are created before anybody
     // publishes.
-    gossip::act(core, None, &mut local, &mut Vec::new());
+    gossip::act(core, &detector::Detector::default(), &mut local);
     core.show();
     core.restore_route_changes(late_routes);
     if let Some(pool) = &core.pool {
@@ -390,14 +391,16 @@ async fn bind(config: &Config, env: &Env) -> Result<Option<Bound>, MeshError> {
     if !protected && !local {
         return Err(MeshError::Unprotected { address: wanted });
     }
-    let (gossip, gossip_port) = bind_some(env, "gossip-address", wanted, mesh.any_port).await?;
+    let (gossip, gossip_port) =
+        bind_some(env, &*env.gossip(), "gossip-address", wanted, mesh.any_port).await?;
     if wanted.port() != 0 && wanted.port() != gossip_port {
         tracing::info!(
             "UDP {wanted} is taken; this node takes a free port instead. Name another --gossip-address if others are \
              to join it"
         );
     }
-    let (quic, mesh_port) = bind_some(env, "mesh-address", mesh.mesh_address, mesh.any_port).await?;
+    let (quic, mesh_port) =
+        bind_some(env, &*env.background, "mesh-address", mesh.mesh_address, mesh.any_port).await?;
     let ip = mesh.announced_ip.unwrap_or(wanted.ip());
     Ok(Some(Bound {
         gossip,
@@ -410,13 +413,14 @@ async fn bind(config: &Config, env: &Env) -> Result<Option<Bound>, MeshError> {
 /// Bind `address`, or a free port if `address` is taken and `any_port` is set.
 async fn bind_some(
     env: &Env,
+    thread: &dyn Spawn,
     flag: &'static str,
     mut address: SocketAddr,
     any_port: bool,
 ) -> Result<(Arc<dyn quinn::AsyncUdpSocket>, u16), MeshError> {
     let bind = async |address| {
         let net = Arc::clone(&env.net);
-        env.background.run(async move { net.bind_udp(address).await }).await.flatten()
+        thread.run(async move { net.bind_udp(address).await }).await.flatten()
     };
     let mut socket = bind(address).await;
     if any_port && socket.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse) {

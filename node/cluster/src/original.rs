@@ -39,7 +39,7 @@ impl Search {
         let mut found = None;
         for _ in 0..TRIES {
             sealer.seal(&question, &mut sealed);
-            socket.send(self.address, &sealed);
+            socket.sender().send(self.address, &sealed);
             let answer = async {
                 while found.is_none() {
                     socket.receive_patiently().await;
@@ -58,7 +58,7 @@ impl Search {
         if found == Some(id) {
             // A datagram under its own id makes the original log this too.
             Sealer::new(&self.cluster, &self.keyring, id, generation, number()).seal(&question, &mut sealed);
-            socket.send(self.address, &sealed);
+            socket.sender().send(self.address, &sealed);
         }
         found == Some(id)
     }

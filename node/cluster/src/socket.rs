@@ -75,9 +75,17 @@ impl Datagrams {
         }
     }
 
+    pub(super) fn sender(&self) -> Sender {
+        Sender(Arc::clone(&self.socket))
+    }
+}
+
+pub(super) struct Sender(Arc<dyn AsyncUdpSocket>);
+
+impl Sender {
     /// Send a datagram, or drop it: gossip says everything more than once. Return whether it was sent.
     pub(super) fn send(&self, to: SocketAddr, contents: &[u8]) -> bool {
         let transmit = Transmit { destination: to, ecn: None, contents, segment_size: None, src_ip: None };
-        self.socket.try_send(&transmit).is_ok()
+        self.0.try_send(&transmit).is_ok()
     }
 }

@@ -83,6 +83,11 @@ impl Env {
         self.background.for_requests().unwrap_or_else(|| Arc::clone(&self.background))
     }
 
+    /// Where failure detection runs. That is the background, unless it has a [neighbour](Spawn::for_gossip).
+    pub fn gossip(&self) -> Arc<dyn Spawn> {
+        self.background.for_gossip().unwrap_or_else(|| Arc::clone(&self.background))
+    }
+
     /// Run `task` in the background, and cancel it when `exit` is told.
     pub fn spawn_until(&self, exit: &exit::Exiting, task: impl Future<Output = ()> + Send + 'static) {
         let exit = exit.clone();
@@ -291,6 +296,11 @@ pub trait Spawn: Debug + Send + Sync + 'static {
     /// A thread beside this one for the requests of publishers and workers, so that they do not compete with gossip. It is no
     /// field of [`Env`], because programs list all of those.
     fn for_requests(&self) -> Option<Arc<dyn Spawn>> {
+        None
+    }
+
+    /// Another one for gossip's packets and timers, so that a busy node is not taken for a dead one.
+    fn for_gossip(&self) -> Option<Arc<dyn Spawn>> {
         None
     }
 }

@@ -21,7 +21,7 @@ use bruit_env::{
     exit::{self, Exit, Exiting},
     real,
 };
-use bruit_gossip::Identity;
+use bruit_gossip::{Identity, MemberState};
 use bruit_wire::{Endpoint, TopicKey, peer::Purpose, replication::Frame};
 use tokio::{runtime::Handle, sync::mpsc, time::timeout};
 
@@ -279,4 +279,37 @@ async fn a_message_that_is_fetched_during_a_reload_is_served() {
     };
     tokio::join!(biased; fetch(late), reload, resume);
     timeout(PATIENCE, until_served(3)).await.expect("all messages are served");
+}
+
+/// A background that can stand still, beside a thread for gossip that does not.
+#[derive(Debug)]
+struct BesideGossip(Stalling);
+
+impl Spawn for BesideGossip {
+    fn spawn(&self, task: BoxFut<'static, ()>) {
+        self.0.spawn(task);
+    }
+
+    fn for_gossip(&self) -> Option<Arc<dyn Spawn>> {
+        Some(real::spawn(Handle::current()))
+    }
+}
+
+#[tokio::test]
+async fn a_node_whose_background_stands_still_is_down_only_if_gossip_shares_it() {
+    let is_stalled = Arc::new(AtomicBool::new(false));
+    let stalling = || Stalling(Arc::clone(&is_stalled));
+    let apart = Host::pair(Env { background: Arc::new(BesideGossip(stalling())), ..env() }).await;
+    let shared = Host::pair(Env { background: Arc::new(stalling()), ..env() }).await;
+    let state = |(peer, busy): &(Host, Host)| peer.mesh.view().member(busy.mesh.node_id()).unwrap().state;
+
+    is_stalled.store(true, Ordering::Relaxed);
+    while state(&shared) != MemberState::Down {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    // On a busy machine, any node may be suspected for a moment.
+    while state(&apart) == MemberState::Suspect {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    assert_eq!(state(&apart), MemberState::Alive);
 }

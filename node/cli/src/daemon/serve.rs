@@ -94,7 +94,12 @@ pub(crate) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode
     let mut env = real::env(data_plane.handle().clone(), background.handle().clone());
     env.net = net;
     let requests = one_thread("bruit-requests").context("cannot start the thread for HTTP")?;
-    env.background = real::spawn_beside(background.handle().clone(), requests.handle().clone());
+    let gossip = one_thread("bruit-gossip").context("cannot start the thread for gossip")?;
+    env.background = real::spawn_with_gossip(
+        background.handle().clone(),
+        requests.handle().clone(),
+        gossip.handle().clone(),
+    );
     let queries = one_thread("bruit-queries").context("cannot start the thread for queries")?;
     env.queries = Some(real::spawn(queries.handle().clone()));
     let client_threads = client_threads(settings.config.client_threads)?;
@@ -138,6 +143,7 @@ pub(crate) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode
     let outcome = data_plane.block_on(bruit_node::run(settings.config, env, shutdown, greet));
     queries.shutdown_background();
     requests.shutdown_background();
+    gossip.shutdown_background();
     drop((client_threads, data_plane));
     background.shutdown_timeout(LAST_OPERATIONS);
     outcome?;

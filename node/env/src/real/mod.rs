@@ -59,13 +59,19 @@ pub fn net(accepted_max: Option<usize>) -> Arc<dyn Net> {
 /// Starts tasks on `runtime`.
 #[must_use]
 pub fn spawn(runtime: Handle) -> Arc<dyn Spawn> {
-    Arc::new(TokioSpawn { runtime, requests: None })
+    Arc::new(TokioSpawn { runtime, requests: None, gossip: None })
 }
 
 /// Starts tasks on `runtime`, and those [for requests](Spawn::for_requests) on another one.
 #[must_use]
 pub fn spawn_beside(runtime: Handle, requests: Handle) -> Arc<dyn Spawn> {
-    Arc::new(TokioSpawn { runtime, requests: Some(spawn(requests)) })
+    Arc::new(TokioSpawn { runtime, requests: Some(spawn(requests)), gossip: None })
+}
+
+/// The same, with a third one [for gossip](Spawn::for_gossip).
+#[must_use]
+pub fn spawn_with_gossip(runtime: Handle, requests: Handle, gossip: Handle) -> Arc<dyn Spawn> {
+    Arc::new(TokioSpawn { runtime, requests: Some(spawn(requests)), gossip: Some(spawn(gossip)) })
 }
 
 struct SystemEntropy(Platform);
@@ -88,6 +94,7 @@ impl WallClock for SystemClock {
 struct TokioSpawn {
     runtime: Handle,
     requests: Option<Arc<dyn Spawn>>,
+    gossip: Option<Arc<dyn Spawn>>,
 }
 
 impl Spawn for TokioSpawn {
@@ -97,6 +104,10 @@ impl Spawn for TokioSpawn {
 
     fn for_requests(&self) -> Option<Arc<dyn Spawn>> {
         self.requests.clone()
+    }
+
+    fn for_gossip(&self) -> Option<Arc<dyn Spawn>> {
+        self.gossip.clone()
     }
 }
 
