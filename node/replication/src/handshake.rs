@@ -106,6 +106,10 @@ impl Replication {
             owner != view.me().bits() && !view.was_deleted(topic) && !view.channel_was_deleted(topic, channel)
         };
         let mut tickets = BTreeSet::new();
+        // Parsing this node's own topics once more would yield nothing.
+        if task.route.owners == [view.me()] {
+            chunks.clear();
+        }
         for news in chunks.iter().filter_map(|chunk| self.broker.replica_news(chunk, is_wanted)) {
             check(&news, &task.route.owners, &BTreeSet::new()).map_err(io::Error::other)?;
             tickets.insert(self.store(news));

@@ -11,6 +11,7 @@
 mod check;
 mod clocks;
 pub mod drain;
+mod extra_time;
 mod failover;
 mod frames;
 mod handover;

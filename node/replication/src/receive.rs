@@ -1,6 +1,6 @@
 //! The other end of a stream: keep what a server sends, and confirm it once it is synced.
 //!
-//! Records and confirmations are handled on the data plane. Whatever walks over all topics stays in the background.
+//! Records and confirmations are handled on the data plane. Whatever walks over many topics stays in the background.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -36,6 +36,8 @@ const STEP: Duration = Duration::from_secs(5);
 const UNCHECKED_MAX: u64 = 64 * 1024 * 1024;
 /// Most topics that one audit lists.
 const ASKED_MAX: usize = 1 << 20;
+/// Most topics of an audit that the data plane answers itself.
+const ASKED_INLINE_MAX: usize = 500;
 /// How often a replica without room looks whether there is some again.
 const ROOM_LOOK: Duration = Duration::from_secs(2);
 /// Why a replica takes no more messages.
@@ -283,7 +285,11 @@ impl Receiver {
                     asked.extend(self.key_here(&key).filter(|_| asked.len() < ASKED_MAX))
                 }
                 Received::Frame(Frame::Audit) => {
-                    background.run(Arc::clone(self).answer_audit(std::mem::take(&mut asked))).await??;
+                    // The server's publishers wait behind this, and the background may be taking over a large owner.
+                    let is_quick = asked.len() <= ASKED_INLINE_MAX
+                        && replication.broker.is_quick_to_list(owners.iter().map(|owner| owner.bits()));
+                    let answer = Arc::clone(self).answer_audit(std::mem::take(&mut asked));
+                    if is_quick { answer.await? } else { background.run(answer).await?? }
                 }
                 Received::Frame(Frame::Holders(nodes)) => {
                     replication.state.lock().control.note_peers(self.id, nodes.into_iter().map(NodeId::new));

@@ -11,6 +11,7 @@ use tokio::{select, time::sleep};
 use super::{
     Replication,
     clocks::DiskWatch,
+    extra_time::ExtraTime,
     frames::Ended,
     send,
     task::{Orders, Route, Task, generation},
@@ -31,6 +32,7 @@ pub(super) struct State {
     /// Those that the streams follow.
     policies: Arc<Policies>,
     disk: DiskWatch,
+    extra_time: ExtraTime,
     has_failed: bool,
     /// What the mesh was last told of absent owners, and in which generation of this node.
     announced: (u64, (Vec<NodeId>, Vec<NodeId>)),
@@ -52,6 +54,7 @@ impl State {
             takeovers,
             policies,
             disk,
+            extra_time: ExtraTime::default(),
             has_failed,
             announced,
             is_safe,
@@ -155,6 +158,10 @@ impl Replication {
     /// Tell the control what the broker has found since the last step, and return the facts for the next.
     fn gather(&self, state: &mut State, view: &View) -> Facts {
         let (now, control) = (self.clock.now(), &mut state.control);
+        if let Some(extra) = state.extra_time.review(&self.broker, now) {
+            control.extend_timeouts(extra);
+            self.broker.commits().outbox.extend_timeouts(millis(extra));
+        }
         // A comparison that has come across damage asks for this before it reports, so no decision rests on it.
         for owner in self.broker.take_resync_requests() {
             control.resync(owner.map_or(view.me(), NodeId::new));

@@ -198,7 +198,8 @@ impl Control {
             return None;
         }
         let is_silent = |(_, stream): (_, &Stream)| {
-            stream.is_slow || (stream.answered().is_none() && now >= stream.opened + SILENCE)
+            stream.is_slow
+                || (stream.answered().is_none() && now >= stream.opened + SILENCE + self.extra_time / 2)
         };
         let is_member = self.arrivals.get(&id).is_some_and(|(_, since)| now >= *since + ESTABLISHED);
         let outlook = if self.stream_to(owner, id).is_some_and(is_silent) {
@@ -418,9 +419,12 @@ impl Control {
             let deadline = stream.answered().map_or(short_since.max(arrived) + ANSWER, |at| at + HANDSHAKE);
             let is_doubted =
                 lane.passed_over.get(&stream.peer.id).is_some_and(|one| one.doubts(stream.opened));
-            stream.cargo[&me] == Share::Full && !stream.is_described() && !is_doubted && now < deadline
+            stream.cargo[&me] == Share::Full
+                && !stream.is_described()
+                && !is_doubted
+                && now < deadline + self.extra_time
         };
-        let is_joining = now < ANSWER && !self.facts.has_settled && !self.facts.has_left;
+        let is_joining = now < ANSWER + self.extra_time && !self.facts.has_settled && !self.facts.has_left;
         is_joining || self.streams_of(me).any(|(_, stream)| is_about_to_count(stream))
     }
 

@@ -161,6 +161,8 @@ pub struct Control {
     returning_since: Option<Time>,
     /// Since when this node is being drained.
     draining_since: Option<Time>,
+    /// See [`Control::extend_timeouts`].
+    extra_time: Duration,
 }
 
 impl Control {
@@ -184,7 +186,13 @@ impl Control {
             is_refusing: true,
             returning_since: Some(Time::ZERO),
             draining_since: None,
+            extra_time: Duration::ZERO,
         }
+    }
+
+    /// Let a handshake take so much longer than usual, because it has much to describe.
+    pub const fn extend_timeouts(&mut self, extra: Duration) {
+        self.extra_time = extra;
     }
 
     /// Decide anew.
@@ -234,7 +242,7 @@ impl Control {
             let holders = &self.lane(me).holders;
             let is_waiting = holders.iter().any(|node| is_unheard(node) || !self.facts.has_settled);
             self.returning_since =
-                self.returning_since.filter(|since| is_waiting && now < *since + RETURNING);
+                self.returning_since.filter(|since| is_waiting && now < *since + RETURNING + self.extra_time);
         }
     }
 

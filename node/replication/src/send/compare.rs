@@ -244,7 +244,7 @@ impl Sender {
                     difference.history_to_send.push(history);
                 }
             }
-            if count % AT_A_TIME == 0 {
+            if count % AT_A_TIME == 0 || topic.rest_after_listing() > INTERVAL.first {
                 yield_now().await;
             }
         }
