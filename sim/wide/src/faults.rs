@@ -13,6 +13,8 @@ pub(crate) enum Size {
     Full,
     /// Faults are brief and close together, and none waits until it is safe.
     Short,
+    /// See [`storage`](crate::storage).
+    Storage,
 }
 
 /// The one kind of request that some plans are about. They make it for every channel, and have only two kinds of faults.

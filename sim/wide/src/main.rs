@@ -16,6 +16,7 @@ mod paths;
 #[cfg(test)]
 mod rollout;
 mod single;
+mod storage;
 mod sweep;
 
 use std::{
@@ -39,6 +40,9 @@ struct Cli {
     /// Draw plans of half a minute, which are dense in requests about queues. A seed's short plan is not a part of its long one.
     #[arg(long, conflicts_with = "file")]
     short: bool,
+    /// Draw plans that crash nodes while they regroup and clean segments.
+    #[arg(long, conflicts_with_all = ["file", "short"])]
+    storage: bool,
     /// Shrink the failure of this check, instead of the first one.
     #[arg(long, conflicts_with = "seeds")]
     check: Option<String>,
@@ -71,7 +75,11 @@ fn main() -> ExitCode {
 /// Return whether all is well.
 fn run(cli: &Cli) -> Result<bool> {
     let seed = cli.seeds.first();
-    let size = if cli.short { Size::Short } else { Size::Full };
+    let size = match (cli.short, cli.storage) {
+        (true, _) => Size::Short,
+        (_, true) => Size::Storage,
+        _ => Size::Full,
+    };
     if let Some(hosts) = cli.print {
         ensure!(cli.older.is_none() || hosts == Hosts::Real, "only real hosts can run another binary");
         let older = cli.older.as_deref().map(std::path::absolute).transpose()?;

@@ -47,7 +47,7 @@ struct Totals {
 
 /// Return whether every run has passed, and every path was reached.
 pub(crate) fn run(seeds: &Seeds, count: u64, size: Size) -> Result<bool> {
-    let mut totals = Totals { is_short: size == Size::Short, ..Totals::default() };
+    let mut totals = Totals { is_short: size != Size::Full, ..Totals::default() };
     let simulate = |seed| simulate(seed, size);
     seeds.each(count, simulate, |run| {
         for (_, finding) in &run.findings {
@@ -109,8 +109,7 @@ impl Totals {
                 let first = Vec::from_iter(seeds.iter().take(NAMED).map(u64::to_string)).join(" ");
                 text += &format!("{:5}  {check:15} {first}\n", seeds.len());
             }
-            text +=
-                "shrink one: cargo run -p bruit-wide -- [--short] --seed SEED --check CHECK --out FOLDER\n";
+            text += "shrink one: cargo run -p bruit-wide -- [--short|--storage] --seed SEED --check CHECK --out FOLDER\n";
         }
         text.extend(
             self.missed().iter().map(|path| format!("FAILED: no seed has reached this path: {path}\n")),
