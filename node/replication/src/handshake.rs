@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use super::{
     Replication,
     check::check,
+    extra_time::{extended, yield_after},
     frames::{Ended, Frames, Received, put_records},
     task::Task,
 };
@@ -77,7 +78,7 @@ impl Replication {
     async fn learn(&self, task: &Task, frames: &mut Frames) -> Result<Greeting, Ended> {
         let (mut greeting, mut chunks, mut is_whole) = (Greeting::default(), Vec::new(), false);
         while !is_whole {
-            match next(frames).await? {
+            match self.next(frames).await? {
                 Received::Frame(Frame::Refuse(why)) => return Err(Ended::by_refusal(why, Ended::Refused)),
                 Received::Frame(Frame::Decline) => return Err(Ended::Declined),
                 Received::Frame(Frame::Mark(_)) => is_whole = true,
@@ -90,11 +91,14 @@ impl Replication {
             }
             self.progressed(task.id, Progress::Answered { is_full: greeting.is_out_of_room });
         }
-        for (key, theirs) in chunks.iter().flat_map(Description::parse) {
-            self.broker.pass_change(theirs.last_change);
-            if key.owner().is_some_and(|owner| task.route.owners.contains(&NodeId::new(owner))) {
-                greeting.topics.insert(self.local_key(key), theirs);
+        for chunk in &chunks {
+            for (key, theirs) in Description::parse(chunk) {
+                self.broker.pass_change(theirs.last_change);
+                if key.owner().is_some_and(|owner| task.route.owners.contains(&NodeId::new(owner))) {
+                    greeting.topics.insert(self.local_key(key), theirs);
+                }
             }
+            yield_after(chunk).await;
         }
         self.merge(&greeting).await?;
         if greeting.topics.keys().any(TopicKey::is_replica) {
@@ -110,7 +114,9 @@ impl Replication {
         if task.route.owners == [view.me()] {
             chunks.clear();
         }
-        for news in chunks.iter().filter_map(|chunk| self.broker.replica_news(chunk, is_wanted)) {
+        for chunk in &chunks {
+            yield_after(chunk).await;
+            let Some(news) = self.broker.replica_news(chunk, is_wanted) else { continue };
             check(&news, &task.route.owners, &BTreeSet::new()).map_err(io::Error::other)?;
             tickets.insert(self.store(news));
         }
@@ -202,7 +208,7 @@ impl Replication {
     async fn fetch(&self, task: &Task, frames: &mut Frames, greeting: &Greeting) -> Result<(), Ended> {
         let mut tickets = BTreeSet::new();
         loop {
-            let chunk = match next(frames).await? {
+            let chunk = match self.next(frames).await? {
                 Received::Records(chunk) => chunk,
                 Received::Frame(Frame::Mark(_)) => return Ok(self.settled(tickets).await?),
                 Received::Frame(Frame::Refuse(why)) => return Err(Ended::by_refusal(why, Ended::Failed)),
@@ -245,8 +251,8 @@ impl Replication {
         }
         Ok(())
     }
-}
 
-async fn next(frames: &mut Frames) -> io::Result<Received> {
-    timeout(TIMEOUT, frames.next()).await.map_err(|_| io::ErrorKind::TimedOut)?
+    async fn next(&self, frames: &mut Frames) -> io::Result<Received> {
+        timeout(extended(&self.broker, TIMEOUT), frames.next()).await.map_err(|_| io::ErrorKind::TimedOut)?
+    }
 }

@@ -26,6 +26,7 @@ use tokio::{
 use super::{
     Replication,
     check::check,
+    extra_time::{extended, yield_after},
     failover::Ending,
     frames::{CUT, Frames, Pieces, Received, STATE_PIECE, put, put_records},
 };
@@ -161,6 +162,7 @@ async fn describe(replication: &Replication, owners: &[NodeId], send: &mut SendH
     for owner in owners {
         for name in replication.broker.replicas_of(owner.bits()) {
             if let Some(chunk) = replication.broker.describe_replica(&name) {
+                yield_after(&chunk).await;
                 pieces.add(chunk);
             }
             if pieces.size > STATE_PIECE {
@@ -179,7 +181,11 @@ async fn send_requested(
 ) -> io::Result<()> {
     let mut wanted = Inventory::default();
     loop {
-        match timeout(STEP, frames.next()).await.map_err(|_| io::ErrorKind::TimedOut)?? {
+        // The server first merges the whole greeting.
+        match timeout(extended(&replication.broker, STEP), frames.next())
+            .await
+            .map_err(|_| io::ErrorKind::TimedOut)??
+        {
             Received::Records(chunk) => wanted.read(&chunk),
             Received::Frame(Frame::Mark(_)) => break,
             Received::Frame(_) => {}

@@ -24,6 +24,7 @@ use tokio::{
 use self::compare::Answer;
 use super::{
     Replication,
+    extra_time::yield_after,
     frames::{Ended, Frames, Pieces, Received, STATE_PIECE, put, put_records},
     handshake::Greeting,
     task::{Orders, Task, generation},
@@ -254,6 +255,7 @@ impl Sender {
         let states =
             self.topics().filter_map(|topic| broker.describe(&topic, broker.reserve_changes(), self.stamp));
         for chunk in states.chain(self.tombstones().take_while(|_| greeting.is_current)) {
+            yield_after(&chunk).await;
             pieces.add(chunk);
             if pieces.size > STATE_PIECE {
                 put_records(&mut stream, std::mem::take(&mut pieces).chunks, None).await?;

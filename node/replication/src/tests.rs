@@ -313,3 +313,27 @@ async fn a_node_whose_background_stands_still_is_down_only_if_gossip_shares_it()
     }
     assert_eq!(state(&apart), MemberState::Alive);
 }
+
+#[tokio::test]
+async fn a_replica_with_much_to_describe_gives_the_owner_longer_to_merge_it() {
+    let (owner, replica) = Host::pair(env()).await;
+    let (other_owner, small) = Host::pair(env()).await;
+    let topic = replica.broker.topic_or_create(&"t".parse().unwrap()).unwrap();
+    topic.channel_or_create(&"c".parse().unwrap()).unwrap();
+    for _ in 0..100 {
+        let ticket = topic.publish([&b"a"[..]].repeat(10_000).into_iter(), Some(Duration::from_secs(3_000)));
+        replica.broker.settled(ticket.unwrap()).await.unwrap();
+    }
+    let _replications = (replica.replicate().await, small.replicate().await);
+
+    // Neither owner goes on, and the large replica has been waiting for longer.
+    let (_send, mut from_large) = owner.open(&replica).await;
+    greeting(&mut from_large).await;
+    let (_send, mut from_small) = other_owner.open(&small).await;
+    greeting(&mut from_small).await;
+    tokio::select! {
+        biased;
+        ended = from_large.next() => panic!("it gave up first: {ended:?}"),
+        _ = from_small.next() => {}
+    }
+}

@@ -257,6 +257,11 @@ impl Outbox {
         self.state.lock().extra_ms = extra_ms;
     }
 
+    /// By how much they are [extended](Self::extend_timeouts).
+    pub fn extra_ms(&self) -> u64 {
+        self.state.lock().extra_ms
+    }
+
     /// Tell the time, and learn which replicas are overdue.
     pub fn tick(&self, now: u64) -> Overdue {
         let mut state = self.state.lock();

@@ -16,6 +16,8 @@ use crate::{log::rest, registry::Broker};
 
 /// Topics to copy before other background tasks get their turn.
 const AT_A_TIME: usize = 64;
+/// The next checkpoint waits a second for so many entries.
+const ENTRIES_PER_SECOND: usize = 200_000;
 /// Pause before the journal is asked again to write the changes that a checkpoint contains.
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -38,6 +40,23 @@ pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
         if let Err(error) = write(&broker, &checkpoint).await {
             tracing::warn!("cannot write a checkpoint: {error}; the next segment gets one");
         }
+        drop(checkpoint);
+        tokio::select! {
+            biased;
+            () = exit.told() => return,
+            () = pause(&broker) => {}
+        }
+    }
+}
+
+/// A checkpoint lists every scheduled message, retry and dead letter. Where those are very many, a busy topic must not have
+/// that done for each of its segments. Only a checkpoint frees space, though.
+async fn pause(broker: &Broker) {
+    for _ in 0..broker.resting_entries() / ENTRIES_PER_SECOND {
+        if broker.room_for_history().await == 0 {
+            return;
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
 

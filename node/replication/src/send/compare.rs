@@ -90,7 +90,11 @@ impl Sender {
         mut answers: Receiver<Answer>,
     ) -> io::Result<()> {
         let mut replica = match greeting {
-            Greeting { is_current: true, .. } => Replica::Current,
+            Greeting { is_current: true, topics, .. } => {
+                // It lists every retry and dead letter, and would stay for as long as the stream.
+                drop(topics);
+                Replica::Current
+            }
             Greeting { topics, retains_history, .. } => {
                 let present = topics.into_iter().map(|(key, theirs)| (key, theirs.present)).collect();
                 Replica::Older { greeted_with: Some(Inventory(present)), retains_history }
