@@ -22,8 +22,8 @@ use crate::{
     record::{Held, Redelivery},
 };
 
-/// Ranges of finished messages to remember beside those that a channel holds. Forgotten ones may be delivered again.
-const ENDED_MAX: usize = 4096;
+/// Ranges of finished messages that a channel remembers at least. Forgotten ones may be delivered again.
+const ENDED_MIN: usize = 4096;
 /// The cursor of a channel that gets only redeliveries, such as one of dead letters.
 const PAST_EVERYTHING: u64 = u64::MAX;
 
@@ -37,6 +37,9 @@ pub(crate) struct ChannelReplay {
     skipped: RangeSet,
     /// Only for a channel that gets only redeliveries: what it has really had and finished.
     ended: RangeSet,
+    /// How many ranges of those it remembers. This grows with the most that it has held: all of them may be finished during a
+    /// failover, and the owner has to be told of each.
+    ended_max: usize,
     /// Unfinished messages of which a record has said more. None of them is in `finished`.
     holdings: RangeMap<Holding>,
     /// Messages that had reached the channel when the topic's mark was at `counted_to`.
@@ -73,6 +76,7 @@ impl ChannelReplay {
             let beside = if follows { &mut channel.skipped } else { &mut channel.ended };
             beside.insert(first, end);
         }
+        channel.ended_max = channel.ended.entries() + channel.holdings.entries();
         (state.name, Box::new(channel))
     }
 
@@ -99,10 +103,11 @@ impl ChannelReplay {
         for numbers in ranges {
             self.finish(numbers.clone());
             if !self.follows() {
+                self.ended_max = self.ended_max.max(ENDED_MIN + 2 * self.holdings.entries());
                 self.ended.insert(numbers.start, numbers.end);
             }
         }
-        self.ended.shrink(ENDED_MAX);
+        self.ended.shrink(self.ended_max);
     }
 
     /// Finish messages that were dropped before the channel saw them.
