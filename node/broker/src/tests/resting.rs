@@ -1,16 +1,22 @@
-//! What scheduled messages and retries cost when a stream to a replica begins.
+//! What scheduled messages, retries and dead letters cost in replication and searches.
 
-use super::{damage::greeting, failover::take_over, simulated::MIB, *};
+use super::{
+    damage::greeting,
+    failover::{take_over, wait_for_depth},
+    simulated::MIB,
+    *,
+};
+use crate::Selector;
 
 const COUNT: u64 = 1_000;
 const HOUR: Duration = Duration::from_secs(3_600);
 
-/// A topic in which every other message waits for a retry, and the rest is finished.
-async fn retries(node: &Fixture) -> Arc<Topic> {
+/// A topic in which every other message has failed and was put off, and the rest is finished.
+async fn failures(node: &Fixture, count: usize) -> Arc<Topic> {
     let topic = node.topic("t");
     let consumer = node.consumer(&topic, "c");
-    node.publish(&topic, &["bad", "good"].repeat(COUNT as usize)).await;
-    for (number, body) in consumer.hold(2 * COUNT as usize).await {
+    node.publish(&topic, &["bad", "good"].repeat(count)).await;
+    for (number, body) in consumer.hold(2 * count).await {
         match body.as_str() {
             "bad" => consumer.channel.requeue(&consumer.client, number, 3_000_000).unwrap(),
             _ => consumer.finish(&[number]),
@@ -44,7 +50,7 @@ async fn scheduled_messages_are_not_described_one_by_one_and_keep_their_time() {
 async fn scattered_retries_are_copied_as_one_run_and_only_they_are_served() {
     let (owner, _) = Fixture::simulated(16 * MIB, None).await;
     let (replica, _) = Fixture::simulated(16 * MIB, None).await;
-    let served = take_over(&owner, &retries(&owner).await, &replica).await;
+    let served = take_over(&owner, &failures(&owner, COUNT as usize).await, &replica).await;
     assert_eq!(replica.broker.replica_runs(served.key()).len(), 1);
     assert_eq!(waiting_and_deferred(&served), (0, COUNT));
 }
@@ -53,7 +59,7 @@ async fn scattered_retries_are_copied_as_one_run_and_only_they_are_served() {
 async fn an_owner_that_returns_does_not_write_its_retries_again() {
     let (owner, disk) = Fixture::simulated(16 * MIB, None).await;
     let (replica, _) = Fixture::simulated(16 * MIB, None).await;
-    let topic = retries(&owner).await;
+    let topic = failures(&owner, COUNT as usize).await;
     take_over(&owner, &topic, &replica).await;
     tokio::time::sleep(Duration::from_secs(2)).await;
     disk.take_traffic();
@@ -63,4 +69,52 @@ async fn an_owner_that_returns_does_not_write_its_retries_again() {
     owner.broker.settled(owner.broker.barrier()).await.unwrap();
     assert!(disk.take_traffic().written < 10 * COUNT);
     assert_eq!(waiting_and_deferred(&topic), (0, COUNT));
+}
+
+/// Selects the messages that have these bytes.
+fn containing(bytes: &str) -> Selector {
+    Selector { contains: bytes.into(), ..Selector::default() }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_search_reads_neither_scheduled_messages_nor_retries_one_by_one() {
+    let (node, disk) = Fixture::simulated(16 * MIB, None).await;
+    failures(&node, COUNT as usize).await;
+    let topic = node.topic("s");
+    node.consumer(&topic, "c");
+    for seconds in 0..COUNT {
+        node.try_publish(&topic, &["x"], Some(HOUR + Duration::from_secs(seconds))).await.unwrap();
+    }
+    let node = node.restarted().await;
+    let (scheduled, retried) = (node.topic("s"), node.topic("t"));
+    disk.take_traffic();
+
+    assert_eq!(scheduled.cancel(&containing("x"), true).await.unwrap().messages, COUNT);
+    let cancel = disk.take_traffic().read;
+    let sweep = scheduled.search_back(&containing("x"), (u64::MAX, usize::MAX), |_, _| true).await.unwrap();
+    assert_eq!(sweep.messages, COUNT);
+    let find = disk.take_traffic().read;
+    let channel = retried.channel("c").unwrap();
+    let seen = retried.look(Some((&channel, None)), &containing("d"), (usize::MAX, usize::MAX)).await;
+    assert_eq!(seen.unwrap().0.len() as u64, COUNT);
+
+    let read = [cancel, find, disk.take_traffic().read];
+    assert!(read.iter().all(|bytes| *bytes < 1_000 * COUNT), "{read:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn thousands_of_scattered_dead_letters_that_are_finished_in_a_failover_stay_so() {
+    const LETTERS: usize = 5_000;
+    let (owner, _) = Fixture::simulated(16 * MIB, None).await;
+    let (replica, _) = Fixture::simulated(16 * MIB, None).await;
+    owner.follow("t/c", "max-attempts", "1");
+    let topic = failures(&owner, LETTERS).await;
+    wait_for_depth(&topic, "c.dead", LETTERS as u64).await;
+    wait_for_depth(&topic, "c", 0).await;
+
+    let served = take_over(&owner, &topic, &replica).await;
+    replica.consumer(&served, "c.dead").consume(LETTERS).await;
+    replica.broker.settled(replica.broker.barrier()).await.unwrap();
+    owner.broker.merge(&topic, &greeting(&replica, &topic).1, |_| false).await.unwrap();
+    assert_eq!(topic.unfinished(), 0);
 }

@@ -3,12 +3,15 @@
 use std::{io, sync::Arc};
 
 use bruit_delivery::tail::Lookup;
-use bruit_journal::{LEFT_OUT, Run};
+use bruit_journal::{LEFT_OUT, Run, Span};
 use bruit_wire::nsq;
 use bytes::Bytes;
 
 use super::Topic;
 use crate::{channel::Channel, regrouping::INTERACTIVE_WAIT};
+
+/// Most bytes of short runs that are read together.
+const NEIGHBOURS_MAX: usize = 256 * 1024;
 
 /// Messages of a topic in the order of their numbers.
 #[derive(Debug, Default)]
@@ -55,7 +58,10 @@ impl Topic {
                 Lookup::Cold(run) if self.shared.regrouping.await_for(&run, INTERACTIVE_WAIT).await => {
                     continue;
                 }
-                Lookup::Cold(run) => match self.read_run(&run).await {
+                Lookup::Cold(run) => match self
+                    .read_runs(&self.with_neighbours(run, count - browsed.messages.len(), bytes - size))
+                    .await
+                {
                     // The cleaner has moved the messages meanwhile.
                     Err(_)
                         if self
@@ -87,10 +93,29 @@ impl Topic {
         Ok(browsed)
     }
 
-    pub(crate) async fn read_run(&self, run: &Run) -> io::Result<Vec<(bruit_journal::Span, Bytes)>> {
-        let records = self.store().read(self.key(), run).await?;
+    /// The runs to read in one go, for up to `count` messages and `bytes`. Scheduled messages are a run each.
+    fn with_neighbours(&self, run: Run, count: usize, bytes: usize) -> Vec<Run> {
+        let mut runs = vec![run];
+        let near = self.with_tail(|tail| tail.runs_near(run.span.first, bytes.min(NEIGHBOURS_MAX) as u32));
+        // The cleaner may just have moved it.
+        if near.first() == Some(&run) {
+            let pairs = near.windows(2).take_while(|pair| {
+                pair[0].span.end() == pair[1].span.first && pair[1].span.first - run.span.first < count as u64
+            });
+            runs.extend(pairs.map(|pair| pair[1]));
+        }
+        runs
+    }
+
+    pub(crate) async fn read_run(&self, run: &Run) -> io::Result<Vec<(Span, Bytes)>> {
+        self.read_runs(std::slice::from_ref(run)).await
+    }
+
+    /// If all of them are damaged, each comes without frames.
+    async fn read_runs(&self, runs: &[Run]) -> io::Result<Vec<(Span, Bytes)>> {
+        let records = self.store().read_runs(self.key(), runs).await?;
         let found: Vec<_> = records.into_iter().map(|record| (record.span, record.frames)).collect();
-        Ok(if found.is_empty() { vec![(run.span, Bytes::new())] } else { found })
+        Ok(if found.is_empty() { runs.iter().map(|run| (run.span, Bytes::new())).collect() } else { found })
     }
 
     /// When the message `sequence`, or one shortly before it, was published, in milliseconds since 1970. `None` if it is

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::{Topic, history::Selector};
 
-/// Most entries of the index that one sweep goes through. Each scheduled message has one of its own, and costs a read.
+/// Most stretches that one sweep goes through. Each costs a read.
 const SPANS_MAX: usize = 16 * 1024;
 /// What a read costs at least, in bytes.
 const READ_MIN: usize = 4096;

@@ -306,30 +306,33 @@ impl Topic {
         mut take: impl FnMut(u64, Bytes) -> bool,
     ) -> io::Result<Option<u64>> {
         let mut searched = 0;
-        for (first, end) in ranges.iter().collect::<Vec<_>>() {
-            let mut at = first;
-            while at < end {
-                let count = usize::try_from(end - at).unwrap_or(usize::MAX).min(at_once);
-                let browsed = self.browse(at, count, STRETCH.1).await?;
-                for (sequence, frame) in browsed.messages.iter().filter(|(sequence, _)| *sequence < end) {
-                    let Some(message) = MessageView::parse_frame(frame) else { continue };
-                    // A topic in memory is searched from its beginning each time, and has to get further.
-                    if published_ms(&message) < wanted.from_ms {
-                        continue;
-                    }
-                    if searched >= SEARCHED_MAX {
-                        return Ok(Some(published_ms(&message)));
-                    }
-                    searched += frame.len();
-                    if wanted.fits(&message) && !take(*sequence, frame.clone()) {
-                        return Ok(None);
-                    }
+        let mut next = 0;
+        let first_from = |from| ranges.overlapping(from, u64::MAX).next().map(|(first, ..)| first);
+        while let Some(at) = first_from(next) {
+            // Retries and dead letters are a range each, and thousands of them lie in one run.
+            let near = ranges.overlapping(at, at.saturating_add(at_once as u64)).last();
+            let count = near.map_or(1, |(_, end, ())| (end - at) as usize);
+            let browsed = self.browse(at, count, STRETCH.1).await?;
+            for (sequence, frame) in
+                browsed.messages.iter().filter(|(sequence, _)| ranges.contains(*sequence))
+            {
+                let Some(message) = MessageView::parse_frame(frame) else { continue };
+                // A topic in memory is searched from its beginning each time, and has to get further.
+                if published_ms(&message) < wanted.from_ms {
+                    continue;
                 }
-                if browsed.next <= at {
-                    break;
+                if searched >= SEARCHED_MAX {
+                    return Ok(Some(published_ms(&message)));
                 }
-                at = browsed.next;
+                searched += frame.len();
+                if wanted.fits(&message) && !take(*sequence, frame.clone()) {
+                    return Ok(None);
+                }
             }
+            if browsed.next <= at {
+                break;
+            }
+            next = browsed.next;
         }
         Ok(None)
     }

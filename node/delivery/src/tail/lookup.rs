@@ -7,6 +7,9 @@ use bytes::Bytes;
 
 use super::{Cached, Tail};
 
+/// Bytes within which short runs, such as those of scheduled messages, count as one stretch.
+const JOINED_MAX: u32 = 128 * 1024;
+
 /// What a lookup finds at a sequence number.
 #[derive(Debug)]
 pub enum Lookup {
@@ -120,7 +123,19 @@ impl Tail {
 
     /// Up to `count` of the stretches that are read in one piece, from the last one that begins below `end` backwards.
     pub fn spans_below(&self, end: u64, count: usize) -> Vec<Span> {
-        let runs = self.runs.iter().rev().map(|run| run.span);
+        let mut below = self.runs.iter().rev().skip_while(|run| run.span.first >= end).peekable();
+        let runs = std::iter::from_fn(|| {
+            let last = below.next()?;
+            let mut span = last.span;
+            let is_near = |run: &Run| {
+                let distance = last.end_offset().checked_sub(run.offset);
+                run.segment == last.segment && distance.is_some_and(|bytes| bytes <= JOINED_MAX)
+            };
+            while let Some(run) = below.next_if(|run| run.span.end() == span.first && is_near(run)) {
+                span = Span { first: run.span.first, count: span.count.saturating_add(run.span.count) };
+            }
+            Some(span)
+        });
         let records = self.shown_records.iter().chain(&self.hidden_records).rev();
         let records = records.filter(|_| self.runs.is_empty()).map(|record| record.span);
         runs.chain(records).skip_while(|span| span.first >= end).take(count).collect()
