@@ -82,7 +82,8 @@ pub(super) fn catch_up(core: &Arc<Core>, log: &Arc<Topic>, names: &[Name]) {
 /// Begin or extend one channel, if that is called for. `None` if it takes the last contact, and that is not among the clues.
 fn begin(core: &Arc<Core>, log: &Arc<Topic>, name: &Name, clues: Clues) -> Option<()> {
     let is_positioned = core.state.lock().mesh.was_made_at_positions(name);
-    let is_due = is_positioned
+    // A deletion by time does not say which creations it has ended.
+    let is_due = (is_positioned || core.deleted_until_ms(name) == 0)
         && belongs_in(core, log, name)
         && !core.agenda.lock().awaits_decision(name, Verb::Create);
     let Some(channel) = name.channel.as_ref().filter(|_| is_due) else { return Some(()) };
@@ -95,6 +96,11 @@ fn begin(core: &Arc<Core>, log: &Arc<Topic>, name: &Name, clues: Clues) -> Optio
     creations.retain(|it| it.id.verb == Verb::Create || (it.id.verb == Verb::Confirm && was_deleted));
     let is_missed = |it: &Boundary| !it.is_done && (it.missed.is_some() || it.before.is_empty());
     let (missed, followed): (Vec<_>, Vec<_>) = creations.into_iter().partition(is_missed);
+    // A node that makes the channel before it hears of it, as for a link, stamps the name with a time. That stamp may be the
+    // latest, but the creation that this log has missed still counts.
+    if !is_positioned && missed.is_empty() {
+        return Some(());
+    }
     let followed_from = followed.iter().filter_map(noted_position).min();
 
     let mut firsts = Vec::new();
