@@ -1,7 +1,7 @@
 //! The state of every topic and channel at a segment boundary, so that a start need not replay the whole
 //! journal (see `FORMAT.md`). Encoding and decoding are pure.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +17,8 @@ const HEADER_LEN: usize = 24;
 const PART_WITH_HEADERS: u8 = 1;
 /// The part with the length of each [retry and lease](HeldRange::is_timed), in the order of the file. Every release skips it.
 const PART_LENGTHS: u8 = OPTIONAL | 3;
+/// The part with the topics' [floors](EncodedTopics::set_floor). Every release skips it.
+const PART_FLOORS: u8 = OPTIONAL | 4;
 
 /// The state from which replay starts.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Deserialize)]
@@ -42,9 +44,17 @@ pub struct EncodedTopics {
     count: usize,
     bytes: Vec<u8>,
     lengths: Vec<u32>,
+    /// Decoding leaves these here.
+    pub(crate) floors: BTreeMap<String, u64>,
 }
 
 impl EncodedTopics {
+    /// Say that the listed segments have no message of a topic below this number. What their indexes have there under its
+    /// name belongs to a deleted topic.
+    pub fn set_floor(&mut self, topic: String, floor: u64) {
+        self.floors.insert(topic, floor);
+    }
+
     /// Add a topic.
     pub fn push(&mut self, topic: &TopicState) {
         self.count += 1;
@@ -175,6 +185,9 @@ impl Checkpoint {
         if lengths.iter().any(|length| *length > 0) {
             put_part(&mut bytes, PART_LENGTHS, &lengths);
         }
+        if !encoded.floors.is_empty() {
+            put_part(&mut bytes, PART_FLOORS, &encoded.floors);
+        }
 
         let len = (bytes.len() - HEADER_LEN) as u64;
         bytes[..8].copy_from_slice(&MAGIC);
@@ -212,6 +225,9 @@ impl Checkpoint {
                 checkpoint.segments.iter_mut().for_each(|it| it.has_headers = numbers.contains(&it.number));
             } else if kind == PART_LENGTHS {
                 checkpoint.set_lengths(postcard::from_bytes(content).map_err(|_| CheckpointError::Damaged)?);
+            } else if kind == PART_FLOORS {
+                checkpoint.encoded.floors =
+                    postcard::from_bytes(content).map_err(|_| CheckpointError::Damaged)?;
             } else if kind & OPTIONAL == 0 {
                 return Err(CheckpointError::UnknownPart(kind));
             }

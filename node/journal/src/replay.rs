@@ -35,6 +35,8 @@ pub const DEAD_SUFFIX: &str = bruit_wire::auth::DEAD_SUFFIX;
 /// The state of topics and channels while records are applied.
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
+    /// See [`EncodedTopics::set_floor`](crate::checkpoint::EncodedTopics::set_floor).
+    floors: BTreeMap<String, u64>,
     /// The highest number of a change.
     control: u64,
     /// The number after the last message of any deleted topic of this node.
@@ -80,17 +82,18 @@ pub struct Recovered {
 
 impl Replay {
     pub(crate) fn new(checkpoint: Checkpoint) -> Self {
-        let Checkpoint { control, sequence_floor, topics, .. } = checkpoint;
+        let Checkpoint { control, sequence_floor, topics, encoded, .. } = checkpoint;
         let topics = topics.into_iter().map(|mut state| {
             let channels = std::mem::take(&mut state.channels).into_iter();
             let channels = channels.map(|channel| ChannelReplay::new(channel, state.mark)).collect();
             (state.name.clone(), TopicReplay { state, runs: RunList::default(), channels })
         });
-        Self { control, sequence_floor, topics: topics.collect(), ..Self::default() }
+        Self { control, sequence_floor, topics: topics.collect(), floors: encoded.floors, ..Self::default() }
     }
 
     /// Add the index of a segment that precedes the replayed ones.
     pub(crate) fn index(&mut self, segment: u64, topic: &str, runs: impl Iterator<Item = IndexRun>) {
+        let floor = self.floors.get(topic).copied().unwrap_or(0);
         let Some(topic) = self.topics.get_mut(topic) else { return };
         let TopicState { message_bytes, message_count, .. } = topic.state;
         let mean = (message_bytes / message_count.max(1)).saturating_add(MESSAGE_OVERHEAD as u64);
@@ -117,6 +120,7 @@ impl Replay {
             }
         }
 
+        here.remove(0, floor);
         // An index has an entry for each commit. Merged, they take far less memory.
         here.merge_below(u64::MAX, mean);
         here.iter().for_each(|run| topic.runs.push(*run));
@@ -176,6 +180,10 @@ impl Replay {
                 // A copy is deleted by one node and made again by another, and their changes are numbered independently.
                 // Only the order of the records tells which came last.
                 if TopicKey::parse_replica(name).is_none() {
+                    if let Some(successor) = self.topics.get_mut(name) {
+                        // It comes from the checkpoint, and has just been given the deleted topic's records.
+                        successor.runs.remove(0, end);
+                    }
                     self.sequence_floor = self.sequence_floor.max(end);
                     self.deleted.extend(is_new.then(|| (name.to_owned(), Deleted { number, end })));
                 }

@@ -65,7 +65,12 @@ pub(crate) async fn build(broker: &Broker, replay_from: u64) -> Checkpoint {
     let shared = broker.shared();
     let mut encoded = EncodedTopics::default();
     for (count, topic) in (1..).zip(broker.topics()) {
+        // Before the snapshot, which may list messages that are finished and forgotten a moment later. Numbers begin at 1.
+        let floor = topic.with_tail(|tail| tail.lowest_number()).min(broker.sequence_floor());
         if let Some(state) = topic.snapshot() {
+            if floor > 1 {
+                encoded.set_floor(state.name.clone(), floor);
+            }
             encoded.push(&state);
             rest::yield_after(state.channels.iter().map(|channel| channel.held.len()).sum()).await;
         }

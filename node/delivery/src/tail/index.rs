@@ -18,6 +18,13 @@ impl Tail {
         self.runs.iter()
     }
 
+    /// The lowest number that the topic has a message for, or may get one for.
+    pub fn lowest_number(&self) -> u64 {
+        let stored = self.runs.iter().next().map(|run| run.span.first);
+        let awaited = [&self.lost, &self.requested].into_iter().filter_map(|it| it.iter().next());
+        awaited.map(|(first, _)| first).chain(stored).fold(self.mark, u64::min)
+    }
+
     /// The run that holds `sequence`.
     pub(super) fn run_with(&self, sequence: u64) -> Option<&Run> {
         self.runs.at_or_after(sequence).filter(|run| run.span.first <= sequence)
