@@ -103,6 +103,14 @@ impl Clock {
         by_timers.map(|due| u64::try_from(due).unwrap_or_default()).fold(lowest_stamp, u64::min)
     }
 
+    /// By how many ms the wall clock has been set forward within the last `age` ms.
+    pub fn set_forward_within(&self, age: u64) -> u64 {
+        let (now, ahead, steps) = self.steps();
+        let since = now.saturating_sub_unsigned(age);
+        let ended = steps.windows(2).filter(|pair| pair[1].since >= since);
+        ended.filter_map(|pair| u64::try_from(ahead - pair[0].ahead).ok()).max().unwrap_or(0)
+    }
+
     /// Notice whether the wall clock has been set. The sooner that is known, the more exact are the ages of messages.
     pub fn notice_steps(&self) {
         drop(self.steps());

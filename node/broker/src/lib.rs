@@ -84,7 +84,10 @@ pub use self::{
         description::{ChannelDescription, Description},
         inventory::Inventory,
     },
-    tasks::bounds::{Loss, Sifted},
+    tasks::{
+        bounds::{Loss, Sifted},
+        dedupe_recovery::KeyAges,
+    },
     topic::{
         Topic, TopicStats,
         boundaries::Position,

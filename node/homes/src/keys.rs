@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Broker, Dedupe, Gate, Topic};
+use bruit_broker::{Broker, Dedupe, Gate, KeyAges, Topic};
 use bruit_gossip::{Capability, NodeId, View};
 use bruit_replication::drain;
 use bruit_wire::{
@@ -269,18 +269,19 @@ pub(crate) async fn read(node: &Node, KeysOf { asked, topic, term, from }: &Keys
         let deleted = node.mesh.deleted(topic, owner);
         let last_ahead_ms = part.last_ahead_ms().await?;
         let (now_ms, own_ahead_ms) = (node.env.wall_ms(), node.clock_ahead_ms());
+        let mut ages = KeyAges::at(now_ms);
         let key = |(sequence, frame): &(u64, bytes::Bytes)| {
             let message = MessageView::parse_frame(frame).filter(|_| !deleted.contains(*sequence))?;
             let place =
                 Place { owner, term: Gate::term_of(message.headers), sequence: *sequence, is_repeat: true };
             let late_ms = Gate::ahead_ms(message.headers).max(last_ahead_ms).saturating_sub(own_ahead_ms);
             let stored_ms = (message.timestamp.unsigned_abs() / 1_000_000).saturating_sub(late_ms);
-            let age_ms = now_ms.saturating_sub(stored_ms);
+            let age_ms = ages.of_previous(stored_ms)?;
             let left_ms = dedupe.within.checked_sub(age_ms).filter(|_| place.term < *term)?;
             Some(Key { hash: hash(&dedupe, message.content())?, place, left_ms })
         };
         return Ok(Keys {
-            keys: browsed.messages.iter().filter_map(key).collect(),
+            keys: browsed.messages.iter().rev().filter_map(key).collect(),
             next: Some((owner, browsed.next)),
             clock_ms: now_ms,
         });

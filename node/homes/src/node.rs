@@ -100,6 +100,13 @@ impl Node {
         self.broker.standing().clock_ahead.map_or(0, |ahead| ahead.max(0).unsigned_abs())
     }
 
+    /// By how much the timestamps of new messages may be too late. A jump counts until peers have had the time to judge it.
+    pub(crate) fn stamps_ahead_ms(&self) -> u64 {
+        const JUDGED_AFTER_MS: u64 = 10_000;
+        let jump_ms = self.broker.clock().set_forward_within(JUDGED_AFTER_MS);
+        self.clock_ahead_ms().max(if jump_ms > bruit_broker::Dedupe::CLOCK_TOLERANCE { jump_ms } else { 0 })
+    }
+
     pub(crate) fn is_leaving(&self) -> bool {
         self.is_leaving.load(Relaxed)
     }

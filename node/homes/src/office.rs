@@ -315,7 +315,7 @@ impl Office {
     /// The headers that messages get now. The next home tells a key's age by its timestamp, and has to know if that is too late.
     fn stamp_now(&self, node: &Node) -> Cow<'_, HeaderBlock> {
         let mut stamp = Cow::Borrowed(&self.stamp);
-        let ahead_ms = if self.dedupe.is_some() { node.clock_ahead_ms() } else { 0 };
+        let ahead_ms = if self.dedupe.is_some() { node.stamps_ahead_ms() } else { 0 };
         if ahead_ms > 0 {
             stamp.to_mut().add_unchecked(Gate::AHEAD, ahead_ms.to_string().as_bytes());
         }

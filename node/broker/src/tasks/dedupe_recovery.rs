@@ -83,20 +83,40 @@ impl Recovery {
     fn finish(mut self) {
         let clock = &self.topic.shared().clock;
         let now = clock.now();
-        let wall = clock.wall();
         // The cleaner may have moved older messages behind newer ones.
         self.keys.sort_unstable();
+
+        let mut ages = KeyAges::at(clock.wall());
+        let newest_first = self.keys.into_iter().rev().filter_map(|(sequence, hash, published, ahead_ms)| {
+            let age_ms = ages.of_previous(published.saturating_sub(ahead_ms.max(self.newest.1)))?;
+            Some((sequence, hash, age_ms))
+        });
+        let newest_first = Vec::from_iter(newest_first);
         self.topic.with_dedupe(|dedupe| {
-            for (sequence, hash, published, ahead_ms) in self.keys {
-                let published = published.saturating_sub(ahead_ms.max(self.newest.1));
-                dedupe.add_earlier(
-                    now,
-                    hash,
-                    wall.saturating_sub(published) + Dedupe::CLOCK_TOLERANCE,
-                    sequence,
-                );
+            for (sequence, hash, age_ms) in newest_first.into_iter().rev() {
+                dedupe.add_earlier(now, hash, age_ms + Dedupe::CLOCK_TOLERANCE, sequence);
             }
         });
+    }
+}
+
+/// Tells the ages of a log's messages from their timestamps, going from the newest to the oldest.
+///
+/// A timestamp that is later than that of a later message, or than the present, shows that a clock was wrong. It does not show
+/// by how much. Such a message has no age, and its key is forgotten: one that is kept for too long would drop a new message.
+pub struct KeyAges {
+    now_ms: u64,
+    earliest_ms: u64,
+}
+
+impl KeyAges {
+    pub const fn at(now_ms: u64) -> Self {
+        Self { now_ms, earliest_ms: now_ms }
+    }
+
+    pub fn of_previous(&mut self, published_ms: u64) -> Option<u64> {
+        self.earliest_ms = self.earliest_ms.min(published_ms);
+        (published_ms - self.earliest_ms <= Dedupe::CLOCK_TOLERANCE).then_some(self.now_ms - self.earliest_ms)
     }
 }
 
@@ -165,5 +185,17 @@ impl Topic {
             next = browsed.next;
             visit(&browsed.messages);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_timestamp_after_that_of_a_later_message_gives_no_age() {
+        let mut ages = KeyAges::at(100_000);
+        let found = [230_000, 90_000, 99_000, 91_000, 80_000].map(|stamp| ages.of_previous(stamp));
+        assert_eq!(found, [None, Some(10_000), None, Some(10_000), Some(20_000)]);
     }
 }
