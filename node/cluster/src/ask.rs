@@ -4,7 +4,12 @@
 //! A question travels as an HTTP request line over QUIC, which every version with this mechanism understands. Plain HTTP would
 //! not do: the other node may require TLS or a token, or listen on an address that this one cannot reach.
 
-use std::{collections::BTreeMap, fmt, io, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt, io,
+    sync::Arc,
+    time::Duration,
+};
 
 use bruit_gossip::{Member, MemberState, NodeId, Peer, View};
 use bruit_wire::{human::age, peer::Purpose};
@@ -189,6 +194,21 @@ impl MeshHandle {
                 None => {}
             }
         }
+        answers
+    }
+
+    /// Like [`ask`](Self::ask), but also ask the other nodes that are alive, since gossip may not have told yet that they have the
+    /// queue. Those are not reported as missing.
+    pub async fn ask_widely<T: DeserializeOwned>(&self, who: Who<'_>, question: Question<'_>) -> Answers<T> {
+        let view = self.view();
+        let (expected, away) = who.members(&view, |topic| self.core.broker.replicates(topic));
+        let expected = BTreeSet::from_iter(expected.iter().map(|member| member.peer.id));
+        let alive = view.members().iter().filter(|it| it.state == MemberState::Alive).map(|it| it.peer.id);
+        let asked = Vec::from_iter(&expected | &alive.collect());
+
+        let mut answers = self.ask(Who::Only(&asked), question).await;
+        answers.missing.retain(|it| expected.contains(&it.at.node));
+        answers.missing.splice(..0, away.into_iter().map(|it| Missing::away(it, self.core.env.wall_ms())));
         answers
     }
 

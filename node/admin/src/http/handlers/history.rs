@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use bruit_access::http_client::escaped;
 use bruit_broker::{Cause, Channel, MessageState, Picked, Policies, Selector, Topic};
 use bruit_cluster::{
-    ask::{Answers, At, INTERACTIVE, Missing, SCAN, Who},
+    ask::{Answers, At, Missing, Question, SCAN, Who},
     policies,
 };
 use bruit_gossip::{Capability, Name, NodeId};
@@ -463,12 +463,14 @@ impl Wanted {
     /// Add the other nodes' answers to this one's. Fails if no node has the queue.
     async fn ask<T: DeserializeOwned>(&self, mine: Option<T>) -> Result<Answers<T>, ApiError> {
         let channel = self.channel.as_ref().filter(|_| !self.create).map(ChannelName::as_str);
-        let is_unheard_of = self.call.state.mesh.view().producers(self.topic.as_str()).is_empty();
-        let mut answers = self.call.ask(Who::Messages(self.topic.as_str(), channel), SCAN, mine).await;
-        // Another node may have made the topic a moment ago. A change is not sent there: it might happen unreported.
-        if is_unheard_of && answers.nodes.is_empty() && self.call.request.method.is_safe() {
-            answers.nodes = self.call.ask(Who::All, INTERACTIVE, None).await.nodes;
-        }
+        let Call { state, request, peer_query: query, .. } = &self.call;
+        let question =
+            Question { method: request.method.as_str(), path: request.uri.path(), query, timeout: SCAN };
+        let mut answers = match self.call.is_local() {
+            true => Answers { nodes: Vec::new(), missing: Vec::new() },
+            false => state.mesh.ask_widely(Who::Messages(self.topic.as_str(), channel), question).await,
+        };
+        answers.nodes.splice(..0, mine.map(|mine| self.call.here(mine)));
         if self.selection.only.is_some() {
             name_earlier_releases(&self.call.state, &mut answers.missing);
         }

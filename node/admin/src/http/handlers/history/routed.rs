@@ -82,7 +82,8 @@ async fn origins(wanted: &mut Wanted, missing: &mut Vec<Missing>) -> Result<BTre
         let topic = wanted.topic.as_str();
         let query = format!("{}&n={MESSAGES_MAX}", wanted.selection_query());
         let question = Question { method: "GET", path: "/messages", query: &query, timeout: SCAN };
-        let others = wanted.call.state.mesh.ask::<Messages>(Who::Messages(topic, None), question).await;
+        let others =
+            wanted.call.state.mesh.ask_widely::<Messages>(Who::Messages(topic, None), question).await;
         let mine = peek_here(wanted, None, MESSAGES_MAX).await?;
         add_missing(missing, others.missing);
 
