@@ -3,7 +3,7 @@ const globals = require('globals')
 
 module.exports = [
   js.configs.recommended,
-  { files: ['node/**/*.js'], languageOptions: { globals: globals.browser } },
+  { files: ['{node,sim}/**/*.js'], languageOptions: { globals: globals.browser } },
   // These run in Node.js, and hand some functions to a browser.
   { files: ['{tests,benches}/**/*.{js,mjs}'], languageOptions: { globals: { ...globals.node, ...globals.browser } } },
 ]

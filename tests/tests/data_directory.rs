@@ -326,7 +326,7 @@ fn a_directory_of_a_later_version_is_refused_and_left_alone() {
 /// A copy of the data directory that the first version of bruit left behind when it was killed.
 fn first_version() -> tempfile::TempDir {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    for entry in fs::read_dir(tree::root().join("node/journal/golden/format-1")).expect("golden files") {
+    for entry in fs::read_dir(tree::root().join("node/core/journal/golden/format-1")).expect("golden files") {
         let path = entry.expect("the golden files can be listed").path();
         let mut bytes = fs::read(&path).expect("readable");
         if path.extension().is_some_and(|extension| extension == "segment") {

@@ -7,7 +7,7 @@ use bruit_tests::{Client, Mesh, Node, Options, command, multi_publish, tree, wai
 
 const SIZES: &str = "limits::what_is_refused_for_its_size_is_taken_when_it_is_smaller";
 const NUMBERS: &str =
-    "node/broker/src/tests/limits.rs::topics_channels_and_consumers_beyond_the_limit_find_room";
+    "node/core/broker/src/tests/limits.rs::topics_channels_and_consumers_beyond_the_limit_find_room";
 
 /// Each row of `limits.md` and its test: the module or file, and the test's name or the beginning of it.
 const TESTS: &[(&str, &str)] = &[
@@ -29,11 +29,11 @@ const TESTS: &[(&str, &str)] = &[
     ("how far ahead `at` may lie", "headers::bad_headers_are_refused"),
     (
         "delayed messages of a channel, for REQ",
-        "node/broker/src/tests/limits.rs::a_message_is_not_put_back_for_later",
+        "node/core/broker/src/tests/limits.rs::a_message_is_not_put_back_for_later",
     ),
     (
         "delayed messages of a channel, for publishes",
-        "node/broker/src/tests/limits.rs::deferred_publishes_are_refused",
+        "node/core/broker/src/tests/limits.rs::deferred_publishes_are_refused",
     ),
     ("client connections", "hostile::connections_beyond_the_limit"),
     ("silence of a client", "hostile::a_client_that_leaves_heartbeats_unanswered"),
@@ -50,7 +50,7 @@ const TESTS: &[(&str, &str)] = &[
     ),
     (
         "topics that the [routes](routes.md) of a message reach",
-        "node/policy/src/routes/table.rs::a_message_reaches_a_limited",
+        "node/core/policy/src/routes/table.rs::a_message_reaches_a_limited",
     ),
     ("all copies that routes make of one publish", "tests/tests/routes.rs::a_publish_that_would_be_copied"),
     ("publishes on their way to homes", "homes::publishes_that_wait_for_a_home_are_bounded"),
@@ -58,16 +58,16 @@ const TESTS: &[(&str, &str)] = &[
     ("channels of a topic", NUMBERS),
     (
         "priorities or keys that a channel tells apart",
-        "node/delivery/src/tracks.rs::classes_beyond_the_limit",
+        "node/core/delivery/src/tracks.rs::classes_beyond_the_limit",
     ),
     (
         "gaps in the backlog of a channel with `priority` or `fair`",
-        "node/delivery/src/queue/tests/sorted.rs::a_channel_that_is_too_scattered",
+        "node/core/delivery/src/queue/tests/sorted.rs::a_channel_that_is_too_scattered",
     ),
     ("consumers of a channel", NUMBERS),
     (
         "messages of a channel that wait behind others of their key",
-        "node/delivery/src/queue/key_order.rs::one_key_that_is_never_done",
+        "node/core/delivery/src/queue/key_order.rs::one_key_that_is_never_done",
     ),
     ("those of a channel of an `#ephemeral` topic", "key_order::an_ephemeral_topic_looks_less_far"),
     ("messages in line in an `#ephemeral` topic or channel", "lifecycle::an_ephemeral_topic_forgets"),
@@ -77,15 +77,15 @@ const TESTS: &[(&str, &str)] = &[
     ("memory for recent messages, all topics", "delivery::a_backlog_larger_than_memory"),
     (
         "memory for retries, replays and waiting keys that were read from disk, all channels",
-        "node/delivery/src/queue/tests/reads.rs::more_keys_than_runs_fit",
+        "node/core/delivery/src/queue/tests/reads.rs::more_keys_than_runs_fit",
     ),
     (
         "publishes waiting for a sync, all topics",
-        "node/broker/src/tests/limits.rs::nothing_more_is_read_from_publishers",
+        "node/core/broker/src/tests/limits.rs::nothing_more_is_read_from_publishers",
     ),
     (
         "seconds over which a replay with a rate is spread",
-        "node/broker/src/channel/picked.rs::what_would_take_longer",
+        "node/core/broker/src/channel/picked.rs::what_would_take_longer",
     ),
     ("a journal file", "durability::a_restart_with_many_segments"),
     ("a TLS handshake", "tls::a_client_that_stops_in_the_middle"),
@@ -96,7 +96,7 @@ const TESTS: &[(&str, &str)] = &[
     ("the file of tokens", "auth_tokens::a_node_does_not_start_with_a_mistake"),
     (
         "callers that a node lists with `--auth-optional`",
-        "node/access/src/auth/tolerated.rs::a_full_list_says_so",
+        "node/core/access/src/auth/tolerated.rs::a_full_list_says_so",
     ),
     ("an authorisation server's answer", "auth::an_answer_of_a_megabyte"),
     ("connecting to an authorisation server", "auth::of_several_servers"),
@@ -104,12 +104,12 @@ const TESTS: &[(&str, &str)] = &[
     ("questions to authorisation servers at once", "auth::who_hangs_up_leaves_its_place"),
     ("HTTP connections", "limits::one_http_connection_too_many"),
     ("connections of all ports together", "hostile::clients_of_all_listeners_together"),
-    ("bodies in memory, all requests", "node/http/src/body.rs::the_budget_is_shared_and_given_back"),
-    ("answers in memory, all requests", "node/http/src/expensive.rs::large_answers_are_refused"),
-    ("the head of a request", "node/http/src/serve.rs::a_head_that_has_begun"),
-    ("a pause in a body", "node/http/src/body.rs::a_body_that_stalls"),
-    ("a whole body", "node/http/src/body.rs::a_body_that_only_trickles"),
-    ("a pause in reading the reply", "node/http/src/serve.rs::a_reply_that_nobody_reads"),
+    ("bodies in memory, all requests", "node/api/http/src/body.rs::the_budget_is_shared_and_given_back"),
+    ("answers in memory, all requests", "node/api/http/src/expensive.rs::large_answers_are_refused"),
+    ("the head of a request", "node/api/http/src/serve.rs::a_head_that_has_begun"),
+    ("a pause in a body", "node/api/http/src/body.rs::a_body_that_stalls"),
+    ("a whole body", "node/api/http/src/body.rs::a_body_that_only_trickles"),
+    ("a pause in reading the reply", "node/api/http/src/serve.rs::a_reply_that_nobody_reads"),
     ("pulls that wait", "pull::waiting_pulls_leave_connections"),
     ("the wait of a pull", "pull::bad_requests_say_what_to_write"),
     ("messages in a pull, and receipts in a request", "pull::bad_requests_say_what_to_write"),
@@ -121,28 +121,31 @@ const TESTS: &[(&str, &str)] = &[
     ("series of topics and channels in `/metrics`", "statsd::metrics_have_the_names"),
     (
         "histories for charts, each queue has up to two",
-        "node/monitor/src/watch/charts.rs::the_number_of_series",
+        "node/ops/monitor/src/watch/charts.rs::the_number_of_series",
     ),
-    ("answers to the web UI that are kept for 2 s", "node/admin/src/http/ui/data.rs::those_who_ask_the_same"),
+    (
+        "answers to the web UI that are kept for 2 s",
+        "node/api/rest/src/http/ui/data.rs::those_who_ask_the_same",
+    ),
     ("events that wait to be written", "tests/tests/events.rs::events_that_are_not_written"),
     ("open pushes", "push_budgets::a_pattern_leaves_descriptors"),
     ("bodies that applications have yet to read", "push_budgets::an_application_that_reads_nothing"),
     ("a request to the SQS API", "world::sqs_requests_that_no_sdk_sends"),
     ("policies of the mesh, when a queue needs one more", "world::sqs_leaves_room_for_other_policies"),
-    ("move tasks of a node", "node/sqs/src/task_list.rs::only_tasks_that_are_over_make_room"),
-    ("answers kept for ReceiveRequestAttemptId", "node/sqs/src/recent.rs::the_oldest_entries_make_room"),
+    ("move tasks of a node", "node/api/sqs/src/task_list.rs::only_tasks_that_are_over_make_room"),
+    ("answers kept for ReceiveRequestAttemptId", "node/api/sqs/src/recent.rs::the_oldest_entries_make_room"),
     (
         "first receives, and used receipts of FIFO queues, that a node remembers",
-        "node/sqs/src/recent.rs::the_oldest_entries_make_room",
+        "node/api/sqs/src/recent.rs::the_oldest_entries_make_room",
     ),
     (
         "nodes whose messages a node keeps copies of",
-        "node/replication/control/src/tests/owners.rs::a_server_too_many",
+        "node/mesh/replication/control/src/tests/owners.rs::a_server_too_many",
     ),
     ("absent nodes that one node serves", "gossip/src/catalogue/failovers.rs::owners_beyond_one_note"),
     (
         "new messages waiting for one node that keeps copies",
-        "node/broker/src/log/outbox/tests.rs::a_replica_that_does_not_keep_up",
+        "node/core/broker/src/log/outbox/tests.rs::a_replica_that_does_not_keep_up",
     ),
     ("new messages whose copies are not confirmed", "memory::publishers_are_slowed_down"),
     ("nodes whose topics are known", "gossip/src/catalogue/tests/size.rs::a_node_too_many"),
@@ -154,8 +157,8 @@ const TESTS: &[(&str, &str)] = &[
         "pauses, policies, past changes and the last week's retirements that the mesh remembers for absent nodes",
         "gossip/src/catalogue/notes.rs::a_flood_drops_the_same_notes",
     ),
-    ("`--broadcast-address`", "node/settings/src/check.rs::what_is_told_to_others"),
-    ("nodes to join", "node/cluster/src/seeds.rs::a_node_too_many_is_joined"),
+    ("`--broadcast-address`", "node/cli/settings/src/check.rs::what_is_told_to_others"),
+    ("nodes to join", "node/mesh/cluster/src/seeds.rs::a_node_too_many_is_joined"),
     ("secrets that a node holds", "gossip/src/keyring.rs::a_full_keyring"),
     ("a gossip datagram", "gossip/src/seal/tests.rs::the_largest_datagram_fits"),
     ("links to other nodes", "node/cli/src/daemon/dev/nodes.rs::limits_on_links_are_named"),
@@ -165,7 +168,7 @@ const TESTS: &[(&str, &str)] = &[
     ("names that they register", "registration::an_nsqd_registers_as_many_names"),
     (
         "nsqlookupds to register at (`--lookupd-tcp-address`)",
-        "node/settings/src/check.rs::what_is_told_to_others",
+        "node/cli/settings/src/check.rs::what_is_told_to_others",
     ),
 ];
 

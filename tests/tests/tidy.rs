@@ -102,11 +102,16 @@ fn dependencies(folder: &str) -> BTreeSet<String> {
     names.map(str::to_owned).collect()
 }
 
+/// The name of the package in `folder`, without its prefix.
+fn package(folder: &str) -> String {
+    let manifest = tree::text(&format!("{folder}/Cargo.toml"));
+    let name = manifest.lines().find_map(|line| line.strip_prefix("name = ")).expect("a package has a name");
+    name.trim_matches('"').trim_start_matches("bruit-").to_owned()
+}
+
 /// The direct dependencies of each crate.
 fn graph() -> BTreeMap<String, BTreeSet<String>> {
-    let named =
-        |folder: &String| (folder.rsplit('/').next().unwrap_or_default().to_owned(), dependencies(folder));
-    crates().iter().map(named).collect()
+    crates().iter().map(|folder| (package(folder), dependencies(folder))).collect()
 }
 
 /// Everything that `name` depends on, directly or not.
@@ -114,20 +119,30 @@ fn below<'a>(name: &str, graph: &'a BTreeMap<String, BTreeSet<String>>) -> BTree
     graph[name].iter().flat_map(|next| below(next, graph).into_iter().chain([next])).collect()
 }
 
+/// The folders of each layer, from the bottom up. A crate belongs to the first that contains it.
+const LAYERS: [&[&str]; 8] = [
+    &["wire", "gossip"],
+    &["node/base"],
+    &["node/client"],
+    &["node/core"],
+    &["node/mesh"],
+    &["node/ops"],
+    &["node/api"],
+    &["node", "sim"],
+];
+
 #[test]
-fn the_picture_of_the_crates_is_the_one_that_their_dependencies_draw() {
-    let graph = graph();
-    let mut arrows = BTreeSet::new();
-    for (name, direct) in graph.iter().filter(|(_, direct)| !direct.is_empty()) {
-        let implied: BTreeSet<_> = direct.iter().flat_map(|next| below(next, &graph)).collect();
-        let drawn = Vec::from_iter(direct.iter().filter(|next| !implied.contains(next)).cloned());
-        arrows.insert(format!("  {name} --> {}", drawn.join(" & ")));
+fn imports_go_only_downwards() {
+    let layer = |folder: &String| {
+        LAYERS.iter().position(|layer| layer.iter().any(|it| std::path::Path::new(folder).starts_with(it)))
+    };
+    let layers = BTreeMap::from_iter(crates().iter().map(|folder| (package(folder), layer(folder))));
+    let mut findings = Vec::new();
+    for (name, imported) in graph() {
+        let above = imported.iter().filter(|other| layers[*other] > layers[&name]);
+        findings.extend(above.map(|other| format!("{name} depends on {other}")));
     }
-    let paper = tree::text("ARCHITECTURE.md");
-    assert_eq!(
-        BTreeSet::from_iter(paper.lines().filter(|line| line.contains(" --> ")).map(str::to_owned)),
-        arrows
-    );
+    assert_none(&findings, "move what it needs to its own layer or below");
     assert!(dependencies("tests").is_empty(), "black-box tests share no code with bruit");
 }
 
@@ -140,34 +155,34 @@ fn no_protocol_imports_another() {
         let others = below(protocol, &graph).into_iter().filter(|name| PROTOCOLS.contains(&name.as_str()));
         findings.extend(others.map(|other| format!("{protocol} depends on {other}")));
     }
-    assert_none(&findings, "move what they share to node/queues or node/http");
+    assert_none(&findings, "move what they share to node/ops/queues or node/api/http");
 }
 
 #[test]
 fn nothing_makes_up_a_request_to_its_own_node() {
     let found = mentions(&["node/"], &["Endpoints::new"], |_| false);
-    assert_none(&found, "that is kept for programs written against 0.2.0; call node/queues");
+    assert_none(&found, "that is kept for programs written against 0.2.0; call node/ops/queues");
 }
 
 /// Crates whose `lib.rs` only puts parts together.
 const ORDERED: [&str; 9] = [
     "node",
-    "node/access",
-    "node/admin",
-    "node/broker",
-    "node/http",
-    "node/journal",
-    "node/layers",
-    "node/monitor",
-    "node/queues",
+    "node/core/access",
+    "node/api/rest",
+    "node/core/broker",
+    "node/api/http",
+    "node/core/journal",
+    "node/base/layers",
+    "node/ops/monitor",
+    "node/ops/queues",
 ];
 
 #[test]
 fn modules_do_not_import_in_circles() {
-    for folder in crates()
-        .iter()
-        .filter(|it| it.starts_with("node") && !["node/bench", "node/settings"].contains(&it.as_str()))
-    {
+    for folder in crates().iter().filter(|it| {
+        (it.starts_with("node") || *it == "sim/chaos")
+            && !["node/cli/bench", "node/cli/settings"].contains(&it.as_str())
+    }) {
         let imports = Modules::of(&format!("{folder}/src")).imports();
         let found = circles(&imports);
         assert_none(&found, &format!("in {folder}, move what these modules share below both of them"));
@@ -185,7 +200,7 @@ fn modules_do_not_import_in_circles() {
 
 #[test]
 fn only_the_simulation_names_turmoil() {
-    let found = mentions(&["wire/", "gossip/", "node/", "benches/"], &["turmoil"], |_| false);
+    let found = mentions(&["wire/", "gossip/", "node/", "sim/chaos/", "benches/"], &["turmoil"], |_| false);
     assert_none(&found, "the node must not know that it is simulated; use the traits of bruit_env");
 }
 
@@ -203,10 +218,7 @@ fn only_the_real_environment_and_the_clients_of_the_command_line_open_sockets_an
     ];
     let outside = |path: &str| {
         let tests = path.ends_with("/tests.rs") || path.contains("/tests/");
-        ["node/bench/", "node/chaos/", "node/settings/", "node/env/", "node/cli/"]
-            .iter()
-            .any(|folder| path.starts_with(folder))
-            || tests
+        ["node/base/env/", "node/cli/"].iter().any(|folder| path.starts_with(folder)) || tests
     };
     let found = mentions(&["node/"], &words, outside);
     assert_none(&found, "use Env, or the simulation cannot see it");
@@ -214,17 +226,20 @@ fn only_the_real_environment_and_the_clients_of_the_command_line_open_sockets_an
 
 #[test]
 fn only_the_command_line_reads_environment_variables() {
-    let found =
-        mentions(&["wire/", "gossip/", "node/"], &["std::env::var", "env::var(", "env::vars"], |path| {
-            path.starts_with("node/cli/")
-        });
+    let found = mentions(
+        &["wire/", "gossip/", "node/", "sim/chaos/"],
+        &["std::env::var", "env::var(", "env::vars"],
+        |path| ["node/cli/src/", "node/cli/commit/", "node/cli/log/"].iter().any(|it| path.starts_with(it)),
+    );
     assert_none(&found, "settings come in through bruit_node::Config");
 }
 
 #[test]
 fn only_the_environment_knows_the_operating_system() {
     let words = ["target_os", "os::linux", "\"/proc", "\"/sys", "rustix::fs", "rustix::thread"];
-    let found = mentions(&["wire/", "gossip/", "node/"], &words, |path| path.starts_with("node/env/"));
+    let found = mentions(&["wire/", "gossip/", "node/", "sim/chaos/"], &words, |path| {
+        path.starts_with("node/base/env/")
+    });
     assert_none(&found, "add it to bruit_env::real::Platform, with a way for macOS");
 }
 
@@ -365,7 +380,7 @@ fn every_section_of_the_protocols_that_is_cited_exists() {
 
 #[test]
 fn the_invariants_say_why_each_excuse_is_sound() {
-    let source = tree::text("node/chaos/src/excuse.rs");
+    let source = tree::text("sim/chaos/src/excuse.rs");
     let table = tree::text("sim/INVARIANTS.md");
     let variants =
         source.lines().skip_while(|line| *line != "pub enum Excuse {").take_while(|line| *line != "}");

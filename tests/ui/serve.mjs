@@ -4,7 +4,7 @@
 import { readFile } from 'node:fs/promises'
 import { createServer, request } from 'node:http'
 
-const folder = new URL('../../node/admin/src/http/ui/page/', import.meta.url)
+const folder = new URL('../../node/api/rest/src/http/ui/page/', import.meta.url)
 const [node = '127.0.0.1:4151', port = '8080'] = process.argv.slice(2)
 const [host, nodePort] = node.split(':')
 const kinds = { html: 'text/html', css: 'text/css', js: 'text/javascript' }

@@ -11,7 +11,7 @@
 //! key   8 | 4 | topic | 0xff | channel                  value an id u64                its last replay that has ended
 //! ```
 //!
-//! Integers are little-endian. Who writes these notes, and when, is decided in `node/homes`.
+//! Integers are little-endian. Who writes these notes, and when, is decided in `node/mesh/homes`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

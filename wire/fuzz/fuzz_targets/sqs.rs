@@ -4,15 +4,15 @@
 #![no_main]
 #![allow(dead_code)]
 
-#[path = "../../../node/sqs/src/checksum.rs"]
+#[path = "../../../node/api/sqs/src/checksum.rs"]
 mod checksum;
-#[path = "../../../node/sqs/src/content.rs"]
+#[path = "../../../node/api/sqs/src/content.rs"]
 mod content;
-#[path = "../../../node/sqs/src/error.rs"]
+#[path = "../../../node/api/sqs/src/error.rs"]
 mod error;
-#[path = "../../../node/sqs/src/protocol/mod.rs"]
+#[path = "../../../node/api/sqs/src/protocol/mod.rs"]
 mod protocol;
-#[path = "../../../node/sqs/src/requests.rs"]
+#[path = "../../../node/api/sqs/src/requests.rs"]
 mod requests;
 
 use bruit_wire::nsq::{Content, HeaderBlock, Headers};
@@ -24,8 +24,16 @@ use self::{
 };
 
 fn read_all<'a>(parameters: impl Fn() -> Parameters<&'a [u8]>) {
-    drop((parameters().read::<QueueRequest>(), parameters().read::<ReceiveRequest>(), parameters().read::<MoveRequest>()));
-    drop(parameters().read::<BatchRequest<ReceiptRequest>>().and_then(|batch| batch.checked(|entry| entry.id.take())));
+    drop((
+        parameters().read::<QueueRequest>(),
+        parameters().read::<ReceiveRequest>(),
+        parameters().read::<MoveRequest>(),
+    ));
+    drop(
+        parameters()
+            .read::<BatchRequest<ReceiptRequest>>()
+            .and_then(|batch| batch.checked(|entry| entry.id.take())),
+    );
     let batch = parameters().read::<BatchRequest<SendRequest>>().map(|batch| batch.entries.items);
     for send in batch.into_iter().flatten().chain(parameters().read::<SendRequest>()) {
         drop(content::sent_trace(send.message_system_attributes));

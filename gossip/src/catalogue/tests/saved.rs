@@ -3,7 +3,7 @@
 use super::*;
 
 /// What the first version saved after `gone` and `orders/gone` were deleted.
-const FIRST: &[u8] = include_bytes!("../../../../node/journal/golden/format-1/catalogue");
+const FIRST: &[u8] = include_bytes!("../../../../node/core/journal/golden/format-1/catalogue");
 /// A minute later.
 const THEN: Now = Now { elapsed: Duration::ZERO, wall_ms: 1_797_501_300_000 };
 
