@@ -122,8 +122,13 @@ impl Builder {
     }
 
     /// Look for a node for this long before a call fails. The default is 15 seconds.
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { patience: timeout.min(PATIENCE_MAX), ..self }
+    }
+
+    /// Another name for [`timeout`](Self::timeout).
     pub fn patience(self, patience: Duration) -> Self {
-        Self { patience: patience.min(PATIENCE_MAX), ..self }
+        self.timeout(patience)
     }
 
     /// Trust the authorities in this PEM file, in place of the system's.
@@ -169,7 +174,7 @@ impl Builder {
     /// Wait until a node has answered.
     ///
     /// # Errors
-    /// An address, the token or a certificate is wrong, or no node answers within the [patience](Self::patience).
+    /// An address, the token or a certificate is wrong, or no node answers within the [timeout](Self::timeout).
     ///
     /// # Panics
     /// This is called outside of a tokio runtime.

@@ -36,7 +36,7 @@ impl Client {
     /// goes away, its unanswered publishes are sent to another, and may be stored twice. A publish that is cancelled may still be stored.
     ///
     /// # Errors
-    /// The message is invalid, the mesh refuses it, or no node takes it within the [patience](crate::Builder::patience).
+    /// The message is invalid, the mesh refuses it, or no node takes it within the [timeout](crate::Builder::timeout).
     pub async fn publish(&self, topic: &str, message: impl Into<Message>) -> Result<(), Error> {
         let (topic, message): (TopicName, _) = (named(topic)?, message.into());
         message.check()?;
@@ -86,7 +86,7 @@ impl Client {
     /// Consume a channel, which is created if it is missing, with up to 16 messages in flight.
     ///
     /// # Errors
-    /// A name is invalid, the mesh refuses the subscription, or no node answers within the [patience](crate::Builder::patience).
+    /// A name is invalid, the mesh refuses the subscription, or no node answers within the [timeout](crate::Builder::timeout).
     pub async fn subscribe(&self, topic: &str, channel: &str) -> Result<Subscription, Error> {
         self.subscribe_with(topic, channel, IN_FLIGHT).await
     }

@@ -16,12 +16,12 @@ use crate::{
     conduct::OUTSIDER,
     evidence::Pushed,
     exchange::Exchange,
+    fault_proxy::FaultProxy,
     idle::Idling,
     leased::Leased,
     link::{CHUNK, pipe},
     message::Message,
     plan::{Consumer, Down},
-    valve::Valve,
 };
 
 /// How often to look whether the user's program listens yet.
@@ -38,12 +38,12 @@ pub(crate) async fn connect(board: &Arc<Board>, node: usize, address: SocketAddr
         }
         let (application, far) = pipe();
         board.spawn(answer(Arc::clone(board), consumer.clone(), node, far));
-        return Ok(Valve::lead_out(board, node, application, &consumer.name));
+        return Ok(FaultProxy::lead_out(board, node, application, &consumer.name));
     }
     if !address.ip().is_loopback() || !board.plan.program_ports().contains(&address.port()) {
         return Err(refused.into());
     }
-    Ok(Valve::lead_out(board, node, board.env.net.connect(address).await?, OUTSIDER))
+    Ok(FaultProxy::lead_out(board, node, board.env.net.connect(address).await?, OUTSIDER))
 }
 
 /// Wait until the user's program listens where nodes push to. It need not connect to any of them.

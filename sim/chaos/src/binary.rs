@@ -28,8 +28,8 @@ use crate::{
     plan::Binary,
 };
 
-/// The node listens at this address, on the port that its valve has on 127.0.0.1. So it announces the port of its
-/// valve without knowing of it, and other nodes use that port as they do in production.
+/// The node listens at this address, on the port that its fault proxy has on 127.0.0.1. So it announces the port of its
+/// fault proxy without knowing of it, and other nodes use that port as they do in production.
 const INSIDE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a node that has exited may take to close its log.

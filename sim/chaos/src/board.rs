@@ -96,7 +96,7 @@ pub(crate) struct Addresses {
     pub(crate) since: Instant,
 }
 
-/// A connection through a valve.
+/// A connection through a fault proxy.
 #[derive(Default)]
 pub(crate) struct Client {
     pub(crate) node: usize,

@@ -1,4 +1,4 @@
-//! How consumers treat their connections: what the valves notice beside the fate of messages. Times are milliseconds
+//! How consumers treat their connections: what the fault proxies notice beside the fate of messages. Times are milliseconds
 //! since the plan began. Pure.
 
 use std::{collections::BTreeMap, time::Duration};

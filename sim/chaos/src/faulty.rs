@@ -99,7 +99,8 @@ impl Net for Faulty<dyn Net> {
             let inner = self.inner.listen(SocketAddr::new(address.ip(), port)).await?;
             let inside = inner.local_addr()?;
             self.board.change(|now| now.listening.insert(self.node, inside));
-            Ok(Box::new(BehindValve { inner, address, node: self.node, board: Arc::clone(&self.board) }) as _)
+            Ok(Box::new(BehindFaultProxy { inner, address, node: self.node, board: Arc::clone(&self.board) })
+                as _)
         })
     }
 
@@ -119,16 +120,16 @@ impl Net for Faulty<dyn Net> {
     }
 }
 
-/// The NSQ port of a node, which believes that it listens at the `address` of its valve. If it knew better, other nodes
+/// The NSQ port of a node, which believes that it listens at the `address` of its fault proxy. If it knew better, other nodes
 /// would not use that port to see that it was killed, and failover would be slower than in production.
-struct BehindValve {
+struct BehindFaultProxy {
     inner: Box<dyn Listener>,
     address: SocketAddr,
     node: usize,
     board: Arc<Board>,
 }
 
-impl Listener for BehindValve {
+impl Listener for BehindFaultProxy {
     fn accept(&mut self) -> BoxFut<'_, io::Result<(Conn, SocketAddr)>> {
         self.inner.accept()
     }
@@ -138,7 +139,7 @@ impl Listener for BehindValve {
     }
 }
 
-impl Drop for BehindValve {
+impl Drop for BehindFaultProxy {
     fn drop(&mut self) {
         self.board.change(|now| now.listening.remove(&self.node));
     }

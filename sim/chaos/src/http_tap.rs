@@ -1,4 +1,4 @@
-//! Reads HTTP as it passes a valve: publishes, pulls and their acks, requests about queues, and what nodes push to an application.
+//! Reads HTTP as it passes a fault proxy: publishes, pulls and their acks, requests about queues, and what nodes push to an application.
 
 use std::sync::Arc;
 

@@ -4,14 +4,14 @@
 //! node on its [`host`], copies or damages its [`drive`], stops the user's [`program`], or records the fault on the
 //! [`board`], the run's shared state. Each node's [`faulty`] disk and network and its [`process`] consult the board, as do
 //! the [`link`]s between nodes, and the
-//! [`valve`], a proxy between the clients and a node. [`load`] runs the producers and consumers that the plan asks for.
+//! [`fault_proxy`], a proxy between the clients and a node. [`load`] runs the producers and consumers that the plan asks for.
 //!
-//! The valve's [`tap`] or [`http_tap`] decodes the traffic, also that of [`sqs`] and to an [`application`], and records each message's fate in the [`ledger`], and the [`observer`]
+//! The fault proxy's [`tap`] or [`http_tap`] decodes the traffic, also that of [`sqs`] and to an [`application`], and records each message's fate in the [`ledger`], and the [`observer`]
 //! adds what the nodes report. [`loss`] decides for each message whether it is lost, given the
 //! [`leftovers`] on the nodes. [`judge`] turns all that into a [`report`], with a timeline ([`story`]) for notable messages,
 //! and [`render`] writes it out.
 //!
-//! A connection's [`passage`] through the valve also notes the [`conduct`] of its consumer, and the [`examiner`] completes
+//! A connection's [`passage`] through the fault proxy also notes the [`conduct`] of its consumer, and the [`examiner`] completes
 //! that once the faults are over.
 //!
 //! **Invariants:** faults affect only what this process started. During a run, only [`real`], [`socket`], [`binary`] and
@@ -32,6 +32,7 @@ mod examiner;
 mod exchange;
 mod excuse;
 pub mod fault;
+mod fault_proxy;
 mod faulty;
 mod figure;
 mod host;
@@ -69,11 +70,12 @@ mod sqs;
 mod sqs_client;
 mod story;
 mod tap;
-mod valve;
 mod waits;
 
+// Releases have offered it by this name.
+pub use self::audit::DiskState as Standing;
 pub use self::{
-    audit::{Copy, Disks, Standing},
+    audit::{Copy, DiskState, Disks},
     drive::{Drive, Image},
     examiner::Examiner,
     excuse::{Excuse, Tally},

@@ -1,4 +1,4 @@
-//! Streams between nodes. They pass no valve, so they are never taken for clients. As with TCP, a partition holds
+//! Streams between nodes. They pass no fault proxy, so they are never taken for clients. As with TCP, a partition holds
 //! their bytes back and loses none.
 
 use std::{io, sync::Arc};

@@ -1,4 +1,4 @@
-//! The producers and consumers of a plan or a Rust test. They use the valves like any client, and move to another node
+//! The producers and consumers of a plan or a Rust test. They use the fault proxies like any client, and move to another node
 //! on an error.
 
 use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
@@ -17,6 +17,7 @@ use crate::{
     application,
     board::Board,
     fault::{Fault, Kind, Queue},
+    fault_proxy::FaultProxy,
     idle::Idling,
     link::arrival,
     message::{Message, TIMEOUT, publish_timeout, requeue_ms},
@@ -26,7 +27,6 @@ use crate::{
     pulling::pull_at,
     sqs_client::{receive_at, send_all},
     tap::SIZE_MAX,
-    valve::Valve,
 };
 
 /// How often a consumer and its node show each other that they are alive.
@@ -333,7 +333,7 @@ struct Connection {
 
 impl Connection {
     fn open(board: &Arc<Board>, node: usize, name: &str) -> Result<Self> {
-        let conn = Valve::connect_reading_ahead(board, node, name)?;
+        let conn = FaultProxy::connect_reading_ahead(board, node, name)?;
         Ok(Self { reader: BufReader::new(conn.reader), writer: conn.writer, out: nsq::MAGIC_V2.to_vec() })
     }
 

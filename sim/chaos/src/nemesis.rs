@@ -40,6 +40,7 @@ use crate::{
     board::{Addresses, Board},
     examiner::Examiner,
     fault::{Kind, Target},
+    fault_proxy::FaultProxy,
     host::{Host, Node},
     judge,
     ledger::Event,
@@ -51,7 +52,6 @@ use crate::{
     reading,
     report::Report,
     sqs_client, story,
-    valve::Valve,
 };
 
 /// How long a node may take to start for the first time.
@@ -277,7 +277,7 @@ impl Nemesis {
     /// # Errors
     /// The plan has no such node, or it is not running.
     pub fn connect(&self, client: &str, node: &str) -> io::Result<Conn> {
-        Valve::connect(&self.board, self.position_of(node)?, client)
+        FaultProxy::connect(&self.board, self.position_of(node)?, client)
     }
 
     /// The same to the node's HTTP port.
@@ -285,7 +285,7 @@ impl Nemesis {
     /// # Errors
     /// As [`connect`](Self::connect).
     pub fn connect_http(&self, client: &str, node: &str) -> io::Result<Conn> {
-        Valve::connect_http(&self.board, self.position_of(node)?, client)
+        FaultProxy::connect_http(&self.board, self.position_of(node)?, client)
     }
 
     /// The settings of a `bruit-client` that is given one of the plan's nodes, and finds the others.
@@ -293,7 +293,7 @@ impl Nemesis {
     /// # Errors
     /// The plan has no such node.
     pub fn client(&self, client: &str, node: &str) -> io::Result<bruit_client::Builder> {
-        Ok(Valve::client(&self.board, self.position_of(node)?, client))
+        Ok(FaultProxy::client(&self.board, self.position_of(node)?, client))
     }
 
     fn position_of(&self, node: &str) -> io::Result<usize> {

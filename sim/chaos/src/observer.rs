@@ -1,4 +1,4 @@
-//! Talks to the nodes over HTTP, past their valves: it sets them up, follows their replicas, and sees what is left.
+//! Talks to the nodes over HTTP, past their fault proxies: it sets them up, follows their replicas, and sees what is left.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

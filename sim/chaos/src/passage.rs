@@ -1,4 +1,4 @@
-//! The bytes of one connection through a valve. They are held back, delayed, split or dropped as the board says.
+//! The bytes of one connection through a fault proxy. They are held back, delayed, split or dropped as the board says.
 
 use std::{
     future::pending,

@@ -14,11 +14,11 @@ use tokio::{
 use crate::{
     board::Board,
     exchange::Exchange,
+    fault_proxy::FaultProxy,
     leased::{CHECK_HEADER, check_value},
     ledger::fingerprint,
     message::publish_timeout,
     plan::Producer,
-    valve::Valve,
 };
 
 /// Publish at a node, one message after the other.
@@ -28,7 +28,7 @@ pub(crate) async fn post_all(
     node: usize,
     bodies: &[Vec<u8>],
 ) -> Result<()> {
-    let mut conn = Valve::connect_http(board, node, &producer.name)?;
+    let mut conn = FaultProxy::connect_http(board, node, &producer.name)?;
     let patience = publish_timeout(&board.plan, &producer.topic);
     for body in bodies {
         // Another producer may publish the same line of a file without the header, and an earlier release drops it.

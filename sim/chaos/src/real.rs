@@ -1,4 +1,4 @@
-//! Real nodes, each on threads of its own, and the ports at which clients reach their valves. A port stays the same over
+//! Real nodes, each on threads of its own, and the ports at which clients reach their fault proxies. A port stays the same over
 //! restarts. Nodes announce it as their own, so lookups lead there too.
 
 use std::{
@@ -32,12 +32,12 @@ use tokio::{
 use crate::{
     conduct::OUTSIDER,
     drive::{Drive, Image},
+    fault_proxy::FaultProxy,
     host::{Host, Software},
     link,
     nemesis::Nemesis,
     plan::Plan,
     socket::Socket,
-    valve::Valve,
 };
 
 #[expect(clippy::disallowed_types, reason = "clients reach real nodes over real sockets")]
@@ -68,8 +68,8 @@ pub async fn start(
     for (node, mut config) in configs.into_iter().enumerate() {
         let open = |is_http| {
             let port = port.map_or(0, |first| first + 2 * node as u16 + u16::from(is_http));
-            let valve = Valve { board: Arc::clone(&nemesis.board), node, is_http };
-            serve(valve, port).with_context(|| format!("cannot listen on port {port}"))
+            let fault_proxy = FaultProxy { board: Arc::clone(&nemesis.board), node, is_http };
+            serve(fault_proxy, port).with_context(|| format!("cannot listen on port {port}"))
         };
         let (tcp, http) = (open(false)?, open(true)?);
         (config.tcp_address, config.broadcast_http_port) = (tcp, Some(http.port()));
@@ -185,56 +185,58 @@ fn run(software: Software, killed: &Exiting) -> io::Result<()> {
 }
 
 /// Serve at `port`, or at a free one if it is 0, and return the address.
-fn serve(valve: Valve, port: u16) -> io::Result<SocketAddr> {
+fn serve(fault_proxy: FaultProxy, port: u16) -> io::Result<SocketAddr> {
     // Keep the port while connections are refused.
     let reservation = Platform::NATIVE.hold_port((Ipv4Addr::LOCALHOST, port).into())?;
     let address = reservation.address;
     Handle::current().spawn(async move {
         let _reservation = reservation;
         loop {
-            valve.board.until(|now| valve.accepts(now)).await;
+            fault_proxy.board.until(|now| fault_proxy.accepts(now)).await;
             select! {
                 biased;
-                () = valve.board.until(|now| !valve.accepts(now)) => {}
-                _ = accept(&valve, address) => sleep(RETRY).await,
+                () = fault_proxy.board.until(|now| !fault_proxy.accepts(now)) => {}
+                _ = accept(&fault_proxy, address) => sleep(RETRY).await,
             }
         }
     });
     Ok(address)
 }
 
-async fn accept(valve: &Valve, address: SocketAddr) -> io::Result<()> {
+async fn accept(fault_proxy: &FaultProxy, address: SocketAddr) -> io::Result<()> {
     let listener = bind(address)?.listen(1024)?;
     loop {
         let (stream, _) = listener.accept().await?;
         stream.set_nodelay(true)?;
-        if valve.is_http || valve.board.plan.binaries().next().is_none() {
-            attach(valve, stream)?;
+        if fault_proxy.is_http || fault_proxy.board.plan.binaries().next().is_none() {
+            attach(fault_proxy, stream)?;
         } else {
-            valve.board.spawn(sort(valve.clone(), stream));
+            fault_proxy.board.spawn(sort(fault_proxy.clone(), stream));
         }
     }
 }
 
 /// A node in a child process connects to the same port as clients do. Tell them apart by their first bytes, and lead
-/// the node past the valve.
-async fn sort(valve: Valve, stream: Stream) {
+/// the node past the fault proxy.
+async fn sort(fault_proxy: FaultProxy, stream: Stream) {
     let mut magic = [0; trunk::MAGIC.len()];
     match stream.peek(&mut magic).await {
         // It only wanted to know whether the port is open.
         Ok(0) | Err(_) => {}
-        Ok(_) if magic == trunk::MAGIC => link::admit(&valve.board, valve.node, conn(stream)).await,
+        Ok(_) if magic == trunk::MAGIC => {
+            link::admit(&fault_proxy.board, fault_proxy.node, conn(stream)).await
+        }
         // However that fails, the client sees its connection close.
-        Ok(_) => drop(attach(&valve, stream)),
+        Ok(_) => drop(attach(&fault_proxy, stream)),
     }
 }
 
-fn attach(valve: &Valve, stream: Stream) -> io::Result<()> {
+fn attach(fault_proxy: &FaultProxy, stream: Stream) -> io::Result<()> {
     // A client that has gone already has no port.
     let Ok(client) = stream.peer_addr() else { return Ok(()) };
     let handle = stream.as_fd().try_clone_to_owned()?;
-    let socket = Socket { handle, client_port: client.port(), valve_port: stream.local_addr()?.port() };
-    valve.attach(conn(stream), OUTSIDER, Some(socket));
+    let socket = Socket { handle, client_port: client.port(), fault_proxy_port: stream.local_addr()?.port() };
+    fault_proxy.attach(conn(stream), OUTSIDER, Some(socket));
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! The sidecars of a plan's producers and consumers. Each runs the code of `bruit sidecar`, without its sockets.
 //!
-//! Their connections to nodes pass valves like any other, so faults hit them, and the ledger has what the nodes have said there.
+//! Their connections to nodes pass fault proxies like any other, so faults hit them, and the ledger has what the nodes have said there.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},

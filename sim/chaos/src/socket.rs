@@ -5,11 +5,11 @@ use std::{io, os::fd::OwnedFd, time::Duration};
 use bruit_env::real::Platform;
 use rustix::net::sockopt::set_socket_linger;
 
-/// A second handle on the valve's end of a connection.
+/// A second handle on the fault proxy's end of a connection.
 pub(crate) struct Socket {
     pub(crate) handle: OwnedFd,
     pub(crate) client_port: u16,
-    pub(crate) valve_port: u16,
+    pub(crate) fault_proxy_port: u16,
 }
 
 impl Socket {
@@ -20,6 +20,6 @@ impl Socket {
 
     /// When the client's kernel will send a keep-alive probe, if it does. Our kernel answers those without telling us.
     pub(crate) fn next_keep_alive(&self) -> Option<Duration> {
-        Platform::NATIVE.next_keep_alive(self.client_port, self.valve_port)
+        Platform::NATIVE.next_keep_alive(self.client_port, self.fault_proxy_port)
     }
 }

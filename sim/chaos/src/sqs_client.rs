@@ -1,4 +1,4 @@
-//! The producers, consumers and operators of a plan that speak SQS's API. They use the valves, whose taps record it all.
+//! The producers, consumers and operators of a plan that speak SQS's API. They use the fault proxies, whose taps record it all.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,6 +10,7 @@ use tokio::time::timeout;
 use crate::{
     answering::{self, Batch},
     board::Board,
+    fault_proxy::FaultProxy,
     idle::Idling,
     json::list,
     message::{Message, TIMEOUT},
@@ -17,7 +18,6 @@ use crate::{
     plan::{Consumer, Producer, SQS_CHANNEL, is_fifo},
     posting::ask,
     sqs::tap::Received,
-    valve::Valve,
 };
 
 /// Most messages in one receive.
@@ -57,7 +57,7 @@ impl Client {
     }
 }
 
-/// Give the plan's FIFO queues their homes. That goes past the valves, since the first client there starts the clock.
+/// Give the plan's FIFO queues their homes. That goes past the fault proxies, since the first client there starts the clock.
 pub(crate) async fn prepare(board: &Board) -> Result<()> {
     let topics = board.plan.channels.iter().filter(|queue| board.plan.begins_with(queue));
     let topics = topics.filter_map(|queue| queue.split_once('/'));
@@ -72,7 +72,7 @@ pub(crate) async fn prepare(board: &Board) -> Result<()> {
 
 /// Create, purge or delete the queue of a topic.
 pub(crate) async fn operate(board: &Arc<Board>, node: usize, verb: Verb, topic: &str) -> Result<()> {
-    let conn = Valve::connect_http(board, node, OPERATOR)?;
+    let conn = FaultProxy::connect_http(board, node, OPERATOR)?;
     let mut client = Client::new(conn, topic, Duration::from_millis(ANSWER_TIMEOUT_MS));
     match verb {
         Verb::Create => client.create(topic).await?,
@@ -91,7 +91,7 @@ pub(crate) async fn send_all(
     bodies: &[Vec<u8>],
 ) -> Result<()> {
     let mut client =
-        Client::new(Valve::connect_http(board, node, &producer.name)?, &producer.topic, SEND_TIMEOUT);
+        Client::new(FaultProxy::connect_http(board, node, &producer.name)?, &producer.topic, SEND_TIMEOUT);
     for (number, body) in numbers.iter().zip(bodies) {
         let mut message = json!({ "MessageBody": String::from_utf8_lossy(body) });
         if is_fifo(&producer.topic) {
@@ -112,7 +112,8 @@ pub(crate) async fn receive_at<F: Future<Output = ()>>(
     node: usize,
     work: &mut impl FnMut(Message) -> F,
 ) -> Result<()> {
-    let mut client = Client::new(Valve::connect_http(board, node, &consumer.name)?, &consumer.queue, TIMEOUT);
+    let mut client =
+        Client::new(FaultProxy::connect_http(board, node, &consumer.name)?, &consumer.queue, TIMEOUT);
     let receive = json!({
         "MaxNumberOfMessages": consumer.ready.min(BATCH_MAX),
         "WaitTimeSeconds": 3,
@@ -146,7 +147,7 @@ pub(crate) async fn receive_at<F: Future<Output = ()>>(
             let (ids, entries): (Vec<_>, Vec<_>) = entries.into_iter().unzip();
             let entries = &entries;
             let ask = |node| async move {
-                let conn = Valve::connect_http(board, node, &consumer.name)?;
+                let conn = FaultProxy::connect_http(board, node, &consumer.name)?;
                 let mut client = Client::new(conn, &consumer.queue, answering::TIMEOUT);
                 let answer = client.call(action, json!({ "Entries": entries })).await?;
                 let successes = list(&answer["Successful"]);

@@ -1,4 +1,4 @@
-//! Reads NSQ's protocol as it passes a valve, so that clients need no library of ours.
+//! Reads NSQ's protocol as it passes a fault proxy, so that clients need no library of ours.
 
 use std::{collections::VecDeque, mem, sync::Arc, time::Duration};
 

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use bruit_control::{Comparison, End, InboundId, Offer, Progress, Round, Share, Standing, StreamId};
+use bruit_control::{Comparison, End, InboundId, Offer, Progress, ReleaseState, Round, Share, StreamId};
 use bruit_gossip::{NodeId, Peer};
 
 use crate::world::{Copies, Messages, Mistake, Process, World};
@@ -69,7 +69,7 @@ impl World {
             (copies.present | commit.present, copies.finished | commit.finished);
         let Some(Process { control, tasks, .. }) = &mut self.hosts[host].process else { return };
         for (id, task) in tasks.iter_mut().filter(|(_, task)| task.owner == owner) {
-            if control.streams().get(id).is_some_and(|stream| stream.standing != Standing::Stays) {
+            if control.streams().get(id).is_some_and(|stream| stream.standing != ReleaseState::Stays) {
                 task.unawaited |= commit.present;
             }
             let present = if task.share == Share::Full { commit.present } else { 0 };
@@ -149,7 +149,7 @@ impl World {
                 (theirs.present | commit.present, theirs.finished | commit.finished);
             return true;
         }
-        if self.running(host).0.streams()[&id].standing == Standing::Released {
+        if self.running(host).0.streams()[&id].standing == ReleaseState::Released {
             self.release(host, id, replica, owner);
             return self.end(host, id, End::Released);
         }

@@ -8,7 +8,7 @@ mod segments;
 
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
-use bruit_chaos::{Copy, Disks, Standing, fingerprint};
+use bruit_chaos::{Copy, DiskState, Disks, fingerprint};
 use bruit_env::Env;
 use bruit_gossip::{Identity, NodeId};
 use bruit_journal::{JournalConfig, Opened, checkpoint::ChannelState, ranges::RangeSet};
@@ -96,23 +96,23 @@ impl Disks for Inspection {
         }
     }
 
-    fn standing(&self, node: usize, topic: &str, channel: &str, body: u64) -> Standing {
+    fn standing(&self, node: usize, topic: &str, channel: &str, body: u64) -> DiskState {
         let standing = |number: &Number| {
-            let Some(share) = self.share(node, topic, *number) else { return Standing::Open };
+            let Some(share) = self.share(node, topic, *number) else { return DiskState::Open };
             let has_finished = |channel: &str| Some(share.finished.get(channel)?.contains(number.sequence));
             match (has_finished(&format!("{channel}.dead")), has_finished(channel)) {
-                (Some(false), _) => Standing::DeadLetter,
-                (_, Some(true)) => Standing::Finished,
-                _ => Standing::Open,
+                (Some(false), _) => DiskState::DeadLetter,
+                (_, Some(true)) => DiskState::Finished,
+                _ => DiskState::Open,
             }
         };
         match &self.numbers_in(topic, body)[..] {
             [number] => standing(number),
             // Of several attempts at a publish, one that was never acknowledged may rightly be given up.
-            several => match several.iter().filter(|it| standing(it) == Standing::DeadLetter).count() {
-                0 => Standing::Open,
-                dead if dead == several.len() => Standing::DeadLetter,
-                _ => Standing::PartlyDead,
+            several => match several.iter().filter(|it| standing(it) == DiskState::DeadLetter).count() {
+                0 => DiskState::Open,
+                dead if dead == several.len() => DiskState::DeadLetter,
+                _ => DiskState::PartlyDead,
             },
         }
     }

@@ -56,7 +56,7 @@ pub use bruit_policy::{
     HOME, KEYS, Keep, LEASE_MAX, MESSAGE_OVERHEAD, Order, Policies, Policy, Rate, Reached, Route, SQS_DEDUPE,
     SQS_HOME, STORE, TARGETS_MAX, Throttle, TooWide, When, glob_for, is_route, is_source, json_at,
     named_topic, span,
-    standing::{Pauses, SlowStamps, Standing},
+    standing::{Pauses, PolicyTrust, SlowStamps, Standing},
 };
 
 pub use self::{

@@ -13,7 +13,7 @@ use bruit_env::Env;
 use bruit_journal::{Durability, JournalConfig, Store, admission::Admission};
 use bruit_policy::{
     Keep, Policies,
-    standing::{Ruling, Standing},
+    standing::{PolicyTrust, Ruling},
 };
 use bruit_wire::{TopicKey, TopicName};
 use parking_lot::Mutex;
@@ -62,7 +62,7 @@ pub(crate) struct Shared {
     /// Told once the policies are known.
     pub(super) have_policies: Notify,
     /// Whether they may destroy messages. No other lock is taken while this one is held.
-    pub(super) standing: Mutex<Standing>,
+    pub(super) standing: Mutex<PolicyTrust>,
     /// What that meant when it was last set.
     pub(super) last_ruling: Mutex<Ruling>,
     /// What the keys of messages are hashed with.

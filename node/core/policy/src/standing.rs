@@ -1,7 +1,7 @@
 //! Whether this node may destroy messages as its policies say. Pure.
 //!
 //! What a policy drops here is finished on every copy. So a node must not act on a policy that the mesh has replaced, nor on a
-//! clock that is wrong. The mesh's side finds out about both, and tells the broker its [`Standing`] again and again.
+//! clock that is wrong. The mesh's side finds out about both, and tells the broker its [`PolicyTrust`] again and again.
 //!
 //! | | unsure of the policies, at first | and after [`PATIENCE`] | clock disagrees |
 //! |---|---|---|---|
@@ -24,7 +24,7 @@ const WAKING: u64 = 2_000;
 
 /// How far a node can rely on its policies and its clock. The default is that of a node without a mesh.
 #[derive(Debug, Clone, Default)]
-pub struct Standing {
+pub struct PolicyTrust {
     /// The node time from which it is unsure whether its policies are the mesh's. This runs out by itself, so that a node
     /// that was frozen does not act before it has asked again.
     pub unsure_from: Option<u64>,
@@ -34,6 +34,9 @@ pub struct Standing {
     /// The owners, `None` for this node, whose messages may be younger than their stamps say.
     pub slow_stamps: BTreeMap<Option<u64>, SlowStamps>,
 }
+
+// Releases have offered it by this name.
+pub use PolicyTrust as Standing;
 
 /// When a node has not run, as under SIGSTOP. In node time.
 #[derive(Debug, Clone, Copy, Default)]
@@ -64,7 +67,7 @@ pub enum Ruling {
     Spare,
 }
 
-impl Standing {
+impl PolicyTrust {
     /// For how long the node has been unsure of its policies at node time `now`, ms.
     pub fn unsure_for(&self, now: u64) -> Option<u64> {
         now.checked_sub(self.unsure_from?)
@@ -117,30 +120,30 @@ mod tests {
 
     const KEEP: Keep = Keep { age: Some(1), bytes: Some(2) };
 
-    fn rulings(standing: &Standing, now: u64) -> ([Ruling; 3], Keep) {
+    fn rulings(standing: &PolicyTrust, now: u64) -> ([Ruling; 3], Keep) {
         let [dropped, dead] = [Then::Drop, Then::Dead].map(|then| standing.on_expiry(now, then));
         ([standing.on_dropping(now), dropped, dead], standing.on_history(now, KEEP))
     }
 
     #[test]
     fn being_sure_runs_out_unless_the_node_is_alone() {
-        let standing = Standing { unsure_from: Some(100), ..Standing::default() };
+        let standing = PolicyTrust { unsure_from: Some(100), ..PolicyTrust::default() };
         assert_eq!(rulings(&standing, 99), ([Act; 3], KEEP));
         assert_eq!(rulings(&standing, 100), ([Wait; 3], Keep::default()));
         assert_eq!(rulings(&standing, 100 + PATIENCE), ([Spare, Spare, Act], Keep::default()));
-        assert_eq!(rulings(&Standing::default(), u64::MAX), ([Act; 3], KEEP));
+        assert_eq!(rulings(&PolicyTrust::default(), u64::MAX), ([Act; 3], KEEP));
     }
 
     #[test]
     fn a_wrong_clock_holds_only_what_goes_by_time() {
-        let standing = Standing { clock_ahead: Some(9_000), ..Standing::default() };
+        let standing = PolicyTrust { clock_ahead: Some(9_000), ..PolicyTrust::default() };
         assert_eq!(rulings(&standing, 0), ([Act, Spare, Spare], Keep { age: None, ..KEEP }));
     }
 
     #[test]
     fn slow_stamps_count_for_their_owner_until_all_of_them_are_old() {
         let slow_stamps = [(Some(7), SlowStamps { by_ms: 30, until_ms: 100 })].into();
-        let standing = Standing { slow_stamps, ..Standing::default() };
+        let standing = PolicyTrust { slow_stamps, ..PolicyTrust::default() };
         assert_eq!([20, 99, 100].map(|time| standing.lowest_stamp(Some(7), time)), [0, 69, 100]);
         assert_eq!(standing.lowest_stamp(None, 99), 99);
     }

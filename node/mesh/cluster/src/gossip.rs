@@ -226,7 +226,7 @@ fn tell(core: &Core, event: Event) {
             "{address} runs under this node's id: its data directory is a copy of this one's. Stop it and give \
              it an empty --data-path"
         ),
-        Event::Refused { sender, why } => tracing::warn!("node {sender} sent what cannot be: {why}"),
+        Event::Refused { sender, why } => tracing::warn!("rejected invalid gossip from {sender}: {why}"),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Finds out whether this node has the mesh's policies and the mesh's time, and tells the broker its [`Standing`].
+//! Finds out whether this node has the mesh's policies and the mesh's time, and tells the broker its [`PolicyTrust`].
 //!
 //! Every few seconds the node asks two peers for the time. While some peer answers and most of the mesh is live, gossip
 //! brings every change of a policy, and the node stays sure. After a start, a freeze or a partition it may have missed one.
@@ -9,7 +9,7 @@ mod lease;
 
 use std::{io, sync::Arc, time::Duration};
 
-use bruit_broker::Standing;
+use bruit_broker::PolicyTrust;
 use bruit_env::exit::Exiting;
 use bruit_gossip::{Capability, MemberState, NodeId, Peer, REMEMBERED, View};
 use bruit_wire::peer::Purpose;
@@ -62,7 +62,7 @@ struct Inquiry {
     mesh: MeshHandle,
     /// The members from before the start. Gossip shows those that stay away only after a while.
     recalled: Vec<NodeId>,
-    /// See [`Standing::unsure_from`].
+    /// See [`PolicyTrust::unsure_from`].
     lease: Arc<Mutex<Lease>>,
     /// The peers' clocks in the last round that anybody answered.
     readings: Vec<Reading>,
@@ -103,7 +103,7 @@ async fn beat(core: Arc<Core>, lease: Arc<Mutex<Lease>>) {
         sleep(HEARTBEAT).await;
         let mut lease = lease.lock();
         lease.beat(core.broker.clock().now());
-        core.broker.set_standing(Standing {
+        core.broker.set_standing(PolicyTrust {
             unsure_from: lease.lapses_at(),
             pauses: lease.pauses(),
             ..core.broker.standing()
@@ -268,7 +268,7 @@ impl Inquiry {
         });
         core.broker.clock().set_lead(clocks::lead(&self.witnesses, now));
         let lease = self.lease.lock();
-        core.broker.set_standing(Standing {
+        core.broker.set_standing(PolicyTrust {
             unsure_from: lease.lapses_at(),
             pauses: lease.pauses(),
             clock_ahead: clocks::disagreement(&self.readings, now),

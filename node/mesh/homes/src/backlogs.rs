@@ -11,10 +11,10 @@ use bruit_gossip::{Home, NodeId};
 use bruit_wire::TopicName;
 
 use crate::{
+    home_term::HomeTerms,
     keys::parts,
     messages::{Backlog, Backlogs, Clearances, ClearancesOf, Waiting},
     node::Node,
-    office::Offices,
     older::{self, Oldest, OldestTerms},
 };
 
@@ -25,15 +25,15 @@ const LISTED_MAX: usize = 360_000;
 
 /// Answer another node, or this one.
 pub(crate) async fn answer(
-    offices: &Offices,
+    home_terms: &HomeTerms,
     ClearancesOf { backlogs: question, orders }: &ClearancesOf,
 ) -> Clearances {
-    let node = &offices.node;
+    let node = &home_terms.node;
     if let Some(last) = question.channels.last() {
-        offices.hear_of(&last.topic, last.term).await;
+        home_terms.hear_of(&last.topic, last.term).await;
     }
     let policies = node.broker.policies();
-    offices.fence();
+    home_terms.fence();
     // What is staged has to count. If it cannot be written, it is not acknowledged either.
     drop(node.broker.settled(node.broker.barrier()).await);
 

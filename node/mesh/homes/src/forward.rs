@@ -30,10 +30,10 @@ use tokio::{
 
 use crate::{
     batch::{self, Batch, Mode},
+    home_term::HomeTerms,
     intake,
     messages::{Answer, HOME_WAIT, Request, Stored, Wanted},
     node::{Node, first_home},
-    office::Offices,
     older,
 };
 
@@ -71,7 +71,7 @@ impl Future for Forwarded {
 }
 
 pub(crate) struct Lines {
-    offices: Arc<Offices>,
+    home_terms: Arc<HomeTerms>,
     lines: Mutex<BTreeMap<TopicName, Arc<Line>>>,
     /// The bytes of all batches in them.
     unanswered: Arc<AtomicUsize>,
@@ -129,12 +129,12 @@ enum End {
 }
 
 impl Lines {
-    pub(crate) fn new(offices: Arc<Offices>) -> Self {
-        Self { offices, lines: Mutex::default(), unanswered: Arc::default() }
+    pub(crate) fn new(home_terms: Arc<HomeTerms>) -> Self {
+        Self { home_terms, lines: Mutex::default(), unanswered: Arc::default() }
     }
 
     fn node(&self) -> &Node {
-        &self.offices.node
+        &self.home_terms.node
     }
 
     pub(crate) fn is_crowded(&self) -> bool {
@@ -226,7 +226,7 @@ impl Lines {
         let node = self.node();
         let mut link = if home == node.mesh.node_id() {
             let (ours, theirs) = Framed::pair();
-            intake::serve(Arc::clone(&self.offices), |_| theirs);
+            intake::serve(Arc::clone(&self.home_terms), |_| theirs);
             ours
         } else {
             let peer = node.mesh.view().member(home).ok_or(io::ErrorKind::NotFound)?.peer;

@@ -17,9 +17,9 @@ use tokio::time::{sleep, timeout};
 
 use self::round::{Outcome, Round};
 use crate::{
+    home_term::HomeTerms,
     messages::Waiting,
     node::{Node, Queue, is_steward},
-    office::Offices,
 };
 
 /// The pause between two rounds, and after one that could only wait for a node to come back.
@@ -49,8 +49,8 @@ struct Subject<'a> {
     parts: Vec<Arc<Channel>>,
 }
 
-pub(crate) async fn tend(offices: Arc<Offices>) {
-    let node = &offices.node;
+pub(crate) async fn tend(home_terms: Arc<HomeTerms>) {
+    let node = &home_terms.node;
     while !node.mesh.has_started() {
         sleep(INTERVAL).await;
     }
@@ -74,7 +74,7 @@ pub(crate) async fn tend(offices: Arc<Offices>) {
             let outcome = match subjects.is_empty() {
                 true if closed.is_empty() => Outcome::AwaitsMesh,
                 true => Outcome::Answered { keys: 0 },
-                false => Round::new(&offices, &view, subjects).run(&mut behind).await,
+                false => Round::new(&home_terms, &view, subjects).run(&mut behind).await,
             };
             match outcome {
                 Outcome::Answered { keys } => sleep(SLOW_INTERVAL.min(INTERVAL + PAUSE_PER_KEY * keys)).await,

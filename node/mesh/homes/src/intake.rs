@@ -9,32 +9,33 @@ use bytes::Bytes;
 use tokio::{select, time::timeout};
 
 use crate::{
-    backlogs, keys,
+    backlogs,
+    home_term::{HomeTerm, HomeTerms, NotStaged, Staged},
+    keys,
     messages::{Answer, ClearancesOf, HOME_WAIT, Keys, KeysOf, Request, Wanted},
     node::Node,
-    office::{NotStaged, Office, Offices, Staged},
 };
 
 /// How long the other node may take to read the last frame. A node that stops must not close the connection before.
 const LINGER: Duration = Duration::from_millis(500);
 
 /// Serve a link on the data plane, where publishes are staged.
-pub(crate) fn serve(offices: Arc<Offices>, link: impl FnOnce(&Node) -> Framed) {
-    let (node, mut link) = (Arc::clone(&offices.node), link(&offices.node));
+pub(crate) fn serve(home_terms: Arc<HomeTerms>, link: impl FnOnce(&Node) -> Framed) {
+    let (node, mut link) = (Arc::clone(&home_terms.node), link(&home_terms.node));
     let busy = node.busy();
     node.env.spawn.spawn(Box::pin(async move {
-        if let Err(error) = answer(&offices, &mut link).await {
+        if let Err(error) = answer(&home_terms, &mut link).await {
             tracing::debug!("a link to this node as a home has ended: {error}");
         }
         drop(busy);
     }));
 }
 
-async fn answer(offices: &Arc<Offices>, link: &mut Framed) -> io::Result<()> {
-    let (asked, background) = (Arc::clone(offices), &offices.node.env.background);
+async fn answer(home_terms: &Arc<HomeTerms>, link: &mut Framed) -> io::Result<()> {
+    let (asked, background) = (Arc::clone(home_terms), &home_terms.node.env.background);
     let last = match timeout(HOME_WAIT, link.input.message()).await?? {
         Request::Publish { topic, wanted } => {
-            frame_of(&Answer::Closed(publish(offices, link, topic, wanted).await?))
+            frame_of(&Answer::Closed(publish(home_terms, link, topic, wanted).await?))
         }
         Request::Backlogs(backlogs) => {
             let question = ClearancesOf { backlogs, orders: Vec::new() };
@@ -54,33 +55,33 @@ async fn answer(offices: &Arc<Offices>, link: &mut Framed) -> io::Result<()> {
 }
 
 /// Answer a new home.
-async fn answer_keys(offices: &Offices, question: &KeysOf) -> io::Result<Keys> {
-    if !offices.hear_of(&question.topic, question.term).await {
+async fn answer_keys(home_terms: &HomeTerms, question: &KeysOf) -> io::Result<Keys> {
+    if !home_terms.hear_of(&question.topic, question.term).await {
         return Err(io::Error::other("this node has not heard of the term"));
     }
-    if !offices.node.mesh.has_started() {
+    if !home_terms.node.mesh.has_started() {
         return Err(io::Error::other("this node has yet to hear what was deleted while it was away"));
     }
-    offices.fence();
-    keys::read(&offices.node, question).await
+    home_terms.fence();
+    keys::read(&home_terms.node, question).await
 }
 
 /// Take batches for as long as this node can. Return why the forwarder need not try again at once, if there is a reason.
 async fn publish(
-    offices: &Arc<Offices>,
+    home_terms: &Arc<HomeTerms>,
     link: &mut Framed,
     topic: TopicName,
     wanted: Wanted,
 ) -> io::Result<Option<String>> {
-    let node = &offices.node;
-    let office = match offices.enter(topic, wanted).await {
-        Ok(office) => office,
+    let node = &home_terms.node;
+    let home_term = match home_terms.enter(topic, wanted).await {
+        Ok(home_term) => home_term,
         Err(why) => return Ok(Some(why)),
     };
     link.output.send(vec![frame_of(&Answer::Ready)]).await?;
 
     let mut owed = Owed { commits: node.broker.commits(), batches: VecDeque::new(), signal: Arc::default() };
-    let stop = take_batches(offices, &office, link, &mut owed).await?;
+    let stop = take_batches(home_terms, &home_term, link, &mut owed).await?;
     while !owed.batches.is_empty() {
         link.output.send(owed.answers().await).await?;
     }
@@ -95,12 +96,12 @@ async fn publish(
 }
 
 async fn take_batches(
-    offices: &Offices,
-    office: &Office,
+    home_terms: &HomeTerms,
+    home_term: &HomeTerm,
     link: &mut Framed,
     owed: &mut Owed<'_>,
 ) -> io::Result<NotStaged> {
-    let node = &offices.node;
+    let node = &home_terms.node;
     loop {
         let next = async {
             node.broker.wait_to_publish().await;
@@ -119,7 +120,7 @@ async fn take_batches(
             Err(error) if error.kind() == io::ErrorKind::FileTooLarge => Err(NotStaged::Refused(
                 Refused::Failed("the topic's home has a lower --max-body-size".into()),
             )),
-            frame => offices.stage(office, &frame?, &owed.signal),
+            frame => home_terms.stage(home_term, &frame?, &owed.signal),
         };
         match staged {
             Ok(staged) => owed.batches.push_back(staged),

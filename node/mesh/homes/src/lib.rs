@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!    the node beside the publisher                      the home
-//!   publish -> forward: one line for each topic  ==>  intake -> office: stamps the term, stages
+//!   publish -> forward: one line for each topic  ==>  intake -> term: stamps the term, stages
 //!        OK <-            answers, in order      <==            once it is as durable as promised
 //! ```
 //!
@@ -11,7 +11,7 @@
 //!
 //! Each change of home begins a new *term*, and a message has its term in a header. There is no vote: [`succession`] has the
 //! replica of a home that is gone begin the next term, and the highest term counts. The new home learns the [`keys`] of recent
-//! messages before it takes its [`office`]. Older messages stay where they are, so [`gates`] hold a new one back in ordered
+//! messages before it takes its [`home_term`]. Older messages stay where they are, so [`gates`] hold a new one back in ordered
 //! channels until those of its key are finished, also in [`replays`].
 //! [`older`] keeps nodes of 0.2.0 informed, which know homes only for SQS's FIFO queues.
 //!
@@ -27,11 +27,11 @@ mod backlogs;
 mod batch;
 mod forward;
 mod gates;
+mod home_term;
 mod intake;
 mod keys;
 mod messages;
 mod node;
-mod office;
 mod older;
 mod replays;
 mod scans;
@@ -47,7 +47,7 @@ use bruit_replication::Replication;
 use bruit_wire::{ChannelName, TopicName, peer::Purpose};
 use tokio::time::timeout;
 
-use self::{forward::Lines, node::Node, office::Offices};
+use self::{forward::Lines, home_term::HomeTerms, node::Node};
 
 pub use self::{
     batch::{Batch, Mode},
@@ -62,7 +62,7 @@ const PARTING: Duration = Duration::from_secs(2);
 
 /// This node's part in the homes of topics.
 pub struct Homes {
-    offices: Arc<Offices>,
+    home_terms: Arc<HomeTerms>,
     lines: Arc<Lines>,
 }
 
@@ -83,28 +83,28 @@ impl Homes {
         exit: &Exiting,
     ) -> Arc<Self> {
         let node = Arc::new(Node::new(limits, env, broker, mesh, replication, exit));
-        let offices = Arc::new(Offices::new(Arc::clone(&node)));
+        let home_terms = Arc::new(HomeTerms::new(Arc::clone(&node)));
 
         // This keeps the mesh alive, so the mesh must not keep this alive: a node that has ended releases its sockets.
-        let serving = Arc::downgrade(&offices);
+        let serving = Arc::downgrade(&home_terms);
         node.mesh.serve_bulk(
             Purpose::Home,
             Arc::new(move |_, stream| {
-                if let Some(offices) = serving.upgrade() {
-                    intake::serve(offices, |node| Framed::over(stream, node.frame_max));
+                if let Some(home_terms) = serving.upgrade() {
+                    intake::serve(home_terms, |node| Framed::over(stream, node.frame_max));
                 }
             }),
         );
 
         // After an upgrade the gates have to be there before any consumer.
         older::reconcile(&node, &older::fifo_queues(&node.mesh.view()));
-        node.env.spawn_until(exit, succession::tend(Arc::clone(&offices)));
-        node.env.spawn_until(exit, gates::tend(Arc::clone(&offices)));
-        Arc::new(Self { lines: Arc::new(Lines::new(Arc::clone(&offices))), offices })
+        node.env.spawn_until(exit, succession::tend(Arc::clone(&home_terms)));
+        node.env.spawn_until(exit, gates::tend(Arc::clone(&home_terms)));
+        Arc::new(Self { lines: Arc::new(Lines::new(Arc::clone(&home_terms))), home_terms })
     }
 
     fn node(&self) -> &Arc<Node> {
-        &self.offices.node
+        &self.home_terms.node
     }
 
     /// Have the home of a topic store a batch. That goes on even if the result is dropped. A publisher that does not wait for

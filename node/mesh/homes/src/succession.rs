@@ -22,8 +22,8 @@ use bruit_wire::TopicName;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
+    home_term::HomeTerms,
     node::{Node, fit, holds_copies, is_full, is_steward, storing, with_room},
-    office::Offices,
     older,
 };
 
@@ -52,8 +52,8 @@ impl<K: Ord> Since<K> {
     }
 }
 
-pub(crate) async fn tend(offices: Arc<Offices>) {
-    let node = &offices.node;
+pub(crate) async fn tend(home_terms: Arc<HomeTerms>) {
+    let node = &home_terms.node;
     let (mut away, mut deleted) = (Since(BTreeMap::new()), Since(BTreeMap::new()));
     let (mut scanned, mut fifo_queues) = (Arc::new(View::empty(node.mesh.node_id())), Vec::new());
     loop {
@@ -83,7 +83,7 @@ pub(crate) async fn tend(offices: Arc<Offices>) {
             older::inform(node).await;
         }
 
-        let has_keys = offices.tidy();
+        let has_keys = home_terms.tidy();
         let has_homes = view.homes().next().is_some();
         let is_pending = !away.0.is_empty()
             || !deleted.0.is_empty()

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bruit_broker::{Overdue, Policies, millis};
-use bruit_control::{Action, Control, End, Facts, InboundId, Progress, Standing, Stream, StreamId, Time};
+use bruit_control::{Action, Control, End, Facts, InboundId, Progress, ReleaseState, Stream, StreamId, Time};
 use bruit_env::exit::{self, Exit, Exiting};
 use bruit_gossip::{Name, NodeId, Storage, View};
 use tokio::{select, time::sleep};
@@ -234,7 +234,7 @@ impl Replication {
             let (task, _) = outbound.entry(*id).or_insert_with(|| self.open(*id, stream));
             let holders =
                 task.route.owners.first().map(|owner| control.full_replicas(*owner)).unwrap_or_default();
-            let orders = Orders { holders, is_released: stream.standing == Standing::Released };
+            let orders = Orders { holders, is_released: stream.standing == ReleaseState::Released };
             if std::mem::replace(&mut *task.orders.lock(), orders.clone()) != orders {
                 outbox.wake(id.0);
             }

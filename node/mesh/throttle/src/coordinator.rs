@@ -26,7 +26,7 @@ use tokio::{
 };
 
 use crate::{
-    ledger::{HANDOVER, Ledger, SeatId, is_slow},
+    ledger::{HANDOVER, Ledger, ParticipantId, is_slow},
     messages::{Demand, Grant, HEARTBEAT, Hello, SILENCE},
 };
 
@@ -43,16 +43,16 @@ pub(crate) struct Coordinator {
     pub(crate) mesh: MeshHandle,
     exit: Exiting,
     ledgers: Mutex<BTreeMap<Queue, mpsc::Sender<Event>>>,
-    next_seat: AtomicU64,
+    next_participant: AtomicU64,
     /// When the candidates last changed, or this node reached its mesh, in node time. Until then another node may have been a
     /// channel's coordinator, or this one before its start. It is 0 for a node that has always been alone.
     changed_at: AtomicU64,
 }
 
 enum Event {
-    Join { seat: SeatId, owner: NodeId, demand: Demand, grants: mpsc::Sender<Grant> },
-    Demand(SeatId, Demand),
-    Leave(SeatId),
+    Join { participant: ParticipantId, owner: NodeId, demand: Demand, grants: mpsc::Sender<Grant> },
+    Demand(ParticipantId, Demand),
+    Leave(ParticipantId),
 }
 
 /// The nodes that can be coordinators.
@@ -67,9 +67,9 @@ fn chosen(view: &View, (topic, channel): &Queue) -> NodeId {
 
 impl Coordinator {
     pub(crate) fn new(env: &Env, broker: &Arc<Broker>, mesh: &MeshHandle, exit: &Exiting) -> Self {
-        let (ledgers, next_seat, changed_at) = Default::default();
+        let (ledgers, next_participant, changed_at) = Default::default();
         let (env, broker, mesh, exit) = (env.clone(), Arc::clone(broker), mesh.clone(), exit.clone());
-        Self { env, broker, mesh, exit, ledgers, next_seat, changed_at }
+        Self { env, broker, mesh, exit, ledgers, next_participant, changed_at }
     }
 
     pub(crate) fn now(&self) -> u64 {
@@ -147,9 +147,10 @@ impl Coordinator {
     async fn talk(self: &Arc<Self>, link: &mut Framed) -> io::Result<()> {
         let Hello { topic, channel, owner } = timeout(SILENCE, link.input.message()).await??;
         let demand = timeout(SILENCE, link.input.message()).await??;
-        let (seat, (grants, mut granted)) = (self.next_seat.fetch_add(1, Relaxed), mpsc::channel(QUEUED_MAX));
+        let (participant, (grants, mut granted)) =
+            (self.next_participant.fetch_add(1, Relaxed), mpsc::channel(QUEUED_MAX));
         let ledger = self.ledger((topic, channel));
-        ledger.send(Event::Join { seat, owner, demand, grants }).await.map_err(io::Error::other)?;
+        ledger.send(Event::Join { participant, owner, demand, grants }).await.map_err(io::Error::other)?;
 
         let talking = async {
             let mut heard = Instant::now();
@@ -161,7 +162,7 @@ impl Coordinator {
                         timeout(SILENCE, link.output.send(vec![frame_of(&grant)])).await??;
                     }
                     demand = timeout_at(heard + SILENCE + HEARTBEAT, link.input.message()) => {
-                        ledger.send(Event::Demand(seat, demand??)).await.map_err(io::Error::other)?;
+                        ledger.send(Event::Demand(participant, demand??)).await.map_err(io::Error::other)?;
                         heard = Instant::now();
                     }
                 }
@@ -169,7 +170,7 @@ impl Coordinator {
         };
         let outcome = talking.await;
         // The ledger may have ended first.
-        let _ = ledger.send(Event::Leave(seat)).await;
+        let _ = ledger.send(Event::Leave(participant)).await;
         outcome
     }
 
@@ -210,14 +211,14 @@ impl Coordinator {
             let now = self.now();
             for event in first.into_iter().chain(std::iter::from_fn(|| events.try_recv().ok())) {
                 match event {
-                    Event::Join { seat, owner, demand, grants } => {
-                        links.insert(seat, grants);
-                        ledger.join(now, seat, owner, demand);
+                    Event::Join { participant, owner, demand, grants } => {
+                        links.insert(participant, grants);
+                        ledger.join(now, participant, owner, demand);
                     }
-                    Event::Demand(seat, demand) => ledger.hear(now, seat, demand),
-                    Event::Leave(seat) => {
-                        links.remove(&seat);
-                        ledger.leave(now, seat);
+                    Event::Demand(participant, demand) => ledger.hear(now, participant, demand),
+                    Event::Leave(participant) => {
+                        links.remove(&participant);
+                        ledger.leave(now, participant);
                     }
                 }
             }
@@ -238,9 +239,9 @@ impl Coordinator {
                     ledger.follow_delivery(now, ago);
                 }
             }
-            for (seat, grant) in ledger.step(now) {
-                if links.get(&seat).is_some_and(|link| link.try_send(grant).is_err()) {
-                    links.remove(&seat);
+            for (participant, grant) in ledger.step(now) {
+                if links.get(&participant).is_some_and(|link| link.try_send(grant).is_err()) {
+                    links.remove(&participant);
                 }
             }
             if ledger.is_blank() {

@@ -42,14 +42,14 @@ struct Account {
     sent: (Demand, Instant),
     heard: Instant,
     last: Grant,
-    /// Whether the last grant has taken places away, and the coordinator has not been told that this is known.
+    /// Whether the last grant has taken permits away, and the coordinator has not been told that this is known.
     owes_word: bool,
     /// All tokens that were granted, and the recent ones with when they came.
     tokens: u64,
     recent: VecDeque<(Instant, u64)>,
     /// When old tokens were last taken from the channel.
     swept: Instant,
-    /// Until when the channel counts as having used all its places.
+    /// Until when the channel counts as having used all its permits.
     full_until: Instant,
 }
 
@@ -165,8 +165,8 @@ impl Keeper {
         if account.heard.elapsed() < SILENCE {
             let by_rate = grant.is_held_by_rate.then_some(Limit::Rate);
             let held_by = by_rate.or(grant.is_held_by_concurrency.then_some(Limit::Concurrency));
-            let Grant { tokens, places, floor, .. } = grant;
-            self.channel.grant(Share { tokens, places, floor, held_by });
+            let Grant { tokens, permits, floor, .. } = grant;
+            self.channel.grant(Share { tokens, places: permits, floor, held_by });
             account.follow(grant);
         }
         Ok(())
@@ -191,7 +191,7 @@ impl Account {
     }
 
     fn follow(&mut self, grant: Grant) {
-        self.owes_word |= grant.places < self.last.places;
+        self.owes_word |= grant.permits < self.last.permits;
         (self.last, self.heard) = (grant, Instant::now());
         self.demand.seen += 1;
         if grant.tokens > 0 {
@@ -210,17 +210,17 @@ impl Account {
         let demand = &mut self.demand;
         (demand.priority, demand.urgent) = (need.priority, need.urgent);
         if self.throttle.concurrency.is_some() {
-            if need.peak >= self.last.places.max(1) {
+            if need.peak >= self.last.permits.max(1) {
                 self.full_until = Instant::now() + HEARTBEAT;
             }
             demand.in_flight = need.in_flight;
-            demand.places = need.peak.max(need.in_flight + need.waiting);
+            demand.permits = need.peak.max(need.in_flight + need.waiting);
             demand.was_full = Instant::now() < self.full_until;
         }
         if let Some(rate) = self.throttle.rate {
-            // Tokens are of no use without a place. Where messages come one by one, the next ones should not have to ask.
-            let has_place = self.throttle.concurrency.is_none() || self.last.places > need.in_flight;
-            let wanted = if has_place { (need.waiting + need.delivered).min(rate.within(STOCK)) } else { 0 };
+            // Tokens are of no use without a permit. Where messages come one by one, the next ones should not have to ask.
+            let has_permit = self.throttle.concurrency.is_none() || self.last.permits > need.in_flight;
+            let wanted = if has_permit { (need.waiting + need.delivered).min(rate.within(STOCK)) } else { 0 };
             debug_assert!(need.tokens <= self.tokens, "the channel has tokens of an earlier link");
             demand.spent = Some(self.tokens.saturating_sub(need.tokens));
             demand.asked = self.tokens + wanted.saturating_sub(need.tokens);
@@ -229,16 +229,16 @@ impl Account {
 
     /// Whether the coordinator knows that the channel wants more than it has, and will send it when it can.
     fn waits(&self) -> bool {
-        let lacks_places = self.throttle.rate.is_none() && self.demand.places > self.last.places;
-        self.demand.asked > self.tokens || lacks_places
+        let lacks_permits = self.throttle.rate.is_none() && self.demand.permits > self.last.permits;
+        self.demand.asked > self.tokens || lacks_permits
     }
 
     /// Whether the coordinator has to hear the demand now. Its figures change with every message, and most changes can wait.
     fn has_news(&self) -> bool {
         let (now, (before, sent)) = (self.demand, self.sent);
         let begins_to_want = (now.asked > self.tokens && before.asked <= self.tokens)
-            || (now.places > self.last.places && before.places <= self.last.places);
-        let has_freed = now.in_flight < before.in_flight && before.in_flight > self.last.places;
+            || (now.permits > self.last.permits && before.permits <= self.last.permits);
+        let has_freed = now.in_flight < before.in_flight && before.in_flight > self.last.permits;
         let has_changed = now != Demand { seen: now.seen, ..before };
         self.owes_word
             || begins_to_want

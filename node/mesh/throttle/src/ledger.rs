@@ -1,22 +1,22 @@
-//! Divides one channel's limits among its *seats*, the parts that ask for a share. Pure: time is an argument, in ms.
+//! Divides one channel's limits among its *participants*, the parts that ask for a share. Pure: time is an argument, in ms.
 //!
-//! **Rate.** There is one token bucket. Seats that ask get equal parts of what is in it, and where that is less than one each,
-//! they take turns. Seats save tokens up for consumers that take batches. Until those are spent they take room in the bucket, so
+//! **Rate.** There is one token bucket. Participants that ask get equal parts of what is in it, and where that is less than one each,
+//! they take turns. Participants save tokens up for consumers that take batches. Until those are spent they take room in the bucket, so
 //! that a burst stays within a second's worth.
 //!
-//! **Concurrency.** Seats get equal shares of the places, but no more than they can use. A seat reuses its places without asking,
+//! **Concurrency.** Participants get equal shares of the permits, but no more than they can use. A participant reuses its permits without asking,
 //! so taking one away needs its word:
 //!
 //! ```text
-//!  share lowered --> the seat has seen that --> its messages are answered --> another seat gets the place
-//!  `reserved` stays                             `reserved` falls with them
+//!  share lowered --> its holder has seen that --> its messages are answered --> another one gets the permit
+//!  `reserved` stays                               `reserved` falls with them
 //! ```
 //!
-//! Places that do not divide evenly go round: a seat keeps one for a [`SLICE`], or for as long as its message takes.
+//! Permits that do not divide evenly go round: a participant keeps one for a [`SLICE`], or for as long as its message takes.
 //!
-//! Under the policy `priority`, a seat gets only what those with more urgent messages leave. It could still reuse its places for
-//! other messages before the ledger has heard that its urgent ones are gone. So each seat is told a *floor*: the highest priority
-//! that lacks a place elsewhere.
+//! Under the policy `priority`, a participant gets only what those with more urgent messages leave. It could still reuse its permits for
+//! other messages before the ledger has heard that its urgent ones are gone. So each participant is told a *floor*: the highest priority
+//! that lacks a permit elsewhere.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -25,7 +25,7 @@ use bruit_gossip::NodeId;
 
 use crate::messages::{Demand, Grant};
 
-/// The bucket and the seats together hold the tokens of this time, and one more. The rest of a second is for delays on the way.
+/// The bucket and the participants together hold the tokens of this time, and one more. The rest of a second is for delays on the way.
 const BURST: u64 = 900;
 /// A new ledger has the tokens of this time, or one. The ledger before it may have granted a burst just now.
 const FIRST_BURST: u64 = 250;
@@ -33,16 +33,16 @@ const FIRST_BURST: u64 = 250;
 const SLOW: u64 = 10_000;
 /// The shortest pause between two rounds of tokens. A high rate is then granted in batches.
 const ROUND: u64 = 10;
-/// How long a seat keeps a place for which others wait.
+/// How long a participant keeps a permit for which others wait.
 const SLICE: u64 = 500;
-/// How long the places of a seat that has vanished stay taken. Its consumers go on working, and a replica may take its leases over.
+/// How long the permits of a participant that has vanished stay taken. Its consumers go on working, and a replica may take its leases over.
 const LINGER: u64 = 3_000;
 /// How long keepers need to hear of a change in the mesh, and to say what they have in flight.
 pub(crate) const HANDOVER: u64 = 1_000;
 /// How long a sign that a limit binds, or does not, counts.
 const LATELY: u64 = 2_000;
 
-pub(crate) type SeatId = u64;
+pub(crate) type ParticipantId = u64;
 
 /// Whether the mesh remembers a channel's last delivery. Under a faster rate, one early message is not worth that.
 pub(crate) fn is_slow(throttle: Throttle) -> bool {
@@ -51,18 +51,18 @@ pub(crate) fn is_slow(throttle: Throttle) -> bool {
 
 pub(crate) struct Ledger {
     throttle: Throttle,
-    /// Nothing is granted before this time. Seats may hold shares from another coordinator, and have yet to report them.
+    /// Nothing is granted before this time. Participants may hold shares from another coordinator, and have yet to report them.
     opens: u64,
     bucket: Bucket,
-    seats: BTreeMap<SeatId, Seat>,
-    /// The places of seats that have vanished, by owner, each with when they are free.
+    participants: BTreeMap<ParticipantId, Participant>,
+    /// The permits of participants that have vanished, by owner, each with when they are free.
     lingering: BTreeMap<NodeId, (u64, u64)>,
-    /// Counts the times that a seat has got something.
+    /// Counts the times that a participant has got something.
     turns: u64,
-    /// Until when tokens count as lacking, as being left over, and places as lacking.
+    /// Until when tokens count as lacking, as being left over, and permits as lacking.
     lacks_tokens: u64,
     has_spare_tokens: u64,
-    lacks_places: u64,
+    lacks_permits: u64,
 }
 
 /// Its content is counted in tokens times the rate's `per_ms`, so that each ms adds a whole number.
@@ -71,7 +71,7 @@ struct Bucket {
     filled: u64,
 }
 
-struct Seat {
+struct Participant {
     owner: NodeId,
     demand: Demand,
     /// Grants and tokens that it was sent, and what the last grant said.
@@ -80,16 +80,16 @@ struct Seat {
     told: Grant,
     /// The most messages that it may have in flight, by all that it has seen or is about to.
     reserved: u64,
-    /// The number of the grant that last lowered its places.
+    /// The number of the grant that last lowered its permits.
     lowered_by: u64,
-    /// When it last got tokens and places, by [`Ledger::turns`], and when it last got places by the clock.
+    /// When it last got tokens and permits, by [`Ledger::turns`], and when it last got permits by the clock.
     tokens_turn: u64,
-    places_turn: u64,
+    permits_turn: u64,
     raised_at: u64,
     is_owed_an_answer: bool,
 }
 
-impl Seat {
+impl Participant {
     /// What it needs to deliver its most urgent messages at once, if the channel has priorities.
     fn urgent(&self) -> Option<u64> {
         self.demand.urgent.map(|urgent| urgent.saturating_add(self.demand.in_flight))
@@ -114,12 +114,12 @@ impl Ledger {
                 content: throttle.rate.map_or(0, Bucket::first_content),
                 filled: now.max(opens),
             },
-            seats: BTreeMap::new(),
+            participants: BTreeMap::new(),
             lingering: BTreeMap::new(),
             turns: 0,
             lacks_tokens: 0,
             has_spare_tokens: 0,
-            lacks_places: 0,
+            lacks_permits: 0,
         }
     }
 
@@ -134,11 +134,11 @@ impl Ledger {
         self.bucket.content = self.bucket.content.min(u128::from(ago) * u128::from(rate.count));
     }
 
-    /// Add a seat with its first demand. It answers for what an earlier seat of its owner has left in flight.
-    pub(crate) fn join(&mut self, now: u64, id: SeatId, owner: NodeId, demand: Demand) {
+    /// Add a participant with its first demand. It answers for what an earlier participant of its owner has left in flight.
+    pub(crate) fn join(&mut self, now: u64, id: ParticipantId, owner: NodeId, demand: Demand) {
         self.lingering.remove(&owner);
         let (told, is_owed_an_answer) = Default::default();
-        let seat = Seat {
+        let participant = Participant {
             owner,
             demand: Demand::default(),
             sent: 0,
@@ -147,25 +147,29 @@ impl Ledger {
             reserved: 0,
             lowered_by: 0,
             tokens_turn: 0,
-            places_turn: 0,
+            permits_turn: 0,
             raised_at: 0,
             is_owed_an_answer,
         };
-        self.seats.insert(id, seat);
+        self.participants.insert(id, participant);
         self.hear(now, id, demand);
     }
 
-    pub(crate) fn hear(&mut self, now: u64, id: SeatId, demand: Demand) {
+    pub(crate) fn hear(&mut self, now: u64, id: ParticipantId, demand: Demand) {
         if let Some(rate) = self.throttle.rate {
-            // The tokens that the seat has spent took room until now.
+            // The tokens that the participant has spent took room until now.
             self.fill(now, rate);
         }
-        let Some(seat) = self.seats.get_mut(&id) else { return };
-        let returned = demand.returned.min(seat.tokens).saturating_sub(seat.demand.returned);
-        let may_use = if demand.seen >= seat.lowered_by { seat.told.places } else { seat.reserved };
-        seat.reserved = may_use.max(demand.in_flight);
-        seat.is_owed_an_answer = true;
-        seat.demand = demand;
+        let Some(participant) = self.participants.get_mut(&id) else { return };
+        let returned = demand.returned.min(participant.tokens).saturating_sub(participant.demand.returned);
+        let may_use = if demand.seen >= participant.lowered_by {
+            participant.told.permits
+        } else {
+            participant.reserved
+        };
+        participant.reserved = may_use.max(demand.in_flight);
+        participant.is_owed_an_answer = true;
+        participant.demand = demand;
 
         if let Some(rate) = self.throttle.rate.filter(|_| returned > 0) {
             self.add_content(rate, u128::from(returned) * u128::from(rate.per_ms));
@@ -173,10 +177,12 @@ impl Ledger {
         }
     }
 
-    /// Remove a seat. One that has wanted nothing had nothing in flight, and would have asked before it delivered much.
-    pub(crate) fn leave(&mut self, now: u64, id: SeatId) {
-        if let Some(seat) = self.seats.remove(&id).filter(|seat| seat.demand.places > 0) {
-            self.lingering.insert(seat.owner, (seat.reserved, now + LINGER));
+    /// Remove a participant. One that has wanted nothing had nothing in flight, and would have asked before it delivered much.
+    pub(crate) fn leave(&mut self, now: u64, id: ParticipantId) {
+        if let Some(participant) =
+            self.participants.remove(&id).filter(|participant| participant.demand.permits > 0)
+        {
+            self.lingering.insert(participant.owner, (participant.reserved, now + LINGER));
         }
     }
 
@@ -189,12 +195,12 @@ impl Ledger {
         self.opens = self.opens.max(now + HANDOVER);
     }
 
-    /// Whether messages may be in flight that no seat has reported.
+    /// Whether messages may be in flight that no participant has reported.
     pub(crate) fn is_unsure(&self, now: u64) -> bool {
         self.throttle.concurrency.is_some() && (now < self.opens || !self.lingering.is_empty())
     }
 
-    /// Keep the places of those messages for another [`HANDOVER`]. A ledger that has not opened does not know how many they are.
+    /// Keep the permits of those messages for another [`HANDOVER`]. A ledger that has not opened does not know how many they are.
     pub(crate) fn stay_unsure(&mut self, now: u64) {
         if now < self.opens {
             self.stay_closed(now);
@@ -206,53 +212,67 @@ impl Ledger {
     pub(crate) fn is_blank(&self) -> bool {
         let is_full =
             self.throttle.rate.is_none_or(|rate| self.bucket.content >= Bucket::first_content(rate));
-        self.seats.is_empty() && self.lingering.is_empty() && is_full
+        self.participants.is_empty() && self.lingering.is_empty() && is_full
     }
 
-    /// Decide what to tell the seats.
-    pub(crate) fn step(&mut self, now: u64) -> Vec<(SeatId, Grant)> {
+    /// Decide what to tell the participants.
+    pub(crate) fn step(&mut self, now: u64) -> Vec<(ParticipantId, Grant)> {
         self.lingering.retain(|_, (_, until)| *until > now);
         let is_open = self.is_open(now);
         let tokens = self.throttle.rate.filter(|_| is_open).map(|rate| self.hand_out_tokens(now, rate));
-        let places = self.throttle.concurrency.filter(|_| is_open).map(|limit| self.move_places(now, limit));
+        let permits =
+            self.throttle.concurrency.filter(|_| is_open).map(|limit| self.move_permits(now, limit));
 
-        let waiting = places.as_ref().map(|places| self.most_urgent_without(places)).unwrap_or_default();
+        let waiting = permits.as_ref().map(|permits| self.most_urgent_without(permits)).unwrap_or_default();
 
         let mut grants = Vec::new();
-        for (id, seat) in &mut self.seats {
+        for (id, participant) in &mut self.participants {
             let grant = Grant {
                 tokens: tokens.as_ref().and_then(|all| all.get(id).copied()).unwrap_or(0),
-                places: places.as_ref().and_then(|all| all.get(id).copied()).unwrap_or(0),
+                permits: permits.as_ref().and_then(|all| all.get(id).copied()).unwrap_or(0),
                 is_held_by_rate: self.lacks_tokens > now && self.has_spare_tokens <= now,
-                is_held_by_concurrency: self.lacks_places > now,
+                is_held_by_concurrency: self.lacks_permits > now,
                 floor: waiting.iter().find(|(_, other)| other != id).map(|(priority, _)| *priority),
             };
-            debug_assert!(grant.places <= seat.reserved, "a seat may use places that count as free");
-            if std::mem::take(&mut seat.is_owed_an_answer) || grant != (Grant { tokens: 0, ..seat.told }) {
-                seat.sent += 1;
-                seat.lowered_by = if grant.places < seat.told.places { seat.sent } else { seat.lowered_by };
-                seat.told = grant;
+            debug_assert!(
+                grant.permits <= participant.reserved,
+                "a participant may use permits that count as free"
+            );
+            if std::mem::take(&mut participant.is_owed_an_answer)
+                || grant != (Grant { tokens: 0, ..participant.told })
+            {
+                participant.sent += 1;
+                participant.lowered_by = if grant.permits < participant.told.permits {
+                    participant.sent
+                } else {
+                    participant.lowered_by
+                };
+                participant.told = grant;
                 grants.push((*id, grant));
             }
         }
         grants
     }
 
-    /// The seats with priorities that want more than their `places`, the most urgent first.
-    fn most_urgent_without(&self, places: &BTreeMap<SeatId, u64>) -> Vec<(i64, SeatId)> {
-        let lacks = |(id, seat): &(&SeatId, &Seat)| {
-            let Demand { urgent, places: wanted, in_flight, .. } = seat.demand;
-            urgent.is_some() && wanted > in_flight.max(places[*id])
+    /// The participants with priorities that want more than their `permits`, the most urgent first.
+    fn most_urgent_without(&self, permits: &BTreeMap<ParticipantId, u64>) -> Vec<(i64, ParticipantId)> {
+        let lacks = |(id, participant): &(&ParticipantId, &Participant)| {
+            let Demand { urgent, permits: wanted, in_flight, .. } = participant.demand;
+            urgent.is_some() && wanted > in_flight.max(permits[*id])
         };
-        let mut waiting =
-            Vec::from_iter(self.seats.iter().filter(lacks).map(|(id, seat)| (seat.demand.priority, *id)));
+        let mut waiting = Vec::from_iter(
+            self.participants
+                .iter()
+                .filter(lacks)
+                .map(|(id, participant)| (participant.demand.priority, *id)),
+        );
         waiting.sort_by_key(|(priority, _)| Reverse(*priority));
         waiting
     }
 
-    /// When to [`step`](Self::step) again, unless a seat says something before.
+    /// When to [`step`](Self::step) again, unless a participant says something before.
     pub(crate) fn next_step(&self, now: u64) -> u64 {
-        let is_asked = self.seats.values().any(|seat| seat.lacking_tokens() > 0);
+        let is_asked = self.participants.values().any(|participant| participant.lacking_tokens() > 0);
         let token =
             self.throttle.rate.filter(|_| is_asked).map(|rate| self.bucket.next_token(rate).max(now + ROUND));
         if now < self.opens { self.opens } else { token.unwrap_or(u64::MAX).min(now + SLICE / 5) }
@@ -269,17 +289,23 @@ impl Ledger {
         self.bucket.content = self.bucket.content.saturating_add(content).min(room);
     }
 
-    /// The tokens that seats may still have, in the unit of the bucket.
+    /// The tokens that participants may still have, in the unit of the bucket.
     fn unspent(&self, rate: Rate) -> u128 {
-        self.seats.values().map(|seat| u128::from(seat.unspent_tokens()) * u128::from(rate.per_ms)).sum()
+        self.participants
+            .values()
+            .map(|participant| u128::from(participant.unspent_tokens()) * u128::from(rate.per_ms))
+            .sum()
     }
 
-    fn hand_out_tokens(&mut self, now: u64, rate: Rate) -> BTreeMap<SeatId, u64> {
+    fn hand_out_tokens(&mut self, now: u64, rate: Rate) -> BTreeMap<ParticipantId, u64> {
         self.fill(now, rate);
 
-        let mut asking = Vec::from_iter(self.seats.iter_mut().filter(|(_, seat)| seat.lacking_tokens() > 0));
-        asking.sort_by_key(|(_, seat)| (Reverse(seat.demand.priority), seat.tokens_turn));
-        let wants = Vec::from_iter(asking.iter().map(|(_, seat)| seat.lacking_tokens()));
+        let mut asking = Vec::from_iter(
+            self.participants.iter_mut().filter(|(_, participant)| participant.lacking_tokens() > 0),
+        );
+        asking
+            .sort_by_key(|(_, participant)| (Reverse(participant.demand.priority), participant.tokens_turn));
+        let wants = Vec::from_iter(asking.iter().map(|(_, participant)| participant.lacking_tokens()));
         let shares =
             divide_by_priority((self.bucket.content / u128::from(rate.per_ms)) as u64, &asking, &wants);
         if shares != wants {
@@ -287,10 +313,10 @@ impl Ledger {
         }
 
         let mut granted = BTreeMap::new();
-        for ((id, seat), share) in asking.into_iter().zip(shares).filter(|(_, share)| *share > 0) {
+        for ((id, participant), share) in asking.into_iter().zip(shares).filter(|(_, share)| *share > 0) {
             self.bucket.content -= u128::from(share) * u128::from(rate.per_ms);
             self.turns += 1;
-            (seat.tokens, seat.tokens_turn) = (seat.tokens + share, self.turns);
+            (participant.tokens, participant.tokens_turn) = (participant.tokens + share, self.turns);
             granted.insert(*id, share);
         }
         debug_assert!(
@@ -300,49 +326,55 @@ impl Ledger {
         granted
     }
 
-    fn taken_places(&self) -> u64 {
-        let lingering = self.lingering.values().map(|(places, _)| *places);
-        self.seats.values().map(|seat| seat.reserved).chain(lingering).fold(0, u64::saturating_add)
+    fn taken_permits(&self) -> u64 {
+        let lingering = self.lingering.values().map(|(permits, _)| *permits);
+        self.participants
+            .values()
+            .map(|participant| participant.reserved)
+            .chain(lingering)
+            .fold(0, u64::saturating_add)
     }
 
-    /// Return the places of each seat.
-    fn move_places(&mut self, now: u64, limit: u64) -> BTreeMap<SeatId, u64> {
-        let taken = self.taken_places();
+    /// Return the permits of each participant.
+    fn move_permits(&mut self, now: u64, limit: u64) -> BTreeMap<ParticipantId, u64> {
+        let taken = self.taken_permits();
         let mut free = limit.saturating_sub(taken);
 
         // Those in their slice come first, then those that have waited longest.
-        let mut seats = Vec::from_iter(&mut self.seats);
-        seats.sort_by_key(|(_, seat)| {
+        let mut participants = Vec::from_iter(&mut self.participants);
+        participants.sort_by_key(|(_, participant)| {
             (
-                Reverse(seat.demand.priority),
-                seat.told.places == 0 || now >= seat.raised_at + SLICE,
-                seat.places_turn,
+                Reverse(participant.demand.priority),
+                participant.told.permits == 0 || now >= participant.raised_at + SLICE,
+                participant.permits_turn,
             )
         });
-        let wants = Vec::from_iter(seats.iter().map(|(_, seat)| seat.demand.places));
-        let shares = divide_by_priority(limit, &seats, &wants);
-        let is_used = |(_, seat): &(_, &mut Seat)| seat.demand.was_full || seat.told.places == 0;
-        if shares != wants && seats.iter().all(is_used) {
-            self.lacks_places = now + LATELY;
+        let wants = Vec::from_iter(participants.iter().map(|(_, participant)| participant.demand.permits));
+        let shares = divide_by_priority(limit, &participants, &wants);
+        let is_used = |(_, participant): &(_, &mut Participant)| {
+            participant.demand.was_full || participant.told.permits == 0
+        };
+        if shares != wants && participants.iter().all(is_used) {
+            self.lacks_permits = now + LATELY;
         }
         // What nobody wants is lent to all, so that their next message need not ask.
-        let lent = (limit - shares.iter().sum::<u64>()).checked_div(seats.len() as u64).unwrap_or(0);
+        let lent = (limit - shares.iter().sum::<u64>()).checked_div(participants.len() as u64).unwrap_or(0);
 
-        let mut places = BTreeMap::new();
-        for ((id, seat), share) in seats.into_iter().zip(shares) {
-            let possible = (share + lent).min(seat.reserved.saturating_add(free));
+        let mut permits = BTreeMap::new();
+        for ((id, participant), share) in participants.into_iter().zip(shares) {
+            let possible = (share + lent).min(participant.reserved.saturating_add(free));
             // Messages that it has brought along beyond the limit must not be replaced.
-            let possible = if taken > limit { possible.min(seat.told.places) } else { possible };
-            free -= possible.saturating_sub(seat.reserved);
-            seat.reserved = seat.reserved.max(possible);
-            if possible > seat.told.places {
+            let possible = if taken > limit { possible.min(participant.told.permits) } else { possible };
+            free -= possible.saturating_sub(participant.reserved);
+            participant.reserved = participant.reserved.max(possible);
+            if possible > participant.told.permits {
                 self.turns += 1;
-                (seat.places_turn, seat.raised_at) = (self.turns, now);
+                (participant.permits_turn, participant.raised_at) = (self.turns, now);
             }
-            places.insert(*id, possible);
+            permits.insert(*id, possible);
         }
-        debug_assert!(self.taken_places() <= limit.max(taken), "a place is granted that is not free");
-        places
+        debug_assert!(self.taken_permits() <= limit.max(taken), "a permit is granted that is not free");
+        permits
     }
 }
 
@@ -385,15 +417,21 @@ fn divide(total: u64, wants: &[u64]) -> Vec<u64> {
     shares
 }
 
-/// The same for `seats` that are sorted by priority, the highest first. Nothing is known of a seat's other messages, so these get
-/// only what the most urgent ones of all seats leave.
-fn divide_by_priority(total: u64, seats: &[(&SeatId, &mut Seat)], wants: &[u64]) -> Vec<u64> {
-    let is_equal =
-        |one: &usize, other: &usize| seats[*one].1.demand.priority == seats[*other].1.demand.priority;
-    let (places, mut shares, mut left) = (Vec::from_iter(0..seats.len()), vec![0; seats.len()], total);
+/// The same for `participants` that are sorted by priority, the highest first. Nothing is known of a participant's other messages, so these get
+/// only what the most urgent ones of all participants leave.
+fn divide_by_priority(
+    total: u64,
+    participants: &[(&ParticipantId, &mut Participant)],
+    wants: &[u64],
+) -> Vec<u64> {
+    let is_equal = |one: &usize, other: &usize| {
+        participants[*one].1.demand.priority == participants[*other].1.demand.priority
+    };
+    let (permits, mut shares, mut left) =
+        (Vec::from_iter(0..participants.len()), vec![0; participants.len()], total);
     for is_urgent in [true, false] {
-        for equals in places.chunk_by(is_equal) {
-            let most = |at: usize| seats[at].1.urgent().filter(|_| is_urgent).unwrap_or(u64::MAX);
+        for equals in permits.chunk_by(is_equal) {
+            let most = |at: usize| participants[at].1.urgent().filter(|_| is_urgent).unwrap_or(u64::MAX);
             let lacking = Vec::from_iter(equals.iter().map(|at| wants[*at].min(most(*at)) - shares[*at]));
             for (at, share) in equals.iter().zip(divide(left, &lacking)) {
                 shares[*at] += share;
@@ -401,7 +439,7 @@ fn divide_by_priority(total: u64, seats: &[(&SeatId, &mut Seat)], wants: &[u64])
             }
         }
     }
-    debug_assert!(left == 0 || shares == wants, "{left} are kept from seats that want them");
+    debug_assert!(left == 0 || shares == wants, "{left} are kept from participants that want them");
     shares
 }
 

@@ -1,7 +1,7 @@
 //! Holds a channel to its policies `rate` and `concurrency` in the whole mesh.
 //!
 //! The limits apply where messages leave their owners. For each channel one node, chosen by hash, is the [`coordinator`]. It has
-//! the only token bucket and the only count of places, in a pure [`ledger`]. Each part of the channel that has messages to deliver
+//! the only token bucket and the only count of permits, in a pure [`ledger`]. Each part of the channel that has messages to deliver
 //! has a [`keeper`], which tells the coordinator what it needs.
 //!
 //! ```text
@@ -13,7 +13,7 @@
 //! Consumers take no part. They reach every owner, so a slow one leaves nothing unused. A channel without messages
 //! costs nothing. Nothing is stored or gossiped but the last delivery under a [slow](ledger::is_slow) rate.
 //!
-//! **Invariants:** a place is granted again only once its last holder has said that it is free, or has been silent for longer than
+//! **Invariants:** a permit is granted again only once its last holder has said that it is free, or has been silent for longer than
 //! it may use it. A keeper without a coordinator has no share. Two coordinators, as in a partition, each grant the full limits.
 
 mod coordinator;

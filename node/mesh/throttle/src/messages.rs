@@ -32,9 +32,9 @@ pub(crate) struct Demand {
     pub(crate) asked: u64,
     pub(crate) returned: u64,
     pub(crate) in_flight: u64,
-    /// The places that it could use, with those that it does.
-    pub(crate) places: u64,
-    /// Whether it has used all its places lately.
+    /// The permits that it could use, with those that it does.
+    pub(crate) permits: u64,
+    /// Whether it has used all its permits lately.
     pub(crate) was_full: bool,
     /// The highest priority that waits there. It is the same for all unless the channel has that policy.
     pub(crate) priority: i64,
@@ -55,10 +55,10 @@ pub(crate) struct Grant {
     /// Deliveries that it may make besides those that it has been granted before.
     pub(crate) tokens: u64,
     /// Messages that it may have in flight from now on.
-    pub(crate) places: u64,
+    pub(crate) permits: u64,
     /// Whether these policies keep the whole channel from going faster.
     pub(crate) is_held_by_rate: bool,
     pub(crate) is_held_by_concurrency: bool,
-    /// The highest priority that waits for a place at another keeper. No message of a lower one may be delivered.
+    /// The highest priority that waits for a permit at another keeper. No message of a lower one may be delivered.
     pub(crate) floor: Option<i64>,
 }

@@ -26,7 +26,7 @@ use crate::{
     breaker::{Action, Answer, Breaker, Delivery, Facts},
     budget::Place,
     intake::{self, Taken},
-    report::{Standing, TroubledPush},
+    report::{PushStatus, TroubledPush},
     request,
     source::LEASE_MARGIN,
     verdict::Verdict,
@@ -43,7 +43,7 @@ pub(crate) struct Pusher {
     shared: Arc<Shared>,
     pub(crate) queue: Queue,
     pub(crate) application: Arc<Application>,
-    pub(crate) standing: Mutex<Standing>,
+    pub(crate) standing: Mutex<PushStatus>,
     /// When it cuts off its open requests and ends. It takes no more messages once this is set.
     ends_at: Mutex<Option<Instant>>,
     /// The latest [news](Shared::news) after which it was withdrawn and had no message left. [`u64::MAX`] once it has ended.

@@ -40,7 +40,7 @@ pub struct PushFigures {
 
 /// What a pusher shows of itself.
 #[derive(Debug, Default)]
-pub(crate) struct Standing {
+pub(crate) struct PushStatus {
     /// Since when it waits for its application, and until when that is worth saying.
     pub(crate) outage: Option<(Instant, Instant)>,
     /// The first and the last failure since the last success.
@@ -51,7 +51,7 @@ pub(crate) struct Standing {
     pub(crate) open: usize,
 }
 
-impl Standing {
+impl PushStatus {
     pub(crate) const fn succeeded(&mut self) {
         self.failing = None;
     }

@@ -54,7 +54,7 @@ pub trait Disks {
     fn copy(&self, node: usize, topic: &str, body: u64) -> Copy;
 
     /// What the node's disk says of a message in a channel, whether or not it has the message.
-    fn standing(&self, node: usize, topic: &str, channel: &str, body: u64) -> Standing;
+    fn standing(&self, node: usize, topic: &str, channel: &str, body: u64) -> DiskState;
 
     /// Whether a message has never been seen in a topic, and some disk has it in another.
     fn is_on_its_way_to(&self, _topic: &str, _body: u64) -> bool {
@@ -86,7 +86,7 @@ pub enum Copy {
 
 /// What one disk says of a message in a channel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum DiskState {
     /// It is unfinished there, or the disk says nothing.
     Open,
     Finished,

@@ -18,7 +18,7 @@ mod schedule;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use self::disks::{Copy, Disks, Standing};
+pub use self::disks::{Copy, DiskState, Disks};
 pub(crate) use self::{
     disks::{DAMAGE_FOUND_MS, DiskAudit, INTERVAL_MS},
     schedule::Schedule,

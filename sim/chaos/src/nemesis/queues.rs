@@ -185,7 +185,7 @@ impl Nemesis {
         Ok(unreached)
     }
 
-    /// The other APIs are used through the valves, which keep the record.
+    /// The other APIs are used through the fault proxies, which keep the record.
     async fn request_over(&self, api: Api, verb: Verb, queue: &Queue, node: usize) -> Result<Unreached> {
         match api {
             Api::Http => return self.request(verb, queue, node, None).await,

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bruit_delivery::queue::dropped::DropPolicy;
 use bruit_env::exit::Exiting;
-use bruit_policy::{Keep, Policies, Policy, bounds::Then, standing::Standing};
+use bruit_policy::{Keep, Policies, Policy, bounds::Then, standing::PolicyTrust};
 use bruit_wire::nsq::MessageView;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -114,7 +114,7 @@ pub struct Sifted {
 
 impl Broker {
     /// How far this node relies on its policies and its clock.
-    pub fn standing(&self) -> Standing {
+    pub fn standing(&self) -> PolicyTrust {
         self.shared().standing.lock().clone()
     }
 
@@ -124,7 +124,7 @@ impl Broker {
     }
 
     /// Say how far it can. The policies of which it is sure have to be set before.
-    pub fn set_standing(&self, standing: Standing) {
+    pub fn set_standing(&self, standing: PolicyTrust) {
         let shared = self.shared();
         let now = shared.clock.now();
         let ruling = standing.on_dropping(now);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{Consumer, Fixture, dead::follow};
-use crate::{Cause, Limits, Refused, Selector, Standing, Topic};
+use crate::{Cause, Limits, PolicyTrust, Refused, Selector, Topic};
 
 const HOUR: u64 = 3_600_000;
 
@@ -219,7 +219,7 @@ async fn a_long_backlog_leaves_in_steps() {
 
 fn be_unsure(node: &Fixture) {
     node.broker
-        .set_standing(Standing { unsure_from: Some(node.broker.clock().now()), ..Standing::default() });
+        .set_standing(PolicyTrust { unsure_from: Some(node.broker.clock().now()), ..PolicyTrust::default() });
 }
 
 #[tokio::test]
@@ -238,7 +238,7 @@ async fn an_unsure_node_sets_unwanted_messages_aside_until_it_knows_the_filter()
     assert_eq!(consumer.consume(1).await, ["b"]);
     assert_eq!(consumer.channel.unfinished(), 1);
 
-    node.broker.set_standing(Standing::default());
+    node.broker.set_standing(PolicyTrust::default());
     while consumer.channel.unfinished() > 0 {
         assert_eq!(consumer.take(1), []);
         tokio::task::yield_now().await;

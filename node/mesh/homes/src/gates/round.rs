@@ -13,17 +13,17 @@ use bruit_wire::TopicName;
 use super::{Closed, Subject, set_depth};
 use crate::{
     asking, backlogs,
+    home_term::HomeTerms,
     keys::answering,
     messages::{Backlogs, BacklogsOf, Clearances, ClearancesOf, Request, Waiting},
     node::Node,
-    office::Offices,
     older,
 };
 
 type Answers = Vec<(NodeId, Clearances)>;
 
 pub(super) struct Round<'a> {
-    offices: &'a Arc<Offices>,
+    home_terms: &'a Arc<HomeTerms>,
     view: &'a View,
     subjects: Vec<Subject<'a>>,
     question: ClearancesOf,
@@ -44,17 +44,17 @@ struct Progress<'a> {
 }
 
 impl<'a> Round<'a> {
-    pub(super) fn new(offices: &'a Arc<Offices>, view: &'a View, subjects: Vec<Subject<'a>>) -> Self {
+    pub(super) fn new(home_terms: &'a Arc<HomeTerms>, view: &'a View, subjects: Vec<Subject<'a>>) -> Self {
         let channels = subjects.iter().map(|it| it.closed.waiting.clone()).collect();
         let orders =
             subjects.iter().map(|it| it.closed.order.clone().filter(|_| !it.parts.is_empty())).collect();
         let question = ClearancesOf { backlogs: BacklogsOf { asked: answering(view), channels }, orders };
-        Self { offices, view, subjects, question }
+        Self { home_terms, view, subjects, question }
     }
 
     /// `behind` are the nodes that had older messages in the last round.
     pub(super) async fn run(&self, behind: &mut BTreeSet<NodeId>) -> Outcome {
-        let node = &self.offices.node;
+        let node = &self.home_terms.node;
         let everybody = &self.question.backlogs.asked;
         // Any of them may have copies of a former home that has retired.
         if !node.mesh.expected_members().is_empty() {
@@ -94,12 +94,12 @@ impl<'a> Round<'a> {
     /// `None` unless all have answered.
     async fn ask(&self, others: &BTreeSet<NodeId>) -> Option<Answers> {
         let ask_one = |node: Arc<Node>, other| {
-            let offices = Arc::clone(self.offices);
+            let home_terms = Arc::clone(self.home_terms);
             let question = self.question.clone();
             let tells_keys = self.view.can(other, Capability::Clearances);
             async move {
                 if other == node.mesh.node_id() {
-                    Ok(backlogs::answer(&offices, &question).await)
+                    Ok(backlogs::answer(&home_terms, &question).await)
                 } else if tells_keys {
                     asking::ask(&node, other, &Request::Clearances(question), NORMAL).await
                 } else {
@@ -108,7 +108,7 @@ impl<'a> Round<'a> {
                 }
             }
         };
-        let answers = asking::for_each(&self.offices.node, others.iter().copied(), ask_one).await;
+        let answers = asking::for_each(&self.home_terms.node, others.iter().copied(), ask_one).await;
         let whole = answers.into_iter().filter_map(|(other, answer)| {
             Some((other, answer.ok().filter(|it| it.backlogs.channels.len() == self.subjects.len())?))
         });
@@ -149,7 +149,7 @@ impl<'a> Round<'a> {
     /// Whether a channel may have messages of an owner that is away.
     fn may_be_owed(&self, closed: &Closed, owner: NodeId) -> bool {
         let Waiting { topic, channel, .. } = &closed.waiting;
-        let node = &self.offices.node;
+        let node = &self.home_terms.node;
         let gets_history = node.broker.policies().start(topic.as_str(), channel.as_str()).is_some();
         gets_history || !node.mesh.begins_behind(topic, channel, owner)
     }
@@ -160,7 +160,7 @@ impl<'a> Round<'a> {
             let backlogs = answers.iter().filter_map(|(_, it)| it.backlogs.channels[place]);
             let depth = backlogs.fold(0, |sum, it| it.depth.saturating_add(sum));
             let Waiting { topic, channel, .. } = &subject.closed.waiting;
-            set_depth(&self.offices.node, topic, channel, depth);
+            set_depth(&self.home_terms.node, topic, channel, depth);
         }
     }
 }

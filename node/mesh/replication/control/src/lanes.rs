@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use bruit_gossip::{NodeId, rank};
 
 use crate::{
-    Action, Comparison, Control, Lane, Progress, Round, Share, Standing, Stream, StreamId, Time,
+    Action, Comparison, Control, Lane, Progress, ReleaseState, Round, Share, Stream, StreamId, Time,
     facts::Node,
     placement::{self, Candidate, Outlook},
 };
@@ -319,25 +319,25 @@ impl Control {
                 && self.keepers_lack_nothing(*owner, stream.cargo[owner])
         };
         let standing = stream.standing;
-        if standing == Standing::Released {
+        if standing == ReleaseState::Released {
             return;
         }
         if !owners.iter().all(is_replaced) {
-            return self.set_standing(id, Standing::Stays);
+            return self.set_standing(id, ReleaseState::Stays);
         }
 
-        if standing == Standing::Stays {
-            self.set_standing(id, Standing::StandsDown);
+        if standing == ReleaseState::Stays {
+            self.set_standing(id, ReleaseState::StandsDown);
             return owners.into_iter().for_each(|owner| self.review(owner));
         }
         let verdicts: Vec<Option<bool>> =
             owners.iter().map(|owner| self.history_is_safe(*owner, id)).collect();
         if verdicts.iter().all(|is_safe| *is_safe == Some(true)) {
-            self.set_standing(id, Standing::Released);
+            self.set_standing(id, ReleaseState::Released);
         }
     }
 
-    fn set_standing(&mut self, id: StreamId, standing: Standing) {
+    fn set_standing(&mut self, id: StreamId, standing: ReleaseState) {
         self.streams.entry(id).and_modify(|stream| stream.standing = standing);
     }
 
@@ -352,7 +352,7 @@ impl Control {
             .filter_map(|node| Some((*node, self.planned(owner, *node).filter(|it| is_ahead(*it))?)));
         let streams = keepers.map(|(node, planned)| {
             let (_, stream) = self.stream_to(owner, node)?;
-            (stream.cargo[&owner] <= planned && stream.standing == Standing::Stays).then_some(stream)
+            (stream.cargo[&owner] <= planned && stream.standing == ReleaseState::Stays).then_some(stream)
         });
         // A drain wants one replica more only if a node could be it. Otherwise two nodes that are drained at once would keep each
         // other for that.
@@ -402,7 +402,7 @@ impl Control {
         let counts = |stream: &Stream| {
             stream.cargo[&self.facts.me] == Share::Full
                 && stream.is_described()
-                && stream.standing == Standing::Stays
+                && stream.standing == ReleaseState::Stays
         };
         self.streams_of(self.facts.me).filter(|(_, stream)| counts(stream)).map(|(id, _)| id).collect()
     }

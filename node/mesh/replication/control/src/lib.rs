@@ -46,7 +46,7 @@ pub use self::{
     lanes::End,
     owners::{Left, Offer, Refusal},
     safety::Safety,
-    stream::{Progress, Standing, Stream},
+    stream::{Progress, ReleaseState, Standing, Stream},
 };
 use self::{
     lanes::PassedOver,

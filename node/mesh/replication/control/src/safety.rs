@@ -2,7 +2,7 @@
 
 use bruit_gossip::NodeId;
 
-use crate::{Control, Share, Standing, Stream, StreamId};
+use crate::{Control, ReleaseState, Share, Stream, StreamId};
 
 /// What the full replicas of one owner have. Those that are being drained are left out.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -68,7 +68,7 @@ impl Control {
 
     fn full_streams(&self, owner: NodeId) -> impl Iterator<Item = (StreamId, &Stream)> {
         self.streams_of(owner)
-            .filter(move |(_, it)| it.cargo[&owner] == Share::Full && it.standing != Standing::Released)
+            .filter(move |(_, it)| it.cargo[&owner] == Share::Full && it.standing != ReleaseState::Released)
     }
 
     /// How many other nodes lack none of an owner's unfinished messages.
@@ -84,7 +84,7 @@ impl Control {
     /// The same, as an upper bound, for the topics of which a policy wants so many `extra` copies.
     pub fn short_of_extra(&self, owner: NodeId, extra: usize) -> Option<u64> {
         let carries =
-            |it: &Stream| it.cargo[&owner] <= Share::Extra(extra) && it.standing != Standing::Released;
+            |it: &Stream| it.cargo[&owner] <= Share::Extra(extra) && it.standing != ReleaseState::Released;
         let streams = self.streams_of(owner).filter(|(_, stream)| carries(stream));
         let mut lacking: Vec<u64> = streams.filter_map(|(_, it)| self.lacking(owner, it)).collect();
         lacking.sort_unstable();

@@ -39,7 +39,7 @@ pub struct Stream {
     pub cargo: BTreeMap<NodeId, Share>,
     pub(crate) opened: Time,
     handshake: Handshake,
-    pub standing: Standing,
+    pub standing: ReleaseState,
 
     /// Whether it has been keeping publishers waiting for a while.
     pub(crate) is_slow: bool,
@@ -70,13 +70,16 @@ enum Handshake {
 
 /// How far a replica is from being released.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum ReleaseState {
     Stays,
     /// Publishers no longer rely on it, and the others are being asked whether they have everything.
     StandsDown,
     /// It is being told to forget its copies.
     Released,
 }
+
+// Releases have offered it by this name.
+pub use ReleaseState as Standing;
 
 /// What the task of a stream reports, in this order.
 #[derive(Debug, Clone, Copy)]
@@ -102,7 +105,7 @@ impl Stream {
             cargo,
             opened: now,
             handshake: Handshake::Opened,
-            standing: Standing::Stays,
+            standing: ReleaseState::Stays,
             is_slow: false,
             is_out_of_room: false,
             asked: Round::default(),
@@ -165,7 +168,7 @@ impl Stream {
 
     pub(crate) fn check_invariants(&self) {
         debug_assert!(
-            self.standing == Standing::Stays || self.heard().is_some(),
+            self.standing == ReleaseState::Stays || self.heard().is_some(),
             "no release before a hearing"
         );
         debug_assert!(

@@ -149,7 +149,7 @@ impl Scene {
         self.wait(0);
     }
 
-    fn standing(&self, owner: NodeId, node: NodeId) -> Standing {
+    fn standing(&self, owner: NodeId, node: NodeId) -> ReleaseState {
         self.stream(owner, node).unwrap().1.standing
     }
 

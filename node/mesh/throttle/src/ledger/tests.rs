@@ -1,4 +1,4 @@
-//! Seats that hear and are heard late, against the promises of the two policies.
+//! Participants that hear and are heard late, against the promises of the two policies.
 
 use std::collections::VecDeque;
 
@@ -13,7 +13,7 @@ struct Part {
     /// How long its messages take.
     takes: u64,
     demand: Demand,
-    places: u64,
+    permits: u64,
     tokens: u64,
     /// When each message in flight is answered.
     flight: VecDeque<u64>,
@@ -27,12 +27,12 @@ impl Part {
         let before = self.demand;
         while let Some((_, grant)) = self.down.front().copied().filter(|(at, _)| *at <= now) {
             self.down.pop_front();
-            (self.places, self.tokens) = (grant.places, self.tokens + grant.tokens);
+            (self.permits, self.tokens) = (grant.permits, self.tokens + grant.tokens);
             self.demand.seen += 1;
         }
         self.flight.retain(|end| *end > now);
         while throttle.rate.is_none_or(|_| self.tokens > 0)
-            && throttle.concurrency.is_none_or(|_| (self.flight.len() as u64) < self.places)
+            && throttle.concurrency.is_none_or(|_| (self.flight.len() as u64) < self.permits)
         {
             self.tokens = self.tokens.saturating_sub(1);
             self.flight.push_back(now + self.takes);
@@ -41,7 +41,7 @@ impl Part {
 
         self.demand.asked = self.delivered.len() as u64 + throttle.rate.map_or(0, |rate| rate.within(1000));
         self.demand.spent = Some(self.delivered.len() as u64);
-        (self.demand.in_flight, self.demand.places, self.demand.was_full) =
+        (self.demand.in_flight, self.demand.permits, self.demand.was_full) =
             (self.flight.len() as u64, u64::MAX, true);
         if self.demand != (Demand { seen: self.demand.seen, ..before }) || now.is_multiple_of(100) {
             self.up.push_back((now + self.delay, self.demand));
@@ -84,7 +84,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn a_rate_is_reached_and_not_exceeded_and_every_seat_gets_its_part(count in 2_u64..400, parts in parts()) {
+    fn a_rate_is_reached_and_not_exceeded_and_every_participant_gets_its_part(count in 2_u64..400, parts in parts()) {
         let (parts, _) = run(Throttle { rate: Some(Rate { count, per_ms: 1000 }), concurrency: None }, &parts);
         for start in (0..10_000).step_by(500) {
             let all = parts.iter().flat_map(|part| &part.delivered);
@@ -95,7 +95,7 @@ proptest! {
     }
 
     #[test]
-    fn all_places_are_used_and_no_more_and_every_seat_gets_a_turn(limit in 1_u64..9, parts in parts()) {
+    fn all_permits_are_used_and_no_more_and_every_participant_gets_a_turn(limit in 1_u64..9, parts in parts()) {
         let (parts, most) = run(Throttle { rate: None, concurrency: Some(limit) }, &parts);
         prop_assert_eq!(most as u64, limit);
         prop_assert!(parts.iter().all(|part| part.delivered.iter().any(|at| *at > 10_000)));
@@ -114,44 +114,44 @@ proptest! {
 }
 
 #[test]
-fn what_is_in_flight_elsewhere_counts_until_it_is_answered_or_its_seat_is_long_gone() {
+fn what_is_in_flight_elsewhere_counts_until_it_is_answered_or_its_participant_is_long_gone() {
     let mut ledger = Ledger::new(Throttle { rate: None, concurrency: Some(3) }, 0, 1000);
-    let places = |ledger: &mut Ledger, now| {
+    let permits = |ledger: &mut Ledger, now| {
         ledger.step(now);
-        ledger.seats[&1].told.places
+        ledger.participants[&1].told.permits
     };
-    ledger.join(0, 1, NodeId::new(1), Demand { places: 9, ..Demand::default() });
-    assert_eq!(places(&mut ledger, 999), 0, "others have yet to report");
+    ledger.join(0, 1, NodeId::new(1), Demand { permits: 9, ..Demand::default() });
+    assert_eq!(permits(&mut ledger, 999), 0, "others have yet to report");
 
-    ledger.join(999, 2, NodeId::new(2), Demand { in_flight: 2, places: 2, ..Demand::default() });
-    assert_eq!(places(&mut ledger, 1000), 1);
+    ledger.join(999, 2, NodeId::new(2), Demand { in_flight: 2, permits: 2, ..Demand::default() });
+    assert_eq!(permits(&mut ledger, 1000), 1);
     ledger.leave(1000, 2);
-    assert_eq!([999 + LINGER, 1000 + LINGER].map(|now| places(&mut ledger, now)), [1, 3]);
+    assert_eq!([999 + LINGER, 1000 + LINGER].map(|now| permits(&mut ledger, now)), [1, 3]);
 }
 
 #[test]
-fn a_seat_gets_only_what_those_with_more_urgent_messages_leave() {
+fn a_participant_gets_only_what_those_with_more_urgent_messages_leave() {
     let mut ledger = Ledger::new(Throttle { rate: None, concurrency: Some(5) }, 0, 0);
-    for (seat, priority, urgent) in [(1, 0, 9), (2, 7, 3), (3, 0, 9), (4, -1, 9)] {
+    for (participant, priority, urgent) in [(1, 0, 9), (2, 7, 3), (3, 0, 9), (4, -1, 9)] {
         ledger.join(
             0,
-            seat,
-            NodeId::new(seat),
-            Demand { places: 9, priority, urgent: Some(urgent), ..Demand::default() },
+            participant,
+            NodeId::new(participant),
+            Demand { permits: 9, priority, urgent: Some(urgent), ..Demand::default() },
         );
     }
-    assert_eq!(Vec::from_iter(ledger.step(0).iter().map(|(_, grant)| grant.places)), [1, 3, 1, 0]);
+    assert_eq!(Vec::from_iter(ledger.step(0).iter().map(|(_, grant)| grant.permits)), [1, 3, 1, 0]);
 }
 
 #[test]
-fn seats_together_save_up_the_tokens_of_a_second_and_no_more() {
+fn participants_together_save_up_the_tokens_of_a_second_and_no_more() {
     let mut ledger =
         Ledger::new(Throttle { rate: Some(Rate { count: 10, per_ms: 1000 }), concurrency: None }, 0, 0);
     let granted = |ledger: &mut Ledger, times: std::ops::Range<u64>| -> u64 {
         times.step_by(10).flat_map(|now| ledger.step(now)).map(|(_, grant)| grant.tokens).sum()
     };
     let demand = Demand { asked: 100, spent: Some(0), ..Demand::default() };
-    (1..=2).for_each(|seat| ledger.join(0, seat, NodeId::new(seat), demand));
+    (1..=2).for_each(|participant| ledger.join(0, participant, NodeId::new(participant), demand));
     assert_eq!(granted(&mut ledger, 0..5000), 10);
 
     ledger.hear(5000, 1, Demand { spent: Some(3), ..demand });

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bruit_wire::human::span;
 
-use super::{Copy, DAMAGE_FOUND_MS, Disks, INTERVAL_MS, NOTICE_MS, Open, REPAIR_MS, Standing};
+use super::{Copy, DAMAGE_FOUND_MS, DiskState, Disks, INTERVAL_MS, NOTICE_MS, Open, REPAIR_MS};
 use crate::{
     audit::{Check, Schedule, schedule::before},
     excuse::{Excuse, first_excuse},
@@ -96,7 +96,7 @@ impl Sighting<'_> {
         Vec::from_iter(self.holders.iter().map(|node| self.schedule.name(*node))).join(" and ")
     }
 
-    fn standings(&self, queue: &str) -> impl Iterator<Item = (usize, Standing)> {
+    fn standings(&self, queue: &str) -> impl Iterator<Item = (usize, DiskState)> {
         let (topic, channel) = queue.split_once('/').unwrap_or_default();
         self.nodes().map(move |node| (node, self.disks.standing(node, topic, channel, self.body)))
     }
@@ -162,24 +162,24 @@ impl Sighting<'_> {
     }
 
     /// A node whose disk says this of the message.
-    fn who_says(&self, queue: &str, wanted: Standing) -> Option<&str> {
+    fn who_says(&self, queue: &str, wanted: DiskState) -> Option<&str> {
         self.standings(queue).find(|(_, it)| *it == wanted).map(|(node, _)| self.schedule.name(node))
     }
 
     fn is_called_finished(&self, queue: &str, is_delivered: bool) -> Option<Suspicion> {
-        if let Some(node) = self.who_says(queue, Standing::DeadLetter) {
+        if let Some(node) = self.who_says(queue, DiskState::DeadLetter) {
             // Nobody can have failed at it yet.
             let early_ms = self.message.due.checked_sub(self.now + 1).filter(|_| !is_delivered)?;
             let excuse = first_excuse! { self.may_be_due_off_by(early_ms) => DueByWrongClock };
             let text = || format!("is not due, but a dead letter in {queue} on the disk of {node}");
             return Some(Suspicion::new(excuse, text));
         }
-        let node = self.who_says(queue, Standing::Finished)?;
+        let node = self.who_says(queue, DiskState::Finished)?;
         let mut saying =
-            self.standings(queue).filter(|(_, it)| *it == Standing::Finished).map(|(node, _)| node);
+            self.standings(queue).filter(|(_, it)| *it == DiskState::Finished).map(|(node, _)| node);
         let is_unheard = |node| self.cannot_have_heard(node, queue);
         let excuse = first_excuse! {
-            self.who_says(queue, Standing::PartlyDead).is_some() => OtherAttempt,
+            self.who_says(queue, DiskState::PartlyDead).is_some() => OtherAttempt,
             self.message.owners.iter().copied().any(is_unheard) || saying.all(is_unheard) => CreationUnheard,
         };
         let text = || format!("was finished by nobody, but is finished in {queue} on the disk of {node}");
@@ -212,7 +212,7 @@ impl Sighting<'_> {
     /// Judge a channel that has not delivered the message, and was last seen `catching_up` then.
     fn is_stranded(&self, queue: &str, catching_up: Option<u64>) -> Option<Suspicion> {
         let late_ms = self.now.checked_sub(self.message.due_by + REPAIR_MS)?;
-        if self.who_says(queue, Standing::DeadLetter).is_some() {
+        if self.who_says(queue, DiskState::DeadLetter).is_some() {
             return None;
         }
         let schedule = self.schedule;
@@ -229,7 +229,7 @@ impl Sighting<'_> {
             !self.holders.iter().any(|node| schedule.is_well(*node, &period)) => NodeUnwell,
             schedule.has_turnover(&period) || schedule.any(&period, delays) => RecentFault,
             self.may_be_due_off_by(late_ms) => DueByWrongClock,
-            self.who_says(queue, Standing::PartlyDead).is_some() => OtherAttempt,
+            self.who_says(queue, DiskState::PartlyDead).is_some() => OtherAttempt,
         };
         Some(Suspicion::new(excuse, || {
             let waited = span(self.now - self.message.due);

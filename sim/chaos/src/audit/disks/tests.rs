@@ -8,7 +8,7 @@ use crate::{
 };
 
 /// Three disks that say the same of every message, for as long as the run lasts.
-struct Fixed([Copy; 3], [Standing; 3]);
+struct Fixed([Copy; 3], [DiskState; 3]);
 
 impl Disks for Fixed {
     fn read(&mut self) -> LocalBoxFuture<'_, ()> {
@@ -19,7 +19,7 @@ impl Disks for Fixed {
         self.0[node]
     }
 
-    fn standing(&self, node: usize, _: &str, _: &str, _: u64) -> Standing {
+    fn standing(&self, node: usize, _: &str, _: &str, _: u64) -> DiskState {
         self.1[node]
     }
 
@@ -36,7 +36,7 @@ impl Disks for Fixed {
     }
 }
 
-const OPEN: [Standing; 3] = [Standing::Open; 3];
+const OPEN: [DiskState; 3] = [DiskState::Open; 3];
 const TWO: [Copy; 3] = [Copy::Intact, Copy::Intact, Copy::Absent];
 const ONE: [Copy; 3] = [Copy::Intact, Copy::Absent, Copy::Absent];
 /// After this the mesh is not calm.
@@ -117,7 +117,7 @@ fn only_a_fault_that_did_not_wait_for_the_mesh_may_take_the_last_copy() {
 
 #[test]
 fn a_disk_may_call_a_message_finished_only_if_it_was_finished_or_is_a_dead_letter() {
-    let [open, finished, dead] = [Standing::Open, Standing::Finished, Standing::DeadLetter];
+    let [open, finished, dead] = [DiskState::Open, DiskState::Finished, DiskState::DeadLetter];
     assert_eq!(audit("", Fixed(TWO, [open, open, finished]), 0, vec![]), [Check::Finished]);
     assert_eq!(audit("", Fixed(TWO, [dead, finished, open]), 0, vec![]), []);
     let fins =
@@ -134,7 +134,7 @@ fn a_disk_may_call_finished_what_a_channel_is_owed_only_while_it_cannot_have_hea
             ["orders/billing", "orders/mail"].into_iter().for_each(|queue| scene.operate(verb, queue));
         }
         scene.ledger.operations.iter_mut().for_each(|it| it.node = 2);
-        audit_in(scene, Fixed(copies, [Standing::Finished, Standing::Finished, Standing::Open]), 0, vec![])
+        audit_in(scene, Fixed(copies, [DiskState::Finished, DiskState::Finished, DiskState::Open]), 0, vec![])
     };
     assert_eq!(checks("1s partition n3 for 3m", TWO), []);
     assert_eq!(checks("1s partition n3 for 3m", [Copy::Absent; 3]), [Check::Stored]);
@@ -195,10 +195,10 @@ fn a_deferred_message_is_no_dead_letter_before_it_is_due_but_an_earlier_attempt_
     let failing = |standing| {
         let mut scene = Scene::audited("");
         scene.defer = 600_000;
-        audit_in(scene, Fixed(TWO, [standing, Standing::Open, Standing::Open]), 0, vec![])
+        audit_in(scene, Fixed(TWO, [standing, DiskState::Open, DiskState::Open]), 0, vec![])
     };
-    assert_eq!(failing(Standing::DeadLetter), [Check::Finished]);
-    assert_eq!(failing(Standing::PartlyDead), []);
+    assert_eq!(failing(DiskState::DeadLetter), [Check::Finished]);
+    assert_eq!(failing(DiskState::PartlyDead), []);
 }
 
 #[test]

@@ -71,7 +71,7 @@ struct Cursor {
 /// `GET /messages/find?pattern=&q=&from=&to=&zone=&id=&contains=&only=&n=&after=`
 pub(crate) async fn find(mut call: Call) -> Answer {
     if let Some(about) = call.query.first("about").filter(|_| call.is_from_peer()) {
-        return Ok(reply::json(&witnesses::testify(&call.state, &about)));
+        return Ok(reply::json(&witnesses::locate(&call.state, &about)));
     }
     let now_ms = call.state.broker.clock().wall();
     let (selection, period) =

@@ -17,17 +17,17 @@ fn moving_to_another_zone() -> (Scene, NodeId, NodeId) {
 fn copies_move_to_another_zone_and_the_old_replica_goes_only_after_a_new_comparison() {
     let (mut scene, near, far) = moving_to_another_zone();
     scene.compare(ME, far, 7, 0);
-    assert_eq!((scene.standing(ME, near), scene.control.counting().len()), (Standing::Stays, 2));
+    assert_eq!((scene.standing(ME, near), scene.control.counting().len()), (ReleaseState::Stays, 2));
 
     scene.compare(ME, far, 0, 0);
-    assert_eq!((scene.standing(ME, near), scene.control.counting().len()), (Standing::StandsDown, 1));
+    assert_eq!((scene.standing(ME, near), scene.control.counting().len()), (ReleaseState::StandsDown, 1));
     assert!(scene.control.wants_comparison(scene.stream(ME, far).unwrap().1));
     scene.compare(ME, far, 1, 0);
-    assert_eq!(scene.standing(ME, near), Standing::Stays, "it has what the other one lacks");
+    assert_eq!(scene.standing(ME, near), ReleaseState::Stays, "it has what the other one lacks");
 
     scene.compare(ME, far, 0, 0);
     scene.compare(ME, far, 0, 0);
-    assert_eq!(scene.standing(ME, near), Standing::Released);
+    assert_eq!(scene.standing(ME, near), ReleaseState::Released);
     scene.end(ME, near, End::Released);
     assert_eq!(scene.control.own_holders(), &[far].into());
 }
@@ -58,7 +58,7 @@ fn once_there_are_headers_copies_move_to_a_release_that_keeps_them() {
     scene.complete(ME, upgraded);
     scene.compare(ME, upgraded, 0, 0);
     assert_eq!(scene.share(ME, upgraded), Some(Share::Full));
-    assert_eq!(scene.standing(ME, older), Standing::Released);
+    assert_eq!(scene.standing(ME, older), ReleaseState::Released);
 }
 
 #[test]
@@ -70,12 +70,15 @@ fn a_replica_that_alone_has_the_history_stays() {
     scene.wait(0);
     scene.shake_hands(ME, new);
     (0..2).for_each(|_| scene.compare(ME, new, 0, 5));
-    assert_eq!(scene.standing(ME, old), Standing::StandsDown, "it has yet to say what it has");
+    assert_eq!(scene.standing(ME, old), ReleaseState::StandsDown, "it has yet to say what it has");
 
     scene.compare(ME, old, 0, 0);
     scene.wait(0);
     scene.compare(ME, old, 0, 0);
-    assert_eq!((scene.standing(ME, old), scene.standing(ME, new)), (Standing::Stays, Standing::Released));
+    assert_eq!(
+        (scene.standing(ME, old), scene.standing(ME, new)),
+        (ReleaseState::Stays, ReleaseState::Released)
+    );
 }
 
 #[test]
@@ -108,11 +111,14 @@ fn a_replica_that_is_slow_while_it_catches_up_keeps_what_it_has() {
     scene.control.note_slow(&[scene.stream(ME, far).unwrap().0]);
     scene.wait(0);
     (0..2).for_each(|_| scene.compare(ME, near, 0, 0));
-    assert_eq!(scene.standing(ME, far), Standing::Stays);
+    assert_eq!(scene.standing(ME, far), ReleaseState::Stays);
 
     scene.control.note_slow(&[]);
     (0..3).for_each(|_| scene.compare(ME, far, 0, 0));
-    assert_eq!((scene.standing(ME, near), scene.standing(ME, far)), (Standing::Released, Standing::Stays));
+    assert_eq!(
+        (scene.standing(ME, near), scene.standing(ME, far)),
+        (ReleaseState::Released, ReleaseState::Stays)
+    );
 }
 
 #[test]
@@ -161,7 +167,10 @@ fn a_replica_without_room_learns_what_is_finished_and_counts_for_nothing() {
     let mut scene = Scene::new(&[full]);
     scene.report(ME, full, Progress::Answered { is_full: true });
     scene.complete(ME, full);
-    assert_eq!((scene.share(ME, full), scene.standing(ME, full)), (Some(Share::Progress), Standing::Stays));
+    assert_eq!(
+        (scene.share(ME, full), scene.standing(ME, full)),
+        (Some(Share::Progress), ReleaseState::Stays)
+    );
     assert_eq!((scene.control.counting(), scene.control.at_risk(ME)), (vec![], None));
 }
 
@@ -213,7 +222,7 @@ fn what_is_fetched_from_one_replica_makes_the_others_begin_again() {
     scene.complete(OWNER, supplier);
     assert_eq!(
         (scene.standing(OWNER, supplier), scene.stream(OWNER, keeper).unwrap().1.heard()),
-        (Standing::Stays, None)
+        (ReleaseState::Stays, None)
     );
 }
 
@@ -332,10 +341,10 @@ fn a_release_waits_for_the_full_replicas_and_not_for_extra_ones() {
     scene.wait(0);
     scene.shake_hands(ME, second);
     scene.complete(ME, stale);
-    assert_eq!(scene.standing(ME, stale), Standing::Stays);
+    assert_eq!(scene.standing(ME, stale), ReleaseState::Stays);
     scene.complete(ME, first);
     scene.compare(ME, first, 0, 0);
-    assert_eq!(scene.standing(ME, stale), Standing::Released);
+    assert_eq!(scene.standing(ME, stale), ReleaseState::Released);
 }
 
 #[test]
@@ -389,10 +398,10 @@ fn a_node_that_is_drained_releases_a_drained_replica_once_the_only_other_node_ha
     scene.complete(ME, drained);
     scene.drain(ME);
     scene.drain(drained);
-    assert_eq!(scene.standing(ME, drained), Standing::Stays);
+    assert_eq!(scene.standing(ME, drained), ReleaseState::Stays);
     scene.complete(ME, last);
     scene.compare(ME, last, 0, 0);
-    assert_eq!(scene.standing(ME, drained), Standing::Released);
+    assert_eq!(scene.standing(ME, drained), ReleaseState::Released);
 }
 
 #[test]
@@ -406,7 +415,7 @@ fn a_replica_that_is_drained_does_not_push_out_one_that_lacks_history() {
     (0..2).for_each(|_| scene.compare(ME, planned, 0, 5));
     scene.compare(ME, drained, 0, 0);
     scene.wait(0);
-    assert_eq!((scene.standing(ME, drained), scene.share(ME, other)), (Standing::StandsDown, None));
+    assert_eq!((scene.standing(ME, drained), scene.share(ME, other)), (ReleaseState::StandsDown, None));
 }
 
 #[test]

@@ -77,7 +77,7 @@ fn a_retired_owner_with_nothing_left_shrinks_to_a_tombstone_that_a_stale_replica
     scene.retire_owner(&[peer]);
     assert!(scene.takes_over(Left::Nothing));
     scene.complete(OWNER, peer);
-    assert_eq!(scene.standing(OWNER, peer), Standing::Released);
+    assert_eq!(scene.standing(OWNER, peer), ReleaseState::Released);
     scene.end(OWNER, peer, End::Released);
     assert!(!scene.control.is_served(OWNER) && scene.control.notable_owners().is_empty());
     scene.wait(60_000);

@@ -27,7 +27,7 @@ const DEAD_CHANNELS_MAX: usize = 10;
 
 /// What a node knows of one message.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Testimony {
+pub(super) struct MessageLocation {
     has_copy: bool,
     /// Its consumers that have the message, by channel.
     clients: BTreeMap<String, String>,
@@ -49,18 +49,18 @@ pub(super) async fn hear(call: &Call, found: &mut Found) {
             |id: &NodeId| view.lacks(*id, Capability::Search) || missing.iter().all(|it| it.at.node != *id);
         let others = Vec::from_iter(others.filter(is_asked));
         let Answers { nodes, missing: mut silent } =
-            state.mesh.ask::<Vec<Testimony>>(Who::Only(&others), question).await;
+            state.mesh.ask::<Vec<MessageLocation>>(Who::Only(&others), question).await;
         name_earlier_releases(state, &mut silent);
         missing.extend(silent);
 
-        for At { at, value: testimonies } in nodes.into_iter().chain([call.here(testify(state, &about))]) {
-            for (story, mut testimony) in messages.iter_mut().zip(testimonies) {
-                if testimony.has_copy && story.stored.iter().all(|known| known.node != at.node) {
+        for At { at, value: locations } in nodes.into_iter().chain([call.here(locate(state, &about))]) {
+            for (story, mut location) in messages.iter_mut().zip(locations) {
+                if location.has_copy && story.stored.iter().all(|known| known.node != at.node) {
                     story.stored.push(at.clone());
                 }
                 for channel in &mut story.channels {
                     if let State::InFlight { client, .. } = &mut channel.state {
-                        *client = testimony.clients.remove(&channel.channel).or(client.take());
+                        *client = location.clients.remove(&channel.channel).or(client.take());
                     }
                 }
             }
@@ -79,7 +79,7 @@ fn named(Story { topic, owner, id, channels, .. }: &Story) -> String {
 }
 
 /// What this node knows of each of the messages that are [`named`], with commas between them.
-pub(super) fn testify(state: &HttpState, about: &str) -> Vec<Testimony> {
+pub(super) fn locate(state: &HttpState, about: &str) -> Vec<MessageLocation> {
     let mut copies = BTreeMap::new();
     let mut one = |text: &str| {
         let mut parts = text.split('/');
@@ -92,7 +92,7 @@ pub(super) fn testify(state: &HttpState, about: &str) -> Vec<Testimony> {
             parts.filter_map(|channel| Some(Queue { topic: topic.clone(), channel: channel.parse().ok()? }));
         let clients = queues
             .filter_map(|queue| Some((queue.channel.to_string(), holder(state, queue, owner, sequence)?)));
-        Some(Testimony {
+        Some(MessageLocation {
             has_copy: copies.as_ref().is_some_and(|it| it.contains(sequence)),
             clients: clients.collect(),
         })

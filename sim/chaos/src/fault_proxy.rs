@@ -1,4 +1,4 @@
-//! Every connection of a client passes a valve, which refuses it or opens a [`Passage`] to its node.
+//! Every connection of a client passes a fault proxy, which refuses it or opens a [`Passage`] to its node.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -18,13 +18,13 @@ use crate::{
 };
 
 #[derive(Clone)]
-pub(crate) struct Valve {
+pub(crate) struct FaultProxy {
     pub(crate) board: Arc<Board>,
     pub(crate) node: usize,
     pub(crate) is_http: bool,
 }
 
-impl Valve {
+impl FaultProxy {
     /// Connect a client in this process to a node. Stories call it `name`.
     pub(crate) fn connect(board: &Arc<Board>, node: usize, name: &str) -> io::Result<Conn> {
         Self { board: Arc::clone(board), node, is_http: false }.connect_with(name, CHUNK)
@@ -42,7 +42,7 @@ impl Valve {
         Self { board: Arc::clone(board), node, is_http: false }.connect_with(name, usize::MAX)
     }
 
-    /// The settings of a `bruit-client` that begins with a node, and reaches all nodes through their valves.
+    /// The settings of a `bruit-client` that begins with a node, and reaches all nodes through their fault proxies.
     pub(crate) fn client(board: &Arc<Board>, node: usize, name: &str) -> Builder {
         let port =
             board.now.lock().http_ports.iter().find(|(_, it)| **it == node).map_or(0, |(port, _)| *port);
@@ -54,10 +54,10 @@ impl Valve {
             async move {
                 // Without this, a loop that reconnects at once would stop the clock.
                 sleep(Duration::from_millis(1)).await;
-                let valve = board
+                let fault_proxy = board
                     .and_then(|board| Self::at_port(board, port))
                     .ok_or(io::ErrorKind::ConnectionRefused)?;
-                let conn = valve.open(&name, CHUNK)?;
+                let conn = fault_proxy.open(&name, CHUNK)?;
                 Ok(tokio::io::join(conn.reader, conn.writer))
             }
         })
@@ -100,18 +100,18 @@ impl Valve {
     pub(crate) fn attach(&self, client: Conn, name: &str, socket: Option<Socket>) {
         let number = self.board.change(|now| self.admit(now, socket.is_some()));
         let protocol = if self.is_http { Protocol::Http } else { Protocol::Nsq };
-        let (valve, passage) =
+        let (fault_proxy, passage) =
             (self.clone(), Passage::new(Arc::clone(&self.board), number, name, protocol, socket));
         self.board.spawn(passage.run(client, async move {
-            let address = valve.inside().ok_or(io::ErrorKind::ConnectionRefused)?;
-            valve.board.env.net.connect(address).await
+            let address = fault_proxy.inside().ok_or(io::ErrorKind::ConnectionRefused)?;
+            fault_proxy.board.env.net.connect(address).await
         }));
     }
 
     /// Let a node through to an `application` that it pushes to. Return the node's end.
     pub(crate) fn lead_out(board: &Arc<Board>, node: usize, application: Conn, name: &str) -> Conn {
-        let valve = Self { board: Arc::clone(board), node, is_http: true };
-        let (number, (theirs, near)) = (board.change(|now| valve.admit(now, false)), pipe());
+        let fault_proxy = Self { board: Arc::clone(board), node, is_http: true };
+        let (number, (theirs, near)) = (board.change(|now| fault_proxy.admit(now, false)), pipe());
         let passage = Passage::new(Arc::clone(board), number, name, Protocol::Push, None);
         board.spawn(passage.run(application, async { Ok(near) }));
         theirs

@@ -25,17 +25,17 @@ const NEWS_LOOK: Duration = Duration::from_millis(5);
 /// The pause before a node is asked again for keys that it has not told.
 const ASK_AGAIN: Duration = Duration::from_millis(250);
 
-pub(crate) struct Offices {
+pub(crate) struct HomeTerms {
     pub(crate) node: Arc<Node>,
-    /// Whoever prepares an office holds the inner lock, so that the others wait for the same one.
+    /// Whoever prepares a term holds the inner lock, so that the others wait for the same one.
     held: Mutex<BTreeMap<TopicName, Slot>>,
-    /// Held from the check of a term until its batch is staged: see [`Offices::fence`].
+    /// Held from the check of a term until its batch is staged: see [`HomeTerms::fence`].
     staging: Mutex<()>,
 }
 
-type Slot = Arc<tokio::sync::Mutex<Option<Arc<Office>>>>;
+type Slot = Arc<tokio::sync::Mutex<Option<Arc<HomeTerm>>>>;
 
-pub(crate) struct Office {
+pub(crate) struct HomeTerm {
     topic: TopicName,
     /// `None` if the topic has no home, and this node stores its own publishes.
     term: Option<u64>,
@@ -57,12 +57,12 @@ pub(crate) struct Staged {
 }
 
 pub(crate) enum NotStaged {
-    /// It has to go to another office. That may take a while, if there is a reason.
+    /// It has to go to another term. That may take a while, if there is a reason.
     Elsewhere(Option<String>),
     Refused(Refused),
 }
 
-impl Offices {
+impl HomeTerms {
     pub(crate) fn new(node: Arc<Node>) -> Self {
         Self { node, held: Mutex::default(), staging: Mutex::default() }
     }
@@ -71,10 +71,10 @@ impl Offices {
     ///
     /// # Errors
     /// It is not the home, for this reason.
-    pub(crate) async fn enter(&self, topic: TopicName, wanted: Wanted) -> Result<Arc<Office>, String> {
+    pub(crate) async fn enter(&self, topic: TopicName, wanted: Wanted) -> Result<Arc<HomeTerm>, String> {
         let node = &self.node;
         let least = match wanted {
-            Wanted::Plain => return Ok(Arc::new(Office::new(topic, None, node))),
+            Wanted::Plain => return Ok(Arc::new(HomeTerm::new(topic, None, node))),
             Wanted::First => 0,
             Wanted::Term(term) => term,
         };
@@ -86,21 +86,21 @@ impl Offices {
         }
         self.hear_of(&topic, least).await;
         let term = own_term(node, &topic).ok_or("it is moving to another node")?;
-        if let Some(office) =
-            slot.as_ref().filter(|office| office.term == Some(term) && office.is_current(node))
+        if let Some(home_term) =
+            slot.as_ref().filter(|home_term| home_term.term == Some(term) && home_term.is_current(node))
         {
-            return Ok(Arc::clone(office));
+            return Ok(Arc::clone(home_term));
         }
 
         // A term that nobody else knows would be begun again if this node died now.
         node.announced().await;
-        let office = Office::new(topic.clone(), Some(term), node);
-        if let Some(dedupe) = office.dedupe.as_ref().filter(|_| term > 1) {
-            *office.inherited.write() = keys::inherit(node, topic, term, dedupe).await?;
+        let home_term = HomeTerm::new(topic.clone(), Some(term), node);
+        if let Some(dedupe) = home_term.dedupe.as_ref().filter(|_| term > 1) {
+            *home_term.inherited.write() = keys::inherit(node, topic, term, dedupe).await?;
         }
-        let office = slot.insert(Arc::new(office));
-        office.catch_up(node);
-        Ok(Arc::clone(office))
+        let home_term = slot.insert(Arc::new(home_term));
+        home_term.catch_up(node);
+        Ok(Arc::clone(home_term))
     }
 
     async fn become_first_home(&self, topic: &TopicName) -> Result<(), String> {
@@ -141,7 +141,7 @@ impl Offices {
     /// Stage a batch. `signal` is woken when its commit is settled.
     pub(crate) fn stage(
         &self,
-        office: &Office,
+        home_term: &HomeTerm,
         frame: &[u8],
         signal: &Arc<Signal>,
     ) -> Result<Staged, NotStaged> {
@@ -151,27 +151,27 @@ impl Offices {
                 "the topic's home cannot read the publish".into(),
             )));
         };
-        if mode == Mode::Fifo && node.mesh.view().was_deleted(office.topic.as_str()) {
+        if mode == Mode::Fifo && node.mesh.view().was_deleted(home_term.topic.as_str()) {
             return Err(NotStaged::Refused(Refused::Failed("the queue has been deleted".into())));
         }
 
         // Its replica may be the home by now, and have stored this very batch long ago.
-        if office.term.is_some() && node.broker.standing().is_waking(node.broker.clock().now()) {
+        if home_term.term.is_some() && node.broker.standing().is_waking(node.broker.clock().now()) {
             return Err(NotStaged::Elsewhere(Some("its home has just stood still".to_owned())));
         }
 
         let _staging = self.staging.lock();
-        if !office.is_current(node) {
+        if !home_term.is_current(node) {
             return Err(NotStaged::Elsewhere(None));
         }
-        office.stage(node, mode, &messages, signal).map_err(|why| {
+        home_term.stage(node, mode, &messages, signal).map_err(|why| {
             let view = node.mesh.view();
-            let has_heir = office.term.is_some() && fit(&view).any(|other| other != view.me());
+            let has_heir = home_term.term.is_some() && fit(&view).any(|other| other != view.me());
             match why {
                 Refused::Draining if has_heir => {
                     NotStaged::Elsewhere(Some("its home is being drained".to_owned()))
                 }
-                Refused::DiskFull(why) if office.term.is_some() => {
+                Refused::DiskFull(why) if home_term.term.is_some() => {
                     let why = format!("its home {} has no room: {why}", view.me());
                     match with_room(&view).next() {
                         Some(_) => NotStaged::Elsewhere(Some(why)),
@@ -184,7 +184,7 @@ impl Offices {
         })
     }
 
-    /// Free the offices that have ended, and inherited keys that have run out, and ask for missing ones. Return whether some
+    /// Free the terms that have ended, and inherited keys that have run out, and ask for missing ones. Return whether some
     /// have yet to run out.
     pub(crate) fn tidy(&self) -> bool {
         let mut has_keys = false;
@@ -194,9 +194,9 @@ impl Offices {
                 has_keys = true;
                 return true;
             };
-            let office = slot.get_mut().as_ref().filter(|office| office.is_current(&self.node));
-            has_keys |= office.is_some_and(|office| office.inherited.write().expire());
-            office.inspect(|office| office.catch_up(&self.node)).is_some()
+            let home_term = slot.get_mut().as_ref().filter(|home_term| home_term.is_current(&self.node));
+            has_keys |= home_term.is_some_and(|home_term| home_term.inherited.write().expire());
+            home_term.inspect(|home_term| home_term.catch_up(&self.node)).is_some()
         });
         has_keys
     }
@@ -216,7 +216,7 @@ fn last_deletion(node: &Node, topic: &TopicName) -> Deletion {
     node.mesh.view().last_deletion(&Name::topic(topic.clone()))
 }
 
-impl Office {
+impl HomeTerm {
     fn new(topic: TopicName, term: Option<u64>, node: &Node) -> Self {
         let (policies, mut stamp) = (node.broker.policies(), HeaderBlock::default());
         if let Some(term) = term.filter(|term| *term > 1) {
@@ -238,11 +238,11 @@ impl Office {
     fn catch_up(self: &Arc<Self>, node: &Arc<Node>) {
         let Some(term) = self.term.filter(|_| self.lacks_keys(node)) else { return };
         let Ok(turn) = Arc::clone(&self.catching_up).try_lock_owned() else { return };
-        let office = Arc::clone(self);
+        let home_term = Arc::clone(self);
         let asker = Arc::clone(node);
         node.env.spawn_until(&node.exit, async move {
-            while office.is_current(&asker) && office.lacks_keys(&asker) {
-                keys::catch_up(&asker, &office.topic, term, &office.inherited).await;
+            while home_term.is_current(&asker) && home_term.lacks_keys(&asker) {
+                keys::catch_up(&asker, &home_term.topic, term, &home_term.inherited).await;
                 sleep(ASK_AGAIN).await;
             }
             drop(turn);
