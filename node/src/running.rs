@@ -18,7 +18,8 @@ use bruit_http::listen::{Address, ListenError, listen, listen_in_background};
 use bruit_journal::{OpenError, RecoveryReport};
 use bruit_layers::{TlsAcceptor, certificates::TlsError, follow_certificate};
 use bruit_lookupd::Registry;
-use bruit_monitor::{figures::Sources, health, statsd, watch::Watch};
+use bruit_monitor::{health, statsd, watch::Watch};
+use bruit_parts::NodeParts;
 use bruit_queues::Queues;
 use bruit_replication::{
     Replication,
@@ -198,7 +199,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let deliveries = Deliveries::start(&config, &env, &broker, &mesh, &replication, &exiting);
     let lookups = bruit_lookupd::start(&config, &env, &broker, &mesh, ports, &exiting);
     let config = Arc::new(config);
-    let figures = Sources {
+    let figures = NodeParts {
         started: env.wall.now(),
         started_at: Instant::now(),
         env: env.clone(),
@@ -366,7 +367,7 @@ async fn follow_policies(
 }
 
 /// Read the certificate for clients again whenever the node is told to.
-fn renew_certificate(node: &Sources, acceptor: Option<Arc<TlsAcceptor>>, exiting: &Exiting) {
+fn renew_certificate(node: &NodeParts, acceptor: Option<Arc<TlsAcceptor>>, exiting: &Exiting) {
     let Some(acceptor) = acceptor else { return };
     node.env.background.spawn(Box::pin(follow_certificate(
         acceptor,
@@ -376,8 +377,8 @@ fn renew_certificate(node: &Sources, acceptor: Option<Arc<TlsAcceptor>>, exiting
 }
 
 /// What clients are told, and what they may do.
-fn server_facts(node: &Sources, acceptor: Option<Arc<TlsAcceptor>>) -> Arc<ServerFacts> {
-    let Sources { config, env, auth, .. } = node;
+fn server_facts(node: &NodeParts, acceptor: Option<Arc<TlsAcceptor>>) -> Arc<ServerFacts> {
+    let NodeParts { config, env, auth, .. } = node;
     Arc::new(ServerFacts {
         limits: config.limits.clone(),
         version: NSQ_VERSION,
@@ -399,9 +400,9 @@ async fn stays_retired(config: &Config, env: &Env) -> std::io::Result<bool> {
 }
 
 /// Have the node retire once it is asked to. The result tells that it has.
-fn retire_on_request(node: &Sources, exiting: &Exiting) -> oneshot::Receiver<()> {
+fn retire_on_request(node: &NodeParts, exiting: &Exiting) -> oneshot::Receiver<()> {
     let (done, retired) = oneshot::channel();
-    let Sources { config, env, broker, mesh, replication, .. } = node.clone();
+    let NodeParts { config, env, broker, mesh, replication, .. } = node.clone();
     let retiring = Retiring { env, broker, mesh, replication };
     let (dir, asked) = (Arc::from(config.data_path.as_path()), config.retire.clone());
     node.env.background.spawn(Box::pin(retiring.run(dir, asked, exiting.clone(), done)));
@@ -434,7 +435,7 @@ async fn listen_to_clients(
 }
 
 /// Let classic nsqds register at a listener, and return its address.
-fn serve_registry(node: &Sources, tcp: Box<dyn Listener>, http: u16, exit: &Exiting) -> Option<SocketAddr> {
+fn serve_registry(node: &NodeParts, tcp: Box<dyn Listener>, http: u16, exit: &Exiting) -> Option<SocketAddr> {
     let address = tcp.local_addr().ok();
     let registry = Registry::new(&node.config, &node.env, &node.mesh, http, &*tcp);
     node.env.spawn_until(exit, registry.serve(tcp, exit.clone()));

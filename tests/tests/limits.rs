@@ -121,7 +121,7 @@ const TESTS: &[(&str, &str)] = &[
     ("series of topics and channels in `/metrics`", "statsd::metrics_have_the_names"),
     (
         "histories for charts, each queue has up to two",
-        "node/ops/monitor/src/watch/charts.rs::the_number_of_series",
+        "node/ops/watch/src/watch/charts.rs::the_number_of_series",
     ),
     (
         "answers to the web UI that are kept for 2 s",

@@ -165,7 +165,7 @@ fn nothing_makes_up_a_request_to_its_own_node() {
 }
 
 /// Crates whose `lib.rs` only puts parts together.
-const ORDERED: [&str; 9] = [
+const ORDERED: [&str; 10] = [
     "node",
     "node/core/access",
     "node/api/rest",
@@ -175,6 +175,7 @@ const ORDERED: [&str; 9] = [
     "node/base/layers",
     "node/ops/monitor",
     "node/ops/queues",
+    "node/ops/watch",
 ];
 
 #[test]

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use bruit_monitor::{figures::Sources, watch::callers::Caller};
+use bruit_parts::NodeParts;
 use bruit_queues::{Author, Queues};
+use bruit_watch::watch::callers::Caller;
 use bruit_wire::auth::Grant;
 use http::{
     HeaderName,
@@ -40,7 +41,7 @@ pub struct Front {
 
 impl Front {
     pub fn new(queues: Arc<Queues>) -> Self {
-        let Sources { config, env, mesh, auth, .. } = queues.node();
+        let NodeParts { config, env, mesh, auth, .. } = queues.node();
         Self {
             bodies: Bodies::new(&config.limits),
             expensive: Arc::new(Expensive::new(env.queries.clone(), config.limits.max_http_answers)),
@@ -49,7 +50,7 @@ impl Front {
         }
     }
 
-    pub fn node(&self) -> &Sources {
+    pub fn node(&self) -> &NodeParts {
         self.queues.node()
     }
 

@@ -8,7 +8,7 @@ use std::sync::{
 use bruit_broker::Refused;
 use bruit_env::exit::Exiting;
 use bruit_http::{front::Front, reply::ApiError};
-use bruit_monitor::figures::Sources;
+use bruit_parts::NodeParts;
 use bruit_pull::{Leased, Queue, Receipt};
 use bruit_queues::Queues;
 use http::StatusCode;
@@ -65,7 +65,7 @@ impl Api {
         }
     }
 
-    pub(crate) fn node(&self) -> &Sources {
+    pub(crate) fn node(&self) -> &NodeParts {
         self.front.node()
     }
 

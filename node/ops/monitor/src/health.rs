@@ -2,10 +2,9 @@
 
 use bruit_config::Supervisor;
 use bruit_env::exit::Exiting;
+use bruit_parts::NodeParts;
 use serde::Serialize;
 use tokio::time::sleep;
-
-use crate::figures::Sources;
 
 /// Why a probe fails.
 #[derive(Debug, Serialize)]
@@ -15,7 +14,7 @@ pub struct Reason {
 }
 
 /// Why the start is not complete. The journal is open, or nobody could ask.
-pub fn why_not_started(node: &Sources) -> Vec<Reason> {
+pub fn why_not_started(node: &NodeParts) -> Vec<Reason> {
     if node.mesh.has_started() {
         return Vec::new();
     }
@@ -27,7 +26,7 @@ pub fn why_not_started(node: &Sources) -> Vec<Reason> {
 }
 
 /// Why publishers should go to another node.
-pub fn why_not_ready(node: &Sources) -> Vec<Reason> {
+pub fn why_not_ready(node: &NodeParts) -> Vec<Reason> {
     let mut reasons = why_not_started(node);
     if let Err(message) = node.broker.health() {
         let view = node.mesh.view();
@@ -45,7 +44,7 @@ pub fn why_not_ready(node: &Sources) -> Vec<Reason> {
 }
 
 /// Report to the service manager, if there is one, until the node exits.
-pub fn supervise(node: &Sources, exit: &Exiting) {
+pub fn supervise(node: &NodeParts, exit: &Exiting) {
     if let Some(supervisor) = node.config.supervisor {
         node.env.spawn_until(exit, report(node.clone(), supervisor));
         if node.config.drain_on_stop {
@@ -55,7 +54,7 @@ pub fn supervise(node: &Sources, exit: &Exiting) {
 }
 
 /// Ask for more time while a drain makes progress. One that is stuck must not hold up a shutdown without end.
-async fn report_drain(node: Sources, supervisor: Supervisor) {
+async fn report_drain(node: NodeParts, supervisor: Supervisor) {
     node.config.retire.asked_beyond(0).await;
     let (mut messages, mut bytes) = (u64::MAX, u64::MAX);
     loop {
@@ -69,14 +68,14 @@ async fn report_drain(node: Sources, supervisor: Supervisor) {
 }
 
 /// Each report also waits for the data plane, so reports stop if either thread hangs.
-async fn report(node: Sources, supervisor: Supervisor) {
+async fn report(node: NodeParts, supervisor: Supervisor) {
     while node.env.spawn.run(async {}).await.is_ok() {
         (supervisor.report)(&status(&node));
         sleep(supervisor.interval).await;
     }
 }
 
-fn status(node: &Sources) -> String {
+fn status(node: &NodeParts) -> String {
     if let Some(reason) = why_not_ready(node).pop() {
         return format!("not ready: {}", reason.message);
     }

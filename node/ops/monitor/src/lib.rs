@@ -1,11 +1,11 @@
-//! What a node knows about itself and its mesh, whichever protocol asks.
+//! What monitoring systems get from a node.
 //!
-//! [`figures`] collects this node's numbers, which [`statsd`] also sends. [`watch`] measures rates and decides what is wrong.
-//! [`events`] records what happens, and [`health`] says whether the node is ready.
+//! [`figures`] formats its stats, which [`statsd`] also sends. [`health`] says whether it is ready.
 
-pub mod events;
 pub mod figures;
 pub mod health;
 pub mod json_parts;
 pub mod statsd;
-pub mod watch;
+
+// Releases have offered these here.
+pub use bruit_watch::{events, watch};

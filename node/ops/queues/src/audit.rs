@@ -7,11 +7,11 @@ use bruit_config::Config;
 use bruit_env::Env;
 use bruit_gossip::Name;
 use bruit_layers::certificates::{FlagFile, Trust};
-use bruit_monitor::{
+use bruit_pull::Queue;
+use bruit_watch::{
     events::event::{Change, Event, Level},
     watch::Watch,
 };
-use bruit_pull::Queue;
 use bruit_wire::human::counted;
 use bytes::Bytes;
 use http::{Request, header::CONTENT_TYPE};

@@ -18,7 +18,7 @@ use bruit_cluster::{
     ask::{Answers, At, Missing, NORMAL, Question, Who},
 };
 use bruit_gossip::{Name, Order, Verb, View};
-use bruit_monitor::figures::Sources;
+use bruit_parts::NodeParts;
 use bruit_wire::{ChannelName, TopicName};
 use serde::{Deserialize, Serialize};
 
@@ -261,7 +261,7 @@ async fn here(queues: &Queues, name: &Name, action: Action) -> Result<Option<u64
 }
 
 /// Carry out the action in one topic: this node's own, or what an absent owner has left.
-fn apply_in(node: &Sources, topic: &Arc<Topic>, name: &Name, action: Action) -> Option<u64> {
+fn apply_in(node: &NodeParts, topic: &Arc<Topic>, name: &Name, action: Action) -> Option<u64> {
     let pauses = action == Action::Pause;
     let Some(channel) = &name.channel else {
         let waiting = topic.stats().depth;
@@ -303,15 +303,15 @@ fn unfinished(channel: &bruit_broker::Channel) -> u64 {
 
 /// Whether deleting the topic, or a channel of it, applies to this node only. A repeated delete applies to no more
 /// nodes than the first.
-fn is_tombstoned_here(node: &Sources, view: &View, topic: &TopicName) -> bool {
+fn is_tombstoned_here(node: &NodeParts, view: &View, topic: &TopicName) -> bool {
     let topic = topic.as_str();
     let held = node.broker.topic(topic).is_some();
     view.is_tombstoned(topic, view.me()) || (!held && view.was_tombstoned(topic, view.me()))
 }
 
 /// Apply the change on the other nodes that have the queue.
-async fn forward(node: &Sources, name: &Name, action: Action, asker: &Asker) -> Report {
-    let Sources { mesh, env, .. } = node;
+async fn forward(node: &NodeParts, name: &Name, action: Action, asker: &Asker) -> Report {
+    let NodeParts { mesh, env, .. } = node;
     let query = &query_for_peers(name, asker, env.wall_ms());
     let order = action.order(env.wall_ms());
 
@@ -392,7 +392,14 @@ impl Report {
     }
 
     /// Put in front how many messages this node has `dropped`, if it has the queue.
-    fn add_own(&mut self, node: &Sources, name: &Name, action: Action, asker: &Asker, dropped: Option<u64>) {
+    fn add_own(
+        &mut self,
+        node: &NodeParts,
+        name: &Name,
+        action: Action,
+        asker: &Asker,
+        dropped: Option<u64>,
+    ) {
         let Some(messages) = dropped else { return };
         if action.drops_messages() {
             tracing::info!(

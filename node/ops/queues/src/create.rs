@@ -4,7 +4,7 @@ use bruit_broker::Refused;
 use bruit_cluster::{Creation, MeshHandle, ask::Missing};
 use bruit_env::BoxFut;
 use bruit_gossip::Name;
-use bruit_monitor::figures::Sources;
+use bruit_parts::NodeParts;
 use bruit_pull::Pulls;
 
 use crate::{audit::Author, error::Error, queues::Queues};
@@ -46,7 +46,7 @@ impl Queues {
     /// # Errors
     /// The channel's topic is unknown, or this node cannot store the change.
     pub async fn create(&self, name: &Name, author: &Author) -> Result<Vec<Missing>, Error> {
-        let Sources { broker, mesh, .. } = &self.node;
+        let NodeParts { broker, mesh, .. } = &self.node;
         let topic = name.topic.as_str();
         if name.channel.is_some() && broker.topic(topic).is_none() && !mesh.view().knows(topic) {
             return Err(Error::NoTopic);

@@ -31,7 +31,7 @@ mod sqs_name;
 mod sums;
 mod survey;
 
-pub use bruit_monitor::watch::callers::Caller;
+pub use bruit_watch::watch::callers::Caller;
 
 pub use self::{
     answers::Answers,

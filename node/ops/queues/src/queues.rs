@@ -5,14 +5,14 @@ use std::sync::Arc;
 use bruit_broker::Refused;
 use bruit_env::LogThrottle;
 use bruit_gossip::Verb;
-use bruit_monitor::figures::Sources;
+use bruit_parts::NodeParts;
 use tokio::sync::{RwLock, Semaphore};
 
 use crate::{answers::Answers, audit::AuditLog, recent_changes::RecentChanges, router::Router};
 
 /// The queues of the mesh, as one node offers them. Run a change to its end, also if its client hangs up.
 pub struct Queues {
-    pub(crate) node: Sources,
+    pub(crate) node: NodeParts,
     pub router: Arc<Router>,
     pub audit: AuditLog,
     pub answers: Arc<Answers>,
@@ -26,7 +26,7 @@ pub struct Queues {
 }
 
 impl Queues {
-    pub fn new(node: Sources) -> Self {
+    pub fn new(node: NodeParts) -> Self {
         let recent_changes = RecentChanges::default();
         let noted = recent_changes.clone();
         node.mesh.observe_removals(move |name, verb| {
@@ -45,7 +45,7 @@ impl Queues {
         }
     }
 
-    pub const fn node(&self) -> &Sources {
+    pub const fn node(&self) -> &NodeParts {
         &self.node
     }
 

@@ -32,7 +32,7 @@ use bruit_broker::{Admit, Broker, Numbered, Refused, Signal, Staging, TARGETS_MA
 use bruit_cluster::MeshHandle;
 use bruit_env::Env;
 use bruit_homes::{Batch, Forwarded, Homes, Mode, Place, Sequence};
-use bruit_monitor::figures::Sources;
+use bruit_parts::NodeParts;
 use bruit_wire::{TopicName, nsq::Content};
 
 use self::{
@@ -119,7 +119,7 @@ struct Context<'a> {
 }
 
 impl Router {
-    pub(crate) fn new(node: &Sources) -> Arc<Self> {
+    pub(crate) fn new(node: &NodeParts) -> Arc<Self> {
         Arc::new(Self {
             env: node.env.clone(),
             broker: Arc::clone(&node.broker),

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, mem, sync::Arc};
 
 use bruit_cluster::ask::{At, NodeName};
-use bruit_monitor::watch::{
+use bruit_watch::watch::{
     Watch,
     neighbours::QueueReport,
     queues::OwnRows,

@@ -18,13 +18,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use bruit_access::http_client::escaped;
 use bruit_cluster::ask::{Answers, At, INTERACTIVE, Missing, NodeName, Question, Who};
 use bruit_gossip::{MemberState, NodeId, View};
-use bruit_monitor::{
-    figures::Sources,
-    watch::{
-        neighbours::{LastKnown, QueueReport},
-        queues::OwnRows,
-        rows::TopicRow,
-    },
+use bruit_parts::NodeParts;
+use bruit_watch::watch::{
+    neighbours::{LastKnown, QueueReport},
+    queues::OwnRows,
+    rows::TopicRow,
 };
 use serde::Serialize;
 
@@ -73,7 +71,7 @@ impl Queues {
     /// # Errors
     /// The topic is unknown.
     pub async fn survey(&self, topic: Option<String>) -> Result<Survey, Error> {
-        let Sources { mesh, watch, .. } = &self.node;
+        let NodeParts { mesh, watch, .. } = &self.node;
         let view = mesh.current_view().await;
         let Answers { nodes: mut reports, missing: late } = self.ask_for_reports(topic.as_ref()).await;
 
@@ -111,7 +109,7 @@ impl Queues {
 
     /// The reports of all live nodes. This node's comes first, and has no rows: [`Sums`] makes those one at a time.
     async fn ask_for_reports(&self, topic: Option<&String>) -> Answers<QueueReport> {
-        let Sources { mesh, watch, .. } = &self.node;
+        let NodeParts { mesh, watch, .. } = &self.node;
         let mine = watch.outline(topic);
 
         let query = &topic.map(|topic| format!("topic={}", escaped(topic))).unwrap_or_default();
@@ -129,7 +127,7 @@ impl Queues {
         remembered: &mut Remembered,
         view: &View,
     ) -> Vec<Absent> {
-        let Sources { broker, env, .. } = &self.node;
+        let NodeParts { broker, env, .. } = &self.node;
         let leaves_gap = |absent: &Absent| {
             let owner = absent.missing.at.node;
             // One that has stopped in good order has sent its replicas everything, and they would say so.

@@ -1,8 +1,8 @@
 //! Words for the audit log, for the changes that only this API offers.
 
 use bruit_http::{front::Front, query::Query};
-use bruit_monitor::events::event::Event;
 use bruit_queues::VALUE_MAX;
+use bruit_watch::events::event::Event;
 use bruit_wire::human::counted;
 use http::request::Parts;
 

@@ -18,7 +18,8 @@ use bruit_env::{
     real,
 };
 use bruit_gossip::Identity;
-use bruit_monitor::{figures::Sources, watch::Watch};
+use bruit_monitor::watch::Watch;
+use bruit_parts::NodeParts;
 use bruit_pull::Pulls;
 use bruit_relay::Relays;
 use bruit_replication::Replication;
@@ -112,7 +113,7 @@ impl Fixture {
         let pushes = bruit_push::Pushes::start(&config, &env, &broker, &mesh, &pulls, &exiting);
         let homes = bruit_homes::Homes::start(&config.limits, &env, &broker, &mesh, &replication, &exiting);
         let watch = Watch::start(&env, &config, &broker, &mesh, &replication, &pushes, exiting);
-        let figures = Sources {
+        let figures = NodeParts {
             pulls,
             started: env.wall.now(),
             started_at: Instant::now(),

@@ -35,7 +35,7 @@ use std::{
 use bruit_config::Ports;
 use bruit_http::{front::Front, reply::ApiError};
 use bruit_lookupd::Lookups;
-use bruit_monitor::figures::Sources;
+use bruit_parts::NodeParts;
 use bruit_queues::Queues;
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -83,9 +83,9 @@ pub struct HttpState {
 }
 
 impl Deref for HttpState {
-    type Target = Sources;
+    type Target = NodeParts;
 
-    fn deref(&self) -> &Sources {
+    fn deref(&self) -> &NodeParts {
         self.front.node()
     }
 }
@@ -98,7 +98,7 @@ impl AsRef<Front> for HttpState {
 
 impl HttpState {
     /// Create the state of a node that is starting.
-    pub fn new(node: Sources, lookups: Arc<Lookups>, ports: Ports) -> Self {
+    pub fn new(node: NodeParts, lookups: Arc<Lookups>, ports: Ports) -> Self {
         let log = &node.config.log;
         Self {
             ports,

@@ -20,7 +20,7 @@ use bruit_env::BoxFut;
 use bruit_http::{
     body::Received, extension::is_from_peer, front::authors_name, guard::Guard, reply::ApiError,
 };
-use bruit_monitor::figures::Sources;
+use bruit_parts::NodeParts;
 use bruit_pull::{Answer, Fate, Leased, Outcome, Pull, Queue, Receipt, Via};
 use bytes::Bytes;
 use http::{
@@ -47,7 +47,7 @@ impl Endpoints {
         Self { state: state.clone(), app: app(state.clone()) }
     }
 
-    pub fn node(&self) -> &Sources {
+    pub fn node(&self) -> &NodeParts {
         &self.state
     }
 

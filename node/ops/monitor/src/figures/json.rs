@@ -7,15 +7,13 @@ use bruit_broker::{ClientStats, JournalStats};
 use bruit_config::{BRUIT_VERSION, NSQ_VERSION};
 use bruit_gossip::NodeId;
 use bruit_replication::ReplicationReport;
+use bruit_watch::watch::rows::{ChannelRow, Latency, TopicRow};
 use bruit_wire::compress::Compression;
 use futures_util::{Stream, stream};
 use serde::{Serialize, Serializer, ser::SerializeMap};
 
 use super::{Figures, GO_MEMORY, NodeFigures, durability_name, unix_seconds};
-use crate::{
-    json_parts::{filled, item},
-    watch::rows::{ChannelRow, Latency, TopicRow},
-};
+use crate::json_parts::{filled, item};
 
 /// The parts of the answer, with the names of Go's memory figures if `memory` is set.
 pub fn render(

@@ -8,19 +8,20 @@ use std::time::UNIX_EPOCH;
 use bruit_broker::JournalStats;
 use bruit_cluster::MeshReport;
 use bruit_config::{BRUIT_VERSION, NSQ_VERSION};
+use bruit_parts::NodeParts;
 use bruit_push::PushFigures;
 use bruit_relay::{PeerReport, RelayReport};
 use bruit_replication::ReplicationReport;
+use bruit_watch::watch::findings::State;
 
-use super::{NodeFigures, Sources, exposition::Exposition, series::Series};
-use crate::watch::findings::State;
+use super::{NodeFigures, exposition::Exposition, series::Series};
 
 /// Render all figures, with series for all topics or for one.
-pub fn render(sources: &Sources, topic: Option<String>) -> String {
+pub fn render(sources: &NodeParts, topic: Option<String>) -> String {
     let mut out = Exposition::default();
     let help = "Always 1; the labels are the versions of bruit and of the nsqd it is compatible with.";
     out.gauge("build_info", help).sample(&[("version", BRUIT_VERSION), ("nsq_version", NSQ_VERSION)], 1);
-    let node = sources.node();
+    let node = sources.node_stats();
     process(&mut out, &node);
     journal(&mut out, &node.journal);
     mesh(&mut out, &node.mesh);

@@ -7,16 +7,17 @@
 use std::{fmt::Display, sync::Arc};
 
 use bruit_broker::Policies;
+use bruit_parts::NodeParts;
+use bruit_watch::watch::rows::{ChannelRow, Latency, TopicRow, Trouble};
 
 use super::{
-    Sources, Wanted,
+    Wanted,
     exposition::{
         Exposition,
         Kind::{self, Counter, Gauge},
     },
     latency_name,
 };
-use crate::watch::rows::{ChannelRow, Latency, TopicRow, Trouble};
 
 /// A figure of a topic or channel: its name, its kind, its help text, and its value.
 pub(crate) type Figure<S> = (&'static str, Kind, &'static str, fn(&S) -> u64);
@@ -81,7 +82,7 @@ pub(super) struct Series {
 
 impl Series {
     /// Gather the series of all topics, or of the named one, as far as there is room.
-    pub(super) fn take(sources: &Sources, topic: Option<String>) -> Self {
+    pub(super) fn take(sources: &NodeParts, topic: Option<String>) -> Self {
         let percentiles = sources.config.latency.percentiles.clone();
         let (mut room, mut omitted) = (sources.config.limits.max_metrics_series, 0);
         let has_room = |channels: usize| {

@@ -3,15 +3,13 @@
 use std::{collections::BTreeMap, fmt::Write};
 
 use bruit_push::PushFigures;
+use bruit_watch::watch::rows::{Latency, TopicRow};
 
-use crate::{
-    figures::{
-        GO_MEMORY,
-        exposition::Kind,
-        latency_name,
-        series::{CHANNEL, Figure, TOPIC},
-    },
-    watch::rows::{Latency, TopicRow},
+use crate::figures::{
+    GO_MEMORY,
+    exposition::Kind,
+    latency_name,
+    series::{CHANNEL, Figure, TOPIC},
 };
 
 /// The values of each queue at the last pass, to compute differences. Queues that are gone are forgotten at the next.
@@ -111,8 +109,8 @@ impl Packer<'_> {
 mod tests {
 
     use super::*;
-    use crate::watch::rows::{ChannelRow, LocalChannel, LocalTopic};
     use bruit_broker::{ChannelStats, TopicStats};
+    use bruit_watch::watch::rows::{ChannelRow, LocalChannel, LocalTopic};
 
     fn row() -> TopicRow {
         let latency = |quantiles| Some(Latency { count: 1, quantiles });

@@ -14,12 +14,13 @@ use std::{
 };
 
 use bruit_env::{Env, exit::Exiting};
+use bruit_parts::NodeParts;
 use bruit_wire::Endpoint;
 use quinn::{AsyncUdpSocket, udp::Transmit};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::lines::Counters;
-use crate::figures::{Sources, Wanted};
+use crate::figures::Wanted;
 
 /// The datagrams of a pass are spread over the interval minus this, so that a pass ends before the next.
 const REST: Duration = Duration::from_secs(1);
@@ -31,7 +32,7 @@ const REMOTE_PACKET_MAX: usize = 1232;
 const LOCAL_PACKET_MAX: usize = 65_000;
 
 /// Send the figures to statsd, if there is one, until the node stops. Call this before clients are served.
-pub fn start(figures: &Sources, http_port: u16, exit: &Exiting) {
+pub fn start(figures: &NodeParts, http_port: u16, exit: &Exiting) {
     let config = &figures.config;
     let Some(target) = config.statsd.address.clone() else { return };
     let port = config.broadcast_http_port.unwrap_or(http_port);
@@ -43,7 +44,7 @@ pub fn start(figures: &Sources, http_port: u16, exit: &Exiting) {
 }
 
 /// The datagrams for what has happened since `counters` were taken.
-fn pass(figures: &Sources, prefix: &str, packet_max: usize, counters: &mut Counters) -> Vec<String> {
+fn pass(figures: &NodeParts, prefix: &str, packet_max: usize, counters: &mut Counters) -> Vec<String> {
     let config = &figures.config.statsd;
     let wanted = Wanted { ephemeral: !config.exclude_ephemeral, ..Wanted::numbers() };
     let topics = Vec::from_iter(figures.topics(&wanted, |_| true).into_iter().flatten());
@@ -51,7 +52,7 @@ fn pass(figures: &Sources, prefix: &str, packet_max: usize, counters: &mut Count
     lines::datagrams(prefix, config.packet_size.min(packet_max), (&topics, &pushes), config.memory, counters)
 }
 
-async fn run(figures: Sources, target: Endpoint, prefix: String, mut counters: Counters) {
+async fn run(figures: NodeParts, target: Endpoint, prefix: String, mut counters: Counters) {
     let (config, env) = (&figures.config.statsd, &figures.env);
     let mut next = Instant::now();
     let mut complained = false;

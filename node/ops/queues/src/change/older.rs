@@ -5,10 +5,8 @@ use std::{collections::BTreeMap, time::Duration};
 use bruit_access::http_client::escaped;
 use bruit_cluster::ask::{At, INTERACTIVE, Question, Who};
 use bruit_gossip::{Name, NodeId};
-use bruit_monitor::{
-    figures::Sources,
-    watch::{neighbours::QueueReport, rows::ChannelRow},
-};
+use bruit_parts::NodeParts;
+use bruit_watch::watch::{neighbours::QueueReport, rows::ChannelRow};
 use bruit_wire::ChannelName;
 
 use super::{Action, Asker, Reach, Report, forward, is_tombstoned_here, unfinished, was_deleted};
@@ -19,7 +17,7 @@ const PATIENCE_MIN: Duration = Duration::from_secs(1);
 
 /// Delete a name beside an older node, or for one.
 pub(super) async fn delete(
-    node: &Sources,
+    node: &NodeParts,
     name: &Name,
     asker: &Asker,
     reach: Reach,
@@ -44,7 +42,7 @@ pub(super) async fn delete(
 
 /// How many messages of a queue each node has before it is deleted. Gossip from the first node that deletes it may reach the
 /// others before the request does, and they would find nothing to count.
-async fn count(node: &Sources, name: &Name) -> BTreeMap<NodeId, u64> {
+async fn count(node: &NodeParts, name: &Name) -> BTreeMap<NodeId, u64> {
     let topic = name.topic.to_string();
     let query = &format!("topic={}", escaped(&topic));
     let question = Question { method: "GET", path: "/mesh/queues", query, timeout: INTERACTIVE };
@@ -64,7 +62,7 @@ async fn count(node: &Sources, name: &Name) -> BTreeMap<NodeId, u64> {
 
 /// Whether a peer's request was held up for so long that its client may have had an answer. It would now take what was created or
 /// published since. An old time alone is no proof, since the peer's clock may be wrong.
-pub(super) fn is_given_up(node: &Sources, asker: &Asker, name: &Name) -> bool {
+pub(super) fn is_given_up(node: &NodeParts, asker: &Asker, name: &Name) -> bool {
     let Some(asked_ms) = asker.asked_ms.filter(|_| asker.is_peer()) else {
         return false;
     };
@@ -77,7 +75,7 @@ pub(super) fn is_given_up(node: &Sources, asker: &Asker, name: &Name) -> bool {
 
 /// Delete a name in the mesh, which another node has just had if `was_elsewhere`. Return how many messages went here;
 /// `None` if nobody ever heard of the name.
-async fn delete_counting(node: &Sources, name: &Name, was_elsewhere: bool) -> Result<Option<u64>, Error> {
+async fn delete_counting(node: &NodeParts, name: &Name, was_elsewhere: bool) -> Result<Option<u64>, Error> {
     let mut topics = node.broker.topics_named(name.topic.as_str());
     topics.retain(|topic| node.replication.answers_for(topic));
     let waiting = topics.iter().filter(|_| name.channel.is_none()).map(|topic| topic.stats().depth);
@@ -92,7 +90,7 @@ async fn delete_counting(node: &Sources, name: &Name, was_elsewhere: bool) -> Re
 ///
 /// # Errors
 /// The deletion could not be made durable on this node.
-async fn remove(node: &Sources, name: &Name, was_elsewhere: bool) -> Result<bool, Error> {
+async fn remove(node: &NodeParts, name: &Name, was_elsewhere: bool) -> Result<bool, Error> {
     let view = node.mesh.current_view().await;
     let broker = &node.broker;
     let is_local = is_tombstoned_here(node, &view, &name.topic);

@@ -3,7 +3,7 @@
 use bruit_broker::EVENTS;
 use bruit_cluster::ask::{Answers, Missing, SCAN, Who};
 use bruit_http::reply::{self, Answer, ApiError};
-use bruit_monitor::events::event::{Event, newest};
+use bruit_watch::events::event::{Event, newest};
 use serde::{Deserialize, Serialize};
 
 use super::history::selected;

@@ -10,7 +10,7 @@ use bruit_access::http_client::escaped;
 use bruit_cluster::ask::{INTERACTIVE, NORMAL, Question, Who};
 use bruit_gossip::{NodeId, View};
 use bruit_http::reply::{self, Answer, ApiError};
-use bruit_monitor::watch::{
+use bruit_watch::watch::{
     charts::{ChartRange, STEP_MS},
     collect::TROUBLED_MAX,
     report::{NodeReport, ReportQuery, top},

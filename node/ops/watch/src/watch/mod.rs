@@ -75,7 +75,7 @@ pub struct Watch {
     /// The same by the wall clock. It only tells this process from the node's others.
     started_ms: u64,
     replication: Arc<Replication>,
-    pub(crate) pushes: Arc<Pushes>,
+    pub pushes: Arc<Pushes>,
     rates: Mutex<Arc<Rates>>,
     charts: Mutex<Charts>,
     active: Mutex<Option<Arc<Active>>>,

@@ -128,7 +128,7 @@ impl Watch {
     }
 
     /// The diagnosed rows of all of them, by name. Each is made when it is asked for.
-    pub(crate) fn active_rows(&self) -> impl Iterator<Item = TopicRow> {
+    pub fn active_rows(&self) -> impl Iterator<Item = TopicRow> {
         self.parts().into_values().filter_map(|parts| self.diagnosed(&parts))
     }
 
@@ -138,7 +138,7 @@ impl Watch {
     }
 
     /// Whether this node is too new to rule out trouble.
-    pub(crate) fn is_young(&self) -> bool {
+    pub fn is_young(&self) -> bool {
         self.started.elapsed() < self.config.alarms.settled
     }
 

@@ -126,8 +126,8 @@ pub struct ChannelRow {
 /// over another's backlog.
 #[derive(Debug, Clone, Default)]
 pub struct LocalTopic {
-    pub(crate) stats: TopicStats,
-    pub(crate) durability: &'static str,
+    pub stats: TopicStats,
+    pub durability: &'static str,
     /// `None` if latencies are not kept, or the topic has no channels.
     pub latency: Option<Latency>,
 }
@@ -135,15 +135,15 @@ pub struct LocalTopic {
 /// The same for a channel.
 #[derive(Debug, Clone, Default)]
 pub struct LocalChannel {
-    pub(crate) stats: ChannelStats,
+    pub stats: ChannelStats,
     /// `None` if latencies are not kept.
     pub latency: Option<Latency>,
     /// `None` if clients were not requested.
-    pub(crate) clients: Option<Vec<ClientStats>>,
+    pub clients: Option<Vec<ClientStats>>,
     /// Other nodes that consume for their own clients.
-    pub(crate) relay_clients: Vec<ClientStats>,
+    pub relay_clients: Vec<ClientStats>,
     /// Links to other nodes that hold the topic, while this node has consumers.
-    pub(crate) links: Vec<LinkReport>,
+    pub links: Vec<LinkReport>,
 }
 
 /// Recent latencies of messages, from publishing to FIN.
@@ -151,7 +151,7 @@ pub struct LocalChannel {
 pub struct Latency {
     pub count: u64,
     /// Each quantile with its latency in ns.
-    pub(crate) quantiles: Vec<(f64, u64)>,
+    pub quantiles: Vec<(f64, u64)>,
 }
 
 /// A channel's charts and consumers, which only `/ui/data` has.
@@ -321,7 +321,7 @@ impl TopicRow {
     }
 
     /// What is wrong with the topic (no channel name) and its channels.
-    pub(crate) fn troubles(&self) -> impl Iterator<Item = (&str, Trouble)> {
+    pub fn troubles(&self) -> impl Iterator<Item = (&str, Trouble)> {
         let channels = self.channels.iter().filter_map(|row| Some((row.channel.as_str(), row.trouble?)));
         self.trouble.map(|trouble| ("", trouble)).into_iter().chain(channels)
     }
@@ -383,7 +383,7 @@ impl ChannelRow {
     }
 
     /// Messages that wait on other nodes for consumers here.
-    pub(crate) fn waiting_elsewhere(&self) -> u64 {
+    pub fn waiting_elsewhere(&self) -> u64 {
         self.local.links.iter().map(|link| link.waiting).sum()
     }
 

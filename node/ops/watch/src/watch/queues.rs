@@ -60,7 +60,7 @@ impl Watch {
 
     /// The topics that count for this node: its own, then those that it serves for absent owners. Every report of figures starts
     /// here.
-    pub(crate) fn served(&self, only: Option<&[String]>) -> Vec<Arc<Topic>> {
+    pub fn served(&self, only: Option<&[String]>) -> Vec<Arc<Topic>> {
         let mut topics: Vec<_> = match only {
             Some(names) => names.iter().filter_map(|name| self.broker.topic(name)).collect(),
             None => self.broker.topics().collect(),
