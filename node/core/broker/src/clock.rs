@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, UNIX_EPOCH},
 };
@@ -28,6 +28,7 @@ pub struct Clock {
     steps: Arc<Mutex<Vec<Step>>>,
     /// The peers' time at node time 0, while the wall clock is ahead of theirs. Otherwise `u64::MAX`.
     peers_start: Arc<AtomicU64>,
+    is_compared: Arc<AtomicBool>,
 }
 
 /// A time in which the wall clock was not set. All in ms.
@@ -46,7 +47,13 @@ impl Clock {
     pub(crate) fn start(wall: Arc<dyn WallClock>) -> Self {
         let ahead = millis(wall.now().duration_since(UNIX_EPOCH).unwrap_or_default()) as i64;
         let steps = Arc::new(Mutex::new(vec![Step { since: i64::MIN, ahead, last_timer: i64::MIN }]));
-        Self { start: Instant::now(), wall, steps, peers_start: Arc::new(u64::MAX.into()) }
+        Self {
+            start: Instant::now(),
+            wall,
+            steps,
+            peers_start: Arc::new(u64::MAX.into()),
+            is_compared: Arc::default(),
+        }
     }
 
     /// Milliseconds since the start, monotonic.
@@ -68,6 +75,16 @@ impl Clock {
     pub fn set_lead(&self, lead: Option<u64>) {
         let start = lead.map(|lead| self.wall().saturating_sub(lead).saturating_sub(self.now()));
         self.peers_start.store(start.unwrap_or(u64::MAX), Relaxed);
+    }
+
+    /// Say that a peer has told its time.
+    pub fn set_compared(&self) {
+        self.is_compared.store(true, Relaxed);
+    }
+
+    /// Whether any has since the start.
+    pub(crate) fn is_compared(&self) -> bool {
+        self.is_compared.load(Relaxed)
     }
 
     /// The wall clock without its lead. Retries and redeliveries are stored by this time, since another clock may read them.

@@ -266,6 +266,9 @@ impl Inquiry {
             let owner = (node != core.id()).then_some(node.bits());
             Some((owner, clocks::slow_stamps(lag, now.wall_ms)?))
         });
+        if !self.readings.is_empty() {
+            core.broker.clock().set_compared();
+        }
         core.broker.clock().set_lead(clocks::lead(&self.witnesses, now));
         let lease = self.lease.lock();
         core.broker.set_standing(PolicyTrust {

@@ -255,7 +255,7 @@ impl HomeTerm {
 
     /// For each message, the one of an earlier home that it repeats. Empty if there are no such messages.
     fn repeated(&self, node: &Node, messages: &[Message<'_>]) -> Vec<Option<Place>> {
-        let mut earlier = self.inherited.read().find(self.dedupe.as_deref(), messages);
+        let mut earlier = self.inherited.read().find(&node.broker, self.dedupe.as_deref(), messages);
         // A node may have told its keys just before it heard of a deletion.
         let mut deleted = BTreeMap::new();
         for place in &mut earlier {

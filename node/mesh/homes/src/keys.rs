@@ -57,12 +57,18 @@ pub(crate) struct Inherited {
 
 impl Inherited {
     /// For each message, the earlier one that it repeats. Empty if there are no earlier ones.
-    pub(crate) fn find(&self, dedupe: Option<&Dedupe>, messages: &[Message<'_>]) -> Vec<Option<Place>> {
+    pub(crate) fn find(
+        &self,
+        broker: &Broker,
+        dedupe: Option<&Dedupe>,
+        messages: &[Message<'_>],
+    ) -> Vec<Option<Place>> {
         let Some(dedupe) = dedupe.filter(|_| !self.keys.is_empty()) else { return Vec::new() };
         let now = Instant::now();
+        let doubt = Duration::from_millis(broker.key_doubt(dedupe.within));
         let earlier = |(content, _): &Message<'_>| {
             let (place, until) = self.keys.get(&hash(dedupe, *content)?)?;
-            (*until > now).then_some(*place)
+            (until.saturating_duration_since(now) > doubt).then_some(*place)
         };
         messages.iter().map(earlier).collect()
     }

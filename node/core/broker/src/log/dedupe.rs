@@ -63,9 +63,12 @@ impl DedupeWindow {
         Some(SipHasher13::new_with_key(&self.secret).hash(&key).as_u128())
     }
 
-    /// The batch of the message that was published with this hash, if that is still remembered.
-    pub(crate) fn find(&self, now: u64, hash: u128) -> Option<u64> {
-        self.latest(hash).filter(|seen| seen.until > now).map(|seen| seen.batch)
+    /// The batch of the message that was published with this hash, if that is still remembered. One from before the start is
+    /// forgotten `doubt` ms early.
+    pub(crate) fn find(&self, now: u64, hash: u128, doubt: impl FnOnce() -> u64) -> Option<u64> {
+        let seen = self.latest(hash)?;
+        let until = if seen.batch == 0 { seen.until.saturating_sub(doubt()) } else { seen.until };
+        (until > now).then_some(seen.batch)
     }
 
     /// The sequence number of the message that was last published with this hash.
@@ -185,7 +188,7 @@ mod tests {
                 now += pause;
                 let hash = dedupe.hash(&[key]).unwrap();
                 let known = model.get(&key).filter(|(until, _)| *until > now).map(|(_, batch)| *batch);
-                prop_assert_eq!(dedupe.find(now, hash), known);
+                prop_assert_eq!(dedupe.find(now, hash, || 0), known);
                 if known.is_none() {
                     dedupe.add(now, hash, batch, 0);
                     model.insert(key, (now + 100, batch));
@@ -202,7 +205,7 @@ mod tests {
         dedupe.add(5, 100, 1, 1);
         dedupe.add(5, 200, 2, 2);
         dedupe.forget(&RangeSet::from_iter([(0, 2)]));
-        assert_eq!([100, 200].map(|hash| dedupe.find(6, hash)), [None, Some(2)]);
+        assert_eq!([100, 200].map(|hash| dedupe.find(6, hash, || 0)), [None, Some(2)]);
     }
 
     #[test]
@@ -212,7 +215,7 @@ mod tests {
             dedupe.add(5, hash, 1, 0);
         }
         let forgotten = FORGOTTEN.0 as u128;
-        assert_eq!((dedupe.find(5, forgotten - 1), dedupe.find(5, forgotten)), (None, Some(1)));
+        assert_eq!((dedupe.find(5, forgotten - 1, || 0), dedupe.find(5, forgotten, || 0)), (None, Some(1)));
         let left = REMEMBERED_MAX + 1 - FORGOTTEN.0;
         assert_eq!((dedupe.seen.len(), dedupe.places.len()), (left, left));
     }

@@ -10,10 +10,13 @@ use bruit_policy::{Dedupe, Gate};
 use bruit_wire::nsq::{self, MessageView};
 use bytes::Bytes;
 
-use crate::{log::dedupe::REMEMBERED_MAX, registry::Broker, topic::Topic};
+use crate::{log::dedupe::REMEMBERED_MAX, registry::Broker, shared::Shared, topic::Topic};
 
 /// Bytes of the journal to read at once.
 const READ: usize = 4 * 1024 * 1024;
+
+/// A node that has been out of touch for so many ms is not just starting.
+const CUT_OFF_AFTER: u64 = 1_000;
 
 /// What has been read of one topic.
 struct Recovery {
@@ -24,7 +27,32 @@ struct Recovery {
     newest: (u64, u64),
 }
 
+impl Shared {
+    /// See [`Broker::key_doubt`].
+    pub(crate) fn key_doubt(&self, within: u64) -> u64 {
+        let (ahead, unsure_for) = {
+            let trust = self.standing.lock();
+            (trust.clock_ahead, trust.unsure_for(self.clock.now()))
+        };
+        let behind = ahead.map_or(0, |ahead| ahead.min(0).unsigned_abs());
+        let is_unchecked = !self.clock.is_compared() && unsure_for >= Some(CUT_OFF_AFTER);
+        behind.saturating_add(self.clock.set_forward_within(within)).max(if is_unchecked {
+            within / 2
+        } else {
+            0
+        })
+    }
+}
+
 impl Broker {
+    /// By how many ms keys end early whose ages were read from timestamps, under a window of `within` ms.
+    ///
+    /// To a clock that was behind then, they seemed too young. That shows later, when peers disagree or the clock is set forward.
+    /// While no peer can tell, half of the window counts: retries come early in it, and new messages with an old key after it.
+    pub fn key_doubt(&self, within: u64) -> u64 {
+        self.shared().key_doubt(within)
+    }
+
     /// Learn from the journal what was published before this start, so that repeats of it are found. Call this before publishes
     /// are taken.
     pub async fn recover_dedupe(&self) {

@@ -101,10 +101,11 @@ impl<'a> Stager<'a> {
             return self.stage.push(self.timestamp, kind, messages);
         };
         let now = self.topic.shared().clock.now();
+        let doubt = || self.topic.shared().key_doubt(dedupe.policy.within);
         let mut keyed: Vec<_> = messages.map(|content| (content, dedupe.hash(content), None)).collect();
         // With nothing in between, the processor waits for the memory of many keys at once.
         for (_, hash, known) in &mut keyed {
-            *known = hash.and_then(|hash| dedupe.find(now, hash));
+            *known = hash.and_then(|hash| dedupe.find(now, hash, doubt));
         }
         let mut sequence = self.stage.next();
         let admit = |(content, hash, known): &(Content<'_>, Option<u128>, Option<u64>)| {
