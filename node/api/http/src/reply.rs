@@ -8,7 +8,7 @@ use axum::{
 };
 use bruit_broker::Refused;
 use bruit_cluster::ask::Missing;
-use bruit_queues::Error;
+use bruit_queues::{Error, messages::MessagesError};
 use http::{
     HeaderName, HeaderValue, StatusCode,
     header::{CONNECTION, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE},
@@ -117,6 +117,18 @@ impl From<Error> for ApiError {
             Error::NoPolicy => Self::absent("POLICY_NOT_FOUND"),
             Error::InvalidPolicy(_) | Error::PolicyTooLong(_) => Self::invalid(error.to_string()),
             Error::Refused(refused) => refused.into(),
+            other => Self::sentence(StatusCode::SERVICE_UNAVAILABLE, other.to_string()),
+        }
+    }
+}
+
+impl From<MessagesError> for ApiError {
+    fn from(error: MessagesError) -> Self {
+        match error {
+            MessagesError::Invalid(why) => Self::invalid(why),
+            MessagesError::Forbidden(why) => Self::new(StatusCode::FORBIDDEN, "FORBIDDEN").because(why),
+            MessagesError::Unreadable(..) => Self::internal().because(error.to_string()),
+            MessagesError::Queue(error) => error.into(),
             other => Self::sentence(StatusCode::SERVICE_UNAVAILABLE, other.to_string()),
         }
     }

@@ -1,11 +1,10 @@
 //! The HTTP API and the web UI.
 //!
-//! [`http`] serves the endpoints. [`selection`] parses which messages a request means.
+//! [`http`] serves the endpoints.
 
 pub mod http;
-pub mod selection;
-mod time;
 
 // Releases have offered these here.
 pub use bruit_http::listen;
 pub use bruit_monitor::{events, figures, health, statsd, watch};
+pub use bruit_queues::messages::selection;

@@ -1,4 +1,4 @@
-//! The one way to ask other nodes: say [`Who`] should answer a [`Question`], and get their typed [`Answers`] plus the nodes that
+//! The one way to ask other nodes: say [`Who`] should answer a [`Request`], and get their typed [`Answers`] plus the nodes that
 //! are missing.
 //!
 //! A question travels as an HTTP request line over QUIC, which every version with this mechanism understands. Plain HTTP would
@@ -15,14 +15,12 @@ use bruit_gossip::{Member, MemberState, NodeId, Peer, View};
 use bruit_wire::{human::age, peer::Purpose};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use tokio::{
-    sync::mpsc,
-    time::{Instant, timeout_at},
-};
+use tokio::time::Instant;
 
 use super::{
     MeshHandle,
     core::{Answer, Answerer, Core},
+    fan_out::FanOut,
     quic::PeerStream,
 };
 
@@ -49,6 +47,15 @@ pub enum Who<'a> {
     /// Nodes that have this queue, or may serve it for an absent owner. An owner that is served is not missing.
     Messages(&'a str, Option<&'a str>),
     Only(&'a [NodeId]),
+}
+
+/// Something that nodes ask each other, with the type of the response. Its path and parameters are a protocol between releases.
+pub trait Request: Sync {
+    type Response: DeserializeOwned;
+    const METHOD: &str = "GET";
+
+    /// The path, and the query as in a [`Question`].
+    fn target(&self) -> (impl AsRef<str> + Send, String);
 }
 
 /// An HTTP request that each node answers for itself, in JSON.
@@ -180,6 +187,17 @@ impl MeshHandle {
     }
 
     /// Ask other nodes concurrently. A node that no longer has the queue in question is neither an answer nor missing.
+    pub async fn request<R: Request>(
+        &self,
+        who: Who<'_>,
+        request: &R,
+        timeout: Duration,
+    ) -> Answers<R::Response> {
+        let (path, query) = request.target();
+        self.ask(who, Question { method: R::METHOD, path: path.as_ref(), query: &query, timeout }).await
+    }
+
+    /// Like [`request`](Self::request), for a client's HTTP request that is passed on as it is.
     pub async fn ask<T: DeserializeOwned>(&self, who: Who<'_>, question: Question<'_>) -> Answers<T> {
         let view = self.view();
         let (mut asked, away) = who.members(&view, |topic| self.core.broker.replicates(topic));
@@ -197,16 +215,21 @@ impl MeshHandle {
         answers
     }
 
-    /// Like [`ask`](Self::ask), but also ask the other nodes that are alive, since gossip may not have told yet that they have the
+    /// Like [`request`](Self::request), but also ask the other nodes that are alive, since gossip may not have told yet that they have the
     /// queue. Those are not reported as missing.
-    pub async fn ask_widely<T: DeserializeOwned>(&self, who: Who<'_>, question: Question<'_>) -> Answers<T> {
+    pub async fn request_widely<R: Request>(
+        &self,
+        who: Who<'_>,
+        request: &R,
+        timeout: Duration,
+    ) -> Answers<R::Response> {
         let view = self.view();
         let (expected, away) = who.members(&view, |topic| self.core.broker.replicates(topic));
         let expected = BTreeSet::from_iter(expected.iter().map(|member| member.peer.id));
         let alive = view.members().iter().filter(|it| it.state == MemberState::Alive).map(|it| it.peer.id);
         let asked = Vec::from_iter(&expected | &alive.collect());
 
-        let mut answers = self.ask(Who::Only(&asked), question).await;
+        let mut answers = self.request(Who::Only(&asked), request, timeout).await;
         answers.missing.retain(|it| expected.contains(&it.at.node));
         answers.missing.splice(..0, away.into_iter().map(|it| Missing::away(it, self.core.env.wall_ms())));
         answers
@@ -223,7 +246,7 @@ impl MeshHandle {
         self.ask_each(peers, format!("{method} {path}?nodes=here&{query}").into(), timeout).await
     }
 
-    /// Like [`ask_raw`](Self::ask_raw), for a POST with a body. No released version understands one.
+    /// Like [`ask_raw`](Self::ask_raw), for a POST with a body. Releases before 0.2.0 understand none.
     pub async fn post(
         &self,
         peers: Vec<Peer>,
@@ -241,25 +264,21 @@ impl MeshHandle {
         timeout: Duration,
     ) -> BTreeMap<NodeId, Result<Answer, String>> {
         let deadline = Instant::now() + timeout;
-        let (done, mut answers) = mpsc::unbounded_channel();
         let late = || Err(format!("did not answer within {} ms", timeout.as_millis()));
         let mut found: BTreeMap<_, _> = peers.iter().map(|peer| (peer.id, late())).collect();
-        for peer in peers {
-            let (core, done, question) = (Arc::clone(&self.core), done.clone(), question.clone());
-            // This goes on after the deadline: the connection may lead to an earlier life of the peer, and is only then
-            // given up.
-            self.core.env.background.spawn(Box::pin(async move {
+        let jobs = peers.into_iter().map(|peer| {
+            let (core, question) = (Arc::clone(&self.core), question.clone());
+            async move {
                 let answer = ask_one(&core, &peer, &question).await;
                 if answer.is_ok() {
                     core.silent.lock().remove(&peer.id);
                 }
-                drop(done.send((peer.id, answer.map_err(|error| format!("did not answer: {error}")))));
-            }));
-        }
-        drop(done);
-        while let Ok(Some((id, answer))) = timeout_at(deadline, answers.recv()).await {
-            found.insert(id, answer);
-        }
+                (peer.id, answer.map_err(|error| format!("did not answer: {error}")))
+            }
+        });
+        let running = FanOut::start(|job| self.core.env.background.spawn(job), jobs);
+        found.extend(running.until(deadline).await);
+
         let view = self.core.view();
         let mut silent = self.core.silent.lock();
         silent.retain(|id| view.member(*id).is_some_and(Member::is_live));

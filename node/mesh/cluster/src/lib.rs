@@ -22,6 +22,7 @@ mod deliveries;
 mod detector;
 mod discovery;
 mod exchange;
+pub mod fan_out;
 mod follow;
 pub mod framed;
 mod gossip;

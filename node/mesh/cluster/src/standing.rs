@@ -14,14 +14,12 @@ use bruit_env::exit::Exiting;
 use bruit_gossip::{Capability, MemberState, NodeId, Peer, REMEMBERED, View};
 use bruit_wire::peer::Purpose;
 use parking_lot::Mutex;
-use tokio::{
-    sync::mpsc,
-    time::{Instant, sleep, timeout_at},
-};
+use tokio::time::{Instant, sleep};
 
 use self::{clocks::Reading, lease::Lease};
 use super::{
-    MeshHandle, ask, core::Core, exchange, outlived::Outlived, quic::PeerStream, recall, saved::Peers,
+    MeshHandle, ask, core::Core, exchange, fan_out::FanOut, outlived::Outlived, quic::PeerStream, recall,
+    saved::Peers,
 };
 
 /// Pause between two rounds of questions, and for a node that has just become unsure.
@@ -289,21 +287,12 @@ fn peers(view: &View) -> Vec<Peer> {
 }
 
 async fn ask_all(core: &Arc<Core>, peers: impl Iterator<Item = &Peer>) -> Vec<Answer> {
-    let (done, mut outcomes) = mpsc::unbounded_channel();
-    for &peer in peers {
-        let asker = Arc::clone(core);
-        let done = done.clone();
-        // This goes on after the deadline, so that a connection to an earlier life of the peer is given up.
-        core.env.background.spawn(Box::pin(async move { drop(done.send(ask_one(&asker, peer).await)) }));
-    }
-    drop(done);
-
-    let deadline = Instant::now() + ask::NORMAL;
-    let mut answers = Vec::new();
-    while let Ok(Some(outcome)) = timeout_at(deadline, outcomes.recv()).await {
-        answers.extend(outcome.ok());
-    }
-    answers
+    let jobs = peers.map(|&peer| {
+        let core = Arc::clone(core);
+        async move { ask_one(&core, peer).await }
+    });
+    let running = FanOut::start(|job| core.env.background.spawn(job), jobs);
+    running.until(Instant::now() + ask::NORMAL).await.into_iter().flatten().collect()
 }
 
 async fn ask_one(core: &Core, peer: Peer) -> io::Result<Answer> {

@@ -2,11 +2,14 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use bruit_cluster::framed::{Framed, frame_of};
+use bruit_cluster::{
+    fan_out::FanOut,
+    framed::{Framed, frame_of},
+};
 use bruit_gossip::NodeId;
 use bruit_wire::peer::Purpose;
 use serde::de::DeserializeOwned;
-use tokio::{select, sync::mpsc, time::timeout};
+use tokio::{select, time::timeout};
 
 use crate::{messages::Request, node::Node};
 
@@ -49,16 +52,10 @@ pub(crate) async fn for_each<T: Send + 'static, Work: Future<Output = T> + Send 
     others: impl Iterator<Item = NodeId>,
     work: impl Fn(Arc<Node>, NodeId) -> Work,
 ) -> Vec<(NodeId, T)> {
-    let (done, mut results) = mpsc::unbounded_channel();
-    for other in others {
-        let (done, work) = (done.clone(), work(Arc::clone(node), other));
-        node.env.spawn_until(&node.exit, async move { drop(done.send((other, work.await))) });
-    }
-    drop(done);
-
-    let mut all = Vec::new();
-    while let Some(result) = results.recv().await {
-        all.push(result);
-    }
-    all
+    let jobs = others.map(|other| {
+        let work = work(Arc::clone(node), other);
+        async move { (other, work.await) }
+    });
+    let running = FanOut::start(|job| node.env.spawn_until(&node.exit, job), jobs);
+    running.all().await
 }

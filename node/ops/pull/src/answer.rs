@@ -17,7 +17,7 @@ use std::{
 
 use bruit_access::http_client::escaped;
 use bruit_broker::{Delivery, Found, Outcome};
-use bruit_cluster::ask::{Missing, NORMAL, Question, Who};
+use bruit_cluster::ask::{Missing, NORMAL, Request, Who};
 use bruit_env::Backoff;
 use bruit_gossip::{Member, NodeId, View};
 use bruit_wire::TopicKey;
@@ -116,6 +116,21 @@ impl<'a> Answer<'a> {
         }
         let (topic, channel) = (escaped(self.queue.topic.as_str()), escaped(self.queue.channel.as_str()));
         (path, format!("topic={topic}&channel={channel}&receipt={}{more}", receipts.join(",")))
+    }
+}
+
+/// Has another node answer for receipts.
+struct SettleRequest<'a> {
+    answer: Answer<'a>,
+    receipts: &'a [String],
+}
+
+impl Request for SettleRequest<'_> {
+    type Response = Settled;
+    const METHOD: &'static str = "POST";
+
+    fn target(&self) -> (impl AsRef<str> + Send, String) {
+        self.answer.request(self.receipts)
     }
 }
 
@@ -241,9 +256,10 @@ impl Pulls {
         }
         for receipts in round.open().chunks(BATCH_MAX) {
             let texts = Vec::from_iter(receipts.iter().map(|receipt| receipt.to_text(answer.queue)));
-            let (path, query) = answer.request(&texts);
-            let question = Question { method: "POST", path, query: &query, timeout: NORMAL };
-            let answers = self.mesh.ask::<Settled>(Who::Only(&alive), question).await;
+            let answers = self
+                .mesh
+                .request(Who::Only(&alive), &SettleRequest { answer, receipts: &texts }, NORMAL)
+                .await;
 
             for (receipt, text) in receipts.iter().zip(&texts) {
                 let said = answers.nodes.iter().map(|node| node.value.fate_of(text));

@@ -15,7 +15,7 @@ use bruit_access::http_client::escaped;
 use bruit_broker::Topic;
 use bruit_cluster::{
     MeshHandle, Removed,
-    ask::{Answers, At, Missing, NORMAL, Question, Who},
+    ask::{Answers, At, Missing, NORMAL, Request, Who},
 };
 use bruit_gossip::{Name, Order, Verb, View};
 use bruit_parts::NodeParts;
@@ -309,18 +309,33 @@ fn is_tombstoned_here(node: &NodeParts, view: &View, topic: &TopicName) -> bool 
     view.is_tombstoned(topic, view.me()) || (!held && view.was_tombstoned(topic, view.me()))
 }
 
+struct ChangeRequest<'a> {
+    name: &'a Name,
+    action: Action,
+    asker: &'a Asker,
+    now_ms: u64,
+}
+
+impl Request for ChangeRequest<'_> {
+    type Response = Report;
+    const METHOD: &'static str = "POST";
+
+    fn target(&self) -> (impl AsRef<str> + Send, String) {
+        let kind = if self.name.channel.is_some() { "channel" } else { "topic" };
+        (format!("/{kind}/{}", self.action.verb()), query_for_peers(self.name, self.asker, self.now_ms))
+    }
+}
+
 /// Apply the change on the other nodes that have the queue.
 async fn forward(node: &NodeParts, name: &Name, action: Action, asker: &Asker) -> Report {
     let NodeParts { mesh, env, .. } = node;
-    let query = &query_for_peers(name, asker, env.wall_ms());
+    let request = ChangeRequest { name, action, asker, now_ms: env.wall_ms() };
     let order = action.order(env.wall_ms());
 
     // Every node with the topic has its lasting channels, even before gossip says so.
     let channel = name.channel.as_ref().filter(|_| name.is_ephemeral() || !mesh.view().was_made(name));
     let who = Who::Queue(name.topic.as_str(), channel.map(ChannelName::as_str));
-    let path = &format!("/{}/{}", if name.channel.is_some() { "channel" } else { "topic" }, action.verb());
-    let question = Question { method: "POST", path, query, timeout: NORMAL };
-    let Answers::<Report> { nodes, missing } = mesh.ask(who, question).await;
+    let Answers { nodes, missing } = mesh.request(who, &request, NORMAL).await;
 
     // Gossip reaches nodes that are away or not yet known to have the queue. It goes last, or the nodes above would have
     // nothing left to count.

@@ -2,11 +2,11 @@
 //! an [`Author`], and fail with an [`Error`]. A protocol parses, checks rights, calls one of them, and words the answer.
 //!
 //! Messages go through [`publish`], [`router`] and [`pull`], workers answer through [`bruit_pull`], and [`moving`] takes dead letters on.
-//! Queues begin in [`create`], and are paused, emptied and deleted in
+//! [`messages`] finds, reads, skips and replays stored ones. Queues begin in [`create`], and are paused, emptied and deleted in
 //! [`change`]. [`exists`], [`survey`] and [`count`] ask about them, and [`policies`] configures them. [`audit`] records who
 //! changed what.
 //!
-//! Other nodes are asked with the request lines of the HTTP API, since every release answers those.
+//! Other nodes get typed [requests](bruit_cluster::ask::Request).
 //!
 //! **Invariant:** a request that makes a channel passes the mesh's barrier first.
 
@@ -18,7 +18,7 @@ mod create;
 mod dead_to;
 mod error;
 mod exists;
-mod last_errors;
+pub mod messages;
 mod moving;
 mod policies;
 mod publish;
@@ -42,7 +42,7 @@ pub use self::{
     dead_to::DeadTo,
     error::Error,
     exists::Existence,
-    last_errors::LastErrors,
+    messages::errors::LastErrors,
     moving::{Destination, MOVED_MAX},
     policies::PolicyChange,
     publish::Publisher,

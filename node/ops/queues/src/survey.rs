@@ -15,12 +15,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bruit_access::http_client::escaped;
-use bruit_cluster::ask::{Answers, At, INTERACTIVE, Missing, NodeName, Question, Who};
+use bruit_cluster::ask::{Answers, At, INTERACTIVE, Missing, NodeName, Who};
 use bruit_gossip::{MemberState, NodeId, View};
 use bruit_parts::NodeParts;
 use bruit_watch::watch::{
-    neighbours::{LastKnown, QueueReport},
+    neighbours::{LastKnown, QueueReport, QueuesRequest},
     queues::OwnRows,
     rows::TopicRow,
 };
@@ -112,9 +111,8 @@ impl Queues {
         let NodeParts { mesh, watch, .. } = &self.node;
         let mine = watch.outline(topic);
 
-        let query = &topic.map(|topic| format!("topic={}", escaped(topic))).unwrap_or_default();
-        let question = Question { method: "GET", path: "/mesh/queues", query, timeout: INTERACTIVE };
-        let mut answers = mesh.ask(Who::All, question).await;
+        let request = topic.map_or(QueuesRequest::All, |topic| QueuesRequest::Topic(topic));
+        let mut answers = mesh.request(Who::All, &request, INTERACTIVE).await;
         answers.nodes.insert(0, At { at: mesh.name(), value: mine });
         answers
     }

@@ -16,7 +16,7 @@ use bruit_http::{
     reply::{self, ApiError},
     serve::ClientAddress,
 };
-use bruit_queues::{Author, Caller, Queues};
+use bruit_queues::{Author, Caller, Queues, messages::Reach};
 use bruit_wire::auth::{Grant, Scope};
 use http::{StatusCode, request::Parts};
 use parking_lot::Mutex;
@@ -70,6 +70,14 @@ impl Call {
 
     pub(super) fn is_from_peer(&self) -> bool {
         self.request.extensions.get::<FromPeer>().is_some()
+    }
+
+    pub(super) fn reach(&self) -> Reach {
+        match (self.is_from_peer(), self.is_local()) {
+            (true, _) => Reach::Peer,
+            (false, true) => Reach::Here,
+            (false, false) => Reach::Mesh,
+        }
     }
 
     /// What the client's token allows, if it showed one.

@@ -53,20 +53,26 @@ pub use bruit_http::{
     reply,
     serve::{Prelude, Service, TakeShortcut, has_tls, scheme, serve_with},
 };
-pub use bruit_queues::{Affected, Report};
+pub use bruit_queues::{
+    Affected, Report,
+    messages::{
+        change::Outcome,
+        errors::{ErrorGroup, ErrorGroups, error_kind},
+        find::{ChannelStory, Found, State, Story},
+        message::{MESSAGES_MAX, Message},
+        peek::Messages,
+        read::{POSITION_IN_URL_MAX, Reading},
+        tail::Page,
+        target::Gone,
+    },
+};
 // The answers that commands read.
 pub use self::handlers::{
     dismiss::Dismissed,
-    errors::{ErrorGroup, ErrorGroups, error_kind},
     events::Events,
-    find::{ChannelStory, Found, State, Story},
-    history::{Gone, Messages, Outcome},
-    message::{MESSAGES_MAX, Message},
     policies::{HomeRow, Losses, PolicyRow},
-    read::{POSITION_IN_URL_MAX, Reading},
     routes::{Explained, ReachedRow, RouteRow, Routes},
     sifting::Lost,
-    tail::Page,
     unauthorized::{Checking, Unauthorized},
     usage::{DiskUsage, UsageRow},
 };

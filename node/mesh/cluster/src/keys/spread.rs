@@ -5,12 +5,12 @@ use std::{io, sync::Arc, time::Duration};
 use bruit_gossip::{Member, Peer};
 use bruit_wire::peer::Purpose;
 use tokio::{
-    sync::{Semaphore, mpsc, oneshot},
+    sync::{Semaphore, oneshot},
     time::timeout,
 };
 
 use super::{
-    super::{MeshHandle, ask::Missing, core::Core},
+    super::{MeshHandle, ask::Missing, core::Core, fan_out::FanOut},
     ANSWER_MAX, AbsentNode, NodeKeys, Offer, Operation, Report, apply, distrust,
     envelope::{Refusal, SealedAnswer},
     held,
@@ -121,25 +121,20 @@ fn objection(operation: &Operation, nodes: &[NodeKeys]) -> Option<String> {
 
 /// Apply an operation here and on all `others`. Return the keys of every node, sorted by id.
 async fn ask_all(core: &Arc<Core>, others: &[Peer], operation: &Operation) -> Vec<NodeKeys> {
-    let (sender, mut answers) = mpsc::channel(AT_ONCE);
     let room = Arc::new(Semaphore::new(AT_ONCE));
-    for &peer in others {
-        let (core, operation, sender) = (Arc::clone(core), operation.clone(), sender.clone());
-        let room = Arc::clone(&room);
-        let spawn = Arc::clone(&core.env.background);
-        spawn.spawn(Box::pin(async move {
-            // The semaphore is never closed, and the receiver waits for all answers.
+    let jobs = others.iter().map(|&peer| {
+        let (core, operation, room) = (Arc::clone(core), operation.clone(), Arc::clone(&room));
+        async move {
+            // The semaphore is never closed.
             let _room = room.acquire().await;
-            let _ = sender.send(ask_one(&core, &peer, &operation).await).await;
-        }));
-    }
-    drop(sender);
+            ask_one(&core, &peer, &operation).await
+        }
+    });
+    let running = FanOut::start(|job| core.env.background.spawn(job), jobs);
     let error = apply(core, operation, "a person").await.err();
     let address = core.me.gossip.to_string();
     let mut nodes = vec![NodeKeys { node: core.id(), address, keys: held(core), error }];
-    while let Some(node) = answers.recv().await {
-        nodes.push(node);
-    }
+    nodes.extend(running.all().await);
     nodes.sort_by_key(|node| node.node);
     nodes
 }

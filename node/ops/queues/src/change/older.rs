@@ -2,11 +2,13 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use bruit_access::http_client::escaped;
-use bruit_cluster::ask::{At, INTERACTIVE, Question, Who};
+use bruit_cluster::ask::{At, INTERACTIVE, Who};
 use bruit_gossip::{Name, NodeId};
 use bruit_parts::NodeParts;
-use bruit_watch::watch::{neighbours::QueueReport, rows::ChannelRow};
+use bruit_watch::watch::{
+    neighbours::{QueueReport, QueuesRequest},
+    rows::ChannelRow,
+};
 use bruit_wire::ChannelName;
 
 use super::{Action, Asker, Reach, Report, forward, is_tombstoned_here, unfinished, was_deleted};
@@ -44,10 +46,8 @@ pub(super) async fn delete(
 /// others before the request does, and they would find nothing to count.
 async fn count(node: &NodeParts, name: &Name) -> BTreeMap<NodeId, u64> {
     let topic = name.topic.to_string();
-    let query = &format!("topic={}", escaped(&topic));
-    let question = Question { method: "GET", path: "/mesh/queues", query, timeout: INTERACTIVE };
     let who = Who::Queue(&topic, name.channel.as_ref().map(ChannelName::as_str));
-    let others = node.mesh.ask::<QueueReport>(who, question).await.nodes;
+    let others = node.mesh.request(who, &QueuesRequest::Topic(&topic), INTERACTIVE).await.nodes;
     let mine = At { at: node.mesh.name(), value: node.watch.queues(Some(&topic)).await };
 
     let sum = |report: &QueueReport| {

@@ -6,7 +6,8 @@ use std::{
     time::Duration,
 };
 
-use bruit_cluster::ask::{At, NORMAL, Question, Who};
+use bruit_access::http_client::escaped;
+use bruit_cluster::ask::{At, NORMAL, Request, Who};
 use bruit_gossip::{Member, MemberState, NodeId, View};
 use bruit_replication::Owner;
 use bruit_wire::{TopicKey, TopicName};
@@ -29,7 +30,28 @@ const OFTEN: Duration = Duration::from_secs(2);
 /// An answer costs little up to so many topics in all, and so many with unfinished messages.
 const FEW_TOPICS: (usize, usize) = (1000, 20);
 
-/// One node's answer to `/mesh/queues`.
+/// Which of its queues a node is to report.
+pub enum QueuesRequest<'a> {
+    All,
+    Topic(&'a str),
+    /// The largest backlogs, which cost little.
+    Backlog,
+}
+
+impl Request for QueuesRequest<'_> {
+    type Response = QueueReport;
+
+    fn target(&self) -> (impl AsRef<str> + Send, String) {
+        let query = match self {
+            Self::All => String::new(),
+            Self::Topic(topic) => format!("topic={}", escaped(topic)),
+            Self::Backlog => "waiting=1".to_owned(),
+        };
+        ("/mesh/queues", query)
+    }
+}
+
+/// One node's response to that.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct QueueReport {
@@ -144,9 +166,8 @@ impl Watch {
         let due = Vec::from_iter(
             ids.iter().copied().filter(|id| self.neighbours.lock().get(id).is_none_or(is_due)),
         );
-        let question = Question { method: "GET", path: "/mesh/queues", query: "waiting=1", timeout: NORMAL };
         let sent_ms = self.now_ms();
-        let answers = self.mesh.ask::<QueueReport>(Who::Only(&due), question).await;
+        let answers = self.mesh.request(Who::Only(&due), &QueuesRequest::Backlog, NORMAL).await;
         let (view, now_ms) = (self.mesh.view(), self.now_ms());
         self.note_vanished(&view);
         // Before the lock: the query thread takes these two as well.

@@ -3,8 +3,10 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
+use bruit_access::http_client::escaped;
 use bruit_broker::millis;
 use bruit_cluster::MeshLimit;
+use bruit_cluster::ask::Request;
 use bruit_gossip::{NodeId, View};
 use bruit_push::TroubledPush;
 use bruit_replication::{Owner, ReplicationReport};
@@ -44,6 +46,15 @@ pub struct ReportQuery {
     pub range: ChartRange,
     /// The last step of the charts.
     pub until: u64,
+}
+
+impl Request for ReportQuery {
+    type Response = NodeReport;
+
+    /// The path is that of the web UI, where all releases expect it. The response is one node's report, and no screen.
+    fn target(&self) -> (impl AsRef<str> + Send, String) {
+        ("/ui/data", format!("wish={}", escaped(serde_json::to_string(self).unwrap_or_default())))
+    }
 }
 
 /// What a node answers.

@@ -6,15 +6,14 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use bruit_access::http_client::escaped;
-use bruit_cluster::ask::{At, NORMAL, Question, Who};
+use bruit_cluster::ask::{At, NORMAL, Who};
 use bruit_gossip::{Name, NodeId};
 use tokio::time::sleep;
 
 use super::{
     Watch,
     incidents::{MISSING, ROLLED_BACK},
-    neighbours::QueueReport,
+    neighbours::{QueueReport, QueuesRequest},
 };
 use crate::events::event::{Event, Level};
 
@@ -99,9 +98,8 @@ impl Watch {
     async fn review_return(&self, id: NodeId) {
         let next = || self.restores.lock().get(&id).and_then(|case| case.sightings.first().cloned());
         while let Some(sighting) = next() {
-            let query = &format!("topic={}", escaped(&sighting.topic));
-            let question = Question { method: "GET", path: "/mesh/queues", query, timeout: NORMAL };
-            let mut answers = self.mesh.ask::<QueueReport>(Who::Only(&[id]), question).await;
+            let mut answers =
+                self.mesh.request(Who::Only(&[id]), &QueuesRequest::Topic(&sighting.topic), NORMAL).await;
             let Some(At { at, value: report }) = answers.nodes.pop() else { return };
 
             if sighting.is_lacking(&report) && !self.mesh.view().was_deleted(&sighting.topic) {

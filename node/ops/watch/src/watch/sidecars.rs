@@ -5,11 +5,11 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use bruit_cluster::ask::{NORMAL, Question, Who};
+use bruit_cluster::ask::{NORMAL, Who};
 use bruit_gossip::{Member, MemberState, NodeId, View};
 use tokio::time::sleep;
 
-use super::{Watch, members::keeps_copies, neighbours::QueueReport};
+use super::{Watch, members::keeps_copies, neighbours::QueuesRequest};
 
 /// A sidecar has to be down at two looks in a row. Its replica has taken over by then.
 const LOOK: Duration = Duration::from_secs(8);
@@ -35,8 +35,7 @@ impl Watch {
     }
 
     async fn forget_the_empty(&self, view: &View, mut dead: Vec<NodeId>) {
-        let question = Question { method: "GET", path: "/mesh/queues", query: "waiting=1", timeout: NORMAL };
-        let answers = self.mesh.ask::<QueueReport>(Who::All, question).await;
+        let answers = self.mesh.request(Who::All, &QueuesRequest::Backlog, NORMAL).await;
         if !answers.missing.is_empty() {
             return;
         }

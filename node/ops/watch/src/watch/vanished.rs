@@ -6,8 +6,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use bruit_access::http_client::escaped;
-use bruit_cluster::ask::{NORMAL, Question, Who};
+use bruit_cluster::ask::{NORMAL, Who};
 use bruit_gossip::{Member, MemberState, NodeId, Peer, View};
 use bruit_replication::Owner;
 use bruit_wire::human::{counted, grouped};
@@ -17,7 +16,7 @@ use super::{
     Watch,
     findings::Finding,
     incidents::{DAMAGED, LOST, MISSING},
-    report::{Holding, NodeReport, ReportQuery},
+    report::{Holding, ReportQuery},
 };
 use crate::events::event::{Event, Level};
 
@@ -148,9 +147,7 @@ impl Watch {
         }
 
         let wanted = ReportQuery { sums: true, fresh: true, ..ReportQuery::default() };
-        let query = &format!("wish={}", escaped(serde_json::to_string(&wanted).unwrap_or_default()));
-        let question = Question { method: "GET", path: "/ui/data", query, timeout: NORMAL };
-        let answers = self.mesh.ask::<NodeReport>(Who::All, question).await;
+        let answers = self.mesh.request(Who::All, &wanted, NORMAL).await;
         let mut reports = Vec::from_iter(answers.nodes.into_iter().map(|answer| answer.value));
         reports.push(self.report(&wanted).await);
         let lapses = || reports.iter().filter_map(|report| report.lapses.as_ref());

@@ -9,15 +9,13 @@ use bruit_http::{
     query::Query,
     reply::{self, Answer, ApiError},
 };
+use bruit_queues::messages::time;
 use bruit_queues::{Caller, PublishKind, Published};
 use bruit_wire::{MessageId, TopicName, auth::Scope, nsq::Content, show_duration};
 use http::StatusCode;
 use serde_json::json;
 
-use crate::{
-    http::{HttpState, call::Call},
-    time,
-};
+use crate::http::{HttpState, call::Call};
 
 /// `POST /pub?topic=&defer=`: the body is one message.
 pub(crate) async fn publish(call: Call) -> Answer {

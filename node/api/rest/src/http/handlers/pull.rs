@@ -10,10 +10,10 @@ use bruit_http::{
 };
 use bruit_pull::{Leased, Pull, Queue};
 use bruit_queues::Error;
+use bruit_queues::messages::message::{JSON_OVERHEAD, Message};
 use bruit_wire::nsq::MessageView;
 use serde::Serialize;
 
-use super::message::Message;
 use crate::http::{HttpState, call::Call};
 
 /// Most messages in one answer, and receipts in one request.
@@ -21,8 +21,6 @@ pub(crate) const BATCH_MAX: u64 = 100;
 /// How long a pull waits by default, and at most. Proxies give up after a minute.
 pub(super) const WAIT: Duration = Duration::from_secs(10);
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
-/// About how many bytes the JSON of a message has beyond its frame.
-pub(super) const JSON_OVERHEAD: usize = 160;
 
 #[derive(Serialize)]
 struct Pulled {

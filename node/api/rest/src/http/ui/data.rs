@@ -6,8 +6,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_access::http_client::escaped;
-use bruit_cluster::ask::{INTERACTIVE, NORMAL, Question, Who};
+use bruit_cluster::ask::{INTERACTIVE, NORMAL, Who};
 use bruit_gossip::{NodeId, View};
 use bruit_http::reply::{self, Answer, ApiError};
 use bruit_watch::watch::{
@@ -214,12 +213,10 @@ impl<'a> Round<'a> {
             ids.retain(|id| self.reports.contains_key(id));
         }
         let (silent, others): (Vec<_>, Vec<_>) = ids.into_iter().partition(|id| state.mesh.is_silent(*id));
-        let query = &format!("wish={}", escaped(serde_json::to_string(wanted).unwrap_or_default()));
-        let question = Question { method: "GET", path: "/ui/data", query, timeout };
         let (mine, others, silent) = tokio::join!(
             state.watch.report(wanted),
-            state.mesh.ask(Who::Only(&others), question),
-            state.mesh.ask(Who::Only(&silent), Question { timeout: self.silent_timeout, ..question })
+            state.mesh.request(Who::Only(&others), wanted, timeout),
+            state.mesh.request(Who::Only(&silent), wanted, self.silent_timeout)
         );
         for report in others.nodes.into_iter().chain(silent.nodes).chain([self.call.here(mine)]) {
             match self.reports.get_mut(&report.at.node) {

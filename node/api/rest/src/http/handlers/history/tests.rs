@@ -1,5 +1,6 @@
 //! Peeking, skipping and replaying, as requests to one node.
 
+use bruit_cluster::ask::Request;
 use proptest::prelude::*;
 use serde_json::Value;
 
@@ -143,7 +144,7 @@ async fn a_node_that_would_ignore_the_conditions_is_not_told_the_topic() {
     let request = http::Request::post("/messages/finish?topic=t&channel=c&only=body%20=%20one");
     let (parts, ()) = request.body(()).unwrap().into_parts();
     let call = Call::new(node.app.state.clone(), Query::of(&parts.uri).unwrap(), parts, Default::default());
-    let sent = Wanted::parse(call, Verb::Skip).map(|it| it.call.peer_query).unwrap();
+    let sent = parse_change(&call, Verb::Skip).unwrap().0.target().1;
     assert!(sent.split('&').all(|pair| !pair.starts_with("topic=")), "{sent}");
 
     let target = format!("/messages/finish?nodes=here&{sent}");

@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use bruit_broker::{ClientStats, Place, Stay, Topic, source_channel};
 use bruit_cluster::ask::NodeName;
 use bruit_gossip::NodeId;
+use bruit_parts::NodeParts;
 use bruit_wire::nsq::MessageView;
 use serde::{Deserialize, Serialize};
 
-use crate::http::{HttpState, handlers::message::Message};
+use crate::messages::message::Message;
 
 /// Most bytes of a body.
 const BODY_MAX: usize = 16 * 1024;
@@ -92,18 +93,21 @@ pub enum State {
 
 impl Story {
     /// Without its channels and its copies.
-    pub(super) fn new(state: &HttpState, topic: &Topic, message: &MessageView<'_>) -> Self {
+    pub(super) fn new(node: &NodeParts, topic: &Topic, message: &MessageView<'_>) -> Self {
         let Message { id, timestamp, headers, headers_base64, body, body_base64, size, .. } =
             Message::new(message, BODY_MAX);
-        let node = topic.key().owner().map_or(state.mesh.node_id(), NodeId::new);
-        let owner =
-            state.mesh.view().member(node).map_or(NodeName { node, host: String::new() }, NodeName::of);
+        let owner = topic.key().owner().map_or(node.mesh.node_id(), NodeId::new);
+        let owner = node
+            .mesh
+            .view()
+            .member(owner)
+            .map_or(NodeName { node: owner, host: String::new() }, NodeName::of);
         Self {
             topic: topic.name().to_string(),
             id,
             timestamp,
             owner,
-            stored: vec![state.mesh.name()],
+            stored: vec![node.mesh.name()],
             channels: Vec::new(),
             has_hidden_channels: false,
             headers: headers.unwrap_or_default(),
@@ -116,8 +120,8 @@ impl Story {
 }
 
 /// The channels whose policy `only` does not want a message.
-pub(super) fn unwanted(state: &HttpState, topic: &Topic, message: &MessageView<'_>) -> BTreeSet<String> {
-    let policies = state.broker.policies();
+pub(super) fn unwanted(node: &NodeParts, topic: &Topic, message: &MessageView<'_>) -> BTreeSet<String> {
+    let policies = node.broker.policies();
     let names = topic.channels().into_iter().map(|channel| channel.name().to_string());
     let only = |channel: &str| policies.only(topic.name().as_str(), channel);
     names.filter(|channel| only(channel).is_some_and(|only| !only.fits(message.content()))).collect()
@@ -125,7 +129,7 @@ pub(super) fn unwanted(state: &HttpState, topic: &Topic, message: &MessageView<'
 
 /// Add the channels to messages, which come with their numbers and the channels that do not want them.
 pub(super) fn with_channels(
-    state: &HttpState,
+    node: &NodeParts,
     topic: &Topic,
     matches: Vec<(u64, Story, BTreeSet<String>)>,
 ) -> Vec<Story> {
@@ -143,7 +147,7 @@ pub(super) fn with_channels(
             channel.stays(&sequences).into_iter().zip(&matches).zip(&mut states)
         {
             let Some(source) = source else {
-                states.insert(name.to_owned(), state_of(state, stay, unwanted.contains(name)));
+                states.insert(name.to_owned(), state_of(node, stay, unwanted.contains(name)));
                 continue;
             };
             if !matches!(stay.place, Place::Done) {
@@ -169,7 +173,7 @@ pub(super) fn with_channels(
     stories.collect()
 }
 
-fn state_of(state: &HttpState, Stay { place, attempts, .. }: Stay, is_unwanted: bool) -> State {
+fn state_of(node: &NodeParts, Stay { place, attempts, .. }: Stay, is_unwanted: bool) -> State {
     match place {
         // A channel looks at a message only when it is next in line, but will not deliver it then.
         Place::Unreached | Place::Waiting { .. } | Place::Deferred { .. } | Place::Done
@@ -182,15 +186,15 @@ fn state_of(state: &HttpState, Stay { place, attempts, .. }: Stay, is_unwanted: 
         Place::Deferred { due_ms } if attempts == 0 => State::Scheduled { due_ms },
         Place::Deferred { due_ms } => State::Retrying { due_ms, attempts },
         Place::InFlight { since_ms, client } => {
-            State::InFlight { attempts, since_ms, client: client.map(|client| client_name(state, &client)) }
+            State::InFlight { attempts, since_ms, client: client.map(|client| client_name(node, &client)) }
         }
         Place::Done => State::Finished,
     }
 }
 
 /// A consumer of this node, as well as the node can name it.
-pub(super) fn client_name(state: &HttpState, client: &ClientStats) -> String {
-    let here = state.mesh.name();
+pub(super) fn client_name(node: &NodeParts, client: &ClientStats) -> String {
+    let here = node.mesh.name();
     match client.remote_address.split_once(':') {
         _ if client.is_relay => format!("a consumer of {}", client.hostname),
         Some(("pull", _)) => format!("a worker of {here}"),

@@ -6,16 +6,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bruit_access::http_client::escaped;
-use bruit_cluster::ask::{Answers, At, Missing, NORMAL, NodeName, Who};
+use bruit_cluster::ask::{Answers, At, Missing, NORMAL, NodeName, Request, Who};
 use bruit_gossip::{Capability, NodeId, View};
-use bruit_http::reply::{ApiError, TOPIC_NOT_FOUND};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    offer::{Search, Wanted, offer},
+    offer::{Offer, Read, Search, offer},
     position::Part,
 };
-use crate::http::{call::Call, handlers::message::Message};
+use crate::{
+    error::Error,
+    messages::{message::Message, reach::Reach},
+    queues::Queues,
+};
 
 /// Longest position that is sent in a URL, where 0.3.0 expects it. A URL has less than 64 KiB.
 pub const POSITION_IN_URL_MAX: usize = 65_000;
@@ -35,22 +38,48 @@ pub struct Reading {
     pub gone: Vec<Missing>,
 }
 
+struct OfferRequest<'a> {
+    wanted: &'a Read,
+    search: Search,
+}
+
+impl Request for OfferRequest<'_> {
+    type Response = Offer;
+    const METHOD: &'static str = "POST";
+
+    fn target(&self) -> (impl AsRef<str> + Send, String) {
+        let Self { wanted, search } = *self;
+        let position = wanted.position.to_text();
+        let wait = if search == Search::Thorough { "1s" } else { "0" };
+        let from = if position.len() > POSITION_IN_URL_MAX { "\n" } else { "&from=" };
+        (
+            "/read",
+            format!(
+                "topic={}&n={}&wait={wait}{from}{position}",
+                escaped(wanted.topic.as_str()),
+                wanted.count
+            ),
+        )
+    }
+}
+
 /// The offers of all nodes together.
 struct Found {
     parts: BTreeMap<NodeId, Part<Message>>,
     missing: Vec<Missing>,
 }
 
-pub(super) async fn round(call: &mut Call, wanted: &mut Wanted) -> Result<Reading, ApiError> {
-    let mesh = call.state.mesh.clone();
-    let knows_mesh = mesh.has_settled() && !call.is_local();
-    let mut found = ask(call, wanted, Search::Quick).await;
+pub(super) async fn round(queues: &Queues, reach: Reach, wanted: &mut Read) -> Result<Reading, Error> {
+    let node = &queues.node;
+    let mesh = &node.mesh;
+    let knows_mesh = mesh.has_settled() && reach == Reach::Mesh;
+    let mut found = ask(queues, reach, wanted, Search::Quick).await;
     if found.parts.is_empty()
         && found.missing.is_empty()
         && mesh.has_settled()
         && !mesh.current_view().await.knows(wanted.topic.as_str())
     {
-        return Err(TOPIC_NOT_FOUND);
+        return Err(Error::NoTopic);
     }
 
     let log_ends = mesh.log_ends(&wanted.topic);
@@ -61,7 +90,7 @@ pub(super) async fn round(call: &mut Call, wanted: &mut Wanted) -> Result<Readin
     let mut open_term = 0;
     if knows_mesh && found.missing.is_empty() && (later_term.is_some() || !vanished.is_empty()) {
         drop(found);
-        found = ask(call, wanted, Search::Thorough).await;
+        found = ask(queues, reach, wanted, Search::Thorough).await;
         if found.missing.is_empty() {
             // Only for a term that had begun before the search is it certain that the earlier ones were over.
             open_term = later_term.unwrap_or(0);
@@ -76,8 +105,8 @@ pub(super) async fn round(call: &mut Call, wanted: &mut Wanted) -> Result<Readin
     let is_absent = |owner| {
         knows_mesh && missing.is_empty() && !parts.contains_key(&owner) && view.member(owner).is_none()
     };
-    wanted.position.forget(is_absent, &log_ends, call.state.env.wall_ms());
-    wanted.position.expect_from(call.state.broker.clock().wall());
+    wanted.position.forget(is_absent, &log_ends, node.env.wall_ms());
+    wanted.position.expect_from(node.broker.clock().wall());
 
     let mut gone = Vec::from_iter(
         parts.values().filter(|part| part.is_set_back).map(|part| named(&view, part.owner, SET_BACK)),
@@ -87,23 +116,20 @@ pub(super) async fn round(call: &mut Call, wanted: &mut Wanted) -> Result<Readin
     Ok(Reading { messages: taken.messages, position: wanted.position.to_text(), missing, gone })
 }
 
-async fn ask(call: &mut Call, wanted: &Wanted, search: Search) -> Found {
+async fn ask(queues: &Queues, reach: Reach, wanted: &Read, search: Search) -> Found {
     let topic = wanted.topic.as_str();
-    let position = wanted.position.to_text();
-    let wait = if search == Search::Thorough { "1s" } else { "0" };
-    let from = if position.len() > POSITION_IN_URL_MAX { "\n" } else { "&from=" };
-    call.peer_query = format!("topic={}&n={}&wait={wait}{from}{position}", escaped(topic), wanted.count);
-
-    let mine = Some(offer(&call.state, wanted, search).await);
-    let view = call.state.mesh.view();
+    let node = &queues.node;
+    let request = OfferRequest { wanted, search };
+    let mine = Some(offer(queues, wanted, search).await);
+    let view = node.mesh.view();
     let Answers { nodes, mut missing } = match search {
-        Search::Quick => call.ask(Who::Messages(topic, None), NORMAL, mine).await,
+        Search::Quick => reach.ask(node, Who::Messages(topic, None), &request, NORMAL, mine).await,
         Search::Thorough => {
             // Releases without homes cannot be read. The quick search has named those that have the topic.
             let live = view.members().iter().filter(|member| member.is_live()).map(|member| member.peer.id);
             let readable = Vec::from_iter(live.filter(|node| !view.lacks(*node, Capability::Homes)));
-            let away = call.state.mesh.away(Who::Messages(topic, None));
-            let mut answers = call.ask(Who::Only(&readable), NORMAL, mine).await;
+            let away = node.mesh.away(Who::Messages(topic, None));
+            let mut answers = reach.ask(node, Who::Only(&readable), &request, NORMAL, mine).await;
             answers.missing.extend(away);
             answers
         }

@@ -4,20 +4,23 @@ use std::collections::BTreeMap;
 
 use bruit_access::http_client::escaped;
 use bruit_broker::Cause;
-use bruit_cluster::ask::{Answers, At, NORMAL, Question, Who};
+use bruit_cluster::ask::{Answers, At, NORMAL, Request, Who};
 use bruit_gossip::{Capability, NodeId};
+use bruit_parts::NodeParts;
 use bruit_pull::{Queue, Via};
-use bruit_wire::{MessageId, TopicKey, TopicName};
+use bruit_wire::{MessageId, TopicKey, TopicName, auth::Grant};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Found, rights,
+    Found,
     story::{State, Story, client_name},
 };
-use crate::http::{
-    HttpState,
-    call::Call,
-    handlers::{errors::texts_of, history::name_earlier_releases},
+use crate::{
+    messages::{
+        errors::texts_of,
+        reach::{Reach, here, name_earlier_releases},
+    },
+    queues::Queues,
 };
 
 /// Most channels of one message whose consumers are asked for. The question has to fit a URL.
@@ -27,33 +30,41 @@ const DEAD_CHANNELS_MAX: usize = 10;
 
 /// What a node knows of one message.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct MessageLocation {
+pub struct MessageLocation {
     has_copy: bool,
     /// Its consumers that have the message, by channel.
     clients: BTreeMap<String, String>,
 }
 
+/// Has a node [`locate`] messages.
+struct LocateRequest<'a>(&'a str);
+
+impl Request for LocateRequest<'_> {
+    type Response = Vec<MessageLocation>;
+
+    fn target(&self) -> (impl AsRef<str> + Send, String) {
+        ("/messages/find", format!("about={}", escaped(self.0)))
+    }
+}
+
 /// Add to the messages who stores them, who has them in flight, and why they died.
-pub(super) async fn hear(call: &Call, found: &mut Found) {
-    let (state, Found { messages, missing, .. }) = (&call.state, found);
+pub(super) async fn add(queues: &Queues, reach: Reach, grant: Option<&Grant>, found: &mut Found) {
+    let node = &queues.node;
+    let Found { messages, missing, .. } = found;
     if !messages.is_empty() {
         let about = Vec::from_iter(messages.iter().map(named)).join(",");
-        let query = format!("about={}", escaped(&about));
-        let question =
-            Question { method: "GET", path: call.request.uri.path(), query: &query, timeout: NORMAL };
         // A node that has just failed to answer is not waited for again.
-        let view = state.mesh.view();
-        let others =
-            view.members().iter().filter(|member| member.is_live() && !call.is_local()).map(|it| it.peer.id);
+        let view = node.mesh.view();
+        let others = view.members().iter().filter(|member| member.is_live()).map(|it| it.peer.id);
         let is_asked =
             |id: &NodeId| view.lacks(*id, Capability::Search) || missing.iter().all(|it| it.at.node != *id);
         let others = Vec::from_iter(others.filter(is_asked));
         let Answers { nodes, missing: mut silent } =
-            state.mesh.ask::<Vec<MessageLocation>>(Who::Only(&others), question).await;
-        name_earlier_releases(state, &mut silent);
+            reach.ask(node, Who::Only(&others), &LocateRequest(&about), NORMAL, None).await;
+        name_earlier_releases(node, Capability::Search, &mut silent);
         missing.extend(silent);
 
-        for At { at, value: locations } in nodes.into_iter().chain([call.here(locate(state, &about))]) {
+        for At { at, value: locations } in nodes.into_iter().chain([here(node, locate(node, &about))]) {
             for (story, mut location) in messages.iter_mut().zip(locations) {
                 if location.has_copy && story.stored.iter().all(|known| known.node != at.node) {
                     story.stored.push(at.clone());
@@ -65,7 +76,7 @@ pub(super) async fn hear(call: &Call, found: &mut Found) {
                 }
             }
         }
-        explain(call, messages).await;
+        explain(queues, grant, messages).await;
     }
     missing.sort_by_key(|it| it.at.node);
     missing.dedup_by_key(|it| it.at.node);
@@ -79,7 +90,7 @@ fn named(Story { topic, owner, id, channels, .. }: &Story) -> String {
 }
 
 /// What this node knows of each of the messages that are [`named`], with commas between them.
-pub(super) fn locate(state: &HttpState, about: &str) -> Vec<MessageLocation> {
+pub fn locate(node: &NodeParts, about: &str) -> Vec<MessageLocation> {
     let mut copies = BTreeMap::new();
     let mut one = |text: &str| {
         let mut parts = text.split('/');
@@ -87,11 +98,11 @@ pub(super) fn locate(state: &HttpState, about: &str) -> Vec<MessageLocation> {
         let sequence = MessageId::from_hex(parts.next()?.as_bytes().try_into().ok()?)?.sequence();
         let copies = copies
             .entry(TopicKey::replica(owner.bits(), &topic)?)
-            .or_insert_with_key(|key| state.broker.replica_present(key));
+            .or_insert_with_key(|key| node.broker.replica_present(key));
         let queues =
             parts.filter_map(|channel| Some(Queue { topic: topic.clone(), channel: channel.parse().ok()? }));
         let clients = queues
-            .filter_map(|queue| Some((queue.channel.to_string(), holder(state, queue, owner, sequence)?)));
+            .filter_map(|queue| Some((queue.channel.to_string(), holder(node, queue, owner, sequence)?)));
         Some(MessageLocation {
             has_copy: copies.as_ref().is_some_and(|it| it.contains(sequence)),
             clients: clients.collect(),
@@ -101,26 +112,25 @@ pub(super) fn locate(state: &HttpState, about: &str) -> Vec<MessageLocation> {
 }
 
 /// The worker or the consumer of this node that has a message, unless it has that straight from its channel.
-fn holder(state: &HttpState, queue: Queue, owner: NodeId, sequence: u64) -> Option<String> {
-    let mut takers = state.watch.callers.takers(&queue, owner, sequence).into_iter();
-    if let Some((worker, _)) = takers.find(|(_, receipt)| state.pulls.holds(&queue, Via::Pull, receipt)) {
+fn holder(node: &NodeParts, queue: Queue, owner: NodeId, sequence: u64) -> Option<String> {
+    let mut takers = node.watch.callers.takers(&queue, owner, sequence).into_iter();
+    if let Some((worker, _)) = takers.find(|(_, receipt)| node.pulls.holds(&queue, Via::Pull, receipt)) {
         return Some(worker);
     }
-    state
-        .relays
+    node.relays
         .holder(&(queue.topic, queue.channel), owner, sequence)
-        .map(|client| client_name(state, &client))
+        .map(|client| client_name(node, &client))
 }
 
 /// Add the application's error to each dead letter that has one, if the client may read it.
-async fn explain(call: &Call, stories: &mut [Story]) {
+async fn explain(queues: &Queues, grant: Option<&Grant>, stories: &mut [Story]) {
     let mut by_channel: BTreeMap<(&str, &str), Vec<_>> = BTreeMap::new();
     for Story { topic, id, channels, .. } in stories {
         for channel in channels {
             if let State::Dead { held_in, died: Some(died), died_ms: Some(died_ms), error } =
                 &mut channel.state
                 && died == Cause::Requeued.name()
-                && rights(call).is_none_or(|grant| grant.may_subscribe(topic, held_in))
+                && grant.is_none_or(|grant| grant.may_subscribe(topic, held_in))
             {
                 by_channel.entry((topic, held_in)).or_default().push(((id.as_str(), *died_ms), error));
             }
@@ -129,7 +139,7 @@ async fn explain(call: &Call, stories: &mut [Story]) {
     for ((topic, channel), dead) in by_channel.into_iter().take(DEAD_CHANNELS_MAX) {
         let Some((topic, channel)) = topic.parse().ok().zip(channel.parse().ok()) else { continue };
         let deaths = Vec::from_iter(dead.iter().map(|(death, _)| *death));
-        let texts = texts_of(&call.state, &Queue { topic, channel }, &deaths).await;
+        let texts = texts_of(queues, &Queue { topic, channel }, &deaths).await;
         dead.into_iter().zip(texts).for_each(|((_, error), text)| *error = text);
     }
 }

@@ -71,7 +71,7 @@ pub(crate) fn parse(text: &str, now_ms: u64, zone: &TimeZone) -> Result<ParsedTi
 ///
 /// # Errors
 /// The zone is unknown. The error says what to write.
-pub(crate) fn zone(text: &str) -> Result<TimeZone, String> {
+pub fn zone(text: &str) -> Result<TimeZone, String> {
     // An unescaped plus sign is a space in a URL.
     let text = text.replace(' ', "+");
     // The database of the system may be missing, and would have to be read.
@@ -83,7 +83,7 @@ pub(crate) fn zone(text: &str) -> Result<TimeZone, String> {
 ///
 /// # Errors
 /// The text is no such time. The error says what to write.
-pub(crate) fn absolute(text: &str) -> Result<u64, String> {
+pub fn absolute(text: &str) -> Result<u64, String> {
     // `10:15` and `monday` would be read as the last such time, and the message would be due at once.
     let has_year =
         text.trim().as_bytes().first_chunk::<4>().is_some_and(|year| year.iter().all(u8::is_ascii_digit));
@@ -128,7 +128,7 @@ pub(crate) fn shown(ms: u64, zone: &TimeZone) -> String {
 }
 
 /// A time for programs: `2026-12-22T23:45:00+01:00`.
-pub(crate) fn exact(ms: u64, zone: &TimeZone) -> String {
+pub fn exact(ms: u64, zone: &TimeZone) -> String {
     at_zone(ms, zone).strftime("%Y-%m-%dT%H:%M:%S%.f%:z").to_string()
 }
 

@@ -4,21 +4,19 @@ use std::{collections::BTreeMap, io, sync::Arc};
 
 use bruit_broker::{Gate, Stretch, Topic};
 use bruit_gossip::{LogEnd, NodeId};
+use bruit_parts::NodeParts;
 use bruit_wire::{TopicKey, TopicName, nsq::MessageView};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::position::{Part, Position, Turn};
-use crate::http::{
-    HttpState,
-    handlers::{
-        message::{BYTES_MAX, Message},
-        pull::JSON_OVERHEAD,
-    },
+use crate::{
+    messages::message::{BYTES_MAX, JSON_OVERHEAD, Message},
+    queues::Queues,
 };
 
 /// What a round asks for.
-pub(super) struct Wanted {
+pub struct Read {
     pub(super) topic: TopicName,
     pub(super) position: Position,
     pub(super) count: usize,
@@ -35,7 +33,7 @@ pub(super) enum Search {
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Offer {
+pub struct Offer {
     pub(super) parts: Vec<Part<Message>>,
     /// Why it has left some out.
     pub(super) trouble: Option<String>,
@@ -44,28 +42,29 @@ pub(super) struct Offer {
     pub(super) exhausted: Vec<NodeId>,
 }
 
-pub(super) async fn offer(state: &HttpState, wanted: &Wanted, search: Search) -> Offer {
+pub(super) async fn offer(queues: &Queues, wanted: &Read, search: Search) -> Offer {
+    let node = &queues.node;
     let troubled = |why| Offer { trouble: Some(why), ..Offer::default() };
-    let mut topics = state.broker.topics_named(wanted.topic.as_str());
-    topics.retain(|topic| state.replication.answers_for(topic));
-    if !topics.is_empty() && state.broker.holds_back() {
+    let mut topics = node.broker.topics_named(wanted.topic.as_str());
+    topics.retain(|topic| node.replication.answers_for(topic));
+    if !topics.is_empty() && node.broker.holds_back() {
         return troubled("is catching up with its replicas".to_owned());
     }
 
     let mut offer = Offer::default();
     if search == Search::Thorough {
-        offer.list_copies(state, wanted);
+        offer.list_copies(node, wanted);
         if !topics.is_empty() {
             // What cannot be written is no message.
-            drop(state.front.queues.commit().await);
+            drop(queues.commit().await);
         }
     }
     let reader = Reader {
         wanted,
-        me: state.mesh.node_id(),
-        has_home: state.broker.policies().has_home(wanted.topic.as_str()),
-        is_standalone: state.replication.is_standalone(),
-        log_ends: state.mesh.log_ends(&wanted.topic),
+        me: node.mesh.node_id(),
+        has_home: node.broker.policies().has_home(wanted.topic.as_str()),
+        is_standalone: node.replication.is_standalone(),
+        log_ends: node.mesh.log_ends(&wanted.topic),
     };
     match reader.parts(&topics).await {
         Ok(parts) => Offer { parts, ..offer },
@@ -74,14 +73,14 @@ pub(super) async fn offer(state: &HttpState, wanted: &Wanted, search: Search) ->
 }
 
 impl Offer {
-    fn list_copies(&mut self, state: &HttpState, wanted: &Wanted) {
-        let broker = &state.broker;
+    fn list_copies(&mut self, node: &NodeParts, wanted: &Read) {
+        let broker = &node.broker;
         for owner in broker.replica_owners().into_iter().map(NodeId::new) {
             let Some(key) = TopicKey::replica(owner.bits(), &wanted.topic) else { continue };
             let next = wanted.position.next(owner).unwrap_or(0);
             let has_unread =
                 || broker.replica_present(&key).is_some_and(|it| it.within(next, u64::MAX).next().is_some());
-            if state.replication.serves(owner) && broker.topic_here(key.as_str()).is_none() {
+            if node.replication.serves(owner) && broker.topic_here(key.as_str()).is_none() {
                 self.exhausted.push(owner);
             } else if has_unread() && broker.replica_messages(&key) > 0 {
                 self.copied.push(owner);
@@ -91,7 +90,7 @@ impl Offer {
 }
 
 struct Reader<'a> {
-    wanted: &'a Wanted,
+    wanted: &'a Read,
     me: NodeId,
     has_home: bool,
     is_standalone: bool,

@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 
 use bruit_broker::{Selector, Topic};
-use bruit_http::reply::ApiError;
-use bruit_queues::SqsId;
+use bruit_parts::NodeParts;
 use bruit_wire::TopicName;
 use serde::{Deserialize, Serialize};
 
 use super::story::{Story, unwanted, with_channels};
 use crate::{
-    http::{
-        HttpState,
-        handlers::history::{Gone, gone, selector, unreadable},
+    messages::{
+        reach::{MessagesError, unreadable},
+        selection::Selection,
+        target::{Gone, gone, selector},
     },
-    selection::Selection,
+    sqs_id::SqsId,
 };
 
 /// About how many bytes a node reads for one request.
@@ -33,7 +33,7 @@ pub(super) struct Position {
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Part {
+pub struct Part {
     pub(super) messages: Vec<Story>,
     pub(super) searched: u64,
     pub(super) oldest_ms: Option<u64>,
@@ -47,15 +47,15 @@ pub(super) struct Part {
 
 /// Search until `count` messages are found, or enough is read.
 pub(super) async fn search(
-    state: &HttpState,
+    node: &NodeParts,
     topics: &[TopicName],
     selection: &Selection,
     count: usize,
     from: Option<&Position>,
-) -> Result<Part, ApiError> {
+) -> Result<Part, MessagesError> {
     let name = |topic: &Topic| (topic.name().to_string(), topic.key().owner());
-    let mut parts = Vec::from_iter(topics.iter().flat_map(|name| state.broker.topics_named(name.as_str())));
-    parts.retain(|topic| state.replication.answers_for(topic));
+    let mut parts = Vec::from_iter(topics.iter().flat_map(|name| node.broker.topics_named(name.as_str())));
+    parts.retain(|topic| node.replication.answers_for(topic));
     parts.sort_by_cached_key(|topic| name(topic));
     let owners = parts.iter().filter_map(|topic| topic.key().owner()).fold(0, u64::wrapping_add);
     let has_changed = from.is_some_and(|from| from.owners != owners);
@@ -67,13 +67,13 @@ pub(super) async fn search(
     for topic in parts.iter().filter(|topic| from.is_none_or(|from| name(topic) >= from.part)) {
         let below = from.filter(|from| from.part == name(topic)).map_or(u64::MAX, |from| from.below);
         if below == u64::MAX {
-            found.note_reach(state, topic, selection).await;
+            found.note_reach(node, topic, selection).await;
         }
 
         let (mut matches, wanted) = (Vec::new(), count - found.messages.len());
-        let selector = selector(state, topic, selection);
+        let selector = selector(node, topic, selection);
         let any_text = Selector { contains: Vec::new(), ..selector.clone() };
-        let owner = topic.key().owner().unwrap_or(state.mesh.node_id().bits());
+        let owner = topic.key().owner().unwrap_or(node.mesh.node_id().bits());
         let sweep = topic.search_back(
             if uuid.is_some() { &any_text } else { &selector },
             (below, room),
@@ -84,12 +84,12 @@ pub(super) async fn search(
                 if uuid.as_ref().is_some_and(is_other) {
                     return true;
                 }
-                matches.push((sequence, Story::new(state, topic, message), unwanted(state, topic, message)));
+                matches.push((sequence, Story::new(node, topic, message), unwanted(node, topic, message)));
                 matches.len() < wanted
             },
         );
-        let sweep = sweep.await.map_err(|error| unreadable(topic, &error))?;
-        found.messages.extend(with_channels(state, topic, matches));
+        let sweep = sweep.await.map_err(|error| unreadable(topic, error))?;
+        found.messages.extend(with_channels(node, topic, matches));
         found.searched += sweep.messages;
         room = room.saturating_sub(sweep.bytes);
 
@@ -102,10 +102,10 @@ pub(super) async fn search(
 }
 
 impl Part {
-    async fn note_reach(&mut self, state: &HttpState, topic: &Topic, selection: &Selection) {
+    async fn note_reach(&mut self, node: &NodeParts, topic: &Topic, selection: &Selection) {
         self.oldest_ms = self.oldest_ms.into_iter().chain(topic.published_ms(0).await).min();
         let name = topic.name().to_string();
-        let latest = self.gone.remove(&name).max(gone(state, topic, selection).await);
+        let latest = self.gone.remove(&name).max(gone(node, topic, selection).await);
         self.gone.extend(latest.map(|gone| (name, gone)));
     }
 }

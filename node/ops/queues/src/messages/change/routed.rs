@@ -5,44 +5,49 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use bruit_broker::{AND, Conditions};
-use bruit_cluster::ask::{Missing, Question, SCAN, Who};
-use bruit_http::reply::ApiError;
-use bruit_queues::ORIGIN;
-use bruit_wire::TopicName;
-use http::StatusCode;
+use bruit_cluster::ask::{Missing, SCAN, Who};
+use bruit_parts::NodeParts;
 
-use super::{MESSAGES_MAX, Messages, Outcome, Verb, Wanted, change_everywhere, peek_here};
-use crate::selection::Selection;
+use super::{Change, Outcome, change_everywhere};
+use crate::{
+    error::Error,
+    messages::{
+        message::MESSAGES_MAX,
+        peek::{Peek, peek_here},
+        reach::{MessagesError, Reach},
+        selection::Selection,
+        target::Target,
+    },
+    queues::Queues,
+    router::ORIGIN,
+};
 
-/// Stands for the topics whose names a team may not see.
-const OTHERS: &str = "other topics";
-
-/// Cancel what is `wanted` in its topic, and in all to which routes lead from there.
-pub(super) async fn cancel_with_copies(wanted: &mut Wanted) -> Result<Outcome, ApiError> {
-    let policies = wanted.call.state.broker.policies();
-    let source = wanted.topic.clone();
-    let selection = wanted.selection.clone();
-    let targets = policies.downstream_of(&source);
+/// Cancel messages in their topic, and in all to which routes lead from there.
+pub(super) async fn cancel_with_copies(
+    queues: &Queues,
+    reach: Reach,
+    change: &Change,
+) -> Result<Outcome, MessagesError> {
+    let policies = queues.node.broker.policies();
+    let downstream = policies.downstream_of(&change.target.topic);
 
     // The copies go first: once the originals have gone, a second try could not find them by id.
     let mut copies = Outcome::default();
-    if !targets.is_empty() {
-        let of_copies = select_copies(wanted, &mut copies.report.missing).await?;
-        for target in targets {
-            let count = match &of_copies {
-                Some(selection) => cancel_in(wanted, target, selection.clone(), &mut copies).await?,
-                None => 0,
-            };
-            let is_shown = wanted.call.team().is_none_or(|team| team.manages_part_of(target.as_str()));
-            let name = if is_shown { target.as_str() } else { OTHERS };
-            *copies.routed.entry(name.to_owned()).or_default() += count;
+    if !downstream.is_empty() {
+        let of_copies = select_copies(&queues.node, &change.target, &mut copies.report.missing).await?;
+        for topic in downstream {
+            let mut count = 0;
+            if let Some(selection) = of_copies.clone() {
+                let target = Target { topic: topic.clone(), channel: None, selection };
+                count = cancel_in(queues, reach, Change { target, ..change.clone() }, &mut copies).await?;
+            }
+            copies.routed.insert(topic.to_string(), count);
         }
     }
 
-    wanted.aim_at(&source, selection);
-    let mut outcome = match change_everywhere(wanted, Verb::Cancel).await {
+    let mut outcome = match change_everywhere(queues, reach, change).await {
         // A topic that only routes goes with the nodes that took its publishes.
-        Err(error) if error.status == StatusCode::NOT_FOUND && copies.routed.values().any(|it| *it > 0) => {
+        Err(MessagesError::Queue(Error::NoTopic)) if copies.routed.values().any(|it| *it > 0) => {
             Outcome::default()
         }
         outcome => outcome?,
@@ -56,11 +61,12 @@ pub(super) async fn cancel_with_copies(wanted: &mut Wanted) -> Result<Outcome, A
 
 /// What selects the copies in any target. `None` if the messages have none.
 async fn select_copies(
-    wanted: &mut Wanted,
+    node: &NodeParts,
+    wanted: &Target,
     missing: &mut Vec<Missing>,
-) -> Result<Option<Selection>, ApiError> {
+) -> Result<Option<Selection>, MessagesError> {
     let (rest, conditions) = if wanted.selection.ids.is_some() {
-        let origins = Vec::from_iter(origins(wanted, missing).await?);
+        let origins = Vec::from_iter(origins(node, wanted, missing).await?);
         if origins.is_empty() {
             return Ok(None);
         }
@@ -71,20 +77,22 @@ async fn select_copies(
         let topic = wanted.topic.as_str().replace('#', "*");
         (wanted.selection.clone(), format!("header:{ORIGIN} ~ {topic}/*{given}"))
     };
-    let only = Conditions::typed(&conditions).map_err(ApiError::invalid)?;
+    let only = Conditions::typed(&conditions).map_err(MessagesError::Invalid)?;
     Ok(Some(Selection { only: Some(Arc::new(only)), ..rest }))
 }
 
 /// The origins of the messages that are wanted by id. A response holds only so many bytes, so this asks until no more come.
-async fn origins(wanted: &mut Wanted, missing: &mut Vec<Missing>) -> Result<BTreeSet<String>, ApiError> {
+async fn origins(
+    node: &NodeParts,
+    wanted: &Target,
+    missing: &mut Vec<Missing>,
+) -> Result<BTreeSet<String>, MessagesError> {
     let mut origins = BTreeSet::new();
+    let topic = wanted.topic.as_str();
+    let mut peek = Peek { target: wanted.clone(), state: None, count: MESSAGES_MAX };
     loop {
-        let topic = wanted.topic.as_str();
-        let query = format!("{}&n={MESSAGES_MAX}", wanted.selection_query());
-        let question = Question { method: "GET", path: "/messages", query: &query, timeout: SCAN };
-        let others =
-            wanted.call.state.mesh.ask_widely::<Messages>(Who::Messages(topic, None), question).await;
-        let mine = peek_here(wanted, None, MESSAGES_MAX).await?;
+        let others = node.mesh.request_widely(Who::Messages(topic, None), &peek, SCAN).await;
+        let mine = peek_here(node, &peek).await?;
         add_missing(missing, others.missing);
 
         let mut found = BTreeSet::new();
@@ -95,7 +103,7 @@ async fn origins(wanted: &mut Wanted, missing: &mut Vec<Missing>) -> Result<BTre
             origins.insert(marked.unwrap_or_else(|| format!("{topic}/{}", message.id)));
             found.insert(message.id);
         }
-        let ids = wanted.selection.ids.get_or_insert_default();
+        let ids = peek.target.selection.ids.get_or_insert_default();
         let before = ids.len();
         ids.retain(|id| !found.contains(&id.to_string()));
         if ids.is_empty() || ids.len() == before {
@@ -111,16 +119,15 @@ fn is_plain(origin: &str) -> bool {
 
 /// Cancel the copies in one target, and count them. What is left out is added to `all`.
 async fn cancel_in(
-    wanted: &mut Wanted,
-    target: &TopicName,
-    mut rest: Selection,
+    queues: &Queues,
+    reach: Reach,
+    mut rest: Change,
     all: &mut Outcome,
-) -> Result<u64, ApiError> {
+) -> Result<u64, MessagesError> {
     let mut count = 0;
     loop {
-        wanted.aim_at(target, rest.clone());
-        let part = match change_everywhere(wanted, Verb::Cancel).await {
-            Err(error) if error.status == StatusCode::NOT_FOUND => return Ok(count),
+        let part = match change_everywhere(queues, reach, &rest).await {
+            Err(MessagesError::Queue(Error::NoTopic)) => return Ok(count),
             part => part?,
         };
         count += part.report.messages();
@@ -128,23 +135,15 @@ async fn cancel_in(
         add_missing(&mut all.report.missing, part.report.missing);
 
         // Nodes look through a part of their messages at a time.
-        if part.next_ms <= rest.from_ms {
+        if part.next_ms <= rest.target.selection.from_ms {
             all.next_ms = all.next_ms.into_iter().chain(part.next_ms).min();
             return Ok(count);
         }
-        rest.from_ms = part.next_ms;
+        rest.target.selection.from_ms = part.next_ms;
     }
 }
 
 fn add_missing(all: &mut Vec<Missing>, mut more: Vec<Missing>) {
     more.retain(|new| all.iter().all(|known| known.at.node != new.at.node));
     all.append(&mut more);
-}
-
-impl Wanted {
-    fn aim_at(&mut self, topic: &TopicName, selection: Selection) {
-        self.topic = topic.clone();
-        self.selection = selection;
-        self.write_peer_query();
-    }
 }

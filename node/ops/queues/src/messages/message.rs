@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 pub const MESSAGES_MAX: usize = 1000;
 /// Roughly the most message bytes that one node adds to an answer.
 pub(crate) const BYTES_MAX: usize = 2 << 20;
+/// About how many bytes the JSON of a message has beyond its frame.
+pub const JSON_OVERHEAD: usize = 160;
 
 /// A message, with its state in a channel if one was named.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -55,10 +57,7 @@ pub struct Message {
 
 impl Message {
     /// Describe a message with at most `cut` bytes of its body.
-    pub(crate) fn new(
-        &MessageView { timestamp, id, headers, body, .. }: &MessageView<'_>,
-        cut: usize,
-    ) -> Self {
+    pub fn new(&MessageView { timestamp, id, headers, body, .. }: &MessageView<'_>, cut: usize) -> Self {
         let shown = &body[..cut.min(body.len())];
         let size = (shown.len() < body.len()).then_some(body.len());
         let text = match str::from_utf8(shown) {

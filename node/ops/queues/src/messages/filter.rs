@@ -5,13 +5,13 @@ use std::cmp::Ordering;
 use bruit_broker::{Conditions, json_at};
 use bruit_wire::nsq::Content;
 
-use crate::selection::is_condition;
+use super::selection::is_condition;
 
 /// Most names on the way to a field.
 const DEPTH_MAX: usize = 100;
 
 #[derive(Debug, PartialEq)]
-pub(crate) enum Filter {
+pub(super) enum Filter {
     All,
     Only(Conditions),
     /// In lower case.
@@ -35,7 +35,7 @@ const COMPARISONS: [(&str, &[Ordering]); 6] = [
 ];
 
 impl Filter {
-    pub(crate) fn parse(text: &str) -> Self {
+    pub(super) fn parse(text: &str) -> Self {
         let text = text.trim();
         if text.is_empty() {
             return Self::All;
@@ -60,7 +60,7 @@ impl Filter {
 
     /// # Errors
     /// No message could match, because the field is deeper than bodies are read.
-    pub(crate) fn checked(self) -> Result<Self, String> {
+    pub(super) fn checked(self) -> Result<Self, String> {
         match &self {
             Self::Field { path, .. } if path.len() > DEPTH_MAX => Err(format!(
                 "the filter's field is {} levels deep, and at most {DEPTH_MAX} are searched",
@@ -70,7 +70,7 @@ impl Filter {
         }
     }
 
-    pub(crate) fn accepts<'a>(&self, content: impl Into<Content<'a>>) -> bool {
+    pub(super) fn accepts<'a>(&self, content: impl Into<Content<'a>>) -> bool {
         let content @ Content { body, .. } = content.into();
         match self {
             Self::All => true,

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use bruit_access::http_client::escaped;
 use bruit_broker::{AND, Conditions};
+use bruit_gossip::Capability;
 use bruit_wire::MessageId;
 use jiff::tz::TimeZone;
 
-use crate::time;
-pub use crate::time::ahead;
+use super::time;
+pub use super::time::ahead;
 
 /// A selection as it was typed. `None` means that the part was left out.
 #[derive(Debug, Clone, Default)]
@@ -137,6 +138,11 @@ impl Selection {
             (Some(from), Some(to)) => format!(" published from {} to {}", shown(from), shown(to)),
         }
     }
+}
+
+/// What another node needs to select messages by these conditions.
+pub(super) fn capability_for(_: &Conditions) -> Capability {
+    Capability::Search
 }
 
 /// Whether a text begins like a condition, with the place of a key.

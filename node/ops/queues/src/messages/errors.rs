@@ -1,0 +1,229 @@
+//! Why dead letters died, in the words of their applications.
+//!
+//! The node that has seen a failure has its text, and the node that serves the message has the dead letter. So every node
+//! reports both, and the one that was asked joins them.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    time::Duration,
+};
+
+use bruit_access::http_client::escaped;
+use bruit_broker::{ERRORS, dead_letter_channel, source_channel};
+use bruit_cluster::ask::{Answers, Missing, Request, SCAN, Who};
+use bruit_gossip::NodeId;
+use bruit_parts::NodeParts;
+use bruit_pull::{Failure, Queue};
+use bruit_wire::{ChannelName, MessageId, human::cut};
+use serde::{Deserialize, Serialize};
+
+use super::reach::{MessagesError, Reach};
+use crate::queues::Queues;
+
+/// How far apart a failure and a death may be to belong together, in ms. The two nodes' clocks may differ, and a text from
+/// before a redrive must not explain a later death.
+const NEAR_MS: u64 = 5 * 60_000;
+/// Most bytes of a group's text.
+const LINE_MAX: usize = 200;
+/// Most texts that one node reports, and roughly most bytes of them.
+const TEXTS_MAX: (usize, usize) = (100_000, 6 << 20);
+
+/// By message id: when it failed last, in ms since the epoch, and how.
+pub type LastErrors = BTreeMap<String, (u64, String)>;
+
+/// One node's part.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Part {
+    texts: LastErrors,
+    /// Dead letters: what their ids begin with, their numbers from and to, and when a consumer failed at them, if one did.
+    dead: Vec<(u16, u64, u64, Option<u64>)>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct ErrorGroups {
+    /// The largest first.
+    pub groups: Vec<ErrorGroup>,
+    /// Dead letters without a text.
+    pub unexplained: u64,
+    pub missing: Vec<Missing>,
+}
+
+/// Dead letters whose errors have the same first line, apart from numbers.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct ErrorGroup {
+    /// That line, of one of them.
+    pub error: String,
+    pub messages: u64,
+    pub ids: Vec<String>,
+}
+
+/// Asks a node for its [`part`].
+struct ErrorsRequest<'a> {
+    dead: &'a Queue,
+    ids: Option<&'a [String]>,
+}
+
+impl Request for ErrorsRequest<'_> {
+    type Response = Part;
+
+    fn target(&self) -> (impl AsRef<str> + Send, String) {
+        let Queue { topic, channel } = self.dead;
+        let mut query = format!("topic={}&channel={}", escaped(topic.as_str()), escaped(channel.as_str()));
+        query.extend(self.ids.map(|ids| format!("&id={}", ids.join(","))));
+        ("/messages/errors", query)
+    }
+}
+
+impl Queues {
+    /// Group a channel's dead letters by their errors.
+    ///
+    /// # Errors
+    /// It is no channel of dead letters, or this node cannot read its disk.
+    pub async fn error_groups(&self, reach: Reach, dead: &Queue) -> Result<ErrorGroups, MessagesError> {
+        let mine = part(&self.node, dead, None).await?;
+        let request = ErrorsRequest { dead, ids: None };
+        let Answers { nodes, missing } = reach.ask(&self.node, Who::All, &request, SCAN, Some(mine)).await;
+        Ok(ErrorGroups { missing, ..group(nodes.into_iter().map(|node| node.value).collect()) })
+    }
+
+    /// The errors of messages that have died in `source`. A node that does not respond, or cannot read, costs only its texts.
+    pub async fn last_errors(
+        &self,
+        source: &Queue,
+        ids: &[String],
+        who: Who<'_>,
+        timeout: Duration,
+    ) -> LastErrors {
+        let Some(dead) = dead_letter_channel(&source.topic, &source.channel) else {
+            return LastErrors::new();
+        };
+        let dead = &Queue { topic: source.topic.clone(), channel: dead };
+        let others =
+            self.node.mesh.request(who, &ErrorsRequest { dead, ids: Some(ids) }, timeout).await.nodes;
+        let mut texts = Vec::from_iter(others.into_iter().flat_map(|node| node.value.texts));
+
+        let wanted = BTreeSet::from_iter(ids);
+        let keep = |failure: Failure| {
+            if wanted.contains(&failure.message) {
+                texts.push((failure.message, (failure.at_ms, failure.error)));
+            }
+        };
+        if let Err(error) = self.node.pulls.errors.read(source, keep).await {
+            tracing::debug!("cannot read the errors of {source}: {error}");
+        }
+        texts.sort_by_key(|(_, (at_ms, _))| *at_ms);
+        texts.into_iter().collect()
+    }
+}
+
+/// The texts of some dead letters, given by id and time of death. A node that does not answer costs only its texts.
+pub(super) async fn texts_of(queues: &Queues, dead: &Queue, deaths: &[(&str, u64)]) -> Vec<Option<String>> {
+    let node = &queues.node;
+    let view = node.mesh.view();
+    // Only nodes that have recorded a text have the topic, or serve it.
+    let has_texts = node.broker.topic(ERRORS).is_some() || view.knows(ERRORS);
+    let Some(source) = source_of(node, dead).filter(|_| has_texts) else { return vec![None; deaths.len()] };
+    let ids = Vec::from_iter(deaths.iter().map(|(id, _)| (*id).to_owned()));
+    let texts = queues.last_errors(&source, &ids, Who::All, SCAN).await;
+    let text =
+        |(id, died_ms): &(&str, u64)| texts.get(*id).filter(|(at, _)| at.abs_diff(*died_ms) <= NEAR_MS);
+    deaths.iter().map(|death| text(death).map(|(_, text)| text.clone())).collect()
+}
+
+/// The channel whose dead letters are in `dead`.
+fn source_of(node: &NodeParts, dead: &Queue) -> Option<Queue> {
+    let channels = node.mesh.view().channels(dead.topic.as_str());
+    let channel = ChannelName::new(source_channel(&dead.channel, &channels)?).ok()?;
+    Some(Queue { topic: dead.topic.clone(), channel })
+}
+
+/// What this node knows of a dead-letter channel: the whole texts of some `ids`, or else all first lines and all dead letters.
+pub async fn part(node: &NodeParts, dead: &Queue, ids: Option<&str>) -> Result<Part, MessagesError> {
+    let Some(source) = source_of(node, dead) else {
+        let example = dead_letter_channel(&dead.topic, &dead.channel)
+            .map_or("billing.dead".into(), |it| it.to_string());
+        return Err(MessagesError::Invalid(format!(
+            "name a channel of dead letters, such as channel={example}"
+        )));
+    };
+
+    let wanted = ids.map(|ids| BTreeSet::from_iter(ids.split(',')));
+    let (mut kept, mut bytes) = (VecDeque::<Failure>::new(), 0);
+    let keep = |mut failure: Failure| {
+        match &wanted {
+            Some(wanted) if !wanted.contains(failure.message.as_str()) => return,
+            Some(_) => {}
+            None => failure.error = first_line(&failure.error),
+        }
+        bytes += failure.error.len();
+        kept.push_back(failure);
+        // The oldest are the most likely to be dealt with already.
+        while kept.len() > TEXTS_MAX.0 || bytes > TEXTS_MAX.1 {
+            bytes -= kept.pop_front().map_or(0, |oldest| oldest.error.len());
+        }
+    };
+    let read = node.pulls.errors.read(&source, keep).await;
+    read.map_err(|error| MessagesError::Unreadable("errors", error))?;
+    kept.make_contiguous().sort_by_key(|failure| failure.at_ms);
+    let mut part = Part {
+        texts: kept.into_iter().map(|it| (it.message, (it.at_ms, it.error))).collect(),
+        dead: Vec::new(),
+    };
+
+    let topics = node.broker.topics_named(dead.topic.as_str());
+    for topic in topics.iter().filter(|topic| ids.is_none() && node.replication.answers_for(topic)) {
+        let tag = topic.key().owner().map_or(node.broker.tag(), |owner| NodeId::new(owner).tag());
+        let letters = topic.channel(dead.channel.as_str()).map(|channel| channel.dead_letters());
+        part.dead.extend(letters.into_iter().flatten().map(|(first, end, at)| (tag, first, end, at)));
+    }
+    Ok(part)
+}
+
+/// Each message's latest text.
+fn latest(parts: impl Iterator<Item = Part>) -> LastErrors {
+    let mut texts = Vec::from_iter(parts.flat_map(|part| part.texts));
+    texts.sort_by_key(|(_, (at_ms, _))| *at_ms);
+    texts.into_iter().collect()
+}
+
+fn group(parts: Vec<Part>) -> ErrorGroups {
+    let dead = parts.iter().flat_map(|part| &part.dead);
+    let dead: BTreeMap<(u16, u64), (u64, Option<u64>)> =
+        dead.map(|&(tag, first, end, at)| ((tag, first), (end, at))).collect();
+    let total: u64 = dead.iter().map(|((_, first), (end, _))| end.saturating_sub(*first)).sum();
+    let died_ms = |id: &str| {
+        let id = MessageId::from_hex(id.as_bytes().try_into().ok()?)?;
+        let (_, (end, at)) = dead.range((id.node(), 0)..=(id.node(), id.sequence())).next_back()?;
+        at.filter(|_| id.sequence() < *end)
+    };
+
+    let mut groups: BTreeMap<String, ErrorGroup> = BTreeMap::new();
+    for (id, (at_ms, error)) in latest(parts.into_iter()) {
+        if died_ms(&id).is_some_and(|died_ms| died_ms.abs_diff(at_ms) <= NEAR_MS) {
+            let group =
+                groups.entry(error_kind(&error)).or_insert(ErrorGroup { error, ..ErrorGroup::default() });
+            group.messages += 1;
+            group.ids.push(id);
+        }
+    }
+    let mut groups = Vec::from_iter(groups.into_values());
+    groups.sort_by_key(|group| Reverse(group.messages));
+    let unexplained = total.saturating_sub(groups.iter().map(|group| group.messages).sum());
+    ErrorGroups { groups, unexplained, missing: Vec::new() }
+}
+
+fn first_line(text: &str) -> String {
+    let mut line = text.lines().next().unwrap_or_default().trim().to_owned();
+    cut(&mut line, LINE_MAX);
+    line
+}
+
+/// What the errors of a group have in common: their first line without its numbers, except for an HTTP status in front.
+pub fn error_kind(text: &str) -> String {
+    let line = first_line(text);
+    let is_status = |word: &&str| word.len() == 3 && word.bytes().all(|byte| byte.is_ascii_digit());
+    let status = line.split(' ').next().filter(is_status).unwrap_or_default();
+    format!("{status}{}", line.replace(|c: char| c.is_ascii_digit(), ""))
+}

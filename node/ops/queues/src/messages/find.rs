@@ -1,0 +1,247 @@
+//! Finds where some messages are, and what has become of them in each channel.
+//!
+//! It takes two rounds. First every node [`search`]es the messages that it serves, newest first, and says where each match is in
+//! its channels. Then all nodes are asked about the matches: who stores a copy, and whose consumer has one ([`locations`]).
+//!
+//! One request reads a bounded part on each node. Its answer has a cursor, with which the client asks for the next part. Nodes keep
+//! nothing in between.
+
+mod locations;
+mod search;
+mod story;
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use bruit_access::{auth::lacks, http_client::escaped};
+use bruit_broker::is_source;
+use bruit_cluster::ask::{Answers, At, Missing, Request, SCAN, Who};
+use bruit_gossip::{Capability, NodeId};
+use bruit_parts::NodeParts;
+use bruit_wire::{TopicName, auth::Grant};
+use serde::{Deserialize, Serialize};
+
+use self::search::Position;
+pub use self::{
+    locations::{MessageLocation, locate},
+    search::Part,
+    story::{ChannelStory, State, Story},
+};
+use super::{
+    reach::{MessagesError, Reach, here, name_earlier_releases},
+    selection::{Selection, capability_for},
+    target::Gone,
+};
+use crate::{error::Error, queues::Queues};
+
+/// Most topics in one request. Their names have to fit the URL that other nodes get.
+const TOPICS_MAX: usize = 200;
+
+/// A part of a search.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Found {
+    /// The oldest first.
+    pub messages: Vec<Story>,
+    /// Whether more messages match than were asked for. The search then ends.
+    pub more: bool,
+    /// How many messages were looked at.
+    pub searched: u64,
+    /// When the oldest message was published that the topics still have, in ms since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub oldest_ms: Option<u64>,
+    /// The topics that had older messages.
+    pub gone: BTreeMap<String, Gone>,
+    /// Nodes whose messages, or whose copies and consumers, are left out.
+    pub missing: Vec<Missing>,
+    /// Goes on with the search, unless it has ended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub after: Option<String>,
+}
+
+/// How far a search has got. Clients cannot read it, and gain nothing by changing it: the topics are chosen anew each time.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Cursor {
+    /// The first and the last of the topics that are being searched.
+    topics: (String, String),
+    /// The nodes that have not come to the end of those. If there is none, the next topics begin.
+    nodes: Vec<(NodeId, Position)>,
+}
+
+/// The next part of a search.
+pub struct Find {
+    pub selection: Selection,
+    pub count: usize,
+    pub cursor: Cursor,
+}
+
+/// Has a node search these topics.
+struct SearchRequest<'a> {
+    find: &'a Find,
+    topics: &'a [TopicName],
+}
+
+impl Request for SearchRequest<'_> {
+    type Response = Part;
+
+    fn target(&self) -> (impl AsRef<str> + Send, String) {
+        let Find { selection, count, cursor } = self.find;
+        let names = escaped(Vec::from_iter(self.topics.iter().map(TopicName::as_str)).join(","));
+        (
+            "/messages/find",
+            format!("topics={names}&n={count}&after={}{}", cursor.to_text(), selection.query()),
+        )
+    }
+}
+
+impl Queues {
+    /// Search the topics that match `pattern`. With a `grant`, only those that it may consume.
+    ///
+    /// # Errors
+    /// There is no such topic, or this node cannot read its disk.
+    pub async fn find(
+        &self,
+        reach: Reach,
+        pattern: &str,
+        find: Find,
+        grant: Option<&Grant>,
+    ) -> Result<Found, MessagesError> {
+        let node = &self.node;
+        let (topics, has_further) = topics_of(node, pattern, &find.cursor, grant).await?;
+        let Answers { nodes, missing } = ask_all(node, reach, &topics, &find).await?;
+        let Find { count, cursor, .. } = find;
+        let is_unknown = !pattern.contains('*') && nodes.iter().all(|node| !node.value.has_topics);
+        if is_unknown && missing.is_empty() && !node.mesh.view().knows(pattern) {
+            return Err(Error::NoTopic.into());
+        }
+
+        let mut found = Found { missing, ..Found::default() };
+        let bounds =
+            topics.first().zip(topics.last()).map(|(first, last)| (first.to_string(), last.to_string()));
+        let mut next = Cursor { topics: bounds.unwrap_or(cursor.topics), nodes: Vec::new() };
+        for At { at, value: part } in nodes {
+            next.nodes.extend(part.next.clone().map(|position| (at.node, position)));
+            if part.has_changed {
+                found.missing.push(Missing {
+                    at,
+                    why: "has begun or ceased to serve another node's messages".to_owned(),
+                });
+            }
+            found.add(part);
+        }
+        found.messages.sort_by_key(|story| Reverse(story.timestamp));
+        found.more = found.messages.len() > count;
+        found.messages.truncate(count);
+        found.messages.reverse();
+        found.after = (!found.more && (has_further || !next.nodes.is_empty())).then(|| next.to_text());
+
+        locations::add(self, reach, grant, &mut found).await;
+        Ok(found)
+    }
+}
+
+/// The topics that this request searches, and whether there are further ones.
+async fn topics_of(
+    node: &NodeParts,
+    pattern: &str,
+    cursor: &Cursor,
+    grant: Option<&Grant>,
+) -> Result<(Vec<TopicName>, bool), MessagesError> {
+    let is_allowed = |topic: &str| grant.is_none_or(|grant| grant.may_consume(topic));
+    let wrong = |_| {
+        MessagesError::Invalid(format!(
+            "no topic can match {pattern:?}: write the name of one, with * for any characters"
+        ))
+    };
+    let name = TopicName::new(&pattern.replace('*', "x")).map_err(wrong)?;
+    let mut topics = match pattern.contains('*') {
+        true => node.mesh.current_view().await.topics(),
+        // It may be so new that this node has not heard of it.
+        false if is_allowed(pattern) => vec![name],
+        false => {
+            return Err(MessagesError::Forbidden(lacks("subscribe", pattern, None)));
+        }
+    };
+    topics.retain(|topic| is_source(pattern, topic.as_str()) && is_allowed(topic.as_str()));
+    if topics.is_empty() {
+        return Err(Error::NoTopic.into());
+    }
+
+    let (first, last) = (cursor.topics.0.as_str(), cursor.topics.1.as_str());
+    let is_begun = !cursor.nodes.is_empty();
+    topics.sort_unstable_by(|one, other| one.as_str().cmp(other.as_str()));
+    topics.retain(|topic| if is_begun { topic.as_str() >= first } else { topic.as_str() > last });
+    let count =
+        topics.iter().take(TOPICS_MAX).take_while(|topic| !is_begun || topic.as_str() <= last).count();
+    let has_further = count < topics.len();
+    topics.truncate(count);
+    Ok((topics, has_further))
+}
+
+/// Have all nodes search at once, as far as they have not come to the end.
+async fn ask_all(
+    node: &NodeParts,
+    reach: Reach,
+    topics: &[TopicName],
+    find: &Find,
+) -> Result<Answers<Part>, MessagesError> {
+    let mesh = &node.mesh;
+    let unfinished = Vec::from_iter(find.cursor.nodes.iter().map(|(node, _)| *node));
+    // Gossip may not have told yet who has got a message of the topic.
+    let who = if unfinished.is_empty() { Who::All } else { Who::Only(&unfinished) };
+    let request = SearchRequest { find, topics };
+    let (mut answers, mine) =
+        tokio::join!(reach.ask(node, who, &request, SCAN, None), search_here(node, topics, find));
+    answers.nodes.push(here(node, mine?));
+
+    let view = mesh.view();
+    let has_any = |node| {
+        topics.iter().any(|topic| view.producers(topic.as_str()).iter().any(|it| it.member.peer.id == node))
+    };
+    let needed = find.selection.only.as_deref().map_or(Capability::Search, capability_for);
+    answers.missing.retain(|it| !view.lacks(it.at.node, needed) || has_any(it.at.node));
+    name_earlier_releases(node, needed, &mut answers.missing);
+    answers.missing.extend(topics.iter().flat_map(|topic| mesh.away(Who::Messages(topic.as_str(), None))));
+    Ok(answers)
+}
+
+/// This node's part.
+pub async fn search_here(
+    node: &NodeParts,
+    topics: &[TopicName],
+    Find { selection, count, cursor }: &Find,
+) -> Result<Part, MessagesError> {
+    let me = node.mesh.node_id();
+    match cursor.nodes.iter().find(|(node, _)| *node == me) {
+        None if !cursor.nodes.is_empty() => Ok(Part { has_topics: true, ..Part::default() }),
+        // One more shows that there are more.
+        position => search::search(node, topics, selection, count + 1, position.map(|(_, it)| it)).await,
+    }
+}
+
+impl Found {
+    fn add(&mut self, part: Part) {
+        self.messages.extend(part.messages);
+        self.searched += part.searched;
+        self.note_reach(part.oldest_ms, part.gone);
+    }
+
+    /// Note how far back another part of the search could look.
+    pub fn note_reach(&mut self, oldest_ms: Option<u64>, gone: BTreeMap<String, Gone>) {
+        self.oldest_ms = self.oldest_ms.into_iter().chain(oldest_ms).min();
+        for (topic, gone) in gone {
+            let known = self.gone.entry(topic).or_insert_with(|| gone.clone());
+            *known = gone.max(known.clone());
+        }
+    }
+}
+
+impl Cursor {
+    pub fn parse(text: &str) -> Option<Self> {
+        serde_json::from_slice(&URL_SAFE_NO_PAD.decode(text).ok()?).ok()
+    }
+
+    fn to_text(&self) -> String {
+        URL_SAFE_NO_PAD.encode(serde_json::to_vec(self).unwrap_or_default())
+    }
+}

@@ -1,0 +1,112 @@
+//! Some messages of a queue, and the nodes that have them.
+
+use std::sync::Arc;
+
+use bruit_access::http_client::escaped;
+use bruit_broker::{Channel, Policies, Selector, Topic};
+use bruit_cluster::{
+    ask::{Answers, Request, SCAN, Who},
+    policies,
+};
+use bruit_gossip::NodeId;
+use bruit_parts::NodeParts;
+use bruit_wire::{ChannelName, MessageId, TopicName};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    reach::{MessagesError, Reach, here, name_earlier_releases},
+    selection::{Selection, capability_for},
+};
+use crate::error::Error;
+
+/// What names the topic for other nodes if there are conditions. An earlier release would ignore those, and take all messages.
+/// Now it misses the topic, and refuses.
+pub const TOPIC_WITH_CONDITIONS: &str = "only_in";
+
+/// A topic, or one of its channels.
+pub(super) type Queue = (Arc<Topic>, Option<Arc<Channel>>);
+
+#[derive(Debug, Clone)]
+pub struct Target {
+    pub topic: TopicName,
+    pub channel: Option<ChannelName>,
+    pub selection: Selection,
+}
+
+/// The selection reaches back further than the topic's history.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Gone {
+    /// Some of what was published before this time is no longer there.
+    pub before_ms: u64,
+    /// A sentence without a full stop.
+    pub why: String,
+}
+
+impl Target {
+    /// Peers get absolute times, so that all nodes select the same period.
+    pub(super) fn query(&self) -> String {
+        let key = if self.selection.only.is_some() { TOPIC_WITH_CONDITIONS } else { "topic" };
+        let mut query = format!("{key}={}{}", escaped(self.topic.as_str()), self.selection.query());
+        query.extend(self.channel.as_ref().map(|it| format!("&channel={}", escaped(it.as_str()))));
+        query
+    }
+
+    /// Add the other nodes' responses to this one's. Fails if no node has the queue, which is the topic if the channel `is_new`.
+    pub(super) async fn ask<R: Request>(
+        &self,
+        node: &NodeParts,
+        reach: Reach,
+        is_new: bool,
+        request: &R,
+        mine: Option<R::Response>,
+    ) -> Result<Answers<R::Response>, MessagesError> {
+        let channel = self.channel.as_ref().filter(|_| !is_new).map(ChannelName::as_str);
+        let mut answers = Answers { nodes: Vec::new(), missing: Vec::new() };
+        if reach == Reach::Mesh {
+            answers =
+                node.mesh.request_widely(Who::Messages(self.topic.as_str(), channel), request, SCAN).await;
+        }
+        answers.nodes.splice(..0, mine.map(|mine| here(node, mine)));
+        if let Some(only) = &self.selection.only {
+            name_earlier_releases(node, capability_for(only), &mut answers.missing);
+        }
+
+        if answers.nodes.is_empty() && answers.missing.is_empty() {
+            let has_topic = node.mesh.current_view().await.knows(self.topic.as_str());
+            return Err(
+                if has_topic && self.channel.is_some() { Error::NoChannel } else { Error::NoTopic }.into()
+            );
+        }
+        Ok(answers)
+    }
+}
+
+/// Whether `topic` may have had more of the selected messages than it has now.
+pub(super) async fn gone(node: &NodeParts, topic: &Topic, selection: &Selection) -> Option<Gone> {
+    let before_ms = topic.gone_before_ms().await.filter(|ms| selection.from_ms.unwrap_or(0) < *ms)?;
+    let view = node.mesh.view();
+    let policies = Policies::new(policies::of(&view, &node.config.policies));
+    let why = match policies.about(topic.name().as_str(), None).into_iter().find(|policy| policy.key == "keep") {
+        _ if topic.key().is_replica() => {
+            "so it seems to the replica that serves them, which gets only what is unfinished or under the policy keep".to_owned()
+        }
+        Some(keep) => format!("they are beyond keep={}, or went before that was set or for lack of disk space", keep.value),
+        None => "without the policy keep, a topic deletes messages soon after all its channels have finished them".to_owned(),
+    };
+    Some(Gone { before_ms, why })
+}
+
+/// A selection in terms of the sequence numbers of `topic`.
+pub(super) fn selector(node: &NodeParts, topic: &Topic, selection: &Selection) -> Selector {
+    let Selection { from_ms, to_ms, ids, contains, only } = selection.clone();
+    let tag = topic.key().owner().map_or(node.broker.tag(), |owner| NodeId::new(owner).tag());
+    let is_mine = |id: &MessageId| id.node() == tag;
+    let numbers = ids.map(|ids| ids.into_iter().filter(is_mine).map(|id| id.sequence()).collect());
+    Selector {
+        from_ms: from_ms.unwrap_or(0),
+        to_ms,
+        numbers,
+        contains: contains.unwrap_or_default().into(),
+        only,
+    }
+}
