@@ -49,6 +49,9 @@ pub(super) async fn follow(
     let ends = args.count > 0 && !args.follow;
     let only = (!args.only.is_empty()).then(|| Conditions::typed(&args.only.join(AND)));
     let only = only.transpose().map_err(anyhow::Error::msg)?;
+    if let Some(hint) = only.as_ref().and_then(Conditions::hint) {
+        remark!("bruit: {hint}");
+    }
     let mut views: Vec<View<'_>> = args
         .topics()
         .map(|topic| View { topic, only: only.as_ref(), after: None, last: args.count, shown: 0 })
