@@ -46,6 +46,8 @@ pub struct Absent {
     /// Whether it has messages that are about to be counted again, by itself or by a replica.
     #[serde(skip)]
     pub(crate) is_awaited: bool,
+    /// Whether it is down or has left, and so was not asked.
+    away: bool,
     /// How old that backlog is.
     as_of_ms: Option<u64>,
     pub topics: Vec<TopicRow>,
@@ -58,8 +60,14 @@ impl Absent {
             .remove(&missing.at.node)
             .map(|known| if is_awaited { known } else { known.stranded(view) })
         {
-            Some(known) => Self { missing, is_awaited, as_of_ms: Some(known.as_of_ms), topics: known.topics },
-            None => Self { missing, is_awaited, as_of_ms: None, topics: Vec::new() },
+            Some(known) => Self {
+                missing,
+                is_awaited,
+                away: false,
+                as_of_ms: Some(known.as_of_ms),
+                topics: known.topics,
+            },
+            None => Self { missing, is_awaited, away: false, as_of_ms: None, topics: Vec::new() },
         }
     }
 }
@@ -87,6 +95,7 @@ impl Queues {
         let sums = Sums::new(watch, mesh.name(), own, reports);
 
         let mut missing = self.away_with_gaps(topic.as_deref(), &awaited, &mut remembered, &view);
+        missing.iter_mut().for_each(|absent| absent.away = true);
         for late in late {
             let is_awaited = awaited.contains(&late.at.node);
             missing.push(Absent::new(late, is_awaited, &mut remembered, &view));

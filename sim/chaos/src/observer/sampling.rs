@@ -1,0 +1,124 @@
+//! Records what the nodes say of their replicas and their health while the faults go on.
+//!
+//! A fault may stop or stall a node at any moment, so each request has a timeout, and a sample is of the nodes that have responded.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use bruit_wire::human::counted;
+use futures_util::future::join_all;
+use http::Method;
+use serde_json::Value;
+use tokio::time::{sleep, timeout};
+
+use super::{COPIES, Observer, SAMPLE_MS, complete_replicas};
+use crate::{
+    audit::INTERVAL_MS,
+    board::Addresses,
+    evidence::{Takeover, Verdict},
+    json::{list, number, text},
+    ledger::Ledger,
+};
+
+/// A node that takes longer to answer is left out of that sample.
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(1);
+const DOCTOR: &str = "/ui/data?rows=10&sort=both&again=1&fresh=1";
+
+impl Observer {
+    /// Record failovers, and how many messages are on one disk only.
+    pub(crate) async fn watch(self) {
+        // The owners that each process was last seen to serve.
+        let mut served: BTreeMap<usize, (Addresses, BTreeSet<String>)> = BTreeMap::new();
+        loop {
+            sleep(Duration::from_millis(SAMPLE_MS)).await;
+            let running = self.board.now.lock().running.clone();
+            let ask =
+                |process: &Addresses| timeout(SAMPLE_TIMEOUT, self.ask(Method::GET, process.http, COPIES));
+            let answers = join_all(running.values().map(ask)).await;
+
+            let (now, mut reports) = (self.board.clock(), BTreeMap::new());
+            let mut ledger = self.board.ledger.lock();
+            for ((node, process), answer) in running.into_iter().zip(answers) {
+                let Ok(Ok(copies)) = answer else { continue };
+                let before = served.remove(&node).filter(|(earlier, _)| *earlier == process);
+                let before = before.map(|(_, owners)| owners).unwrap_or_default();
+                served.insert(node, (process, self.note_failovers(&mut ledger, now, node, &copies, &before)));
+                if let Some(evidence) = &mut ledger.evidence {
+                    evidence.sample(now, node, &copies);
+                }
+                reports.insert(self.board.plan.nodes[node].0.as_str(), copies);
+            }
+            ledger.on_one_disk.push((now, on_one_disk(&reports, self.board.plan.most_copies())));
+        }
+    }
+
+    /// Record what `bruit doctor` says, at one node after the other.
+    pub(crate) async fn consult(self) {
+        let interval = Duration::from_millis(INTERVAL_MS);
+        for turn in 0.. {
+            sleep(interval).await;
+            let running = Vec::from_iter(self.board.now.lock().running.clone());
+            let Some((node, process)) = running.get(turn % running.len().max(1)) else { continue };
+            let asked = self.board.clock();
+            if let Ok(Ok(answer)) = timeout(interval, self.ask(Method::GET, process.http, DOCTOR)).await
+                && let Some(evidence) = &mut self.board.ledger.lock().evidence
+            {
+                evidence.verdicts.push(Verdict::of(asked, *node, &answer));
+            }
+        }
+    }
+
+    /// Record the owners that a node serves now and did not `before`. Return all that it serves.
+    fn note_failovers(
+        &self,
+        ledger: &mut Ledger,
+        now: u64,
+        server: usize,
+        copies: &Value,
+        before: &BTreeSet<String>,
+    ) -> BTreeSet<String> {
+        let mut served = BTreeSet::new();
+        for owner in list(&copies["owners"]).iter().filter(|owner| owner["handed_out"] == true) {
+            let (id, host) = (owner["node"].to_string(), text(&owner["host"]));
+            if let Some(outage) = ledger.outage(host) {
+                outage.failover_ms.get_or_insert(now);
+            }
+            served.insert(id.clone());
+            if before.contains(&id) {
+                continue;
+            }
+
+            let left = number(&owner["messages"]) * self.board.plan.bundle();
+            let left =
+                if left == 0 { String::new() } else { format!(", which left {}", counted(left, "message")) };
+            // A node that started during a partition knows the others by their ids only.
+            let host = if host.is_empty() { "another node" } else { host };
+            ledger.note(now, format!("{} takes over for {host}{left}", self.board.plan.nodes[server].0));
+            if let Some(evidence) = &mut ledger.evidence {
+                evidence.takeovers.push(Takeover { at: now, server, owner: id, host: host.to_owned() });
+            }
+        }
+        served
+    }
+}
+
+/// Count the messages that have lost all copies but one, from what each running node says.
+fn on_one_disk(reports: &BTreeMap<&str, Value>, most_copies: usize) -> u64 {
+    let is_alone = |copies: &&Value| {
+        number(&copies["wanted"]).max(most_copies as u64) <= 2 || complete_replicas(copies) == 0
+    };
+    let known: u64 = reports.values().filter(is_alone).map(|copies| number(&copies["at_risk"])).sum();
+    // A replica counts an owner's messages only once it has noticed that the owner is down.
+    let mut orphans: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
+    for owner in reports.values().flat_map(|copies| list(&copies["owners"])) {
+        if !reports.contains_key(text(&owner["host"]))
+            && (owner["messages"] != 0 || owner["handed_out"] == true)
+        {
+            orphans.entry(text(&owner["node"])).or_default().push(owner);
+        }
+    }
+    let unnoticed = orphans.values().filter(|copies| copies.len() == 1 && copies[0]["handed_out"] == false);
+    known + unnoticed.map(|copies| number(&copies[0]["messages"])).sum::<u64>()
+}

@@ -1,0 +1,151 @@
+//! Waits after the faults until the consumers have caught up, and records what is left.
+//!
+//! A message that was neither delivered nor is left counts as lost. So a response that lacks a count is an error, and one that
+//! lacks a live node marks the result as partial.
+
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+
+use anyhow::{Context, Result};
+use bruit_env::exit::Exiting;
+use http::Method;
+use serde::Deserialize;
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use super::{Observer, POLL_INTERVAL};
+use crate::{
+    ledger::Backlog,
+    leftovers,
+    loss::{self, Loss, Reason},
+};
+
+/// How long after the faults a message that no node shows may still turn up.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The response of `/mesh/queues`.
+#[derive(Deserialize)]
+struct Queues {
+    topics: Vec<Topic>,
+    missing: Vec<Missing>,
+}
+
+#[derive(Deserialize)]
+struct Topic {
+    topic: String,
+    depth: u64,
+    paused: bool,
+    channels: Vec<Channel>,
+}
+
+#[derive(Deserialize)]
+struct Channel {
+    channel: String,
+    depth: u64,
+    in_flight: u64,
+    deferred: u64,
+    consumers: u64,
+    paused: bool,
+    oldest_ms: Option<u64>,
+}
+
+#[derive(Deserialize)]
+struct Missing {
+    /// Whether it is down or has left. Releases before 0.4.0 say that only in `why`.
+    away: Option<bool>,
+    why: String,
+}
+
+impl Missing {
+    fn is_away(&self) -> bool {
+        self.away.unwrap_or_else(|| ["down for", "away for"].iter().any(|it| self.why.starts_with(it)))
+    }
+}
+
+impl Observer {
+    /// Give consumers time to catch up, and record what is left then.
+    pub(crate) async fn settle(&self, cut_short: &Exiting) -> Result<()> {
+        let (node, began) = (self.running().first().context("no node is running")?.1, Instant::now());
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let whole = self.until(node, "/nodes", |nodes| self.is_whole(nodes));
+            whole.await.context("the nodes have not found each other again")?;
+            let since_ms = began.elapsed().as_millis() as u64;
+            let queues = self.ask(Method::GET, node, "/mesh/queues").await?;
+            let queues = Queues::deserialize(queues).context("a node lists its queues in an unknown form")?;
+            let backlogs = backlogs(&queues, since_ms);
+            let is_done = queues.missing.is_empty() && backlogs.values().all(|it| !it.is_behind);
+            // Nodes whose disks are gone stay on the list as down or away. Any other that is missing may have messages.
+            let is_partial = !queues.missing.iter().all(Missing::is_away)
+                || !self.is_whole(&self.ask(Method::GET, node, "/nodes").await?);
+            self.board.ledger.lock().is_partial = is_partial;
+            self.board.ledger.lock().backlogs = Some(backlogs.clone());
+            if is_done || cut_short.is_told() || began.elapsed() >= self.board.plan.settle {
+                self.list_backlogs(node, &backlogs).await;
+                let now = self.board.clock();
+                self.board.ledger.lock().settled = now;
+                // The messages of a node that was just destroyed are in no queue until its replica takes over.
+                if began.elapsed() >= FAILOVER_TIMEOUT || !self.misses_messages() {
+                    return Ok(());
+                }
+                sleep(Duration::from_secs(1)).await;
+            }
+        }
+    }
+
+    /// Record which messages are left, wherever that decides whether any are lost.
+    async fn list_backlogs(&self, node: SocketAddr, backlogs: &BTreeMap<String, Backlog>) {
+        self.board.ledger.lock().held.clear();
+        for (queue, backlog) in backlogs {
+            let is_open = matches!(
+                loss::judge(&self.board.plan, &self.board.ledger.lock(), queue),
+                Loss::AtLeast(_) | Loss::NotCounted(Reason::NotListed)
+            );
+            if !is_open {
+                continue;
+            }
+            let get = async |target: String| self.page(node, &target).await;
+            let held = leftovers::held(queue, backlog.is_held_back, get).await;
+            self.board.ledger.lock().held.extend(held.map(|held| (queue.clone(), held)));
+        }
+    }
+
+    /// Fetch a page of `/messages`. It is `Null` if there is no such queue.
+    async fn page(&self, node: SocketAddr, target: &str) -> Option<Value> {
+        match self.exchange(Method::GET, node, target).await.ok()? {
+            answer if answer.status() == 404 => Some(Value::Null),
+            answer if answer.status() == 200 => serde_json::from_slice(answer.body()).ok(),
+            _ => None,
+        }
+    }
+
+    fn misses_messages(&self) -> bool {
+        let (plan, ledger) = (&self.board.plan, self.board.ledger.lock());
+        ledger.is_partial
+            || loss::channels(plan, &ledger)
+                .iter()
+                .any(|queue| loss::judge(plan, &ledger, queue).count() > Some(0))
+    }
+}
+
+/// Read `/mesh/queues`, `since_ms` after the faults ended.
+fn backlogs(queues: &Queues, since_ms: u64) -> BTreeMap<String, Backlog> {
+    let mut backlogs: BTreeMap<String, Backlog> = BTreeMap::new();
+    for topic in &queues.topics {
+        for channel in &topic.channels {
+            let left = channel.depth + channel.in_flight + channel.deferred;
+            let name = &channel.channel;
+            let living = name.strip_suffix(".dead");
+            let backlog = backlogs.entry(format!("{}/{}", topic.topic, living.unwrap_or(name))).or_default();
+            if living.is_some() {
+                backlog.dead = left;
+                continue;
+            }
+            backlog.left = left + topic.depth;
+            backlog.is_behind = left > 0 && channel.oldest_ms.is_none_or(|age| age + 100 >= since_ms);
+            backlog.is_paused = topic.paused || channel.paused;
+            backlog.is_held_back = topic.depth > 0;
+            backlog.consumers = channel.consumers;
+        }
+    }
+    backlogs
+}
