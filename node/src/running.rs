@@ -5,7 +5,7 @@ use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
 use bruit_access::auth::{Auth, AuthError, HttpGuard};
 use bruit_admin::http::{self, HttpState};
 use bruit_broker::{Broker, Location, Opening, Tasks};
-use bruit_clients::{Parts, ServerFacts};
+use bruit_clients::{Parts, ServerFacts, serve_routed};
 use bruit_cluster::{MeshError, MeshHandle, MeshReady, policies};
 use bruit_config::{Config, NSQ_VERSION, Ports, Role, TlsRequired};
 use bruit_env::{
@@ -223,10 +223,11 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let state = HttpState::new(figures, lookups, ports);
     let queues = Arc::clone(&state.as_ref().queues);
     let router = Arc::clone(&queues.router);
-    let parts = Parts { broker, relays: Arc::clone(&deliveries.relays), mesh, router };
+    let parts =
+        Parts { broker, relays: Arc::clone(&deliveries.relays), mesh, homes: Arc::clone(&state.homes) };
     let (peers, served) = serve_http(http, state, &exiting).await;
     if let Some(tcp) = tcp {
-        env.spawn.spawn(Box::pin(bruit_clients::serve(tcp, parts, facts, env.clone(), exiting)));
+        env.spawn.spawn(Box::pin(serve_routed(tcp, parts, router, facts, env.clone(), exiting)));
     }
     let says = Ready {
         tcp_address,

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 LIST = Path(__file__).parent.parent / "releases" / "rust-items.txt"
-HEADER = "# The public Rust items of all releases, each with its members. Written by tests/harness/rust_items.py.\n"
+HEADER = "# The public Rust items of the releases since 0.3.0, each with its members. Written by tests/harness/rust_items.py.\n"
 # These only test bruit.
 TESTING = {"bruit_model", "bruit_sim", "bruit_swarm", "bruit_sweep", "bruit_tests", "bruit_wide"}
 

@@ -24,7 +24,7 @@ use bruit_broker::{Broker, Client, Topic, Want, millis};
 use bruit_cluster::MeshHandle;
 use bruit_env::{Conn, exit::Exit};
 use bruit_layers::Layered;
-use bruit_queues::{Pipeline, Router};
+use bruit_queues::{Pipeline, PublishRouter};
 use bruit_relay::{Relays, Subscription};
 use bruit_wire::{
     nsq::{self, ClientError, Decoder, FrameType, Need},
@@ -90,14 +90,14 @@ pub struct Parts {
     pub broker: Arc<Broker>,
     pub relays: Arc<Relays>,
     pub mesh: MeshHandle,
-    pub router: Arc<Router>,
+    pub homes: Arc<bruit_homes::Homes>,
 }
 
 struct Connection {
     broker: Arc<Broker>,
     relays: Arc<Relays>,
     mesh: MeshHandle,
-    router: Arc<Router>,
+    router: Arc<PublishRouter>,
     client: Arc<Client>,
     facts: Arc<ServerFacts>,
     session: Session,
@@ -136,7 +136,8 @@ struct Connection {
 
 /// Serve a connection until it ends. If the caller turns out to be another node, return the connection instead.
 pub(super) async fn run(
-    Parts { broker, relays, mesh, router }: Parts,
+    Parts { broker, relays, mesh, .. }: Parts,
+    router: Arc<PublishRouter>,
     client: Arc<Client>,
     facts: Arc<ServerFacts>,
     seed: u64,

@@ -10,4 +10,8 @@ mod listener;
 mod outbox;
 mod session;
 
-pub use self::{connection::Parts, listener::serve, session::ServerFacts};
+pub use self::{
+    connection::Parts,
+    listener::{serve, serve_routed},
+    session::ServerFacts,
+};

@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use bruit_env::{Conn, Env, Listener, LogThrottle, exit::Exiting};
+use bruit_queues::PublishRouter;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{
@@ -13,10 +14,23 @@ use super::{
 /// Delay after a failed accept, for example because the node is out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Accept connections until the node exits. Those beyond the limit are closed at once.
+/// Like [`serve_routed`], with a router of its own, which makes up for no route that comes late.
 pub async fn serve(
+    listener: Box<dyn Listener>,
+    parts: Parts,
+    facts: Arc<ServerFacts>,
+    env: Env,
+    exit: Exiting,
+) {
+    let router = PublishRouter::new(&env, &parts.broker, &parts.mesh, &parts.homes, facts.limits.max_routed);
+    serve_routed(listener, parts, router, facts, env, exit).await;
+}
+
+/// Accept connections until the node exits. Those beyond the limit are closed at once.
+pub async fn serve_routed(
     mut listener: Box<dyn Listener>,
     parts: Parts,
+    router: Arc<PublishRouter>,
     facts: Arc<ServerFacts>,
     env: Env,
     exit: Exiting,
@@ -29,8 +43,9 @@ pub async fn serve(
         let mut seed = [0; 8];
         env.entropy.fill(&mut seed);
         let (mesh, parts, facts) = (parts.mesh.clone(), parts.clone(), Arc::clone(&facts));
+        let router = Arc::clone(&router);
         env.spawn.spawn(Box::pin(async move {
-            let trunk = connection::run(parts, client, facts, u64::from_le_bytes(seed), conn).await;
+            let trunk = connection::run(parts, router, client, facts, u64::from_le_bytes(seed), conn).await;
             if let Some(conn) = trunk
                 && let Err(error) = mesh.accept_trunk(conn).await
             {

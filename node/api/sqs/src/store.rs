@@ -8,7 +8,7 @@ use std::time::Duration;
 use bruit_cluster::ask::NORMAL;
 use bruit_gossip::NodeId;
 use bruit_homes::{HOME_WAIT, Oldest, OldestTerms, Place};
-use bruit_queues::{PublishKind, Published};
+use bruit_queues::PublishKind;
 use bruit_wire::nsq::{Content, Headers};
 use serde::{Deserialize, Deserializer, Serialize};
 use tokio::time::{Instant, sleep};
@@ -107,7 +107,7 @@ async fn publish(api: &Api, name: &QueueName, messages: &[Outgoing]) -> Result<A
         false => PublishKind::Queue,
     };
     match publisher.publish(topic, kind, contents.iter().copied()).await {
-        Ok(Published { places, too_few_copies, .. }) => {
+        Ok(bruit_queues::Accepted { places, too_few_copies, .. }) => {
             let stored = places.into_iter().map(|Place { owner, term, sequence, .. }| Stored {
                 owner,
                 term,

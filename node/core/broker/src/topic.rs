@@ -45,6 +45,7 @@ pub(crate) mod find;
 pub(crate) mod history;
 mod late;
 mod memory;
+mod released;
 mod replication;
 pub(crate) mod stager;
 pub(crate) mod terms;

@@ -55,6 +55,11 @@ impl Gate {
         Self::is_header(name) || Self::AHEAD.eq_ignore_ascii_case(name)
     }
 
+    /// Whether a message is of a later term. A [`Clearance`](crate::Clearance) may still let it pass.
+    pub fn holds_back(self, headers: Headers<'_>) -> bool {
+        Self::term_of(headers) > self.open
+    }
+
     /// The value of [`Self::AHEAD`], or 0.
     pub fn ahead_ms(headers: Headers<'_>) -> u64 {
         headers.get(Self::AHEAD).and_then(|ms| str::from_utf8(ms).ok()?.parse().ok()).unwrap_or(0)

@@ -34,19 +34,22 @@ pub struct Batch(BytesMut);
 pub(crate) type Message<'a> = (Content<'a>, Duration);
 
 impl Batch {
-    pub fn of<'a>(mode: Mode, messages: impl Iterator<Item = Message<'a>> + Clone) -> Self {
-        let sizes =
-            messages.clone().map(|(it, _)| MESSAGE_HEAD + it.headers.as_bytes().len() + it.body.len());
-        let mut frame = BytesMut::with_capacity(LENGTH_LEN + 1 + sizes.sum::<usize>());
+    /// Begin a batch, with room for `count` messages of `bytes` in total.
+    pub fn new(mode: Mode, (count, bytes): (usize, usize)) -> Self {
+        let mut frame = BytesMut::with_capacity(LENGTH_LEN + 1 + count * MESSAGE_HEAD + bytes);
         frame.put_u32_le(0);
         frame.put_u8(mode as u8);
+        Self(frame)
+    }
 
-        let mut batch = Self(frame);
+    pub fn of<'a>(mode: Mode, messages: impl Iterator<Item = Message<'a>> + Clone) -> Self {
+        let sizes = messages.clone().map(|(it, _)| it.headers.as_bytes().len() + it.body.len());
+        let mut batch = Self::new(mode, sizes.fold((0, 0), |(count, bytes), size| (count + 1, bytes + size)));
         messages.for_each(|(content, delay)| batch.push(content, delay));
         batch
     }
 
-    fn push(&mut self, Content { headers, body }: Content<'_>, delay: Duration) {
+    pub fn push(&mut self, Content { headers, body }: Content<'_>, delay: Duration) {
         self.0.put_u64_le(millis(delay));
         self.0.put_u32_le(headers.as_bytes().len() as u32);
         self.0.put_u32_le(body.len() as u32);

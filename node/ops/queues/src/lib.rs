@@ -25,6 +25,7 @@ mod publish;
 mod pull;
 mod queues;
 mod recent_changes;
+mod released;
 mod router;
 mod sqs_id;
 mod sqs_name;
@@ -47,7 +48,8 @@ pub use self::{
     policies::PolicyChange,
     publish::Publisher,
     queues::Queues,
-    router::{Message, ORIGIN, Pending, Pipeline, PublishKind, Published, Router, stores},
+    released::{MESSAGE_OVERHEAD, Published, ROUTED_GROUP_MAX, Routed, Router, Taken},
+    router::{Accepted, Message, ORIGIN, Pending, Pipeline, PublishKind, PublishRouter, stores},
     sqs_id::SqsId,
     sqs_name::topic_of_sqs,
     sums::Sums,

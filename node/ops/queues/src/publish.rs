@@ -1,4 +1,4 @@
-//! Publishing for protocols that answer one request at a time. NSQ's connections call the [`Router`](crate::Router) themselves,
+//! Publishing for protocols that answer one request at a time. NSQ's connections call the [`PublishRouter`](crate::PublishRouter) themselves,
 //! since they do not wait.
 
 use bruit_broker::Refused;
@@ -7,7 +7,7 @@ use bruit_wire::TopicName;
 
 use crate::{
     queues::Queues,
-    router::{Message, PublishKind, Published},
+    router::{Accepted, Message, PublishKind},
 };
 
 /// A turn to publish. The publish finds or creates its topics before it first waits, so what the caller has checked since it got
@@ -32,7 +32,7 @@ impl<'a> Publisher<'a> {
         topic: &TopicName,
         kind: PublishKind,
         messages: M,
-    ) -> BoxFut<'a, Result<Published, Refused>> {
+    ) -> BoxFut<'a, Result<Accepted, Refused>> {
         let Self(queues) = self;
         let pending = queues.router.publish(topic, kind, messages, None);
         Box::pin(async move {

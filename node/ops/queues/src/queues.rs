@@ -8,12 +8,12 @@ use bruit_gossip::Verb;
 use bruit_parts::NodeParts;
 use tokio::sync::{RwLock, Semaphore};
 
-use crate::{answers::Answers, audit::AuditLog, recent_changes::RecentChanges, router::Router};
+use crate::{answers::Answers, audit::AuditLog, recent_changes::RecentChanges, router::PublishRouter};
 
 /// The queues of the mesh, as one node offers them. Run a change to its end, also if its client hangs up.
 pub struct Queues {
     pub(crate) node: NodeParts,
-    pub router: Arc<Router>,
+    pub router: Arc<PublishRouter>,
     pub audit: AuditLog,
     pub answers: Arc<Answers>,
     /// One permit for each pull that may wait. The other connections are for acks and probes.
@@ -33,7 +33,13 @@ impl Queues {
             noted.note(name, if verb == Verb::Delete { "deleted" } else { "emptied" })
         });
         Self {
-            router: Router::new(&node),
+            router: PublishRouter::new(
+                &node.env,
+                &node.broker,
+                &node.mesh,
+                &node.homes,
+                node.config.limits.max_routed,
+            ),
             audit: AuditLog::new(&node.env, &node.config, &node.watch),
             pull_places: Semaphore::new((node.config.limits.max_http_connections as usize * 3 / 4).max(1)),
             answers: Answers::new(&node.broker, node.config.limits.max_waiting_output),

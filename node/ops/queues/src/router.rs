@@ -31,8 +31,7 @@ use std::{sync::Arc, time::Duration};
 use bruit_broker::{Admit, Broker, Numbered, Refused, Signal, Staging, TARGETS_MAX, Ticket, Topic};
 use bruit_cluster::MeshHandle;
 use bruit_env::Env;
-use bruit_homes::{Batch, Forwarded, Homes, Mode, Place, Sequence};
-use bruit_parts::NodeParts;
+use bruit_homes::{Batch, Forwarded, Homes, Mode, Place, Sequence, Stored};
 use bruit_wire::{TopicName, nsq::Content};
 
 use self::{
@@ -64,7 +63,7 @@ pub enum PublishKind {
 
 /// What has become of a publish.
 #[derive(Debug, Default)]
-pub struct Published {
+pub struct Accepted {
     /// Where its own topic has each message, if the [kind](PublishKind) asks for that. Empty if that topic only routes.
     pub places: Vec<Place>,
     /// How many nodes have them, if that is fewer than wanted.
@@ -80,7 +79,7 @@ pub struct Pending {
     pub tickets: Vec<Ticket>,
     /// What else it waits for, with the bytes that it holds in memory until then.
     pub forwarded: Option<(Forwarded, usize)>,
-    published: Published,
+    published: Accepted,
 }
 
 /// A publisher that does not wait for one response before its next publish.
@@ -93,7 +92,7 @@ pub struct Pipeline {
 }
 
 /// See the [module](self).
-pub struct Router {
+pub struct PublishRouter {
     env: Env,
     broker: Arc<Broker>,
     mesh: MeshHandle,
@@ -118,14 +117,20 @@ struct Context<'a> {
     sequence: Option<&'a Sequence>,
 }
 
-impl Router {
-    pub(crate) fn new(node: &NodeParts) -> Arc<Self> {
+impl PublishRouter {
+    pub fn new(
+        env: &Env,
+        broker: &Arc<Broker>,
+        mesh: &MeshHandle,
+        homes: &Arc<Homes>,
+        max_routed: usize,
+    ) -> Arc<Self> {
         Arc::new(Self {
-            env: node.env.clone(),
-            broker: Arc::clone(&node.broker),
-            mesh: node.mesh.clone(),
-            homes: Arc::clone(&node.homes),
-            max_routed: node.config.limits.max_routed,
+            env: env.clone(),
+            broker: Arc::clone(broker),
+            mesh: mesh.clone(),
+            homes: Arc::clone(homes),
+            max_routed,
             late: LateWork::default(),
         })
     }
@@ -306,7 +311,7 @@ impl Pipeline {
 
 impl Pending {
     /// Wait until the messages are as durable as their topics promise.
-    pub(crate) async fn durable(self, broker: &Broker) -> Result<Published, Refused> {
+    pub(crate) async fn durable(self, broker: &Broker) -> Result<Accepted, Refused> {
         let Self { tickets, forwarded, mut published } = self;
         for ticket in tickets {
             broker.settled(ticket).await?;
@@ -321,9 +326,15 @@ impl Pending {
     }
 }
 
-impl Published {
+impl Accepted {
     /// The part with the fewest copies counts.
     fn note_copies(&mut self, too_few: Option<usize>) {
         self.too_few_copies = self.too_few_copies.into_iter().chain(too_few).min();
+    }
+}
+
+impl From<Accepted> for Stored {
+    fn from(Accepted { places, too_few_copies, .. }: Accepted) -> Self {
+        Self { places, too_few_copies }
     }
 }

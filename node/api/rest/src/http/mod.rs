@@ -19,6 +19,8 @@ mod handlers;
 mod listeners;
 mod openapi;
 mod parameters;
+#[cfg(test)]
+mod publishing_as_released;
 mod released;
 mod route;
 mod shortcut;

@@ -86,7 +86,7 @@ impl<'a> Stager<'a> {
         self.push_unit(RecordKind { due, has_headers }, messages.iter().copied());
     }
 
-    fn push_numbered(&mut self, due: u64, content: Content<'_>) -> Numbered {
+    pub(super) fn push_numbered(&mut self, due: u64, content: Content<'_>) -> Numbered {
         let next = self.stage.next();
         self.push_with_headers(due, &[content]);
 
@@ -179,7 +179,7 @@ impl<'a> Stager<'a> {
 
     /// Like [`finish`](Self::finish), with a ticket for each batch that decides about a message here. So a repeat of one that is still
     /// being written is not stored again. The last ticket is settled last.
-    fn finish_each(mut self, signal: Option<&Arc<Signal>>) -> Vec<Ticket> {
+    pub fn finish_each(mut self, signal: Option<&Arc<Signal>>) -> Vec<Ticket> {
         let again = std::mem::take(&mut self.again);
         self.stage.dedupe.iter_mut().for_each(|dedupe| dedupe.found += again.len() as u64);
         let mut tickets = Vec::from_iter(again.iter().map(|again| self.topic.ticket(again.batch)));
@@ -217,7 +217,7 @@ impl Topic {
     ///
     /// # Errors
     /// It does not, for this reason.
-    pub fn check_open(&self, admit: Admit) -> Result<(), Refused> {
+    pub fn check_open_for(&self, admit: Admit) -> Result<(), Refused> {
         if self.is_reserved() || self.is_claimed.load(Ordering::Relaxed) {
             return Err(Refused::Reserved);
         }
@@ -245,7 +245,7 @@ impl Topic {
     }
 
     fn stager_for(self: &Arc<Self>, timestamp: i64, admit: Admit) -> Result<Stager<'_>, Refused> {
-        self.check_open(admit)?;
+        self.check_open_for(admit)?;
         let stage = self.stage.lock();
         if stage.closed {
             return Err(Refused::Exiting);

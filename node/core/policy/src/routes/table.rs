@@ -143,11 +143,20 @@ impl Junction {
 }
 
 impl Policies {
+    /// Like [`route_within`](Self::route_within), without a limit in bytes. `None` if there are too many topics.
+    pub fn route<'a, 'm>(
+        &'a self,
+        topic: &'a TopicName,
+        messages: impl Iterator<Item = Content<'m>>,
+    ) -> Option<Vec<Reached<'a>>> {
+        self.route_within(topic, Vec::from_iter(messages).into_iter(), |_| true, usize::MAX).ok()
+    }
+
     /// The topics that the messages of a publish get to, beginning with its own. `stores` is asked once for each.
     ///
     /// # Errors
     /// The copies would exceed a limit, such as `max_bytes`. The work ends as soon as that shows.
-    pub fn route<'a, 'm>(
+    pub fn route_within<'a, 'm>(
         &'a self,
         topic: &'a TopicName,
         messages: impl Iterator<Item = Content<'m>> + Clone,
@@ -222,7 +231,7 @@ mod tests {
     fn reached(policies: &Policies, topic: &str, bodies: &[&str]) -> Option<Vec<String>> {
         let topic = TopicName::new(topic).unwrap();
         let reached = policies
-            .route(&topic, bodies.iter().map(|body| body.as_bytes().into()), |_| true, usize::MAX)
+            .route_within(&topic, bodies.iter().map(|body| body.as_bytes().into()), |_| true, usize::MAX)
             .ok()?;
         let mut shown =
             Vec::from_iter(reached.iter().skip(1).map(|it| format!("{} {:?}", it.topic, it.messages)));
@@ -265,7 +274,7 @@ mod tests {
         let ten = 10 * (1 + MESSAGE_OVERHEAD);
         let outcome = |route, count| {
             let messages = std::iter::repeat_n(Content::from(&b"x"[..]), count);
-            Policies::new([policy(route)].into_iter()).route(&topic, messages, |_| true, ten).err()
+            Policies::new([policy(route)].into_iter()).route_within(&topic, messages, |_| true, ten).err()
         };
         for route in ["a route:b all", "a route:b only body = x"] {
             assert_eq!([10, 11].map(|count| outcome(route, count)), [None, Some(TooWide::Bytes)]);

@@ -33,7 +33,7 @@ use tokio::{
 };
 
 use super::{
-    Message, Router,
+    Message, PublishRouter,
     marks::{KEPT, Marks},
     owned::Owned,
     plan::{Plan, check, stores, unrouted},
@@ -51,7 +51,7 @@ const RECENT_OVERHEAD: usize = 256;
 /// Kept messages cannot become history behind an older backlog. No more are added to one of about so many bytes.
 const KEPT_BACKLOG_MAX: u64 = 256 << 20;
 
-/// What publishes leave for [`Router::route_late`].
+/// What publishes leave for [`PublishRouter::route_late`].
 #[derive(Default)]
 pub(super) struct LateWork {
     /// Topics with kept messages that are not history yet.
@@ -107,7 +107,7 @@ impl Recents {
     }
 }
 
-impl Router {
+impl PublishRouter {
     /// The topic of this name, which only routes, if it is to keep what passes now.
     pub(super) fn keeper(&self, name: &TopicName) -> Option<Arc<Topic>> {
         if name.is_ephemeral() || !self.mesh.may_miss_routes() {
@@ -285,7 +285,7 @@ impl Router {
         let policies = self.broker.policies();
         let reached = self.reach(&policies, source, messages)?;
         let earlier =
-            before.route(source, messages.iter().map(|(content, _)| *content), |_| false, usize::MAX);
+            before.route_within(source, messages.iter().map(|(content, _)| *content), |_| false, usize::MAX);
         let earlier = BTreeMap::from_iter(earlier.into_iter().flatten().map(|it| (it.topic, it.messages)));
 
         let mut parts = Vec::new();

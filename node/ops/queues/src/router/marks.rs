@@ -6,7 +6,7 @@ use bruit_wire::{
     nsq::{Content, HeaderBlock},
 };
 
-use super::{Message, Router};
+use super::{Message, PublishRouter};
 
 /// Ties a scheduled message to its routed copies, so that they can be cancelled with it: `TOPIC/TOKEN`. Its id would not do,
 /// since it may get that after the copies are stored, or never.
@@ -18,7 +18,7 @@ pub(super) const KEPT: &str = "bruit.kept";
 /// New headers for some of the messages of a publish.
 pub(super) struct Marks(Vec<Option<HeaderBlock>>);
 
-impl Router {
+impl PublishRouter {
     /// Give each scheduled message its [`ORIGIN`]. `None` if there is none, or no route.
     pub(super) fn mark_origins(&self, topic: &TopicName, messages: &[Message<'_>]) -> Option<Marks> {
         if messages.iter().all(|(_, delay)| delay.is_zero())

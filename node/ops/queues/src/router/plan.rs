@@ -8,14 +8,14 @@ use bruit_gossip::Capability;
 use bruit_homes::Mode;
 use bruit_wire::{TopicName, human::grouped};
 
-use super::{Destination, Message, PublishKind, Router};
+use super::{Destination, Message, PublishKind, PublishRouter};
 
 pub(super) struct Plan {
     pub(super) source: TopicName,
     /// Those by which it was made.
     pub(super) policies: Arc<Policies>,
     pub(super) parts: Vec<Part>,
-    /// See [`Published::targets`](super::Published::targets).
+    /// See [`Accepted::targets`](super::Accepted::targets).
     pub(super) targets: Option<usize>,
 }
 
@@ -46,7 +46,7 @@ pub fn stores(broker: &Broker, mesh: &MeshHandle, policies: &Policies, topic: &T
         || !mesh.view().channels(topic.as_str()).is_empty()
 }
 
-impl Router {
+impl PublishRouter {
     /// # Errors
     /// There would be too many copies, or a topic without a home would refuse its part.
     pub(super) fn plan(
@@ -96,7 +96,7 @@ impl Router {
     ) -> Result<Vec<Reached<'a>>, Refused> {
         let contents = messages.iter().map(|(content, _)| *content);
         let is_storing = |topic: &TopicName| stores(&self.broker, &self.mesh, policies, topic);
-        policies.route(source, contents, is_storing, self.max_routed).map_err(|too_wide| {
+        policies.route_within(source, contents, is_storing, self.max_routed).map_err(|too_wide| {
             let limit = match too_wide {
                 TooWide::Topics => format!("{} topics", grouped(TARGETS_MAX as f64)),
                 TooWide::Bytes => format!("{} MiB", self.max_routed >> 20),
@@ -179,7 +179,7 @@ pub(super) fn check(parts: &[Part], messages: &[Message<'_>], admit: Admit) -> R
     let longest = messages.iter().map(|(_, delay)| millis(*delay)).max().unwrap_or(0);
     for part in parts {
         if let Destination::Here(topic) = &part.destination {
-            topic.check_open(admit).and_then(|()| topic.due(longest)).map_err(|why| part.explain(why))?;
+            topic.check_open_for(admit).and_then(|()| topic.due(longest)).map_err(|why| part.explain(why))?;
         }
     }
     Ok(())

@@ -13,7 +13,7 @@ use bruit_homes::{Forwarded, Mode, Sequence, Stored};
 use tokio::sync::watch;
 
 use super::{
-    Context, Message, Pending, Pipeline, Published, Router,
+    Accepted, Context, Message, Pending, Pipeline, PublishRouter,
     owned::Owned,
     plan::{Part, Plan, Role},
 };
@@ -37,7 +37,7 @@ pub(super) struct InLine {
     sequence: Option<Sequence>,
 }
 
-impl Router {
+impl PublishRouter {
     /// Take the steps in a task, since nobody may be polling the response. Also return how much memory that takes.
     pub(super) fn spawn_steps(
         self: &Arc<Self>,
@@ -62,7 +62,7 @@ impl Router {
             if outcome.is_ok() && (was_unsure || router.broker.is_unsure()) {
                 router.remember(plan, owned, timestamp);
             }
-            let outcome = outcome.map(|it| Stored { places: it.places, too_few_copies: it.too_few_copies });
+            let outcome = outcome.map(Stored::from);
             // The publisher may have hung up.
             let _ = respond.send(outcome);
         }));
@@ -76,7 +76,7 @@ impl Router {
         messages: &[Message<'_>],
         admit: Admit,
         mut in_line: InLine,
-    ) -> Result<Published, Refused> {
+    ) -> Result<Accepted, Refused> {
         let (homed, local): (Vec<&Part>, Vec<&Part>) = parts.iter().partition(|part| part.has_home());
         let context = || Context::new(self.broker.clock().timestamp(), admit, None);
 
@@ -105,9 +105,9 @@ impl Router {
     }
 
     /// Wait for the homes, which were each `sent` one of the `parts`.
-    async fn responses(&self, parts: &[&Part], sent: Vec<Pending>) -> Result<Published, Refused> {
+    async fn responses(&self, parts: &[&Part], sent: Vec<Pending>) -> Result<Accepted, Refused> {
         debug_assert_eq!(parts.len(), sent.len());
-        let mut all = Published::default();
+        let mut all = Accepted::default();
         for (part, pending) in parts.iter().zip(sent) {
             let published = pending.durable(&self.broker).await.map_err(|why| part.explain(why))?;
             all.note_copies(published.too_few_copies);

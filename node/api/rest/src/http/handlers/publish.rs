@@ -10,7 +10,7 @@ use bruit_http::{
     reply::{self, Answer, ApiError},
 };
 use bruit_queues::messages::time;
-use bruit_queues::{Caller, PublishKind, Published};
+use bruit_queues::{Accepted, Caller, PublishKind};
 use bruit_wire::{MessageId, TopicName, auth::Scope, nsq::Content, show_duration};
 use http::StatusCode;
 use serde_json::json;
@@ -91,7 +91,7 @@ pub(crate) async fn publish_with_headers(call: Call) -> Answer {
     if outcome.is_ok() {
         state.watch.callers.note_publish(&call.caller(), 1);
     }
-    Ok(answer(outcome, |Published { places, targets, .. }| {
+    Ok(answer(outcome, |Accepted { places, targets, .. }| {
         let mut said = match places.first() {
             Some(place) if place.is_repeat => json!({ "duplicate": true }),
             Some(place) => json!({ "id": MessageId::new(place.owner.tag(), place.sequence).to_string() }),
@@ -176,14 +176,14 @@ pub(crate) async fn store_bare(
         state.watch.callers.note_publish(caller, 1);
     }
     match outcome {
-        Ok(Published { too_few_copies: None, .. }) => None,
+        Ok(Accepted { too_few_copies: None, .. }) => None,
         outcome => Some(answer(outcome, |_| reply::text("OK"))),
     }
 }
 
-fn answer(outcome: Result<Published, Refused>, success: impl FnOnce(Published) -> Response) -> Response {
+fn answer(outcome: Result<Accepted, Refused>, success: impl FnOnce(Accepted) -> Response) -> Response {
     match outcome {
-        Ok(published @ Published { too_few_copies, .. }) => {
+        Ok(published @ Accepted { too_few_copies, .. }) => {
             reply::with_copies(success(published), too_few_copies)
         }
         Err(refused) => refusal(&refused),

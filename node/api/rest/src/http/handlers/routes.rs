@@ -144,9 +144,10 @@ pub(crate) async fn explain(call: Call) -> Answer {
     let policies = state.broker.policies();
     let message = Content { headers: block.headers(), body: &body };
     let stores = |topic: &TopicName| bruit_queues::stores(&state.broker, &state.mesh, &policies, topic);
-    let reached = policies.route(&topic, std::iter::once(message), stores, usize::MAX).map_err(|_| {
-        ApiError::invalid(format!("it would reach more than {TARGETS_MAX} topics, and be refused"))
-    })?;
+    let reached =
+        policies.route_within(&topic, std::iter::once(message), stores, usize::MAX).map_err(|_| {
+            ApiError::invalid(format!("it would reach more than {TARGETS_MAX} topics, and be refused"))
+        })?;
     // Where another team's topic leads is that team's business.
     let team = call.team();
     let is_shown = |route: &Route| {
