@@ -6,13 +6,13 @@ use bruit_sim::{
     run::{Verdict, run, run_software},
     scenario::{Scenario, regressions::REGRESSIONS},
 };
-use bruit_sweep::Outcome;
+use bruit_sweep::{Outcome, sample};
 
 use crate::processes;
 
 /// Assert that each scenario of a kind gives the same run twice.
 fn assert_same_twice(kind: &str) {
-    for (seed, scenario) in (1..).zip(Scenario::named(kind)) {
+    for (seed, scenario) in sample((1..).zip(Scenario::named(kind))) {
         let once = || {
             let verdict = run(seed, &scenario, false);
             (verdict.trace_hash, verdict.events, verdict.tally)
@@ -74,7 +74,7 @@ fn policies_for_other_names_change_nothing() {
     // Clients of the others ask which policies there are.
     let scenarios = Scenario::named("node").into_iter();
     let scenarios = scenarios.filter(|scenario| !["letters", "keys"].contains(&scenario.name));
-    for (seed, scenario) in (1..).zip(scenarios) {
+    for (seed, scenario) in sample((1..).zip(scenarios)) {
         let (with, without) =
             (run_software(seed, &scenario, false, with_policies), run(seed, &scenario, false));
         let seen = |verdict: &Verdict| (verdict.events, verdict.trace_hash, verdict.tally);
@@ -85,7 +85,7 @@ fn policies_for_other_names_change_nothing() {
 #[test]
 fn what_was_once_broken_stays_fixed() {
     for scenario in REGRESSIONS {
-        for seed in 1..=3 {
+        for seed in sample(1..=3) {
             let verdict = run(seed, &scenario, false);
             assert!(verdict.is_good(), "{}: {verdict}", scenario.about);
         }

@@ -45,11 +45,14 @@ fn sqs(args: &[&str], speaks_query: bool) {
     }
 }
 
-/// Simulations take all the CPU that they get and have no deadlines, so they give way to the other tests.
-fn simulations(args: &[&str]) {
+/// Simulations take all the CPU that they get and have no deadlines, so they give way to the other tests. A short run has
+/// only the cases that match one of `few`.
+fn simulations(args: &[&str], few: &[&str]) {
+    let few =
+        few.iter().filter(|_| std::env::var_os("SHORT_SWEEPS").is_some()).flat_map(|pattern| ["-k", pattern]);
     let mut command = Command::new("nice");
     command.args(["-n", "10", "python3"]);
-    run(command, args);
+    run(command, &Vec::from_iter(args.iter().copied().chain(few)));
 }
 
 fn run(mut command: Command, args: &[&str]) {
@@ -115,12 +118,15 @@ fn chaos_raises_no_false_alarm() {
 
 #[test]
 fn plans_are_exported_simulated_and_shrunk() {
-    simulations(&["simulate.py"]);
+    simulations(&["simulate.py"], &["shrunk", "a_loss_is_found", "refused", "exported"]);
 }
 
 #[test]
 fn each_fault_has_its_effect_in_a_simulation() {
-    simulations(&["faults.py", "Operators", "Hosts", "Waiting"]);
+    simulations(
+        &["faults.py", "Operators", "Hosts", "Waiting"],
+        &["a_drained_node", "a_failing_disk", "queues_up"],
+    );
 }
 
 #[test]

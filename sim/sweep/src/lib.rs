@@ -146,6 +146,11 @@ fn exit_code(failed: usize) -> ExitCode {
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
+/// The cases of a long test: all of them, or every sixth if `tests/run` has set `SHORT_SWEEPS`.
+pub fn sample<T>(cases: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
+    cases.into_iter().step_by(if std::env::var_os("SHORT_SWEEPS").is_some() { 6 } else { 1 })
+}
+
 /// Return the error for a scenario that does not exist.
 pub fn no_scenario(name: &str) -> io::Error {
     io::Error::other(format!("there is no scenario {name:?}; see `bruit-sim list`"))

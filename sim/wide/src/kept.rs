@@ -1,6 +1,7 @@
 //! Runs the plans that are kept in `plans/`. Unlike a seed, a plan stays the same when the drawing changes.
 
 use std::{
+    collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
 };
@@ -15,7 +16,8 @@ fn kept(name: &str) -> PathBuf {
 
 fn plans_in(folder: &str) -> impl Iterator<Item = PathBuf> {
     let files = fs::read_dir(kept(folder)).unwrap().map(|entry| entry.unwrap().path());
-    files.filter(|path| path.extension().is_some_and(|ending| ending == "toml"))
+    let plans = files.filter(|path| path.extension().is_some_and(|ending| ending == "toml"));
+    bruit_sweep::sample(BTreeSet::from_iter(plans))
 }
 
 fn run(path: &Path) -> Report {
