@@ -326,8 +326,11 @@ fn the_top_level_holds_only_what_belongs_there() {
 
 #[test]
 fn the_architecture_names_files_that_exist() {
-    let paper = tree::text("ARCHITECTURE.md");
-    let paths = paper.split(['`', '(', ')']).filter(|path| path.ends_with(".rs"));
+    let layers =
+        ["api", "ops", "mesh", "core", "base"].map(|layer| tree::text(&format!("node/{layer}/README.md")));
+    let paper = tree::text("ARCHITECTURE.md") + &layers.concat();
+    let is_from_the_top = |path: &&str| ["node/", "gossip/", "sim/"].iter().any(|it| path.starts_with(it));
+    let paths = paper.split(['`', '(', ')']).filter(|path| path.ends_with(".rs")).filter(is_from_the_top);
     let missing = paths.filter(|path| !tree::root().join(path).exists()).map(str::to_owned);
     assert_none(&Vec::from_iter(missing), "ARCHITECTURE.md names files that have moved");
 }
