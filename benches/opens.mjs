@@ -5,6 +5,8 @@ import { browser } from '../tests/ui/chromium.mjs'
 const [url, count] = process.argv.slice(2)
 const chromium = await browser()
 const page = await chromium.newPage({ viewport: { width: 1440, height: 900 } })
+// This only turns a hang into a failure, also on a busy machine.
+page.setDefaultTimeout(120_000)
 const tools = await page.context().newCDPSession(page)
 // The page's own clock starts when the browser is told to go there. The next frame begins when the one with the numbers is out.
 await page.addInitScript(() => {

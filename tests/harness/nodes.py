@@ -13,6 +13,7 @@ from typing import Any
 from .clients import request
 from .environment import BRUIT, ENV
 from .processes import Process, Word
+from .sizes import TINY
 from .waiting import TIMEOUT, WORK_TIMEOUT, Failed, until
 
 
@@ -130,8 +131,13 @@ class Mesh:
         """Start one more node, with `flags` beside those of the mesh."""
         seeds = [f"--join={self.nodes[0].gossip}"] if join and self.nodes else []
         data = f"node{len(self.nodes)}"
-        self.nodes.append(Node(self.folder.name, *self.flags, *flags, *seeds, data=data, binary=self.binary, env=self.env))
+        # Another mesh may get the port of a node that was killed, and the two must not merge.
+        cluster = f"--cluster-name={Path(self.folder.name).name}"
+        self.nodes.append(Node(self.folder.name, cluster, *self.flags, *flags, *seeds, data=data, binary=self.binary, env=self.env))
         return self.nodes[-1].serving()
+
+    def wait_for_channel(self, topic: str, channel: str) -> None:
+        until(f"all nodes know {topic}/{channel}", lambda: all(channel in node.channels(topic) for node in self.nodes))
 
     def bench(self, what: str, *arguments: object) -> Any:
         """Run `bruit bench` against the first node, and count the CPU time of all."""
@@ -142,6 +148,9 @@ class Mesh:
 def bench(what: str, *arguments: object, binary: Word = BRUIT) -> Any:
     """Run `bruit bench`, and return its report. It fails if a message was lost, repeated or damaged."""
     command = [str(binary), "bench", what, "--json", *map(str, arguments)]
+    if TINY and what in ("sub", "flow", "e2e"):
+        # Beside the tests, some seconds without a message do not mean that it is lost.
+        command.append(f"--idle-timeout={TIMEOUT}s")
     try:
         ended = subprocess.run(command, env=ENV, capture_output=True, text=True, timeout=WORK_TIMEOUT, check=False)
     except subprocess.TimeoutExpired:

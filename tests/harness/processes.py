@@ -66,7 +66,12 @@ class Process(subprocess.Popen[bytes]):
     def cpu(self) -> dict[str, float]:
         """Seconds of CPU time of each running thread, by the scheduler's own count. The main thread comes first."""
         tasks = sorted(Path(f"/proc/{self.pid}/task").iterdir(), key=lambda task: int(task.name) != self.pid)
-        return {task.name: int((task / "schedstat").read_text().split()[0]) / 1e9 for task in tasks}
+        seconds = {}
+        for task in tasks:
+            # A thread may have ended since it was listed.
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                seconds[task.name] = int((task / "schedstat").read_text().split()[0]) / 1e9
+        return seconds
 
     def cpu_since(self, before: dict[str, float]) -> list[float]:
         return [seconds - before.get(thread, 0) for thread, seconds in self.cpu().items()]
@@ -133,6 +138,16 @@ def child(process: Process, name: str) -> int:
 def die_with_parent() -> None:
     """For `preexec_fn`: the kernel kills the program when the thread that started it ends, however that happens."""
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+
+
+def reserved_port() -> int:
+    """A port of loopback that the system gives to nobody else while this script runs. Listening on it takes SO_REUSEADDR."""
+    holder = socket.socket()
+    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    holder.bind(("127.0.0.1", 0))
+    port: int = holder.getsockname()[1]
+    holder.detach()
+    return port
 
 
 def free_ports(count: int) -> list[int]:
