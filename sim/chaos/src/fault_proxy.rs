@@ -73,7 +73,8 @@ impl FaultProxy {
 
     fn connect_with(&self, name: &str, unread_max: usize) -> io::Result<Conn> {
         let Self { board, node, is_http } = self;
-        if !board.plan.has_sidecar(name) {
+        // A sidecar whose only address is that of a node which the plan has yet to add could not find the mesh.
+        if !board.plan.has_sidecar(name) || board.now.lock().absent.contains(node) {
             return self.open(name, unread_max);
         }
         let builder = Self::client(board, *node, name);
