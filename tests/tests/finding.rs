@@ -328,7 +328,7 @@ fn every_command_reads_a_condition_the_same_way() {
 #[test]
 fn what_looks_like_an_id_or_a_comparison_is_also_sought_as_a_text() {
     let mesh = copying(2, &Options::new());
-    for sought in ["4111111111111111", TRACE, "Home > Shoes"] {
+    for sought in ["4111111111111111", TRACE, "retries > 3", "Home > Shoes"] {
         let body = format!("order {sought}");
         mesh[0].client().publish("orders", &body);
         assert_eq!(bodies(&found(&mesh[1], &["orders", sought])), [body]);

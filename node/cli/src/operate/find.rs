@@ -8,7 +8,7 @@ use std::{
 use bruit_access::http_client::escaped;
 use bruit_admin::{
     http::{ChannelStory, Found, Gone, State, Story},
-    selection::{Selection, SelectionInput, may_be_in_body},
+    selection::{Selection, may_be_in_body},
 };
 use bruit_wire::human::{counted, grouped};
 use clap::Args;
@@ -63,15 +63,19 @@ pub(crate) async fn run(args: &FindArgs) -> anyhow::Result<ExitCode> {
     let input = args.sought.iter().try_fold(args.selector.input(), |input, sought| input.with_sought(sought));
     let selection =
         input.and_then(|input| input.read(wall_ms(), &TimeZone::system())).map_err(anyhow::Error::msg)?;
-    // If that finds nothing, the node looks for it as a text.
-    let SelectionInput { id, contains, only, .. } = args.selector.input();
-    let is_alone = id.or(contains).or(only).is_none();
-    let as_text = args.sought.as_ref().filter(|sought| is_alone && may_be_in_body(sought));
-    let query = match as_text {
-        Some(sought) => format!("&q={}{}", escaped(sought), args.selector.read()?.query()),
-        None => selection.query(),
-    };
-    let found = search(&args.show.node.http(), args, &query).await?;
+    let http = args.show.node.http();
+    let mut found = search(&http, args, &selection.query()).await?;
+
+    let as_text = args
+        .sought
+        .as_ref()
+        .filter(|sought| found.messages.is_empty() && selection.contains.is_none() && may_be_in_body(sought));
+    if let Some(text) = as_text {
+        let by_text = Selection { contains: Some(text.trim().to_owned()), ..args.selector.read()? };
+        let before = std::mem::replace(&mut found, search(&http, args, &by_text.query()).await?);
+        found.missing.retain(|it| before.missing.iter().all(|known| known.at.node != it.at.node));
+        found.missing.extend(before.missing);
+    }
 
     args.show.print(&serde_json::to_value(&found)?, |is_wide| {
         Vec::from_iter(found.messages.iter().map(|story| told(story, is_wide))).join("\n")
@@ -133,7 +137,7 @@ fn tell_reach(found: &Found, selection: &Selection, has_fallback: bool) {
         only.as_ref().map(|only| format!(" for {only}")),
     ];
     let sought = Vec::from_iter(sought.into_iter().flatten()).join(" and")
-        + if has_fallback { " (or else as a text)" } else { "" }
+        + if has_fallback { ", and then for that text" } else { "" }
         + &selection.period(&TimeZone::system());
     let (count, searched) = (found.messages.len(), counted(found.searched, "message"));
     if found.more {

@@ -18,6 +18,10 @@ const SIGNS: [(&str, &[Ordering]); 8] = [
     ("~", &[]),
 ];
 
+/// Signs of other languages, each with the one to write.
+const FOREIGN_SIGNS: [(&str, &str); 5] =
+    [("<>", "!="), ("!==", "!="), ("===", "="), ("=>", ">="), ("=<", "<=")];
+
 /// `json:/items > 3`, `address.city != Lyon`
 #[derive(Debug, PartialEq, Eq)]
 pub struct Comparison {
@@ -52,10 +56,33 @@ impl Comparison {
         ["=", "==", "~"].contains(&self.sign)
     }
 
-    /// Whether the value is one, and no list, pattern or further condition.
-    pub(super) fn has_one_value(&self) -> bool {
-        self.quoted().is_some()
-            || !self.value.contains(|c: char| c.is_whitespace() || ",;|&*<>=~\"'“”[(".contains(c))
+    /// What to write instead, if it would select other messages than were meant. A misread value makes `=` match nothing, but
+    /// `!=` and `<` everything, and the command may be one that drops messages.
+    pub(super) fn doubt(&self) -> Option<String> {
+        let Self { sign, value, .. } = self;
+        let typed = if self.is_spaced { String::new() } else { format!("{sign}{value}") };
+        if let Some((foreign, own)) = FOREIGN_SIGNS.iter().find(|(foreign, _)| typed.starts_with(foreign)) {
+            return Some(format!("write {own} for {foreign}"));
+        }
+        if self.is_storable() || self.quoted().is_some() {
+            return None;
+        }
+
+        let is_one = !value.contains(|c: char| c.is_whitespace() || ",;|&*<>=~\"'`“”‘’„«[({".contains(c));
+        let is_date =
+            value.split_once('-').is_some_and(|(year, _)| year.len() == 4 && year.parse::<u16>().is_ok());
+        let lower = value.to_lowercase();
+        let advice = match lower.as_str() {
+            _ if *sign != "!=" && is_one && (is_date || Decimal::parse(value).is_some()) => return None,
+            _ if *sign != "!=" => {
+                "write a number such as 1000 or a date such as 2026-05-01, and && between conditions"
+            }
+            _ if !is_one => "write one value, and && between conditions",
+            "true" | "false" | "null" if lower == *value => return None,
+            "true" | "false" | "null" | "none" | "nil" | "undefined" => "write true, false or null",
+            _ => return None,
+        };
+        Some(format!("after {sign}, {advice}. Put {value} in quotation marks if you mean that text"))
     }
 
     fn quoted(&self) -> Option<&str> {
@@ -86,6 +113,9 @@ impl Comparison {
             (Some(found), Some(wanted)) => Some(found.cmp(&wanted)),
             // Otherwise null and "n/a" would be more than any number.
             (_, number) if is_ranking && (number.is_some() || !is_text) => None,
+            // Nor may `tags != vip` select ["vip"], or `paid != 1` true.
+            _ if !is_text && found.starts_with('[') && wanted != "null" && !wanted.starts_with('[') => None,
+            (_, Some(_)) if ["true", "false"].contains(&&*found) => None,
             _ => Some(found.as_str().cmp(wanted)),
         }
     }

@@ -28,15 +28,13 @@ impl Conditions {
         let mut comparisons = Vec::new();
         for part in text.split(AND) {
             // What a policy can read keeps that meaning, such as a key with a sign in it.
-            match Comparison::parse(part).filter(|_| storable(part).is_err()) {
-                Some(it) if it.is_storable() && it.is_field => lists.push(it.to_string()),
-                Some(it) if !it.is_storable() && it.has_one_value() => comparisons.push(it),
-                Some(it) if !it.is_storable() => {
-                    return Err(format!(
-                        "{} takes one value in {part:?}: join conditions with &&, or quote the value",
-                        it.sign
-                    ));
-                }
+            let typed = Comparison::parse(part).filter(|_| storable(part).is_err());
+            if let Some(doubt) = typed.as_ref().and_then(Comparison::doubt) {
+                return Err(doubt);
+            }
+            match typed {
+                Some(it) if !it.is_storable() => comparisons.push(it),
+                Some(it) if it.is_field => lists.push(it.to_string()),
                 _ => lists.push(part.to_owned()),
             }
         }
@@ -50,13 +48,16 @@ impl Conditions {
 
     /// Whether a search means conditions rather than a text: it begins with a key, or has fields with spaces around their signs.
     pub fn are_meant(text: &str) -> bool {
-        let has_key = |text: &str| {
-            let text = text.strip_prefix("where ").unwrap_or(text);
-            ["json:", "header:", "upto:", "body = ", "body ~ "].iter().any(|key| text.starts_with(key))
-        };
-        let is_plain = |it: Comparison| it.is_spaced && (it.is_storable() || it.has_one_value());
-        has_key(text)
-            || text.split(AND).all(|part| has_key(part) || Comparison::parse(part).is_some_and(is_plain))
+        let is_plain = |it: Comparison| it.is_spaced && it.doubt().is_none();
+        Self::begin_with_key(text)
+            || text
+                .split(AND)
+                .all(|part| Self::begin_with_key(part) || Comparison::parse(part).is_some_and(is_plain))
+    }
+
+    pub fn begin_with_key(text: &str) -> bool {
+        let text = text.strip_prefix("where ").unwrap_or(text);
+        ["json:", "header:", "upto:", "body = ", "body ~ "].iter().any(|key| text.starts_with(key))
     }
 
     pub fn fit(&self, content: Content<'_>) -> bool {
@@ -126,6 +127,8 @@ mod tests {
             ("day > 2026-04-30", true),
             ("none > 9", false),
             ("to.city > 9", false),
+            ("tags != vip", false),
+            ("tags != null", true),
             ("absent != 1", false),
         ] {
             let wanted = Conditions::typed(text).unwrap();
@@ -160,6 +163,12 @@ mod tests {
             "id <> 1",
             "id => 1",
             "id != x*",
+            "paid != True",
+            "error != None",
+            "c != `de`",
+            "due < now",
+            "day > -1h",
+            "items > 1k",
             "json:/a = 1 && ",
             "json:/a = x*",
         ] {

@@ -117,7 +117,10 @@ impl View<'_> {
             format!("the node at {} does not answer as a node of bruit does", http.address())
         })?;
         if self.only.is_some() && answer.only.is_none() {
-            bail!("the node at {} runs an earlier release, which does not know --only", http.address());
+            bail!(
+                "the node at {} runs an earlier release, which does not know --only, or this condition",
+                http.address()
+            );
         }
         self.after = Some(answer.after.clone());
         Ok(Some(answer))

@@ -1,7 +1,10 @@
 //! The filter of the live tail: conditions, a text to search for, or a comparison with a JSON field.
 
 use bruit_broker::{AND, Comparison, Conditions, Key};
+use bruit_gossip::Capability;
 use bruit_wire::nsq::Content;
+
+use super::selection::capability_for;
 
 /// Most names on the way to a field.
 const DEPTH_MAX: usize = 100;
@@ -10,8 +13,8 @@ const DEPTH_MAX: usize = 100;
 pub(super) enum Filter {
     All,
     Only(Conditions),
-    /// In lower case.
-    Contains(String),
+    /// In lower case. A text such as `type ~ order.*` is meant as conditions too.
+    Contains(String, Option<Conditions>),
     /// One field, which every release reads in a tail. Its value may be meant as it stands, commas included, or as in conditions.
     Field(Comparison, Option<Conditions>),
 }
@@ -23,11 +26,26 @@ impl Filter {
         match (field, Conditions::typed(text).ok()) {
             _ if text.is_empty() => Self::All,
             (Some(field), conditions) => Self::Field(field, conditions),
-            (None, Some(conditions)) if Conditions::are_meant(text) || text.contains(AND) => {
-                Self::Only(conditions)
-            }
+            (None, Some(conditions)) if Conditions::begin_with_key(text) => Self::Only(conditions),
             // What cannot be read as conditions is a text, as it is while somebody still types it.
-            _ => Self::Contains(text.to_lowercase()),
+            (None, conditions) => Self::Contains(text.to_lowercase(), conditions),
+        }
+    }
+
+    /// What a node needs to find all that this one does for the filter that was `typed`.
+    pub(super) fn needs(&self, typed: &str) -> Option<Capability> {
+        let is_plain = || {
+            let (name, rest) = typed.split_once(['=', '<', '>']).unwrap_or_default();
+            !name.trim().starts_with('.')
+                && !name.contains(['$', '[', '/'])
+                && !typed.contains("==")
+                && !rest.contains([',', '\''])
+        };
+        match self {
+            Self::Only(conditions) => Some(capability_for(conditions)),
+            Self::All | Self::Contains(_, None) => None,
+            Self::Field(..) if is_plain() => None,
+            Self::Field(..) | Self::Contains(..) => Some(Capability::Comparisons),
         }
     }
 
@@ -50,10 +68,13 @@ impl Filter {
         match self {
             Self::All => true,
             Self::Only(conditions) => conditions.fit(content),
-            Self::Contains(text) => String::from_utf8_lossy(body).to_lowercase().contains(text),
-            Self::Field(field, conditions) => {
-                field.fits(content) || conditions.as_ref().is_some_and(|it| it.fit(content))
+            Self::Contains(_, Some(conditions)) | Self::Field(_, Some(conditions))
+                if conditions.fit(content) =>
+            {
+                true
             }
+            Self::Contains(text, _) => String::from_utf8_lossy(body).to_lowercase().contains(text),
+            Self::Field(field, _) => field.fits(content),
         }
     }
 }
@@ -86,6 +107,7 @@ mod tests {
         assert!(Filter::parse("zip = 0123").accepts(br#"{"zip": "0123"}"#));
         assert!(!Filter::parse("zip = 123").accepts(br#"{"zip": "0123"}"#), "a text is none");
         assert!(Filter::parse("a = null").accepts(br#"{"a": null}"#));
+        assert!(Filter::parse("a ~ b").accepts(b"if a ~ b"));
         assert!(Filter::parse("no json").accepts(b"\xff no JSON"));
         let exact = br#"{"id": 1234567890123456789}"#;
         assert!(Filter::parse("id = 1234567890123456789").accepts(exact));

@@ -145,7 +145,7 @@ pub(super) fn capability_for(only: &Conditions) -> Capability {
     if only.has_comparisons() { Capability::Comparisons } else { Capability::Search }
 }
 
-/// Whether a search that is taken for an id or a comparison may also be a text in a body, as `Home > Shoes` is.
+/// Whether a search that is taken for an id or a comparison may also be a text in a body, as `retries > 3` is.
 pub fn may_be_in_body(sought: &str) -> bool {
     let sought = sought.trim();
     let is_id = [16, 32].contains(&sought.len()) && sought.bytes().all(|byte| byte.is_ascii_hexdigit());
