@@ -353,3 +353,20 @@ fn a_route_or_priority_that_matches_no_recent_message_says_so() {
     let set = asked(&node, &["policy", "set", "orders/c", "priority=by json:/to/city"]);
     assert!(set.stderr.contains("priority finds a number in none of"), "{set:?}");
 }
+
+#[test]
+fn the_errors_of_dead_letters_name_an_owner_that_is_away() {
+    let mut mesh = Mesh::without_failover(2);
+    create(&mesh[1], "orders", &["c"]);
+    mesh[1].client().publish("orders", "x");
+    mesh[1].http().post(&format!("/nack?dead=true&error=boom&{}", take(&mesh[1], "c", "w")), "");
+    wait::until("gossip has told of the dead letters", || {
+        mesh[0].http().get("/lookup?topic=orders").json()["channels"] == json!(["c", "c.dead"])
+    });
+
+    let away = mesh[1].id();
+    mesh[1].terminate();
+    wait::until("it has gone", || !mesh[0].alive().contains(&away));
+    let errors = mesh[0].http().get("/messages/errors?topic=orders&channel=c.dead").json();
+    assert_eq!(errors["missing"][0]["node"], json!(away));
+}

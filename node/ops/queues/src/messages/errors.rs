@@ -84,7 +84,11 @@ impl Queues {
     pub async fn error_groups(&self, reach: Reach, dead: &Queue) -> Result<ErrorGroups, MessagesError> {
         let mine = part(&self.node, dead, None).await?;
         let request = ErrorsRequest { dead, ids: None };
-        let Answers { nodes, missing } = reach.ask(&self.node, Who::All, &request, SCAN, Some(mine)).await;
+        let Answers { nodes, mut missing } =
+            reach.ask(&self.node, Who::All, &request, SCAN, Some(mine)).await;
+        if reach == Reach::Mesh {
+            missing.extend(self.node.mesh.away(Who::Messages(dead.topic.as_str(), None)));
+        }
         Ok(ErrorGroups { missing, ..group(nodes.into_iter().map(|node| node.value).collect()) })
     }
 
