@@ -14,6 +14,7 @@ use super::{
     filter::Filter,
     message::{BYTES_MAX, MESSAGES_MAX, Message},
     reach::{MessagesError, Reach, here, name_earlier_releases},
+    selection::capability_for,
 };
 use crate::{error::Error, queues::Queues};
 
@@ -115,13 +116,12 @@ impl Queues {
             return Err(Error::NoTopic.into());
         }
 
-        let filter = tail.filter()?;
-        let only = if let Filter::Only(conditions) = &filter { Some(conditions.to_string()) } else { None };
+        let conditions = if let Filter::Only(conditions) = tail.filter()? { Some(conditions) } else { None };
         // In the spelling that every release with conditions reads.
-        tail.filter = only.clone().unwrap_or(tail.filter);
+        let only = conditions.as_ref().map(ToString::to_string).inspect(|text| tail.filter.clone_from(text));
         let who = Who::Messages(&tail.topic, None);
         let Answers { mut nodes, mut missing } = Reach::Mesh.ask(node, who, &tail, INTERACTIVE, mine).await;
-        if let Some(needed) = filter.needs(&tail.filter) {
+        if let Some(needed) = conditions.as_ref().map(capability_for) {
             let view = node.mesh.view();
             let earlier = nodes.extract_if(.., |it| view.lacks(it.at.node, needed));
             missing.extend(earlier.map(|it| Missing { at: it.at, why: String::new() }));
