@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bruit_broker::{Policies, Route, When};
 use bruit_queues::{Router, Taken};
 use bruit_wire::TopicName;
 
@@ -10,7 +11,8 @@ use super::fixture::Fixture;
 #[tokio::test]
 async fn every_released_way_to_publish_follows_routes() {
     let node = Fixture::start().await;
-    assert_eq!(node.post("/routes/add?source=a&target=b", "").await.0, 200);
+    let route = Route::new("a", "b", When::Always).unwrap();
+    node.broker.set_policies(Policies::new([route.to_policy()].into_iter()));
     let queues = &node.app.state.front.queues;
     let name = TopicName::new("a").unwrap();
     let message = (b"x".into(), Duration::ZERO);
