@@ -257,6 +257,13 @@ impl Node {
     pub fn signal(&self, name: &str) {
         let status = Command::new("sh").args(["-c", &format!("kill -{name} {}", self.pid())]).status();
         assert!(status.expect("sh can be started").success(), "cannot send SIG{name}");
+        if name == "STOP" {
+            // The other threads run on until the one that gets the signal has had its turn on a core.
+            wait::until("the node stands still", || {
+                let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid())).unwrap_or_default();
+                ![") R ", ") S ", ") D "].iter().any(|running| stat.contains(running))
+            });
+        }
     }
 
     /// Start the dead node again on the same directory, with new ports.
