@@ -30,6 +30,7 @@ pub use self::{
 use super::{
     checkpoint::SealedSegment,
     index::Run,
+    ranges::RangeSet,
     record::{PUBLISHED_HEAD, published},
     segment::segment_name,
     spares::Spares,
@@ -264,10 +265,15 @@ impl Store {
             |_, record| if is_sliced { found.push(record) } else { copied.add(&record) },
         )
         .await?;
-        Ok(if is_sliced { found } else { copied.take() })
+        found.append(&mut copied.take());
+        found.sort_by_key(|record| record.span.first);
+        Ok(found)
     }
 
-    /// Call `visit` with each of their records, and with the messages in it that belong to them.
+    /// Call `visit` with each of their records, and with the messages in it that belong to them: each message once, as they lie.
+    ///
+    /// That need not be the order of their numbers. The cleaner may have written a message again into the same stretch, where
+    /// its old record then lies ahead of lower numbers.
     async fn visit_runs(
         &self,
         topic: &TopicKey,
@@ -276,11 +282,17 @@ impl Store {
     ) -> io::Result<()> {
         let Some(first) = runs.first() else { return Ok(()) };
         let mut scan = self.scan(first.segment, runs.iter().collect());
-        let mut next = 0;
+        let mut next = first.span.first;
+        let mut skipped = RangeSet::default();
         let mut pick = |placed: Placed<'_>| {
             for record in placed.within(if placed.topic == topic.as_str() { runs } else { &[] }) {
-                // The cleaner may have written a second copy into the same stretch.
+                if record.span.first < next {
+                    let late = skipped.within(record.span.first, record.span.end());
+                    record.clone().parts(late).for_each(|part| visit(&placed, part));
+                    skipped.remove(record.span.first, record.span.end());
+                }
                 if let Some(record) = record.part(next, u64::MAX) {
+                    skipped.insert(next, record.span.first);
                     next = record.span.end();
                     visit(&placed, record);
                 }

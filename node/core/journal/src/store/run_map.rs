@@ -152,6 +152,7 @@ impl Store {
             found.push(record);
         };
         self.visit_runs(topic, std::slice::from_ref(run), visit).await?;
+        found.sort_by_key(|record| record.span.first);
         map.pieces.shrink_to_fit();
         self.maps.lock().insert(run, map);
         Ok(found)

@@ -294,3 +294,29 @@ async fn segments_grow_with_use_also_over_a_restart_and_small_spares_are_kept() 
     }
     assert_eq!((sizes, spares(&disk)), (vec![2, 2, 4, 8], 1));
 }
+
+/// A replica gets messages out of order, and the cleaner writes some again into the same segment.
+#[tokio::test]
+async fn each_message_is_read_once_and_in_order_however_its_records_lie() {
+    let topic = TopicKey::parse("t").unwrap();
+    for layout in 0..4_u64.pow(5) {
+        let written = Vec::from_iter((0..5).map(|digit| 1 + layout / 4_u64.pow(digit) % 4));
+        let mut journal = writing(&MemoryDisk::default()).await;
+        let mut runs = RunList::default();
+        written.iter().for_each(|&number| runs.push(append(&mut journal.writer, number, 1).unwrap()));
+        journal.writer.commit(true).await.unwrap();
+        runs.merge_below(u64::MAX, 1);
+
+        let store = &journal.store;
+        for run in runs.iter() {
+            for records in [store.read(&topic, run).await, store.read_and_map(&topic, run).await] {
+                let read = Vec::from_iter(records.unwrap().into_iter().flat_map(|record| record.frames));
+                assert!(read == frames("t", run.span.first, run.span.count), "{run:?} of {written:?}");
+            }
+            for number in run.span.first..run.span.end() {
+                let part = store.read_part(&topic, run, number, 1).await;
+                assert!(part.is_none_or(|records| records.iter().any(|it| it.span.first == number)));
+            }
+        }
+    }
+}
