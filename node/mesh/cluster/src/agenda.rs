@@ -16,8 +16,6 @@ const POSITIONS_MAX: usize = 256;
 pub(crate) struct Agenda {
     /// Names to compare with the catalogue. A topic stands for its channels too.
     pub(crate) to_follow: BTreeSet<Name>,
-    /// Recovered channels of whose creation the saved catalogue had no record. They may have begun too late.
-    pub(crate) of_unknown_origin: BTreeSet<Name>,
     /// Names whose deletion a barrier has just brought. Its user is still waiting.
     pub(crate) deleted_in_time: BTreeSet<Name>,
     /// Whether a command has left entries in the catalogue, and whose whole catalogue has come, since the last review of contact.

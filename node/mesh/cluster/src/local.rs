@@ -64,7 +64,6 @@ impl Local {
     /// Report the topics recovered from the journal.
     pub(super) fn recovered(&mut self, core: &Core) {
         for topic in core.broker.topics() {
-            beginnings::note_recovered(core, &topic);
             self.compare(core, topic.name(), LocalWhat::Recovered);
         }
     }

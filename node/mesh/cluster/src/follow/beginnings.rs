@@ -50,18 +50,6 @@ fn belongs_in(core: &Core, log: &Topic, name: &Name) -> bool {
     !(log.is_closed() || (log.key().is_replica() && has_no_past)) && core.exists(name)
 }
 
-/// Note which channels of a recovered topic this node has made from their names alone. Gossip can bring a name before its creation.
-pub(crate) fn note_recovered(core: &Core, log: &Topic) {
-    let is_unknown = |name: &Name| {
-        let mesh = &core.state.lock().mesh;
-        !mesh.was_made_at_positions(name)
-            && mesh.boundaries(name, core.id()).iter().all(|it| it.id.verb != Verb::Create)
-    };
-    let names = log.channels().into_iter().map(|it| Name::channel(log.name().clone(), it.name().clone()));
-    let names = Vec::from_iter(names.filter(is_unknown));
-    core.agenda.lock().of_unknown_origin.extend(names);
-}
-
 /// Begin those of the channels whose creation a log has missed.
 pub(super) fn catch_up(core: &Arc<Core>, log: &Arc<Topic>, names: &[Name]) {
     // Another node's clock has stamped the messages of a copy, so all of them are in doubt.
@@ -119,10 +107,9 @@ fn begin(core: &Arc<Core>, log: &Arc<Topic>, name: &Name, clues: Clues) -> Optio
     for creation in &missed {
         firsts.push(position(core, log, name, creation).or(clues.last_contact)?);
     }
-    // The journal does not say where a channel began. If the catalogue does not either, that may be anywhere before this start.
-    let is_in_doubt = owner == core.id()
-        && missed.iter().any(|it| it.missed.is_some())
-        && core.agenda.lock().of_unknown_origin.remove(name);
+    // The journal does not say where a channel began. Gossip can bring a name before its creation, so until the catalogue says
+    // that a missed creation is done, that may be anywhere before this start or failover.
+    let is_in_doubt = missed.iter().any(|it| it.missed.is_some());
     let at_the_latest = is_in_doubt.then(|| log.position_at_start(None).end);
     let began = match &begun {
         Some(channel) => Some(channel.beginning().or(followed_from).or(at_the_latest).unwrap_or(0)),
@@ -154,7 +141,7 @@ fn begin(core: &Arc<Core>, log: &Arc<Topic>, name: &Name, clues: Clues) -> Optio
     }
 
     // Every node that gets the topic later has "missed" the creation too, and need not say so.
-    let is_worth_a_note = began.is_none() || followed_from.is_some();
+    let is_worth_a_note = began.is_none() || followed_from.is_some() || is_in_doubt;
     for (creation, end) in missed.iter().zip(firsts).filter(|_| is_worth_a_note && !log.is_bare()) {
         let position = (owner == core.id()).then_some(Entry::Before { owner, first: 0, end });
         let entries = Vec::from_iter(position.into_iter().chain([Entry::Done { owner, by: core.id() }]));
