@@ -49,3 +49,21 @@ async fn the_largest_history_gives_way_and_a_small_one_stays() {
         [("t1", 3_000 - large)]
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_full_disk_keeps_the_last_finished_messages_while_a_member_is_out_of_reach() {
+    let (node, _) = Fixture::simulated(MIB, Some(32 * MIB)).await;
+    node.broker.await_channels(vec![crate::Keep::default()]);
+    node.broker.note_out_of_reach([7].into(), crate::Keep::default());
+    let topics = node.topics(2);
+    node.interleave(&topics[..1], 0..20, SIZE).await.unwrap();
+    node.expect(&topics[..1], 0..20, SIZE).await;
+
+    while node.interleave(&topics[1..], 0..1, SIZE).await.is_ok() {}
+    sleep(Duration::from_secs(10)).await;
+    assert_eq!(topics[0].stored(u64::MAX).count(), 20);
+
+    node.broker.note_out_of_reach([].into(), crate::Keep::default());
+    sleep(Duration::from_secs(10)).await;
+    assert_eq!(topics[0].stored(u64::MAX).count(), 0);
+}

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bruit_policy::{ERRORS, EVENTS};
 use bruit_wire::TopicName;
 
-use super::{choice::level, needs::Needs};
+use super::{ROOM, choice::level, needs::Needs};
 use crate::{evictions::Evicted, registry::Broker, tasks::logs::Log};
 
 /// Whose history it is. Other nodes' goes first: they have it themselves.
@@ -31,7 +31,12 @@ pub(super) async fn evict(broker: &Broker, history: &[(Log, u64)], whose: Whose,
         ![EVENTS, ERRORS].contains(&log.key().name().as_str()) && is_served == (whose == Whose::Served)
     };
     let users = Vec::from_iter(history.iter().filter(is_meant));
-    let level = level(users.iter().map(|(_, size)| *size).collect(), bytes);
+    let sizes = Vec::from_iter(users.iter().map(|(_, size)| *size));
+    let bytes = bytes.min(sizes.iter().sum::<u64>().saturating_sub(spared_bytes(broker, whose)));
+    if bytes == 0 {
+        return false;
+    }
+    let level = level(sizes, bytes);
 
     let mut has_evicted = false;
     for (log, size) in users {
@@ -40,6 +45,14 @@ pub(super) async fn evict(broker: &Broker, history: &[(Log, u64)], whose: Whose,
         }
     }
     has_evicted
+}
+
+/// How much of the newest history stays even if publishes have to be refused. A member that is out of reach may have created a
+/// channel, which is owed these messages. They fit into the [`ROOM`] that eviction keeps free.
+fn spared_bytes(broker: &Broker, whose: Whose) -> u64 {
+    let shared = broker.shared();
+    let is_parted = !shared.out_of_reach.lock().0.is_empty();
+    if is_parted && whose == Whose::Served { ROOM / 2 * shared.store.full_size() } else { 0 }
 }
 
 async fn evict_oldest(broker: &Broker, log: &Log, bytes: u64) -> bool {
