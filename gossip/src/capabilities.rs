@@ -35,6 +35,8 @@ pub enum Capability {
     Clearances = 12,
     /// It never takes a moved dead letter for a repeat under the policy `dedupe`.
     MovedLetters = 13,
+    /// It selects messages by `!=`, `<` and `>`.
+    Comparisons = 14,
 }
 
 /// A set of capabilities. It may contain some that this version does not know.
@@ -61,7 +63,10 @@ impl Capabilities {
         .with(Capability::Routes)
         .with(Capability::Search);
     /// What this node announces. New capabilities are added here, and not above.
-    pub const OWN: Self = Self::OF_0_3.with(Capability::Clearances).with(Capability::MovedLetters);
+    pub const OWN: Self = Self::OF_0_3
+        .with(Capability::Clearances)
+        .with(Capability::MovedLetters)
+        .with(Capability::Comparisons);
 
     /// What a node without a note can do at least. Its release may write none, or the note is still on its way.
     pub(crate) fn of_release(version: &str) -> Self {

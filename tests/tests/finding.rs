@@ -114,7 +114,7 @@ fn a_message_is_found_at_any_node_with_its_place_in_each_channel() {
         "{nothing:?}"
     );
     for (words, code) in
-        [(["oders", "x"], 3), (["no*", "x"], 3), (["orders", "json:/id != 1"], 1), (["a/b", "x"], 1)]
+        [(["oders", "x"], 3), (["no*", "x"], 3), (["orders", "json:/id != 1,2"], 1), (["a/b", "x"], 1)]
     {
         assert_eq!(asked(&mesh[1], &[&["find"], &words[..]].concat()).code, Some(code), "{words:?}");
     }
@@ -244,7 +244,7 @@ fn every_command_selects_by_the_same_conditions() {
         wait::until("they die", || node.channel_stats("orders", "c.dead").is_some_and(|it| it["depth"] == 2))
     });
     assert_eq!(only(&["dead", "redrive", "orders/c"]), "delivering 2 messages of orders/c\n");
-    for wrong in ["", "id = 4711", "json:/id > 1"] {
+    for wrong in ["", "4711", "json:/id > 1 or 2"] {
         let ended = asked(&mesh[0], &["dead", "purge", "orders/c", "--yes", "--only", wrong]);
         assert_eq!(ended.code, Some(1), "{wrong:?}: {ended:?}");
     }
@@ -289,6 +289,69 @@ fn a_schedule_is_cancelled_in_all_channels_for_good_and_nothing_else_is() {
         "cancelled 1 message of orders\n"
     );
     assert!(asked(&mesh[0], &["pub", "orders", "x", "--at", "2020-01-01"]).stderr.contains("has passed"));
+}
+
+#[test]
+fn every_command_reads_a_condition_the_same_way() {
+    let mesh = copying(2, &Options::new());
+    create(&mesh[0], "orders", &["c"]);
+    let meant = r#"{"items":10,"to":{"city":"Lyon"}}"#;
+    let others =
+        [r#"{"items":2,"to":{"city":"Lyon"}}"#, r#"{"items":null}"#, r#"{"items":5,"to":{"city":"Rome"}}"#];
+    mesh[0].client().publish_all("orders", &[&others[..], &[meant]].concat());
+
+    let only = "items > 3 && to.city = Lyon";
+    assert_eq!(bodies(&found(&mesh[1], &["orders", only])), [meant]);
+    let peeked = |words: &[&str]| -> Value {
+        serde_json::from_str(&said(&mesh[1], &[&["peek", "orders/c", "-o", "json"], words].concat())).unwrap()
+    };
+    assert_eq!(bodies(&peeked(&["--only", only])), [meant]);
+    wait::until("the tail shows it", || {
+        asked(&mesh[1], &["tail", "orders", "-n", "5", "--only", only]).stdout.trim() == meant
+    });
+    said(&mesh[1], &["skip", "orders/c", "--only", only, "--yes"]);
+    assert_eq!(bodies(&peeked(&[])), others);
+
+    for (only, advice) in
+        [("to.city = Lyon", "write json:/to/city = Lyon"), ("json:/items > 3", "cannot compare with >")]
+    {
+        let policy = format!("only={only}");
+        for words in
+            [&["route", "add", "orders", "x", "--only", only][..], &["policy", "set", "orders/c", &policy]]
+        {
+            let refused = asked(&mesh[1], words);
+            assert!(refused.stderr.contains(advice), "{refused:?}");
+        }
+    }
+}
+
+#[test]
+fn what_looks_like_an_id_or_a_comparison_is_also_sought_as_a_text() {
+    let mesh = copying(2, &Options::new());
+    for sought in ["4111111111111111", TRACE, "retries > 3", "Home > Shoes"] {
+        let body = format!("order {sought}");
+        mesh[0].client().publish("orders", &body);
+        assert_eq!(bodies(&found(&mesh[1], &["orders", sought])), [body]);
+    }
+}
+
+#[test]
+fn a_route_or_priority_that_matches_no_recent_message_says_so() {
+    let node = Node::start();
+    create(&node, "orders", &["c"]);
+    node.client().publish("orders", r#"{"to":{"city":"Lyon"},"gift":true}"#);
+    for (only, says) in [
+        ("json:/to.city = Lyon", "for a nested field, write json:/to/city"),
+        ("json:/gift = True", "for a boolean, write true"),
+        ("json:/to/city = Rome", "none of the last 1 message would take this route"),
+    ] {
+        let added = asked(&node, &["route", "add", "orders", "x", "--only", only]);
+        assert!(added.stderr.contains(says) && added.stdout.contains("is added"), "{added:?}");
+    }
+    assert_eq!(asked(&node, &["route", "add", "orders", "x", "--only", "json:/gift = true"]).stderr, "");
+
+    let set = asked(&node, &["policy", "set", "orders/c", "priority=by json:/to/city"]);
+    assert!(set.stderr.contains("priority finds a number in none of"), "{set:?}");
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::{
 use bruit_access::http_client::escaped;
 use bruit_admin::{
     http::{ChannelStory, Found, Gone, State, Story},
-    selection::Selection,
+    selection::{Selection, may_be_in_body},
 };
 use bruit_wire::human::{counted, grouped};
 use clap::Args;
@@ -63,12 +63,24 @@ pub(crate) async fn run(args: &FindArgs) -> anyhow::Result<ExitCode> {
     let input = args.sought.iter().try_fold(args.selector.input(), |input, sought| input.with_sought(sought));
     let selection =
         input.and_then(|input| input.read(wall_ms(), &TimeZone::system())).map_err(anyhow::Error::msg)?;
-    let found = search(&args.show.node.http(), args, &selection).await?;
+    let http = args.show.node.http();
+    let mut found = search(&http, args, &selection.query()).await?;
+
+    let as_text = args
+        .sought
+        .as_ref()
+        .filter(|sought| found.messages.is_empty() && selection.contains.is_none() && may_be_in_body(sought));
+    if let Some(text) = as_text {
+        let by_text = Selection { contains: Some(text.trim().to_owned()), ..args.selector.read()? };
+        let before = std::mem::replace(&mut found, search(&http, args, &by_text.query()).await?);
+        found.missing.retain(|it| before.missing.iter().all(|known| known.at.node != it.at.node));
+        found.missing.extend(before.missing);
+    }
 
     args.show.print(&serde_json::to_value(&found)?, |is_wide| {
         Vec::from_iter(found.messages.iter().map(|story| told(story, is_wide))).join("\n")
     })?;
-    tell_reach(&found, &selection);
+    tell_reach(&found, &selection, as_text.is_some());
     Ok(if found.messages.is_empty() && found.missing.is_empty() {
         NOT_FOUND.into()
     } else {
@@ -77,9 +89,8 @@ pub(crate) async fn run(args: &FindArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Ask for one part after the other, until the search ends or has enough.
-async fn search(http: &Http, args: &FindArgs, selection: &Selection) -> anyhow::Result<Found> {
-    let target =
-        format!("/messages/find?pattern={}&n={}{}", escaped(&args.pattern), args.count, selection.query());
+async fn search(http: &Http, args: &FindArgs, query: &str) -> anyhow::Result<Found> {
+    let target = format!("/messages/find?pattern={}&n={}{query}", escaped(&args.pattern), args.count);
     let (mut all, mut after) = (Found::default(), String::new());
     let shows_progress = io::stderr().is_terminal();
     loop {
@@ -116,7 +127,7 @@ async fn search(http: &Http, args: &FindArgs, selection: &Selection) -> anyhow::
 }
 
 /// Say on standard error what was looked for, and what could not be looked at.
-fn tell_reach(found: &Found, selection: &Selection) {
+fn tell_reach(found: &Found, selection: &Selection, has_fallback: bool) {
     let Selection { ids, contains, only, .. } = selection;
     let sought = [
         ids.as_ref().map(|ids| {
@@ -125,8 +136,9 @@ fn tell_reach(found: &Found, selection: &Selection) {
         contains.as_ref().map(|text| format!(" for the text {text:?}")),
         only.as_ref().map(|only| format!(" for {only}")),
     ];
-    let sought =
-        Vec::from_iter(sought.into_iter().flatten()).join(" and") + &selection.period(&TimeZone::system());
+    let sought = Vec::from_iter(sought.into_iter().flatten()).join(" and")
+        + if has_fallback { ", and then for that text" } else { "" }
+        + &selection.period(&TimeZone::system());
     let (count, searched) = (found.messages.len(), counted(found.searched, "message"));
     if found.more {
         remark!(
@@ -143,6 +155,9 @@ fn tell_reach(found: &Found, selection: &Selection) {
             second(*before_ms),
             printable(why)
         );
+    }
+    if let Some(hint) = only.as_ref().and_then(|only| only.hint()).filter(|_| count == 0) {
+        remark!("bruit: {hint}");
     }
     if count == 0 && contains.as_ref().is_some_and(|text| text.contains(['=', '<', '>'])) {
         remark!("bruit: to compare a field instead of looking for a text, write 'json:/id = 4711'");

@@ -166,7 +166,11 @@ impl SelectorArgs {
     /// # Errors
     /// A part is wrong or empty.
     pub(crate) fn read(&self) -> anyhow::Result<Selection> {
-        self.input().read(wall_ms(), &TimeZone::system()).map_err(anyhow::Error::msg)
+        let selection = self.input().read(wall_ms(), &TimeZone::system()).map_err(anyhow::Error::msg)?;
+        if let Some(hint) = selection.only.as_ref().and_then(|only| only.hint()) {
+            remark!("bruit: {hint}");
+        }
+        Ok(selection)
     }
 
     pub(crate) fn input(&self) -> SelectionInput {

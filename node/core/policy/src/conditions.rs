@@ -1,17 +1,21 @@
-//! Conditions on a message's headers and body, as people write them to select messages. Pure.
+//! The filter language: conditions on a message's headers and body, as people write them. Pure.
+//!
+//! Commands and searches take all of it. The policy `only` and routes store only keys with `=` and `~`, since an earlier release
+//! would misread another sign, and drop messages.
 
 use std::fmt;
 
 use bruit_wire::nsq::Content;
 
-use super::{Only, When, routes};
+use super::{AND, Comparison, Only, When, doubts, routes};
 
-/// Conditions that all have to hold. Each is written like the policy `only`, with [`AND`](super::AND) between them.
+/// Conditions that all have to hold, with [`AND`] between them.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Conditions {
     /// Their usual spelling, which reads as the same conditions again.
     text: String,
-    all: Vec<Only>,
+    lists: Vec<Only>,
+    comparisons: Vec<Comparison>,
 }
 
 impl Conditions {
@@ -20,21 +24,68 @@ impl Conditions {
     /// # Errors
     /// It is malformed, was probably meant otherwise, or can match nothing. The error says what to write.
     pub fn typed(text: &str) -> Result<Self, String> {
-        if let Some(doubt) = When::Only(text.to_owned()).doubt() {
-            return Err(doubt);
+        let mut lists = Vec::new();
+        let mut comparisons = Vec::new();
+        for part in text.split(AND) {
+            // What a policy can read keeps that meaning, such as a key with a sign in it.
+            let typed = Comparison::parse(part).filter(|_| storable(part).is_err());
+            if let Some(doubt) = typed.as_ref().and_then(Comparison::doubt) {
+                return Err(doubt);
+            }
+            match typed {
+                Some(it) if !it.is_storable() => comparisons.push(it),
+                Some(it) if it.is_field => lists.push(it.to_string()),
+                _ => lists.push(part.to_owned()),
+            }
         }
-        let text = routes::written(text)?;
-        let all = routes::conditions(&text);
-        // A condition that got lost would select more messages than were meant.
-        if all.len() != text.split(routes::AND).count() {
-            return Err(format!("{text:?} cannot be read as conditions"));
-        }
-        Ok(Self { text, all })
+
+        let stored = (!lists.is_empty()).then(|| storable(&lists.join(AND))).transpose()?;
+        let lists = stored.as_deref().map(routes::conditions).unwrap_or_default();
+        let text =
+            Vec::from_iter(stored.into_iter().chain(comparisons.iter().map(Comparison::to_string))).join(AND);
+        Ok(Self { text, lists, comparisons })
+    }
+
+    /// Whether a search means conditions rather than a text: it begins with a key, or has fields with spaces around their signs.
+    pub fn are_meant(text: &str) -> bool {
+        let is_plain = |it: Comparison| it.is_spaced && it.doubt().is_none();
+        Self::begin_with_key(text)
+            || text
+                .split(AND)
+                .all(|part| Self::begin_with_key(part) || Comparison::parse(part).is_some_and(is_plain))
+    }
+
+    pub fn begin_with_key(text: &str) -> bool {
+        let text = text.strip_prefix("where ").unwrap_or(text);
+        ["json:", "header:", "upto:", "body = ", "body ~ "].iter().any(|key| text.starts_with(key))
     }
 
     pub fn fit(&self, content: Content<'_>) -> bool {
-        self.all.iter().all(|one| one.fits(content))
+        self.lists.iter().all(|one| one.fits(content)) && self.comparisons.iter().all(|one| one.fits(content))
     }
+
+    pub const fn has_comparisons(&self) -> bool {
+        !self.comparisons.is_empty()
+    }
+
+    /// What to write instead, if they are valid but probably match nothing.
+    pub fn hint(&self) -> Option<String> {
+        let of_comparisons = || self.comparisons.iter().find_map(|it| doubts::hint_on_key(&it.key));
+        self.lists.iter().find_map(Only::hint).or_else(of_comparisons)
+    }
+}
+
+/// Conditions in the words in which a route stores them.
+fn storable(text: &str) -> Result<String, String> {
+    if let Some(doubt) = When::Only(text.to_owned()).doubt() {
+        return Err(doubt);
+    }
+    let text = routes::written(text)?;
+    // A condition that got lost would select more messages than were meant.
+    if routes::conditions(&text).len() != text.split(AND).count() {
+        return Err(format!("{text:?} cannot be read as conditions"));
+    }
+    Ok(text)
 }
 
 impl fmt::Display for Conditions {
@@ -63,6 +114,30 @@ mod tests {
     }
 
     #[test]
+    fn fields_and_comparisons_select_what_was_meant() {
+        let body = br#"{"items":4,"sum":"10","zip":"0123","none":null,"day":"2026-05-01","to":{"city":"Lyon"},"tags":["vip"]}"#;
+        for (text, fits) in [
+            ("to.city = Lyon,Rome", true),
+            ("$.tags[0]==vip", true),
+            ("to.city ~ L* && items>=4.0", true),
+            ("json:/items < 4", false),
+            ("sum > 9", true),
+            ("zip != 123", true),
+            ("to.city != 'Lyon'", false),
+            ("day > 2026-04-30", true),
+            ("none > 9", false),
+            ("to.city > 9", false),
+            ("tags != vip", false),
+            ("tags != null", true),
+            ("absent != 1", false),
+        ] {
+            let wanted = Conditions::typed(text).unwrap();
+            assert_eq!(wanted.fit(body.into()), fits, "{text}");
+            assert_eq!(Conditions::typed(&wanted.to_string()).unwrap().fit(body.into()), fits, "{wanted}");
+        }
+    }
+
+    #[test]
     fn a_comma_drops_no_condition() {
         for first in ["header:a=1", "header:a = 1", "header:a ~ x*", "json:/a=1", "json:/a ~ x*"] {
             for second in
@@ -80,7 +155,23 @@ mod tests {
 
     #[test]
     fn what_would_select_other_messages_than_meant_is_refused() {
-        for text in ["", "id = 1", "json:/id != 1", "json:/id >= 1", "json:/a = 1 && ", "json:/a = x*"] {
+        for text in [
+            "",
+            "id",
+            "id != 1,2",
+            "id > 1 or id < 0",
+            "id <> 1",
+            "id => 1",
+            "id != x*",
+            "paid != True",
+            "error != None",
+            "c != `de`",
+            "due < now",
+            "day > -1h",
+            "items > 1k",
+            "json:/a = 1 && ",
+            "json:/a = x*",
+        ] {
             assert!(Conditions::typed(text).is_err(), "{text}");
         }
     }

@@ -3,7 +3,10 @@
 //!
 //! Only what somebody types is refused for that. A policy that is stored already holds as it always did.
 
-use super::key::Key;
+use super::{
+    comparison::{Comparison, pointer},
+    key::Key,
+};
 
 /// What comparisons are made of.
 const OPERATORS: &str = "<>=!~^*";
@@ -115,4 +118,46 @@ pub(super) fn of_keep(value: &str) -> Option<String> {
     let number = value.strip_suffix('M')?.trim_end();
     let months = number.parse::<f64>().ok().filter(|months| *months > 0.0 && *months <= MONTHS_MAX)?;
     Some(format!("keep={value} could be months or a size: write {}d or {number}MiB", months * 30.0))
+}
+
+/// What to write for a condition that commands take, and that cannot be stored.
+pub(super) fn of_unstorable(text: &str) -> Option<String> {
+    let typed = Comparison::parse(text)?;
+    if typed.is_storable() {
+        return typed.is_field.then(|| {
+            format!(
+                "a policy or route has to say where its key is: write {typed} for a field, or header:NAME"
+            )
+        });
+    }
+    Some(format!(
+        "a policy or route cannot compare with {}: write all that the channel is to get, such as \"json:/country = de,at\", or have \
+         the publisher set a header",
+        typed.sign
+    ))
+}
+
+/// What to write for a condition that is valid, and probably matches nothing.
+pub(super) fn hint(key: &Key, values: &[String], are_patterns: bool) -> Option<String> {
+    let is_json = matches!(key, Key::Json(_));
+    let of_value = |value: &String| match value.as_str() {
+        "True" | "TRUE" | "False" | "FALSE" if is_json => {
+            Some(format!("for a boolean, write {}", value.to_lowercase()))
+        }
+        "null" | "None" if is_json => {
+            Some(format!("a field that is null counts as absent, so only the text {value} matches"))
+        }
+        _ if are_patterns && value.ends_with(".>") => {
+            Some("in a pattern, write * for any characters".to_owned())
+        }
+        _ if are_patterns && value.contains(" or ") => Some("write commas between patterns".to_owned()),
+        _ => None,
+    };
+    hint_on_key(key).or_else(|| values.iter().find_map(of_value))
+}
+
+pub(super) fn hint_on_key(key: &Key) -> Option<String> {
+    let Key::Json(names) = key else { return None };
+    let typed = Some(names.join("/")).filter(|it| it.contains(['.', '[']))?;
+    Some(format!("for a nested field, write {}", pointer(&typed)?))
 }

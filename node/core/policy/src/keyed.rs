@@ -6,7 +6,7 @@ use bruit_journal::matches;
 use bruit_wire::nsq::Content;
 use siphasher::sip::SipHasher13;
 
-use super::{DEAD_ID, Policies, Policy, TIME_MAX, Value, key::Key, span};
+use super::{DEAD_ID, Policies, Policy, TIME_MAX, Value, doubts, key::Key, span};
 
 /// Which messages a channel wants.
 #[derive(Debug, PartialEq, Eq)]
@@ -49,6 +49,10 @@ impl Only {
             return self.values.iter().any(|pattern| matches(pattern, &key));
         }
         self.values.iter().any(|value| *value.as_bytes() == *key)
+    }
+
+    pub(super) fn hint(&self) -> Option<String> {
+        doubts::hint(&self.key, &self.values, self.are_patterns)
     }
 
     /// Whether it looks at a header.

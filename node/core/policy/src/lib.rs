@@ -7,6 +7,7 @@
 pub mod bounds;
 mod carried;
 mod clearance;
+mod comparison;
 mod conditions;
 mod doubts;
 mod home;
@@ -18,6 +19,7 @@ mod routes;
 mod sort;
 pub mod standing;
 mod throttle;
+mod trial;
 mod written;
 
 use std::{cmp::Reverse, sync::Arc};
@@ -30,6 +32,7 @@ use self::{bounds::Then, index::Index};
 
 pub use self::{
     clearance::Clearance,
+    comparison::Comparison,
     conditions::Conditions,
     home::{Gate, Gates, HOME, SQS_DEDUPE, SQS_HOME},
     index::named_topic,
@@ -42,6 +45,7 @@ pub use self::{
     },
     sort::{ARRANGEMENTS, Sort},
     throttle::{Rate, Throttle},
+    trial::Trial,
 };
 
 /// What a policy may decide, with what is to be written.

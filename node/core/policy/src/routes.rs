@@ -19,7 +19,7 @@ use std::fmt;
 use bruit_wire::TopicName;
 use siphasher::sip::SipHasher13;
 
-use super::{ERRORS, EVENTS, Only, Policies, Policy, Value};
+use super::{ERRORS, EVENTS, Only, Policies, Policy, Value, doubts};
 
 pub(super) use self::table::Table;
 pub use self::table::{MESSAGE_OVERHEAD, Reached, TARGETS_MAX, TooWide};
@@ -186,8 +186,8 @@ fn filter(condition: &str) -> Policy {
 /// Conditions in the words in which they are stored.
 pub(super) fn written(text: &str) -> Result<String, String> {
     let each = text.split(AND).map(|condition| {
-        let wrong = |_| format!("{condition:?} is no condition: write one such as \"json:/country = de,at\" or \"header:type ~ order.*\"");
-        filter(condition).written().map(|policy| policy.value).map_err(wrong)
+        let wrong = || format!("{condition:?} is no condition: write one such as \"json:/country = de,at\" or \"header:type ~ order.*\"");
+        filter(condition).written().map(|policy| policy.value).map_err(|_| doubts::of_unstorable(condition).unwrap_or_else(wrong))
     });
     let text = each.collect::<Result<Vec<_>, _>>()?.join(AND);
     let all = conditions(&text);

@@ -38,12 +38,13 @@ impl Sort {
             hasher.write(&key);
             return hasher.finish() as i64;
         }
-        let number = str::from_utf8(&key).ok().and_then(|text| text.trim().parse::<f64>().ok());
         // Without its sign, the bits of a number rise with it.
-        number
-            .filter(|it| it.is_finite())
-            .map_or(0, |it| it.abs().to_bits() as i64 * if it < 0.0 { -1 } else { 1 })
+        number(&key).map_or(0, |it| it.abs().to_bits() as i64 * if it < 0.0 { -1 } else { 1 })
     }
+}
+
+pub(super) fn number(key: &[u8]) -> Option<f64> {
+    str::from_utf8(key).ok()?.trim().parse::<f64>().ok().filter(|it| it.is_finite())
 }
 
 impl Policies {

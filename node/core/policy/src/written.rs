@@ -45,7 +45,10 @@ impl Policy {
     pub fn written(mut self) -> Result<Self, String> {
         let value = self.value.trim();
         self.value = match self.key.as_str() {
-            "only" => only(value)?,
+            "only" => match only(value) {
+                Ok(text) if Only::parse(&text).is_some() => text,
+                wrong => doubts::of_unstorable(value).map_or(wrong, Err)?,
+            },
             key if is_route(key) => Route::of(&self)?.to_policy().value,
             "expire" | "max-depth" | "max-attempts" => match value.rsplit_once(' ') {
                 Some((limit, then))
@@ -319,7 +322,8 @@ mod tests {
             ("json:/country = de,,at", "empty"),
             ("json:/country = ", "empty"),
             ("json:/country", "json:/country = de,at"),
-            ("country = de", "json:/country = de,at"),
+            ("to.country = de", "write json:/to/country = de"),
+            ("json:/items > 3", "cannot compare with >"),
         ] {
             let error = written("only", typed).unwrap_err();
             assert!(error.contains(says), "{typed}: {error}");

@@ -49,6 +49,9 @@ pub(super) async fn follow(
     let ends = args.count > 0 && !args.follow;
     let only = (!args.only.is_empty()).then(|| Conditions::typed(&args.only.join(AND)));
     let only = only.transpose().map_err(anyhow::Error::msg)?;
+    if let Some(hint) = only.as_ref().and_then(Conditions::hint) {
+        remark!("bruit: {hint}");
+    }
     let mut views: Vec<View<'_>> = args
         .topics()
         .map(|topic| View { topic, only: only.as_ref(), after: None, last: args.count, shown: 0 })
@@ -114,7 +117,10 @@ impl View<'_> {
             format!("the node at {} does not answer as a node of bruit does", http.address())
         })?;
         if self.only.is_some() && answer.only.is_none() {
-            bail!("the node at {} runs an earlier release, which does not know --only", http.address());
+            bail!(
+                "the node at {} runs an earlier release, which does not know --only, or this condition",
+                http.address()
+            );
         }
         self.after = Some(answer.after.clone());
         Ok(Some(answer))

@@ -66,11 +66,18 @@ pub struct Cursor {
     topics: (String, String),
     /// The nodes that have not come to the end of those. If there is none, the next topics begin.
     nodes: Vec<(NodeId, Position)>,
+    #[serde(default)]
+    has_found: bool,
+    /// Whether the search has begun again with its [fallback](Find::fallback).
+    #[serde(default)]
+    is_fallback: bool,
 }
 
 /// The next part of a search.
 pub struct Find {
     pub selection: Selection,
+    /// What to search for if that finds nothing.
+    pub fallback: Option<Selection>,
     pub count: usize,
     pub cursor: Cursor,
 }
@@ -85,7 +92,7 @@ impl Request for SearchRequest<'_> {
     type Response = Part;
 
     fn target(&self) -> (impl AsRef<str> + Send, String) {
-        let Find { selection, count, cursor } = self.find;
+        let Find { selection, count, cursor, .. } = self.find;
         let names = escaped(Vec::from_iter(self.topics.iter().map(TopicName::as_str)).join(","));
         (
             "/messages/find",
@@ -103,13 +110,16 @@ impl Queues {
         &self,
         reach: Reach,
         pattern: &str,
-        find: Find,
+        mut find: Find,
         grant: Option<&Grant>,
     ) -> Result<Found, MessagesError> {
         let node = &self.node;
+        if let Some(fallback) = find.fallback.take_if(|_| find.cursor.is_fallback) {
+            find.selection = fallback;
+        }
         let (topics, has_further) = topics_of(node, pattern, &find.cursor, grant).await?;
         let Answers { nodes, missing } = ask_all(node, reach, &topics, &find).await?;
-        let Find { count, cursor, .. } = find;
+        let Find { count, cursor, fallback, .. } = find;
         let is_unknown = !pattern.contains('*') && nodes.iter().all(|node| !node.value.has_topics);
         if is_unknown && missing.is_empty() && !node.mesh.view().knows(pattern) {
             return Err(Error::NoTopic.into());
@@ -118,7 +128,7 @@ impl Queues {
         let mut found = Found { missing, ..Found::default() };
         let bounds =
             topics.first().zip(topics.last()).map(|(first, last)| (first.to_string(), last.to_string()));
-        let mut next = Cursor { topics: bounds.unwrap_or(cursor.topics), nodes: Vec::new() };
+        let mut next = Cursor { topics: bounds.unwrap_or(cursor.topics), nodes: Vec::new(), ..cursor };
         for At { at, value: part } in nodes {
             next.nodes.extend(part.next.clone().map(|position| (at.node, position)));
             if part.has_changed {
@@ -133,7 +143,13 @@ impl Queues {
         found.more = found.messages.len() > count;
         found.messages.truncate(count);
         found.messages.reverse();
-        found.after = (!found.more && (has_further || !next.nodes.is_empty())).then(|| next.to_text());
+
+        next.has_found |= !found.messages.is_empty();
+        if !found.more && (has_further || !next.nodes.is_empty()) {
+            found.after = Some(next.to_text());
+        } else if fallback.is_some() && !next.has_found {
+            found.after = Some(Cursor { is_fallback: true, ..Cursor::default() }.to_text());
+        }
 
         locations::add(self, reach, grant, &mut found).await;
         Ok(found)
@@ -209,7 +225,7 @@ async fn ask_all(
 pub async fn search_here(
     node: &NodeParts,
     topics: &[TopicName],
-    Find { selection, count, cursor }: &Find,
+    Find { selection, count, cursor, .. }: &Find,
 ) -> Result<Part, MessagesError> {
     let me = node.mesh.node_id();
     match cursor.nodes.iter().find(|(node, _)| *node == me) {

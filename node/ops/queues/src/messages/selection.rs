@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bruit_access::http_client::escaped;
-use bruit_broker::{AND, Conditions};
+use bruit_broker::{AND, Comparison, Conditions};
 use bruit_gossip::Capability;
 use bruit_wire::MessageId;
 use jiff::tz::TimeZone;
@@ -141,25 +141,16 @@ impl Selection {
 }
 
 /// What another node needs to select messages by these conditions.
-pub(super) fn capability_for(_: &Conditions) -> Capability {
-    Capability::Search
+pub(super) fn capability_for(only: &Conditions) -> Capability {
+    if only.has_comparisons() { Capability::Comparisons } else { Capability::Search }
 }
 
-/// Whether a text begins like a condition, with the place of a key.
-pub(crate) fn is_condition(text: &str) -> bool {
-    [
-        "json:",
-        "header:",
-        "upto:",
-        "body = ",
-        "body ~ ",
-        "where json:",
-        "where header:",
-        "where upto:",
-        "where body = ",
-    ]
-    .iter()
-    .any(|key| text.starts_with(key))
+/// Whether a search that is taken for an id or a comparison may also be a text in a body, as `retries > 3` is.
+pub fn may_be_in_body(sought: &str) -> bool {
+    let sought = sought.trim();
+    let is_id = [16, 32].contains(&sought.len()) && sought.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let compares = Comparison::parse(sought).is_some_and(|it| it.is_field && !it.sign.starts_with('='));
+    is_id || (compares && Conditions::are_meant(sought))
 }
 
 /// The conditions that a search stands for, unless it is for an id or a plain text.
@@ -168,28 +159,17 @@ fn as_conditions(text: &str) -> Option<String> {
         |part: &str, digits| part.len() == digits && part.bytes().all(|byte| byte.is_ascii_hexdigit());
     let parts = Vec::from_iter(text.trim_start_matches("Root=").split(['-', ';']));
     match parts[..] {
-        _ if is_condition(text) => return Some(text.to_owned()),
+        _ if Conditions::are_meant(text) => Some(text.to_owned()),
         // W3C's trace id, alone or in a `traceparent`.
         [id] | [_, id, _, _] if is_hex(id, 32) => {
-            return Some(format!("header:traceparent ~ *-{}-*", id.to_ascii_lowercase()));
+            Some(format!("header:traceparent ~ *-{}-*", id.to_ascii_lowercase()))
         }
         // That of Amazon's X-Ray.
         ["1", time, id, ..] if is_hex(time, 8) && is_hex(id, 24) => {
-            return Some(format!("header:aws.trace ~ *1-{time}-{id}*"));
+            Some(format!("header:aws.trace ~ *1-{time}-{id}*"))
         }
-        _ => {}
+        _ => None,
     }
-    let each =
-        text.split(AND).map(|part| if is_condition(part) { Some(part.to_owned()) } else { of_field(part) });
-    Some(each.collect::<Option<Vec<_>>>()?.join(AND))
-}
-
-/// The condition for `address.city = Lyon`, as the live tail takes it, or for the same as jq or JSONPath has it.
-fn of_field(text: &str) -> Option<String> {
-    let (name, value) = text.split_once(" = ").or_else(|| text.split_once(" == "))?;
-    let name = name.trim_start_matches(['$', '.', '/']);
-    let is_name = !name.is_empty() && name.chars().all(|c| c.is_alphanumeric() || "._-/".contains(c));
-    is_name.then(|| format!("json:/{} = {value}", name.replace('.', "/")))
 }
 
 fn read_id(text: &str) -> Result<MessageId, String> {

@@ -14,7 +14,6 @@ use super::{
     filter::Filter,
     message::{BYTES_MAX, MESSAGES_MAX, Message},
     reach::{MessagesError, Reach, here, name_earlier_releases},
-    selection::capability_for,
 };
 use crate::{error::Error, queues::Queues};
 
@@ -116,12 +115,13 @@ impl Queues {
             return Err(Error::NoTopic.into());
         }
 
-        let conditions = if let Filter::Only(conditions) = tail.filter()? { Some(conditions) } else { None };
+        let filter = tail.filter()?;
+        let only = if let Filter::Only(conditions) = &filter { Some(conditions.to_string()) } else { None };
         // In the spelling that every release with conditions reads.
-        let only = conditions.as_ref().map(ToString::to_string).inspect(|text| tail.filter.clone_from(text));
+        tail.filter = only.clone().unwrap_or(tail.filter);
         let who = Who::Messages(&tail.topic, None);
         let Answers { mut nodes, mut missing } = Reach::Mesh.ask(node, who, &tail, INTERACTIVE, mine).await;
-        if let Some(needed) = conditions.as_ref().map(capability_for) {
+        if let Some(needed) = filter.needs(&tail.filter) {
             let view = node.mesh.view();
             let earlier = nodes.extract_if(.., |it| view.lacks(it.at.node, needed));
             missing.extend(earlier.map(|it| Missing { at: it.at, why: String::new() }));

@@ -1,7 +1,10 @@
 //! `/messages/find`: where some messages are, and what has become of them in each channel.
 
 use bruit_http::reply::{self, Answer, ApiError};
-use bruit_queues::messages::find::{Cursor, Find, Story, locate, search_here};
+use bruit_queues::messages::{
+    find::{Cursor, Find, Story, locate, search_here},
+    selection::{Selection, may_be_in_body},
+};
 use bruit_wire::{
     TopicName,
     auth::{Grant, Scope},
@@ -25,7 +28,11 @@ pub(crate) async fn find(call: Call) -> Answer {
         selected(&call.query, now_ms, (call.is_from_peer(), true)).map_err(ApiError::invalid)?;
     let count = call.query.number("n").unwrap_or(SHOWN.0).clamp(1, SHOWN.1);
     let cursor = call.query.text("after").map(|after| Cursor::parse(&after).ok_or(NO_CURSOR));
-    let find = Find { selection, count, cursor: cursor.transpose()?.unwrap_or_default() };
+    let is_alone = ["id", "contains", "only"].iter().all(|part| call.query.text(part).is_none());
+    let text = call.query.text("q").filter(|sought| is_alone && may_be_in_body(sought));
+    let fallback =
+        text.map(|it| Selection { ids: None, only: None, contains: Some(it.trim().to_owned()), ..selection });
+    let find = Find { selection, fallback, count, cursor: cursor.transpose()?.unwrap_or_default() };
     if call.is_from_peer() {
         let topics = call.query.required("topics")?;
         let topics = Vec::from_iter(topics.split(',').filter_map(|name| TopicName::new(name).ok()));

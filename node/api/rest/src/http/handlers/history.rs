@@ -40,6 +40,9 @@ pub(crate) struct Period {
     /// An earlier release ignores conditions, and so does not repeat them.
     #[serde(skip_serializing_if = "Option::is_none")]
     only: Option<String>,
+    /// What to write if the conditions were meant otherwise.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    hint: Option<String>,
 }
 
 /// A response that repeats how its request was understood.
@@ -190,6 +193,7 @@ pub(crate) fn selected(
         from,
         to: selection.to_ms.map(exact),
         only: selection.only.as_ref().map(ToString::to_string),
+        hint: selection.only.as_ref().and_then(|only| only.hint()),
     };
     Ok((selection, period))
 }

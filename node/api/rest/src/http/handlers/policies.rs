@@ -2,11 +2,11 @@
 
 use bruit_access::{auth::lacks, http_client::escaped};
 use bruit_broker::{
-    Broker, DEAD_TO, HOME, KEYS, Loss, Policies, Policy, SQS_HOME, STORE, Sifted, dead_letter_channel,
-    glob_for, is_route,
+    Broker, DEAD_TO, HOME, KEYS, Loss, Policies, Policy, SQS_HOME, STORE, Sifted, Trial, dead_letter_channel,
+    glob_for, is_route, is_source,
 };
 use bruit_cluster::{
-    ask::{At, Missing, NodeName, SCAN, Who},
+    ask::{At, INTERACTIVE, Missing, NodeName, Request, SCAN, Who},
     policies,
 };
 use bruit_gossip::{Term, View};
@@ -152,14 +152,18 @@ pub(crate) async fn losses(mut call: Call) -> Answer {
     let changed =
         query.first("value").map(|value| read(Policy { pattern: pattern.clone(), key: key.clone(), value }));
     let changed = changed.transpose().map_err(ApiError::invalid)?;
-    if let Some(Policy { value, .. }) = &changed {
+    if let Some(policy) = &changed {
         // In the words that every version reads.
-        call.peer_query =
-            format!("pattern={}&key={}&value={}", escaped(&pattern), escaped(&key), escaped(value));
+        call.peer_query = TrialRequest(policy).target().1;
     }
     if let Some(policy) = changed.as_ref().filter(|_| !call.is_from_peer()) {
         call.queues().check_policy(policy)?;
     }
+    if let Some(route) = changed.as_ref().filter(|_| is_route(&key) && call.is_from_peer()) {
+        // A route drops nothing, and there may be many thousands to compare.
+        return Ok(reply::json(&Losses { keyed: try_here(&call, route).await, ..Losses::default() }));
+    }
+    let trial = changed.as_ref().filter(|_| !is_route(&key)).and_then(Trial::of);
     let state = &call.state;
     let view = &state.mesh.current_view().await;
     let others = policies::of(view, &state.config.policies);
@@ -201,14 +205,55 @@ pub(crate) async fn losses(mut call: Call) -> Answer {
         report.filtered_more |= theirs.filtered_more;
     }
     withhold_bodies(&call, &pattern, &mut report);
-    if let Some(Sifted { messages, fit }) = report.keyed.filter(|keyed| keyed.messages > 0) {
-        let fit = if fit == 0 { "none".to_owned() } else { grouped(fit as f64) };
-        report
-            .notes
-            .push(format!("{key} finds its key in {fit} of the last {}", counted(messages, "message")));
-    }
+    report.notes.extend(trial.map(|trial| notes_on_trial(&key, &trial, &report)).unwrap_or_default());
     report.missing = answers.missing;
     Ok(reply::json(&report))
+}
+
+fn notes_on_trial(key: &str, trial: &Trial, report: &Losses) -> Vec<String> {
+    let found = report.keyed.filter(|keyed| keyed.messages > 0).map(|Sifted { messages, fit }| {
+        let fit = if fit == 0 { "none".to_owned() } else { grouped(fit as f64) };
+        let sought = if matches!(trial, Trial::Priority(_)) { "a number" } else { "its key" };
+        format!("{key} finds {sought} in {fit} of the last {}", counted(messages, "message"))
+    });
+    let fits_none = report.keyed.or(report.only).is_none_or(|it| it.fit == 0);
+    found.into_iter().chain(trial.hint().filter(|_| fits_none)).collect()
+}
+
+/// Has a node try a policy on its latest messages.
+struct TrialRequest<'a>(&'a Policy);
+
+impl Request for TrialRequest<'_> {
+    type Response = Losses;
+
+    fn target(&self) -> (impl AsRef<str> + Send, String) {
+        let Policy { pattern, key, value } = self.0;
+        (
+            "/policies/losses",
+            format!("pattern={}&key={}&value={}", escaped(pattern), escaped(key), escaped(value)),
+        )
+    }
+}
+
+async fn try_here(call: &Call, route: &Policy) -> Option<Sifted> {
+    let topics = call.state.broker.topics().chain(call.state.watch.taken_over());
+    let sources = Vec::from_iter(topics.filter(|topic| is_source(&route.pattern, topic.name().as_str())));
+    sifting::keyed(&sources, route).await
+}
+
+/// The warning for a route whose conditions none of the latest messages meets.
+async fn idle_route_warning(call: &Call, policy: &Policy) -> Option<String> {
+    let route = Some(policy).filter(|it| is_route(&it.key))?.clone().written().ok()?;
+    let mut messages = try_here(call, &route).await.filter(|mine| mine.fit == 0)?.messages;
+    let others = call.state.mesh.request(Who::All, &TrialRequest(&route), INTERACTIVE).await;
+    for theirs in others.nodes.iter().filter_map(|node| node.value.keyed) {
+        messages += (theirs.fit == 0).then_some(theirs.messages)?;
+    }
+
+    let none = (messages > 0)
+        .then(|| format!("none of the last {} would take this route", counted(messages, "message")));
+    let parts = Vec::from_iter(none.into_iter().chain(Trial::of(&route)?.hint()));
+    (!parts.is_empty()).then(|| format!("{}. ", parts.join(": ")))
 }
 
 /// Take out what would confirm guesses about bodies that the caller may not read. An administrator has to see what a filter
@@ -350,7 +395,11 @@ pub(super) async fn apply(call: &Call, (pattern, key): (&str, &str), value: Opti
         key: key.to_owned(),
         value: value.to_owned(),
     });
-    let mut warning = policy.and_then(|policy| ring_warning(call, &policy)).unwrap_or_default();
+    let mut warning = String::new();
+    if let Some(policy) = &policy {
+        warning.extend(ring_warning(call, policy));
+        warning.extend(idle_route_warning(call, policy).await);
+    }
     if !is_saved {
         warning.push_str(UNSAVED);
     }

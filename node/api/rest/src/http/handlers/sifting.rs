@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bruit_broker::{Policies, Policy, Selector, Sifted, Topic, Whereabouts};
+use bruit_broker::{Policies, Policy, Selector, Sifted, Topic, Trial, Whereabouts};
 use bruit_wire::nsq::{Content, MessageView};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -69,16 +69,16 @@ pub(crate) async fn filtered(
     (found, is_part)
 }
 
-/// How many of the latest messages have the key that `order` or `dedupe` looks for. `None` for other policies.
+/// How many of the latest messages have what a route or a policy with a key looks for. `None` for others, and for `only`.
 pub(crate) async fn keyed(topics: &[Arc<Topic>], policy: &Policy) -> Option<Sifted> {
-    let key = policy.message_key()?;
+    let trial = Trial::of(policy).filter(|_| policy.key != "only")?;
     let (mut sifted, mut room) = (Sifted::default(), READ_MAX);
     for topic in topics.iter().filter(|topic| policy.matches_topic(topic.name().as_str())) {
         let latest = topic.browse(topic.last(LATEST_MAX.0), usize::MAX, LATEST_MAX.1.min(room)).await;
         for (_, frame) in latest.unwrap_or_default().messages {
             room = room.saturating_sub(frame.len());
             sifted.messages += 1;
-            sifted.fit += u64::from(key.read(content(&frame)).is_some());
+            sifted.fit += u64::from(trial.fits(content(&frame)));
         }
         tokio::task::yield_now().await;
     }

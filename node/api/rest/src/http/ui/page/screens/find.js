@@ -22,7 +22,7 @@ async function begin(pattern, sought, set) {
       const part = await ask(`../messages/find?${query({ pattern, q: sought, n: FOUND_MAX, after })}`, { signal: AbortSignal.timeout(PART) })
       const all = [...mine.messages, ...part.messages.map(read)].toSorted((one, other) => one.at - other.at)
       const more = part.more || all.length > FOUND_MAX
-      Object.assign(mine, { messages: all.slice(-FOUND_MAX), more, only: part.only, searched: mine.searched + part.searched })
+      Object.assign(mine, { messages: all.slice(-FOUND_MAX), more, only: part.only, hint: part.hint, searched: mine.searched + part.searched })
       Object.assign(mine.gone, part.gone)
       mine.missing.push(...part.missing)
       if (part.oldest_ms != null) mine.oldest = Math.min(mine.oldest ?? Infinity, part.oldest_ms)
@@ -47,7 +47,7 @@ export const find = {
     return [
       heading('Find messages'),
       panel({}, searchForm(pattern, sought, again.refresh)),
-      sought && [reach(current), current.messages.map((one) => story(one, data, again))],
+      sought && [reach(current), current.hint && !current.messages.length && h('p.note', `Hint: ${current.hint}.`), current.messages.map((one) => story(one, data, again))],
     ].flat(2).filter(Boolean)
   },
 }

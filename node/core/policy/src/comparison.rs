@@ -1,0 +1,220 @@
+//! A condition as people type it: a key or a field, a sign, and a value. Pure.
+
+use std::{cmp::Ordering, fmt};
+
+use bruit_wire::nsq::Content;
+
+use super::key::{Key, json_at};
+
+/// Each sign, the longer ones first, with the outcomes that it accepts. Patterns are no comparison, and have none.
+const SIGNS: [(&str, &[Ordering]); 8] = [
+    ("!=", &[Ordering::Less, Ordering::Greater]),
+    (">=", &[Ordering::Greater, Ordering::Equal]),
+    ("<=", &[Ordering::Less, Ordering::Equal]),
+    ("==", &[Ordering::Equal]),
+    ("=", &[Ordering::Equal]),
+    (">", &[Ordering::Greater]),
+    ("<", &[Ordering::Less]),
+    ("~", &[]),
+];
+
+/// Signs of other languages, each with the one to write.
+const FOREIGN_SIGNS: [(&str, &str); 5] =
+    [("<>", "!="), ("!==", "!="), ("===", "="), ("=>", ">="), ("=<", "<=")];
+
+/// `json:/items > 3`, `address.city != Lyon`
+#[derive(Debug, PartialEq, Eq)]
+pub struct Comparison {
+    pub key: Key,
+    /// The key as a policy names it.
+    key_text: String,
+    /// Whether it was typed as a field, without `json:`.
+    pub is_field: bool,
+    /// Whether the sign has spaces around it.
+    pub(super) is_spaced: bool,
+    pub sign: &'static str,
+    accepts: &'static [Ordering],
+    /// As it was typed, with any quotation marks.
+    value: String,
+}
+
+impl Comparison {
+    /// Split a text at its first sign.
+    pub fn parse(text: &str) -> Option<Self> {
+        let (left, rest) = text.split_at(text.find(['!', '<', '>', '=', '~'])?);
+        let (sign, accepts) = SIGNS.into_iter().find(|(sign, _)| rest.starts_with(sign))?;
+        let right = &rest[sign.len()..];
+        let is_field = Key::parse(left.trim()).is_none();
+        let key_text = if is_field { pointer(left.trim())? } else { left.trim().to_owned() };
+        let value = Some(right.trim().to_owned()).filter(|value| !value.is_empty())?;
+        let is_spaced = left.ends_with(' ') && right.starts_with(' ');
+        Some(Self { key: Key::parse(&key_text)?, key_text, is_field, is_spaced, sign, accepts, value })
+    }
+
+    /// Whether policies and routes have its sign too.
+    pub(super) fn is_storable(&self) -> bool {
+        ["=", "==", "~"].contains(&self.sign)
+    }
+
+    /// What to write instead, if it would select other messages than were meant. A misread value makes `=` match nothing, but
+    /// `!=` and `<` everything, and the command may be one that drops messages.
+    pub(super) fn doubt(&self) -> Option<String> {
+        let Self { sign, value, .. } = self;
+        let typed = if self.is_spaced { String::new() } else { format!("{sign}{value}") };
+        if let Some((foreign, own)) = FOREIGN_SIGNS.iter().find(|(foreign, _)| typed.starts_with(foreign)) {
+            return Some(format!("write {own} for {foreign}"));
+        }
+        if self.is_storable() || self.quoted().is_some() {
+            return None;
+        }
+
+        let is_one = !value.contains(|c: char| c.is_whitespace() || ",;|&*<>=~\"'`“”‘’„«[({".contains(c));
+        let is_date =
+            value.split_once('-').is_some_and(|(year, _)| year.len() == 4 && year.parse::<u16>().is_ok());
+        let lower = value.to_lowercase();
+        let advice = match lower.as_str() {
+            _ if *sign != "!=" && is_one && (is_date || Decimal::parse(value).is_some()) => return None,
+            _ if *sign != "!=" => {
+                "write a number such as 1000 or a date such as 2026-05-01, and && between conditions"
+            }
+            _ if !is_one => "write one value, and && between conditions",
+            "true" | "false" | "null" if lower == *value => return None,
+            "true" | "false" | "null" | "none" | "nil" | "undefined" => "write true, false or null",
+            _ => return None,
+        };
+        Some(format!("after {sign}, {advice}. Put {value} in quotation marks if you mean that text"))
+    }
+
+    fn quoted(&self) -> Option<&str> {
+        ['"', '\''].into_iter().find_map(|mark| {
+            self.value.strip_prefix(mark)?.strip_suffix(mark).filter(|it| !it.contains(mark))
+        })
+    }
+
+    /// A message without the key meets no comparison.
+    pub fn fits(&self, content: Content<'_>) -> bool {
+        self.outcome(content).is_some_and(|outcome| self.accepts.contains(&outcome))
+    }
+
+    fn outcome(&self, content: Content<'_>) -> Option<Ordering> {
+        let wanted = self.quoted().unwrap_or(self.value.trim_matches('"'));
+        let (found, is_text) = match &self.key {
+            Key::Json(names) => match json_at(content.body, names)? {
+                raw if raw.starts_with('"') => (serde_json::from_str(raw).ok()?, true),
+                raw => (raw.to_owned(), false),
+            },
+            key => (String::from_utf8_lossy(&key.read(content)?).into_owned(), true),
+        };
+
+        // The text "0123" is not 123, but "10" is more than 9.
+        let is_ranking = self.sign.starts_with(['<', '>']);
+        let is_numeric = !is_text || (is_ranking && self.quoted().is_none());
+        match (Decimal::parse(&found), Decimal::parse(wanted).filter(|_| is_numeric)) {
+            (Some(found), Some(wanted)) => Some(found.cmp(&wanted)),
+            // Otherwise null and "n/a" would be more than any number.
+            (_, number) if is_ranking && (number.is_some() || !is_text) => None,
+            // Nor may `tags != vip` select ["vip"], or `paid != 1` true.
+            _ if !is_text && found.starts_with('[') && wanted != "null" && !wanted.starts_with('[') => None,
+            (_, Some(_)) if ["true", "false"].contains(&&*found) => None,
+            _ => Some(found.as_str().cmp(wanted)),
+        }
+    }
+}
+
+impl fmt::Display for Comparison {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {} {}", self.key_text, self.sign, self.value)
+    }
+}
+
+/// The key for `address.city` or `tags[0]`, also as jq and JSONPath have them.
+pub(super) fn pointer(field: &str) -> Option<String> {
+    let name = field.replace('[', ".").replace(']', "");
+    let name = name.trim_start_matches(['$', '.', '/']);
+    let is_name = !name.is_empty() && name.chars().all(|c| c.is_alphanumeric() || "._-/".contains(c));
+    is_name.then(|| format!("json:/{}", name.replace('.', "/")))
+}
+
+/// A number of any length: 0.DIGITS times ten to the power of `exponent`.
+#[derive(Debug, PartialEq, Eq)]
+struct Decimal {
+    is_negative: bool,
+    exponent: i64,
+    /// Without zeros at either end; empty for 0, whose exponent is the lowest.
+    digits: String,
+}
+
+impl Decimal {
+    /// Parse `-12.50e3`.
+    fn parse(text: &str) -> Option<Self> {
+        let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
+        let (mantissa, power) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
+        let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+        let all = format!("{whole}{fraction}");
+        if all.is_empty() || !all.bytes().all(|byte| byte.is_ascii_digit()) {
+            return None;
+        }
+        let power = i64::from(power.parse::<i32>().ok()?);
+        let digits = all.trim_start_matches('0');
+        let zeros = all.len() - digits.len();
+        if digits.is_empty() {
+            return Some(Self { is_negative: false, exponent: i64::MIN, digits: String::new() });
+        }
+        Some(Self {
+            is_negative: text.starts_with('-'),
+            exponent: whole.len() as i64 - zeros as i64 + power,
+            digits: digits.trim_end_matches('0').to_owned(),
+        })
+    }
+
+    fn cmp(&self, other: &Self) -> Ordering {
+        let size = |one: &Self| (one.exponent, one.digits.clone());
+        match (self.is_negative, other.is_negative) {
+            (false, false) => size(self).cmp(&size(other)),
+            (true, true) => size(other).cmp(&size(self)),
+            _ => other.is_negative.cmp(&self.is_negative),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn compare(found: &str, wanted: &str) -> Ordering {
+        Decimal::parse(found).unwrap().cmp(&Decimal::parse(wanted).unwrap())
+    }
+
+    #[test]
+    fn numbers_are_compared_to_the_last_digit() {
+        let in_order = [
+            "-1e400",
+            "-10.5",
+            "-10",
+            "-0.001",
+            "0",
+            "0.00099",
+            "0.001",
+            "9",
+            "9.99",
+            "10",
+            "9007199254740992",
+            "9007199254740993",
+            "1234567890123456789",
+            "1234567890123456790",
+            "340282366920938463463374607431768211455",
+        ];
+        for (at, found) in in_order.iter().enumerate() {
+            for (other, wanted) in in_order.iter().enumerate() {
+                assert_eq!(compare(found, wanted), at.cmp(&other), "{found} and {wanted}");
+            }
+        }
+        for same in
+            [["10.0", "10"], ["1e1", "10"], ["0.1E+2", "10"], ["-0", "0.00"], ["+5", "5"], ["100", "1e2"]]
+        {
+            assert_eq!(compare(same[0], same[1]), Ordering::Equal, "{same:?}");
+        }
+        let number = ["", ".", "-", "1.2.3", "e5", "1e", "0x10", "1e99999999999"].map(Decimal::parse);
+        assert!(number.iter().all(Option::is_none));
+    }
+}
