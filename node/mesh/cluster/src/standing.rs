@@ -25,7 +25,7 @@ use super::{
 /// Pause between two rounds of questions, and for a node that has just become unsure.
 const INTERVAL: Duration = Duration::from_secs(2);
 const HURRIED: Duration = Duration::from_millis(100);
-/// How often the node notes that it is not frozen.
+/// How often the node notes that it is not frozen, and looks whether it is cut off.
 const HEARTBEAT: Duration = Duration::from_millis(500);
 /// For how long a node is sure after the beginning of a round that was answered, ms.
 const SURE_FOR: u64 = 10_000;
@@ -84,7 +84,7 @@ pub(super) fn start(mesh: &MeshHandle, saved: &Peers, exit: &Exiting) {
         return;
     }
     inquiry.tell_broker();
-    core.env.spawn_until(exit, beat(Arc::clone(core), Arc::clone(&inquiry.lease)));
+    core.env.spawn_until(exit, beat(mesh.clone(), Arc::clone(&inquiry.lease)));
     core.env.spawn_until(exit, outlive(mesh.clone()));
     core.env.spawn_until(exit, async move {
         loop {
@@ -96,11 +96,21 @@ pub(super) fn start(mesh: &MeshHandle, saved: &Peers, exit: &Exiting) {
     });
 }
 
-async fn beat(core: Arc<Core>, lease: Arc<Mutex<Lease>>) {
+async fn beat(mesh: MeshHandle, lease: Arc<Mutex<Lease>>) {
+    let core = &mesh.core;
     loop {
         sleep(HEARTBEAT).await;
+        // A round would notice this seconds later, since it waits for the very peers that have gone.
+        let view = mesh.view();
+        let live = view.members().iter().filter(|it| it.is_live() || it.peer.id == view.me()).count();
+        let is_cut_off = !mesh.has_left() && missing(&mesh, &view).len() >= live.max(1);
+
+        let now = core.broker.clock().now();
         let mut lease = lease.lock();
-        lease.beat(core.broker.clock().now());
+        lease.beat(now);
+        if is_cut_off {
+            lease.end_by(now);
+        }
         core.broker.set_standing(PolicyTrust {
             unsure_from: lease.lapses_at(),
             pauses: lease.pauses(),
