@@ -13,6 +13,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    ops::Range,
     sync::Arc,
 };
 
@@ -131,7 +132,9 @@ impl KeyOrder {
     /// Return `Now` if no other message with this key is outstanding. Otherwise queue the message and return `Later`, or
     /// `Stuck` if too many are queued already. `must_wait` queues it regardless of that limit.
     pub(super) fn enter(&mut self, sequence: u64, content: Content<'_>, must_wait: bool) -> Turn {
-        let Some(key_hash) = self.order.key_hash(content) else { return Turn::Now };
+        // One that has waited for its turn has been read before.
+        let known = if must_wait { self.of.get(&sequence).copied() } else { None };
+        let Some(key_hash) = known.or_else(|| self.order.key_hash(content)) else { return Turn::Now };
         let held = self.gated.check(key_hash, content.headers);
         self.pass_gated(key_hash, sequence);
 
@@ -171,7 +174,9 @@ impl KeyOrder {
                 return Turn::Later;
             }
         }
-        self.of.insert(sequence, key_hash);
+        if known.is_none() {
+            self.of.insert(sequence, key_hash);
+        }
         if let Some(held) = held {
             self.hold(key_hash, sequence, held);
             return Turn::Later;
@@ -284,8 +289,9 @@ impl KeyOrder {
         while let Some(&sequence) = self.unknown.range(first..end).next() {
             self.unknown.remove(&sequence);
         }
-        while let Some((&sequence, &key_hash)) = self.of.range(first..end).next() {
-            self.of.remove(&sequence);
+        let mut left = first..end;
+        while let Some((sequence, key_hash)) = self.forget_first(&left) {
+            left.start = sequence + 1;
             self.next.remove(&sequence);
             self.gated.remove(sequence);
             self.needs_wakeup |= std::mem::take(&mut self.is_stuck);
@@ -309,6 +315,14 @@ impl KeyOrder {
                 entry.remove();
             }
         }
+    }
+
+    /// Forget the key hash of the first of these `numbers` that has one, and return both. That is mostly the very first.
+    fn forget_first(&mut self, numbers: &Range<u64>) -> Option<(u64, u64)> {
+        self.of.remove_entry(&numbers.clone().next()?).or_else(|| {
+            let sequence = *self.of.range(numbers.clone()).next()?.0;
+            self.of.remove_entry(&sequence)
+        })
     }
 
     /// Take the first message whose turn has come.

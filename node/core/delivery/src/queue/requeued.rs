@@ -8,67 +8,118 @@ use super::turns::Place;
 
 #[derive(Debug, Default)]
 pub(super) struct Requeued {
-    /// By place in the line and first number: how many messages, and their deliveries so far.
-    ranges: BTreeMap<(Place, u64), (u64, u16)>,
+    /// Those in line, the unsorted and the sorted ones. Each sorted message passes through the line, which is quick while that
+    /// has a map of its own.
+    maps: [Ranges; 3],
     messages: u64,
+}
+
+/// How many messages each range has, and their deliveries so far.
+type Ranges = BTreeMap<Key, (u64, u16)>;
+
+/// The place in the line and the first number of a range. One integer is compared faster than two.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Key(u128);
+
+impl Key {
+    fn new(place: Place, first: u64) -> Self {
+        Self(u128::from(place.in_line().unwrap_or(0)) << 64 | u128::from(first))
+    }
+
+    const fn first(self) -> u64 {
+        self.0 as u64
+    }
+
+    /// Its place, if it is in the map with this index.
+    const fn place(self, map: usize) -> Place {
+        [Place::InLine((self.0 >> 64) as u64), Place::Unsorted, Place::Sorted][map]
+    }
+
+    /// The key of the range that would follow `count` messages.
+    const fn after(self, count: u64) -> Self {
+        Self(self.0 + count as u128)
+    }
+}
+
+const fn map_of(place: Place) -> usize {
+    match place {
+        Place::InLine(_) => 0,
+        Place::Unsorted => 1,
+        Place::Sorted => 2,
+    }
 }
 
 impl Requeued {
     /// Add messages that are in no other place of the channel.
     pub(super) fn put(&mut self, place: Place, first: u64, count: u64, attempts: u16) {
         self.messages += count;
-        let after = self.ranges.get(&(place, first + count)).filter(|range| range.1 == attempts);
-        let whole = count + after.map_or(0, |range| range.0);
-        if whole > count {
-            self.ranges.remove(&(place, first + count));
+        let ranges = &mut self.maps[map_of(place)];
+        let key = Key::new(place, first);
+        let end = key.after(count);
+        // Most come behind all others, and touch none.
+        if ranges.last_key_value().is_none_or(|(last, range)| last.after(range.0) < key) {
+            ranges.insert(key, (count, attempts));
+            return;
         }
-        let before = self.ranges.range_mut((place, 0)..(place, first)).next_back();
-        match before.filter(|((_, start), range)| start + range.0 == first && range.1 == attempts) {
-            Some((_, range)) => range.0 += whole,
-            None => drop(self.ranges.insert((place, first), (whole, attempts))),
+
+        let mut neighbours = ranges.range_mut(..=end).rev().peekable();
+        let after = neighbours.next_if(|(start, _)| **start == end).filter(|(_, range)| range.1 == attempts);
+        let whole = count + after.map_or(0, |(_, range)| range.0);
+        match neighbours.next().filter(|(start, range)| start.after(range.0) == key && range.1 == attempts) {
+            Some((_, before)) => before.0 += whole,
+            None => drop(ranges.insert(key, (whole, attempts))),
+        }
+        if whole > count {
+            ranges.remove(&end);
         }
     }
 
     /// The messages whose turn comes first, and their place in the line.
     pub(super) fn front(&self) -> Option<(Place, HeldRange)> {
-        self.ranges.first_key_value().map(|(key, range)| (key.0, held(key, range)))
+        let map = self.maps.iter().position(|ranges| !ranges.is_empty())?;
+        self.maps[map].first_key_value().map(|(key, range)| (key.place(map), held(*key, *range)))
     }
 
     /// Remove the first `count` messages of those at the front.
     pub(super) fn pass(&mut self, count: u64) {
-        let Some(((place, first), (before, attempts))) = self.ranges.pop_first() else { return };
+        let Some(ranges) = self.maps.iter_mut().find(|ranges| !ranges.is_empty()) else { return };
         self.messages -= count;
-        if count < before {
-            self.ranges.insert((place, first + count), (before - count, attempts));
+        if let Some((key, (before, attempts))) = ranges.pop_first().filter(|(_, range)| count < range.0) {
+            ranges.insert(key.after(count), (before - count, attempts));
         }
     }
 
     /// The first of these `numbers` that have a place, as far as they are one range.
     pub(super) fn first_within(&self, place: Place, numbers: Range<u64>) -> Option<HeldRange> {
-        let before = self.ranges.range((place, 0)..(place, numbers.start)).next_back();
-        let within = self.ranges.range((place, numbers.start)..(place, numbers.end));
-        before.into_iter().chain(within).find_map(|((_, first), (count, attempts))| {
-            let (first, end) = (numbers.start.max(*first), numbers.end.min(first + count));
-            (first < end).then(|| HeldRange {
-                first,
-                count: end - first,
-                due: 0,
-                attempts: *attempts,
-                length: 0,
-            })
-        })
+        let ranges = &self.maps[map_of(place)];
+        let (start, end) = (Key::new(place, numbers.start), Key::new(place, numbers.end));
+        let reaches = |(key, range): &(&Key, &(u64, u16))| start < key.after(range.0);
+        let (key, &(count, attempts)) = Some(ranges.first_key_value()?)
+            .filter(reaches)
+            .or_else(|| ranges.range(..=start).next_back().filter(reaches))
+            .or_else(|| ranges.range(start..).next())?;
+
+        let (first, end) = (start.max(*key), end.min(key.after(count)));
+        (first < end).then(|| held(first, (end.first() - first.first(), attempts)))
     }
 
     /// Give messages another place. They are [part of one range](Self::first_within).
     pub(super) fn move_range(&mut self, from: Place, numbers: Range<u64>, to: Place) {
-        let found = self.ranges.range((from, 0)..=(from, numbers.start)).next_back();
-        let Some((&(_, first), &(count, attempts))) = found else { return };
-        debug_assert!(!numbers.is_empty() && numbers.end <= first + count, "they are not all there");
-        self.ranges.remove(&(from, first));
-        for (first, end) in [(first, numbers.start), (numbers.end, first + count)] {
-            if first < end {
-                self.ranges.insert((from, first), (end - first, attempts));
-            }
+        let ranges = &mut self.maps[map_of(from)];
+        let Some((&key, range)) = ranges.range_mut(..=Key::new(from, numbers.start)).next_back() else {
+            return;
+        };
+        let (end, attempts) = (key.first() + range.0, range.1);
+        debug_assert!(
+            key.place(map_of(from)) == from && !numbers.is_empty() && numbers.end <= end,
+            "they are not all there"
+        );
+        range.0 = numbers.start - key.first();
+        if range.0 == 0 {
+            ranges.remove(&key);
+        }
+        if numbers.end < end {
+            ranges.insert(Key::new(from, numbers.end), (end - numbers.end, attempts));
         }
         self.messages -= numbers.end - numbers.start;
         self.put(to, numbers.start, numbers.end - numbers.start, attempts);
@@ -83,15 +134,21 @@ impl Requeued {
 
     /// Give all messages that are not in line a place there.
     pub(super) fn enter_line(&mut self, to: Place) {
-        while let Some((&(place, first), &(count, _))) = self.ranges.range((Place::Unsorted, 0)..).next() {
-            self.move_range(place, first..first + count, to);
+        for place in [Place::Unsorted, Place::Sorted] {
+            while let Some(held) = self.first_within(place, 0..u64::MAX) {
+                self.move_range(place, held.first..held.first + held.count, to);
+            }
         }
     }
 
     /// Take out the messages in `ranges`.
     pub(super) fn take(&mut self, ranges: &RangeSet) -> Vec<HeldRange> {
         let mut taken = Vec::new();
-        for ((place, first), (count, attempts)) in std::mem::take(self).ranges {
+        let maps = std::mem::take(self).maps.into_iter().enumerate();
+        let all = maps.flat_map(|(map, old)| {
+            old.into_iter().map(move |(key, range)| (key.place(map), key.first(), range))
+        });
+        for (place, first, (count, attempts)) in all {
             for (first, end, is_taken) in ranges.parts(first, first + count) {
                 let count = end - first;
                 match is_taken {
@@ -104,21 +161,21 @@ impl Requeued {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = HeldRange> + '_ {
-        self.ranges.iter().map(|(key, range)| held(key, range))
+        self.maps.iter().flatten().map(|(key, range)| held(*key, *range))
     }
 
     /// The ranges, each as its first number and the number after its last.
     pub(super) fn ranges(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
-        self.ranges.iter().map(|((_, first), (count, _))| (*first, first + count))
+        self.iter().map(|held| (held.first, held.first + held.count))
     }
 
     /// Number of ranges, each of which takes about 50 bytes of memory.
     pub(super) fn len(&self) -> usize {
-        self.ranges.len()
+        self.maps.iter().map(Ranges::len).sum()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.ranges.is_empty()
+        self.len() == 0
     }
 
     /// Number of messages.
@@ -127,8 +184,8 @@ impl Requeued {
     }
 }
 
-const fn held((_, first): &(Place, u64), (count, attempts): &(u64, u16)) -> HeldRange {
-    HeldRange { first: *first, count: *count, due: 0, attempts: *attempts, length: 0 }
+const fn held(key: Key, (count, attempts): (u64, u16)) -> HeldRange {
+    HeldRange { first: key.first(), count, due: 0, attempts, length: 0 }
 }
 
 #[cfg(test)]
