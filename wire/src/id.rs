@@ -50,7 +50,7 @@ impl MessageId {
 
 impl fmt::Display for MessageId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
+        f.write_str(str::from_utf8(&self.to_hex()).map_err(|_| fmt::Error)?)
     }
 }
 
@@ -116,7 +116,7 @@ mod tests {
         fn hex_round_trips_and_agrees_with_the_formatter(node: u16, sequence: u64) {
             let id = MessageId::new(node, sequence);
             prop_assert_eq!(MessageId::from_hex(&id.to_hex()), Some(id));
-            prop_assert_eq!(id.to_hex().to_vec(), id.to_string().into_bytes());
+            prop_assert_eq!(id.to_string(), format!("{:016x}", id.0));
         }
     }
 }

@@ -5,6 +5,7 @@ use std::{ops::Deref, sync::Arc, time::Duration};
 use axum::body::Body;
 use bruit_broker::Limits;
 use bytes::{Bytes, BytesMut};
+use futures_util::FutureExt;
 use http::{HeaderMap, StatusCode, header::CONTENT_LENGTH};
 use http_body_util::BodyExt;
 use tokio::{
@@ -64,11 +65,11 @@ impl Bodies {
         if declared_length(headers).is_some_and(|length| length > limit as u64) {
             return Err(refusal());
         }
-        let deadline = Instant::now() + READ_TIME_MAX;
+        let mut deadline = None;
         let mut room: Option<OwnedSemaphorePermit> = None;
         let mut first = Bytes::new();
         let mut rest = BytesMut::new();
-        while let Some(data) = next_data(&mut body, deadline).await? {
+        while let Some(data) = next_data(&mut body, &mut deadline).await? {
             if first.len() + rest.len() + data.len() > limit {
                 return Err(refusal());
             }
@@ -97,11 +98,18 @@ impl Bodies {
     }
 }
 
-/// The next piece of `body`; `None` at its end. Trailers are skipped.
-async fn next_data(body: &mut Body, deadline: Instant) -> Result<Option<Bytes>, ApiError> {
+/// The next piece of `body`; `None` at its end. Trailers are skipped. The first wait sets the `deadline`: most bodies have come
+/// with their head.
+async fn next_data(body: &mut Body, deadline: &mut Option<Instant>) -> Result<Option<Bytes>, ApiError> {
     loop {
-        let stalled = deadline.min(Instant::now() + STALL_MAX);
-        let frame = timeout_at(stalled, body.frame()).await.map_err(|_| TOO_SLOW)?;
+        let frame = match body.frame().now_or_never() {
+            Some(frame) => frame,
+            None => {
+                let now = Instant::now();
+                let stalled = (now + STALL_MAX).min(*deadline.get_or_insert(now + READ_TIME_MAX));
+                Box::pin(timeout_at(stalled, body.frame())).await.map_err(|_| TOO_SLOW)?
+            }
+        };
         match frame {
             None => return Ok(None),
             // The connection broke, or the chunks are not well formed.

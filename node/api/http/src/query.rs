@@ -1,21 +1,29 @@
 //! The parameters of a request. They come only from the query string, by Go's rules, as in NSQ.
 
-use std::{ops::RangeInclusive, str::FromStr, time::Duration};
+use std::{borrow::Cow, iter, ops::RangeInclusive, str::FromStr, time::Duration};
 
 use bruit_wire::{InvalidName, parse_duration, show_duration};
 use http::Uri;
+use memchr::{memchr, memchr2};
 use percent_encoding::percent_decode_str;
 
 use super::reply::ApiError;
 
 /// A query string, still escaped.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Query(String);
+pub struct Query {
+    raw: String,
+    has_escapes: bool,
+}
 
 impl Query {
     /// The parameters of `uri`, without those that cannot be decoded.
     pub fn lenient(uri: &Uri) -> Self {
-        Self(uri.query().unwrap_or_default().to_owned())
+        Self::new(uri.query().unwrap_or_default())
+    }
+
+    fn new(raw: &str) -> Self {
+        Self { raw: raw.to_owned(), has_escapes: has_escapes(raw) }
     }
 
     /// Parse the parameters of `uri`.
@@ -29,10 +37,20 @@ impl Query {
     /// The first value of `key`; later ones are ignored. `None` if the key is absent, `Some("")` if it has no
     /// value.
     pub fn first(&self, key: &str) -> Option<String> {
-        pairs(&self.0)
-            .filter_map(|(k, v)| Some((unescape(k)?, v)))
-            .find(|(k, _)| k == key)
-            .and_then(|(_, v)| unescape(v))
+        self.get(key).map(Cow::into_owned)
+    }
+
+    /// Like [`Self::first`], without a copy where nothing is escaped.
+    pub fn get(&self, key: &str) -> Option<Cow<'_, str>> {
+        let mut pairs = pairs(&self.raw);
+        match self.has_escapes {
+            true => decode(pairs.find(|(name, _)| decode(name).is_some_and(|name| name == key))?.1),
+            false => pairs.find(|(name, _)| *name == key).map(|(_, value)| value.into()),
+        }
+    }
+
+    fn non_empty(&self, key: &str) -> Option<Cow<'_, str>> {
+        self.get(key).filter(|value| !value.is_empty())
     }
 
     /// Like [`Self::first`], but fails with NSQ's `MISSING_ARG_KEY`.
@@ -42,17 +60,17 @@ impl Query {
 
     /// Like [`Self::first`], but an empty value counts as absent.
     pub fn text(&self, key: &str) -> Option<String> {
-        self.first(key).filter(|value| !value.is_empty())
+        self.non_empty(key).map(Cow::into_owned)
     }
 
     pub fn number<T: FromStr>(&self, key: &str) -> Option<T> {
-        self.first(key)?.parse().ok()
+        self.get(key)?.parse().ok()
     }
 
     /// The name of a topic or channel, for endpoints that explain their errors.
     pub fn name<T: FromStr<Err = InvalidName>>(&self, key: &str) -> Result<T, ApiError> {
         let name =
-            self.text(key).ok_or_else(|| ApiError::invalid(format!("write {key}=NAME into the URL")))?;
+            self.non_empty(key).ok_or_else(|| ApiError::invalid(format!("write {key}=NAME into the URL")))?;
         name.parse().map_err(|error| ApiError::invalid(format!("{key}: {error}")))
     }
 
@@ -62,7 +80,7 @@ impl Query {
         key: &str,
         allowed: RangeInclusive<Duration>,
     ) -> Result<Option<Duration>, ApiError> {
-        let Some(text) = self.text(key) else { return Ok(None) };
+        let Some(text) = self.non_empty(key) else { return Ok(None) };
         match parse_duration(&text) {
             Ok(duration) if allowed.contains(&duration) => Ok(Some(duration)),
             Ok(_) => {
@@ -74,13 +92,13 @@ impl Query {
     }
 
     pub fn is(&self, key: &str, value: &str) -> bool {
-        self.first(key).as_deref() == Some(value)
+        self.get(key).as_deref() == Some(value)
     }
 
     /// A yes-or-no parameter: `true`, `1`, `false`, `0`. If it is absent or anything else, `default`, as in NSQ. Endpoints with
     /// a table of `parameters` get nothing else.
     pub fn flag(&self, key: &str, default: bool) -> bool {
-        match self.first(key).as_deref() {
+        match self.get(key).as_deref() {
             Some("true" | "1") => true,
             Some("false" | "0") => false,
             _ => default,
@@ -88,26 +106,51 @@ impl Query {
     }
 
     fn parse(raw: &str) -> Option<Self> {
-        let valid = pairs(raw).all(|(k, v)| unescape(k).is_some() && unescape(v).is_some());
-        (valid && !raw.contains(';')).then(|| Self(raw.to_owned()))
+        let query = Self::new(raw);
+        let is_valid = !query.has_escapes || has_whole_escapes(raw);
+        (is_valid && memchr(b';', raw.as_bytes()).is_none()).then_some(query)
     }
 }
 
 /// The keys and values of a query string, still escaped.
 pub fn pairs(raw: &str) -> impl Iterator<Item = (&str, &str)> {
-    raw.split('&').filter(|part| !part.is_empty()).map(|part| part.split_once('=').unwrap_or((part, "")))
+    // Each request is split many times, and `str::split` takes several times as long for such short texts.
+    let mut rest = raw;
+    let parts = iter::from_fn(move || {
+        let (part, after) = split_at(Some(rest).filter(|rest| !rest.is_empty())?, b'&');
+        rest = after;
+        Some(part)
+    });
+    parts.filter(|part| !part.is_empty()).map(|part| split_at(part, b'='))
+}
+
+/// What comes before and after the first `separator`, which is ASCII.
+fn split_at(text: &str, separator: u8) -> (&str, &str) {
+    memchr(separator, text.as_bytes()).map_or((text, ""), |at| (&text[..at], &text[at + 1..]))
 }
 
 /// Decode `%41` and `+`. `None` if an escape is broken. Bytes that are not UTF-8 become U+FFFD, which no valid
 /// name contains.
 pub fn unescape(escaped: &str) -> Option<String> {
-    // Most values need nothing, and a hundred receipts are long.
-    if !escaped.contains('%') && !escaped.contains('+') {
-        return Some(escaped.to_owned());
+    decode(escaped).map(Cow::into_owned)
+}
+
+/// Like [`unescape`], without a copy where nothing is escaped.
+pub fn decode(escaped: &str) -> Option<Cow<'_, str>> {
+    if !has_escapes(escaped) {
+        return Some(escaped.into());
     }
+    let decoded = || percent_decode_str(&escaped.replace('+', " ")).decode_utf8_lossy().into_owned();
+    has_whole_escapes(escaped).then(|| decoded().into())
+}
+
+fn has_escapes(text: &str) -> bool {
+    memchr2(b'%', b'+', text.as_bytes()).is_some()
+}
+
+fn has_whole_escapes(text: &str) -> bool {
     let is_hex = |digits: &[u8]| digits.iter().all(u8::is_ascii_hexdigit);
-    let is_valid = escaped.split('%').skip(1).all(|rest| rest.as_bytes().get(..2).is_some_and(is_hex));
-    is_valid.then(|| percent_decode_str(&escaped.replace('+', " ")).decode_utf8_lossy().into_owned())
+    text.split('%').skip(1).all(|rest| rest.as_bytes().get(..2).is_some_and(is_hex))
 }
 
 #[cfg(test)]

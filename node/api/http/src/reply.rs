@@ -22,6 +22,8 @@ const NSQ_VERSION_1: HeaderValue = HeaderValue::from_static("nsq; version=1.0");
 /// Says what an answer's body cannot, since that has to be NSQ's.
 pub const HINT: HeaderName = HeaderName::from_static("x-bruit-hint");
 
+const COPIES: HeaderName = HeaderName::from_static("x-bruit-copies");
+
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const JSON: HeaderValue = HeaderValue::from_static("application/json; charset=utf-8");
 
@@ -161,7 +163,7 @@ pub fn hinted(mut response: Response, hint: Option<String>) -> Response {
 /// Say how many nodes have what was published, if that is too few. The body has to be nsqd's or Amazon's.
 pub fn with_copies(mut response: Response, too_few_copies: Option<usize>) -> Response {
     if let Some(copies) = too_few_copies {
-        response.headers_mut().insert("x-bruit-copies", copies.into());
+        response.headers_mut().insert(COPIES, copies.into());
     }
     response
 }
@@ -223,6 +225,10 @@ pub fn bare_text(status: StatusCode, body: impl Into<Body>) -> Response {
 }
 
 fn with_headers(body: Body, content_type: Option<HeaderValue>) -> Response {
-    let content_type = content_type.map(|value| [(CONTENT_TYPE, value)]);
-    (content_type, [(NSQ_CONTENT_TYPE, NSQ_VERSION_1)], body).into_response()
+    let mut response = Response::new(body);
+    if let Some(content_type) = content_type {
+        response.headers_mut().insert(CONTENT_TYPE, content_type);
+    }
+    response.headers_mut().insert(NSQ_CONTENT_TYPE, NSQ_VERSION_1);
+    response
 }

@@ -26,6 +26,7 @@ use crate::{
     signature::Signature,
 };
 
+const REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
 const USUAL_REGION: &str = "us-east-1";
 
 pub(crate) type Answer = Result<Response>;
@@ -33,7 +34,7 @@ pub(crate) type Answer = Result<Response>;
 /// A request whose action is known.
 pub(crate) struct Call {
     pub(crate) api: Arc<Api>,
-    pub(crate) request: Parts,
+    pub(crate) request: Box<Parts>,
     /// Taken by the action.
     pub(crate) parameters: Option<Parameters<Received>>,
     /// `None` if the node asks for no tokens.
@@ -207,7 +208,7 @@ impl Writer {
         let mut response = Response::new(body);
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(self.protocol.content_type()));
         if let Ok(id) = HeaderValue::from_str(&self.request_id) {
-            response.headers_mut().insert("x-amzn-requestid", id);
+            response.headers_mut().insert(REQUEST_ID, id);
         }
         response
     }

@@ -15,7 +15,7 @@ use bruit_http::{
     extension::{Extension, is_from_peer},
     reply,
 };
-use http::{HeaderMap, Method, StatusCode, header::AUTHORIZATION, request::Parts};
+use http::{HeaderMap, HeaderName, Method, StatusCode, header::AUTHORIZATION, request::Parts};
 use tokio::sync::oneshot;
 
 use crate::{
@@ -43,6 +43,7 @@ use crate::{
     tags,
 };
 
+const TARGET: HeaderName = HeaderName::from_static("x-amz-target");
 const TARGET_PREFIX: &str = "AmazonSQS.";
 /// Largest request, in bytes. JSON can spend six on one of a message's.
 pub(crate) const REQUEST_MAX: usize = 7 * 1024 * 1024;
@@ -136,7 +137,7 @@ impl Extension for Api {
 }
 
 fn json_action(headers: &HeaderMap) -> Option<&str> {
-    headers.get("x-amz-target")?.to_str().ok()?.strip_prefix(TARGET_PREFIX)
+    headers.get(TARGET)?.to_str().ok()?.strip_prefix(TARGET_PREFIX)
 }
 
 /// Read a request, and begin its action. `None` if it has no action, and so is not for this API after all.
@@ -175,7 +176,7 @@ async fn begin(api: Arc<Api>, request: Request, writer: Writer) -> Result<Option
     known.into_iter().for_each(|known| drop(request.extensions.insert(Arc::clone(&known.grant))));
     Ok(Some(handler(Call {
         api,
-        request,
+        request: Box::new(request),
         parameters: Some(parameters),
         identity,
         writer: Writer { action, ..writer },

@@ -57,6 +57,9 @@ pub fn from_http(request: &HeaderMap) -> Result<HeaderBlock, String> {
         }
     }
 
+    if !request.keys().any(|key| OPTIONAL.contains(&key.as_str())) {
+        return Ok(block);
+    }
     let encodings = Vec::from_iter(request.get_all(CONTENT_ENCODING).iter().map(HeaderValue::as_bytes));
     if !encodings.is_empty() {
         let _ = block.add(CONTENT_ENCODING, &encodings.join(&b','));

@@ -166,6 +166,11 @@ struct Round {
 }
 
 impl Round {
+    /// Begin with what has become of `receipts` at this node.
+    fn new(receipts: &[Receipt], here: Vec<Fate>) -> Self {
+        Self { fates: receipts.iter().copied().zip(here).collect(), silent: Vec::new() }
+    }
+
     /// The receipts that another node may still act on.
     fn open(&self) -> Vec<Receipt> {
         self.fates.iter().filter(|(_, fate)| **fate != Fate::Done).map(|(receipt, _)| *receipt).collect()
@@ -192,7 +197,26 @@ impl Round {
 impl Pulls {
     /// Answer for messages, wherever they are. Wait while nobody serves one of them, as in the restart of its owner.
     pub async fn answer(&self, answer: Answer<'_>, receipts: &[Receipt]) -> Answered {
-        let (until, mut pause) = (Instant::now() + PATIENCE, BACKOFF.first);
+        let until = Instant::now() + PATIENCE;
+        let mut distinct = receipts.to_vec();
+        distinct.sort_unstable();
+        distinct.dedup();
+        let here = self.answer_here(answer, &distinct).await;
+        if here.iter().all(|fate| *fate == Fate::Done) {
+            return Answered { fates: vec![Fate::Done; receipts.len()], unreached: None };
+        }
+        Box::pin(self.answer_elsewhere(answer, receipts, Round::new(&distinct, here), until)).await
+    }
+
+    /// Go on with a first `round` that this node could not complete alone.
+    async fn answer_elsewhere(
+        &self,
+        answer: Answer<'_>,
+        receipts: &[Receipt],
+        mut round: Round,
+        until: Instant,
+    ) -> Answered {
+        let mut pause = BACKOFF.first;
         let mut fates: BTreeMap<Receipt, Fate> =
             receipts.iter().map(|receipt| (*receipt, Fate::Unknown)).collect();
         let open = |fates: &BTreeMap<Receipt, Fate>| {
@@ -201,7 +225,7 @@ impl Pulls {
 
         let unreached = loop {
             let asked = open(&fates);
-            let round = self.ask_around(answer, &asked).await;
+            self.ask_around(answer, &mut round).await;
             let view = self.mesh.view();
             for receipt in &asked {
                 let fate = round.conclude(
@@ -220,16 +244,15 @@ impl Pulls {
             }
             sleep(pause).await;
             pause = BACKOFF.after(pause);
+            let left = open(&fates);
+            round = Round::new(&left, self.answer_here(answer, &left).await);
         };
         Answered { fates: receipts.iter().map(|receipt| fates[receipt]).collect(), unreached }
     }
 
-    async fn ask_around(&self, answer: Answer<'_>, receipts: &[Receipt]) -> Round {
-        let fates = receipts.iter().copied().zip(self.answer_here(answer, receipts).await).collect();
-        let mut round = Round { fates, silent: Vec::new() };
-
+    async fn ask_around(&self, answer: Answer<'_>, round: &mut Round) {
         let issuers: BTreeSet<NodeId> = round.open().iter().map(|receipt| receipt.issuer).collect();
-        self.pass_on(answer, issuers.iter().copied(), &mut round).await;
+        self.pass_on(answer, issuers.iter().copied(), round).await;
 
         let view = self.mesh.view();
         let owners: BTreeSet<NodeId> = round.open().iter().map(|receipt| receipt.owner).collect();
@@ -241,8 +264,7 @@ impl Pulls {
                 let replicas = owners.iter().flat_map(|owner| view.orphaned_replicas(*owner));
                 replicas.map(|member| member.peer.id).chain(owners.iter().copied()).collect()
             };
-        self.pass_on(answer, servers.difference(&issuers).copied(), &mut round).await;
-        round
+        self.pass_on(answer, servers.difference(&issuers).copied(), round).await;
     }
 
     /// Have those of `nodes` that are alive answer for the receipts that are still open.
@@ -273,6 +295,9 @@ impl Pulls {
     /// order of the receipts.
     pub async fn answer_here(&self, answer: Answer<'_>, receipts: &[Receipt]) -> Vec<Fate> {
         let mut fates = self.act(answer, receipts);
+        if !fates.contains(&Fate::Sent) {
+            return fates;
+        }
         let Some(consumer) = self.consumer(answer.queue, answer.via) else { return fates };
 
         // One question for each link, and all before the first wait.

@@ -31,7 +31,8 @@ pub(super) const STRAY_BODY_MAX: usize = 64 * 1024;
 pub(crate) struct Call {
     pub(super) state: HttpState,
     pub(super) query: Query,
-    pub(super) request: Parts,
+    /// In a box, since a call is moved from future to future.
+    pub(super) request: Box<Parts>,
     /// The query string that other nodes get. It starts out as the client's.
     pub(super) peer_query: String,
     body: Mutex<Body>,
@@ -40,7 +41,7 @@ pub(crate) struct Call {
 impl Call {
     pub(super) fn new(state: HttpState, query: Query, request: Parts, body: Body) -> Self {
         let peer_query = request.uri.query().unwrap_or_default().to_owned();
-        Self { state, query, request, peer_query, body: Mutex::new(body) }
+        Self { state, query, request: Box::new(request), peer_query, body: Mutex::new(body) }
     }
 
     pub(super) fn into_state(self) -> HttpState {

@@ -7,7 +7,7 @@
 //! for bruit's own words, with which a client expects less to happen.
 
 use bruit_access::http_client::escaped;
-use bruit_http::query::{Query, pairs, unescape};
+use bruit_http::query::{Query, decode, pairs, unescape};
 use strsim::damerau_levenshtein;
 
 /// Parameters that each of these endpoints knows. `nodes` keeps a request to one node. NSQ's clients ask for JSON everywhere.
@@ -91,6 +91,9 @@ const fn one_of(name: &'static str, words: &'static [&'static str]) -> Parameter
 /// # Errors
 /// A sentence about the first thing that is wrong.
 pub(super) fn check(known: &[Parameter], raw: &str, caller: Caller) -> Result<Checked, String> {
+    if is_plain(known, raw) {
+        return Ok(Checked::default());
+    }
     let mut seen: Vec<&str> = Vec::new();
     let (mut read, mut ignored) = (Vec::<(&str, String)>::new(), Vec::new());
     let mut is_changed = false;
@@ -135,6 +138,20 @@ pub(super) fn check(known: &[Parameter], raw: &str, caller: Caller) -> Result<Ch
     let joined = || read.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join("&");
     let hint = (!ignored.is_empty()).then(|| hint(&ignored, known));
     Ok(Checked { query: (is_changed || hint.is_some()).then(joined), hint })
+}
+
+/// Whether a query has only `known` parameters, each once and as handlers read it. Nearly all do, and this allocates nothing.
+fn is_plain(known: &[Parameter], raw: &str) -> bool {
+    let mut seen = [false; 16];
+    let mut is_first = |index: usize| seen.get_mut(index).is_some_and(|seen| !std::mem::replace(seen, true));
+    !raw.contains(';')
+        && pairs(raw).all(|(name, value)| {
+            let index =
+                known.iter().position(|parameter| parameter.name == name).filter(|index| is_first(*index));
+            index
+                .zip(decode(value))
+                .is_some_and(|(index, value)| matches!(known[index].read(&value), Ok(None)))
+        })
 }
 
 /// Check that a request to one of NSQ's endpoints has none of the `words`, unless they ask for what happens anyway.

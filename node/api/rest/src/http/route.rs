@@ -1,6 +1,6 @@
 //! Routing of requests, with NSQ's answers to those that match no route.
 
-use std::{future::ready, sync::Arc};
+use std::{future::ready, sync::Arc, time::UNIX_EPOCH};
 
 use axum::{
     body::Body,
@@ -19,12 +19,14 @@ use bruit_http::{
     reply::{self, ApiError},
 };
 use bytes::Bytes;
+use futures_util::FutureExt;
 use http::{
     HeaderValue, Method, StatusCode,
     header::{ACCEPT, ALLOW, DATE, LOCATION},
     request::Parts,
 };
 use http_body_util::{BodyExt, LengthLimitError, Limited};
+use parking_lot::Mutex;
 
 use super::{
     HttpState, audit,
@@ -40,6 +42,8 @@ pub(super) struct Route {
     pub(super) method: Method,
     /// The last segment may be a placeholder for one segment (`/config/{opt}`) or for several (`/ui/{*file}`).
     pub(super) path: &'static str,
+    /// What comes before the placeholder, and the rest.
+    placeholder: Option<(&'static str, &'static str)>,
     pub(super) right: Right,
     /// Which names a token without that right has to manage instead.
     own: Option<Own>,
@@ -96,6 +100,8 @@ pub struct App {
     /// The requests that have to use HTTPS instead, and its port.
     refusing: Option<(Refusing, u16)>,
     origins: Origins,
+    /// The header `Date` of the last response, with its second since 1970.
+    date: Mutex<Option<(u64, HeaderValue)>>,
     extension: Option<Arc<dyn Extension>>,
 }
 
@@ -103,7 +109,7 @@ impl App {
     pub(super) fn new(state: HttpState, routes: impl IntoIterator<Item = Vec<Route>>) -> Self {
         let table = Table(routes.into_iter().flatten().collect());
         let origins = Origins::new(&state.config);
-        Self { state, table, refusing: None, origins, extension: None }
+        Self { state, table, refusing: None, origins, date: Mutex::default(), extension: None }
     }
 
     pub(super) fn extended(self, extension: Option<Arc<dyn Extension>>) -> Self {
@@ -163,10 +169,17 @@ impl App {
     }
 
     pub(super) fn dated(&self, mut response: Response) -> Response {
-        if let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(self.state.env.wall.now())) {
-            response.headers_mut().insert(DATE, date);
-        }
+        response.headers_mut().insert(DATE, self.date());
         response
+    }
+
+    pub(super) fn date(&self) -> HeaderValue {
+        let now = self.state.env.wall.now();
+        let second = now.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
+        let write = || HeaderValue::try_from(httpdate::fmt_http_date(now)).expect("a date is ASCII");
+        let mut last = self.date.lock();
+        last.take_if(|(of, _)| *of != second);
+        last.get_or_insert_with(|| (second, write())).1.clone()
     }
 
     async fn route(&self, request: Request) -> Response {
@@ -356,7 +369,7 @@ impl Table {
         // Some balancers probe with HEAD. NSQ's endpoints refuse it.
         let method =
             if method == Method::HEAD && path.starts_with("/health/") { &Method::GET } else { method };
-        self.0.iter().find(|route| route.method == method && route.matches(path))
+        self.0.iter().find(|route| route.matches(path) && route.method == method)
     }
 
     /// The methods of `path`, sorted, or those of the whole table for `*`. `None` if there are none.
@@ -375,13 +388,13 @@ impl Table {
 
 impl Route {
     fn new<F: Answering>(method: Method, path: &'static str, right: Right, handler: fn(Call) -> F) -> Self {
-        let handler: Handler =
-            Arc::new(move |call| Box::pin(async move { handler(call).await.into_response() }));
+        let handler: Handler = Arc::new(move |call| Box::pin(handler(call).map(IntoResponse::into_response)));
         let is_expensive = method == Method::GET && right != Right::Anyone;
         let (parameters, is_audited) = (None, right == Right::Admin);
         Self {
             method,
             path,
+            placeholder: path.split_once('{'),
             right,
             own: None,
             waits: false,
@@ -495,8 +508,7 @@ impl Route {
     }
 
     fn matches(&self, path: &str) -> bool {
-        // Each request is compared with many routes, and few of those have a placeholder.
-        match self.path.ends_with('}').then(|| self.path.split_once('{')).flatten() {
+        match self.placeholder {
             None => path == self.path,
             Some((prefix, name)) => path
                 .strip_prefix(prefix)

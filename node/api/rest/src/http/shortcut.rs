@@ -29,10 +29,9 @@ use bruit_http::{
 use bruit_queues::Caller;
 use bruit_wire::TopicName;
 use bytes::{Buf, Bytes, BytesMut};
-use http::{HeaderValue, header::CONNECTION};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header::CONNECTION};
 use http_body_util::BodyExt;
 use httparse::{EMPTY_HEADER, Header, Status};
-use httpdate::HttpDate;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     time::{Instant, Sleep, sleep, timeout},
@@ -44,6 +43,7 @@ use super::{handlers::publish::store_bare, route::App};
 const POST: &[u8] = b"POST /";
 /// The requests that the data plane may serve.
 const PUBLISHES: [&str; 3] = ["/pub?", "/mpub?", "/publish?"];
+const SQS_SEND: &[u8] = b"AmazonSQS.SendMessage";
 /// Publishes in a row after which a connection moves. That does not pay for a client that mixes its requests.
 const STREAK: u8 = 4;
 /// Most headers of a request.
@@ -167,7 +167,7 @@ impl Shortcut {
         let caller = match &mut self.caller {
             Some(known) => known,
             none => {
-                let first = request(&self.input[..post.head_len], &[], self.peer).ok_or(Stop::NeedsHyper)?;
+                let first = request(&self.input[..post.head_len], self.peer).ok_or(Stop::NeedsHyper)?;
                 none.insert(Box::new(caller(&first.into_parts().0, "HTTP", None)))
             }
         };
@@ -178,19 +178,21 @@ impl Shortcut {
             return self.send_answer(self.app.dated(answer)).await;
         }
         let closing = if self.exit.is_told() { "Connection: close\r\n" } else { "" };
-        let answer = format!("{OK_HEAD}{}\r\n{closing}\r\nOK", HttpDate::from(state.env.wall.now()));
-        self.send(answer.as_bytes()).await
+        let answer =
+            [OK_HEAD.as_bytes(), self.app.date().as_bytes(), b"\r\n", closing.as_bytes(), b"\r\nOK"].concat();
+        self.send(&answer[..]).await
     }
 
     /// Answer a request as one that hyper has read.
     async fn route(&mut self, post: &Post) -> Result<(), Stop> {
-        let (head, body) = self.input[..post.head_len + post.body_len].split_at(post.head_len);
-        let request = request(head, body, self.peer).ok_or(Stop::NeedsHyper)?;
+        let len = post.head_len + post.body_len;
+        let request = request(&self.input[..len], self.peer).ok_or(Stop::NeedsHyper)?;
         let is_owed = outlasts_half_close(request.uri().path());
         let mut work = Box::pin(self.app.answer(request));
-        self.input.advance(post.head_len + post.body_len);
-        if self.input.is_empty() {
-            // A pull may wait for a minute.
+        self.input.advance(len);
+        // A pull may wait for a minute, and should not keep a buffer for that long.
+        let may_wait = !is_owed && !post.is_publish;
+        if self.input.is_empty() && (may_wait || len > READ_MIN) {
             self.input = BytesMut::new();
         }
 
@@ -282,8 +284,8 @@ async fn unless_gone<F: Future>(
 }
 
 fn front(input: &[u8]) -> Front {
-    if !input.starts_with(POST) && !POST.starts_with(input) {
-        return Front::Other;
+    if !input.starts_with(POST) {
+        return if POST.starts_with(input) { Front::Partial } else { Front::Other };
     }
     let mut headers = [EMPTY_HEADER; HEADERS_MAX];
     let mut head = httparse::Request::new(&mut headers);
@@ -303,7 +305,8 @@ fn front(input: &[u8]) -> Front {
     // No valid name has `&` or an escape, but in a URL, `#` begins a fragment.
     let name = head.path.and_then(|target| target.strip_prefix("/pub?topic="));
     let bare = name.filter(|name| !is_from_browser && !name.contains('#')).and_then(|name| name.parse().ok());
-    let is_publish = head.path.is_some_and(|target| PUBLISHES.iter().any(|path| target.starts_with(path)));
+    let is_publish = head.path.is_some_and(|target| PUBLISHES.iter().any(|path| target.starts_with(path)))
+        || head.headers.iter().any(|it| it.value == SQS_SEND && it.name.eq_ignore_ascii_case("x-amz-target"));
     Front::Post(Post { head_len, body_len, is_publish, bare })
 }
 
@@ -323,15 +326,24 @@ fn plain_length(headers: &[Header<'_>]) -> Option<usize> {
     length.or(Some(0))
 }
 
-/// The request as hyper would make it. `None` if hyper would refuse it.
-fn request(head: &[u8], body: &[u8], peer: SocketAddr) -> Option<Request> {
+/// The request as hyper would make it. `None` if hyper would refuse it. All its parts share one copy of the `bytes`.
+fn request(bytes: &[u8], peer: SocketAddr) -> Option<Request> {
+    let bytes = Bytes::copy_from_slice(bytes);
     let mut headers = [EMPTY_HEADER; HEADERS_MAX];
     let mut parsed = httparse::Request::new(&mut headers);
-    parsed.parse(head).ok()?;
-    let begun = Request::post(parsed.path?).extension(ClientAddress(peer));
-    let request =
-        parsed.headers.iter().fold(begun, |request, header| request.header(header.name, header.value));
-    request.body(Body::from(body.to_vec())).ok()
+    let Ok(Status::Complete(head_len)) = parsed.parse(&bytes) else { return None };
+
+    let body = if head_len < bytes.len() { bytes.slice(head_len..).into() } else { Body::empty() };
+    let mut request = Request::new(body);
+    *request.method_mut() = Method::POST;
+    *request.uri_mut() = Uri::from_maybe_shared(bytes.slice_ref(parsed.path?.as_bytes())).ok()?;
+    *request.headers_mut() = HeaderMap::with_capacity(parsed.headers.len());
+    for Header { name, value } in &*parsed.headers {
+        let value = HeaderValue::from_maybe_shared(bytes.slice_ref(value)).ok()?;
+        request.headers_mut().append(HeaderName::from_bytes(name.as_bytes()).ok()?, value);
+    }
+    request.extensions_mut().insert(ClientAddress(peer));
+    Some(request)
 }
 
 /// The head and body of an answer, as hyper would write them. The body is not copied, since it counts against limits until it is
@@ -340,14 +352,20 @@ async fn encode(answer: Response) -> io::Result<(Vec<u8>, Bytes)> {
     let (head, body) = answer.into_parts();
     let body = body.collect().await.map_err(io::Error::other)?.to_bytes();
     let mut out = Vec::with_capacity(256);
-    write!(out, "HTTP/1.1 {}\r\n", head.status)?;
+    let reason = head.status.canonical_reason().unwrap_or("<none>");
+    for part in ["HTTP/1.1 ", head.status.as_str(), " ", reason, "\r\n"] {
+        out.extend_from_slice(part.as_bytes());
+    }
     for (name, value) in &head.headers {
+        let start = out.len();
+        out.extend_from_slice(name.as_ref());
         // Go begins each word of a name with a capital.
-        for byte in name.as_str().bytes() {
-            let begins_word = matches!(out.last(), Some(b'\n' | b'-'));
-            out.push(if begins_word { byte.to_ascii_uppercase() } else { byte });
+        for word in out[start..].split_mut(|byte| *byte == b'-') {
+            word.iter_mut().take(1).for_each(u8::make_ascii_uppercase);
         }
-        out.extend([b": ", value.as_bytes(), b"\r\n"].into_iter().flatten());
+        out.extend_from_slice(b": ");
+        out.extend_from_slice(value.as_bytes());
+        out.extend_from_slice(b"\r\n");
     }
     write!(out, "Content-Length: {}\r\n\r\n", body.len())?;
     Ok((out, body))

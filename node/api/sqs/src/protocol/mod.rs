@@ -10,8 +10,8 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::error::{Error, Kind, Result, quoted};
 
-/// Room for an answer with ten small messages, in bytes.
-const USUAL_ANSWER: usize = 4096;
+/// Room for an answer with one small message, in bytes. Allocators have a fast path up to this size.
+const USUAL_ANSWER: usize = 1024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Protocol {

@@ -13,9 +13,20 @@ use bruit_queues::messages::time;
 use bruit_queues::{Accepted, Caller, PublishKind};
 use bruit_wire::{MessageId, TopicName, auth::Scope, nsq::Content, show_duration};
 use http::StatusCode;
-use serde_json::json;
+use serde::Serialize;
 
 use crate::http::{HttpState, call::Call};
+
+/// The response of `/publish`.
+#[derive(Serialize)]
+struct Published {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    duplicate: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    routed: Option<usize>,
+}
 
 /// `POST /pub?topic=&defer=`: the body is one message.
 pub(crate) async fn publish(call: Call) -> Answer {
@@ -92,15 +103,12 @@ pub(crate) async fn publish_with_headers(call: Call) -> Answer {
         state.watch.callers.note_publish(&call.caller(), 1);
     }
     Ok(answer(outcome, |Accepted { places, targets, .. }| {
-        let mut said = match places.first() {
-            Some(place) if place.is_repeat => json!({ "duplicate": true }),
-            Some(place) => json!({ "id": MessageId::new(place.owner.tag(), place.sequence).to_string() }),
-            None => json!({}),
-        };
-        if let Some(targets) = targets {
-            said["routed"] = targets.into();
-        }
-        reply::json(&said)
+        let stored = places.first().filter(|place| !place.is_repeat);
+        reply::json(&Published {
+            id: stored.map(|place| MessageId::new(place.owner.tag(), place.sequence).to_string()),
+            duplicate: places.first().and_then(|place| place.is_repeat.then_some(true)),
+            routed: targets,
+        })
     }))
 }
 
