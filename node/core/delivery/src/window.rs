@@ -158,8 +158,11 @@ impl Window {
     /// The messages in flight in `first..end`, in order.
     pub fn range(&self, first: u64, end: u64) -> impl Iterator<Item = (u64, &Slot)> {
         let chunks = self.chunks.range(first / CHUNK..=end.saturating_sub(1).max(first) / CHUNK);
-        let slots = chunks.flat_map(|(number, chunk)| (number * CHUNK..).zip(&chunk.slots));
-        slots.filter(move |(sequence, slot)| slot.client != 0 && (first..end).contains(sequence))
+        let slots = chunks.flat_map(move |(number, chunk)| {
+            let numbers = first.max(number * CHUNK)..end.min((number * CHUNK).saturating_add(CHUNK));
+            numbers.map(|sequence| (sequence, &chunk.slots[(sequence % CHUNK) as usize]))
+        });
+        slots.filter(|(_, slot)| slot.client != 0)
     }
 
     /// All messages in flight, in order.
