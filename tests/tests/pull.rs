@@ -120,6 +120,26 @@ fn here_and_relayed(options: &Options, test: impl Fn(&Node, &Node)) {
 }
 
 #[test]
+fn a_pull_acknowledges_before_it_takes_the_next_message_of_a_key() {
+    here_and_relayed(&Options::new().arg("--policy=t/c: order=all"), |owner, worker| {
+        let post = |ack: &str| worker.http().post(&format!("/pull?topic=t&channel=c&n=9&{ack}"), "");
+        assert_eq!(post("wait=0&ack=").json(), json!({ "messages": [], "acked": done(0) }));
+        owner.client().publish_all("t", &[b"one", b"two"]);
+        let one = pull_one(worker, "");
+
+        for wrong in [",nonsense", "&wait=forever"] {
+            assert_eq!(post(&format!("ack={}{wrong}", receipt(&one))).status, 400);
+        }
+        let next = post(&format!("ack={}", receipt(&one))).json();
+        let two = &next["messages"][0];
+        assert_eq!((&next["acked"], &two["body"]), (&done(1), &json!("two")));
+
+        let last = post(&format!("wait=0&ack={}&ack={}", receipt(&one), receipt(two))).json();
+        assert_eq!(last, json!({ "messages": [], "acked": { "done": 1, "expired": [receipt(&one)] } }));
+    });
+}
+
+#[test]
 fn a_slow_worker_cannot_answer_for_the_next_delivery() {
     here_and_relayed(&Options::new().arg("--policy=t/c: lease=50ms"), |owner, worker| {
         owner.client().publish("t", "x");

@@ -114,6 +114,7 @@ fn workers() -> Vec<Route> {
             number("n"),
             text("wait"),
             text("lease"),
+            list("ack"),
         ]),
         post("/ack", Consume, leases::ack).takes(&RECEIPTS),
         post("/nack", Consume, leases::nack).takes(&RECEIPTS).takes(&[

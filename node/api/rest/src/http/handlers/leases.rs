@@ -7,7 +7,7 @@ use bruit_http::{
     query::Query,
     reply::{self, Answer, ApiError},
 };
-use bruit_pull::{Fate, Outcome, Queue, Receipt, Settled, Via};
+use bruit_pull::{Fate, Outcome, Pulls, Queue, Receipt, Settled, Via};
 use bruit_queues::Error;
 
 use super::pull::{BATCH_MAX, lease, queue};
@@ -43,7 +43,7 @@ pub(crate) async fn extend(call: Call) -> Answer {
 
 async fn settle(call: Call, outcome: Outcome) -> Answer {
     let queue = queue(&call.query)?;
-    let receipts = receipts(&call.query, &queue)?;
+    let receipts = receipts(&call.query, "receipt", 1, &queue)?;
     call.refuse_body().await?;
     let (pulls, mut answer) = (&call.state.pulls, bruit_pull::Answer::new(&queue, Via::Pull, outcome));
     if call.is_from_peer() {
@@ -61,16 +61,33 @@ async fn settle(call: Call, outcome: Outcome) -> Answer {
             pulls.errors.record(&queue, receipt, rejects, &error);
         }
     }
-    Ok(reply::json(&Settled { fates: Vec::new(), ..Settled::of(&queue, &receipts, &fates) }))
+    Ok(reply::json(&for_worker(&queue, &receipts, &fates)))
 }
 
-/// The receipts of a request, each once, in an order in which neighbouring messages are finished together.
-fn receipts(query: &Query, queue: &Queue) -> Result<Vec<Receipt>, ApiError> {
-    let listed = query.first("receipt").unwrap_or_default();
+/// Finish the messages whose receipts a pull carries.
+pub(super) async fn finish(pulls: &Pulls, queue: &Queue, receipts: &[Receipt]) -> Result<Settled, ApiError> {
+    let answer = bruit_pull::Answer::new(queue, Via::Pull, Outcome::Finish);
+    let fates = pulls.answer(answer, receipts).await.whole().map_err(Error::from)?;
+    Ok(for_worker(queue, receipts, &fates))
+}
+
+fn for_worker(queue: &Queue, receipts: &[Receipt], fates: &[Fate]) -> Settled {
+    Settled { fates: Vec::new(), ..Settled::of(queue, receipts, fates) }
+}
+
+/// The receipts in a parameter, of which it needs at `least` so many. Each comes once, in an order in which neighbouring messages
+/// are finished together.
+pub(super) fn receipts(
+    query: &Query,
+    key: &str,
+    least: u64,
+    queue: &Queue,
+) -> Result<Vec<Receipt>, ApiError> {
+    let listed = query.get(key).unwrap_or_default();
     let texts = Vec::from_iter(listed.split(',').map(str::trim).filter(|text| !text.is_empty()));
-    if !(1..=BATCH_MAX).contains(&(texts.len() as u64)) {
+    if !(least..=BATCH_MAX).contains(&(texts.len() as u64)) {
         let why = format!(
-            "write receipt= into the URL, with 1 to {BATCH_MAX} receipts of /pull, separated by commas"
+            "write {key}= into the URL, with {least} to {BATCH_MAX} receipts of /pull, separated by commas"
         );
         return Err(ApiError::invalid(why));
     }

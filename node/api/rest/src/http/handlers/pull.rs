@@ -8,12 +8,14 @@ use bruit_http::{
     reply::{self, Answer, ApiError},
     sidecar::{PUSHES, Terms},
 };
-use bruit_pull::{Leased, Pull, Queue};
+use bruit_pull::{Leased, Pull, Queue, Settled};
 use bruit_queues::Error;
 use bruit_queues::messages::message::{JSON_OVERHEAD, Message};
 use bruit_wire::nsq::MessageView;
 use serde::Serialize;
+use tokio::time::Instant;
 
+use super::leases;
 use crate::http::{HttpState, call::Call};
 
 /// Most messages in one answer, and receipts in one request.
@@ -27,25 +29,36 @@ struct Pulled {
     messages: Vec<Message>,
     #[serde(skip_serializing_if = "Option::is_none")]
     terms: Option<Terms>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    acked: Option<Settled>,
 }
 
-/// `POST /pull?topic=&channel=&n=&wait=&lease=`
+/// `POST /pull?topic=&channel=&n=&wait=&lease=&ack=`
 pub(crate) async fn pull(call: Call) -> Answer {
     let (state, query) = (&call.state, &call.query);
     let queue = queue(query)?;
-    let pull = Pull {
+    let mut pull = Pull {
         messages: count(query)?,
         bytes: usize::MAX,
         whole_keys: false,
         wait: query.duration("wait", Duration::ZERO..=WAIT_MAX)?.unwrap_or(WAIT),
         lease: lease(query, Duration::from_millis(1))?.unwrap_or_else(|| state.pulls.lease(&queue)),
     };
+    let acks = query.get("ack").map(|_| leases::receipts(query, "ack", 0, &queue)).transpose()?;
     // The server notices that a client has hung up only once it has read the whole request.
     call.refuse_body().await?;
     let terms = call.request.headers.contains_key(PUSHES).then(|| terms(state, &queue));
     // The request's head would keep a read buffer alive for as long as the pull waits.
     let (caller, state) = (call.caller(), call.into_state());
     state.watch.callers.note_pull(&caller, &queue, &[]);
+
+    // First these: under `order` or `concurrency`, the next message waits for them.
+    let mut acked = None;
+    if let Some(receipts) = acks {
+        let began = Instant::now();
+        acked = Some(leases::finish(&state.pulls, &queue, &receipts).await?);
+        pull.wait = pull.wait.saturating_sub(began.elapsed());
+    }
     let leased = match state.front.queues.pull(&queue, pull).await {
         Err(error @ Error::TooManyPulls) => return Ok(reply::turned_away(error.into())),
         pulled => pulled?,
@@ -54,7 +67,7 @@ pub(crate) async fn pull(call: Call) -> Answer {
 
     let messages = leased.iter().filter_map(|leased| message(&queue, leased)).collect();
     let mut json = Vec::with_capacity(leased.iter().map(|leased| leased.frame.len() + JSON_OVERHEAD).sum());
-    serde_json::to_writer(&mut json, &Pulled { messages, terms }).map_err(|_| ApiError::internal())?;
+    serde_json::to_writer(&mut json, &Pulled { messages, terms, acked }).map_err(|_| ApiError::internal())?;
     Ok(reply::json_bytes(state.front.output(json)))
 }
 
