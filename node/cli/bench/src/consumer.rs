@@ -9,24 +9,41 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use bruit_wire::{
-    MessageId,
-    nsq::{
-        FrameDecoder, FrameType, MESSAGE_OVERHEAD, MessageView, put_close, put_finish, put_nop, put_ready,
-    },
-};
+use clap::ValueEnum;
 
 use super::{
     body::Stamp,
-    clock, join_all,
+    clock,
+    dialect::Protocol,
+    join_all,
     latency::Latencies,
-    nsq,
+    nsq::Subscriber,
+    pull_consumer::PullConsumer,
     socket::{Received, Socket},
+    subscription::{Delivery, Subscription},
     tally::Tally,
 };
 
 /// How long a consumer waits for the server to close the connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A protocol to consume by.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum ConsumerProtocol {
+    /// SUB and FIN, to bruit or nsqd.
+    Nsq,
+    /// A durable pull consumer of a JetStream work-queue stream, with an ack for each message.
+    Nats,
+}
+
+impl From<ConsumerProtocol> for Protocol {
+    fn from(protocol: ConsumerProtocol) -> Self {
+        match protocol {
+            ConsumerProtocol::Nsq => Self::Nsq,
+            ConsumerProtocol::Nats => Self::Nats,
+        }
+    }
+}
 
 /// The messages that the consumers of one channel wait for together.
 #[derive(Debug)]
@@ -65,12 +82,10 @@ pub(super) struct Channel {
 struct Consumer {
     socket: Socket,
     arrivals: Arc<Arrivals>,
-    decoder: FrameDecoder,
+    subscription: Box<dyn Subscription>,
     tally: Tally,
-    rdy: u64,
     /// Commands to send with the next write.
     out: Vec<u8>,
-    closing: bool,
 }
 
 /// What one consumer received, or all consumers of a channel.
@@ -124,30 +139,25 @@ impl Channel {
     pub(super) fn subscribe(
         &mut self,
         address: &str,
+        protocol: ConsumerProtocol,
         (topic, channel): (&str, &str),
         rdy: u64,
         run: Option<u32>,
     ) -> Result<()> {
         let (mut socket, arrivals) = (Socket::connect(address)?, Arc::clone(&self.arrivals));
-        nsq::subscribe(&mut socket, topic, channel, rdy)?;
+        let subscription: Box<dyn Subscription> = match protocol {
+            ConsumerProtocol::Nsq => Box::new(Subscriber::open(&mut socket, topic, channel, rdy)?),
+            ConsumerProtocol::Nats => Box::new(PullConsumer::open(&mut socket, topic, channel, rdy)?),
+        };
         let tally = Tally::new(run, if arrivals.expected == u64::MAX { 0 } else { arrivals.expected });
-        let decoder = FrameDecoder::new(nsq::FRAME_SIZE_MAX);
-        self.consumers.push(Consumer {
-            socket,
-            arrivals,
-            decoder,
-            tally,
-            rdy,
-            out: Vec::new(),
-            closing: false,
-        });
+        self.consumers.push(Consumer { socket, arrivals, subscription, tally, out: Vec::new() });
         Ok(())
     }
 }
 
 impl Consumer {
     /// Receive and finish messages until all of the channel's messages have arrived or no more arrive, and leave
-    /// once the server has every FIN.
+    /// once the server has every ack.
     ///
     /// # Errors
     /// The server sends an error or closes the connection.
@@ -164,7 +174,7 @@ impl Consumer {
     }
 
     fn receive_all(&mut self, mut seen: impl FnMut(&Stamp, Instant)) -> Result<Option<Instant>> {
-        put_ready(&mut self.out, self.rdy);
+        self.subscription.start(&mut self.out);
         let mut last = None;
         let mut busy_at = clock::now();
         let mut known = 0;
@@ -194,32 +204,17 @@ impl Consumer {
         Ok(last)
     }
 
-    /// Take every whole frame out of the inbox, and return the number of new messages. Their FINs are left in
+    /// Take every whole frame out of the inbox, and return the number of new messages. Their acks are left in
     /// `out`, for a single write.
     fn take(&mut self, at: Instant, seen: &mut impl FnMut(&Stamp, Instant)) -> Result<u64> {
-        let input = self.socket.unread();
-        let (mut consumed, mut new) = (0, 0);
-        while let Some((frame, len)) = self.decoder.decode(&input[consumed..])? {
-            consumed += len;
-            match frame.kind {
-                FrameType::Message => {
-                    let message = MessageView::parse_payload(frame.body)
-                        .with_context(|| format!("a message frame of less than {MESSAGE_OVERHEAD} bytes"))?;
-                    if let Some(stamp) =
-                        self.tally.record(id_number(message.id), message.attempts, message.body)
-                    {
-                        new += 1;
-                        seen(&stamp, at);
-                    }
-                    put_finish(&mut self.out, message.id);
-                }
-                FrameType::Response if frame.body == b"_heartbeat_" => put_nop(&mut self.out),
-                FrameType::Response if frame.body == b"CLOSE_WAIT" => self.closing = true,
-                FrameType::Response | FrameType::Error => {
-                    bail!("the server answered {:?} to a consumer", String::from_utf8_lossy(frame.body))
-                }
+        let mut new = 0;
+        let mut record = |Delivery { id, attempts, body }: Delivery<'_>| {
+            if let Some(stamp) = self.tally.record(id, attempts, body) {
+                new += 1;
+                seen(&stamp, at);
             }
-        }
+        };
+        let consumed = self.subscription.take(self.socket.unread(), &mut self.out, &mut record)?;
         self.socket.consume(consumed);
         Ok(new)
     }
@@ -233,16 +228,16 @@ impl Consumer {
     }
 
     /// Ask the server to stop delivering, finish what it has already sent, and wait until it closes the
-    /// connection. Every FIN has then reached the server, and its work for them is counted.
+    /// connection. Every ack has then reached the server, though JetStream may still be applying them.
     fn leave(&mut self, seen: &mut impl FnMut(&Stamp, Instant)) -> Result<()> {
-        put_close(&mut self.out);
+        self.subscription.stop(&mut self.out);
         self.flush()?;
         let deadline = clock::now() + CLOSE_TIMEOUT;
-        while !self.closing {
+        while !self.subscription.has_stopped() {
             match self.socket.receive()? {
-                Received::Closed => bail!("the server closed the connection before CLOSE_WAIT"),
+                Received::Closed => bail!("the server closed the connection too early"),
                 Received::Bytes => self.take(clock::now(), seen).map(drop)?,
-                Received::Nothing if clock::now() > deadline => bail!("no CLOSE_WAIT came"),
+                Received::Nothing if clock::now() > deadline => bail!("the server did not confirm the end"),
                 Received::Nothing => {}
             }
             self.flush()?;
@@ -253,28 +248,9 @@ impl Consumer {
     }
 }
 
-/// The number of a message id. An id that is not hexadecimal gets a number that is almost certainly unique.
-fn id_number(id: &[u8; 16]) -> u64 {
-    MessageId::from_hex(id).map_or_else(
-        || {
-            let (high, low) = id.split_at(8);
-            let word = |bytes: &[u8]| bytes.iter().fold(0_u64, |word, byte| word << 8 | u64::from(*byte));
-            word(high).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ word(low)
-        },
-        |id| u64::from(id.node()) << 48 | id.sequence(),
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn ids_of_either_kind_have_numbers() {
-        assert_eq!(id_number(&MessageId::new(3, 77).to_hex()), 3 << 48 | 77);
-        assert_ne!(id_number(b"ZZZZZZZZZZZZZZZ1"), id_number(b"ZZZZZZZZZZZZZZZ2"));
-        assert_ne!(id_number(b"1ZZZZZZZZZZZZZZZ"), id_number(b"2ZZZZZZZZZZZZZZZ"));
-    }
 
     #[test]
     fn arrivals_are_over_when_all_came_or_when_told() {

@@ -20,11 +20,19 @@ pub(super) enum Protocol {
 
 /// How to put messages into commands, and how to recognise acknowledgements.
 pub(super) trait Dialect: Send {
-    /// Introduce the client, and create what must exist before the first message.
+    /// Introduce the client.
     ///
     /// # Errors
     /// The server is of another kind, or refuses.
     fn open(&mut self, socket: &mut Socket) -> Result<()>;
+
+    /// Create what must exist before the first message. One connection does that for all.
+    ///
+    /// # Errors
+    /// The server refuses.
+    fn create(&mut self, _: &mut Socket) -> Result<()> {
+        Ok(())
+    }
 
     /// Build a command with `batch` copies of `body`.
     ///

@@ -7,8 +7,7 @@ use clap::Args;
 
 use super::{
     ServerArgs, clock,
-    consumer::{Channel, Timing, drain_during},
-    dialect::Protocol,
+    consumer::{Channel, ConsumerProtocol, Timing, drain_during},
     join_all,
     process::Meter,
     publisher::{Pace, PublishArgs},
@@ -51,6 +50,9 @@ pub(super) struct E2eArgs {
     /// Count the remaining messages as missing after this long without one
     #[arg(long, default_value = "10s", value_name = "TIME", value_parser = bruit_wire::parse_duration)]
     idle_timeout: Duration,
+    /// What the server speaks
+    #[arg(long, value_enum, default_value_t = ConsumerProtocol::Nsq)]
+    protocol: ConsumerProtocol,
 }
 
 /// Run the benchmark and report the result.
@@ -74,8 +76,8 @@ pub(super) fn measure(args: &E2eArgs) -> Result<Report> {
     let address = &args.server.nsqd_tcp_address;
     let mut channel = Channel::new(total, args.idle_timeout);
     let consume_from = args.consume_from.as_ref().unwrap_or(address);
-    channel.subscribe(consume_from, (&topic, "bench"), args.rdy, Some(run))?;
-    let publishers = publish.open(address, Protocol::Nsq, &topic, run)?;
+    channel.subscribe(consume_from, args.protocol, (&topic, "bench"), args.rdy, Some(run))?;
+    let publishers = publish.open(address, args.protocol.into(), &topic, run)?;
     // The threads need a moment to start; without it the first messages would be late.
     let start = clock::now() + Duration::from_millis(50);
     let measured_from = start + args.warm_up;

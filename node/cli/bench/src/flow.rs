@@ -7,8 +7,7 @@ use clap::Args;
 
 use super::{
     ServerArgs, clock,
-    consumer::{Channel, drain_during},
-    dialect::Protocol,
+    consumer::{Channel, ConsumerProtocol, drain_during},
     process::Meter,
     publisher::{Pace, PublishArgs},
     report::Report,
@@ -43,6 +42,9 @@ pub(super) struct FlowArgs {
     /// How long nothing may come before the rest counts as missing
     #[arg(long, default_value = "10s", value_name = "TIME", value_parser = bruit_wire::parse_duration)]
     idle_timeout: Duration,
+    /// What the server speaks
+    #[arg(long, value_enum, default_value_t = ConsumerProtocol::Nsq)]
+    protocol: ConsumerProtocol,
 }
 
 /// Run the benchmark and report the result.
@@ -54,7 +56,7 @@ pub(super) fn measure(args: &FlowArgs) -> Result<Report> {
     let topic = args.topic.clone().unwrap_or_else(|| format!("bench-{run:08x}"));
     let messages = args.publish.shares(args.count).iter().sum::<u64>() * u64::from(args.publish.batch);
     let channels = open_channels(args, &topic, run, messages)?;
-    let publishers = args.publish.open(&args.server.nsqd_tcp_address, Protocol::Nsq, &topic, run)?;
+    let publishers = args.publish.open(&args.server.nsqd_tcp_address, args.protocol.into(), &topic, run)?;
     let meter = Meter::start(&args.server.pid)?;
     let start = clock::now();
     let publish = || args.publish.run(publishers, args.count, Pace::Pipelined);
@@ -76,7 +78,13 @@ fn open_channels(args: &FlowArgs, topic: &str, run: u32, messages: u64) -> Resul
     let open = |number| {
         let mut channel = Channel::new(messages, args.idle_timeout);
         for _ in 0..args.consumers {
-            channel.subscribe(address, (topic, &format!("bench-{number}")), args.rdy, Some(run))?;
+            channel.subscribe(
+                address,
+                args.protocol,
+                (topic, &format!("bench-{number}")),
+                args.rdy,
+                Some(run),
+            )?;
         }
         Ok(channel)
     };

@@ -1,4 +1,4 @@
-//! `bruit bench`: a load generator for every server that speaks NSQ, and the ceilings to compare results with.
+//! `bruit bench`: a load generator for NSQ's protocol and NATS JetStream, and the ceilings to compare results with.
 //!
 //! The same client measures every server, with as little CPU of its own as possible, because client and server
 //! share the machine. Every message carries its identity, and every run checks that all messages arrived, once and
@@ -25,10 +25,12 @@ mod pace;
 mod process;
 mod publish;
 mod publisher;
+mod pull_consumer;
 mod redis;
 mod report;
 mod socket;
 mod subscribe;
+mod subscription;
 mod tally;
 mod tls;
 

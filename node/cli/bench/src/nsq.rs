@@ -2,10 +2,11 @@
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bruit_wire::{
-    ChannelName, TopicName,
+    ChannelName, MessageId, TopicName,
     nsq::{
-        FrameDecoder, FrameType, HEARTBEAT_FRAME, MAGIC_V2, OK_FRAME, put_identify, put_multi_publish,
-        put_nop, put_publish, put_subscribe,
+        FrameDecoder, FrameType, HEARTBEAT_FRAME, MAGIC_V2, MESSAGE_OVERHEAD, MessageView, OK_FRAME,
+        put_close, put_finish, put_identify, put_multi_publish, put_nop, put_publish, put_ready,
+        put_subscribe,
     },
 };
 use serde::Deserialize;
@@ -13,6 +14,7 @@ use serde::Deserialize;
 use super::{
     dialect::{Command, Dialect, Replies},
     socket::{Received, Socket},
+    subscription::{Delivery, Subscription},
 };
 
 /// Largest frame to accept from a server, bytes.
@@ -75,6 +77,77 @@ impl Dialect for Nsq {
     fn held(&mut self, _: &mut Socket) -> Result<Option<u64>> {
         Ok(None)
     }
+}
+
+/// Consuming with RDY and FIN.
+#[derive(Debug)]
+pub(super) struct Subscriber {
+    decoder: FrameDecoder,
+    rdy: u64,
+    stopped: bool,
+}
+
+impl Subscriber {
+    /// Subscribe to a channel.
+    ///
+    /// # Errors
+    /// As [`subscribe`].
+    pub(super) fn open(socket: &mut Socket, topic: &str, channel: &str, rdy: u64) -> Result<Self> {
+        subscribe(socket, topic, channel, rdy)?;
+        Ok(Self { decoder: FrameDecoder::new(FRAME_SIZE_MAX), rdy, stopped: false })
+    }
+}
+
+impl Subscription for Subscriber {
+    fn start(&mut self, out: &mut Vec<u8>) {
+        put_ready(out, self.rdy);
+    }
+
+    fn take(
+        &mut self,
+        input: &[u8],
+        out: &mut Vec<u8>,
+        deliver: &mut dyn FnMut(Delivery<'_>),
+    ) -> Result<usize> {
+        let mut consumed = 0;
+        while let Some((frame, len)) = self.decoder.decode(&input[consumed..])? {
+            consumed += len;
+            match frame.kind {
+                FrameType::Message => {
+                    let MessageView { id, attempts, body, .. } = MessageView::parse_payload(frame.body)
+                        .with_context(|| format!("a message frame of less than {MESSAGE_OVERHEAD} bytes"))?;
+                    deliver(Delivery { id: id_number(id), attempts, body });
+                    put_finish(out, id);
+                }
+                FrameType::Response if frame.body == b"_heartbeat_" => put_nop(out),
+                FrameType::Response if frame.body == b"CLOSE_WAIT" => self.stopped = true,
+                FrameType::Response | FrameType::Error => {
+                    bail!("the server answered {:?} to a consumer", String::from_utf8_lossy(frame.body))
+                }
+            }
+        }
+        Ok(consumed)
+    }
+
+    fn stop(&mut self, out: &mut Vec<u8>) {
+        put_close(out);
+    }
+
+    fn has_stopped(&self) -> bool {
+        self.stopped
+    }
+}
+
+/// The number of a message id. An id that is not hexadecimal gets a number that is almost certainly unique.
+fn id_number(id: &[u8; 16]) -> u64 {
+    MessageId::from_hex(id).map_or_else(
+        || {
+            let (high, low) = id.split_at(8);
+            let word = |bytes: &[u8]| bytes.iter().fold(0_u64, |word, byte| word << 8 | u64::from(*byte));
+            word(high).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ word(low)
+        },
+        |id| u64::from(id.node()) << 48 | id.sequence(),
+    )
 }
 
 /// What a server grants to a client that identifies itself.
@@ -165,6 +238,13 @@ mod tests {
         let replies = nsq.replies(&input, &mut owed).unwrap();
         assert_eq!(replies, Replies { consumed: 39, acknowledged: 2 });
         assert_eq!(owed, b"NOP\n");
+    }
+
+    #[test]
+    fn ids_of_either_kind_have_numbers() {
+        assert_eq!(id_number(&MessageId::new(3, 77).to_hex()), 3 << 48 | 77);
+        assert_ne!(id_number(b"ZZZZZZZZZZZZZZZ1"), id_number(b"ZZZZZZZZZZZZZZZ2"));
+        assert_ne!(id_number(b"1ZZZZZZZZZZZZZZZ"), id_number(b"2ZZZZZZZZZZZZZZZ"));
     }
 
     #[test]

@@ -65,7 +65,8 @@ pub(super) fn measure(args: &PubArgs) -> Result<Report> {
         if args.rate.is_some() { "due time to acknowledgement" } else { "command to acknowledgement" };
     report.lateness = published.lateness.summary();
     if let Some(before) = held_before {
-        let mut asking = args.publish.open(address, args.protocol, &args.topic, 0)?;
+        let one = PublishArgs { connections: 1, ..args.publish };
+        let mut asking = one.open(address, args.protocol, &args.topic, 0)?;
         let after = asking[0].held()?.unwrap_or_default();
         let expected = before + published.messages;
         if after != expected {

@@ -106,6 +106,9 @@ impl PublishArgs {
                 let mut socket = Socket::connect(address)?;
                 let mut dialect = protocol.dialect(topic, self.tls);
                 dialect.open(&mut socket)?;
+                if publisher == 0 {
+                    dialect.create(&mut socket)?;
+                }
                 let command = dialect.command(&blank(self.size), self.batch as usize)?;
                 let template = Template::new(command, self.pipeline as usize)?;
                 let send_at_once = if self.write_each { 1 } else { template.slots() as u64 };

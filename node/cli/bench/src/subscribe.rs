@@ -7,7 +7,7 @@ use clap::Args;
 
 use super::{
     ServerArgs, clock,
-    consumer::{Channel, drain_during},
+    consumer::{Channel, ConsumerProtocol, drain_during},
     process::Meter,
     report::Report,
 };
@@ -38,6 +38,9 @@ pub(super) struct SubArgs {
     /// How long nothing may come before the rest counts as missing
     #[arg(long, default_value = "5s", value_name = "TIME", value_parser = bruit_wire::parse_duration)]
     idle_timeout: Duration,
+    /// What the server speaks
+    #[arg(long, value_enum, default_value_t = ConsumerProtocol::Nsq)]
+    protocol: ConsumerProtocol,
 }
 
 /// Run the benchmark and report the result.
@@ -48,7 +51,7 @@ pub(super) fn measure(args: &SubArgs) -> Result<Report> {
     let mut channel = Channel::new(args.count.unwrap_or(u64::MAX), args.idle_timeout);
     let servers = std::iter::once(&args.server.nsqd_tcp_address).chain(&args.and_from);
     for address in servers.flat_map(|address| (0..args.connections).map(move |_| address)) {
-        channel.subscribe(address, (&args.topic, &args.channel), args.rdy, None)?;
+        channel.subscribe(address, args.protocol, (&args.topic, &args.channel), args.rdy, None)?;
     }
     let meter = Meter::start(&args.server.pid)?;
     let start = clock::now();
@@ -56,7 +59,9 @@ pub(super) fn measure(args: &SubArgs) -> Result<Report> {
     let (last, verdict) = (consumed.last.unwrap_or(start), consumed.tally.verdict(args.count));
     let SubArgs { topic, channel, rdy, .. } = args;
     let connections = args.connections as usize * (1 + args.and_from.len());
-    let what = format!("{topic}/{channel}, {connections} connections, RDY {rdy} each, FIN for each message");
+    let ack = if args.protocol == ConsumerProtocol::Nsq { "FIN" } else { "an ack" };
+    let what =
+        format!("{topic}/{channel}, {connections} connections, RDY {rdy} each, {ack} for each message");
     let seconds = last.saturating_duration_since(start).as_secs_f64();
     let mut report = Report::new("sub", what, (verdict.distinct, "message"), seconds, &meter)?;
     report.add_channel(verdict);
