@@ -13,12 +13,12 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [seeds, predictions, clients, model, fuzz, msrv, macos, upgrades, demonstration, packages, audit, wide, real]
+        part: [seeds, predictions, clients, model, fuzz, msrv, macos, upgrades, demonstration, instructions, packages, audit, wide, real]
     runs-on: ubuntu-latest
     timeout-minutes: 180
     container:
       image: rust:1.95-bookworm
-      options: --privileged
+      options: --privileged --shm-size=2g
     steps:
       - uses: actions/checkout@v4
         with:
