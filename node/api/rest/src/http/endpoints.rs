@@ -11,6 +11,7 @@ use bruit_queues::Action;
 
 use super::{
     HttpState,
+    app::App,
     handlers::{
         change, dismiss, entrances, errors, events, find, history, info, keys, leases, lookup, mesh, names,
         nodes, options, ping, policies, probes, publish, pull, queues, read, routes, stats, tail,
@@ -18,7 +19,7 @@ use super::{
     },
     openapi,
     parameters::{Parameter, flag, list, number, optional_number, text},
-    route::{App, Route, get, post, put},
+    route::{Route, get, post, put},
     ui,
 };
 

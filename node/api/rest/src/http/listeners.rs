@@ -14,8 +14,8 @@ use tokio::sync::oneshot;
 
 use super::{
     HttpState,
+    app::Refusing,
     endpoints::{app, lookup_app},
-    route::Refusing,
     shortcut,
 };
 

@@ -1,6 +1,6 @@
 //! The HTTP API of nsqd and nsqlookupd on one port, with figures, and endpoints for bruit's own tools.
 //!
-//! Start at `endpoints`, the table of all paths. A request passes through `serve` (connection limits), `route`, `guard`
+//! Start at `endpoints`, the table of all paths. A request passes through `serve` (connection limits), `app`, `guard`
 //! (authorisation) and one handler, and ends in `audit` if it changed something. Every handler takes a
 //! `call::Call`, which can ask the other nodes. Only publishes run on the data plane (`shortcut`), so a slow request never delays messages.
 //! What is `expensive` does not run in the background either, where it would delay gossip and probes.
@@ -9,6 +9,7 @@
 //! **Invariant:** nothing a client sends makes this module hold more than its named limits: connections and header
 //! sizes in `serve`, bodies in `body`, long answers in `expensive` and `document`.
 
+mod app;
 mod audit;
 mod call;
 mod document;
@@ -44,7 +45,7 @@ use tokio::sync::oneshot;
 
 use self::{endpoints::app, handlers::options::LiveOptions};
 
-pub use self::{listeners::Listeners, released::Endpoints, route::App};
+pub use self::{app::App, listeners::Listeners, released::Endpoints};
 // Releases have offered these here.
 pub use bruit_http::{
     body::{Bodies, Received},

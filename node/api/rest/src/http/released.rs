@@ -32,8 +32,8 @@ use http_body_util::BodyExt;
 
 use super::{
     HttpState,
+    app::{Admitted, App},
     endpoints::app,
-    route::{Admitted, App},
 };
 
 /// The node's own endpoints, for an extension. New code takes the [`Front`](bruit_http::front::Front) of an [`HttpState`].

@@ -37,7 +37,7 @@ use tokio::{
     time::{Instant, Sleep, sleep, timeout},
 };
 
-use super::{handlers::publish::store_bare, route::App};
+use super::{app::App, handlers::publish::store_bare};
 
 /// How the requests that are taken begin.
 const POST: &[u8] = b"POST /";

@@ -3,7 +3,7 @@
 use bruit_http::reply::{self, Answer};
 use bruit_queues::messages::errors;
 
-use super::pull::queue;
+use super::leases::queue;
 use crate::http::call::Call;
 
 /// `GET /messages/errors?topic=&channel=`

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bruit_broker::millis;
+use bruit_broker::{LEASE_MAX, millis};
 use bruit_http::{
     query::Query,
     reply::{self, Answer, ApiError},
@@ -10,8 +10,10 @@ use bruit_http::{
 use bruit_pull::{Fate, Outcome, Pulls, Queue, Receipt, Settled, Via};
 use bruit_queues::Error;
 
-use super::pull::{BATCH_MAX, lease, queue};
 use crate::http::call::Call;
+
+/// Most messages in one answer, and receipts in one request.
+pub(crate) const BATCH_MAX: u64 = 100;
 
 /// `POST /ack?topic=&channel=&receipt=`
 pub(crate) async fn ack(call: Call) -> Answer {
@@ -102,4 +104,15 @@ pub(super) fn receipts(
     receipts.sort_unstable();
     receipts.dedup();
     Ok(receipts)
+}
+
+/// The channel that a request names. It need not exist.
+pub(super) fn queue(query: &Query) -> Result<Queue, ApiError> {
+    Ok(Queue { topic: query.name("topic")?, channel: query.name("channel")? })
+}
+
+/// The lease that a request names, in ms.
+pub(super) fn lease(query: &Query, shortest: Duration) -> Result<Option<u32>, ApiError> {
+    let lease = query.duration("lease", shortest..=Duration::from_millis(LEASE_MAX))?;
+    Ok(lease.map(|lease| millis(lease) as u32))
 }

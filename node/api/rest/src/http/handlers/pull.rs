@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bruit_broker::{LEASE_MAX, millis};
+use bruit_broker::millis;
 use bruit_http::{
     query::Query,
     reply::{self, Answer, ApiError},
@@ -15,11 +15,9 @@ use bruit_wire::nsq::MessageView;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::leases;
+use super::leases::{self, BATCH_MAX, lease, queue};
 use crate::http::{HttpState, call::Call};
 
-/// Most messages in one answer, and receipts in one request.
-pub(crate) const BATCH_MAX: u64 = 100;
 /// How long a pull waits by default, and at most. Proxies give up after a minute.
 pub(super) const WAIT: Duration = Duration::from_secs(10);
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -91,20 +89,9 @@ fn message(queue: &Queue, Leased { frame, receipt }: &Leased) -> Option<Message>
     Some(Message { attempts: receipt.attempts, receipt: Some(receipt.to_text(queue)), ..message })
 }
 
-/// The channel that a request names. It need not exist.
-pub(super) fn queue(query: &Query) -> Result<Queue, ApiError> {
-    Ok(Queue { topic: query.name("topic")?, channel: query.name("channel")? })
-}
-
 fn count(query: &Query) -> Result<u64, ApiError> {
     match query.number("n").unwrap_or(1) {
         count @ 1..=BATCH_MAX => Ok(count),
         count => Err(ApiError::invalid(format!("n={count} is out of range: write 1 to {BATCH_MAX}"))),
     }
-}
-
-/// The lease that a request names, in ms.
-pub(super) fn lease(query: &Query, shortest: Duration) -> Result<Option<u32>, ApiError> {
-    let lease = query.duration("lease", shortest..=Duration::from_millis(LEASE_MAX))?;
-    Ok(lease.map(|lease| millis(lease) as u32))
 }
