@@ -26,16 +26,23 @@ pub(crate) struct Deliveries {
     pub(crate) relays: Arc<Relays>,
     pub(crate) pulls: Arc<Pulls>,
     pub(crate) pushes: Arc<Pushes>,
+    mesh: MeshHandle,
+    exiting: Exiting,
     /// `--stop-timeout`.
     patience: Duration,
 }
 
-/// Lets a node that has left the mesh deliver again when it is dropped.
-struct Resume(Arc<Broker>);
+/// Lets a node deliver again when it is dropped, unless the node is about to stop.
+struct Resume(Deliveries, Then);
 
 impl Drop for Resume {
     fn drop(&mut self) {
-        self.0.set_handing_over(false);
+        let Self(Deliveries { broker, mesh, exiting, .. }, then) = self;
+        // The replicas are taking over, and would not hear of what it delivers in its last moment.
+        let is_stopping = exiting.is_told() || (*then == Then::Stops && mesh.has_left());
+        if !is_stopping {
+            broker.set_handing_over(false);
+        }
     }
 }
 
@@ -54,8 +61,15 @@ impl Deliveries {
         let pulls = Pulls::start(config, env, broker, &relays, mesh.node_id(), exiting);
         bruit_queues::establish_pulled(&pulls, mesh);
         let pushes = Pushes::start(config, env, broker, mesh, &pulls, exiting);
-        let deliveries =
-            Self { broker: Arc::clone(broker), relays, pulls, pushes, patience: config.stop_timeout };
+        let deliveries = Self {
+            broker: Arc::clone(broker),
+            relays,
+            pulls,
+            pushes,
+            mesh: mesh.clone(),
+            exiting: exiting.clone(),
+            patience: config.stop_timeout,
+        };
 
         let leaving = deliveries.clone();
         replication.before_leaving(Box::new(move |then| leaving.clone().leave(then)));
@@ -82,7 +96,7 @@ impl Deliveries {
             }
             let held = self.pushes.hold(self.patience).await;
 
-            let resume = Resume(Arc::clone(&self.broker));
+            let resume = Resume(self.clone(), then);
             self.broker.set_handing_over(true);
             self.pulls.detach();
             self.close_links().await;

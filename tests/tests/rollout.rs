@@ -1,10 +1,14 @@
 //! Leases through orderly stops and drains: a message stays hidden, uses no attempt, and its receipt goes on working.
 
 use std::{
+    io::{self, Write as _},
+    iter,
+    net::TcpStream,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
+    thread,
     time::Duration,
 };
 
@@ -104,6 +108,32 @@ fn a_lease_outlasts_a_drain_of_its_owner_or_its_issuer() {
             assert_eq!(asked(&mesh[drained], &["drain", "--wait"]).code, Some(0));
         }
         assert_both_hold(&mesh[2], &leased);
+    }
+}
+
+#[test]
+fn a_node_that_retires_delivers_nothing_after_its_replica_has_taken_over() {
+    const MESSAGES: u64 = 50_000;
+    for _ in 0..3 {
+        let mut mesh = copying(2, &Options::new());
+        lease(&mesh, 0, 0, 1);
+        mesh[0].http().post_ok("/mpub?topic=t", "x\n".repeat(MESSAGES as usize));
+        let address = mesh[0].http_address();
+        let pull_once = move || {
+            let mut stream = TcpStream::connect(address).ok()?;
+            stream.write_all(b"POST /pull?topic=t&channel=c&lease=1h HTTP/1.0\r\n\r\n").ok()?;
+            Some(u64::from(io::read_to_string(stream).ok()?.contains("receipt")))
+        };
+        let workers = [(); 8].map(|()| thread::spawn(move || iter::from_fn(pull_once).sum::<u64>()));
+        wait::until("the workers are busy", || counts(&mesh[1]).is_some_and(|[_, leased, ..]| leased > 20));
+
+        mesh[0].signal("USR2");
+        assert_eq!(mesh[0].wait_for_exit().code(), Some(0));
+        let pulled: u64 = workers.into_iter().map(|worker| worker.join().unwrap()).sum();
+        wait::until("the replica has every lease", || {
+            counts(&mesh[1])
+                .is_some_and(|[waiting, leased, ..]| leased > pulled && waiting + leased > MESSAGES)
+        });
     }
 }
 
