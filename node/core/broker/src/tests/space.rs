@@ -65,5 +65,18 @@ async fn a_full_disk_keeps_the_last_finished_messages_while_a_member_is_out_of_r
 
     node.broker.note_out_of_reach([].into(), crate::Keep::default());
     sleep(Duration::from_secs(10)).await;
-    assert_eq!(topics[0].stored(u64::MAX).count(), 0);
+    assert!(topics[0].stored(u64::MAX).count() * SIZE as u64 <= MIB / 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_disk_keeps_a_history_that_is_too_small_to_make_room() {
+    let (node, _) = Fixture::simulated(MIB, Some(32 * MIB)).await;
+    node.follow("t0", "keep", "7d");
+    let topics = node.topics(2);
+    node.interleave(&topics[..1], 0..5, SIZE).await.unwrap();
+    node.expect(&topics[..1], 0..5, SIZE).await;
+
+    while node.interleave(&topics[1..], 0..1, SIZE).await.is_ok() {}
+    sleep(Duration::from_secs(10)).await;
+    assert_eq!(topics[0].stored(u64::MAX).count(), 5);
 }

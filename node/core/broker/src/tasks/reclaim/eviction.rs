@@ -47,12 +47,17 @@ pub(super) async fn evict(broker: &Broker, history: &[(Log, u64)], whose: Whose,
     has_evicted
 }
 
-/// How much of the newest history stays even if publishes have to be refused. A member that is out of reach may have created a
-/// channel, which is owed these messages. They fit into the [`ROOM`] that eviction keeps free.
+/// How much of the newest history stays even if publishes have to be refused. It fits into the [`ROOM`] that eviction keeps free.
 fn spared_bytes(broker: &Broker, whose: Whose) -> u64 {
     let shared = broker.shared();
     let is_parted = !shared.out_of_reach.lock().0.is_empty();
-    if is_parted && whose == Whose::Served { ROOM / 2 * shared.store.full_size() } else { 0 }
+    if is_parted && whose == Whose::Served {
+        // A member that is out of reach may have created a channel, which is owed these messages.
+        ROOM / 2 * shared.store.full_size()
+    } else {
+        // So little is not what has filled the disk, and deleting it would free no file.
+        shared.store.full_size() / 4
+    }
 }
 
 async fn evict_oldest(broker: &Broker, log: &Log, bytes: u64) -> bool {
