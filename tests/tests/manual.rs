@@ -45,7 +45,7 @@ const FIXED: &[(&str, &str)] = &[
     ("a whole body", "body::READ_TIME_MAX"),
     ("a pause in reading the reply", "timeouts::WRITE_STALL_MAX"),
     ("the wait of a pull", "pull::WAIT_MAX"),
-    ("messages in a pull, and receipts in a request", "pull::BATCH_MAX"),
+    ("messages in a pull, and receipts in a request", "leases::BATCH_MAX"),
     ("leases of a channel at one node", "consumer::LEASES_MAX"),
     ("channels that a node serves over HTTP", "lib::CONSUMERS_MAX"),
     ("levels of a field in the filter of a live tail", "filter::DEPTH_MAX"),

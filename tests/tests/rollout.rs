@@ -3,7 +3,6 @@
 use std::{
     io::{self, Write as _},
     iter,
-    net::TcpStream,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::SeqCst},
@@ -112,6 +111,7 @@ fn a_lease_outlasts_a_drain_of_its_owner_or_its_issuer() {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "real workers, whose node goes away")]
 fn a_node_that_retires_delivers_nothing_after_its_replica_has_taken_over() {
     const MESSAGES: u64 = 50_000;
     for _ in 0..3 {
@@ -120,7 +120,7 @@ fn a_node_that_retires_delivers_nothing_after_its_replica_has_taken_over() {
         mesh[0].http().post_ok("/mpub?topic=t", "x\n".repeat(MESSAGES as usize));
         let address = mesh[0].http_address();
         let pull_once = move || {
-            let mut stream = TcpStream::connect(address).ok()?;
+            let mut stream = std::net::TcpStream::connect(address).ok()?;
             stream.write_all(b"POST /pull?topic=t&channel=c&lease=1h HTTP/1.0\r\n\r\n").ok()?;
             Some(u64::from(io::read_to_string(stream).ok()?.contains("receipt")))
         };
