@@ -86,6 +86,23 @@ impl Channel {
         count
     }
 
+    /// Make the delayed messages in `ranges` due now, and return them. With `dry`, only find them.
+    pub(crate) fn promote(self: &Arc<Self>, ranges: &RangeSet, dry: bool) -> RangeSet {
+        let clock = &self.shared.clock;
+        let mut state = self.change();
+        let tail = self.tail.lock();
+        let delayed = state.queue.delayed(ranges, clock.wall(), &tail);
+        if !dry {
+            let since = QueuedAt::before(clock.mesh_wall(), None, self.topic.is_replica());
+            state.queue.promote(&delayed, since.encode(), &tail);
+        }
+        drop(tail);
+        self.dispatch_pending(&mut state);
+        self.schedule(&mut state);
+        state.waiters.wake_next();
+        delayed
+    }
+
     /// Redeliver the messages in `ranges` that the channel has finished and the topic still has: `rate` per second, or
     /// all at once if that is 0. Return how many there are. With `dry`, only count them.
     ///
