@@ -20,6 +20,7 @@ use std::{
 };
 
 use axum::{body::Body, extract::Request, response::Response};
+use bruit_access::message_headers::is_deliberate;
 use bruit_env::{Conn, exit::Exiting};
 use bruit_http::{
     front::caller,
@@ -301,10 +302,12 @@ fn front(input: &[u8]) -> Front {
         return Front::Partial;
     }
 
-    let is_from_browser = head.headers.iter().any(|header| header.name.eq_ignore_ascii_case("origin"));
+    // A browser's request has to be checked, and a header that `/pub` drops needs a hint.
+    let needs_route =
+        head.headers.iter().any(|it| it.name.eq_ignore_ascii_case("origin") || is_deliberate(it.name));
     // No valid name has `&` or an escape, but in a URL, `#` begins a fragment.
     let name = head.path.and_then(|target| target.strip_prefix("/pub?topic="));
-    let bare = name.filter(|name| !is_from_browser && !name.contains('#')).and_then(|name| name.parse().ok());
+    let bare = name.filter(|name| !needs_route && !name.contains('#')).and_then(|name| name.parse().ok());
     let is_publish = head.path.is_some_and(|target| PUBLISHES.iter().any(|path| target.starts_with(path)))
         || head.headers.iter().any(|it| it.value == SQS_SEND && it.name.eq_ignore_ascii_case("x-amz-target"));
     Front::Post(Post { head_len, body_len, is_publish, bare })
