@@ -83,11 +83,23 @@ const PAGES: [Page; 45] = [
     page!("simulating", "Predict what a lost zone does to your mesh, and test Rust code against it"),
 ];
 
-/// The names that pages had in earlier releases, and those that they have now.
-const FORMER_NAMES: [(&str, &str); 2] = [("monitoring", "event-log"), ("testing", "chaos")];
+/// Other words for pages: their names in earlier releases, and what people ask for.
+const OTHER_NAMES: [(&str, &str); 11] = [
+    ("monitoring", "event-log"),
+    ("testing", "chaos"),
+    ("backoff", "consuming"),
+    ("retries", "consuming"),
+    ("retry", "consuming"),
+    ("tracing", "headers"),
+    ("scheduling", "headers"),
+    ("declare", "policies"),
+    ("javascript", "typescript"),
+    ("nodejs", "typescript"),
+    ("worker", "pull"),
+];
 
 fn page_named(name: &str) -> Option<&'static Page> {
-    let name = FORMER_NAMES.iter().find(|(former, _)| *former == name).map_or(name, |(_, now)| now);
+    let name = OTHER_NAMES.iter().find(|(other, _)| *other == name).map_or(name, |(_, now)| now);
     PAGES.iter().find(|page| page.name == name)
 }
 
