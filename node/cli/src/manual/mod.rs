@@ -266,7 +266,11 @@ mod tests {
         assert_eq!(files, PAGES.iter().map(|page| format!("{}.md", page.name)).collect());
         let cli = Cli::command();
         for page in &PAGES {
-            assert!(cli.find_subcommand(page.name).is_none(), "{} is a command, too", page.name);
+            assert!(
+                cli.get_subcommands().all(|it| it.get_name() != page.name),
+                "{} is a command, too",
+                page.name
+            );
         }
     }
 
