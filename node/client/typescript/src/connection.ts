@@ -26,7 +26,9 @@ export interface ClientOptions extends TlsOptions {
 
 export type Query = Record<string, string | number | boolean | undefined>
 
-interface CallOptions extends Partial<Pick<Request, 'method' | 'headers' | 'body' | 'hangUp'>> {
+interface CallOptions extends Partial<Pick<Request, 'method' | 'headers' | 'body'>> {
+  /** Ends the retries, but not an attempt that is under way. */
+  signal?: AbortSignal
   /** How long all attempts may take. */
   timeout?: number
   /** How long one node may take. */
@@ -67,7 +69,7 @@ export class Connection {
   }
 
   async call<T>(endpoint: string, query: Query, options: CallOptions = {}): Promise<T> {
-    const { method = 'POST', headers = {}, body, hangUp, timeout = this.timeout, nodeTimeout = timeout * NODE_SHARE } = options
+    const { method = 'POST', headers = {}, body, signal, timeout = this.timeout, nodeTimeout = timeout * NODE_SHARE } = options
     const path = `${endpoint}?${encode(query)}`
     const deadline = performance.now() + timeout
     const failures = new Map<string, unknown>()
@@ -77,11 +79,11 @@ export class Connection {
       const limit = Math.max(1, Math.min(nodeTimeout, deadline - performance.now()))
       const discovery = this.discover(node, limit)
       try {
-        const result = interpret(node, await this.send(node, { method, path, headers, body, hangUp, timeout: limit }))
+        const result = interpret(node, await this.send(node, { method, path, headers, body, timeout: limit }))
         await discovery
         return result as T
       } catch (error) {
-        if (error instanceof BruitError || hangUp?.aborted) throw error
+        if (error instanceof BruitError) throw error
         failures.set(node.url, error)
       }
       this.nodes.failed(node)
@@ -92,7 +94,7 @@ export class Connection {
       const pause = Number.isInteger(rounds) ? Math.min(10 * 2 ** rounds, 500) * (0.5 + Math.random()) : 0
       const isHopeless = rounds >= 1 && [...failures.values()].every(isUntrusted)
       if (options.once || isHopeless || performance.now() + pause + 1 >= deadline) throw unavailable(endpoint, failures)
-      await sleep(pause, undefined, { signal: hangUp })
+      await sleep(pause, undefined, { signal })
     }
   }
 

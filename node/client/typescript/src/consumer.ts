@@ -18,6 +18,8 @@ export interface Settings {
   lease: number
   timeout: number
   stopTimeout: number
+  /** How long an idle pull waits. A stop lets it end, since hanging up would cost a message on its way an attempt. */
+  longPoll: number
   handler: (message: Message) => unknown
   report: (error: unknown, message?: Message) => void
 }
@@ -30,7 +32,6 @@ interface Job {
   timer?: NodeJS.Timeout
 }
 
-const LONG_POLL = 5000
 /** The node acts on a pull's acks first, but confirms them only in its response. So such a pull hardly waits. */
 const SHORT_POLL = 50
 /** Longer than a node holds an ack for an absent owner, since messages whose response nobody reads lose an attempt. */
@@ -83,7 +84,7 @@ export class Consumer {
   /** Unlike later pulls, the first one throws, so a program with a wrong address or token fails at its start. */
   private async start(): Promise<void> {
     const { queue, policies, lease } = this.settings
-    const options = { hangUp: this.stopping.signal }
+    const options = { signal: this.stopping.signal }
     try {
       if (Object.keys(policies).length > 0) await this.connection.call('/declare', { ...policies, ...queue }, options)
       this.accept(await this.connection.call<Pulled>('/pull', { ...queue, wait: '1ms', lease: `${lease}ms` }, options))
@@ -116,21 +117,20 @@ export class Consumer {
   }
 
   private async pull(count: number, acks: string[]): Promise<void> {
-    const { queue, lease } = this.settings
+    const { queue, lease, longPoll } = this.settings
     const isLong = acks.length === 0
-    const wait = isLong ? LONG_POLL : SHORT_POLL
+    const wait = isLong ? longPoll : Math.min(longPoll, SHORT_POLL)
     const query = { ...queue, n: count, wait: `${wait}ms`, lease: `${lease}ms`, ack: acks.join() || undefined }
-    const hangUp = isLong ? this.stopping.signal : undefined
     this.pulls++
     this.reserved += count
     try {
-      const options = { once: true, timeout: PULL_TIMEOUT, nodeTimeout: PULL_TIMEOUT, hangUp }
+      const options = { once: true, timeout: PULL_TIMEOUT, nodeTimeout: PULL_TIMEOUT }
       const began = performance.now()
       const pulled = await this.connection.call<Pulled>('/pull', query, options)
       this.failures = 0
       this.accept(pulled)
       // A node that is stopping ends pulls at once.
-      if (isLong && pulled.messages.length === 0 && performance.now() - began < SHORT_POLL) await sleep(SHORT_POLL)
+      if (isLong && pulled.messages.length === 0 && performance.now() - began < wait / 10) await sleep(SHORT_POLL)
     } catch (error) {
       this.leases.ack(acks)
       if (!this.isStopping) await this.backOff(error)

@@ -104,11 +104,11 @@ export class Leases {
     this.report(error)
   }
 
-  private call(endpoint: string, receipts: string[], query: Query, hangUp?: AbortSignal): Promise<{ expired: string[] }> {
+  private call(endpoint: string, receipts: string[], query: Query, signal?: AbortSignal): Promise<{ expired: string[] }> {
     // As long as is left of a lease that is due. A short one gets more: it lasts while its owner restarts.
     const timeout = Math.max(this.connection.timeout, this.length * 0.75)
     const nodeTimeout = Math.min(NODE_TIMEOUT, Math.max(this.length / 4, 1000))
-    return this.connection.call(endpoint, { ...this.queue, ...query, receipt: receipts.join() }, { timeout, nodeTimeout, hangUp })
+    return this.connection.call(endpoint, { ...this.queue, ...query, receipt: receipts.join() }, { timeout, nodeTimeout, signal })
   }
 }
 

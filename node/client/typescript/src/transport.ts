@@ -1,4 +1,4 @@
-// One HTTP request to one node. This uses node:http, since fetch can neither take certificates nor half-close a connection.
+// One HTTP request to one node. This uses node:http, since fetch takes neither certificates nor a Unix socket.
 
 import { readFileSync } from 'node:fs'
 import http from 'node:http'
@@ -24,8 +24,6 @@ export interface Request {
   headers: Record<string, string>
   body?: Uint8Array
   timeout: number
-  /** Hangs up, but still reads a response that is already on its way. */
-  hangUp?: AbortSignal
 }
 
 export interface Response {
@@ -36,7 +34,8 @@ export interface Response {
 
 /** Idle connections close before a proxy is likely to drop them, and keep no process alive. */
 const POOL = { keepAlive: true, timeout: 30_000 }
-const HANG_UP_TIMEOUT = 2000
+/** A node refuses too large a body early and hangs up, and the failed write would hide why. So it is asked first. */
+const ASK_FIRST_BYTES = 256 * 1024
 
 export class Transport {
   private readonly plain = new http.Agent(POOL)
@@ -52,38 +51,35 @@ export class Transport {
   }
 
   send({ tls, host, port, socketPath, via }: Address, request: Request): Promise<Response> {
-    const { method, path, headers, body, timeout, hangUp } = request
+    const { method, path, headers, body, timeout } = request
     const agent = tls ? this.secure : this.plain
     const options: https.RequestOptions = { host, port, socketPath, method, path, headers, agent }
+    const asksFirst = body !== undefined && body.length > ASK_FIRST_BYTES
+    if (asksFirst) options.headers = { ...headers, expect: '100-continue', 'content-length': body.length }
     if (tls && via) {
       // Nodes often share one certificate, for the name that leads to them all.
       options.checkServerIdentity = (name, cert) => checkServerIdentity(via, cert) && checkServerIdentity(name, cert)
     }
 
     return new Promise((resolve, reject) => {
-      hangUp?.throwIfAborted()
       const outgoing = (tls ? https : http).request(options, (incoming) => {
         const chunks: Buffer[] = []
         incoming.on('error', reject).on('data', (chunk: Buffer) => chunks.push(chunk))
         incoming.on('end', () => {
           resolve({ status: incoming.statusCode!, headers: incoming.headers, text: Buffer.concat(chunks).toString() })
+          if (!outgoing.writableEnded) outgoing.destroy()
         })
       })
       // Timers run before I/O. After a handler has blocked the event loop, the response may be there, and unread.
       const giveUp = () => setImmediate(() => outgoing.destroy(new Error(`no response within ${Math.round(timeout)} ms`)))
-      let timer = after(timeout, giveUp).unref()
-      const halfClose = () => {
-        clearTimeout(timer)
-        timer = after(HANG_UP_TIMEOUT, giveUp).unref()
-        if (outgoing.socket) outgoing.socket.end()
-        else outgoing.destroy()
-      }
-      hangUp?.addEventListener('abort', halfClose)
-      outgoing.on('error', reject).on('close', () => {
-        clearTimeout(timer)
-        hangUp?.removeEventListener('abort', halfClose)
-      })
-      outgoing.end(body)
+      const timer = after(timeout, giveUp).unref()
+      outgoing.on('error', reject).on('close', () => clearTimeout(timer))
+      // A write that fails after the response has no listener of Node.js's own, and would end the process.
+      outgoing.on('socket', (socket) => outgoing.reusedSocket || socket.on('error', ignore))
+      if (asksFirst) outgoing.once('continue', () => outgoing.end(body))
+      else outgoing.end(body)
     })
   }
 }
+
+function ignore(): void {}

@@ -57,6 +57,7 @@ export class Worker<T = unknown> {
       lease: milliseconds('lease', lease, 100),
       timeout: milliseconds('timeout', timeout, 1),
       stopTimeout: milliseconds('stopTimeout', stopTimeout),
+      longPoll: 1000,
       handler: handler as Handler,
       // A broken onError must not take the worker with it.
       report: (error, message) => void notify(error, message).catch(log),

@@ -3,7 +3,7 @@ import { writeFileSync } from 'node:fs'
 
 import { Client, InvalidRequestError, PermissionDeniedError, UnavailableError, worker } from 'bruit'
 import { test } from 'bruit/vitest'
-import { expect, onTestFinished, vi } from 'vitest'
+import { expect, vi } from 'vitest'
 
 import { folder, program, proxy, QUEUE, received, startNode } from './stage.mjs'
 
@@ -56,9 +56,8 @@ test('a token comes from the environment or a function, and only policies need m
   expect(await new Client({ token }).publish('orders', 1)).toBeDefined()
 
   process.env.BRUIT_TOKEN = 'right'
-  await expect(worker(QUEUE, { maxAttempts: 3 }, () => {}).run()).rejects.toThrow('manage')
+  await expect(worker(QUEUE, { maxAttempts: 3 }, () => {}).run()).rejects.toThrow(PermissionDeniedError)
   const bill = worker(QUEUE, () => void bill.stop())
-  onTestFinished(() => bill.stop())
   await bill.run()
 })
 

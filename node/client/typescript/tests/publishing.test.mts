@@ -29,6 +29,12 @@ test('a publish whose response is lost is repeated with the same key', async ({ 
   expect(second.id).not.toBe(first.id)
 })
 
+test('a large message arrives', async ({ bruitNode }) => {
+  await bruitNode.client.publish('orders', Buffer.alloc(1e6, 255))
+  const [{ body }] = await received(bruitNode)
+  expect(body.equals(Buffer.alloc(1e6, 255))).toBe(true)
+})
+
 test('a duplicate has no id', async ({ bruitNode }) => {
   const { client } = bruitNode
   await client.declare('orders', { dedupe: '5m by header:idempotency-key' })

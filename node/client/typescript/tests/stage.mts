@@ -10,7 +10,7 @@ import { join } from 'node:path'
 
 import { type Message, type Worker, worker } from 'bruit'
 import { TestNode } from 'bruit/testing'
-import { expect, onTestFinished } from 'vitest'
+import { afterEach, expect, onTestFinished } from 'vitest'
 
 export const QUEUE = 'orders/billing'
 
@@ -26,8 +26,12 @@ export async function startNode(...flags: string[]): Promise<TestNode> {
   return node
 }
 
+// This runs while the fixture's node is still there to take the last acks.
+const workers: Worker[] = []
+afterEach(() => Promise.all(workers.splice(0).map((each) => each.stop())))
+
 export async function started(background: Worker): Promise<Worker> {
-  onTestFinished(() => background.stop())
+  workers.push(background)
   await background.start()
   return background
 }
@@ -81,5 +85,5 @@ export async function proxy(node: TestNode, { before, after, path }: { before?: 
   })
   await once(server.listen(path ? { path } : { host: '127.0.0.1', port: 0 }), 'listening')
   onTestFinished(() => server.close().closeAllConnections())
-  return { nodes: path ?? `127.0.0.1:${(server.address() as AddressInfo).port}`, server, urls, sockets }
+  return { nodes: path ?? `127.0.0.1:${(server.address() as AddressInfo).port}`, urls, sockets }
 }

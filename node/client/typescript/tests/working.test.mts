@@ -1,4 +1,5 @@
 import { once } from 'node:events'
+import type { ServerResponse } from 'node:http'
 
 import { Client, InvalidRequestError, type Message, Reject, worker } from 'bruit'
 import { test } from 'bruit/vitest'
@@ -67,33 +68,29 @@ test('quick jobs share their requests', async ({ bruitNode }) => {
 test('an ack neither waits for an open pull, nor is lost with the pull that carries it', async ({ bruitNode }) => {
   let finish!: (_: unknown) => void
   const finished = new Promise((resolve) => (finish = resolve))
-  let isOpen = false
-  let wasOpen
-  const { nodes } = await proxy(bruitNode, {
+  const held: ServerResponse[] = []
+  const { nodes, urls } = await proxy(bruitNode, {
     before({ searchParams }, response) {
-      if (searchParams.has('ack')) {
-        wasOpen = isOpen
-        return response.destroy()
-      }
-      if (searchParams.get('n') !== '1') return
-      isOpen = true
-      finish(null)
-      return once(response, 'close').then(() => (isOpen = false))
+      if (searchParams.has('ack')) return response.destroy()
+      if (searchParams.get('n') !== '1' || held.length > 0) return
+      finish(held.push(response))
+      return once(response, 'close')
     },
   })
   await bruitNode.client.publish('orders', 1)
   await started(worker(QUEUE, { client: new Client({ nodes }), concurrency: 2, lease: '1h' }, () => finished))
+  await expect.poll(() => urls.some((url) => url.searchParams.has('ack'))).toBe(true)
+  expect(held[0].destroyed).toBe(false)
+  held[0].destroy()
   await expect.poll(() => stats(bruitNode)).toMatchObject({ depth: 0, in_flight_count: 0 })
-  expect(wasOpen).toBe(true)
 })
 
 test('a message that is on its way at the stop goes back unseen', async ({ bruitNode }) => {
-  const { nodes, server } = await proxy(bruitNode, {
+  const { nodes } = await proxy(bruitNode, {
     async after(url) {
       if (url.pathname === '/pull' && (await stats(bruitNode)).in_flight_count > 0) void bill.stop()
     },
   })
-  Object.assign(server, { httpAllowHalfOpen: true })
   const handler = vi.fn()
   const bill = worker(QUEUE, { client: new Client({ nodes }), lease: '1h' }, handler)
   await Promise.all([bill.run(), bruitNode.client.publish('orders', 1)])

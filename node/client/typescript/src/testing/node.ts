@@ -73,6 +73,7 @@ export class TestNode {
     const consumer = new Consumer(this.client.connection, {
       ...worker.settings,
       stopTimeout: 0,
+      longPoll: 20,
       async handler(message) {
         await handler(message)
         if (!message.signal.aborted) finished.add(message.id)
