@@ -1,4 +1,6 @@
 import json
+import re
+import uuid
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -88,10 +90,32 @@ def test_only_a_worker_with_policies_needs_to_manage(guarded: Node) -> None:
         bruit.worker(QUEUE, client=client, max_attempts=3)(seen.append).run()
 
 
-def test_tls_checks_both_sides(programs: Programs, unused_address: str) -> None:
+def certificate(programs: Programs, name: str) -> tuple[Path, Path]:
     cert, key = programs.folder / "cert.pem", programs.folder / "key.pem"
     request = "openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=test"
-    programs.run(*request.split(), "-addext", "subjectAltName=IP:127.0.0.1", "-out", str(cert), "-keyout", str(key))
+    programs.run(*request.split(), "-addext", f"subjectAltName={name}", "-out", str(cert), "-keyout", str(key))
+    return cert, key
+
+
+def test_a_discovered_node_may_have_the_certificate_of_the_service(programs: Programs) -> None:
+    cert, key = certificate(programs, "DNS:localhost")
+    serve = [find_binary(), "serve", "--print-addresses", "--min-free-disk=0", "--broadcast-address=127.0.0.1"]
+    serve += [f"--{kind}-address=127.0.0.1:0" for kind in ("tcp", "http", "https", "gossip")]
+    serve += [f"--tls-cert={cert}", f"--tls-key={key}", f"--cluster-name={uuid.uuid4().hex}"]
+    first = programs.start(*serve, "--data-path=first")
+    programs.wait_for("}\n")
+    addresses = json.loads(re.findall(r'\{".*\}', programs.log())[0])
+    programs.start(*serve, "--data-path=second", f"--join={addresses['gossip']}")
+
+    client = bruit.Client("https://" + addresses["https"].replace("127.0.0.1", "localhost"), ca_file=cert, timeout=60)
+    until(lambda: client.publish("orders", "a") and len(client._transport().nodes.all) > 1)
+    first.kill()
+    first.wait()
+    assert client.publish("orders", "b")
+
+
+def test_tls_checks_both_sides(programs: Programs, unused_address: str) -> None:
+    cert, key = certificate(programs, "IP:127.0.0.1")
     flags = [f"--tls-cert={cert}", f"--tls-key={key}", f"--tls-root-ca-file={cert}"]
     url = f"https://{unused_address}"
 

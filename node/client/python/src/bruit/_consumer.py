@@ -150,6 +150,7 @@ class Consumer:
         message, _ = self._jobs[job]
         message.lost.set()
         conclude(job, why)
+        self._handlers.cancel(job)
 
 
 def describe(error: BaseException) -> str:

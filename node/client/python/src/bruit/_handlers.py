@@ -6,6 +6,7 @@ import asyncio
 import inspect
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from queue import SimpleQueue
 from typing import Any
 
@@ -44,6 +45,9 @@ class Threads:
         self._busy += 1
         self._inbox.put((message, job))
 
+    def cancel(self, job: asyncio.Future[Outcome]) -> None:
+        """Python cannot stop a thread."""
+
     def close(self) -> None:
         for _ in range(self._count):
             self._inbox.put(None)
@@ -67,20 +71,32 @@ class Threads:
 
 
 class Tasks:
-    """A task for each job. It is cancelled if the job ends first."""
+    """A task for each job. The private methods run on the program's loop."""
 
     def __init__(self, queue: str, handler: Handler, loop: asyncio.AbstractEventLoop) -> None:
         self._queue = queue
         self._handler = handler
         self._loop = loop
+        self._tasks: dict[asyncio.Future[Outcome], asyncio.Task[Outcome]] = {}
 
     def start(self, message: Message, job: asyncio.Future[Outcome]) -> None:
-        task = asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._handle(message), self._loop))
-        task.add_done_callback(lambda _: conclude(job, asyncio.CancelledError() if task.cancelled() else task.result()))
-        job.add_done_callback(lambda _: task.cancel())
+        self._loop.call_soon_threadsafe(self._spawn, message, job)
+
+    def cancel(self, job: asyncio.Future[Outcome]) -> None:
+        with suppress(RuntimeError):  # The loop is closed, and its tasks are gone.
+            self._loop.call_soon_threadsafe(lambda: job in self._tasks and self._tasks[job].cancel())
 
     def close(self) -> None:
         """The loop is the program's, and stays."""
+
+    def _spawn(self, message: Message, job: asyncio.Future[Outcome]) -> None:
+        self._tasks[job] = self._loop.create_task(self._handle(message))
+        self._tasks[job].add_done_callback(lambda _: self._returned(job))
+
+    def _returned(self, job: asyncio.Future[Outcome]) -> None:
+        task = self._tasks.pop(job)
+        outcome = asyncio.CancelledError() if task.cancelled() else task.result()
+        job.get_loop().call_soon_threadsafe(conclude, job, outcome)
 
     async def _handle(self, message: Message) -> Outcome:
         try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import signal
 import threading
 from collections.abc import Callable, Iterator, Sequence
@@ -19,6 +20,8 @@ from ._message import Message
 from ._requests import Duration, Policy, queue_names, seconds
 
 R = TypeVar("R")
+
+log = logging.getLogger("bruit")
 
 
 class Worker(Generic[R]):
@@ -122,7 +125,10 @@ class Running:
             try:
                 await self._consumer.run(on_start=lambda: started.set_result(None))
             except Exception as error:
-                if not started.done():
+                if started.done():
+                    # As when no thread can be started. Inside a server, nobody would look until it stops.
+                    log.exception("%s: the worker has ended", queue)
+                else:
                     started.set_exception(error)
                 raise
 

@@ -71,10 +71,13 @@ class Node:
 
     def promote(self, name: str | None = None) -> None:
         """Make scheduled messages and waiting retries due now: all, or those of `TOPIC` or `TOPIC/CHANNEL`."""
+        # A channel that `drain` creates later needs the same promotion, but not of later messages. The node tells
+        # them apart by the millisecond, hence the gap on either side.
+        until_ms = time.time_ns() // 10**6 + 2
+        time.sleep(0.004)
+
         for each in [name] if name else self.client._call(Request("/topics", {}, method="GET"))["topics"]:
-            # A channel that `drain` creates later needs the same promotion, but not of later messages.
-            query = {**names(each), "to": str(time.time_ns() // 10**6 + 2)}
-            time.sleep(0.004)
+            query = {**names(each), "to": str(until_ms)}
             self._promotions.append(query)
             if _channels(self.client._call(_stats(names(each)))):
                 self.client._call(Request("/messages/promote", query))
