@@ -4,7 +4,15 @@ import { hostname } from 'node:os'
 import { setTimeout as sleep } from 'node:timers/promises'
 
 import { type Duration, milliseconds } from './duration.js'
-import { BruitError, InvalidMessageError, InvalidRequestError, PermissionDeniedError, QueueFullError, reason, UnavailableError } from './errors.js'
+import {
+  BruitError,
+  InvalidMessageError,
+  InvalidRequestError,
+  PermissionDeniedError,
+  QueueFullError,
+  reason,
+  UnavailableError,
+} from './errors.js'
 import { type Address, type Entrances, Nodes } from './nodes.js'
 import { Token, type TokenSource } from './token.js'
 import { type Request, type Response, type TlsOptions, Transport } from './transport.js'

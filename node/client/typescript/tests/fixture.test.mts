@@ -55,6 +55,13 @@ test('retries come at once, and scheduled messages when they are promoted', asyn
   expect(seen.slice(2)).toEqual(['later'])
 })
 
+test('a retry is not overlooked among many scheduled messages', async ({ bruitNode }) => {
+  await bruitNode.client.publishMany('orders', Array(1000).fill('x'.repeat(3000)), { delay: '30m' })
+  await bruitNode.client.publish('orders', 'not JSON')
+  await bruitNode.drain(worker(QUEUE, { maxAttempts: 20, backoff: '1h' }, (message) => message.json()))
+  expect(await bruitNode.dead(QUEUE)).toHaveLength(1)
+})
+
 test('a queue that cannot become empty says why', async ({ bruitNode }) => {
   await bruitNode.client.publish('orders', 1)
   await expect(bruitNode.drain(worker(QUEUE, () => new Promise(() => {})), { timeout: 50 })).rejects.toThrow('hang')

@@ -84,6 +84,9 @@ export async function proxy(node: TestNode, { before, after, path }: { before?: 
     response.on('close', () => forwarded.destroy())
   })
   await once(server.listen(path ? { path } : { host: '127.0.0.1', port: 0 }), 'listening')
-  onTestFinished(() => server.close().closeAllConnections())
+  onTestFinished(() => {
+    server.close()
+    server.closeAllConnections()
+  })
   return { nodes: path ?? `127.0.0.1:${(server.address() as AddressInfo).port}`, urls, sockets }
 }

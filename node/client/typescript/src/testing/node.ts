@@ -27,7 +27,7 @@ export interface DrainOptions {
 /** `error` is the reason of a `Reject`, or the stack of the last error, cut to 500 bytes. */
 export type DeadLetter<T = unknown> = Message<T> & { error: string }
 
-type Channel = { channel: string; depth: number; in_flight: number; deferred: number }
+type Channel = { channel: string; depth: number; in_flight: number }
 type Topic = { topic: string; depth: number; channels: Channel[] }
 
 /** Without `maxAttempts`, a handler that always fails would keep `drain` busy until the test times out. */
@@ -68,6 +68,8 @@ export class TestNode {
     const { queue, policies, handler, report } = worker.settings
     const deadline = performance.now() + milliseconds('timeout', timeout)
     const finished = new Set<string>()
+    const failed = new Set<string>()
+    let runs = 0
     let cause: unknown
     let isHopeless = false
     const consumer = new Consumer(this.client.connection, {
@@ -75,17 +77,26 @@ export class TestNode {
       stopTimeout: 0,
       longPoll: 20,
       async handler(message) {
+        runs++
         await handler(message)
         if (!message.signal.aborted) finished.add(message.id)
       },
       report(error, message) {
         cause = error
+        if (message) failed.add(message.id)
         isHopeless ||= !policies['max-attempts'] && (message?.attempts ?? 0) >= ATTEMPTS_MAX
         report(error, message)
       },
     })
+    // A retry may begin or end its wait between these requests, so the queue has to be idle all along.
+    const isEmpty = async () => {
+      const before = runs
+      const wasIdle = await this.isIdle(queue)
+      for (const ids of batches([...failed])) await this.post('/messages/promote', { ...queue, id: ids.join() })
+      return wasIdle && (await this.isIdle(queue)) && runs === before && !consumer.isBusy
+    }
     const untilEmpty = async () => {
-      while (!(await this.advance(queue)) || consumer.isBusy) {
+      while (!(await isEmpty())) {
         await sleep(5)
         if (isHopeless || this.isStopped || performance.now() > deadline) {
           const why = cause ? `the last error was: ${reason(cause)}. Fix that, or set maxAttempts` : 'does a job hang?'
@@ -149,16 +160,11 @@ export class TestNode {
     await rm(this.data, { recursive: true, force: true })
   }
 
-  /** Makes retries due. True if nothing is left but scheduled messages. */
-  private async advance(queue: Queue): Promise<boolean> {
+  /** Whether no message is due or in flight. */
+  private async isIdle(queue: Queue): Promise<boolean> {
     const [topic] = await this.topics(queue.topic)
     const row = topic?.channels.find(({ channel }) => channel === queue.channel)
-    if (!topic || !row) return false
-    const deferred = row.deferred > 0 ? await this.messages({ ...queue, state: 'deferred' }) : []
-    const retries = deferred.filter(({ attempts }) => attempts > 0).map(({ id }) => id)
-    for (const ids of batches(retries)) await this.post('/messages/promote', { ...queue, id: ids.join() })
-    // A retry may have fallen due between the two requests.
-    return topic.depth + row.depth + row.in_flight + retries.length === 0 && deferred.length >= Math.min(row.deferred, 1000)
+    return topic?.depth === 0 && row?.depth === 0 && row.in_flight === 0
   }
 
   private async topics(topic?: string): Promise<Topic[]> {
