@@ -1,5 +1,6 @@
 //! Everything that can be tested from outside, as one program: each module is one subject.
 
+mod app_clients;
 mod applications;
 mod auth;
 mod auth_optional;

@@ -35,7 +35,7 @@ macro_rules! page {
     };
 }
 
-const PAGES: [Page; 45] = [
+const PAGES: [Page; 47] = [
     page!("concepts", "Topics, channels, owners and replicas, and what is lost when"),
     page!("choosing", "When to choose bruit, beside NSQ, Kafka, RabbitMQ, Redis and SQS"),
     page!("installing", "Packages, tarball, container image, and from source"),
@@ -43,6 +43,8 @@ const PAGES: [Page; 45] = [
     page!("nsq", "Replacing nsqd and nsqlookupd, and what differs"),
     page!("consuming", "Topics and channels, client libraries, consumers on any node"),
     page!("pull", "Consume over HTTP, without a client library"),
+    page!("python", "The client for Python: a worker, and a node in each test"),
+    page!("typescript", "The same for TypeScript and JavaScript"),
     page!("rust", "The client for Rust, and a node inside your tests"),
     page!("push", "Have the node post messages to your application"),
     page!("sqs", "Amazon SQS's API, for its SDKs and the programs that use them"),
