@@ -23,6 +23,8 @@ pub struct Entrances {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Entrance {
+    /// For the header `Bruit-Mesh-Of`. Earlier releases name none.
+    pub id: Option<String>,
     pub host: String,
     pub tcp_port: u16,
     pub http_port: u16,

@@ -336,6 +336,9 @@ impl Shared {
                 shown.map_err(|_| Error::new(ErrorKind::Invalid, "a token is one line of text"))?,
             );
         }
+        if let Some(id) = node.id.lock().as_ref().and_then(|id| HeaderValue::try_from(id).ok()) {
+            request.headers_mut().insert("bruit-mesh-of", id);
+        }
         let server = node.server();
         let answer = self
             .http

@@ -8,7 +8,7 @@ import signal
 import time
 from collections.abc import Callable, Iterator
 
-from harness import Failed, request, until
+from harness import Failed, Node, request, until
 from stage import CHANNEL, QUEUE, TOPIC, Driver, Refused, Stage, unused_address
 
 Behaviour = Callable[[Stage], None]
@@ -245,6 +245,22 @@ def node_dies(stage: Stage) -> None:
     for body in numbered(20)[10:]:
         driver.publish(body)
     consume(stage, driver, numbered(20))
+
+
+@behaviour
+def other_mesh(stage: Stage) -> None:
+    stage.start(count=2)
+    driver = stage.driver(timeout=10)
+    for body in numbered(10):
+        driver.publish(body)
+    for node in stage.nodes:
+        node.crash()
+    address = f"--http-address={stage.nodes[1].http}"
+    stranger = stage.adopt(Node(stage.folder, "--min-free-disk=0", address, data="stranger"))
+
+    with contextlib.suppress(Refused):
+        driver.publish("astray")
+    assert not stranger.get(f"/stats?format=json&topic={TOPIC}")["topics"], "another mesh has got the message"
 
 
 @behaviour

@@ -105,8 +105,11 @@ fn add(known: &mut Vec<Arc<Node>>, found: Vec<Node>, zone: Option<&str>) {
     for new in found {
         let has_room =
             known.iter().filter(|it| !it.is_seed && is_near(it) == is_near(&new)).count() < FOUND_MAX;
-        if has_room && !known.iter().any(|old| is_same(old, &new)) {
-            known.push(new.into());
+        match known.iter().find(|old| is_same(old, &new)) {
+            // Another node may have taken its place.
+            Some(old) if !old.is_seed => *old.id.lock() = new.id.into_inner(),
+            None if has_room => known.push(new.into()),
+            _ => {}
         }
     }
     known.sort_by_cached_key(|node| !is_near(node));

@@ -12,6 +12,8 @@ use crate::error::Error;
 pub struct Node {
     /// Whether the user has named it. It is then never dropped.
     pub(super) is_seed: bool,
+    /// The id under which another node has named it. Whatever responds at its address has to know that member.
+    pub(super) id: Mutex<Option<String>>,
     state: Mutex<State>,
     /// Held while it is asked whether it lives. When that has last failed, and why.
     pub(super) probing: tokio::sync::Mutex<Option<(Instant, Error)>>,
@@ -43,6 +45,7 @@ impl Node {
         server.secure = teller.secure;
         let node = Self::new(server, false, Some(entrance.host.clone()));
         node.describe(Endpoint::new(&entrance.host, entrance.tcp_port), &entrance.zone, tellers_id);
+        node.id.lock().clone_from(&entrance.id);
         Some(node)
     }
 
@@ -56,7 +59,7 @@ impl Node {
             has_failed: false,
             heard: Instant::now(),
         };
-        Self { is_seed, state: state.into(), probing: Default::default() }
+        Self { is_seed, id: Mutex::default(), state: state.into(), probing: Default::default() }
     }
 
     /// Where it takes HTTP.

@@ -126,6 +126,7 @@ export class Connection {
     const sendWith = (token: string) => {
       const headers: Request['headers'] = { ...request.headers, 'bruit-client': this.name }
       if (token) headers.authorization = `Bearer ${token}`
+      if (node.id) headers['bruit-mesh-of'] = node.id
       return this.transport.send(node, { ...request, headers })
     }
     const token = await this.token.current()

@@ -10,11 +10,13 @@ export interface Address {
   socketPath?: string
   /** For a node that another one has named: the configured host that led to it. */
   via?: string
+  /** Of such a node. From this host, its address may lead to another mesh, which then refuses. */
+  id?: string
 }
 
 /** The response of `/mesh/entrances`. */
 export interface Entrances {
-  others: { host: string; http_port: number; https_port?: number }[]
+  others: { id?: string; host: string; http_port: number; https_port?: number }[]
 }
 
 const FORM = /^(?:(https?):\/\/)?(?:\[([\da-f:.]+)\]|([\w.-]*))(?::(\d+))?\/?$/i
@@ -59,7 +61,7 @@ export class Nodes {
   /** The configured nodes always stay: those that a node names may be out of this host's reach. */
   learn(from: Address, { others }: Entrances): void {
     const { tls, via = from.host } = from
-    const named = others.map((node) => address(tls, node.host, (tls ? node.https_port : node.http_port) ?? 0, via))
+    const named = others.map(({ id, host, http_port, https_port = 0 }) => ({ ...address(tls, host, tls ? https_port : http_port, via), id }))
     this.all = distinct([...this.configured, from, ...named.filter(({ port }) => port !== 0)])
   }
 }

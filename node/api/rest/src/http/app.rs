@@ -19,7 +19,7 @@ use bruit_http::{
 };
 use bytes::Bytes;
 use http::{
-    HeaderValue, Method, StatusCode,
+    HeaderName, HeaderValue, Method, StatusCode,
     header::{ACCEPT, ALLOW, DATE, LOCATION},
 };
 use http_body_util::{BodyExt, LengthLimitError, Limited};
@@ -31,6 +31,9 @@ use super::{
     route::{Match, Route, Table},
     ui,
 };
+
+/// Names a member of the mesh that a request is meant for. An address that a client was told may lead elsewhere from its host.
+pub(super) static MESH_OF: HeaderName = HeaderName::from_static("bruit-mesh-of");
 
 /// Which requests a port without TLS refuses.
 #[derive(Debug, Clone, Copy)]
@@ -114,8 +117,18 @@ impl App {
         });
         self.dated(match refusing {
             Some((_, https_port)) => tls_required(https_port),
+            None if self.is_for_other_mesh(&request) => {
+                ApiError::unavailable("this node belongs to another mesh").into_response()
+            }
             None => self.route(request).await,
         })
+    }
+
+    fn is_for_other_mesh(&self, request: &Request) -> bool {
+        let Some(named) = request.headers().get(&MESH_OF) else { return false };
+        let view = self.state.mesh.view();
+        let id = named.to_str().ok().and_then(|id| id.parse().ok());
+        id.is_none_or(|id| view.me() != id && view.member(id).is_none())
     }
 
     pub(super) fn dated(&self, mut response: Response) -> Response {

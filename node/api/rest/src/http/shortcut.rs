@@ -38,7 +38,10 @@ use tokio::{
     time::{Instant, Sleep, sleep, timeout},
 };
 
-use super::{app::App, handlers::publish::store_bare};
+use super::{
+    app::{App, MESH_OF},
+    handlers::publish::store_bare,
+};
 
 /// How the requests that are taken begin.
 const POST: &[u8] = b"POST /";
@@ -302,9 +305,9 @@ fn front(input: &[u8]) -> Front {
         return Front::Partial;
     }
 
-    // A browser's request has to be checked, and a header that `/pub` drops needs a hint.
-    let needs_route =
-        head.headers.iter().any(|it| it.name.eq_ignore_ascii_case("origin") || is_deliberate(it.name));
+    // These headers have to be checked, and one that `/pub` drops needs a hint.
+    let is_checked = |name: &str| ["origin", MESH_OF.as_str()].iter().any(|it| name.eq_ignore_ascii_case(it));
+    let needs_route = head.headers.iter().any(|it| is_checked(it.name) || is_deliberate(it.name));
     // No valid name has `&` or an escape, but in a URL, `#` begins a fragment.
     let name = head.path.and_then(|target| target.strip_prefix("/pub?topic="));
     let bare = name.filter(|name| !needs_route && !name.contains('#')).and_then(|name| name.parse().ok());

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import os
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -22,6 +22,8 @@ class Address:
     unix_socket: str | None = None
     certified_as: str | None = None
     """The name that its certificate has to have, if not `host`."""
+    node_id: str | None = field(default=None, compare=False)
+    """Of a discovered node. From this host, its address may lead to another mesh, which then refuses."""
 
     @property
     def url(self) -> str:
@@ -65,7 +67,7 @@ class Nodes:
         # A mesh's certificate is often for the name of its service, and not for each node.
         names = [self.seeds[0].host, None] if teller.scheme == "https" else [None]
         found = [
-            Address(teller.scheme, entrance["host"], port, certified_as=name)
+            Address(teller.scheme, entrance["host"], port, certified_as=name, node_id=entrance.get("id"))
             for entrance in entrances
             if (port := entrance.get(f"{teller.scheme}_port"))
             for name in names

@@ -102,6 +102,8 @@ class Transport:
         headers = {"Bruit-Client": self.name, **request.headers}
         if token:
             headers["Authorization"] = f"Bearer {token}"
+        if node.node_id:
+            headers["Bruit-Mesh-Of"] = node.node_id
 
         session = background().session(node.unix_socket)
         try:

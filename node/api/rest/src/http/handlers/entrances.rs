@@ -21,14 +21,15 @@ pub(crate) async fn entrances(call: Call) -> Answer {
     if let Some(guard) = state.front.guard().filter(|guard| guard.is_enforced()) {
         guard.grant_of_bearer(&call.request).await.transpose()?;
     }
+    let node_id = Some(state.mesh.view().me().to_string());
     let node = Entrance {
+        id: node_id.clone(),
         host: state.config.broadcast_address().to_owned(),
         tcp_port: state.ports.tcp,
         http_port: state.ports.http,
         https_port: state.https_port.get().copied().unwrap_or(0),
         zone: state.config.topology_zone.clone(),
     };
-    let node_id = Some(state.mesh.view().me().to_string());
     if call.is_local() {
         return Ok(reply::json(&Entrances { node, node_id, others: Vec::new() }));
     }
@@ -40,6 +41,7 @@ pub(crate) async fn entrances(call: Call) -> Answer {
         Vec::from_iter(chosen.iter().map(|(member, _)| member.peer.id).filter(|_| query.flag("tls", false)));
     let answers = call.ask::<Entrances>(Who::Only(&asked), INTERACTIVE, None).await.nodes;
     let others = chosen.into_iter().map(|(member, about)| Entrance {
+        id: Some(member.peer.id.to_string()),
         host: known.address(member, about, call.client()).to_owned(),
         tcp_port: about.tcp_port,
         http_port: about.http_port,
