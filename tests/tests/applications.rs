@@ -153,6 +153,28 @@ fn promoted_messages_stay_due_through_a_crash_a_restart_and_a_failover() {
 }
 
 #[test]
+fn a_promoted_message_that_has_died_is_redriven_at_once() {
+    let mut node = Node::start();
+    declare(&node, "");
+    publish(&node, "delay=30d", &[], "x");
+    node.http().post_ok("/messages/promote?topic=t", "");
+    assert_eq!(answer(&node, "/nack?dead=true", &[pull_one(&node, "")]), done(1));
+    wait::until("it is redriven", || asked(&node, &["dead", "redrive", "t/c"]).stdout.contains("1 message"));
+    node.crash();
+    assert_eq!(peek(&node, "channel=c")[0]["state"], "waiting");
+}
+
+#[test]
+fn a_scheduled_message_in_memory_is_promoted() {
+    let node = Node::start();
+    let mut consumer = node.consumer("t#ephemeral", "c", 1);
+    node.http().post_ok("/publish?topic=t%23ephemeral&delay=1d", "x");
+    node.wait_for("t#ephemeral", "c", "deferred_count", 1);
+    assert!(asked(&node, &["promote", "t#ephemeral", "--yes"]).stdout.starts_with("promoted 1 message"));
+    consumer.collect(["x"]);
+}
+
+#[test]
 fn a_replica_promotes_the_routed_copies_of_an_absent_owner() {
     let mut mesh = copying(2, &Options::new());
     declare(&mesh[0], "order=all");

@@ -131,7 +131,7 @@ pub(crate) struct CancelArgs {
 #[derive(Debug, Args)]
 #[command(
     after_help = "Makes messages due now that were published for a later time, or that wait for a retry. Attempts stay as they are.\n\n\
-    Exit codes: 0 done, 2 not confirmed with --yes, 3 unknown name, 4 some may not be promoted."
+    Exit codes: 0 done, 2 not confirmed with --yes, 3 unknown name or id, 4 some may not be promoted."
 )]
 pub(crate) struct PromoteArgs {
     /// One channel as TOPIC/CHANNEL, or a topic for all its channels and its routed copies
@@ -396,9 +396,13 @@ pub(crate) async fn cancel(args: &CancelArgs) -> anyhow::Result<ExitCode> {
 pub(crate) async fn promote(args: &PromoteArgs) -> anyhow::Result<ExitCode> {
     let careful = Confirmation { dry_run: args.dry_run, yes: args.yes };
     let selection = args.selector.read()?;
-    let (_, code) =
-        change_delayed(&args.node.http(), &args.queue, &selection, ("promote", "promoted"), careful).await?;
-    Ok(code)
+    match change_delayed(&args.node.http(), &args.queue, &selection, ("promote", "promoted"), careful).await?
+    {
+        (false, ExitCode::SUCCESS) if selection.ids.is_some() => {
+            Err(stop(NOT_FOUND, "no such message is delayed: `bruit find` says where it is"))
+        }
+        (_, code) => Ok(code),
+    }
 }
 
 /// Count delayed messages, ask, and then do what `verb` says. Also return whether there were any.

@@ -51,6 +51,14 @@ def test_a_message_can_be_promoted_before_its_channel_exists(bruit_node: Node) -
     assert [message.text() for message in received(bruit_node)] == ["today"]
 
 
+def test_a_promoted_message_comes_twice_too(bruit_node: Node) -> None:
+    seen: list[bruit.Message] = []
+    bruit_node.client.publish("orders", "tomorrow", delay=24 * 3600)
+    bruit_node.promote()
+    bruit_node.drain(bruit.worker(QUEUE)(seen.append), twice=True)
+    assert len(seen) == 2
+
+
 def test_a_handler_may_crash_the_node(bruit_node: Node) -> None:
     seen = []
 

@@ -51,8 +51,8 @@ test('retries come at once, and scheduled messages when they are promoted', asyn
   await bruitNode.drain(bill)
   expect(seen).toEqual(['promoted', 'promoted'])
   await bruitNode.promote(QUEUE)
-  await bruitNode.drain(bill)
-  expect(seen.slice(2)).toEqual(['later'])
+  await bruitNode.drain(bill, { twice: true })
+  expect(seen.slice(2)).toEqual(['later', 'later'])
 })
 
 test('a retry is not overlooked among many scheduled messages', async ({ bruitNode }) => {

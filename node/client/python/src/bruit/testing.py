@@ -114,7 +114,9 @@ class _Drain:
             await self._until_empty(running)
             if twice:
                 for ids in batches([message.id for message, error in self._ended if error is None]):
-                    await self._client._call(Request("/messages/give", {**self._names, "id": ",".join(ids)}))
+                    # A replay gives a promoted message its schedule back.
+                    for path in ("/messages/give", "/messages/promote"):
+                        await self._client._call(Request(path, {**self._names, "id": ",".join(ids)}))
                 await self._until_empty(running)
 
     async def _until_empty(self, running: Running) -> None:

@@ -112,7 +112,10 @@ export class TestNode {
       }
       await untilEmpty()
       if (!twice) return
-      for (const ids of batches([...finished])) await this.post('/messages/give', { ...queue, id: ids.join() })
+      for (const ids of batches([...finished])) {
+        // A replay gives a promoted message its schedule back.
+        for (const verb of ['give', 'promote']) await this.post(`/messages/${verb}`, { ...queue, id: ids.join() })
+      }
       await untilEmpty()
     } finally {
       consumer.stop()

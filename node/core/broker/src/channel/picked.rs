@@ -25,6 +25,14 @@ const SPREAD_MAX: u64 = 604_800;
 /// Ranges of dead letters among which their causes are looked for.
 const DEATHS_SEEN: usize = 1024;
 
+/// Whether redelivered messages wait for the time that they were published for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Schedules {
+    Kept,
+    /// They are dead letters, and so have been due, if only by a promotion.
+    Over,
+}
+
 impl Channel {
     /// Finish all messages in `ranges` that have reached the channel, whoever has them, and return how many there were.
     /// A consumer that has one is refused when it answers. The journal is told with the next commit, as of any FIN.
@@ -93,8 +101,7 @@ impl Channel {
         let tail = self.tail.lock();
         let delayed = state.queue.delayed(ranges, clock.wall(), &tail);
         if !dry {
-            let since = QueuedAt::before(clock.mesh_wall(), None, self.topic.is_replica());
-            state.queue.promote(&delayed, since.encode(), &tail);
+            state.queue.promote(&delayed, self.queued_now().encode(), &tail);
         }
         drop(tail);
         self.dispatch_pending(&mut state);
@@ -108,12 +115,17 @@ impl Channel {
     ///
     /// They are safe once everything so far is committed.
     pub(crate) fn redeliver(self: &Arc<Self>, ranges: &RangeSet, rate: u64, dry: bool) -> u64 {
-        self.enqueue(
-            ranges,
-            rate,
-            QueuedAt::before(self.shared.clock.mesh_wall(), None, self.topic.is_replica()),
-            dry,
-        )
+        self.enqueue(ranges, rate, self.queued_now(), Schedules::Kept, dry)
+    }
+
+    /// Like [`redeliver`](Self::redeliver), for messages that leave the channel `from`.
+    pub(crate) fn take_over(self: &Arc<Self>, from: &Self, ranges: &RangeSet, rate: u64) {
+        let schedules = if from.follows() { Schedules::Kept } else { Schedules::Over };
+        self.enqueue(ranges, rate, self.queued_now(), schedules, false);
+    }
+
+    fn queued_now(&self) -> QueuedAt {
+        QueuedAt::before(self.shared.clock.mesh_wall(), None, self.topic.is_replica())
     }
 
     /// Add messages that have failed in `source` to this dead-letter channel.
@@ -124,13 +136,26 @@ impl Channel {
                 [(ranges.difference(&replayed), false), (ranges.intersection(&replayed), true)]
             {
                 if !ranges.is_empty() {
-                    self.enqueue(&ranges, 0, QueuedAt::before(wall, Some(*cause), in_failover), false);
+                    self.enqueue(
+                        &ranges,
+                        0,
+                        QueuedAt::before(wall, Some(*cause), in_failover),
+                        Schedules::Over,
+                        false,
+                    );
                 }
             }
         }
     }
 
-    fn enqueue(self: &Arc<Self>, ranges: &RangeSet, rate: u64, queued: QueuedAt, dry: bool) -> u64 {
+    fn enqueue(
+        self: &Arc<Self>,
+        ranges: &RangeSet,
+        rate: u64,
+        queued: QueuedAt,
+        schedules: Schedules,
+        dry: bool,
+    ) -> u64 {
         let clock = &self.shared.clock;
         let mut state = self.change();
         if state.deleted {
@@ -143,10 +168,9 @@ impl Channel {
             let (step, at_once) = steps(rate, messages);
             let pace = Pace { now: clock.now(), since: queued.encode(), step, at_once };
             tail.redeliveries += 1;
-            // A message that was published for a later time keeps that time, however the channel comes by it.
             let mut due_now: RangeSet = redeliveries.iter().cloned().collect();
             let mut scheduled = Vec::new();
-            if queued.cause.is_none() {
+            if schedules == Schedules::Kept {
                 let wall = clock.wall();
                 for part in redeliveries.iter().flat_map(|range| tail.due_from(wall + 1, range.clone())) {
                     // The very time of the publish would make the journal take this for the first delivery.

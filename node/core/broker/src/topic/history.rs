@@ -124,7 +124,10 @@ impl Topic {
         wanted: &Selector,
         dry: bool,
     ) -> io::Result<Picked> {
-        let (ranges, next_ms) = self.select(wanted).await?;
+        // A search does not find the scheduled messages of a topic in memory: only its channels have them.
+        let is_by_number = !wanted.needs_content() && wanted.from_ms == 0 && wanted.to_ms.is_none();
+        let (ranges, next_ms) =
+            if is_by_number { (self.between(wanted).await, None) } else { self.select(wanted).await? };
         let (_, unreached) = self.scheduled_among(&ranges);
         let mut promoted = RangeSet::default();
         for channel in channel.map_or_else(|| self.channels(), |one| vec![Arc::clone(one)]) {
