@@ -50,6 +50,7 @@ export class Client {
     if ('key' in options) {
       throw new InvalidRequestError('each message needs a key of its own: pass a function, such as (it) => ({ key: it.id })')
     }
+    if (typeof values?.map !== 'function') throw new InvalidRequestError('the values are not an array: use publish for one')
     if (values.length === 0) return []
     return tracePublish(topic, async (trace) => {
       const messages = values.map((value, index) => {

@@ -53,6 +53,7 @@ export function outgoing(value: unknown, options: PublishOptions, trace: Record<
 function serialize(value: unknown): [body: string | Uint8Array, type: string] {
   if (typeof value === 'string') return [value, 'text/plain; charset=utf-8']
   if (types.isUint8Array(value)) return [value, 'application/octet-stream']
+  if (types.isAnyArrayBuffer(value)) return serialize(new Uint8Array(value))
   try {
     const json = JSON.stringify(value, refuseLoss) as string | undefined
     if (json === undefined) throw new TypeError(`its type is ${typeof value}`)
@@ -65,8 +66,8 @@ function serialize(value: unknown): [body: string | Uint8Array, type: string] {
 /** `JSON.stringify` would silently write these as `null` or `{}`. */
 function refuseLoss(_key: string, value: unknown): unknown {
   if (typeof value === 'number' && !Number.isFinite(value)) throw new TypeError(`it contains ${value}`)
-  if (value instanceof Map || value instanceof Set || value instanceof Promise) {
-    throw new TypeError(`it contains a ${value.constructor.name}`)
-  }
+  // Built-in objects such as a Map, a Blob or an Error keep their content out of sight. One with `toJSON` is converted by now.
+  const kind = typeof value === 'object' && value && Object.prototype.toString.call(value).slice('[object '.length, -1)
+  if (kind && kind !== 'Object' && kind !== 'Array') throw new TypeError(`it contains a value of the type ${kind}`)
   return value
 }

@@ -44,10 +44,16 @@ test('a duplicate has no id', async ({ bruitNode }) => {
   expect(await client.publishMany('orders', [])).toEqual([])
 })
 
+test('an ArrayBuffer is sent as bytes', async ({ bruitNode }) => {
+  await bruitNode.client.publish('orders', new TextEncoder().encode('ab').buffer)
+  expect((await received(bruitNode)).map((message) => message.text())).toEqual(['ab'])
+})
+
 test('a value that would not arrive as it is throws, and nothing is stored', async ({ bruitNode }) => {
   const circle: unknown[] = []
   circle.push(circle)
-  for (const value of [undefined, () => 1, 1n, circle, { total: NaN }, [new Map()], Promise.resolve(), '', 'x'.repeat(1.1e6)]) {
+  const opaque = [[new Map()], Promise.resolve(), new Blob(['a']), new Error('a'), new URLSearchParams('a=1'), [new ArrayBuffer(1)]]
+  for (const value of [undefined, () => 1, 1n, circle, { total: NaN }, ...opaque, '', 'x'.repeat(1.1e6)]) {
     await expect(bruitNode.client.publish('orders', value)).rejects.toThrow(InvalidMessageError)
     await expect(bruitNode.client.publishMany('orders', [1, value])).rejects.toThrow(InvalidMessageError)
   }
