@@ -39,7 +39,7 @@ pub enum Capability {
     Comparisons = 14,
     /// It follows the default policies that applications declare.
     Defaults = 15,
-    /// It makes delayed messages due on request.
+    /// It makes delayed messages due on request, and tells the errors of retries.
     Promotion = 16,
 }
 

@@ -109,18 +109,24 @@ pub(crate) async fn plan(
     plan += &producers(&loads, &mut names);
     for ((topic, channel), consumers) in consumers {
         let Consumers { count, ready, .. } = consumers;
-        if count > 0 && channels.get(topic.as_str()).is_some_and(|it| it.contains(&channel)) {
+        if (count > 0 || consumers.protocol.is_some())
+            && channels.get(topic.as_str()).is_some_and(|it| it.contains(&channel))
+        {
             let (takes, remark) = consumers.takes();
             let takes = format!("{:.2}ms", takes * 1000.0);
             let (name, count, ready) = (
                 names.claim(&format!("{topic}-{channel}")),
-                count.min(1000),
+                count.clamp(1, 1000),
                 ready.clamp(1, if consumers.protocol.is_some() { 100 } else { 2500 }),
             );
             plan += &format!(
                 "\n[consumers.{name}]\nchannel = \"{topic}/{channel}\"\ncount = {count}\ntakes = {takes:?}  # {remark}\nready = {ready}\n"
             );
-            plan.extend(consumers.protocol.map(|protocol| format!("protocol = {protocol:?}\n")));
+            plan.extend(
+                consumers.protocol.map(|protocol| {
+                    format!("protocol = {protocol:?}  # all workers at a node count as one\n")
+                }),
+            );
         }
     }
     Ok(plan)
@@ -197,7 +203,10 @@ async fn watch_consumers(http: &Http) -> Result<BTreeMap<(String, String), Consu
                 ["topic", "channel", "at", "address"].map(|key| text(&client[key]).to_owned());
             let (consumers, finished) =
                 (channels.entry((topic, channel)).or_default(), number(&client["finished"]));
-            consumers.count += 1;
+            // The workers at a node share one consumer, which outlasts them by a minute.
+            let is_abandoned =
+                client["id"] == "bruit-pull" && number(&client["ready"]) + number(&client["in_flight"]) == 0;
+            consumers.count += u64::from(text(&client["via"]).is_empty() && !is_abandoned);
             consumers.protocol = match (text(&client["via"]), text(&client["id"])) {
                 // A plan's consumers speak SQS only to the channel of that name.
                 ("SQS", _) if client["channel"] == "sqs" => Some("sqs"),

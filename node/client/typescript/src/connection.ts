@@ -170,6 +170,8 @@ function interpret(node: Address, { status, headers, text }: Response): unknown 
     throw new QueueFullError(`${said}. Publish again later, add workers, or raise max-depth`)
   }
   if (status >= 500 || status === 408 || status === 429) throw new Error(`${status} ${said}`)
+  // During an upgrade, another node may do.
+  if (/^there is no parameter "(ack|backoff)"/.test(said)) throw new Error('it is older than 0.4.0')
   if (status === 413) throw new InvalidMessageError(`too large: ${said}. Publish less at a time`)
   if (status === 401 || status === 403) {
     throw new PermissionDeniedError(`${node.url} denies access: ${said}. Check token, tokenFile or BRUIT_TOKEN`)

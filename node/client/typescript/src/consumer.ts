@@ -39,6 +39,8 @@ const PULL_TIMEOUT = 11_000
 const PULLS_MAX = 4
 /** Of pulls that fail in a row, so about twice a minute. */
 const REPORT_EVERY = 60
+/** Fewer failures are an ordinary failover. */
+const REPORT_AFTER = PULLS_MAX + 2
 
 export class Consumer {
   /** Resolves once a node has accepted the worker. */
@@ -142,7 +144,7 @@ export class Consumer {
 
   /** Outages and refusals are waited out: a node may come back, and a token may be renewed. */
   private async backOff(error: unknown): Promise<void> {
-    if (this.failures++ % REPORT_EVERY === 0) this.settings.report(error)
+    if (++this.failures % REPORT_EVERY === REPORT_AFTER) this.settings.report(error)
     await sleep(Math.min(10 * 2 ** this.failures, 500) * (0.5 + Math.random()))
   }
 
@@ -179,7 +181,7 @@ export class Consumer {
 
   /** A deploy is not the message's fault, so this uses no attempt. */
   private interrupt(): void {
-    const error = new BruitError('the worker stopped before the job was done: raise stopTimeout')
+    const error = new BruitError('the worker stopped before the job was done, which uses no attempt: raise stopTimeout')
     this.leases.giveBack([...this.jobs].map(({ receipt }) => receipt))
     for (const job of this.jobs) {
       this.end(job)

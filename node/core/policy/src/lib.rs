@@ -213,7 +213,12 @@ impl Policy {
             return Route::of(self).map(|_| Value::Carried);
         }
         if self.is_default() && !pattern.contains('*') {
-            return self.plain().parse();
+            let plain = self.plain();
+            return match (OF_TOPICS.contains(&plain.key.as_str()), pattern.contains('/')) {
+                (true, true) => Err(format!("{} is for topics: declare it without a channel", plain.key)),
+                (false, false) => Err(format!("{} is for channels: name one", plain.key)),
+                _ => plain.parse(),
+            };
         }
         let allowed = |c: char| c.is_ascii_alphanumeric() || "._-#*/".contains(c);
         let slashes = pattern.matches('/').count();

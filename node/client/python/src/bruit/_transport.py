@@ -175,6 +175,9 @@ def _refusal(request: Request, status: int, headers: Mapping[str, str], document
         return QueueFullError(f"{said}: publish again later, add workers, or raise the policy max-depth")
     if status >= 500 or status in (408, 429):
         return UnavailableError(said)
+    if said.startswith(('there is no parameter "ack"', 'there is no parameter "backoff"')):
+        # During an upgrade, another node may do.
+        return UnavailableError("it is older than 0.4.0")
     if "https_port" in document:
         return InvalidRequestError(f"the node requires TLS: write https://HOST:{document['https_port']}")
     if status in (401, 403):

@@ -12,14 +12,14 @@ use std::{
 use bruit_access::http_client::escaped;
 use bruit_broker::{ERRORS, dead_letter_channel, source_channel};
 use bruit_cluster::ask::{Answers, INTERACTIVE, Missing, Request, SCAN, Who};
-use bruit_gossip::NodeId;
+use bruit_gossip::{Capability, NodeId};
 use bruit_parts::NodeParts;
 pub use bruit_pull::headline;
 use bruit_pull::{Failure, Queue};
 use bruit_wire::{ChannelName, MessageId};
 use serde::{Deserialize, Serialize};
 
-use super::reach::{MessagesError, Reach};
+use super::reach::{MessagesError, Reach, name_earlier_releases};
 use crate::queues::Queues;
 
 /// How far apart a failure and a death may be to belong together, in ms. The two nodes' clocks may differ, and a text from
@@ -189,7 +189,8 @@ fn retries_here(node: &NodeParts, queue: &Queue) -> Part {
 /// The texts of a channel's latest retries, and the nodes that do not respond.
 pub(super) async fn retry_texts(node: &NodeParts, reach: Reach, queue: &Queue) -> (LastErrors, Vec<Missing>) {
     let request = ErrorsRequest { queue, ids: None };
-    let answers = reach.ask(node, Who::All, &request, INTERACTIVE, Some(retries_here(node, queue))).await;
+    let mut answers = reach.ask(node, Who::All, &request, INTERACTIVE, Some(retries_here(node, queue))).await;
+    name_earlier_releases(node, Capability::Promotion, &mut answers.missing);
     (latest(answers.nodes.into_iter().map(|node| node.value)), answers.missing)
 }
 

@@ -43,6 +43,7 @@ pub(crate) async fn publish(call: Call) -> Answer {
     if outcome.is_ok() {
         state.watch.callers.note_publish(&call.caller(), count);
     }
+    let hint = hint.filter(|_| outcome.is_ok());
     let list = |accepted| {
         reply::json(&Response { messages: (0..count).map(|it| Published::of(&accepted, it)).collect() })
     };

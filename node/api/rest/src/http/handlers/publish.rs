@@ -123,9 +123,10 @@ pub(crate) async fn publish_with_headers(call: Call) -> Answer {
     if outcome.is_ok() {
         state.watch.callers.note_publish(&call.caller(), 1);
     }
+    let hint = key_hint(state, &topic, headers).filter(|_| outcome.is_ok());
     let response =
         answer(outcome, |it| reply::json(&Published { routed: it.targets, ..Published::of(&it, 0) }));
-    Ok(reply::hinted(response, key_hint(state, &topic, headers)))
+    Ok(reply::hinted(response, hint))
 }
 
 /// Leave out the headers that only nodes and administrators may write.
