@@ -56,7 +56,7 @@ impl Broker {
         // If the journal cannot be written, neither can what is fetched.
         drop(topic.number_above(theirs.next).await);
         if self.has_deleted_earlier_lives(topic.name()) {
-            topic.with_tail(|tail| tail.lost = tail.lost.intersection(&tail.damaged));
+            topic.give_up_earlier_lives();
         }
         // History that has given way for lack of space would only fill the disk again.
         let has_given_way = self.evictions.lock().has_hit_own;

@@ -152,6 +152,16 @@ impl Topic {
         self.shared.request_resync(&self.key);
     }
 
+    /// Stop looking for the messages of earlier lives. Those of this one are still wanted, whether they are damaged or
+    /// [refused](Self::take_back_refused).
+    pub(crate) fn give_up_earlier_lives(&self) {
+        let core = self.core.lock();
+        let mut tail = self.tail.lock();
+        let wanted =
+            tail.damaged.iter().chain(core.reissued.iter()).chain([(core.first, u64::MAX)]).collect();
+        tail.lost = tail.lost.intersection(&wanted);
+    }
+
     /// The numbers that are neither present nor finished, and those that this life gives to new messages. Damage is left out:
     /// it is reported by itself.
     pub(crate) fn unknown_of_earlier_lives(&self) -> RangeSet {
