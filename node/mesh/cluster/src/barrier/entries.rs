@@ -22,10 +22,14 @@ pub(super) struct Attendance {
 
 impl Attendance {
     /// The owners in whose logs nobody carries the command out now, or who may come back without it.
-    fn missing_owners(&self) -> BTreeSet<NodeId> {
+    ///
+    /// An owner that is served and is no member may be retired, or just not heard from since this node started. If it returns,
+    /// the FINs of its copy tell it of a removal. Nothing but the catalogue tells it of a creation.
+    fn missing_owners(&self, verb: Verb) -> BTreeSet<NodeId> {
         let present = self.prepared.iter().filter(|(node, _)| !self.absent.contains_key(node));
         let served = present.flat_map(|(_, it)| &it.logs).filter(|log| log.is_served).map(|log| log.owner);
-        let covered = BTreeSet::from_iter(served.chain(self.prepared.keys().copied()));
+        let covered =
+            BTreeSet::from_iter(served.filter(|_| verb.removes()).chain(self.prepared.keys().copied()));
         let owners = self.prepared.values().flat_map(|it| &it.logs).map(|log| log.owner);
         owners.filter(|owner| !covered.contains(owner)).chain(self.absent.keys().copied()).collect()
     }
@@ -33,7 +37,7 @@ impl Attendance {
     /// The entries of a command. If all nodes were there, the journals have all that anybody needs, except after a deletion:
     /// that takes a channel's FINs along.
     pub(super) fn entries(&self, name: &Name, verb: Verb) -> Vec<Entry> {
-        let missing = self.missing_owners();
+        let missing = self.missing_owners(verb);
         let is_complete = self.is_whole_mesh && missing.is_empty();
         let has_others = self.prepared.len() > 1;
         if name.is_ephemeral() || (is_complete && !(verb == Verb::Delete && has_others)) {
@@ -129,7 +133,8 @@ mod tests {
     }
 
     #[test]
-    fn a_retired_owner_has_missed_a_command_only_if_nobody_serves_it() {
-        assert_eq!([true, false].map(|is_served| with_copy(is_served).missing_owners().len()), [0, 1]);
+    fn an_owner_that_is_no_member_has_missed_any_creation_and_a_removal_if_nobody_serves_it() {
+        let missing = |verb| [true, false].map(|is_served| with_copy(is_served).missing_owners(verb).len());
+        assert_eq!([Verb::Create, Verb::Confirm, Verb::Empty].map(missing), [[1, 1], [1, 1], [0, 1]]);
     }
 }
