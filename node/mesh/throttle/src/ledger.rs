@@ -361,10 +361,17 @@ impl Ledger {
         let lent = (limit - shares.iter().sum::<u64>()).checked_div(participants.len() as u64).unwrap_or(0);
 
         let mut permits = BTreeMap::new();
+        // The highest priority whose share is not free yet.
+        let mut unserved = None;
         for ((id, participant), share) in participants.into_iter().zip(shares) {
             let possible = (share + lent).min(participant.reserved.saturating_add(free));
             // Messages that it has brought along beyond the limit must not be replaced.
             let possible = if taken > limit { possible.min(participant.told.permits) } else { possible };
+            // Below the floor, a spare permit would lie idle while the urgent message waits for a busy one.
+            let Demand { priority, in_flight, .. } = participant.demand;
+            let possible = if unserved > Some(priority) { possible.min(in_flight) } else { possible };
+            unserved = unserved.or((possible < share).then_some(priority));
+
             free -= possible.saturating_sub(participant.reserved);
             participant.reserved = participant.reserved.max(possible);
             if possible > participant.told.permits {
