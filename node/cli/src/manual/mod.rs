@@ -227,7 +227,9 @@ mod tests {
                 // The manual's placeholder for a fingerprint.
                 let words = command.iter().map(|word| word.replace("FINGERPRINT", "0123abcd"));
                 let argv = argv::rewrite(words.map(OsString::from), &Cli::command());
-                if let Err(error) = Cli::command().try_get_matches_from(argv) {
+                if let Err(error) = Cli::command().try_get_matches_from(argv)
+                    && error.kind() != clap::error::ErrorKind::DisplayVersion
+                {
                     panic!("`{}` is not valid: {error}", command.join(" "));
                 }
                 seen += 1;
@@ -243,6 +245,8 @@ mod tests {
                        message-body no-overwrite-dir now open path print-architecture profile queue-name queue-url reuse-values set \
                        strip-components";
         let mut flags: BTreeSet<String> = foreign.split(' ').map(str::to_owned).collect();
+        // clap adds this one when it parses.
+        flags.insert("version".to_owned());
         let mut short = BTreeSet::new();
         argv::collect_flags(&Cli::command(), &mut flags, &mut short);
         for text in PAGES.iter().map(|page| page.text).chain([README]) {
