@@ -60,7 +60,7 @@ pub use bruit_queues::{
     Affected, Report,
     messages::{
         change::Outcome,
-        errors::{ErrorGroup, ErrorGroups, error_kind, headline},
+        errors::{ErrorGroup, ErrorGroups, error_kind},
         find::{ChannelStory, Found, State, Story},
         message::{MESSAGES_MAX, Message},
         peek::Messages,

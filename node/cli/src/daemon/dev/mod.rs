@@ -1,12 +1,11 @@
-//! `bruit dev`: run a mesh of several nodes in one process on loopback, to try bruit or to test a program.
+//! `bruit dev`: run a mesh of several nodes in one process on loopback, to try bruit.
 
 mod chaos;
-mod command;
 mod demonstration;
 mod nodes;
 mod work_log;
 
-use std::{ffi::OsString, io::Write as _, path::PathBuf, process::ExitCode};
+use std::{io::Write as _, path::PathBuf, process::ExitCode};
 
 use anyhow::{Context, anyhow};
 use bruit_node::{LogControl, Ready};
@@ -37,15 +36,9 @@ pub(crate) struct DevArgs {
     /// Stop after the demonstration, with exit code 1 if it failed; with --chaos, stop after the plan
     #[arg(long)]
     once: bool,
-    /// Log level of the nodes [default: warn; error with a command, fatal with --chaos]
+    /// Log level of the nodes [default: warn, or fatal with --chaos]
     #[arg(long, value_name = "LEVEL", value_parser = ["debug", "info", "warn", "error", "fatal"])]
     log_level: Option<String>,
-    /// TCP port of the first node; its HTTP port and those of the other nodes follow
-    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=65_000))]
-    port: Option<u16>,
-    /// Run this against the nodes, and exit with its code. It finds them in BRUIT_NODE, NSQD_TCP_ADDRESS and more: bruit help chaos
-    #[arg(last = true)]
-    command: Vec<OsString>,
     #[command(flatten)]
     chaos: chaos::ChaosArgs,
 }
@@ -56,13 +49,7 @@ pub(crate) struct DevArgs {
 /// A node cannot start or has died, or the demonstration has failed with `--once`.
 pub(crate) fn run(args: &DevArgs) -> anyhow::Result<ExitCode> {
     // Faults make the nodes warn and complain all the time.
-    let usual = if args.chaos.plan.is_some() {
-        "fatal"
-    } else if args.command.is_empty() {
-        "warn"
-    } else {
-        "error"
-    };
+    let usual = if args.chaos.plan.is_some() { "fatal" } else { "warn" };
     let set_level = log::start(&LogControl {
         level: args.log_level.as_deref().unwrap_or(usual).to_owned(),
         ..LogControl::default()
@@ -81,16 +68,14 @@ pub(crate) fn run(args: &DevArgs) -> anyhow::Result<ExitCode> {
             return chaos::run(args, plan, &root, stopping).await;
         }
         let mut nodes =
-            Nodes::start(args.nodes, args.port, &root, limits, &net, &set_level, background.handle().clone())
-                .await?;
+            Nodes::start(args.nodes, &root, limits, &net, &set_level, background.handle().clone()).await?;
         let ready = nodes.ready().to_vec();
         let outcome = select! {
             biased;
             // Stop as well if the sender is gone: no signal could stop the nodes any more.
-            _ = stopping, if args.command.is_empty() => Ok(ExitCode::SUCCESS),
+            _ = stopping => Ok(ExitCode::SUCCESS),
             died = nodes.died() => Err(died),
-            shown = show(args, &ready, &root), if args.command.is_empty() => shown,
-            code = command::run(&args.command, &ready), if !args.command.is_empty() => code,
+            shown = show(args, &ready, &root) => shown,
         };
         nodes.stop().await;
         outcome
