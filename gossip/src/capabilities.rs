@@ -37,6 +37,10 @@ pub enum Capability {
     MovedLetters = 13,
     /// It selects messages by `!=`, `<` and `>`.
     Comparisons = 14,
+    /// It follows the default policies that applications declare.
+    Defaults = 15,
+    /// It makes delayed messages due on request, and tells the errors of retries.
+    Promotion = 16,
 }
 
 /// A set of capabilities. It may contain some that this version does not know.
@@ -66,7 +70,9 @@ impl Capabilities {
     pub const OWN: Self = Self::OF_0_3
         .with(Capability::Clearances)
         .with(Capability::MovedLetters)
-        .with(Capability::Comparisons);
+        .with(Capability::Comparisons)
+        .with(Capability::Defaults)
+        .with(Capability::Promotion);
 
     /// What a node without a note can do at least. Its release may write none, or the note is still on its way.
     pub(crate) fn of_release(version: &str) -> Self {

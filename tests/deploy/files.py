@@ -3,6 +3,7 @@
 import json
 import os
 import sys
+import zipfile
 from pathlib import Path
 
 from harness import Process, sh
@@ -21,6 +22,14 @@ for arch in ["x86_64", *os.environ.get("RELEASE_ARCHS", "aarch64").split()]:
     crates = {crate["name"] for crate in json.loads(Path(name, "share/doc/bruit/sbom.cdx.json").read_text())["components"]}
     assert "rustls" in crates and "turmoil" not in crates, crates
     assert sys.argv[3].encode() not in Path(name, "bin/bruit").read_bytes(), "the binary names the toolchain's path"
+
+    binary = Path(name, "bin/bruit").read_bytes()
+    [wheel] = SHIP.glob(f"bruit_bin-*-py3-none-manylinux_2_17_{arch}.whl")
+    with zipfile.ZipFile(wheel) as archive:
+        packed = {Path(path).name: archive.read(path) for path in archive.namelist()}
+    assert packed["bruit"] == binary and b"rustls" in packed["THIRD-PARTY-LICENSES"]
+    sh(f"tar -xf {SHIP}/bruit-linux-{name.replace('amd', 'x')}-*.tgz -C {name}")
+    sh(f"cd {name}; cmp package/bruit bin/bruit; grep -q rustls package/THIRD-PARTY-LICENSES")
 
     old = f"{sys.argv[3]}/build/{arch}-conda-linux-gnu/sysroot/lib64"
     gcc = next(Path(sys.argv[3]).glob(f"build/lib/gcc/{arch}-*/*"))

@@ -144,7 +144,7 @@ fn what_would_be_unsafe_to_ignore_and_what_no_nsqd_knows_is_refused() {
         ("-tls-required=maybe", "tls-required"),
         ("-tcp-adress=:1", "tcp-address"),
         ("-max-msg-size=-1", "max-msg-size"),
-        ("-msg-timeout=60", "is not a duration"),
+        ("-msg-timeout=60", "needs a unit"),
     ] {
         let mut started = std::process::Command::new(binary::linked("nsqd", dir.path()));
         started.args([flag, &data_path(&dir)]);

@@ -252,7 +252,7 @@ fn bad_headers_are_refused_with_what_to_write_and_store_nothing() {
         ("", vec!["ce-id: 1"], &"x".repeat(19_990), 413, "--max-msg-size"),
         ("", vec![], "", 400, "is empty"),
         ("defer=5", vec![], "x", 400, "known: topic, delay, at"),
-        ("delay=2h", vec![], "x", 400, "write 0s to 1h"),
+        ("delay=400d", vec![], "x", 400, "--max-schedule"),
         ("delay=1s&at=2027-01-04", vec![], "x", 400, "not both"),
         ("at=", vec![], "x", 400, "at is empty"),
         ("delay=", vec![], "x", 400, "delay is empty"),

@@ -273,7 +273,7 @@ fn naming_a_channel_takes_the_right_to_it_and_a_refusal_names_the_right() {
         ("GET", "/messages?topic=orders&channel=billing", "the permission subscribe for orders/billing"),
         ("POST", "/pub?topic=orders", "the permission publish for orders"),
         ("GET", "/stats", "the scope read"),
-        ("POST", "/topic/delete?topic=orders", "the scope admin"),
+        ("POST", "/topic/delete?topic=orders", "the scope admin, or the permission manage for this queue"),
     ] {
         let refused = ask(guarded.node.http(), "europe", method, target);
         assert_eq!(refused.header("x-bruit-hint"), Some(format!("the token lacks {hint}").as_str()));

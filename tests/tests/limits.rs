@@ -26,7 +26,7 @@ const TESTS: &[(&str, &str)] = &[
     ),
     ("delay of REQ", "delivery::a_requeue_delay_beyond_the_limit"),
     ("delay of DPUB and `defer`", SIZES),
-    ("how far ahead `at` may lie", "headers::bad_headers_are_refused"),
+    ("how far `at` and `delay` reach in `/publish` and `/nack`", "headers::bad_headers_are_refused"),
     (
         "delayed messages of a channel, for REQ",
         "node/core/broker/src/tests/limits.rs::a_message_is_not_put_back_for_later",

@@ -1,5 +1,7 @@
 //! Everything that can be tested from outside, as one program: each module is one subject.
 
+mod app_clients;
+mod applications;
 mod auth;
 mod auth_optional;
 mod auth_tokens;
@@ -25,6 +27,7 @@ mod dead_errors;
 mod debug_bundle;
 mod delivery;
 mod deploy;
+mod dev_command;
 mod discovery;
 mod durability;
 mod events;

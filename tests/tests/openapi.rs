@@ -84,20 +84,22 @@ fn the_answers_that_applications_get_are_as_the_document_says() {
         let receipt = pulled["messages"][at]["receipt"].as_str().expect("there are four");
         post(&format!("/{verb}topic=t&channel=c&receipt={receipt}"));
     }
+    post("/declare?topic=t&keep=2h");
+    api.call("POST", "/publish/batch?topic=u", r#"{"messages":[{"body":"x"}]}"#, 200);
     post("/read?topic=t&from=first");
     wait::until("one has died", || {
         get("/messages/find?pattern=t&from=-1h&to=now&q=body+%3D+x").to_string().contains("why")
     });
     get("/messages?topic=t&channel=c&from=-1h&only=body+%3D+x&unknown=1");
     get("/messages?topic=t&channel=c.dead");
-    for target in ["finish?channel=c&", "give?channel=c&", "cancel?"] {
+    for target in ["finish?channel=c&", "give?channel=c&", "cancel?", "promote?"] {
         post(&format!("/messages/{target}topic=t&to=now&dry=true"));
     }
     ["/ping", "/health/live", "/health/startup", "/health/ready"]
         .into_iter()
         .for_each(|target| drop(get(target)));
 
-    api.call("POST", "/publish?topic=t&delay=2d", "x", 400);
+    api.call("POST", "/publish?topic=t&delay=400d", "x", 400);
     api.call("POST", "/pub?topic=t", &"x".repeat(2 << 20), 413);
     api.call("GET", "/messages?topic=none", "", 404);
     api.node.http().post_ok("/mesh/drain", "");

@@ -357,7 +357,7 @@ fn bad_requests_say_what_to_write_and_do_nothing() {
         (format!("/ack?topic=t&channel=c&receipt={}", vec![good; 101].join(",")), "1 to 100 receipts"),
         (format!("/ack?topic=t&channel=c&receipt={good},{}", &good[1..]), "receipt 2 is damaged"),
         (format!("/ack?topic=t&channel=d&receipt={good}"), "another channel than t/d"),
-        (format!("/nack?topic=t&channel=c&receipt={good}&delay=2h"), "write 0s to 1h"),
+        (format!("/nack?topic=t&channel=c&receipt={good}&delay=400d"), "write 0s to 8784h"),
         (format!("/nack?topic=t&channel=c&receipt={good}&dead=maybe"), "write dead=true"),
     ] {
         let reply = node.http().post(&target, "");

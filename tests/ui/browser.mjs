@@ -273,6 +273,20 @@ await step('acts', 'dead letters are grouped by the error of the application, an
   await put('topic/delete?topic=ui.errors')
 })
 
+await step('acts', 'the error of a retry is shown, and the retry is promoted', async () => {
+  const queue = 'topic=ui.retried&channel=mail'
+  await put('pub?topic=ui.retried', 'x')
+  const { messages } = await (await fetch(`http://${nodes[0]}/pull?${queue}`, { method: 'POST' })).json()
+  await put(`nack?${queue}&receipt=${messages[0].receipt}&delay=1d&error=no+database`)
+  const page = await open('topics/ui.retried/mail')
+  await page.getByRole('link', { name: 'no database' }).waitFor()
+  await page.getByRole('button', { name: 'Promote…' }).click()
+  await page.getByRole('button', { name: 'Promote 1 message' }).click()
+  await until('it is due', async () => (await stats('ui.retried', 'mail', 'depth')) === 1)
+  await page.close()
+  await put('topic/delete?topic=ui.retried')
+})
+
 await step('acts', 'messages are skipped and replayed once they are counted', async () => {
   const page = await open('topics/ui.failed/mail')
   const press = (name) => page.getByRole('button', { name, exact: true }).click()

@@ -25,7 +25,7 @@ pub enum InvalidDuration {
     #[error("is not a duration: write a number and a unit (ms, s, m, h, d or w), as in 250ms, 1h30m or 7d")]
     Malformed,
     /// The text is this number alone.
-    #[error("is not a duration without a unit: write {0}s for seconds, or {0}ms for milliseconds")]
+    #[error("needs a unit: write {0}s for seconds, or {0}ms for milliseconds")]
     NeedsUnit(u64),
     /// The duration does not fit into Go's 63 bits of nanoseconds.
     #[error("is too long: the longest duration is 292 years")]
@@ -134,10 +134,7 @@ mod tests {
             assert_eq!(parse_duration(text), Err(InvalidDuration::Malformed), "{text}");
         }
         let error = parse_duration("60").unwrap_err().to_string();
-        assert_eq!(
-            error,
-            "is not a duration without a unit: write 60s for seconds, or 60ms for milliseconds"
-        );
+        assert_eq!(error, "needs a unit: write 60s for seconds, or 60ms for milliseconds");
         for text in
             ["9999999h", "99999999999999999999999999999h", "200000d 200000d", "18446744073709551615ns"]
         {

@@ -6,6 +6,8 @@ use std::{collections::BTreeSet, ffi::OsString};
 
 use clap::{ArgAction, Command};
 
+use crate::client::queue_name::QueueName;
+
 /// What word processors turn a hyphen into: Unicode's hyphens, dashes and minus.
 const DASHES: [char; 7] =
     ['\u{2010}', '\u{2011}', '\u{2012}', '\u{2013}', '\u{2014}', '\u{2015}', '\u{2212}'];
@@ -30,9 +32,34 @@ pub(super) fn rewrite(argv: impl Iterator<Item = OsString>, command: &Command) -
     if serves(&rewritten) {
         rewritten.insert(1.min(rewritten.len()), "serve".into());
     }
+    split_queue(&mut rewritten, command);
     match rewritten.get(1).and_then(|name| command.find_subcommand(name)) {
         Some(command) => with_go_values(rewritten, command),
         None => rewritten,
+    }
+}
+
+/// Let the commands that take a channel as a flag take `TOPIC/CHANNEL` too, as all others do.
+fn split_queue(argv: &mut Vec<OsString>, root: &Command) {
+    let command = argv.get(1).and_then(|name| root.find_subcommand(name));
+    let Some(command) =
+        command.filter(|it| ["tail", "stat", "to-file", "to-http", "to-mesh"].contains(&it.get_name()))
+    else {
+        return;
+    };
+    let takes_value = |word: &OsString| {
+        let mut flags = command.get_arguments().chain(root.get_arguments());
+        let name = word.to_str().and_then(|word| word.strip_prefix("--"));
+        name.is_some()
+            && !flags.any(|it| it.get_long() == name && !it.get_action().takes_values())
+            && !name.is_some_and(|it| it.contains('='))
+    };
+    let queue = (2..argv.len()).filter(|at| !takes_value(&argv[at - 1])).find_map(|at| {
+        let QueueName { topic, channel } = argv[at].to_str()?.parse().ok()?;
+        Some((at, [format!("--topic={topic}"), format!("--channel={}", channel?)]))
+    });
+    if let Some((at, flags)) = queue {
+        argv.splice(at..=at, flags.map(OsString::from));
     }
 }
 

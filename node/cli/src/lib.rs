@@ -85,13 +85,15 @@ enum Command {
     Nsqlookupd(serve::ServeArgs),
     /// Serve the web UI of a mesh elsewhere, with nsqadmin's command line, as a link named nsqadmin does
     Nsqadmin(nsqadmin::AdminArgs),
-    /// Run a mesh of several nodes in one process, to try bruit
+    /// Run a mesh of several nodes in one process, to try bruit or test a program
     Dev(dev::DevArgs),
     /// Predict what faults do to a mesh, on simulated hosts
     Simulate(simulate::SimulateArgs),
     /// Publish messages, or the lines of a file or of standard input
+    #[command(aliases = ["publish", "send", "produce"])]
     Pub(publish::PublishArgs),
     /// Show the messages of a topic, or consume a channel
+    #[command(aliases = ["sub", "subscribe", "pull", "consume"])]
     Tail(tail::TailArgs),
     /// Write the messages of topics to files
     ToFile(to_file::ToFileArgs),
@@ -129,9 +131,12 @@ enum Command {
     Skip(history::SkipArgs),
     /// Cancel scheduled messages in all channels
     Cancel(history::CancelArgs),
+    /// Deliver scheduled messages and retries now
+    Promote(history::PromoteArgs),
     /// Deliver a channel's messages again
     Replay(history::ReplayArgs),
     /// List messages that failed too often, try them again, or drop them
+    #[command(alias = "dlq")]
     Dead(dead::DeadArgs),
     /// Say what to do with topics and channels whose names match a pattern
     Policy(policy::PolicyArgs),
@@ -286,6 +291,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Read(args) => block_on(read::read(&args, &mut escapes::guarded(io::stdout()))),
         Command::Find(args) => block_on(find::run(&args)),
         Command::Cancel(args) => block_on(history::cancel(&args)),
+        Command::Promote(args) => block_on(history::promote(&args)),
         Command::Peek(args) => block_on(history::peek(&args)),
         Command::Skip(args) => block_on(history::skip(&args)),
         Command::Replay(args) => block_on(history::replay(&args)),

@@ -24,7 +24,8 @@ const GROUPS: [Group; 8] = [
     Group {
         task: "Inspect, replay and forward messages",
         commands: &[
-            "find", "peek", "read", "skip", "cancel", "replay", "dead", "to-file", "to-http", "to-mesh",
+            "find", "peek", "read", "skip", "cancel", "promote", "replay", "dead", "to-file", "to-http",
+            "to-mesh",
         ],
     },
     Group {

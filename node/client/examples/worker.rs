@@ -1,15 +1,11 @@
-//! Works on a channel with several jobs at a time.
+//! Works on a channel with several jobs at a time, and finishes them on SIGTERM.
 //!
 //! ```sh
 //! cargo run -p bruit-client --example worker -- 127.0.0.1 orders billing
 //! ```
 
-use std::time::Duration;
-
-use bruit_client::{Client, Delivery, Error};
-use futures_util::TryStreamExt;
-
-const JOBS: usize = 8;
+use bruit_client::{Client, Failure, Job};
+use tokio::signal::unix::{SignalKind, signal};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -17,17 +13,12 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let [node, topic, channel] = &arguments[..] else {
         return Err("usage: worker NODE TOPIC CHANNEL".into());
     };
-    let deliveries = Client::connect(node).await?.subscribe_with(topic, channel, JOBS as u64).await?;
-    Ok(deliveries.try_for_each_concurrent(JOBS, work).await?)
+    let mut sigterm = signal(SignalKind::terminate())?;
+    let worker = Client::connect(node).await?.worker(topic, channel).concurrency(8);
+    Ok(worker.run_until(sigterm.recv(), work).await?)
 }
 
-async fn work(delivery: Delivery) -> Result<(), Error> {
-    match str::from_utf8(delivery.body()) {
-        Ok(text) => {
-            println!("{text}");
-            delivery.ack();
-        }
-        Err(_) => delivery.nack_after(Duration::from_secs(60)),
-    }
+async fn work(job: Job) -> Result<(), Failure> {
+    println!("{}", str::from_utf8(job.body()).map_err(Failure::reject)?);
     Ok(())
 }

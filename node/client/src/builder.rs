@@ -15,7 +15,7 @@ use tokio::{
 use crate::{
     client::Client,
     error::{Error, ErrorKind},
-    nodes::{Nodes, Setup},
+    nodes::{Nodes, Setup, TokenSource},
 };
 
 /// A node's usual ports for HTTP, and for NSQ's protocol.
@@ -44,7 +44,7 @@ const RETRY: Duration = Duration::from_millis(200);
 pub struct Builder {
     seeds: Vec<Result<HttpServer, String>>,
     tcp_port: Option<u16>,
-    token: Option<String>,
+    token: Option<TokenSource>,
     zone: Option<String>,
     name: Option<String>,
     trust: Trust,
@@ -108,7 +108,13 @@ impl Builder {
 
     /// Show this token. White space around it is left out, so the content of a file will do.
     pub fn token(self, token: impl AsRef<str>) -> Self {
-        Self { token: Some(token.as_ref().trim().to_owned()), ..self }
+        let token = token.as_ref().to_owned();
+        self.token_from(move || token.clone())
+    }
+
+    /// Ask for the token before each request and connection, so that it can be renewed. The function should be quick.
+    pub fn token_from(self, current: impl Fn() -> String + Send + Sync + 'static) -> Self {
+        Self { token: Some(Arc::new(current)), ..self }
     }
 
     /// Prefer the nodes with this `--topology-zone`.

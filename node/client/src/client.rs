@@ -1,17 +1,20 @@
 //! What a program calls.
 
-use std::{fmt, str::FromStr};
+use std::fmt;
 
-use bruit_wire::{InvalidName, TopicName};
+use bruit_fetch::escaped;
+use bruit_wire::TopicName;
 use futures_util::future::join_all;
 
 use crate::{
+    api::{Api, named, queue_query},
     connection::Introduction,
-    error::{Error, ErrorKind},
-    message::Message,
+    error::Error,
+    message::{KEY, Message},
     nodes::Nodes,
     publisher::{BATCH_BYTES, Publisher},
     subscription::{Subscriber, Subscription},
+    worker::Worker,
 };
 
 /// How many messages a subscription has without an answer, unless the program says otherwise.
@@ -20,14 +23,16 @@ const IN_FLIGHT: u64 = 16;
 /// The way to a mesh. Clones are cheap, and share their connections.
 #[derive(Clone)]
 pub struct Client {
-    nodes: Nodes,
+    api: Api,
     publisher: Publisher,
-    name: Option<String>,
 }
 
 impl Client {
     pub(crate) fn over(nodes: Nodes, name: Option<String>) -> Self {
-        Self { publisher: Publisher::start(&nodes, introduction(&nodes, name.as_deref())), nodes, name }
+        Self {
+            publisher: Publisher::start(&nodes, introduction(&nodes, name.as_deref())),
+            api: Api { nodes, name },
+        }
     }
 
     /// Publish a message, and return once it is as durable as its topic promises.
@@ -40,10 +45,31 @@ impl Client {
     pub async fn publish(&self, topic: &str, message: impl Into<Message>) -> Result<(), Error> {
         let (topic, message): (TopicName, _) = (named(topic)?, message.into());
         message.check()?;
-        match message.scheduling(&topic) {
-            Some(request) => Box::pin(self.schedule(request)).await,
-            None => self.publisher.send(topic, vec![message]).await.await,
+        match message.is_scheduled() {
+            true => self.schedule(&topic, &message).await,
+            false => self.publisher.send(topic, vec![message]).await.await,
         }
+    }
+
+    /// Publish a message in a request of its own, and return its id for `bruit find` and `bruit cancel`. A repeat that `dedupe` has
+    /// dropped has none, nor has a message that its topic only routes.
+    ///
+    /// A message without a [key](Message::key) gets a random one, which stays the same if the request is retried.
+    ///
+    /// # Errors
+    /// As [`publish`](Self::publish).
+    pub async fn publish_with_id(
+        &self,
+        topic: &str,
+        message: impl Into<Message>,
+    ) -> Result<Option<String>, Error> {
+        let mut message = message.into();
+        if message.content().headers.get(KEY).is_none() {
+            message = message.key(format!("{:032x}", self.api.nodes.random()));
+        }
+        message.check()?;
+        let response = self.api.call(message.request(&named(topic)?)?).await?;
+        Ok(response["id"].as_str().map(str::to_owned))
     }
 
     /// Publish many messages in their order, at less cost for each. Those with a time are apart from that order.
@@ -61,8 +87,8 @@ impl Client {
 
         let (mut outcomes, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
         for message in messages {
-            if let Some(request) = message.scheduling(&topic) {
-                Box::pin(self.schedule(request)).await?;
+            if message.is_scheduled() {
+                self.schedule(&topic, &message).await?;
                 continue;
             }
             if bytes + message.size() > BATCH_BYTES && !batch.is_empty() {
@@ -78,9 +104,25 @@ impl Client {
         join_all(outcomes).await.into_iter().collect()
     }
 
-    async fn schedule(&self, request: http::Request<bytes::Bytes>) -> Result<(), Error> {
-        let answer = self.nodes.ask(&request).await?;
-        if answer.status().is_success() { Ok(()) } else { Err(Error::of_answer(&answer)) }
+    async fn schedule(&self, topic: &TopicName, message: &Message) -> Result<(), Error> {
+        Box::pin(self.api.call(message.request(topic)?)).await.map(drop)
+    }
+
+    /// Create `TOPIC` or `TOPIC/CHANNEL` with default policies, such as `("max-attempts", "3")`. An operator's policies override
+    /// them. Repeating this changes nothing, so call it at each start.
+    ///
+    /// # Errors
+    /// A name or policy is invalid, the token lacks the permission `manage`, or no node answers.
+    pub async fn declare(&self, queue: &str, policies: &[(&str, &str)]) -> Result<(), Error> {
+        let (topic, channel) = queue.split_once('/').unzip();
+        let mut target = format!("/declare?{}", queue_query(topic.unwrap_or(queue), channel)?);
+        target.extend(policies.iter().map(|(key, value)| format!("&{}={}", escaped(key), escaped(value))));
+        self.api.post(&target).await.map(drop)
+    }
+
+    /// Prepare a worker for a channel, which is created if it is missing.
+    pub fn worker(&self, topic: &str, channel: &str) -> Worker {
+        Worker::new(self.api.clone(), queue_query(topic, Some(channel)))
     }
 
     /// Consume a channel, which is created if it is missing, with up to 16 messages in flight.
@@ -101,7 +143,8 @@ impl Client {
         channel: &str,
         in_flight: u64,
     ) -> Result<Subscription, Error> {
-        let (nodes, introduction) = (self.nodes.clone(), introduction(&self.nodes, self.name.as_deref()));
+        let (nodes, introduction) =
+            (self.api.nodes.clone(), introduction(&self.api.nodes, self.api.name.as_deref()));
         Subscriber {
             nodes,
             introduction,
@@ -112,10 +155,6 @@ impl Client {
         .start()
         .await
     }
-}
-
-fn named<T: FromStr<Err = InvalidName>>(name: &str) -> Result<T, Error> {
-    name.parse().map_err(|why| Error::new(ErrorKind::Invalid, why))
 }
 
 fn introduction(nodes: &Nodes, name: Option<&str>) -> Introduction {
@@ -135,6 +174,6 @@ fn introduction(nodes: &Nodes, name: Option<&str>) -> Introduction {
 
 impl fmt::Debug for Client {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Client").field("nodes", &self.nodes).finish_non_exhaustive()
+        f.debug_struct("Client").field("nodes", &self.api.nodes).finish_non_exhaustive()
     }
 }

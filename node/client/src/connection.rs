@@ -83,6 +83,8 @@ pub struct Received {
     pub id: [u8; 16],
     /// Its deliveries, this one included.
     pub attempts: u16,
+    /// When it was published, in nanoseconds since 1970.
+    pub timestamp: i64,
     /// Its header block; empty unless headers were granted.
     pub headers: Bytes,
     pub body: Bytes,
@@ -243,6 +245,7 @@ impl Connection {
                 let message = message.ok_or_else(|| self.not_nsq("a message is too short"))?;
                 Reply::Message(Received {
                     id: *message.id,
+                    timestamp: message.timestamp,
                     attempts: message.attempts,
                     headers: frame.slice_ref(message.headers.as_bytes()),
                     body: frame.slice_ref(message.body),
@@ -270,7 +273,17 @@ impl Connection {
     /// As [`Connection::next`].
     pub async fn close(&mut self) -> Result<()> {
         nsq::put_close(&mut self.out);
-        while self.next().await? != Reply::CloseWait {}
+        loop {
+            match self.next().await? {
+                Reply::CloseWait => break,
+                // It was on its way.
+                Reply::Message(message) if self.has_headers => nsq::put_unseen(&mut self.out, &message.id),
+                _ => {}
+            }
+        }
+        while self.unsent() > 0 {
+            self.progress().await?;
+        }
         Ok(())
     }
 

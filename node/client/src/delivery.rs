@@ -6,13 +6,13 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
-    time::Duration,
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use bruit_wire::nsq::{self, Headers};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 
 use crate::connection::Received;
 
@@ -34,8 +34,12 @@ struct State {
 }
 
 impl Leases {
-    /// Turn messages into deliveries.
-    pub(crate) fn hold(self: &Arc<Self>, messages: impl Iterator<Item = Received>) -> Vec<Delivery> {
+    /// Turn messages into deliveries, whose leases cannot be extended beyond `expires`.
+    pub(crate) fn hold(
+        self: &Arc<Self>,
+        messages: impl Iterator<Item = Received>,
+        expires: Instant,
+    ) -> Vec<Delivery> {
         let mut state = self.state.lock();
         let hold = |message: Received| {
             let slot = state.free.pop().unwrap_or(state.slots.len());
@@ -43,13 +47,18 @@ impl Leases {
                 state.slots.push(None);
             }
             state.slots[slot] = Some(message.id);
-            Delivery { message, slot, leases: Arc::clone(self), is_finished: false, delay_ms: 0 }
+            Delivery { message, slot, leases: Arc::clone(self), expires, answer: Answer::Unseen }
         };
         messages.map(hold).collect()
     }
 
     pub(crate) fn take_answers(&self, out: &mut Vec<u8>) {
         out.append(&mut self.state.lock().answers);
+    }
+
+    pub(crate) fn are_all_answered(&self) -> bool {
+        let state = self.state.lock();
+        state.free.len() == state.slots.len()
     }
 
     /// Ask for more time for all messages without an answer.
@@ -71,12 +80,28 @@ pub struct Delivery {
     message: Received,
     slot: usize,
     leases: Arc<Leases>,
-    /// The answer that is sent when it is dropped.
-    is_finished: bool,
-    delay_ms: u64,
+    expires: Instant,
+    /// What is sent when it is dropped.
+    answer: Answer,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Answer {
+    /// The program never got it, so it uses no attempt.
+    Unseen,
+    Requeue {
+        delay_ms: u64,
+    },
+    Finish,
 }
 
 impl Delivery {
+    /// Hand it to the program, unless its connection has ended.
+    pub(crate) fn hand_over(mut self) -> Option<Self> {
+        self.answer = Answer::Requeue { delay_ms: 0 };
+        (!self.leases.is_over.load(Relaxed)).then_some(self)
+    }
+
     /// 16 hexadecimal digits.
     #[must_use]
     pub fn id(&self) -> &str {
@@ -94,6 +119,12 @@ impl Delivery {
         self.message.attempts
     }
 
+    /// When it was published.
+    #[must_use]
+    pub fn timestamp(&self) -> SystemTime {
+        UNIX_EPOCH + Duration::from_nanos(self.message.timestamp.try_into().unwrap_or(0))
+    }
+
     /// The value of the header with this name, in any case.
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&[u8]> {
@@ -105,16 +136,16 @@ impl Delivery {
         Headers::stored(&self.message.headers).iter()
     }
 
-    /// Whether its connection has ended. An answer then has no effect, and the message comes again.
+    /// Whether its connection has ended, or `--max-msg-timeout` has passed. The message then comes again.
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        self.leases.is_over.load(Relaxed)
+        self.leases.is_over.load(Relaxed) || Instant::now() >= self.expires
     }
 
-    /// Finish the message. The answer is sent in the background: [close](crate::Subscription::close) the subscription before
+    /// Finish the message. The answer is sent in the background: [drain](crate::Subscription::drain) the subscription before
     /// the program ends.
     pub fn ack(mut self) {
-        self.is_finished = true;
+        self.answer = Answer::Finish;
     }
 
     /// Have the message delivered again, after the channel's `backoff`.
@@ -123,13 +154,19 @@ impl Delivery {
     /// Have the message delivered again after a time, of up to the nodes' `--max-req-timeout`.
     pub fn nack_after(mut self, delay: Duration) {
         // With 0, the channel would add its own backoff.
-        self.delay_ms = delay.as_millis().clamp(1, u32::MAX.into()) as u64;
+        self.answer = Answer::Requeue { delay_ms: delay.as_millis().clamp(1, u32::MAX.into()) as u64 };
     }
 }
 
 impl Drop for Delivery {
     fn drop(&mut self) {
-        if self.is_lost() {
+        if self.leases.is_over.load(Relaxed) {
+            if self.answer == Answer::Finish {
+                tracing::warn!(
+                    "message {} comes again: its ack came after its connection was closed or lost",
+                    self.id()
+                );
+            }
             return;
         }
         let mut state = self.leases.state.lock();
@@ -138,9 +175,12 @@ impl Drop for Delivery {
         if state.answers.is_empty() {
             self.leases.answered.notify_one();
         }
-        match self.is_finished {
-            true => nsq::put_finish(&mut state.answers, &self.message.id),
-            false => nsq::put_requeue(&mut state.answers, &self.message.id, self.delay_ms),
+        match self.answer {
+            Answer::Finish => nsq::put_finish(&mut state.answers, &self.message.id),
+            // This connection may have got the message again.
+            _ if self.is_lost() => {}
+            Answer::Requeue { delay_ms } => nsq::put_requeue(&mut state.answers, &self.message.id, delay_ms),
+            Answer::Unseen => nsq::put_unseen(&mut state.answers, &self.message.id),
         }
     }
 }

@@ -17,6 +17,9 @@ pub struct Error {
     text: String,
     /// Where the node's own words begin in the text.
     answer_at: Option<usize>,
+    /// The status of a response over HTTP.
+    status: Option<u16>,
+    is_full: bool,
 }
 
 /// What a program can tell failures apart by.
@@ -45,16 +48,17 @@ pub enum ErrorKind {
 
 impl Error {
     pub(crate) fn new(kind: ErrorKind, text: impl fmt::Display) -> Self {
-        Self { kind, text: text.to_string(), answer_at: None }
+        Self { kind, text: text.to_string(), answer_at: None, status: None, is_full: false }
     }
 
     /// What has happened, followed by the node's error.
     pub(crate) fn of_node(kind: ErrorKind, what: &str, answer: &[u8]) -> Self {
-        Self {
-            kind,
-            text: format!("{what}: {}", String::from_utf8_lossy(answer)),
-            answer_at: Some(what.len() + 2),
-        }
+        let answer = String::from_utf8_lossy(answer);
+        let is_full = answer
+            .split_once("channel ")
+            .and_then(|(_, rest)| rest.split_once(' '))
+            .is_some_and(|(_, rest)| rest.starts_with("is full"));
+        Self { answer_at: Some(what.len() + 2), is_full, ..Self::new(kind, format!("{what}: {answer}")) }
     }
 
     pub(crate) fn unreachable(address: &Endpoint, error: &io::Error) -> Self {
@@ -113,11 +117,10 @@ impl Error {
             StatusCode::UNAUTHORIZED => ErrorKind::WrongToken,
             _ => ErrorKind::Refused,
         };
-        Self::of_node(
-            kind,
-            &format!("the node answers {}", answer.status().as_u16()),
-            format!("{said}{hint}").as_bytes(),
-        )
+        let status = answer.status().as_u16();
+        let error =
+            Self::of_node(kind, &format!("the node answers {status}"), format!("{said}{hint}").as_bytes());
+        Self { status: Some(status), ..error }
     }
 
     #[must_use]
@@ -135,6 +138,14 @@ impl Error {
     #[must_use]
     pub const fn is_transient(&self) -> bool {
         matches!(self.kind, ErrorKind::Unreachable | ErrorKind::Lost)
+            || matches!(self.status, Some(429 | 502..=504))
+            || self.is_full
+    }
+
+    /// Whether a channel has reached its `max-depth`, so that publishes have to wait for its consumers.
+    #[must_use]
+    pub const fn is_full(&self) -> bool {
+        self.is_full
     }
 }
 

@@ -18,23 +18,28 @@
 //! # Ok(()) }
 //! ```
 //!
+//! A [`Worker`] runs a handler for each message instead, with confirmed acks and a graceful stop.
+//!
 //! Every message is delivered at least once, so handlers have to cope with repeats. `bruit help rust` has the rest, and how to test
 //! with a node inside the test.
 //!
 //! Inside, [`nodes`] decides which node to use, and a [`connection`] speaks NSQ's protocol with it. A [`publisher`] and each
 //! [`subscription`] keep one connection. bruit's own commands and its sidecar use the first two directly.
 
+mod api;
 mod builder;
 mod client;
 #[doc(hidden)]
 pub mod connection;
 mod delivery;
 mod error;
+mod job;
 mod message;
 #[doc(hidden)]
 pub mod nodes;
 mod publisher;
 mod subscription;
+mod worker;
 
 #[doc(hidden)]
 pub use self::builder::node_address;
@@ -43,6 +48,8 @@ pub use self::{
     client::Client,
     delivery::Delivery,
     error::{Error, ErrorKind},
+    job::{Failure, Job},
     message::Message,
     subscription::Subscription,
+    worker::Worker,
 };

@@ -10,10 +10,14 @@ use bruit_wire::{
 use bytes::Bytes;
 use http::Request;
 
-use crate::error::{Error, ErrorKind, Result};
+use crate::{
+    api::post,
+    error::{Error, ErrorKind, Result},
+};
 
 /// The protocol's lengths have 31 bits. Nodes take much less unless they are told otherwise.
 const BODY_MAX: usize = 1 << 30;
+pub(crate) const KEY: &str = "idempotency-key";
 
 /// A body, perhaps with headers and a time. Strings and bytes convert into one.
 ///
@@ -54,7 +58,12 @@ impl Message {
         self
     }
 
-    /// Have it delivered after a time, of up to the nodes' `--max-defer-timeout`.
+    /// Name it, so that a worker or the policy `dedupe` can tell a repeat. This is the header `idempotency-key`.
+    pub fn key(self, key: impl AsRef<[u8]>) -> Self {
+        self.header(KEY, key)
+    }
+
+    /// Have it delivered after a time, of up to the nodes' `--max-schedule`.
     pub fn delay(mut self, delay: Duration) -> Self {
         self.extras.get_or_insert_default().schedule = Some(format!("delay={}ms", delay.as_millis()));
         self
@@ -91,13 +100,17 @@ impl Message {
         Err(Error::new(ErrorKind::Invalid, why))
     }
 
-    /// The request that publishes it, if it has a time. NSQ's protocol has only short delays.
-    pub(crate) fn scheduling(&self, topic: &TopicName) -> Option<Request<Bytes>> {
-        let schedule = self.extras.as_ref()?.schedule.as_ref()?;
-        let request = Request::post(format!("/publish?topic={}&{schedule}", escaped(topic.as_str())));
-        let mut request = request.body(self.body.clone()).ok()?;
+    /// Whether it has a time. NSQ's protocol has only short delays, so it then takes a [request](Self::request).
+    pub(crate) fn is_scheduled(&self) -> bool {
+        self.extras.as_ref().is_some_and(|extras| extras.schedule.is_some())
+    }
+
+    pub(crate) fn request(&self, topic: &TopicName) -> Result<Request<Bytes>> {
+        let mut target = format!("/publish?topic={}", escaped(topic.as_str()));
+        target.extend(self.extras.iter().flat_map(|it| &it.schedule).map(|schedule| format!("&{schedule}")));
+        let mut request = post(&target, self.body.clone())?;
         message_headers::to_http(self.content().headers, request.headers_mut());
-        Some(request)
+        Ok(request)
     }
 }
 
@@ -128,5 +141,17 @@ impl From<&[u8]> for Message {
 impl From<&str> for Message {
     fn from(body: &str) -> Self {
         body.as_bytes().into()
+    }
+}
+
+impl From<&String> for Message {
+    fn from(body: &String) -> Self {
+        body.as_bytes().into()
+    }
+}
+
+impl<const N: usize> From<&[u8; N]> for Message {
+    fn from(body: &[u8; N]) -> Self {
+        body.as_slice().into()
     }
 }

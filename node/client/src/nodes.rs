@@ -44,13 +44,16 @@ const REQUEST: Bounds = Bounds { connect: SILENCE, answer: Duration::from_secs(9
 /// The pause after all nodes were tried in vain.
 const PAUSE: Duration = Duration::from_millis(200);
 
+/// Returns the token to show now.
+pub(crate) type TokenSource = Arc<dyn Fn() -> String + Send + Sync>;
+
 /// What a client is told of its mesh.
 pub(crate) struct Setup {
     pub(crate) env: Env,
     pub(crate) http: HttpClient,
     pub(crate) seeds: Vec<HttpServer>,
     pub(crate) tcp_port: Option<u16>,
-    pub(crate) token: Option<String>,
+    pub(crate) token: Option<TokenSource>,
     pub(crate) zone: Option<String>,
     pub(crate) patience: Duration,
 }
@@ -67,7 +70,7 @@ struct Shared {
     http: HttpClient,
     /// Where the seeds speak NSQ's protocol, whatever they say.
     tcp_port: Option<u16>,
-    token: Mutex<Option<String>>,
+    token: Mutex<Option<TokenSource>>,
     zone: Option<String>,
     patience: Duration,
     /// In the order of preference.
@@ -111,7 +114,15 @@ impl Nodes {
 
     /// Show another token from now on.
     pub fn set_token(&self, token: Option<String>) {
-        *self.shared.token.lock() = token;
+        *self.shared.token.lock() = token.map(|token| Arc::new(move || token.clone()) as TokenSource);
+    }
+
+    pub(crate) fn token(&self) -> Option<String> {
+        self.shared.token()
+    }
+
+    pub(crate) fn random(&self) -> u128 {
+        u128::from_le_bytes(self.shared.env.random())
     }
 
     /// How long a request looks for a node that serves it.
@@ -135,10 +146,17 @@ impl Nodes {
     /// No node has answered in time.
     pub async fn ask(&self, request: &Request<Bytes>) -> Result<Response<Bytes>> {
         self.insist(Instant::now() + self.patience(), |node| async move {
+            let shown = self.token();
             let answer = match self.shared.send(&node, request.clone(), REQUEST).await {
                 Ok(answer) => answer,
                 Err(error) => return Attempt::Failed(Err(error)),
             };
+            // The token was renewed, and the old one revoked, while the request waited.
+            if [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&answer.status())
+                && self.token() != shown
+            {
+                return Attempt::Failed(Ok(answer));
+            }
             // If the node is ready, the refusal is about the request, and every node would give it.
             if answer.status() == StatusCode::SERVICE_UNAVAILABLE && !self.is_ready(&node).await {
                 return Attempt::Failed(Ok(answer));
@@ -173,7 +191,7 @@ impl Nodes {
 
     async fn open(&self, node: &Arc<Node>, mut introduction: Introduction) -> Result<Connection> {
         let (address, server) = (discovery::tcp_address(&self.shared, node).await?, node.server());
-        introduction.token.clone_from(&self.shared.token.lock());
+        introduction.token = self.token();
         introduction.fields.extend(node.named_by().map(|id| ("mesh_of".to_owned(), id.into())));
         if server.secure {
             (introduction.tls, introduction.certified_as) =
@@ -264,6 +282,11 @@ impl Nodes {
 }
 
 impl Shared {
+    fn token(&self) -> Option<String> {
+        let source = self.token.lock().clone()?;
+        Some(source().trim().to_owned())
+    }
+
     fn in_order(&self) -> Vec<Arc<Node>> {
         let mut nodes = self.known.lock().clone();
         nodes.sort_by_cached_key(|node| node.has_failed());
@@ -306,7 +329,7 @@ impl Shared {
         mut request: Request<Bytes>,
         bounds: Bounds,
     ) -> Result<Response<Bytes>> {
-        if let Some(token) = &*self.token.lock() {
+        if let Some(token) = self.token() {
             let shown = HeaderValue::try_from(format!("Bearer {token}"));
             request.headers_mut().insert(
                 AUTHORIZATION,

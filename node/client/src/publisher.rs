@@ -11,7 +11,7 @@ use bruit_wire::TopicName;
 use tokio::{
     select,
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
-    time::{Instant, sleep},
+    time::{Instant, sleep, sleep_until},
 };
 
 use crate::{
@@ -156,12 +156,23 @@ impl Task {
             ));
         }
         let mut silent = pin!(nodes.until_silent(node));
+        let shown = nodes.token();
+        // Since when the node owes its next response.
+        let mut owed_since = None;
         loop {
             while let Some(reply) = connection.take()? {
                 let count = self.commands.pop_front().unwrap_or(0);
                 self.sent -= count;
+                owed_since = None;
                 match reply {
                     Reply::Ok => self.answer(count, &Ok(())),
+                    Reply::Error(text) if nodes.token() != shown => {
+                        return Err(Error::of_node(
+                            ErrorKind::Lost,
+                            "the token has been renewed",
+                            text.as_bytes(),
+                        ));
+                    }
                     Reply::Error(text) => return Err(self.refused(count, &text, node).await),
                     other => {
                         return Err(Error::new(
@@ -176,6 +187,8 @@ impl Task {
             if is_dropped && self.open.is_empty() {
                 return Ok(());
             }
+            let since = owed_since.unwrap_or_else(Instant::now);
+            owed_since = (!self.open.is_empty()).then_some(since);
 
             select! {
                 biased;
@@ -186,7 +199,7 @@ impl Task {
                 },
                 why = &mut silent, if !self.open.is_empty() => return Err(why),
                 // With nobody else to go to, a silent node still must not keep a publish for ever.
-                () = sleep(nodes.patience()), if !self.open.is_empty() => {
+                () = sleep_until(since + nodes.patience()), if !self.open.is_empty() => {
                     let why = Error::new(ErrorKind::Unreachable, format!("the node at {} does not answer", node.server()));
                     self.answer(self.sent, &Err(why.clone()));
                     return Err(why);

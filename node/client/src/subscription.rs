@@ -36,7 +36,7 @@ const CONFIRMATION: Duration = Duration::from_secs(10);
 pub struct Subscription {
     batches: mpsc::UnboundedReceiver<Result<Vec<Delivery>>>,
     batch: std::vec::IntoIter<Delivery>,
-    /// Dropping this asks the task to end. It answers with `ended`.
+    /// Dropping this asks the task to end, and sending asks it to drain first. It answers with `ended`.
     keeps: Option<oneshot::Sender<()>>,
     ended: oneshot::Receiver<Result<()>>,
 }
@@ -58,13 +58,32 @@ impl Subscription {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
 
-    /// Take no more messages, and wait until the node has seen all answers so far.
+    /// Take no more messages, and wait until the node has seen all answers so far. Messages that the program has not taken yet
+    /// use no attempt. Those that it still has come again, even if it acknowledges them later.
     ///
     /// # Errors
     /// The node has not confirmed that. Messages that were acknowledged last may come again.
     pub async fn close(mut self) -> std::result::Result<(), Error> {
+        self.give_back();
         self.keeps = None;
         (&mut self.ended).await.unwrap_or(Ok(()))
+    }
+
+    /// Like [`close`](Self::close), but first wait until the program has answered for all its deliveries. So the caller must hold none.
+    ///
+    /// # Errors
+    /// As [`close`](Self::close).
+    pub async fn drain(mut self) -> std::result::Result<(), Error> {
+        self.give_back();
+        self.keeps.take().map(|keeps| keeps.send(()));
+        self.close().await
+    }
+
+    /// Drop the deliveries that the program has not taken, and all that are yet to come.
+    fn give_back(&mut self) {
+        self.batches.close();
+        self.batch = Vec::new().into_iter();
+        while self.batches.try_recv().is_ok() {}
     }
 }
 
@@ -73,7 +92,7 @@ impl Stream for Subscription {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
-            if let Some(delivery) = self.batch.find(|delivery| !delivery.is_lost()) {
+            if let Some(delivery) = self.batch.find_map(Delivery::hand_over) {
                 return Poll::Ready(Some(Ok(delivery)));
             }
             match ready!(self.batches.poll_recv(cx)) {
@@ -106,17 +125,18 @@ impl Subscriber {
         let (mut connection, mut node) = first;
         loop {
             let leases = Arc::new(Leases::default());
-            let why = select! {
+            let most = connection.granted["max_rdy_count"].as_u64().unwrap_or(u64::MAX);
+            nsq::put_ready(connection.out(), self.in_flight.min(most));
+            let ending = select! {
                 biased;
-                _ = &mut kept => None,
-                Err(why) = self.consume(&mut connection, &node, &leases, batches) => Some(why),
+                asked = &mut kept => Ok(asked.is_ok()),
+                Err(why) = self.consume(&mut connection, &node, &leases, batches, false) => Err(why),
+            };
+            let why = match ending {
+                Ok(drains) => return self.end(connection, &node, &leases, batches, drains).await,
+                Err(why) => why,
             };
             leases.end();
-            let Some(why) = why else {
-                leases.take_answers(connection.out());
-                let unconfirmed = Error::new(ErrorKind::Lost, "the node does not confirm the last answers");
-                return timeout(CONFIRMATION, connection.close()).await.unwrap_or(Err(unconfirmed));
-            };
 
             // Before the next subscription, so that the node gives these messages back.
             drop(connection);
@@ -127,6 +147,31 @@ impl Subscriber {
                 again = self.subscribe_again() => again.inspect_err(|why| drop(batches.send(Err(why.clone()))))?,
             };
         }
+    }
+
+    async fn end(
+        &self,
+        mut connection: Connection,
+        node: &Node,
+        leases: &Arc<Leases>,
+        batches: &Batches,
+        drains: bool,
+    ) -> Result<()> {
+        // First of all, or what is given back would come right again.
+        nsq::put_ready(connection.out(), 0);
+        let drained = match drains {
+            true => {
+                leases.extend(connection.out());
+                self.consume(&mut connection, node, leases, batches, true).await
+            }
+            false => Ok(()),
+        };
+        leases.end();
+        drained?;
+
+        leases.take_answers(connection.out());
+        let unconfirmed = Error::new(ErrorKind::Lost, "the node does not confirm the last answers");
+        timeout(CONFIRMATION, connection.close()).await.unwrap_or(Err(unconfirmed))
     }
 
     async fn subscribe_again(&self) -> Result<(Connection, Arc<Node>)> {
@@ -164,16 +209,17 @@ impl Subscriber {
         }
     }
 
-    /// Pass messages and answers on until the connection ends.
+    /// Pass messages and answers on until the connection ends, or if it `drains`, until all deliveries are answered for.
     async fn consume(
         &self,
         connection: &mut Connection,
         node: &Node,
         leases: &Arc<Leases>,
         batches: &Batches,
-    ) -> Result<std::convert::Infallible> {
-        let most = connection.granted["max_rdy_count"].as_u64().unwrap_or(u64::MAX);
-        nsq::put_ready(connection.out(), self.in_flight.min(most));
+        drains: bool,
+    ) -> Result<()> {
+        let longest = connection.granted["max_msg_timeout"].as_u64().unwrap_or(u64::MAX).min(u32::MAX.into());
+        let longest = Duration::from_millis(longest).max(connection.msg_timeout);
         let (every, mut received) = (connection.msg_timeout / 3, Vec::new());
         let (mut silent, mut due) = (pin!(self.nodes.until_silent(node)), pin!(sleep(every)));
         loop {
@@ -197,9 +243,12 @@ impl Subscriber {
             }
             if !received.is_empty() {
                 // The subscription may have been dropped a moment ago.
-                let _ = batches.send(Ok(leases.hold(received.drain(..))));
+                let _ = batches.send(Ok(leases.hold(received.drain(..), Instant::now() + longest)));
             }
             leases.take_answers(connection.out());
+            if drains && leases.are_all_answered() {
+                return Ok(());
+            }
 
             select! {
                 biased;

@@ -104,6 +104,8 @@ def main(arch, stage, tools, output):
         made[f"{name}.oci.tar"] = image.layout(rootfs, architecture, version, labels)
     for file, content in made.items():
         (output / file).write_bytes(content)
+    # For the wheel and the npm package.
+    (stage / "THIRD-PARTY-LICENSES").write_bytes(essentials["share/doc/bruit/THIRD-PARTY-LICENSES"])
     shutil.copyfile(stage / "bruit.debug", output / f"{name}.debug")
 
 

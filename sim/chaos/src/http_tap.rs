@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
-use bruit_policy::Policy;
-use bruit_wire::{
-    nsq::{Content, HeaderBlock},
-    parse_duration,
+use bruit_access::message_headers::{
+    self,
+    batch::{self, Entry},
 };
+use bruit_policy::{DECLARABLE, Policy};
+use bruit_wire::parse_duration;
 use http::{Method, Request, Response};
 use percent_encoding::percent_decode_str;
 
@@ -41,7 +41,8 @@ pub(crate) struct HttpTap {
 enum Awaited {
     Publish {
         topic: String,
-        publish: Publish,
+        /// One for each message.
+        publishes: Vec<Publish>,
     },
     Pull {
         queue: String,
@@ -77,10 +78,15 @@ impl HttpTap {
         };
         let queue = parameter(request, "channel").map(|channel| format!("{topic}/{channel}"));
         match (request.uri().path(), queue) {
-            ("/pub" | "/publish", _) => self.publish(topic, request),
+            ("/pub" | "/publish", _) => self.publish(&topic, &[only_entry(request)]),
+            ("/publish/batch", _) => self.publish(&topic, &batch::parse(request.body()).unwrap_or_default()),
+            ("/declare", queue) => self.declare(&topic, queue, request),
             ("/pull", Some(queue)) => {
                 self.consumes(&queue);
+                let receipts = parameter(request, "ack").filter(|receipts| !receipts.is_empty());
+                let finishes = receipts.inspect(|receipts| self.ack(&queue, receipts)).is_some();
                 self.awaited = Some(Awaited::Pull { queue, sent: self.board.clock() });
+                return finishes;
             }
             ("/ack", Some(queue)) => {
                 self.consumes(&queue);
@@ -105,21 +111,35 @@ impl HttpTap {
         false
     }
 
-    fn publish(&mut self, topic: String, request: &Request<Vec<u8>>) {
-        let topic = self.board.plan.destination(&topic).to_owned();
-        // Such a message is counted once it is delivered, as those of `/mpub` are.
-        let defer = deferral(request, self.board.env.wall_ms());
-        let Some(defer) = defer.filter(|_| !request.body().is_empty()) else { return };
-        self.describe(|client| client.publishes.extend([topic.clone()]));
-
+    fn publish(&mut self, topic: &str, entries: &[Entry]) {
+        let topic = self.board.plan.destination(topic).to_owned();
         let sent = self.board.clock();
-        let headers = stored_headers(request);
-        let content = Content { headers: headers.headers(), body: request.body() };
-        let body =
-            self.board.ledger.lock().attempts_at(&self.board.plan, &topic).add(content, None, sent, defer);
-        let publish =
-            Publish { party: Arc::clone(&self.party), sent, answered: 0, defer, bodies: vec![body] };
-        self.awaited = Some(Awaited::Publish { topic, publish });
+        let record = |entry: &Entry| {
+            // Another message is counted once it is delivered, as those of `/mpub` are.
+            let defer = deferral(entry, self.board.env.wall_ms()).filter(|_| !entry.body.is_empty())?;
+            let body = self.board.ledger.lock().attempts_at(&self.board.plan, &topic).add(
+                entry.content(),
+                None,
+                sent,
+                defer,
+            );
+            Some(Publish { party: Arc::clone(&self.party), sent, answered: 0, defer, bodies: vec![body] })
+        };
+        let publishes = Vec::from_iter(entries.iter().filter_map(record));
+        if !publishes.is_empty() {
+            self.describe(|client| client.publishes.extend([topic.clone()]));
+            self.awaited = Some(Awaited::Publish { topic, publishes });
+        }
+    }
+
+    fn declare(&mut self, topic: &str, queue: Option<String>, request: &Request<Vec<u8>>) {
+        for key in DECLARABLE {
+            if let Some(value) = parameter(request, key) {
+                let pattern = queue.as_deref().unwrap_or(topic).to_owned();
+                self.note_policy(Policy { pattern, key: key.to_owned(), value });
+            }
+        }
+        queue.inspect(|queue| self.operate(Verb::Create, queue));
     }
 
     fn ack(&self, queue: &str, receipts: &str) {
@@ -139,8 +159,13 @@ impl HttpTap {
         if request.uri().path() == "/policies/set"
             && let [Some(pattern), Some(key), Some(value)] =
                 ["pattern", "key", "value"].map(|it| parameter(request, it))
-            && let Ok(policy) = (Policy { pattern, key, value }).typed()
         {
+            self.note_policy(Policy { pattern, key, value });
+        }
+    }
+
+    fn note_policy(&self, typed: Policy) {
+        if let Ok(policy) = typed.typed() {
             let sent = self.board.clock();
             self.board.ledger.lock().policies.push(PolicyChange::new(policy, sent));
         }
@@ -182,8 +207,10 @@ impl HttpTap {
         let json = || serde_json::from_slice::<serde_json::Value>(answer.body()).unwrap_or_default();
         let mut ledger = self.board.ledger.lock();
         match self.awaited.take() {
-            Some(Awaited::Publish { topic, publish }) if status.is_success() => {
-                ledger.acknowledge(topic, Publish { answered: now, ..publish });
+            Some(Awaited::Publish { topic, publishes }) if status.is_success() => {
+                for publish in publishes {
+                    ledger.acknowledge(topic.clone(), Publish { answered: now, ..publish });
+                }
             }
             Some(Awaited::Publish { topic, .. }) if status.is_server_error() => {
                 ledger.refuse(
@@ -254,7 +281,9 @@ impl Tap for HttpTap {
 impl Drop for HttpTap {
     fn drop(&mut self) {
         let bodies = match self.awaited.take() {
-            Some(Awaited::Publish { publish, .. }) => publish.bodies,
+            Some(Awaited::Publish { publishes, .. }) => {
+                publishes.into_iter().flat_map(|it| it.bodies).collect()
+            }
             Some(Awaited::Sqs(Asked::Send { messages, .. })) => {
                 messages.into_iter().flat_map(|(_, publish)| publish.bodies).collect()
             }
@@ -268,31 +297,24 @@ impl Drop for HttpTap {
 }
 
 /// For how long a publish is deferred, in milliseconds. `None` if that is not understood.
-fn deferral(request: &Request<Vec<u8>>, wall_ms: u64) -> Option<u64> {
-    if let Some(seconds) = parameter(request, "at") {
+fn deferral(entry: &Entry, wall_ms: u64) -> Option<u64> {
+    if let Some(seconds) = &entry.at {
         return Some((u64::from(seconds.parse::<u32>().ok()?) * 1000).saturating_sub(wall_ms));
     }
-    if let Some(delay) = parameter(request, "delay") {
-        return parse_duration(&delay).ok().map(|delay| delay.as_millis() as u64);
-    }
-    Some(parameter(request, "defer").and_then(|ms| ms.parse().ok()).unwrap_or(0))
+    entry.delay.as_ref().map_or(Some(0), |delay| Some(parse_duration(delay).ok()?.as_millis() as u64))
 }
 
-/// The headers that `/publish` stores with a message.
-fn stored_headers(request: &Request<Vec<u8>>) -> HeaderBlock {
-    let mut block = HeaderBlock::default();
-    for (name, value) in request.headers().iter().filter(|_| request.uri().path() == "/publish") {
-        let name = name.as_str();
-        let passes = name.starts_with("ce-")
-            || ["content-type", "traceparent", "tracestate", "baggage"].contains(&name);
-        // The node refuses a message with a header that cannot be added.
-        if let Some(name) = name.strip_prefix("bruit-header-").or(passes.then_some(name)) {
-            let _ = block.add(name, value.as_bytes());
-        } else if let Some(name) = name.strip_prefix("bruit-base64-") {
-            let _ = block.add(name, &BASE64.decode(value).unwrap_or_default());
-        }
+/// The message of a `/pub` or `/publish`.
+fn only_entry(request: &Request<Vec<u8>>) -> Entry {
+    let headers =
+        message_headers::from_http(request.headers()).ok().filter(|_| request.uri().path() == "/publish");
+    let delay = parameter(request, "delay").or_else(|| Some(parameter(request, "defer")? + "ms"));
+    Entry {
+        headers: headers.unwrap_or_default(),
+        body: request.body().clone(),
+        delay,
+        at: parameter(request, "at"),
     }
-    block
 }
 
 /// The first value of a parameter in the request's query.

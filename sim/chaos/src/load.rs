@@ -126,7 +126,7 @@ async fn produce_steadily(board: Arc<Board>, mut producer: Producer, began: Inst
             let outcome = match producer.protocol {
                 Protocol::Nsq => publisher.publish(&producer.via, &bodies, producer.defer).await,
                 Protocol::Sqs => send_all(board, producer, node, &numbers, &bodies).await,
-                _ => post_all(board, producer, node, &bodies).await,
+                _ => post_all(board, producer, node, &numbers, &bodies).await,
             };
             is_connected = outcome.is_ok();
             // A repeat is late on purpose.
@@ -152,7 +152,13 @@ fn body(producer: &Producer, number: usize) -> String {
     if let Some(line) = number.checked_rem(producer.bodies.len()) {
         return producer.bodies[line].clone();
     }
-    let body = format!(r#"{{"producer":"{}","number":{number}}}"#, producer.name);
+    let mut body = format!(r#"{{"producer":"{}","number":{number}}}"#, producer.name);
+    if !producer.keys.is_empty()
+        && let Ok(mut json) = serde_json::from_str(&body)
+    {
+        producer.keys.iter().for_each(|key| key.add_to(&mut json, &producer.name, number));
+        body = json.to_string();
+    }
     let padding = " ".repeat(producer.size.saturating_sub(body.len()));
     body + &padding
 }

@@ -217,7 +217,12 @@ impl Nemesis {
             );
         }
         if !plan.is_simulated() && self.board.now.lock().met.is_empty() {
-            report.fail("tested", "no fault met a client, so nothing was tested");
+            // A test suite that has come to its end is judged by its exit code, and a plan without faults has missed none.
+            if ended_early && plan.producers.is_empty() {
+                report.notes.push("the program ended before a fault met it: repeat its tests, or write a plan with earlier faults".to_owned());
+            } else if plan.random.is_some() || !plan.faults.is_empty() {
+                report.fail("tested", "no fault met a client, so nothing was tested");
+            }
         }
         report
     }

@@ -26,19 +26,22 @@ pub(crate) async fn post_all(
     board: &Arc<Board>,
     producer: &Producer,
     node: usize,
+    numbers: &[usize],
     bodies: &[Vec<u8>],
 ) -> Result<()> {
     let mut conn = FaultProxy::connect_http(board, node, &producer.name)?;
     let patience = publish_timeout(&board.plan, &producer.topic);
-    for body in bodies {
+    for (body, &number) in bodies.iter().zip(numbers) {
         // Another producer may publish the same line of a file without the header, and an earlier release drops it.
         if producer.bodies.is_empty() && board.plan.binaries().next().is_none() {
             board.ledger.lock().with_header.insert(fingerprint(body));
         }
         let due_s = (board.env.wall_ms() + producer.defer.as_millis() as u64).div_ceil(1000);
         let schedule = if producer.defer.is_zero() { String::new() } else { format!("&at={due_s}") };
+        let keys =
+            String::from_iter(producer.keys.iter().filter_map(|key| key.header_line(&producer.name, number)));
         let head = format!(
-            "POST /publish?topic={}{schedule} HTTP/1.1\r\nHost: localhost\r\nBruit-Header-{CHECK_HEADER}: {}\r\nContent-Length: {}\r\n\r\n",
+            "POST /publish?topic={}{schedule} HTTP/1.1\r\nHost: localhost\r\n{keys}Bruit-Header-{CHECK_HEADER}: {}\r\nContent-Length: {}\r\n\r\n",
             escaped(&producer.via),
             check_value(body),
             body.len()

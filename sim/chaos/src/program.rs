@@ -3,6 +3,7 @@
 use std::{
     os::unix::process::CommandExt,
     process::{Child, Command, ExitStatus, Stdio},
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
     time::Duration,
 };
 
@@ -20,6 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub struct Program {
     command: Mutex<Command>,
     running: Mutex<Option<Group>>,
+    has_ignored_sigterm: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -32,7 +34,11 @@ impl Program {
     /// It cannot be started.
     pub fn new(mut command: Command) -> Result<Self> {
         command.process_group(0).stdin(Stdio::null());
-        let program = Self { command: Mutex::new(command), running: Mutex::default() };
+        let program = Self {
+            command: Mutex::new(command),
+            running: Mutex::default(),
+            has_ignored_sigterm: false.into(),
+        };
         program.start().map(|()| program)
     }
 
@@ -59,7 +65,14 @@ impl Program {
         while group.status().is_none() && began.elapsed() < GRACE_PERIOD {
             sleep(POLL_INTERVAL).await;
         }
-        group.status()
+        let status = group.status();
+        self.has_ignored_sigterm.fetch_or(status.is_none(), Relaxed);
+        status
+    }
+
+    /// Whether it ever had to be killed after a SIGTERM.
+    pub fn has_ignored_sigterm(&self) -> bool {
+        self.has_ignored_sigterm.load(Relaxed)
     }
 
     pub(crate) fn kill(&self) {

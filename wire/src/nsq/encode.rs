@@ -54,6 +54,14 @@ pub fn put_finish(out: &mut Vec<u8>, id: &[u8; 16]) {
     out.push(b'\n');
 }
 
+/// The end of a `REQ` that uses no attempt. bruit's own: other servers ignore the surplus parameter.
+pub const UNSEEN: &[u8] = b" 0 unseen\n";
+
+/// Append `REQ` for a message that the application has never seen.
+pub fn put_unseen(out: &mut Vec<u8>, id: &[u8; 16]) {
+    [&b"REQ "[..], id, UNSEEN].into_iter().for_each(|part| out.extend_from_slice(part));
+}
+
 /// Append `REQ` with its delay in milliseconds.
 pub fn put_requeue(out: &mut Vec<u8>, id: &[u8; 16], delay_ms: u64) {
     out.extend_from_slice(b"REQ ");

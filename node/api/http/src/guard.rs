@@ -244,6 +244,9 @@ fn lacking_also(grant: &Grant, right: Right, own: Option<Own>, query: &Query) ->
     match own.map(|own| own.check(grant, query)) {
         Some(Ok(())) => None,
         Some(Err(names)) if grant.is_manager() => Some(names),
+        Some(Err(_)) if right == Right::Admin => {
+            Some(format!("{why}, or the permission manage for this queue"))
+        }
         _ => Some(why),
     }
 }

@@ -34,10 +34,11 @@ use serde_json::json;
 use crate::{OUTPUT_MAX, Settings, presence::Presence};
 
 /// The POSTs that are passed on beside SQS's. None does harm if a node gets it twice, apart from a repeated message.
-const PASSED: [&str; 10] = [
+const PASSED: [&str; 14] = [
     "/pub",
     "/mpub",
     "/publish",
+    "/publish/batch",
     "/pull",
     "/ack",
     "/nack",
@@ -45,7 +46,12 @@ const PASSED: [&str; 10] = [
     "/read",
     "/topic/create",
     "/channel/create",
+    "/declare",
+    "/messages/cancel",
+    "/messages/promote",
 ];
+/// The GETs that are passed on.
+const READS: [&str; 4] = ["/messages", "/messages/errors", "/mesh/queues", "/policies"];
 /// Headers that are about one connection.
 const OF_CONNECTION: [&str; 7] =
     ["connection", "keep-alive", "proxy-connection", "te", "transfer-encoding", "upgrade", "expect"];
@@ -102,10 +108,12 @@ impl Front {
                 Ok(reply::json(&json!({ "channels": [], "producers": [self.describe(&request)] })))
             }
             (&Method::POST, _) if PASSED.contains(&path) => self.pass_on(request, body).await,
+            (&Method::GET, _) if READS.contains(&path) => self.pass_on(request, body).await,
             _ if is_for_sqs(&request) => self.pass_on(request, body).await,
             _ => Err(ApiError::absent("NOT_FOUND").because(format!(
-                "a sidecar takes SQS's requests, and a POST to {}: ask a node for the rest",
-                PASSED.join(", ")
+                "a sidecar takes SQS's requests, a POST to {}, and a GET of {}: ask a node for the rest",
+                PASSED.join(", "),
+                READS.join(", ")
             ))),
         }
     }
@@ -144,7 +152,9 @@ impl Front {
 
     async fn pass_on(&self, mut request: Parts, body: Body) -> Answer {
         let body = self.bodies.take(&request.headers, body, self.settings.body_max, "BODY_TOO_BIG").await?;
-        let takes_messages = matches!(request.uri.path(), "/pull" | "/read") || is_for_sqs(&request);
+        let takes_messages = matches!(request.uri.path(), "/pull" | "/read")
+            || request.method == Method::GET
+            || is_for_sqs(&request);
         if takes_messages && self.unread.load(Relaxed) >= OUTPUT_MAX {
             return Err(
                 ApiError::unavailable("TOO_BUSY").because("the application has yet to read large answers")

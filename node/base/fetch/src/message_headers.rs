@@ -3,6 +3,8 @@
 //! Trace context, CloudEvents and the content's type and encoding keep their names, so their libraries work unchanged. Every other name gets
 //! a prefix. So clients store nothing by accident, and a publisher cannot forge `Authorization` or `Host`.
 
+pub mod batch;
+
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bruit_wire::nsq::{HeaderBlock, Headers};
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -26,6 +28,12 @@ fn keeps_its_name(name: &str) -> bool {
     ["content-type", CONTENT_ENCODING, "traceparent"].contains(&name)
         || LISTS.contains(&name)
         || name.starts_with(CLOUD_EVENT_PREFIX)
+}
+
+/// Whether a publisher sends this header only because it expects it to be stored. Libraries add a type and a trace by themselves.
+pub fn is_deliberate(name: &str) -> bool {
+    let begins = |prefix: &str| name.get(..prefix.len()).is_some_and(|it| it.eq_ignore_ascii_case(prefix));
+    [PREFIX, BASE64_PREFIX, CLOUD_EVENT_PREFIX].into_iter().chain(OPTIONAL).any(begins)
 }
 
 /// The headers to store with a message that was published with these HTTP headers.

@@ -40,8 +40,9 @@ pub(super) fn read(
         let Some(setting) = SETTINGS.iter().find(|setting| setting.variable() == name) else {
             // Kubernetes gives every pod variables such as BRUIT_PORT when a service is called bruit.
             let is_of_kubernetes = name.starts_with("BRUIT_PORT") || name.starts_with("BRUIT_SERVICE_");
-            // These are for commands that ask a node.
-            if !is_of_kubernetes && !["BRUIT_NODE", "BRUIT_TOKEN"].contains(&name) {
+            // These are for commands and clients that ask a node.
+            if !is_of_kubernetes && !["BRUIT_BIN", "BRUIT_NODE", "BRUIT_NODES", "BRUIT_TOKEN"].contains(&name)
+            {
                 warnings.push(format!(
                     "{name} is not a setting and has no effect; `bruit config show` lists them"
                 ));

@@ -419,7 +419,7 @@ mod tests {
         let error = resolve(&[], &[("BRUIT_MSG_TIMEOUT", "60")]).unwrap_err();
         assert_eq!(
             error,
-            "BRUIT_MSG_TIMEOUT: \"60\" is not a duration without a unit: write 60s for seconds, or 60ms for milliseconds"
+            "BRUIT_MSG_TIMEOUT: \"60\" needs a unit: write 60s for seconds, or 60ms for milliseconds"
         );
         let (kept, config) = file("\nmax_rdy_count = \"many\"\n");
         let error = resolve(&[&config], &[]).unwrap_err();

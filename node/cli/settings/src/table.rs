@@ -314,7 +314,7 @@ pub(super) static SETTINGS: &[Setting] = &[
     applied!("max-defer-timeout", "TIME", GoDuration, Duration, limits.max_defer_timeout,
         "Longest delay of DPUB; longer ones are refused. By default the same as --max-req-timeout"),
     applied!("max-schedule", "TIME", GoDuration, Duration, limits.max_schedule,
-        "Furthest ahead that /publish may schedule a message with at=; later times are refused"),
+        "Furthest ahead that /publish and /nack may delay a message; later times are refused"),
     applied!("client-timeout", "TIME", GoDuration, Duration, limits.client_timeout,
         "Close a client after this much silence; it is sent two heartbeats meanwhile"),
     applied!("max-heartbeat-interval", "TIME", GoDuration, Duration, limits.max_heartbeat_interval,

@@ -4,6 +4,7 @@ pub(crate) mod config;
 pub(crate) mod descriptors;
 pub(crate) mod dev;
 pub(crate) mod nsqadmin;
+mod parent;
 pub(crate) mod serve;
 pub(super) mod sidecar;
 pub(crate) mod simulate;

@@ -24,7 +24,7 @@ use tokio::{
     sync::oneshot,
 };
 
-use super::{config, descriptors, systemd};
+use super::{config, descriptors, parent, systemd};
 use crate::{
     classic, log,
     settings::{Flags, Persona, Settings},
@@ -47,6 +47,12 @@ const IN_MEMORY: &str = "OK means held in memory: this is tmpfs or ramfs, so a r
     exit code 143 or 130. Neither loses an acknowledged message.\nSIGUSR2 retires the node: it refuses \
     publishes, and stops once other nodes have everything that it holds. Its disk can go then.")]
 pub(crate) struct ServeArgs {
+    /// Once the node is ready, print its id and addresses as a line of JSON
+    #[arg(long, hide_short_help = true)]
+    print_addresses: bool,
+    /// Stop as on SIGTERM once the process that has started this one has ended
+    #[arg(long, hide_short_help = true)]
+    exit_with_parent: bool,
     #[command(flatten)]
     flags: Flags,
 }
@@ -56,6 +62,7 @@ pub(crate) struct ServeArgs {
 /// # Errors
 /// Invalid settings, or an error that stops the node.
 pub(crate) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode> {
+    let parent = args.exit_with_parent.then(parent::id);
     let mut settings = Settings::resolve_as(persona, &args.flags, std::env::vars_os())?;
     settings.config.log.set = log::start(&settings.config.log)?;
     settings.config.log.latest = Arc::new(log::latest);
@@ -117,6 +124,7 @@ pub(crate) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode
             biased;
             // The sender lives as long as the background runtime, which outlives the node.
             _ = stopping => {}
+            () = parent::ended(parent) => {}
             Ok(()) = moved => return has_moved.store(true, Relaxed),
         }
         systemd::stopping();
@@ -134,6 +142,9 @@ pub(crate) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode
         // The banner says it, and nsqlookupd stores nothing.
         if persona == Persona::Nsqd && data.is_in_memory() {
             tracing::warn!("data: {} ({IN_MEMORY})", data.path.display());
+        }
+        if args.print_addresses {
+            say!("{}", parent::addresses(ready));
         }
         systemd::ready();
         if let Some(mesh) = &ready.mesh {

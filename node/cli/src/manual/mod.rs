@@ -35,7 +35,7 @@ macro_rules! page {
     };
 }
 
-const PAGES: [Page; 45] = [
+const PAGES: [Page; 47] = [
     page!("concepts", "Topics, channels, owners and replicas, and what is lost when"),
     page!("choosing", "When to choose bruit, beside NSQ, Kafka, RabbitMQ, Redis and SQS"),
     page!("installing", "Packages, tarball, container image, and from source"),
@@ -43,6 +43,8 @@ const PAGES: [Page; 45] = [
     page!("nsq", "Replacing nsqd and nsqlookupd, and what differs"),
     page!("consuming", "Topics and channels, client libraries, consumers on any node"),
     page!("pull", "Consume over HTTP, without a client library"),
+    page!("python", "The client for Python: a worker, and a node in each test"),
+    page!("typescript", "The same for TypeScript and JavaScript"),
     page!("rust", "The client for Rust, and a node inside your tests"),
     page!("push", "Have the node post messages to your application"),
     page!("sqs", "Amazon SQS's API, for its SDKs and the programs that use them"),
@@ -83,11 +85,23 @@ const PAGES: [Page; 45] = [
     page!("simulating", "Predict what a lost zone does to your mesh, and test Rust code against it"),
 ];
 
-/// The names that pages had in earlier releases, and those that they have now.
-const FORMER_NAMES: [(&str, &str); 2] = [("monitoring", "event-log"), ("testing", "chaos")];
+/// Other words for pages: their names in earlier releases, and what people ask for.
+const OTHER_NAMES: [(&str, &str); 11] = [
+    ("monitoring", "event-log"),
+    ("testing", "chaos"),
+    ("backoff", "consuming"),
+    ("retries", "consuming"),
+    ("retry", "consuming"),
+    ("tracing", "headers"),
+    ("scheduling", "headers"),
+    ("declare", "policies"),
+    ("javascript", "typescript"),
+    ("nodejs", "typescript"),
+    ("worker", "pull"),
+];
 
 fn page_named(name: &str) -> Option<&'static Page> {
-    let name = FORMER_NAMES.iter().find(|(former, _)| *former == name).map_or(name, |(_, now)| now);
+    let name = OTHER_NAMES.iter().find(|(other, _)| *other == name).map_or(name, |(_, now)| now);
     PAGES.iter().find(|page| page.name == name)
 }
 
@@ -213,7 +227,9 @@ mod tests {
                 // The manual's placeholder for a fingerprint.
                 let words = command.iter().map(|word| word.replace("FINGERPRINT", "0123abcd"));
                 let argv = argv::rewrite(words.map(OsString::from), &Cli::command());
-                if let Err(error) = Cli::command().try_get_matches_from(argv) {
+                if let Err(error) = Cli::command().try_get_matches_from(argv)
+                    && error.kind() != clap::error::ErrorKind::DisplayVersion
+                {
                     panic!("`{}` is not valid: {error}", command.join(" "));
                 }
                 seen += 1;
@@ -227,8 +243,10 @@ mod tests {
         // These flags belong to other programs.
         let foreign = "cacert cascade data-urlencode endpoint-url from-file git health-cmd keep-directory-symlink locked \
                        message-body no-overwrite-dir now open path print-architecture profile queue-name queue-url reuse-values set \
-                       strip-components";
+                       pack-destination save-dev strip-components";
         let mut flags: BTreeSet<String> = foreign.split(' ').map(str::to_owned).collect();
+        // clap adds this one when it parses.
+        flags.insert("version".to_owned());
         let mut short = BTreeSet::new();
         argv::collect_flags(&Cli::command(), &mut flags, &mut short);
         for text in PAGES.iter().map(|page| page.text).chain([README]) {
@@ -254,7 +272,11 @@ mod tests {
         assert_eq!(files, PAGES.iter().map(|page| format!("{}.md", page.name)).collect());
         let cli = Cli::command();
         for page in &PAGES {
-            assert!(cli.find_subcommand(page.name).is_none(), "{} is a command, too", page.name);
+            assert!(
+                cli.get_subcommands().all(|it| it.get_name() != page.name),
+                "{} is a command, too",
+                page.name
+            );
         }
     }
 

@@ -49,6 +49,9 @@ pub(crate) struct DeadArgs {
     /// Group the dead letters of this channel by their application's error: TOPIC/CHANNEL
     #[arg(value_parser = QueueName::parse_channel)]
     channel: Option<QueueName>,
+    /// Group the latest errors of its messages that are still being retried instead
+    #[arg(long, requires = "channel")]
+    retrying: bool,
     #[command(flatten)]
     show: ShowArgs,
 }
@@ -56,6 +59,7 @@ pub(crate) struct DeadArgs {
 #[derive(Debug, Subcommand)]
 enum Action {
     /// Deliver them again, in their original channel or in another
+    #[command(visible_alias = "retry", aliases = ["requeue", "replay"])]
     Redrive {
         /// The channel in which they failed: TOPIC/CHANNEL
         #[arg(value_parser = QueueName::parse_channel)]
@@ -185,7 +189,9 @@ fn tell_missing(found: &ErrorGroups) -> Option<ExitCode> {
 async fn list_errors(args: &DeadArgs, channel: &QueueName) -> anyhow::Result<ExitCode> {
     let http = args.show.node.http();
     let (own, dead) = both(&http, channel).await?;
-    let (document, found) = error_groups(&http, &QueueName::new(&channel.topic, Some(&dead))).await?;
+    let (shown, none) =
+        if args.retrying { (&own, "no errors of retries\n") } else { (&dead, "no dead letters\n") };
+    let (document, found) = error_groups(&http, &QueueName::new(&channel.topic, Some(shown))).await?;
     // A misspelt name must not look like a channel without dead letters.
     if found.groups.is_empty() && found.unexplained == 0 {
         let own = QueueName::new(&channel.topic, Some(&own));
@@ -198,7 +204,7 @@ async fn list_errors(args: &DeadArgs, channel: &QueueName) -> anyhow::Result<Exi
             explained.chain([(found.unexplained, "(no error text)")]).filter(|(count, _)| *count > 0),
         );
         let Some(most) = rows.iter().map(|(count, _)| *count).max() else {
-            return "no dead letters\n".to_owned();
+            return none.to_owned();
         };
         let width = most.to_string().len();
         rows.iter().map(|(count, error)| format!("{count:>width$}  {}\n", table::printable(error))).collect()

@@ -220,7 +220,7 @@ fn place(state: &State) -> String {
         }
         State::Dead { died, died_ms, error, .. } => {
             let why = match (error, died.as_deref()) {
-                (Some(error), _) => error,
+                (Some(error), _) => &bruit_admin::http::headline(error),
                 (None, Some("requeued")) => {
                     "it failed; its error is not recorded, out of reach, or not open to your token"
                 }

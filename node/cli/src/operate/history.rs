@@ -1,4 +1,4 @@
-//! `bruit peek`, `skip`, `cancel` and `replay`: look at messages, have a channel skip them, or have it deliver them again, on every
+//! `bruit peek`, `skip`, `cancel`, `promote` and `replay`: look at messages, have a channel skip them, or have it deliver them again, on every
 //! node of the mesh.
 
 pub(super) mod search;
@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, process::ExitCode};
 
 use bruit_access::http_client::escaped;
 use bruit_admin::{
-    http::{MESSAGES_MAX, Message, Messages, Outcome, Report},
+    http::{MESSAGES_MAX, Message, Messages, Outcome, Report, headline},
     selection::{Selection, SelectionInput},
 };
 use bruit_cluster::ask::At;
@@ -20,6 +20,7 @@ use jiff::{Timestamp, tz::TimeZone};
 use serde_json::Value;
 
 use self::search::{Part, Search};
+use super::policy::Confirmation;
 use crate::{
     client::{
         http::{self, Http},
@@ -120,6 +121,27 @@ pub(crate) struct CancelArgs {
     #[arg(long)]
     dry_run: bool,
     /// Cancel without asking
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+/// Arguments of `bruit promote`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Makes messages due now that were published for a later time, or that wait for a retry. Attempts stay as they are.\n\n\
+    Exit codes: 0 done, 2 not confirmed with --yes, 3 unknown name or id, 4 some may not be promoted."
+)]
+pub(crate) struct PromoteArgs {
+    /// One channel as TOPIC/CHANNEL, or a topic for all its channels and its routed copies
+    queue: QueueName,
+    #[command(flatten)]
+    selector: SelectorArgs,
+    /// Only count the messages
+    #[arg(long)]
+    dry_run: bool,
+    /// Promote without asking
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -259,8 +281,9 @@ fn merge(document: &mut Value, mut part: Value, count: usize) -> Option<u64> {
 fn shown(messages: &[At<Message>], whole: bool) -> String {
     // Scripts cut the table into columns, so it stays as it was for messages without headers.
     let has_headers = messages.iter().any(|message| !headers(&message.value).is_empty());
-    let columns = ["PUBLISHED", "ID", "STATE", "ATTEMPTS", "NODE", "BODY", "HEADERS"];
-    let columns = &columns[..columns.len() - usize::from(!has_headers)];
+    let has_errors = messages.iter().any(|it| it.value.error.is_some() && it.value.died.is_none());
+    let columns = ["PUBLISHED", "ID", "STATE", "ATTEMPTS", "NODE", "BODY", "HEADERS", "ERROR"];
+    let columns = &columns[..if has_errors { 8 } else { 6 + usize::from(has_headers) }];
     let mut table = Table::new(columns);
     let cut = |text: String| match text.char_indices().nth(BODY_SHOWN).filter(|_| !whole) {
         Some((end, _)) => format!("{}...", &text[..end]),
@@ -283,7 +306,8 @@ fn shown(messages: &[At<Message>], whole: bool) -> String {
             message.died.is_none() && message.state.as_ref().is_some_and(|state| state != "done");
         let (id, attempts) =
             (message.id.clone(), if is_counted { message.attempts.to_string() } else { String::new() });
-        let cells = [time, id, state, attempts, at.to_string(), cut(body), cut(headers(message))];
+        let error = cut(message.error.as_deref().map(headline).unwrap_or_default());
+        let cells = [time, id, state, attempts, at.to_string(), cut(body), cut(headers(message)), error];
         table.row(cells.into_iter().take(columns.len()));
     }
     table.render()
@@ -356,27 +380,57 @@ pub(crate) async fn cancel(args: &CancelArgs) -> anyhow::Result<ExitCode> {
         !selection.is_everything(),
         "say which messages to cancel: --id, --only, or `--to now` for all"
     );
-    let target = format!("/messages/cancel?{}", topic.query());
-    let mut outcome = send(&http, &topic, &target, &selection, true).await?;
+    let careful = Confirmation { dry_run: args.dry_run, yes: args.yes };
+    match change_delayed(&http, &topic, &selection, ("cancel", "cancelled"), careful).await? {
+        (false, ExitCode::SUCCESS) => {
+            Err(stop(NOT_FOUND, "no such message is scheduled: `bruit find` says where it is"))
+        }
+        (_, code) => Ok(code),
+    }
+}
+
+/// Make delayed messages due now.
+///
+/// # Errors
+/// As [`peek`].
+pub(crate) async fn promote(args: &PromoteArgs) -> anyhow::Result<ExitCode> {
+    let careful = Confirmation { dry_run: args.dry_run, yes: args.yes };
+    let selection = args.selector.read()?;
+    match change_delayed(&args.node.http(), &args.queue, &selection, ("promote", "promoted"), careful).await?
+    {
+        (false, ExitCode::SUCCESS) if selection.ids.is_some() => {
+            Err(stop(NOT_FOUND, "no such message is delayed: `bruit find` says where it is"))
+        }
+        (_, code) => Ok(code),
+    }
+}
+
+/// Count delayed messages, ask, and then do what `verb` says. Also return whether there were any.
+async fn change_delayed(
+    http: &Http,
+    queue: &QueueName,
+    selection: &Selection,
+    (verb, done): (&str, &str),
+    Confirmation { dry_run, yes }: Confirmation,
+) -> anyhow::Result<(bool, ExitCode)> {
+    let target = format!("/messages/{verb}?{}", queue.query());
+    let mut outcome = send(http, queue, &target, selection, true).await?;
     let is_any = outcome.0.messages() + outcome.1.routed.values().sum::<u64>() > 0;
-    if is_any && !args.dry_run {
-        let what = summary(&outcome.0, &topic, &selection) + &outcome.1.copies();
-        consent::obtain(&format!("{what} will be cancelled"), args.yes)?;
-        outcome = send(&http, &topic, &target, &selection, false).await?;
+    if is_any && !dry_run {
+        let what = summary(&outcome.0, queue, selection) + &outcome.1.copies();
+        consent::obtain(&format!("{what} will be {done}"), yes)?;
+        outcome = send(http, queue, &target, selection, false).await?;
     }
 
-    let code = report(
-        &topic,
-        &outcome,
-        if args.dry_run { "would cancel" } else { "cancelled" },
-        &Selection::default(),
-    )?;
+    let did = if dry_run { &format!("would {verb}") } else { done };
+    let code = report(queue, &outcome, did, &Selection::default())?;
     match outcome.1.unreached {
-        0 if is_any || code != ExitCode::SUCCESS => Ok(code),
-        0 => Err(stop(NOT_FOUND, "no such message is scheduled: `bruit find` says where it is")),
+        0 => Ok((is_any, code)),
         count => {
-            let why = "they have reached no channel yet. Create one, or unpause the topic, and cancel again";
-            Err(stop(IN_PART, format!("some cannot be cancelled ({count}): {why}")))
+            let why = format!(
+                "they have reached no channel yet. Create one, or unpause the topic, and {verb} again"
+            );
+            Err(stop(IN_PART, format!("some cannot be {done} ({count}): {why}")))
         }
     }
 }

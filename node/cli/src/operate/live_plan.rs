@@ -1,5 +1,7 @@
 //! `bruit export --plan`: the nodes, settings and load of a running mesh, as the parts of a plan.
 
+mod producers;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -7,11 +9,13 @@ use std::{
 
 use anyhow::{Context, Result};
 use bruit_access::http_client::escaped;
+use bruit_broker::{Policies, Policy};
 use bruit_chaos::json::{list, number, text};
 use bruit_wire::{human::span, show_size};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
+use self::producers::{load, producers, without_routed};
 use crate::client::http::Http;
 
 /// How often, and how far apart, consumers are asked whether they are at work.
@@ -19,8 +23,6 @@ const SAMPLES: usize = 30;
 const PAUSE: Duration = Duration::from_millis(67);
 /// Above this share of the samples, being at work says nothing about how much more a consumer could do.
 const NEVER_IDLE: f64 = 0.9;
-/// A simulation bundles messages only as far as its quietest producer allows. One with this share of the load is no hindrance.
-const QUIETEST_SHARE: f64 = 1.0 / 3000.0;
 /// The settings that a plan takes over. They decide how a node behaves under faults, and none of them is a secret.
 const SETTINGS: [&str; 17] = [
     "copies",
@@ -45,16 +47,11 @@ const SETTINGS: [&str; 17] = [
 /// The names that a plan has used. Nodes, zones, channels and clients share them.
 struct Names(BTreeSet<String>);
 
-/// What is published to one topic.
-struct Load {
-    topic: String,
-    per_second: f64,
-    size: u64,
-}
-
 /// What the consumers of one channel were seen to do.
 #[derive(Default)]
 struct Consumers {
+    /// As a plan names it, unless it is NSQ's.
+    protocol: Option<&'static str>,
     count: u64,
     ready: u64,
     /// Seconds, summed over all of them: for how long they were watched, and for how long they held any message.
@@ -102,16 +99,33 @@ pub(crate) async fn plan(
             loads.extend(load(earlier, &now["topics"][0], began.elapsed()));
         }
     }
+    let shared = super::policy::shared(http).await?.into_iter();
+    let shared = Vec::from_iter(shared.map(|(pattern, key, value)| Policy { pattern, key, value }));
+    let policies = Policies::new(shared.iter().cloned());
+    let mut loads = without_routed(loads, &policies);
+    for load in &mut loads {
+        load.add_keys(http, &shared, &policies).await;
+    }
     plan += &producers(&loads, &mut names);
     for ((topic, channel), consumers) in consumers {
         let Consumers { count, ready, .. } = consumers;
-        if count > 0 && channels.get(topic.as_str()).is_some_and(|it| it.contains(&channel)) {
+        if (count > 0 || consumers.protocol.is_some())
+            && channels.get(topic.as_str()).is_some_and(|it| it.contains(&channel))
+        {
             let (takes, remark) = consumers.takes();
             let takes = format!("{:.2}ms", takes * 1000.0);
-            let (name, count, ready) =
-                (names.claim(&format!("{topic}-{channel}")), count.min(1000), ready.clamp(1, 2500));
+            let (name, count, ready) = (
+                names.claim(&format!("{topic}-{channel}")),
+                count.clamp(1, 1000),
+                ready.clamp(1, if consumers.protocol.is_some() { 100 } else { 2500 }),
+            );
             plan += &format!(
                 "\n[consumers.{name}]\nchannel = \"{topic}/{channel}\"\ncount = {count}\ntakes = {takes:?}  # {remark}\nready = {ready}\n"
+            );
+            plan.extend(
+                consumers.protocol.map(|protocol| {
+                    format!("protocol = {protocol:?}  # all workers at a node count as one\n")
+                }),
             );
         }
     }
@@ -176,32 +190,6 @@ fn own_settings(node: &str, own: &Value, shared: &Value) -> String {
     if lines.is_empty() { lines } else { format!("\n[settings.{node}]\n{lines}") }
 }
 
-/// The load of a topic, at the rate of its busiest five minutes of the last day, or at the present one if that is higher.
-fn load(earlier: &Value, topic: &Value, between: Duration) -> Option<Load> {
-    let messages = number(&topic["message_count"]);
-    let size = number(&topic["message_bytes"]).checked_div(messages)?.min(1 << 20);
-    let present = messages.saturating_sub(number(&earlier["message_count"])) as f64 / between.as_secs_f64();
-    let per_second = list(&topic["published"]).iter().filter_map(Value::as_f64).fold(present, f64::max);
-    Some(Load { topic: text(&topic["topic"]).to_owned(), per_second, size })
-}
-
-fn producers(loads: &[Load], names: &mut Names) -> String {
-    let total: f64 = loads.iter().map(|load| load.per_second).sum();
-    let least = (total * QUIETEST_SHARE).clamp(1.0 / 60.0, 1.0);
-    let mut tables = String::new();
-    for Load { topic, per_second, size } in loads {
-        let rate = match per_second.max(least) {
-            rate if rate < 10.0 => format!("{:.0}/m", rate * 60.0),
-            rate => format!("{rate:.0}/s"),
-        };
-        let remark = if *per_second < least { "  # rounded up" } else { "" };
-        let name = names.claim(topic);
-        tables +=
-            &format!("\n[producers.{name}]\ntopic = {topic:?}\nrate = {rate:?}{remark}\nsize = {size}\n");
-    }
-    tables
-}
-
 /// Sample the consumers of each topic and channel.
 async fn watch_consumers(http: &Http) -> Result<BTreeMap<(String, String), Consumers>> {
     let mut channels: BTreeMap<_, Consumers> = BTreeMap::new();
@@ -215,7 +203,17 @@ async fn watch_consumers(http: &Http) -> Result<BTreeMap<(String, String), Consu
                 ["topic", "channel", "at", "address"].map(|key| text(&client[key]).to_owned());
             let (consumers, finished) =
                 (channels.entry((topic, channel)).or_default(), number(&client["finished"]));
-            consumers.count += 1;
+            // The workers at a node share one consumer, which outlasts them by a minute.
+            let is_abandoned =
+                client["id"] == "bruit-pull" && number(&client["ready"]) + number(&client["in_flight"]) == 0;
+            consumers.count += u64::from(text(&client["via"]).is_empty() && !is_abandoned);
+            consumers.protocol = match (text(&client["via"]), text(&client["id"])) {
+                // A plan's consumers speak SQS only to the channel of that name.
+                ("SQS", _) if client["channel"] == "sqs" => Some("sqs"),
+                ("SQS" | "HTTP", _) => Some("http"),
+                (_, "bruit-push") => Some("push"),
+                _ => consumers.protocol,
+            };
             consumers.ready = consumers.ready.max(number(&client["ready"]));
             if let Some((then, before)) = seen.insert((node, address), (now, finished)) {
                 consumers.finished = consumers.finished.saturating_add(finished.saturating_sub(before));
@@ -272,20 +270,11 @@ mod tests {
 
     #[test]
     fn only_a_consumer_that_is_never_idle_and_has_room_is_taken_to_work_on_many_at_once() {
-        let takes =
-            |busy, held| Consumers { count: 1, ready: 100, watched: 2.0, busy, held, finished: 80 }.takes();
+        let takes = |busy, held| {
+            Consumers { protocol: None, count: 1, ready: 100, watched: 2.0, busy, held, finished: 80 }.takes()
+        };
         let (half_idle, concurrent, swamped) = (takes(1.0, 1.5), takes(2.0, 24.0), takes(2.0, 200.0));
         assert_eq!([half_idle.0, concurrent.0, swamped.0], [0.0125, 0.003, 0.025]);
         assert!(concurrent.1.contains("12 messages for 300 ms") && swamped.1.contains("never idle"));
-    }
-
-    #[test]
-    fn a_quiet_topic_keeps_its_rate_unless_that_would_keep_a_busy_one_from_being_bundled() {
-        let write = |rates: [f64; 2]| {
-            let loads = rates.map(|per_second| Load { topic: "t".to_owned(), per_second, size: 1 });
-            producers(&loads, &mut Names(BTreeSet::new()))
-        };
-        assert!(write([0.1, 50.0]).contains("rate = \"6/m\"\n"));
-        assert!(write([0.1, 12_000.0]).contains("rate = \"60/m\"  # rounded up\n"));
     }
 }

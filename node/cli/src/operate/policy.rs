@@ -45,7 +45,7 @@ pub(crate) struct PolicyArgs {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Set policies: `bruit policy set 'orders/*' max-attempts=5`
+    /// Set policies: `bruit policy set 'orders/*' max-attempts=5 'backoff=1s 10m'`
     Set {
         /// A topic, or TOPIC/CHANNEL, with * for any characters
         pattern: String,
@@ -99,6 +99,9 @@ pub(crate) async fn run(args: &PolicyArgs) -> anyhow::Result<ExitCode> {
     match &args.action {
         Action::Set { pattern, policies, careful, node } => {
             let http = node.http();
+            // So that `max-attempts` never applies without the backoff that comes with it.
+            let mut policies = Vec::from_iter(policies);
+            policies.sort_by_key(|policy| !policy.starts_with("backoff="));
             for policy in policies {
                 let (key, value) =
                     policy.split_once('=').ok_or_else(|| anyhow!("{policy:?}: write POLICY=VALUE"))?;

@@ -70,6 +70,9 @@ pub(crate) struct PublishArgs {
     /// Deliver the messages at this time: +2d, 17:30, "tomorrow 9:00", 2027-01-04T09:00. Prints their ids, for `bruit cancel`
     #[arg(long, value_name = "TIME", conflicts_with_all = ["defer", "rate", "nsqd_tcp_address", "producer_opt"])]
     at: Option<String>,
+    /// Deliver the messages after this time, such as 90s or 3d. Like --at, it reaches a year and prints their ids
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, conflicts_with_all = ["at", "defer", "rate", "nsqd_tcp_address", "producer_opt"])]
+    delay: Option<Duration>,
     /// A header for every message; may be repeated
     #[arg(short = 'H', long = "header", value_name = "NAME: VALUE")]
     headers: Vec<String>,
@@ -123,8 +126,8 @@ pub(crate) async fn run(args: &PublishArgs) -> anyhow::Result<ExitCode> {
         (messages, _) => Input::arguments(messages, args.skip)?,
     };
     let topic = args.topic.as_ref().or(args.named_topic.as_ref()).context("name a topic")?;
-    if let Some(at) = &args.at {
-        return scheduled::publish(args, topic, at, input).await;
+    if let Some(due_ms) = scheduled::due_ms(args)? {
+        return scheduled::publish(args, topic, due_ms, input).await;
     }
     let options = Options::of_producer(&args.producer_opt)?;
     let is_https = args.nsqd_tcp_address.is_none() && args.node.http().is_secure();

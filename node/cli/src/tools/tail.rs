@@ -31,7 +31,7 @@ const PAGE_SIZE: usize = 256 << 10;
     missing."
 )]
 pub(crate) struct TailArgs {
-    /// The topic
+    /// The topic. TOPIC/CHANNEL is short for --channel
     #[arg(required_unless_present = "topics")]
     topic: Option<TopicName>,
     /// A topic, as with nsq_tail; may be repeated

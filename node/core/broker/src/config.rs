@@ -115,6 +115,13 @@ pub struct Limits {
     pub max_deferred: usize,
 }
 
+impl Limits {
+    /// The longest delay of a retry, in any protocol.
+    pub fn max_retry_delay(&self) -> Duration {
+        self.max_schedule.max(self.max_req_timeout)
+    }
+}
+
 impl Default for Limits {
     fn default() -> Self {
         Self {

@@ -52,10 +52,10 @@ pub use bruit_delivery::{
 };
 pub use bruit_journal::{admission::Refused, numbering::Numbering, ranges::RangeSet};
 pub use bruit_policy::{
-    AND, ARRANGEMENTS, Backoff, Clearance, Comparison, Conditions, DEAD_ID, DEAD_TO, Dedupe, ERRORS, EVENTS,
-    Gate, Gates, HOME, KEYS, Keep, Key, LEASE_MAX, MESSAGE_OVERHEAD, Order, Policies, Policy, Rate, Reached,
-    Route, SQS_DEDUPE, SQS_HOME, STORE, TARGETS_MAX, Throttle, TooWide, Trial, When, glob_for, is_route,
-    is_source, json_at, named_topic, span,
+    AND, ARRANGEMENTS, Backoff, Clearance, Comparison, Conditions, DEAD_ID, DEAD_TO, DECLARABLE, Dedupe,
+    ERRORS, EVENTS, Gate, Gates, HOME, KEYS, Keep, Key, LEASE_MAX, MESSAGE_OVERHEAD, Order, Policies, Policy,
+    Rate, Reached, Route, SQS_DEDUPE, SQS_HOME, STORE, TARGETS_MAX, Throttle, TooWide, Trial, When,
+    default_key, glob_for, is_route, is_source, json_at, named_topic, plain_key, span,
     standing::{Pauses, PolicyTrust, SlowStamps, Standing},
 };
 

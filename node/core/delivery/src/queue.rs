@@ -42,6 +42,7 @@ pub mod leases;
 mod look_ahead;
 mod offers;
 mod ordered;
+mod promotion;
 pub mod ranges;
 mod recovery;
 mod redeliveries;

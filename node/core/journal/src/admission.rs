@@ -32,6 +32,16 @@ pub enum Refused {
     Failed(Arc<str>),
 }
 
+impl Refused {
+    /// Whether a channel is [full](Self::Full). From a topic's home or the target of a route, only the text of that arrives.
+    pub fn is_full(&self) -> bool {
+        match self {
+            Self::Failed(why) => why.starts_with("channel ") && why.contains(" is full"),
+            other => matches!(other, Self::Full(_)),
+        }
+    }
+}
+
 impl fmt::Display for Refused {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, iter, sync::Arc};
 
 use bruit_wire::SharedMap;
 
-use super::{COPIES_MAX, Policy, Value, is_route, routes::Table};
+use super::{ARRANGEMENTS, COPIES_MAX, Policy, Value, is_route, routes::Table};
 
 /// A policy and its parsed value.
 pub(super) type Entry = (Policy, Value);
@@ -16,6 +16,8 @@ pub(super) struct Index {
     named: SharedMap<Arc<str>, Arc<[Entry]>>,
     /// Those with a `*` in their topic.
     general: Arc<[Entry]>,
+    /// The [defaults](super::declared) by their topic, with plain keys.
+    declared: SharedMap<Arc<str>, Arc<[Entry]>>,
     /// How many ask for each number of copies, and how many bound a channel. That would take a look at every policy.
     copies: [isize; COPIES_MAX + 1],
     bounds: isize,
@@ -45,6 +47,12 @@ impl Index {
         debug_assert!(policies.iter().all(|policy| named_topic(&policy.pattern) == Some(topic)));
         let (routes, policies): (Vec<_>, _) = policies.into_iter().partition(|policy| is_route(&policy.key));
         self.routes.replace(topic, &routes);
+
+        let (defaults, policies): (Vec<_>, _) = policies.into_iter().partition(Policy::is_default);
+        let defaults = ranked(defaults.iter().map(Policy::plain).collect());
+        self.count(&defaults, 1);
+        let before = self.declared.set(topic.into(), Some(defaults).filter(|entries| !entries.is_empty()));
+        self.count(&before.unwrap_or_default(), -1);
 
         let entries = ranked(policies);
         self.count(&entries, 1);
@@ -77,8 +85,28 @@ impl Index {
         self.named.get(topic).map_or(&[], |entries| entries)
     }
 
-    /// Those, and all with a `*` in their topic, in the order in which they decide.
+    pub(super) fn declared(&self, topic: &str) -> &[Entry] {
+        self.declared.get(topic).map_or(&[], |entries| entries)
+    }
+
+    /// All that may be about a topic, in the order in which they decide.
     pub(super) fn candidates(&self, topic: &str) -> impl Iterator<Item = &Entry> + use<'_> {
+        let defaults = self.declared(topic).iter().filter(|(default, _)| !self.has_rival(default));
+        self.of_operators(topic).chain(defaults)
+    }
+
+    /// Whether an operator has chosen another of the [`ARRANGEMENTS`] for the channel of a default.
+    fn has_rival(&self, default: &Policy) -> bool {
+        let arranges = |policy: &Policy| ARRANGEMENTS.contains(&policy.key.as_str());
+        arranges(default)
+            && default.pattern.split_once('/').is_some_and(|(topic, channel)| {
+                self.of_operators(topic)
+                    .any(|(it, _)| arranges(it) && it.key != default.key && it.is_about(topic, Some(channel)))
+            })
+    }
+
+    /// Those that name a topic, and all with a `*` in their topic.
+    fn of_operators(&self, topic: &str) -> impl Iterator<Item = &Entry> + use<'_> {
         let (mut named, mut general) = (self.naming(topic).iter().peekable(), self.general.iter().peekable());
         // `orders*/billing` comes before `orders/*`, so the two lists interleave.
         iter::from_fn(move || match (named.peek(), general.peek()) {

@@ -28,7 +28,7 @@ pub enum Key {
 
 impl Key {
     /// Parse `body`, `header:name`, `json:/a/b` or `upto:|`.
-    pub(super) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         if text == "body" {
             return Some(Self::Body);
         }

@@ -9,6 +9,7 @@ mod carried;
 mod clearance;
 mod comparison;
 mod conditions;
+mod declared;
 mod doubts;
 mod home;
 mod index;
@@ -34,6 +35,7 @@ pub use self::{
     clearance::Clearance,
     comparison::Comparison,
     conditions::Conditions,
+    declared::{DECLARABLE, default_key, plain_key},
     home::{Gate, Gates, HOME, SQS_DEDUPE, SQS_HOME},
     index::named_topic,
     key::{Key, json_at},
@@ -210,6 +212,14 @@ impl Policy {
         if is_route(key) {
             return Route::of(self).map(|_| Value::Carried);
         }
+        if self.is_default() && !pattern.contains('*') {
+            let plain = self.plain();
+            return match (OF_TOPICS.contains(&plain.key.as_str()), pattern.contains('/')) {
+                (true, true) => Err(format!("{} is for topics: declare it without a channel", plain.key)),
+                (false, false) => Err(format!("{} is for channels: name one", plain.key)),
+                _ => plain.parse(),
+            };
+        }
         let allowed = |c: char| c.is_ascii_alphanumeric() || "._-#*/".contains(c);
         let slashes = pattern.matches('/').count();
         if pattern.is_empty() || slashes > 1 || !pattern.chars().all(allowed) {
@@ -321,7 +331,7 @@ impl Policies {
     #[must_use]
     pub fn with_topics<'a>(&self, changed: impl Iterator<Item = (&'a str, Vec<Policy>)>) -> Self {
         fn about_copies<'a>(index: &'a Index, topic: &str) -> impl Iterator<Item = &'a Value> {
-            let values = index.naming(topic).iter().map(|(_, value)| value);
+            let values = index.naming(topic).iter().chain(index.declared(topic)).map(|(_, value)| value);
             values.filter(|value| {
                 matches!(value, Value::Keep(_) | Value::Copies(_) | Value::Home(_) | Value::Dedupe(_))
             })

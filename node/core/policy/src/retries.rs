@@ -15,6 +15,9 @@ pub struct Backoff {
 }
 
 impl Backoff {
+    /// For push, and for workers that ask for it, where no policy names another.
+    pub const DEFAULT: Self = Self { first: 1_000, longest: 600_000 };
+
     /// The delay in ms after the message `sequence` has failed for the `attempts`th time.
     ///
     /// Up to a fifth is taken off, so that messages which failed together do not all return together. That part follows

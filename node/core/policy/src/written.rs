@@ -2,7 +2,7 @@
 
 use bruit_wire::{parse_duration, parse_size};
 
-use super::{Only, Policy, Route, SIZES, TIMES, When, doubts, is_route, scaled, span};
+use super::{Only, Policy, Route, SIZES, TIMES, When, doubts, is_route, plain_key, scaled, span};
 
 /// Quotation marks that may end what another one of their line has begun.
 const QUOTES: [&str; 3] = ["\"“”„‟", "'‘’‚‛", "«»"];
@@ -27,7 +27,7 @@ impl Policy {
     /// Why the value, as it was typed, was probably meant otherwise than it is read, and what to write.
     pub fn doubt(&self) -> Option<String> {
         let value = self.value.trim();
-        match self.key.as_str() {
+        match plain_key(&self.key) {
             "only" if patterns(value).is_some() => doubts::of_patterns(value),
             "only" if !is_exact(value) => comparison(value).ok()?.doubt,
             key if is_route(key) => When::Only(value.strip_prefix("only ")?.to_owned()).doubt(),
@@ -44,7 +44,7 @@ impl Policy {
     /// Something is wrong with the policy. The error says what to write.
     pub fn written(mut self) -> Result<Self, String> {
         let value = self.value.trim();
-        self.value = match self.key.as_str() {
+        self.value = match plain_key(&self.key) {
             "only" => match only(value) {
                 Ok(text) if Only::parse(&text).is_some() => text,
                 wrong => doubts::of_unstorable(value).map_or(wrong, Err)?,

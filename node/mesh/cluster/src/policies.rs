@@ -8,7 +8,7 @@ use std::{
 
 use bruit_broker::{
     Broker, DEAD_TO, DropPolicy, Gates, HOME, Policies, Policy, STORE, glob_for, is_route, millis,
-    named_topic,
+    named_topic, plain_key,
 };
 use bruit_config::Config;
 use bruit_gossip::{Capability, Input, View};
@@ -36,6 +36,7 @@ pub fn apply(mesh: &MeshHandle, broker: &Broker, configured: &[Policy]) -> Arc<V
 /// What every node has to be able to do for a policy to hold, if earlier releases cannot.
 pub fn capability_for(key: &str, value: &str) -> Option<Capability> {
     match key {
+        _ if plain_key(key) != key => Some(Capability::Defaults),
         HOME if value == "one" => Some(Capability::Homes),
         "rate" | "concurrency" => Some(Capability::Throttles),
         "priority" | "fair" => Some(Capability::Sorting),
@@ -107,7 +108,7 @@ fn undo_late_drops(mesh: &MeshHandle, changed: &[&bruit_gossip::Policy], before:
     let core = &mesh.core;
     let mut earliest = BTreeMap::new();
     for changed in changed {
-        if let Some(policy) = DropPolicy::named(&changed.key)
+        if let Some(policy) = DropPolicy::named(plain_key(&changed.key))
             && let Some(time_ms) = core.state.lock().mesh.policy_changed_ms(&changed.pattern, &changed.key)
         {
             earliest.entry(policy).and_modify(|it| *it = time_ms.min(*it)).or_insert(time_ms);

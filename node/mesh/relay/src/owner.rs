@@ -238,7 +238,7 @@ impl<'a> Host<'a> {
                 account.timeout = timeout;
             }
             Ask::Requeue { sequence, delay } => {
-                let delay = delay.min(millis(self.relays.limits.max_req_timeout));
+                let delay = delay.min(millis(self.relays.limits.max_retry_delay()));
                 if self.visit.channel.requeue(client, sequence, delay).is_err() {
                     // Too many messages are deferred already: deliver this one again at once.
                     let _ = self.visit.channel.give_back(client, sequence, GiveBack::Lost);

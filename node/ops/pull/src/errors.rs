@@ -1,4 +1,4 @@
-//! What applications have said about the messages that became dead letters.
+//! What applications have said about failed messages. For those that will be retried, the latest texts are kept in memory.
 //!
 //! The journal has no room for a text beside a dead letter, so the texts are messages of the topic `bruit.errors`, and are
 //! replicated and kept like any history. They stay out of the events: they may quote private data, and a flood of them would
@@ -6,18 +6,24 @@
 //!
 //! The name is not reserved, since a user may have such a topic. The node claims it only for entries of its own.
 
-use std::{collections::VecDeque, io, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    io,
+    sync::Arc,
+    time::Duration,
+};
 
 use bruit_broker::{Broker, ERRORS, Refused, Topic};
-use bruit_wire::{TopicName, human::cut, nsq::MessageView};
+use bruit_wire::{TopicName, nsq::MessageView};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{sync::Notify, time::sleep};
 
-use crate::{Queue, Receipt};
+use crate::{Queue, Receipt, error_text::shortened};
 
-/// Longest text that is kept, in bytes.
-const TEXT_MAX: usize = 500;
+/// Most channels whose retries are remembered, and most messages of each.
+const CHANNELS_MAX: usize = 100;
+const RETRIES_MAX: usize = 100;
 /// Most entries that wait to be written. Beyond it the oldest are dropped.
 const UNWRITTEN_MAX: usize = 10_000;
 const RETRY: Duration = Duration::from_secs(1);
@@ -41,6 +47,8 @@ pub struct ErrorLog {
     /// Those that were taken from there, until they are on disk.
     writing: Mutex<Arc<[Vec<u8>]>>,
     recorded: Notify,
+    /// The oldest first.
+    retries: Mutex<BTreeMap<Queue, VecDeque<Failure>>>,
 }
 
 impl ErrorLog {
@@ -50,25 +58,45 @@ impl ErrorLog {
             unwritten: Mutex::default(),
             writing: Mutex::default(),
             recorded: Notify::new(),
+            retries: Mutex::default(),
         })
     }
 
-    /// Record why a delivery has failed, if that makes a dead letter: the worker `rejects` the message, or had its last attempt.
+    /// Record why a delivery has failed. That makes a dead letter if the worker `rejects` the message, or had its last attempt.
     pub fn record(&self, queue: &Queue, receipt: &Receipt, rejects: bool, error: &str) {
         let (topic, channel) = (queue.topic.to_string(), queue.channel.to_string());
         let max = self.broker.policies().max_attempts(&topic, &channel);
         let dies = rejects || (max.is_reached(receipt.attempts) && !max.drop);
-        if !dies || bruit_broker::dead_letter_channel(&queue.topic, &queue.channel).is_none() {
-            return;
-        }
         let (message, at_ms) = (receipt.owners_id().to_string(), self.broker.clock().wall());
-        let failure = Failure { topic, channel, message, at_ms, error: printable(error) };
+        let failure = Failure { topic, channel, message, at_ms, error: shortened(error) };
+        if !dies || bruit_broker::dead_letter_channel(&queue.topic, &queue.channel).is_none() {
+            return self.remember(queue, failure);
+        }
         let mut unwritten = self.unwritten.lock();
         if unwritten.len() == UNWRITTEN_MAX {
             unwritten.pop_front();
         }
         unwritten.extend(serde_json::to_vec(&failure).ok());
         self.recorded.notify_one();
+    }
+
+    fn remember(&self, queue: &Queue, failure: Failure) {
+        let mut retries = self.retries.lock();
+        if retries.len() == CHANNELS_MAX && !retries.contains_key(queue) {
+            let calmest = retries.iter().min_by_key(|(_, failures)| failures.back().map(|it| it.at_ms));
+            calmest.map(|(queue, _)| queue.clone()).and_then(|queue| retries.remove(&queue));
+        }
+        let failures = retries.entry(queue.clone()).or_default();
+        failures.retain(|earlier| earlier.message != failure.message);
+        if failures.len() == RETRIES_MAX {
+            failures.pop_front();
+        }
+        failures.push_back(failure);
+    }
+
+    /// The latest failures in a channel that have led to a retry. Their messages may be finished by now.
+    pub fn retries(&self, queue: &Queue) -> Vec<Failure> {
+        self.retries.lock().get(queue).into_iter().flatten().cloned().collect()
     }
 
     /// Write what is recorded, for good.
@@ -148,16 +176,4 @@ async fn holds_entries(topic: &Topic) -> Option<bool> {
     let Ok(latest) = topic.browse(topic.last(1), 1, PAGE.1).await else { return Some(false) };
     let message = MessageView::parse_frame(&latest.messages.first()?.1)?;
     Some(serde_json::from_slice::<Failure>(message.body).is_ok())
-}
-
-/// The beginning of a text, without control characters other than line breaks.
-fn printable(text: &str) -> String {
-    let kept = text
-        .trim()
-        .chars()
-        .map(|c| if c == '\t' { ' ' } else { c })
-        .filter(|c| *c == '\n' || !c.is_control());
-    let mut text: String = kept.take(TEXT_MAX).collect();
-    cut(&mut text, TEXT_MAX);
-    text
 }

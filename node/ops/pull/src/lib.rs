@@ -9,6 +9,7 @@
 
 mod answer;
 mod consumer;
+mod error_text;
 mod errors;
 mod receipt;
 
@@ -34,6 +35,7 @@ pub use bruit_broker::Outcome;
 
 pub use self::{
     answer::{Answer, Answered, Fate, PATIENCE, Settled, Unreached},
+    error_text::headline,
     errors::{ErrorLog, Failure},
     receipt::{InvalidReceipt, Receipt},
 };

@@ -32,8 +32,6 @@ use crate::{
     verdict::Verdict,
 };
 
-/// The delays between retries, unless a policy names others.
-const BACKOFF: Backoff = Backoff { first: 1_000, longest: 600_000 };
 /// No retry comes sooner, whatever a policy or `Retry-After` says. In ms.
 const DELAY_MIN: u64 = 100;
 /// How often a node that has retired looks whether its drain was cancelled.
@@ -200,8 +198,9 @@ impl Pusher {
     /// How long a failed message waits, in ms.
     fn delay(&self, receipt: &Receipt, verdict: &Verdict) -> u64 {
         let terms = self.shared.source.terms(&self.queue);
-        let backoff =
-            || terms.backoff.unwrap_or(BACKOFF).delay(receipt.owners_id().sequence(), receipt.attempts);
+        let backoff = || {
+            terms.backoff.unwrap_or(Backoff::DEFAULT).delay(receipt.owners_id().sequence(), receipt.attempts)
+        };
         let asked = verdict.retry_after.map(|asked| millis(asked.min(terms.longest_delay)));
         asked.unwrap_or_else(backoff).max(DELAY_MIN)
     }

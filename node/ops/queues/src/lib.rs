@@ -2,7 +2,7 @@
 //! an [`Author`], and fail with an [`Error`]. A protocol parses, checks rights, calls one of them, and words the answer.
 //!
 //! Messages go through [`publish`], [`router`] and [`pull`], workers answer through [`bruit_pull`], and [`moving`] takes dead letters on.
-//! [`messages`] finds, reads, skips and replays stored ones. Queues begin in [`create`], and are paused, emptied and deleted in
+//! [`messages`] finds, reads, skips and replays stored ones. Queues begin in [`create`] or [`declare`], and are paused, emptied and deleted in
 //! [`change`]. [`exists`], [`survey`] and [`count`] ask about them, and [`policies`] configures them. [`audit`] records who
 //! changed what.
 //!
@@ -16,6 +16,7 @@ mod change;
 mod count;
 mod create;
 mod dead_to;
+mod declare;
 mod error;
 mod exists;
 pub mod messages;
@@ -41,6 +42,7 @@ pub use self::{
     count::Counts,
     create::{establish_pulled, subscribing},
     dead_to::DeadTo,
+    declare::Declared,
     error::Error,
     exists::Existence,
     messages::errors::LastErrors,

@@ -1,6 +1,6 @@
 //! Setting and unsetting policies in the whole mesh.
 
-use bruit_broker::{ARRANGEMENTS, HOME, Policy, SQS_HOME, STORE, is_route};
+use bruit_broker::{ARRANGEMENTS, HOME, Policy, SQS_HOME, STORE, is_route, plain_key};
 use bruit_cluster::{
     ask::{Missing, NodeName},
     policies::capability_for,
@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Longest name of a user who sets a policy.
-const BY_MAX: usize = 40;
+pub(crate) const BY_MAX: usize = 40;
 
 /// How far a change of policies has got. It applies in any case.
 #[derive(Debug)]
@@ -81,7 +81,7 @@ impl Queues {
 
         tracing::info!(pattern, key, value = value.as_deref().unwrap_or("unset"), by, "a policy was changed");
         let before = self.node.broker.policies();
-        if key == HOME && value.as_deref() == Some("one") {
+        if plain_key(key) == HOME && value.as_deref() == Some("one") {
             let policy = Policy { pattern: pattern.to_owned(), key: key.to_owned(), value: String::new() };
             let gets_one =
                 |topic: &TopicName| policy.matches_topic(topic.as_str()) && !before.has_home(topic.as_str());
@@ -124,7 +124,11 @@ impl Queues {
         }
         let (view, followed) = (self.node.mesh.view(), self.node.broker.policies());
         let rival_in = |topic: &str, channel: &str| {
-            let is_rival = |it: &&Policy| it.key != policy.key && ARRANGEMENTS.contains(&it.key.as_str());
+            let is_rival = |it: &&Policy| {
+                it.key != policy.key
+                    && ARRANGEMENTS.contains(&it.key.as_str())
+                    && !followed.is_declared(topic, it)
+            };
             let rival = followed.about(topic, Some(channel)).into_iter().find(is_rival);
             rival
                 .filter(|_| policy.is_about(topic, Some(channel)))

@@ -1,6 +1,7 @@
 //! The plan: a mesh, its load, what fails when, and what the user expects.
 
 mod features;
+mod keys;
 mod nodes;
 mod push;
 mod rate;
@@ -114,6 +115,7 @@ pub(crate) struct Producer {
     pub(crate) size: usize,
     /// Bodies to publish in turn. If there are none, bodies are numbered.
     pub(crate) bodies: Arc<[String]>,
+    pub(crate) keys: Vec<keys::MessageKey>,
     /// For how long each message is deferred.
     pub(crate) defer: Duration,
     /// How many of a hundred messages it publishes again after their `OK`.

@@ -14,7 +14,9 @@ use toml::{
     de::{DeTable, DeValue},
 };
 
-use super::{Consumer, KEYS, Mode, Plan, Producer, Protocol, SQS_CHANNEL, is_fifo, rate, settings};
+use super::{
+    Consumer, KEYS, Mode, Plan, Producer, Protocol, SQS_CHANNEL, is_fifo, keys::MessageKey, rate, settings,
+};
 use crate::{
     fault::{Target, time, unknown},
     figure::Figure,
@@ -304,8 +306,19 @@ impl<'a> Reader<'a> {
         }
     }
 
+    fn keys(&mut self, producer: &Table<'a>, protocol: Protocol) -> Vec<MessageKey> {
+        let keys = self.table(producer.get("keys").copied(), "");
+        let parse = |key: &str, values: &str| match producer.contains_key("file") && key.starts_with("json:")
+        {
+            true => Err("the lines of the file are published as they are".to_owned()),
+            false => MessageKey::parse(key, values, protocol == Protocol::Http),
+        };
+        keys.keys().filter_map(|key| self.field(&keys, key, |values| parse(key, values))).collect()
+    }
+
     fn producer(&mut self, name: &str, value: &'a Value<'a>, topics: &Table<'a>) {
-        let table = self.table(Some(value), "topic rate size file defer at protocol repeats via sidecar");
+        let table =
+            self.table(Some(value), "topic rate size file defer at protocol repeats via sidecar keys");
         let topic = table.get("topic").map_or("", |topic| self.text_of(topic)).to_owned();
         if !topics.contains_key(topic.as_str()) {
             self.complain(value, format!("{name} needs a topic that the plan has under [topics]"));
@@ -369,7 +382,9 @@ impl<'a> Reader<'a> {
         };
         let via = self.field(&table, "via", entrance).unwrap_or_else(|| topic.clone());
         let has_sidecar = self.field(&table, "sidecar", switch).unwrap_or(false);
+        let keys = self.keys(&table, protocol);
         self.plan.producers.push(Producer {
+            keys,
             has_sidecar,
             via,
             repeats,

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use bruit_client::{Builder, Client, Delivery, ErrorKind, Message, Subscription};
+use bruit_client::{Builder, Client, Delivery, ErrorKind, Failure, Job, Message, Subscription};
 use bruit_node::{Config, Embedded};
 use bruit_turmoil::Mesh;
 use tokio::time::{sleep, timeout};
@@ -123,4 +123,83 @@ fn a_client_that_was_given_one_node_goes_on_without_it() {
         }
         sim.run().unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_subscription_that_drains_counts_late_acks_and_uses_no_attempt_of_the_rest() {
+    let node = Embedded::start().await.unwrap();
+    let client = Client::connect(node.address()).await.unwrap();
+    client.publish_all("t", [b"a", b"b", b"c"]).await.unwrap();
+    let mut first = client.subscribe("t", "c").await.unwrap();
+    let running = next(&mut first).await;
+    let job = async {
+        sleep(Duration::from_millis(100)).await;
+        running.ack();
+    };
+    tokio::join!(first.drain(), job).0.unwrap();
+
+    for body in ["b", "c"] {
+        let mut again = client.subscribe("t", "c").await.unwrap();
+        let delivery = next(&mut again).await;
+        assert_eq!((&delivery.body()[..], delivery.attempts()), (body.as_bytes(), 1));
+        delivery.ack();
+        again.close().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_handler_that_panics_hangs_or_fails_costs_an_attempt_and_stops_nothing() {
+    let node = Embedded::start().await.unwrap();
+    let client = Client::connect(node.address()).await.unwrap();
+    client.declare("t/c", &[("backoff", "1ms")]).await.unwrap();
+    let id = client.publish_with_id("t", Message::new("x").key("k")).await.unwrap();
+
+    let (sender, mut acked) = tokio::sync::mpsc::unbounded_channel();
+    let handler = move |job: Job| {
+        let sender = sender.clone();
+        async move {
+            match job.attempts() {
+                1 => std::panic::resume_unwind(Box::new(())),
+                2 => std::future::pending().await,
+                3 => Err(Failure::retry_after(Duration::ZERO, "busy")),
+                _ => Ok(sender.send((job.ack().await, job))?),
+            }
+        }
+    };
+    let stop = async {
+        let (confirmed, job) = acked.recv().await.unwrap();
+        assert_eq!((confirmed, Some(job.id()), job.key(), job.attempts()), (Ok(()), id.as_deref(), "k", 4));
+    };
+    client.worker("t", "c").timeout(Duration::from_secs(5)).run_until(stop, handler).await.unwrap();
+}
+
+#[test]
+fn a_delivery_is_lost_after_the_longest_timeout_and_a_publish_ends_although_others_follow() {
+    let mut sim = simulation(1);
+    let nodes = Mesh::new(["n1"])
+        .settings("msg_timeout = \"3s\"\nmax_msg_timeout = \"9s\"")
+        .add_to(&mut sim)
+        .unwrap();
+    sim.client("shop", async move {
+        let client = nodes.client("n1").timeout(Duration::from_secs(2)).connect().await?;
+        let mut jobs = client.subscribe("jobs", "work").await?;
+        client.publish("jobs", "long").await?;
+        let long = next(&mut jobs).await;
+        for is_lost in [false, true] {
+            sleep(Duration::from_secs(6)).await;
+            assert_eq!(long.is_lost(), is_lost);
+        }
+
+        turmoil::hold("shop", "n1");
+        let others = async {
+            for _ in 0..5 {
+                drop(timeout(Duration::from_secs(1), client.publish("jobs", "next")).await);
+            }
+        };
+        let (first, ()) =
+            tokio::join!(timeout(Duration::from_secs(3), client.publish("jobs", "first")), others);
+        assert!(first?.unwrap_err().is_transient());
+        Ok(())
+    });
+    sim.run().unwrap();
 }

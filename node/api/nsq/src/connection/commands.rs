@@ -11,6 +11,7 @@ use bruit_relay::{NotSubscribed, Reach, Subscription};
 use bruit_wire::{
     ChannelName, MessageId, TopicName,
     nsq::{self, ClientError, Command, Content, Decoded, FrameType, MAGIC_V2},
+    relay::GiveBack,
     trunk,
 };
 use bytes::Bytes;
@@ -57,6 +58,12 @@ impl Connection {
                 {
                     self.blocked = !self.ending;
                     break;
+                }
+                Ok(Decoded::Command { command: Command::Requeue { id, .. }, consumed })
+                    if self.session.has_headers && bytes[..at + consumed].ends_with(nsq::UNSEEN) =>
+                {
+                    at += consumed;
+                    self.give_back(id).unwrap_or_else(|error| self.fail(&error));
                 }
                 Ok(Decoded::Command { command, consumed }) => {
                     at += consumed;
@@ -351,6 +358,12 @@ impl Connection {
         let failed = |error: RequeueError| ClientError::requeue_failed(id, &error.to_string());
         let (subscription, id) = self.subscribed(id).map_err(|error| failed(error.into()))?;
         subscription.requeue(id, delay).map_err(failed)
+    }
+
+    fn give_back(&self, id: &[u8; 16]) -> Result<(), ClientError> {
+        let failed = |error: NotYours| ClientError::requeue_failed(id, &error.to_string());
+        let (subscription, id) = self.subscribed(id).map_err(failed)?;
+        subscription.give_back(id, GiveBack::Unseen).map_err(failed)
     }
 
     fn touch(&self, id: &[u8; 16]) -> Result<(), ClientError> {

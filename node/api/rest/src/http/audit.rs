@@ -35,6 +35,7 @@ pub(super) fn record(front: &Front, request: &Parts, touched: Option<&Touched>) 
         (_, "tombstone") => format!("tombstoned topic {queue} on {on}"),
         ("messages", "finish") => format!("skipped {messages} of {queue}{which}"),
         ("messages", "cancel") => format!("cancelled {messages} of {queue}{which}"),
+        ("messages", "promote") => format!("promoted {messages} of {queue}{which}"),
         ("messages", _) => format!("redelivered {messages} to {queue}{which}"),
         (_, "drain") if query.flag("cancel", false) => format!("stopped draining {node}"),
         (_, "drain") => format!("started draining {node}"),

@@ -2,6 +2,7 @@
 //!
 //! Whatever requires `Admin` is audited unless its row says otherwise. A test holds the manual's page `http` to this table.
 
+use bruit_broker::DECLARABLE;
 use bruit_http::{
     guard::Right::{Admin, Anyone, Consume, LookUp, Publish, Read, Screen, Token},
     own::Own,
@@ -13,8 +14,8 @@ use super::{
     HttpState,
     app::App,
     handlers::{
-        change, dismiss, entrances, errors, events, find, history, info, keys, leases, lookup, mesh, names,
-        nodes, options, ping, policies, probes, publish, pull, queues, read, routes, stats, tail,
+        batch, change, dismiss, entrances, errors, events, find, history, info, keys, leases, lookup, mesh,
+        names, nodes, options, ping, policies, probes, publish, pull, queues, read, routes, stats, tail,
         unauthorized, usage,
     },
     openapi,
@@ -89,6 +90,10 @@ fn changes() -> Vec<Route> {
         post("/channel/unpause", Admin, |call| change::apply(call, Action::Resume))
             .or_own(Own::Channel)
             .never_dry(),
+        post("/declare", Admin, change::declare)
+            .or_own(Own::Channel)
+            .takes(&QUEUE)
+            .takes(&DECLARABLE.map(text)),
         post("/policies/set", Admin, policies::set)
             .or_own(Own::Pattern("pattern"))
             .takes(&["pattern", "key", "value", "by"].map(text))
@@ -109,6 +114,7 @@ fn changes() -> Vec<Route> {
 fn workers() -> Vec<Route> {
     vec![
         post("/publish", Publish, publish::publish_with_headers).takes(&["topic", "delay", "at"].map(text)),
+        post("/publish/batch", Publish, batch::publish).takes(&[text("topic")]),
         post("/pull", Consume, pull::pull).waiting().takes(&[
             text("topic"),
             text("channel"),
@@ -120,6 +126,7 @@ fn workers() -> Vec<Route> {
         post("/ack", Consume, leases::ack).takes(&RECEIPTS),
         post("/nack", Consume, leases::nack).takes(&RECEIPTS).takes(&[
             text("delay"),
+            flag("backoff"),
             flag("dead"),
             flag("unseen"),
             text("error"),
@@ -186,6 +193,11 @@ fn messages() -> Vec<Route> {
         change(post("/messages/cancel", Admin, history::cancel))
             .or_own(Own::Topic)
             .takes(&[text("topic")])
+            .takes(&SELECTION)
+            .takes(&[flag("dry")]),
+        change(post("/messages/promote", Admin, history::promote))
+            .or_own(Own::Channel)
+            .takes(&QUEUE)
             .takes(&SELECTION)
             .takes(&[flag("dry")]),
         change(post("/messages/give", Admin, history::redeliver))
@@ -262,7 +274,7 @@ mod tests {
                 "/ping" | "/ui/" | "/ui/{*file}" | "/ui/login" | "/ui/logout" => Anyone,
                 path if probes::is_probe(path) => Anyone,
                 "/info" | "/openapi.json" | "/mesh/entrances" => Token,
-                "/pub" | "/mpub" | "/publish" => Publish,
+                "/pub" | "/mpub" | "/publish" | "/publish/batch" => Publish,
                 "/lookup" => LookUp,
                 "/messages" | "/messages/find" | "/messages/errors" | "/mesh/messages" | "/pull" | "/ack"
                 | "/nack" | "/extend" | "/read" => Consume,

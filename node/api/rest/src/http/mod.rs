@@ -60,7 +60,7 @@ pub use bruit_queues::{
     Affected, Report,
     messages::{
         change::Outcome,
-        errors::{ErrorGroup, ErrorGroups, error_kind},
+        errors::{ErrorGroup, ErrorGroups, error_kind, headline},
         find::{ChannelStory, Found, State, Story},
         message::{MESSAGES_MAX, Message},
         peek::Messages,

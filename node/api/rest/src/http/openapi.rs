@@ -3,6 +3,7 @@
 //! A test holds the manual to the table, so each endpoint is described in one place. The manual also names the parameters of
 //! NSQ's endpoints, which the table lacks because they are not checked.
 
+use bruit_broker::KEYS;
 use bruit_config::BRUIT_VERSION;
 use bruit_http::guard::Right;
 use serde_json::{Map, Value, json};
@@ -13,7 +14,9 @@ const MANUAL: &str = include_str!("../../../../manual/http.md");
 const COMPONENTS: &str = include_str!("openapi.json");
 
 /// The schema of each answer that has one. Other answers are described by the manual alone.
-const ANSWERS: [(&str, &str); 15] = [
+const ANSWERS: [(&str, &str); 18] = [
+    ("/declare", "Declared"),
+    ("/publish/batch", "PublishedBatch"),
     ("/publish", "Published"),
     ("/pull", "Pulled"),
     ("/read", "Reading"),
@@ -24,6 +27,7 @@ const ANSWERS: [(&str, &str); 15] = [
     ("/messages/find", "Found"),
     ("/messages/finish", "Changed"),
     ("/messages/cancel", "Changed"),
+    ("/messages/promote", "Changed"),
     ("/messages/give", "Changed"),
     ("/health/live", "Health"),
     ("/health/ready", "Health"),
@@ -77,8 +81,16 @@ fn operation(route: &Route, components: &Value) -> Value {
         "security": if route.right == Right::Anyone { json!([]) } else { json!([{}, { "token": [] }]) },
     });
     if WITH_BODY.contains(&route.path) && !route.method.is_safe() {
-        let content =
+        let mut content =
             json!({ "application/octet-stream": { "schema": { "type": "string", "format": "binary" } } });
+        // Without this, generated clients take JSON only as a string, and encode it twice.
+        if route.path == "/publish" {
+            content["application/json"] =
+                json!({ "schema": { "type": "object", "additionalProperties": true } });
+        }
+        operation["requestBody"] = json!({ "required": true, "content": content });
+    } else if route.path == "/publish/batch" {
+        let content = json!({ "application/json": { "schema": { "$ref": "#/components/schemas/Batch" } } });
         operation["requestBody"] = json!({ "required": true, "content": content });
     }
     operation
@@ -123,6 +135,9 @@ fn parameter(route: &Route, name: &str, descriptions: &Value) -> Value {
     }
     let description =
         [format!("{} {name}", route.path), name.to_owned()].into_iter().find_map(|key| descriptions.get(key));
+    let of_policy = KEYS.iter().find(|(key, _)| *key == name && route.path == "/declare");
+    let description =
+        of_policy.map_or_else(|| json!(description), |(_, what)| json!(format!("The default for {what}")));
     json!({ "name": name, "in": "query", "required": is_required(route, name), "description": description, "schema": schema })
 }
 
@@ -131,6 +146,7 @@ fn is_required(route: &Route, name: &str) -> bool {
     let (path, changes) = (route.path, !route.method.is_safe());
     match name {
         "topic" => changes || matches!(route.right, Right::Consume | Right::LookUp) || path == "/channels",
+        "channel" if ["/declare", "/messages/promote"].contains(&path) => false,
         "channel" => changes || path == "/messages/errors",
         "receipt" | "source" | "target" | "pattern" | "key" | "peer" | "node" | "level" | "client" => true,
         "value" => changes,

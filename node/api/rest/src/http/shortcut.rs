@@ -20,6 +20,7 @@ use std::{
 };
 
 use axum::{body::Body, extract::Request, response::Response};
+use bruit_access::message_headers::is_deliberate;
 use bruit_env::{Conn, exit::Exiting};
 use bruit_http::{
     front::caller,
@@ -304,9 +305,9 @@ fn front(input: &[u8]) -> Front {
         return Front::Partial;
     }
 
-    // These headers have to be checked.
+    // These headers have to be checked, and one that `/pub` drops needs a hint.
     let is_checked = |name: &str| ["origin", MESH_OF.as_str()].iter().any(|it| name.eq_ignore_ascii_case(it));
-    let needs_route = head.headers.iter().any(|it| is_checked(it.name));
+    let needs_route = head.headers.iter().any(|it| is_checked(it.name) || is_deliberate(it.name));
     // No valid name has `&` or an escape, but in a URL, `#` begins a fragment.
     let name = head.path.and_then(|target| target.strip_prefix("/pub?topic="));
     let bare = name.filter(|name| !needs_route && !name.contains('#')).and_then(|name| name.parse().ok());

@@ -3,9 +3,8 @@
 use std::{
     ffi::OsString,
     hash::{BuildHasher, RandomState},
-    os::unix::process::ExitStatusExt,
     path::{Path, PathBuf},
-    process::{Command, ExitCode, ExitStatus},
+    process::{ExitCode, ExitStatus},
     time::Duration,
 };
 
@@ -20,7 +19,7 @@ use clap::Args;
 use tokio::{select, sync::oneshot, time::sleep};
 
 use super::{
-    DevArgs,
+    DevArgs, command,
     nodes::{self, DataRoot},
     work_log::WorkLog,
 };
@@ -46,18 +45,12 @@ pub(super) struct ChaosArgs {
     /// Draw the same faults as an earlier run
     #[arg(long, value_name = "N", requires = "chaos")]
     seed: Option<u64>,
-    /// TCP port of the first node; its HTTP port and those of the other nodes follow
-    #[arg(long, requires = "chaos", value_parser = clap::value_parser!(u16).range(1..=65_000))]
-    port: Option<u16>,
     /// Also write the report as JSON, or as .html, .md or .xml (JUnit); may be repeated
     #[arg(long, value_name = "FILE", requires = "chaos")]
     report: Vec<PathBuf>,
     /// Wait until the program exits by itself, as a test suite does, and send it no SIGTERM
     #[arg(long, requires = "command")]
     wait: bool,
-    /// Your program. It finds the first node in NSQD_TCP_ADDRESS and NSQLOOKUPD_HTTP_ADDRESS
-    #[arg(last = true, requires = "chaos")]
-    command: Vec<OsString>,
 }
 
 /// Run the plan at `path`.
@@ -70,10 +63,8 @@ pub(super) async fn run(
     root: &DataRoot,
     signal: oneshot::Receiver<()>,
 ) -> Result<ExitCode> {
-    let plan = Plan::load(
-        path,
-        Mode::Real { nodes: args.nodes.into(), has_program: !args.chaos.command.is_empty() },
-    )?;
+    let plan =
+        Plan::load(path, Mode::Real { nodes: args.nodes.into(), has_program: !args.command.is_empty() })?;
     if plan.destroys_data() && args.data_path.is_some() {
         return Err(SettingsError(vec![format!(
             "{} destroys a data directory: leave out --data-path",
@@ -87,7 +78,7 @@ pub(super) async fn run(
         (config.hostname, config.mesh.profile) = (planned.hostname, planned.mesh.profile);
         config
     });
-    let (nemesis, ports) = bruit_chaos::start(&plan, seed, configs.collect(), args.chaos.port).await?;
+    let (nemesis, ports) = bruit_chaos::start(&plan, seed, configs.collect(), args.port).await?;
     say(&format!("{} in one process, {root}", counted(plan.nodes.len() as u64, "node")));
     let (length, msg_timeout) = (show_duration(plan.length), show_duration(plan.config.limits.msg_timeout));
     say(&format!("{}, {length}, seed {seed}. A message times out after {msg_timeout} here.", path.display()));
@@ -116,7 +107,7 @@ async fn exercise(
     signal: oneshot::Receiver<()>,
 ) -> Result<(Report, Option<ExitStatus>)> {
     let done = WorkLog::new()?;
-    let program = start_program(&args.chaos.command, ports, done.path())?;
+    let program = start_program(&args.command, ports, done.path())?;
     let (cut, cut_short) = exit::channel();
     let mut exited = false;
     let watch = async {
@@ -165,6 +156,11 @@ async fn exercise(
     }
     let mut report = nemesis.report(&done.read()?, exited && was_cut);
 
+    if program.as_ref().is_some_and(Program::has_ignored_sigterm) {
+        let note = "the program ignored SIGTERM, and was killed after 10 s. Have it finish its jobs and exit, or each deploy repeats them";
+        report.notes.push(note.to_owned());
+    }
+
     // Work on the plan's messages speaks for itself. A program that brings its own may be a test suite, which only its exit
     // code can judge.
     let has_verdict = status.is_some_and(|status| status.success() || failure(status).is_some());
@@ -179,25 +175,15 @@ async fn exercise(
 }
 
 fn start_program(words: &[OsString], ports: &[Ports], done: &Path) -> Result<Option<Program>> {
-    let (tcp, http) =
-        (Vec::from_iter(ports.iter().map(|node| node.tcp.to_string())), ports[0].http.to_string());
-    say(&format!("NSQD_TCP_ADDRESS={} NSQLOOKUPD_HTTP_ADDRESS={http}", tcp[0]));
-    let [name, arguments @ ..] = words else { return Ok(None) };
-    let mut command = Command::new(name);
-    command.args(arguments).env("NSQD_TCP_ADDRESS", &tcp[0]).env("NSQD_TCP_ADDRESSES", tcp.join(","));
-    command
-        .env("NSQLOOKUPD_HTTP_ADDRESS", &http)
-        .env("NSQD_HTTP_ADDRESS", &http)
-        .env("CHAOS_DONE_FILE", done);
-    // Otherwise its commands and SDKs would reach whatever the developer's own environment names.
-    command.env("BRUIT_NODE", &http).env("AWS_ENDPOINT_URL_SQS", format!("http://{http}"));
+    say(&format!("NSQD_TCP_ADDRESS={} NSQLOOKUPD_HTTP_ADDRESS={}", ports[0].tcp, ports[0].http));
+    let Some(mut command) = command::with_addresses(words, ports) else { return Ok(None) };
+    command.env("CHAOS_DONE_FILE", done);
     Program::new(command).map(Some)
 }
 
 /// The exit code of a program that failed. Ending on SIGTERM is not a failure.
 fn failure(status: ExitStatus) -> Option<u8> {
-    let code = status.code().or(status.signal().map(|signal| 128 + signal))?;
-    u8::try_from(code).ok().filter(|code| ![0, 143].contains(code))
+    command::exit_code(status).filter(|code| ![0, 143].contains(code))
 }
 
 fn show(report: &Report, code: Option<u8>) {

@@ -54,6 +54,12 @@ pub(super) async fn run(nodes: &[Ready]) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Wait until all nodes know each other.
+pub(super) async fn until_joined(nodes: &[Ready]) -> anyhow::Result<()> {
+    let https: Vec<Http> = nodes.iter().map(http).collect::<anyhow::Result<_>>()?;
+    timeout(TIMEOUT, all_see_all(&https)).await.map_err(|_| anyhow!("the nodes do not find each other"))?
+}
+
 /// Run one step, and print what it did and how long it took.
 async fn step<T>(what: &str, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let began = Instant::now();

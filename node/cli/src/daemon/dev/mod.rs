@@ -1,11 +1,12 @@
-//! `bruit dev`: run a mesh of several nodes in one process on loopback, to try bruit.
+//! `bruit dev`: run a mesh of several nodes in one process on loopback, to try bruit or to test a program.
 
 mod chaos;
+mod command;
 mod demonstration;
 mod nodes;
 mod work_log;
 
-use std::{io::Write as _, path::PathBuf, process::ExitCode};
+use std::{ffi::OsString, io::Write as _, path::PathBuf, process::ExitCode};
 
 use anyhow::{Context, anyhow};
 use bruit_node::{LogControl, Ready};
@@ -36,9 +37,15 @@ pub(crate) struct DevArgs {
     /// Stop after the demonstration, with exit code 1 if it failed; with --chaos, stop after the plan
     #[arg(long)]
     once: bool,
-    /// Log level of the nodes [default: warn, or fatal with --chaos]
+    /// Log level of the nodes [default: warn; error with a command, fatal with --chaos]
     #[arg(long, value_name = "LEVEL", value_parser = ["debug", "info", "warn", "error", "fatal"])]
     log_level: Option<String>,
+    /// TCP port of the first node; its HTTP port and those of the other nodes follow
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=65_000))]
+    port: Option<u16>,
+    /// Run this against the nodes, and exit with its code. It finds them in BRUIT_NODE, NSQD_TCP_ADDRESS and more: bruit help chaos
+    #[arg(last = true)]
+    command: Vec<OsString>,
     #[command(flatten)]
     chaos: chaos::ChaosArgs,
 }
@@ -49,7 +56,13 @@ pub(crate) struct DevArgs {
 /// A node cannot start or has died, or the demonstration has failed with `--once`.
 pub(crate) fn run(args: &DevArgs) -> anyhow::Result<ExitCode> {
     // Faults make the nodes warn and complain all the time.
-    let usual = if args.chaos.plan.is_some() { "fatal" } else { "warn" };
+    let usual = if args.chaos.plan.is_some() {
+        "fatal"
+    } else if args.command.is_empty() {
+        "warn"
+    } else {
+        "error"
+    };
     let set_level = log::start(&LogControl {
         level: args.log_level.as_deref().unwrap_or(usual).to_owned(),
         ..LogControl::default()
@@ -68,14 +81,16 @@ pub(crate) fn run(args: &DevArgs) -> anyhow::Result<ExitCode> {
             return chaos::run(args, plan, &root, stopping).await;
         }
         let mut nodes =
-            Nodes::start(args.nodes, &root, limits, &net, &set_level, background.handle().clone()).await?;
+            Nodes::start(args.nodes, args.port, &root, limits, &net, &set_level, background.handle().clone())
+                .await?;
         let ready = nodes.ready().to_vec();
         let outcome = select! {
             biased;
             // Stop as well if the sender is gone: no signal could stop the nodes any more.
-            _ = stopping => Ok(ExitCode::SUCCESS),
+            _ = stopping, if args.command.is_empty() => Ok(ExitCode::SUCCESS),
             died = nodes.died() => Err(died),
-            shown = show(args, &ready, &root) => shown,
+            shown = show(args, &ready, &root), if args.command.is_empty() => shown,
+            code = command::run(&args.command, &ready), if !args.command.is_empty() => code,
         };
         nodes.stop().await;
         outcome

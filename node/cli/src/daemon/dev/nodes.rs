@@ -79,6 +79,7 @@ impl Nodes {
     /// Why a node could not start. The others have stopped by then.
     pub(super) async fn start(
         count: u16,
+        first_port: Option<u16>,
         root: &DataRoot,
         limits: Limits,
         net: &Arc<dyn Net>,
@@ -92,6 +93,10 @@ impl Nodes {
             let seed = nodes.ready.first().and_then(|first| first.mesh.as_ref()).map(|mesh| mesh.gossip);
             let mut config = on_loopback(Config::default(), root.of_node(number), seed);
             config.limits = limits.clone();
+            if let Some(tcp) = first_port.map(|first| first + 2 * (number - 1)) {
+                config.tcp_address.set_port(tcp);
+                config.http_address = Some(SocketAddr::new(config.tcp_address.ip(), tcp + 1));
+            }
             let (level, set) = ("warn".to_owned(), Arc::clone(set_level));
             config.log = LogControl { level, set, ..LogControl::default() };
             let (greet, greeted) = oneshot::channel();
@@ -231,9 +236,10 @@ mod tests {
             let root = DataRoot::new(None).unwrap();
             let limits = Limits { max_links: 1, ..Limits::default() };
             let log: Arc<dyn Fn(&str) -> bool + Send + Sync> = Arc::new(|_| true);
-            let nodes = Nodes::start(3, &root, limits, &real::net(None), &log, background.handle().clone())
-                .await
-                .unwrap();
+            let nodes =
+                Nodes::start(3, None, &root, limits, &real::net(None), &log, background.handle().clone())
+                    .await
+                    .unwrap();
             let (ready, may_finish) = (nodes.ready(), Rising::default());
             let mut producer = connect(&ready[0]).await;
             for topic in ["a", "b", "c"] {

@@ -1,4 +1,4 @@
-//! `bruit pub --at`. NSQ's protocol has only short delays, so each message is a request to `/publish`.
+//! `bruit pub --at` and `--delay`. NSQ's protocol has only short delays, so each message is a request to `/publish`.
 
 use std::process::ExitCode;
 
@@ -17,14 +17,21 @@ use crate::{
     terminal::table::{local_time, printable},
 };
 
-/// Publish all of `input` for the time `at`, and print the id of each message.
+/// The time that the flags ask for, if any.
+pub(super) fn due_ms(args: &PublishArgs) -> anyhow::Result<Option<u64>> {
+    let Some(at) = &args.at else {
+        return Ok(args.delay.map(|delay| wall_ms().saturating_add(bruit_broker::millis(delay))));
+    };
+    ahead(at, wall_ms(), &TimeZone::system()).map(Some).map_err(anyhow::Error::msg).context("--at")
+}
+
+/// Publish all of `input` for that time, and print the id of each message.
 pub(super) async fn publish(
     args: &PublishArgs,
     topic: &TopicName,
-    at: &str,
+    due_ms: u64,
     input: Input,
 ) -> anyhow::Result<ExitCode> {
-    let due_ms = ahead(at, wall_ms(), &TimeZone::system()).map_err(anyhow::Error::msg).context("--at")?;
     let (http, headers) = (args.node.http(), header_block(&args.headers)?);
     let target = format!("/publish?topic={}&at={due_ms}", escaped(topic.as_str()));
 

@@ -25,6 +25,14 @@ const SPREAD_MAX: u64 = 604_800;
 /// Ranges of dead letters among which their causes are looked for.
 const DEATHS_SEEN: usize = 1024;
 
+/// Whether redelivered messages wait for the time that they were published for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Schedules {
+    Kept,
+    /// They are dead letters, and so have been due, if only by a promotion.
+    Over,
+}
+
 impl Channel {
     /// Finish all messages in `ranges` that have reached the channel, whoever has them, and return how many there were.
     /// A consumer that has one is refused when it answers. The journal is told with the next commit, as of any FIN.
@@ -86,17 +94,38 @@ impl Channel {
         count
     }
 
+    /// Make the delayed messages in `ranges` due now, and return them. With `dry`, only find them.
+    pub(crate) fn promote(self: &Arc<Self>, ranges: &RangeSet, dry: bool) -> RangeSet {
+        let clock = &self.shared.clock;
+        let mut state = self.change();
+        let tail = self.tail.lock();
+        let delayed = state.queue.delayed(ranges, clock.wall(), &tail);
+        if !dry {
+            state.queue.promote(&delayed, self.queued_now().encode(), &tail);
+        }
+        drop(tail);
+        self.dispatch_pending(&mut state);
+        self.schedule(&mut state);
+        state.waiters.wake_next();
+        delayed
+    }
+
     /// Redeliver the messages in `ranges` that the channel has finished and the topic still has: `rate` per second, or
     /// all at once if that is 0. Return how many there are. With `dry`, only count them.
     ///
     /// They are safe once everything so far is committed.
     pub(crate) fn redeliver(self: &Arc<Self>, ranges: &RangeSet, rate: u64, dry: bool) -> u64 {
-        self.enqueue(
-            ranges,
-            rate,
-            QueuedAt::before(self.shared.clock.mesh_wall(), None, self.topic.is_replica()),
-            dry,
-        )
+        self.enqueue(ranges, rate, self.queued_now(), Schedules::Kept, dry)
+    }
+
+    /// Like [`redeliver`](Self::redeliver), for messages that leave the channel `from`.
+    pub(crate) fn take_over(self: &Arc<Self>, from: &Self, ranges: &RangeSet, rate: u64) {
+        let schedules = if from.follows() { Schedules::Kept } else { Schedules::Over };
+        self.enqueue(ranges, rate, self.queued_now(), schedules, false);
+    }
+
+    fn queued_now(&self) -> QueuedAt {
+        QueuedAt::before(self.shared.clock.mesh_wall(), None, self.topic.is_replica())
     }
 
     /// Add messages that have failed in `source` to this dead-letter channel.
@@ -107,13 +136,26 @@ impl Channel {
                 [(ranges.difference(&replayed), false), (ranges.intersection(&replayed), true)]
             {
                 if !ranges.is_empty() {
-                    self.enqueue(&ranges, 0, QueuedAt::before(wall, Some(*cause), in_failover), false);
+                    self.enqueue(
+                        &ranges,
+                        0,
+                        QueuedAt::before(wall, Some(*cause), in_failover),
+                        Schedules::Over,
+                        false,
+                    );
                 }
             }
         }
     }
 
-    fn enqueue(self: &Arc<Self>, ranges: &RangeSet, rate: u64, queued: QueuedAt, dry: bool) -> u64 {
+    fn enqueue(
+        self: &Arc<Self>,
+        ranges: &RangeSet,
+        rate: u64,
+        queued: QueuedAt,
+        schedules: Schedules,
+        dry: bool,
+    ) -> u64 {
         let clock = &self.shared.clock;
         let mut state = self.change();
         if state.deleted {
@@ -126,10 +168,9 @@ impl Channel {
             let (step, at_once) = steps(rate, messages);
             let pace = Pace { now: clock.now(), since: queued.encode(), step, at_once };
             tail.redeliveries += 1;
-            // A message that was published for a later time keeps that time, however the channel comes by it.
             let mut due_now: RangeSet = redeliveries.iter().cloned().collect();
             let mut scheduled = Vec::new();
-            if queued.cause.is_none() {
+            if schedules == Schedules::Kept {
                 let wall = clock.wall();
                 for part in redeliveries.iter().flat_map(|range| tail.due_from(wall + 1, range.clone())) {
                     // The very time of the publish would make the journal take this for the first delivery.

@@ -91,7 +91,7 @@ impl Broker {
         ranges: &RangeSet,
         rate: u64,
     ) -> Result<u64, Refused> {
-        to.redeliver(ranges, rate, false);
+        to.take_over(from, ranges, rate);
         self.finish_moved(from, to, ranges).await
     }
 

@@ -102,10 +102,7 @@ impl Topic {
     /// The disk cannot be read.
     pub async fn cancel(&self, wanted: &Selector, dry: bool) -> io::Result<Picked> {
         let (ranges, next_ms) = self.select(wanted).await?;
-        let ahead = self.shared().clock.wall() + 1;
-        let scheduled: RangeSet =
-            self.with_tail(|tail| ranges.ranges().flat_map(|range| tail.due_from(ahead, range)).collect());
-        let unreached = scheduled.within(self.unseen_from(), u64::MAX).map(|(first, end)| end - first).sum();
+        let (scheduled, unreached) = self.scheduled_among(&ranges);
 
         let mut cancelled = RangeSet::default();
         for channel in self.channels().iter().filter(|channel| channel.follows()) {
@@ -114,6 +111,38 @@ impl Topic {
             channel.skip(held, dry);
         }
         Ok(Picked { messages: cancelled.count(), next_ms, unreached, ..Picked::default() })
+    }
+
+    /// Make those of the selected messages due now that are scheduled or wait for a retry: in one channel, or in all. With `dry`, only
+    /// count them. A message counts once, however many channels have it.
+    ///
+    /// # Errors
+    /// The disk cannot be read.
+    pub async fn promote(
+        &self,
+        channel: Option<&Arc<Channel>>,
+        wanted: &Selector,
+        dry: bool,
+    ) -> io::Result<Picked> {
+        // A search does not find the scheduled messages of a topic in memory: only its channels have them.
+        let is_by_number = !wanted.needs_content() && wanted.from_ms == 0 && wanted.to_ms.is_none();
+        let (ranges, next_ms) =
+            if is_by_number { (self.between(wanted).await, None) } else { self.select(wanted).await? };
+        let (_, unreached) = self.scheduled_among(&ranges);
+        let mut promoted = RangeSet::default();
+        for channel in channel.map_or_else(|| self.channels(), |one| vec![Arc::clone(one)]) {
+            promoted.extend(channel.promote(&ranges, dry).iter());
+        }
+        Ok(Picked { messages: promoted.count(), next_ms, unreached, ..Picked::default() })
+    }
+
+    /// The messages in `ranges` that were published for a time to come, and how many of them no channel has received yet.
+    fn scheduled_among(&self, ranges: &RangeSet) -> (RangeSet, u64) {
+        let ahead = self.shared().clock.wall() + 1;
+        let scheduled: RangeSet =
+            self.with_tail(|tail| ranges.ranges().flat_map(|range| tail.due_from(ahead, range)).collect());
+        let unreached = scheduled.within(self.unseen_from(), u64::MAX).map(|(first, end)| end - first).sum();
+        (scheduled, unreached)
     }
 
     /// Have a channel deliver those of the selected messages again that it is done with: `rate` of them a second, or at

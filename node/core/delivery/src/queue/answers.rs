@@ -216,7 +216,7 @@ impl Queue {
     }
 
     /// Have messages delivered again, or for the first time if their delay is over, when it is their turn.
-    fn line_up_behind(&mut self, first: u64, count: u64, attempts: u16, tail: &Tail) {
+    pub(super) fn line_up_behind(&mut self, first: u64, count: u64, attempts: u16, tail: &Tail) {
         let waiting = self.in_line(tail) + self.redeliveries.waiting() + self.requeued.messages();
         self.requeued.put(self.turns.behind(attempts, waiting), first, count, attempts);
     }
@@ -253,7 +253,7 @@ impl Queue {
     }
 
     /// Journal a message that waits to be delivered again, with the time at which its age begins.
-    fn journal_waiting(&mut self, sequence: u64, attempts: u16) {
+    pub(super) fn journal_waiting(&mut self, sequence: u64, attempts: u16) {
         let due = self.redeliveries.since(sequence).unwrap_or(0);
         let length = if due > 0 { length_of(0) } else { 0 };
         self.journal_held(Held { sequence, due, attempts, length });

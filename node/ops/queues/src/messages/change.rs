@@ -1,4 +1,4 @@
-//! Skips, cancels and redelivers selected messages, on every node that has the queue.
+//! Skips, cancels, promotes and redelivers selected messages, on every node that has the queue.
 
 mod routed;
 
@@ -10,13 +10,13 @@ use bruit_cluster::{
     Creation,
     ask::{Answers, Request},
 };
-use bruit_gossip::Name;
+use bruit_gossip::{Capability, Name};
 use bruit_parts::NodeParts;
 use bruit_wire::ChannelName;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    reach::{MessagesError, Reach, unreadable},
+    reach::{MessagesError, Reach, add_earlier_releases, unreadable},
     target::{Gone, Queue, Target, gone, selector},
 };
 use crate::{change::Report, queues::Queues};
@@ -27,6 +27,8 @@ pub enum Verb {
     Skip,
     /// Finish scheduled messages in all channels.
     Cancel,
+    /// Make scheduled messages and retries due now.
+    Promote,
     Redeliver,
 }
 
@@ -52,6 +54,7 @@ impl Request for Change {
         let path = match self.verb {
             Verb::Skip => "/messages/finish",
             Verb::Cancel => "/messages/cancel",
+            Verb::Promote => "/messages/promote",
             Verb::Redeliver => "/messages/give",
         };
         let mut query = self.target.query();
@@ -91,7 +94,10 @@ impl Queues {
     pub async fn change_messages(&self, reach: Reach, change: &Change) -> Result<Outcome, MessagesError> {
         let outcome = match change.verb {
             _ if reach == Reach::Peer => change_everywhere(self, reach, change).await?,
-            Verb::Cancel => routed::cancel_with_copies(self, reach, change).await?,
+            Verb::Promote if change.target.channel.is_some() => {
+                change_everywhere(self, reach, change).await?
+            }
+            Verb::Cancel | Verb::Promote => routed::change_with_copies(self, reach, change).await?,
             Verb::Skip | Verb::Redeliver => change_in_order(self, reach, change).await?,
         };
         Ok(Outcome { dry: change.dry, ..outcome })
@@ -133,7 +139,10 @@ async fn change_everywhere(queues: &Queues, reach: Reach, change: &Change) -> Re
     }
 
     let mine = change_here(queues, change).await?;
-    let Answers { nodes, missing } = change.target.ask(node, reach, change.create, change, mine).await?;
+    let Answers { nodes, mut missing } = change.target.ask(node, reach, change.create, change, mine).await?;
+    if change.verb == Verb::Promote && reach == Reach::Mesh {
+        add_earlier_releases(node, Capability::Promotion, &mut missing);
+    }
     let next_ms = nodes.iter().filter_map(|node| node.value.next_ms).min();
     let deferred = nodes.iter().map(|node| node.value.deferred).sum();
     let unreached = nodes.iter().map(|node| node.value.unreached).sum();
@@ -153,7 +162,7 @@ async fn change_here(queues: &Queues, change: &Change) -> Result<Option<Outcome>
         if change.verb == Verb::Redeliver && change.out_of.is_none() {
             sum.gone = sum.gone.max(gone(node, &part.0, &change.target.selection).await);
         }
-        let counts = !change.verb.drops() || node.replication.answers_for(&part.0);
+        let counts = change.verb == Verb::Redeliver || node.replication.answers_for(&part.0);
         let picked = change_part(node, change, part).await?;
         if counts {
             messages += picked.messages;
@@ -186,6 +195,7 @@ async fn change_part(
     let selector = &selector(node, topic, &change.target.selection);
     let source = change.out_of.as_ref().map(|name| topic.channel(name.as_str()));
     let picked = match (source, channel) {
+        _ if verb == Verb::Promote => topic.promote(channel.as_ref(), selector, dry).await,
         // This node does not have the source channel.
         (Some(None), _) => Ok(Picked::default()),
         // A dry run for a channel that does not exist yet.
@@ -200,17 +210,15 @@ async fn change_part(
     };
     let picked = picked.map_err(|error| unreadable(topic, error))?;
     if !dry && picked.messages > 0 {
-        let done = if verb.drops() { "skipped" } else { "redelivering" };
+        let done = match verb {
+            Verb::Skip | Verb::Cancel => "skipped",
+            Verb::Promote => "promoted",
+            Verb::Redeliver => "redelivering",
+        };
         let channel = change.target.channel.as_ref().map_or("", ChannelName::as_str);
         tracing::info!(topic = %topic.name(), channel, "{done} {} messages on request", picked.messages);
     }
     Ok(picked)
-}
-
-impl Verb {
-    const fn drops(self) -> bool {
-        matches!(self, Self::Skip | Self::Cancel)
-    }
 }
 
 /// The parts of the queue that this node serves: its own, and those of absent owners. A dry run does not create the channel.
@@ -219,7 +227,7 @@ fn local_parts(node: &NodeParts, change: &Change) -> Result<Vec<Queue>, Messages
     let mut queues = Vec::new();
     for topic in node.broker.topics_named(target.topic.as_str()) {
         // Every node that serves a message has to skip it, but only one may redeliver it.
-        if !verb.drops() && !node.replication.answers_for(&topic) {
+        if verb == Verb::Redeliver && !node.replication.answers_for(&topic) {
             continue;
         }
         // An absent owner does not have the channels that were created since it left.

@@ -1,4 +1,4 @@
-//! Why dead letters died, in the words of their applications.
+//! Why dead letters died and why messages are retried, in the words of their applications.
 //!
 //! The node that has seen a failure has its text, and the node that serves the message has the dead letter. So every node
 //! reports both, and the one that was asked joins them.
@@ -11,21 +11,20 @@ use std::{
 
 use bruit_access::http_client::escaped;
 use bruit_broker::{ERRORS, dead_letter_channel, source_channel};
-use bruit_cluster::ask::{Answers, Missing, Request, SCAN, Who};
-use bruit_gossip::NodeId;
+use bruit_cluster::ask::{Answers, INTERACTIVE, Missing, Request, SCAN, Who};
+use bruit_gossip::{Capability, NodeId};
 use bruit_parts::NodeParts;
+pub use bruit_pull::headline;
 use bruit_pull::{Failure, Queue};
-use bruit_wire::{ChannelName, MessageId, human::cut};
+use bruit_wire::{ChannelName, MessageId};
 use serde::{Deserialize, Serialize};
 
-use super::reach::{MessagesError, Reach};
+use super::reach::{MessagesError, Reach, name_earlier_releases};
 use crate::queues::Queues;
 
 /// How far apart a failure and a death may be to belong together, in ms. The two nodes' clocks may differ, and a text from
 /// before a redrive must not explain a later death.
 const NEAR_MS: u64 = 5 * 60_000;
-/// Most bytes of a group's text.
-const LINE_MAX: usize = 200;
 /// Most texts that one node reports, and roughly most bytes of them.
 const TEXTS_MAX: (usize, usize) = (100_000, 6 << 20);
 
@@ -50,7 +49,7 @@ pub struct ErrorGroups {
     pub missing: Vec<Missing>,
 }
 
-/// Dead letters whose errors have the same first line, apart from numbers.
+/// Messages whose errors have the same [`headline`], apart from numbers.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct ErrorGroup {
     /// That line, of one of them.
@@ -61,7 +60,7 @@ pub struct ErrorGroup {
 
 /// Asks a node for its [`part`].
 struct ErrorsRequest<'a> {
-    dead: &'a Queue,
+    queue: &'a Queue,
     ids: Option<&'a [String]>,
 }
 
@@ -69,7 +68,7 @@ impl Request for ErrorsRequest<'_> {
     type Response = Part;
 
     fn target(&self) -> (impl AsRef<str> + Send, String) {
-        let Queue { topic, channel } = self.dead;
+        let Queue { topic, channel } = self.queue;
         let mut query = format!("topic={}&channel={}", escaped(topic.as_str()), escaped(channel.as_str()));
         query.extend(self.ids.map(|ids| format!("&id={}", ids.join(","))));
         ("/messages/errors", query)
@@ -77,13 +76,13 @@ impl Request for ErrorsRequest<'_> {
 }
 
 impl Queues {
-    /// Group a channel's dead letters by their errors.
+    /// Group the dead letters in a dead-letter channel by their errors.
     ///
     /// # Errors
-    /// It is no channel of dead letters, or this node cannot read its disk.
+    /// This node cannot read its disk.
     pub async fn error_groups(&self, reach: Reach, dead: &Queue) -> Result<ErrorGroups, MessagesError> {
         let mine = part(&self.node, dead, None).await?;
-        let request = ErrorsRequest { dead, ids: None };
+        let request = ErrorsRequest { queue: dead, ids: None };
         let Answers { nodes, mut missing } =
             reach.ask(&self.node, Who::All, &request, SCAN, Some(mine)).await;
         if reach == Reach::Mesh {
@@ -105,7 +104,7 @@ impl Queues {
         };
         let dead = &Queue { topic: source.topic.clone(), channel: dead };
         let others =
-            self.node.mesh.request(who, &ErrorsRequest { dead, ids: Some(ids) }, timeout).await.nodes;
+            self.node.mesh.request(who, &ErrorsRequest { queue: dead, ids: Some(ids) }, timeout).await.nodes;
         let mut texts = Vec::from_iter(others.into_iter().flat_map(|node| node.value.texts));
 
         let wanted = BTreeSet::from_iter(ids);
@@ -143,14 +142,11 @@ fn source_of(node: &NodeParts, dead: &Queue) -> Option<Queue> {
     Some(Queue { topic: dead.topic.clone(), channel })
 }
 
-/// What this node knows of a dead-letter channel: the whole texts of some `ids`, or else all first lines and all dead letters.
+/// What this node knows of a dead-letter channel: the whole texts of some `ids`, or else all headlines and all dead letters.
+/// Of another channel: the texts of its latest retries.
 pub async fn part(node: &NodeParts, dead: &Queue, ids: Option<&str>) -> Result<Part, MessagesError> {
     let Some(source) = source_of(node, dead) else {
-        let example = dead_letter_channel(&dead.topic, &dead.channel)
-            .map_or("billing.dead".into(), |it| it.to_string());
-        return Err(MessagesError::Invalid(format!(
-            "name a channel of dead letters, such as channel={example}"
-        )));
+        return Ok(retries_here(node, dead));
     };
 
     let wanted = ids.map(|ids| BTreeSet::from_iter(ids.split(',')));
@@ -159,7 +155,7 @@ pub async fn part(node: &NodeParts, dead: &Queue, ids: Option<&str>) -> Result<P
         match &wanted {
             Some(wanted) if !wanted.contains(failure.message.as_str()) => return,
             Some(_) => {}
-            None => failure.error = first_line(&failure.error),
+            None => failure.error = headline(&failure.error),
         }
         bytes += failure.error.len();
         kept.push_back(failure);
@@ -185,6 +181,19 @@ pub async fn part(node: &NodeParts, dead: &Queue, ids: Option<&str>) -> Result<P
     Ok(part)
 }
 
+fn retries_here(node: &NodeParts, queue: &Queue) -> Part {
+    let failures = node.pulls.errors.retries(queue).into_iter();
+    Part { texts: failures.map(|it| (it.message, (it.at_ms, it.error))).collect(), dead: Vec::new() }
+}
+
+/// The texts of a channel's latest retries, and the nodes that do not respond.
+pub(super) async fn retry_texts(node: &NodeParts, reach: Reach, queue: &Queue) -> (LastErrors, Vec<Missing>) {
+    let request = ErrorsRequest { queue, ids: None };
+    let mut answers = reach.ask(node, Who::All, &request, INTERACTIVE, Some(retries_here(node, queue))).await;
+    name_earlier_releases(node, Capability::Promotion, &mut answers.missing);
+    (latest(answers.nodes.into_iter().map(|node| node.value)), answers.missing)
+}
+
 /// Each message's latest text.
 fn latest(parts: impl Iterator<Item = Part>) -> LastErrors {
     let mut texts = Vec::from_iter(parts.flat_map(|part| part.texts));
@@ -203,30 +212,30 @@ fn group(parts: Vec<Part>) -> ErrorGroups {
         at.filter(|_| id.sequence() < *end)
     };
 
-    let mut groups: BTreeMap<String, ErrorGroup> = BTreeMap::new();
-    for (id, (at_ms, error)) in latest(parts.into_iter()) {
-        if died_ms(&id).is_some_and(|died_ms| died_ms.abs_diff(at_ms) <= NEAR_MS) {
-            let group =
-                groups.entry(error_kind(&error)).or_insert(ErrorGroup { error, ..ErrorGroup::default() });
-            group.messages += 1;
-            group.ids.push(id);
-        }
-    }
-    let mut groups = Vec::from_iter(groups.into_values());
-    groups.sort_by_key(|group| Reverse(group.messages));
+    let mut texts = latest(parts.into_iter());
+    texts.retain(|id, (at_ms, _)| died_ms(id).is_some_and(|died_ms| died_ms.abs_diff(*at_ms) <= NEAR_MS));
+    let groups = by_kind(texts);
     let unexplained = total.saturating_sub(groups.iter().map(|group| group.messages).sum());
     ErrorGroups { groups, unexplained, missing: Vec::new() }
 }
 
-fn first_line(text: &str) -> String {
-    let mut line = text.lines().next().unwrap_or_default().trim().to_owned();
-    cut(&mut line, LINE_MAX);
-    line
+pub(super) fn by_kind(texts: LastErrors) -> Vec<ErrorGroup> {
+    let mut groups: BTreeMap<String, ErrorGroup> = BTreeMap::new();
+    for (id, (_, text)) in texts {
+        let group = groups
+            .entry(error_kind(&text))
+            .or_insert_with(|| ErrorGroup { error: headline(&text), ..ErrorGroup::default() });
+        group.messages += 1;
+        group.ids.push(id);
+    }
+    let mut groups = Vec::from_iter(groups.into_values());
+    groups.sort_by_key(|group| Reverse(group.messages));
+    groups
 }
 
-/// What the errors of a group have in common: their first line without its numbers, except for an HTTP status in front.
+/// What the errors of a group have in common: their [`headline`] without its numbers, except for an HTTP status in front.
 pub fn error_kind(text: &str) -> String {
-    let line = first_line(text);
+    let line = headline(text);
     let is_status = |word: &&str| word.len() == 3 && word.bytes().all(|byte| byte.is_ascii_digit());
     let status = line.split(' ').next().filter(is_status).unwrap_or_default();
     format!("{status}{}", line.replace(|c: char| c.is_ascii_digit(), ""))

@@ -1,14 +1,16 @@
 //! Shows the oldest messages of a selection. Nothing is consumed or created.
 
-use bruit_broker::{Cause, MessageState};
+use bruit_broker::{Cause, MessageState, is_dead_letter_channel};
 use bruit_cluster::ask::{Answers, At, Missing, Request};
 use bruit_parts::NodeParts;
+use bruit_wire::MessageId;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    errors,
-    message::{BYTES_MAX, Message},
-    reach::{MessagesError, Reach, here, unreadable},
+    errors::{self, ErrorGroups, LastErrors},
+    message::{BYTES_MAX, MESSAGES_MAX, Message},
+    reach::{MessagesError, Reach, add_missing, here, unreadable},
+    selection::Selection,
     target::{Gone, Queue, Target, gone, selector},
 };
 use crate::queues::Queues;
@@ -54,6 +56,53 @@ impl Queues {
     /// # Errors
     /// No node has the queue, or this one cannot read its disk.
     pub async fn peek(&self, reach: Reach, peek: &Peek) -> Result<Messages, MessagesError> {
+        let mut found = self.peek_everywhere(reach, peek).await?;
+        if let Some(channel) = peek.target.channel.clone().filter(|_| reach != Reach::Peer) {
+            let queue = bruit_pull::Queue { topic: peek.target.topic.clone(), channel };
+            if is_dead_letter_channel(&queue.channel) {
+                explain(self, &queue, &mut found.messages).await;
+            } else if found.messages.iter().any(|it| it.value.attempts > 0) {
+                let (mut texts, _) = errors::retry_texts(&self.node, reach, &queue).await;
+                for message in found.messages.iter_mut().map(|it| &mut it.value).filter(|it| it.attempts > 0)
+                {
+                    message.error = texts.remove(&message.id).map(|(_, text)| text);
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Group a channel's latest failures by their errors, as far as their messages are still unfinished.
+    ///
+    /// # Errors
+    /// As [`peek`](Self::peek).
+    pub async fn retry_groups(
+        &self,
+        reach: Reach,
+        queue: &bruit_pull::Queue,
+    ) -> Result<ErrorGroups, MessagesError> {
+        let (mut texts, mut missing) = errors::retry_texts(&self.node, reach, queue).await;
+        let mut unfinished = LastErrors::new();
+        // A response holds only so many bytes, so this asks until no more come.
+        while !texts.is_empty() && unfinished.len() < MESSAGES_MAX {
+            let ids = texts.keys().rev().filter_map(|id| MessageId::from_hex(id.as_bytes().try_into().ok()?));
+            let selection = Selection { ids: Some(ids.take(MESSAGES_MAX).collect()), ..Selection::default() };
+            let target =
+                Target { topic: queue.topic.clone(), channel: Some(queue.channel.clone()), selection };
+            let found =
+                self.peek_everywhere(reach, &Peek { target, state: None, count: MESSAGES_MAX }).await?;
+            add_missing(&mut missing, found.missing);
+
+            let before = texts.len();
+            unfinished.extend(found.messages.iter().filter_map(|it| texts.remove_entry(&it.value.id)));
+            if found.next_ms.is_none() || texts.len() == before {
+                break;
+            }
+        }
+        Ok(ErrorGroups { groups: errors::by_kind(unfinished), unexplained: 0, missing })
+    }
+
+    async fn peek_everywhere(&self, reach: Reach, peek: &Peek) -> Result<Messages, MessagesError> {
         let Peek { ref target, count, .. } = *peek;
         let mine = peek_here(&self.node, peek).await?;
         let Answers { nodes, missing } = target.ask(&self.node, reach, false, peek, mine).await?;
@@ -62,10 +111,6 @@ impl Queues {
         // Nothing that a node has not looked at could be among the first.
         let last_ms = all.last_ms(count);
         all.next_ms = all.next_ms.filter(|next| last_ms.is_none_or(|last| *next <= last));
-        if let Some(channel) = target.channel.clone().filter(|_| reach != Reach::Peer) {
-            explain(self, &bruit_pull::Queue { topic: target.topic.clone(), channel }, &mut all.messages)
-                .await;
-        }
         Ok(all)
     }
 }

@@ -66,6 +66,16 @@ pub(super) fn here<T>(node: &NodeParts, value: T) -> At<T> {
     At { at: node.mesh.name(), value }
 }
 
+/// Add the nodes that lack a capability. To an endpoint that they do not know, they respond as if they lacked the queue.
+pub(super) fn add_earlier_releases(node: &NodeParts, needed: Capability, missing: &mut Vec<Missing>) {
+    let view = node.mesh.view();
+    for member in view.members().iter().filter(|it| it.is_live() && view.lacks(it.peer.id, needed)) {
+        missing.retain(|it| it.at.node != member.peer.id);
+        missing.push(Missing::away(member, node.env.wall_ms()));
+    }
+    name_earlier_releases(node, needed, missing);
+}
+
 /// Say of the nodes that are missing because they lack a capability that this is why.
 pub(super) fn name_earlier_releases(node: &NodeParts, needed: Capability, missing: &mut [Missing]) {
     let view = node.mesh.view();
@@ -78,4 +88,9 @@ pub(super) fn name_earlier_releases(node: &NodeParts, needed: Capability, missin
 pub(super) fn unreadable(topic: &Topic, error: io::Error) -> MessagesError {
     tracing::warn!("cannot read the messages of topic {}: {error}", topic.name());
     MessagesError::Unreadable("messages", error)
+}
+
+pub(super) fn add_missing(all: &mut Vec<Missing>, mut more: Vec<Missing>) {
+    more.retain(|new| all.iter().all(|known| known.at.node != new.at.node));
+    all.append(&mut more);
 }

@@ -3,6 +3,7 @@
 //! The reply says what was done where. If no other node is involved, it is empty, like nsqd's.
 
 use axum::response::Response;
+use bruit_broker::DECLARABLE;
 use bruit_cluster::ask::At;
 use bruit_gossip::Name;
 use bruit_http::reply::{self, Answer, TOPIC_NOT_FOUND, late_nodes};
@@ -23,8 +24,22 @@ pub(crate) async fn create_channel(call: Call) -> Answer {
     create(&call, Name::channel(topic, channel)).await
 }
 
+/// `POST /declare?topic=&channel=&POLICY=`
+pub(crate) async fn declare(call: Call) -> Answer {
+    let query = &call.query;
+    let channel = query.get("channel").map(|_| query.name("channel")).transpose()?;
+    let name = Name { topic: query.name("topic")?, channel };
+    let typed = Vec::from_iter(DECLARABLE.into_iter().filter_map(|key| Some((key, query.first(key)?))));
+    Ok(reply::json(&call.queues().declare(&name, &typed, &call.author()).await?))
+}
+
 async fn create(call: &Call, name: Name) -> Answer {
-    let missing = call.queues().create(&name, &call.author()).await?;
+    let missing = match call.queues().create(&name, &call.author()).await {
+        Err(bruit_queues::Error::NoTopic) => {
+            return Err(TOPIC_NOT_FOUND.because("/declare creates the topic too"));
+        }
+        created => created?,
+    };
     Ok(match call.query.is("format", "json") {
         true => reply::json(&Report { missing, ..Report::here(&call.state.mesh, 0) }),
         false => {

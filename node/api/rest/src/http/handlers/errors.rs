@@ -1,5 +1,6 @@
-//! `/messages/errors`: why dead letters died, in the words of their applications.
+//! `/messages/errors`: why dead letters died and why messages are retried, in the words of their applications.
 
+use bruit_broker::is_dead_letter_channel;
 use bruit_http::reply::{self, Answer};
 use bruit_queues::messages::errors;
 
@@ -8,10 +9,13 @@ use crate::http::call::Call;
 
 /// `GET /messages/errors?topic=&channel=`
 pub(crate) async fn errors(call: Call) -> Answer {
-    let dead = queue(&call.query)?;
+    let queue = queue(&call.query)?;
     if call.is_from_peer() {
         // Only peers ask for the texts of single messages.
-        return Ok(reply::json(&errors::part(&call.state, &dead, call.query.text("id").as_deref()).await?));
+        return Ok(reply::json(&errors::part(&call.state, &queue, call.query.text("id").as_deref()).await?));
     }
-    Ok(reply::json(&call.queues().error_groups(call.reach(), &dead).await?))
+    Ok(reply::json(&match is_dead_letter_channel(&queue.channel) {
+        true => call.queues().error_groups(call.reach(), &queue).await?,
+        false => call.queues().retry_groups(call.reach(), &queue).await?,
+    }))
 }

@@ -78,6 +78,11 @@ pub(crate) async fn cancel(call: Call) -> Answer {
     change(call, Verb::Cancel).await
 }
 
+/// `POST /messages/promote?topic=&channel=&from=&to=&zone=&id=&contains=&only=&dry=`
+pub(crate) async fn promote(call: Call) -> Answer {
+    change(call, Verb::Promote).await
+}
+
 async fn change(call: Call, verb: Verb) -> Answer {
     let (change, period) = parse_change(&call, verb)?;
     call.refuse_body().await?;
@@ -106,7 +111,9 @@ fn parse_change(call: &Call, verb: Verb) -> Result<(Change, Period), ApiError> {
             "say which scheduled messages to cancel, such as id=ID, or to=now for all",
         ));
     }
-    if verb != Verb::Cancel && target.channel.is_none() {
+    // An empty name is a script's mistake, and does not mean all channels.
+    let is_of_topic = verb == Verb::Cancel || (verb == Verb::Promote && query.get("channel").is_none());
+    if !is_of_topic && target.channel.is_none() {
         return Err(ApiError::bad("MISSING_ARG_CHANNEL"));
     }
     let change = Change {

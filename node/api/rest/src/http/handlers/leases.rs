@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bruit_broker::{LEASE_MAX, millis};
+use bruit_broker::{Backoff, LEASE_MAX, millis};
 use bruit_http::{
     query::Query,
     reply::{self, Answer, ApiError},
@@ -20,20 +20,36 @@ pub(crate) async fn ack(call: Call) -> Answer {
     settle(call, Outcome::Finish).await
 }
 
-/// `POST /nack?topic=&channel=&receipt=&delay=&dead=&error=&unseen=`
+/// `POST /nack?topic=&channel=&receipt=&delay=&backoff=&dead=&error=&unseen=`
 pub(crate) async fn nack(call: Call) -> Answer {
     // The node that the worker has asked has applied its own limit.
-    let longest = if call.is_from_peer() { Duration::MAX } else { call.state.config.limits.max_req_timeout };
+    let limits = &call.state.config.limits;
+    let (longest, hint) = match call.query.flag("unseen", false) {
+        _ if call.is_from_peer() => (Duration::MAX, ""),
+        true => (limits.max_req_timeout, "--max-req-timeout sets the longest delay with unseen"),
+        false => (limits.max_retry_delay(), "--max-schedule sets the longest delay"),
+    };
     let delay = call.query.duration("delay", Duration::ZERO..=longest);
-    let delay = delay.map_err(|error| error.because("--max-req-timeout sets the longest delay"))?;
+    let delay = delay.map_err(|error| error.because(hint))?;
     // A delay of 0 wins over the backoff, like any other that a worker names.
     let delay = delay.map_or(0, |delay| millis(delay).max(1));
     if call.query.flag("unseen", false) {
         let delay = u32::try_from(delay).unwrap_or(u32::MAX);
         return settle(call, if delay > 1 { Outcome::Postpone { delay } } else { Outcome::Unseen }).await;
     }
+    let delay = if delay == 0 && call.query.flag("backoff", false) { default_backoff(&call)? } else { delay };
     let is_dead = call.query.flag("dead", false);
     settle(call, if is_dead { Outcome::Reject { or_delay: delay } } else { Outcome::Requeue { delay } }).await
+}
+
+/// The delay for a channel without the policy `backoff`, by the message that has failed least often. 0 leaves it to that policy.
+fn default_backoff(call: &Call) -> Result<u64, ApiError> {
+    let queue = queue(&call.query)?;
+    if call.state.broker.policies().backoff(queue.topic.as_str(), queue.channel.as_str()).is_some() {
+        return Ok(0);
+    }
+    let delay = |it: &Receipt| Backoff::DEFAULT.delay(it.owners_id().sequence(), it.attempts);
+    Ok(receipts(&call.query, "receipt", 1, &queue)?.iter().map(delay).min().unwrap_or(0))
 }
 
 /// `POST /extend?topic=&channel=&receipt=&lease=`

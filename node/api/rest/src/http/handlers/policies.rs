@@ -3,7 +3,7 @@
 use bruit_access::{auth::lacks, http_client::escaped};
 use bruit_broker::{
     Broker, DEAD_TO, HOME, KEYS, Loss, Policies, Policy, SQS_HOME, STORE, Sifted, Trial, dead_letter_channel,
-    glob_for, is_route, is_source,
+    default_key, glob_for, is_route, is_source, plain_key,
 };
 use bruit_cluster::{
     ask::{At, INTERACTIVE, Missing, NodeName, Request, SCAN, Who},
@@ -133,8 +133,10 @@ pub(crate) async fn list(call: Call) -> Answer {
     let followed = Policies::new(policies::of(&view, configured));
     let mut policies: Vec<PolicyRow> = Vec::new();
     for about in followed.about(&topic, channel.as_deref()) {
-        let holds = policies.last().is_none_or(|last| last.key != about.key);
-        let at = all.iter().position(|policy| policy.pattern == about.pattern && policy.key == about.key);
+        let holds = policies.last().is_none_or(|last| plain_key(&last.key) != about.key);
+        let key =
+            if followed.is_declared(&topic, about) { default_key(&about.key) } else { about.key.clone() };
+        let at = all.iter().position(|policy| policy.pattern == about.pattern && policy.key == key);
         policies.extend(at.map(|at| PolicyRow { holds: Some(holds), ..all.swap_remove(at) }));
     }
     Ok(reply::json(&Document { policies, keys, home: home_of(&view, &state.broker.policies(), &topic) }))
@@ -188,6 +190,7 @@ pub(crate) async fn losses(mut call: Call) -> Answer {
         report.notes = notes(&policy, view);
         report.notes.extend(note_on_home(&policy, view, &after));
         report.notes.extend(note_on_routing(&policy, view, &after));
+        report.notes.extend(note_on_backoff(&policy, &after));
         report.value = Some(policy.value);
     }
     let lost = |Loss { topic, channel, messages, dead }| call.here(Lost { topic, channel, messages, dead });
@@ -271,7 +274,9 @@ fn withhold_bodies(call: &Call, pattern: &str, report: &mut Losses) {
             .retain(|lost| lost.value.channel.as_ref().is_some_and(|it| grant.may_subscribe(topic, it)));
         return;
     }
-    if ["only", "order", "dedupe", "priority", "fair"].iter().any(|key| call.query.is("key", key)) {
+    if ["only", "order", "dedupe", "priority", "fair"]
+        .contains(&plain_key(&call.query.first("key").unwrap_or_default()))
+    {
         let note = "the policy was not tried on messages: that takes the scope admin, or topics that the token may consume";
         report.notes.push(note.to_owned());
     }
@@ -343,6 +348,15 @@ fn note_on_home(policy: &Policy, view: &View, after: &Policies) -> Option<String
     };
     without_home()
         .then(|| format!("{meaning}, unless the topic has a home: bruit policy set '{topics}' home=one"))
+}
+
+/// Without a backoff, a short outage uses up all attempts of every message.
+fn note_on_backoff(Policy { pattern, key, value }: &Policy, after: &Policies) -> Option<String> {
+    let (topic, channel) = pattern.split_once('/')?;
+    let retries = key == "max-attempts" && value.split(' ').next() != Some("1");
+    (retries && after.backoff(topic, channel).is_none()).then(|| {
+        format!("unless consumers ask for a delay, a short outage uses up all attempts: bruit policy set '{pattern}' 'backoff=1s 10m'")
+    })
 }
 
 /// What becomes of messages that have nowhere to go.

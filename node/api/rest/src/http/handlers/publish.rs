@@ -11,21 +11,41 @@ use bruit_http::{
 };
 use bruit_queues::messages::time;
 use bruit_queues::{Accepted, Caller, PublishKind};
-use bruit_wire::{MessageId, TopicName, auth::Scope, nsq::Content, show_duration};
-use http::StatusCode;
+use bruit_wire::{
+    MessageId, TopicName,
+    auth::Scope,
+    nsq::{Content, HeaderBlock, Headers},
+    parse_duration, show_duration,
+};
+use http::{StatusCode, header::CONTENT_ENCODING};
 use serde::Serialize;
 
 use crate::http::{HttpState, call::Call};
 
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+
 /// The response of `/publish`.
 #[derive(Serialize)]
-struct Published {
+pub(super) struct Published {
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     duplicate: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     routed: Option<usize>,
+}
+
+impl Published {
+    /// What has become of the message at this index of a publish.
+    pub(super) fn of(accepted: &Accepted, index: usize) -> Self {
+        let place = accepted.places.get(index);
+        let stored = place.filter(|place| !place.is_repeat);
+        Self {
+            id: stored.map(|place| MessageId::new(place.owner.tag(), place.sequence).to_string()),
+            duplicate: place.and_then(|place| place.is_repeat.then_some(true)),
+            routed: None,
+        }
+    }
 }
 
 /// `POST /pub?topic=&defer=`: the body is one message.
@@ -55,6 +75,10 @@ pub(crate) async fn multi_publish(call: Call) -> Answer {
         .body(limits.max_body_size, "BODY_TOO_BIG")
         .await
         .map_err(|error| with_size_limit(error, limits))?;
+    if body.starts_with(&GZIP_MAGIC) && call.request.headers.contains_key(CONTENT_ENCODING) {
+        let why = "a compressed body cannot be split into messages: send it uncompressed, or as one message to /publish";
+        return Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, why));
+    }
     if is_binary(query) {
         return store(
             &call,
@@ -78,18 +102,14 @@ pub(crate) async fn publish_with_headers(call: Call) -> Answer {
     let (state, limits) = (&call.state, &call.state.config.limits);
     let topic: TopicName = call.query.name("topic")?;
     let block = message_headers::from_http(&call.request.headers).map_err(ApiError::invalid)?;
-    let is_trusted = call.grant().is_none_or(|grant| grant.may(Scope::Admin));
-    let block = block.headers().without_vouched().filter(|_| !is_trusted).unwrap_or(block);
+    let block = unforged(&call, block);
     let headers = block.headers();
-    let too_big = || {
-        let why =
-            format!("headers and body may have {} bytes together (--max-msg-size)", limits.max_msg_size);
-        ApiError::sentence(StatusCode::PAYLOAD_TOO_LARGE, why)
-    };
     let room = limits.max_msg_size.saturating_sub(headers.as_bytes().len());
     let body = call.body(room, "MSG_TOO_BIG").await;
     let body =
-        body.map_err(|error| if error.status == StatusCode::PAYLOAD_TOO_LARGE { too_big() } else { error })?;
+        body.map_err(
+            |error| if error.status == StatusCode::PAYLOAD_TOO_LARGE { too_big(limits) } else { error },
+        )?;
     let content = Content { headers, body: &body };
     if content.is_void() {
         return Err(ApiError::bad("the message is empty: send it as the body of the request"));
@@ -97,43 +117,67 @@ pub(crate) async fn publish_with_headers(call: Call) -> Answer {
 
     let publisher = state.front.queues.publisher().await;
     // Only now, or the time that the body and the wait have taken would be added to `at`.
-    let delay = schedule(&call.query, limits, state.broker.clock().mesh_wall())?;
+    let [delay, at] = ["delay", "at"].map(|key| call.query.get(key));
+    let delay = schedule(delay.as_deref(), at.as_deref(), limits, state.broker.clock().mesh_wall())?;
     let outcome = publisher.publish(&topic, PublishKind::Numbered, iter::once((content, delay))).await;
     if outcome.is_ok() {
         state.watch.callers.note_publish(&call.caller(), 1);
     }
-    Ok(answer(outcome, |Accepted { places, targets, .. }| {
-        let stored = places.first().filter(|place| !place.is_repeat);
-        reply::json(&Published {
-            id: stored.map(|place| MessageId::new(place.owner.tag(), place.sequence).to_string()),
-            duplicate: places.first().and_then(|place| place.is_repeat.then_some(true)),
-            routed: targets,
-        })
-    }))
+    let hint = key_hint(state, &topic, headers).filter(|_| outcome.is_ok());
+    let response =
+        answer(outcome, |it| reply::json(&Published { routed: it.targets, ..Published::of(&it, 0) }));
+    Ok(reply::hinted(response, hint))
 }
 
-/// How long from now a message of `/publish` is due.
-fn schedule(query: &Query, limits: &Limits, now_ms: u64) -> Result<Duration, ApiError> {
+/// Leave out the headers that only nodes and administrators may write.
+pub(super) fn unforged(call: &Call, block: HeaderBlock) -> HeaderBlock {
+    let is_trusted = call.grant().is_none_or(|grant| grant.may(Scope::Admin));
+    block.headers().without_vouched().filter(|_| !is_trusted).unwrap_or(block)
+}
+
+pub(super) fn too_big(limits: &Limits) -> ApiError {
+    let why = format!("headers and body may have {} bytes together (--max-msg-size)", limits.max_msg_size);
+    ApiError::sentence(StatusCode::PAYLOAD_TOO_LARGE, why)
+}
+
+/// The hint for an idempotency key that no policy looks at.
+pub(super) fn key_hint(state: &HttpState, topic: &TopicName, headers: Headers<'_>) -> Option<String> {
+    headers.get("idempotency-key")?;
+    let hint =
+        "Idempotency-Key drops repeats only under a policy such as dedupe=\"5m by header:idempotency-key\"";
+    state.broker.policies().dedupe(topic.as_str()).is_none().then(|| hint.to_owned())
+}
+
+/// How long from now a message is due that has this `delay`, or this time `at`.
+pub(super) fn schedule(
+    delay: Option<&str>,
+    at: Option<&str>,
+    limits: &Limits,
+    now_ms: u64,
+) -> Result<Duration, ApiError> {
     // A script's unset variable must not send next week's job now.
-    if let Some(key) = ["delay", "at"].into_iter().find(|key| query.is(key, "")) {
+    if let Some((key, _)) = [("delay", delay), ("at", at)].into_iter().find(|(_, text)| *text == Some("")) {
         return Err(ApiError::invalid(format!(
             "{key} is empty: write a value, or leave it out to deliver now"
         )));
     }
-
-    let delay = query.duration("delay", Duration::ZERO..=limits.max_defer_timeout);
-    let delay =
-        delay.map_err(|error| error.because("--max-defer-timeout limits delay; at= reaches further"))?;
-    let Some(at) = query.text("at") else { return Ok(delay.unwrap_or_default()) };
-    if delay.is_some() {
-        return Err(ApiError::bad("write either delay or at, not both"));
-    }
-    let due_ms = time::absolute(&at).map_err(|why| ApiError::invalid(format!("at: {why}")))?;
-    let delay = Duration::from_millis(due_ms.saturating_sub(now_ms));
-    if delay > limits.max_schedule {
-        let most = show_duration(limits.max_schedule);
+    let (key, text, delay, longest) = match (delay, at) {
+        (None, None) => return Ok(Duration::ZERO),
+        (Some(_), Some(_)) => return Err(ApiError::bad("write either delay or at, not both")),
+        (Some(text), None) => {
+            let delay =
+                parse_duration(text).map_err(|why| ApiError::invalid(format!("delay={text} {why}")))?;
+            ("delay", text, delay, limits.max_schedule.max(limits.max_defer_timeout))
+        }
+        (None, Some(text)) => {
+            let due_ms = time::absolute(text).map_err(|why| ApiError::invalid(format!("at: {why}")))?;
+            ("at", text, Duration::from_millis(due_ms.saturating_sub(now_ms)), limits.max_schedule)
+        }
+    };
+    if delay > longest {
+        let most = show_duration(longest);
         return Err(ApiError::invalid(format!(
-            "at={at} is too far ahead: write a time within {most} (--max-schedule)"
+            "{key}={text} is too far ahead: write a time within {most} (--max-schedule)"
         )));
     }
     Ok(delay)
@@ -163,6 +207,10 @@ async fn store<'a>(
     let hint = ignored.map(|key| {
         format!("{key} was ignored: it belongs to /publish, and this endpoint takes defer in milliseconds")
     });
+    let dropped = call.request.headers.keys().find(|name| message_headers::is_deliberate(name.as_str()));
+    let hint = hint.or(dropped.map(|name| {
+        format!("the header {name} was ignored: only /publish and /publish/batch store headers")
+    }));
     Ok(reply::hinted(answer(outcome, |_| reply::text("OK")), hint))
 }
 
@@ -189,7 +237,10 @@ pub(crate) async fn store_bare(
     }
 }
 
-fn answer(outcome: Result<Accepted, Refused>, success: impl FnOnce(Accepted) -> Response) -> Response {
+pub(super) fn answer(
+    outcome: Result<Accepted, Refused>,
+    success: impl FnOnce(Accepted) -> Response,
+) -> Response {
     match outcome {
         Ok(published @ Accepted { too_few_copies, .. }) => {
             reply::with_copies(success(published), too_few_copies)
@@ -207,7 +258,8 @@ fn refusal(refused: &Refused) -> Response {
     if *refused == Refused::Reserved {
         return reply::message(StatusCode::FORBIDDEN, &refused.to_string());
     }
-    reply::message(StatusCode::SERVICE_UNAVAILABLE, &refused.to_string())
+    let full = refused.is_full().then_some([("x-bruit-refused", "full")]);
+    (full, reply::message(StatusCode::SERVICE_UNAVAILABLE, &refused.to_string())).into_response()
 }
 
 /// The `topic` named in the query; it need not exist.

@@ -1,4 +1,4 @@
-//! Cancels the copies that routes have made of scheduled messages.
+//! Cancels or promotes the copies that routes have made of scheduled messages.
 //!
 //! A target has other messages too, which the same selection must not take. So the copies are told by their [`ORIGIN`].
 
@@ -14,7 +14,7 @@ use crate::{
     messages::{
         message::MESSAGES_MAX,
         peek::{Peek, peek_here},
-        reach::{MessagesError, Reach},
+        reach::{MessagesError, Reach, add_missing},
         selection::Selection,
         target::Target,
     },
@@ -22,8 +22,8 @@ use crate::{
     router::ORIGIN,
 };
 
-/// Cancel messages in their topic, and in all to which routes lead from there.
-pub(super) async fn cancel_with_copies(
+/// Change messages in their topic, and in all to which routes lead from there.
+pub(super) async fn change_with_copies(
     queues: &Queues,
     reach: Reach,
     change: &Change,
@@ -39,7 +39,7 @@ pub(super) async fn cancel_with_copies(
             let mut count = 0;
             if let Some(selection) = of_copies.clone() {
                 let target = Target { topic: topic.clone(), channel: None, selection };
-                count = cancel_in(queues, reach, Change { target, ..change.clone() }, &mut copies).await?;
+                count = change_in(queues, reach, Change { target, ..change.clone() }, &mut copies).await?;
             }
             copies.routed.insert(topic.to_string(), count);
         }
@@ -117,8 +117,8 @@ fn is_plain(origin: &str) -> bool {
     !origin.is_empty() && origin.chars().all(|c| c.is_ascii_alphanumeric() || "._-#/".contains(c))
 }
 
-/// Cancel the copies in one target, and count them. What is left out is added to `all`.
-async fn cancel_in(
+/// Change the copies in one target, and count them. What is left out is added to `all`.
+async fn change_in(
     queues: &Queues,
     reach: Reach,
     mut rest: Change,
@@ -141,9 +141,4 @@ async fn cancel_in(
         }
         rest.target.selection.from_ms = part.next_ms;
     }
-}
-
-fn add_missing(all: &mut Vec<Missing>, mut more: Vec<Missing>) {
-    more.retain(|new| all.iter().all(|known| known.at.node != new.at.node));
-    all.append(&mut more);
 }

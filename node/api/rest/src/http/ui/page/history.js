@@ -152,6 +152,21 @@ export const cancelling = (tools, topic, id) =>
     doing: 'Cancel',
   })
 
+export const promoting = (tools, topic, channel) =>
+  picking(
+    {
+      ...tools,
+      title: `Deliver the deferred messages of ${channel} now`,
+      verb: 'promote',
+      wanted: (form) => ({ topic, channel, ...form }),
+      tells: (number) => `${counted(number, 'message')} will no longer wait for a schedule or a retry. This cannot be undone.`,
+      told: (number) => `${counted(number, 'message')} promoted.`,
+      command: (form) => `bruit promote ${topic}/${channel}${flags(form)}`,
+      doing: 'Promote',
+    },
+    contains,
+  )
+
 /** The dead letters of a channel that are meant: with a `text` or an `id`, or all; and of these, `only` some. */
 const deadLetters = ({ topic, held_in, text, id }, { only } = {}) => ({ topic, channel: held_in, contains: text, id, only })
 const onlySome = ({ id }) => !id && ((form) => field(form, 'only', 'Only if', { placeholder: 'json:/country = ch' }))

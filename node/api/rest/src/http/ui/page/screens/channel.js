@@ -2,7 +2,7 @@ import { charted } from '../chart.js'
 import { ruling } from '../dialogs.js'
 import { h } from '../dom.js'
 import { count, counted, dated, rate, span, trend } from '../format.js'
-import { replaying, skipping } from '../history.js'
+import { promoting, replaying, skipping } from '../history.js'
 import { aside, query } from '../live.js'
 import { brief, read } from '../messages.js'
 import { badge, button, choice, crumbs, figures, findings, heading, link, listing, may, panel, ranges, waitReason } from '../parts.js'
@@ -32,6 +32,7 @@ export const channel = {
         ranges(state, set),
         button('Replay…', () => set({ dialog: replaying(tools, topicName, name) }), may(data)),
         channel.depth > 0 && button('Skip…', () => set({ dialog: skipping(tools, topicName, name) }), may(data)),
+        channel.deferred > 0 && button('Promote…', () => set({ dialog: promoting(tools, topicName, name) }), may(data)),
         ruling(data, tools, { paused: channel.paused, waiting: unfinished, all: unfinished }, topicName, name),
       ),
       findings(found),
@@ -55,6 +56,7 @@ export const channel = {
         charted({ Published: topic.published, Finished: channel.finished }, data, state, set, 112),
       ),
       channel.failures.length + channel.deaths.length > 0 && charted({ Retried: retried(channel), Died: channel.deaths }, data, state, set, 112),
+      channel.requeue_count > 0 && unfinished > 0 && latestErrors(topicName, name, set),
       consumers(connected, data.now_ms),
       workers.length > 0 && workerList(workers, data.now_ms),
       messages(topicName, name, state, set),
@@ -87,6 +89,26 @@ const workerList = (workers, now) =>
       { name: 'Last request', number: true, cell: (row) => `${span((now - row.seen_ms) / 1000)} ago` },
     ],
   })
+
+function latestErrors(topic, channel, set) {
+  const { said } = aside(`../messages/errors?${query({ topic, channel })}`, set)
+  const away = said?.missing.map(({ host }) => host).join(', ')
+  return (
+    said?.groups.length > 0 &&
+    listing({
+      title: 'Latest errors',
+      note: 'of messages that will be retried',
+      class: 'retrying',
+      id: (row) => row.error,
+      rows: said.groups,
+      foot: away && `Without those on ${away}, which does not respond.`,
+      columns: [
+        { name: 'Error', cell: (row) => link(['find', topic, row.ids[0]], h('code', row.error)) },
+        { name: 'Messages', number: true, cell: (row) => count(row.messages) },
+      ],
+    })
+  )
+}
 
 /** How many messages are listed. */
 const LISTED = 50

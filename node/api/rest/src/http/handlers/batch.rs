@@ -1,0 +1,61 @@
+//! `/publish/batch`: many messages in one request, each with its own headers and time.
+
+use std::time::Duration;
+
+use bruit_access::message_headers::batch::{self, Entry};
+use bruit_http::reply::{self, Answer, ApiError};
+use bruit_queues::PublishKind;
+use bruit_wire::TopicName;
+use serde::Serialize;
+
+use super::publish::{Published, answer, key_hint, schedule, too_big, unforged};
+use crate::http::call::Call;
+
+#[derive(Serialize)]
+struct Response {
+    messages: Vec<Published>,
+}
+
+/// `POST /publish/batch?topic=`
+pub(crate) async fn publish(call: Call) -> Answer {
+    let (state, limits) = (&call.state, &call.state.config.limits);
+    let topic: TopicName = call.query.name("topic")?;
+    let body =
+        call.body(limits.max_body_size, "the body is beyond --max-body-size: send fewer messages").await?;
+
+    // Only then is the body decoded, so that no second copy of it waits outside the budget for bodies.
+    let publisher = state.front.queues.publisher().await;
+    let mut entries = batch::parse(&body).map_err(ApiError::invalid)?;
+    let now_ms = state.broker.clock().mesh_wall();
+    let mut delays = Vec::new();
+    for (entry, number) in entries.iter_mut().zip(1..) {
+        let numbered =
+            |error: ApiError| ApiError::sentence(error.status, format!("message {number}: {}", error.code));
+        delays.push(admit(&call, entry, now_ms).map_err(numbered)?);
+    }
+    let count = entries.len();
+    let hint = entries.first().and_then(|first| key_hint(state, &topic, first.headers.headers()));
+    let durable =
+        publisher.publish(&topic, PublishKind::Numbered, entries.iter().map(Entry::content).zip(delays));
+    drop(entries);
+
+    let outcome = durable.await;
+    if outcome.is_ok() {
+        state.watch.callers.note_publish(&call.caller(), count);
+    }
+    let hint = hint.filter(|_| outcome.is_ok());
+    let list = |accepted| {
+        reply::json(&Response { messages: (0..count).map(|it| Published::of(&accepted, it)).collect() })
+    };
+    Ok(reply::hinted(answer(outcome, list), hint))
+}
+
+/// Check a message as `/publish` does, and return its delay.
+fn admit(call: &Call, entry: &mut Entry, now_ms: u64) -> Result<Duration, ApiError> {
+    let limits = &call.state.config.limits;
+    entry.headers = unforged(call, std::mem::take(&mut entry.headers));
+    if entry.headers.headers().as_bytes().len() + entry.body.len() > limits.max_msg_size {
+        return Err(too_big(limits));
+    }
+    schedule(entry.delay.as_deref(), entry.at.as_deref(), limits, now_ms)
+}

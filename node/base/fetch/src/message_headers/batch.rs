@@ -1,0 +1,122 @@
+//! How several messages travel with their headers: as the JSON body of `/publish/batch`. Pure.
+
+use std::{collections::BTreeMap, fmt};
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use bruit_wire::nsq::{Content, HeaderBlock};
+use serde::{
+    Deserialize, Deserializer,
+    de::{Error as _, SeqAccess, Visitor},
+};
+use serde_json::value::RawValue;
+
+const MESSAGES_MAX: usize = 1000;
+/// Most bytes of JSON for one message's headers. It is enough for the largest block, with every byte escaped.
+const HEADERS_JSON_MAX: usize = 128 << 10;
+
+pub struct Entry {
+    pub headers: HeaderBlock,
+    pub body: Vec<u8>,
+    /// As the parameters of `/publish`.
+    pub delay: Option<String>,
+    pub at: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object")]
+struct Batch {
+    #[serde(deserialize_with = "entries")]
+    messages: Vec<Entry>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object with a body")]
+struct Written<'a> {
+    body: Option<String>,
+    body_base64: Option<String>,
+    #[serde(borrow)]
+    headers: Option<&'a RawValue>,
+    #[serde(borrow)]
+    headers_base64: Option<&'a RawValue>,
+    delay: Option<String>,
+    at: Option<String>,
+}
+
+/// # Errors
+/// A sentence that says what to write.
+pub fn parse(json: &[u8]) -> Result<Vec<Entry>, String> {
+    let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
+    // The parser's error may quote a whole body.
+    let explain = |why: serde_json::Error| {
+        format!(r#"{:.300}; a batch is {{"messages":[{{"body":"text"}}]}}"#, why.to_string())
+    };
+    serde_json::from_slice(json).map(|Batch { messages }| messages).map_err(explain)
+}
+
+/// Read the list, and stop at its limit: an entry takes far more memory than `{}`.
+fn entries<'de, D: Deserializer<'de>>(json: D) -> Result<Vec<Entry>, D::Error> {
+    struct List;
+
+    impl<'de> Visitor<'de> for List {
+        type Value = Vec<Entry>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            write!(f, "a list of 1 to {MESSAGES_MAX} messages")
+        }
+
+        fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
+            let mut entries = Vec::new();
+            while let Some(written) = list.next_element::<Written<'de>>()? {
+                let number = entries.len() + 1;
+                if number > MESSAGES_MAX {
+                    return Err(A::Error::invalid_length(number, &self));
+                }
+                entries.push(
+                    written.decode().map_err(|why| A::Error::custom(format!("message {number}: {why}")))?,
+                );
+            }
+            if entries.is_empty() { Err(A::Error::invalid_length(0, &self)) } else { Ok(entries) }
+        }
+    }
+    json.deserialize_seq(List)
+}
+
+impl Written<'_> {
+    fn decode(self) -> Result<Entry, String> {
+        let mut headers = HeaderBlock::default();
+        let mut add = |name: &str, value: &[u8]| {
+            headers.add(&name.to_ascii_lowercase(), value).map_err(|why| why.to_string())
+        };
+        for (name, text) in texts(self.headers)? {
+            add(&name, text.as_bytes())?;
+        }
+        for (name, text) in texts(self.headers_base64)? {
+            add(
+                &name,
+                &BASE64_STANDARD.decode(text).map_err(|_| format!("the header {name} is not base64"))?,
+            )?;
+        }
+
+        let body = match (self.body, self.body_base64) {
+            (text, None) => text.unwrap_or_default().into_bytes(),
+            (None, Some(text)) => BASE64_STANDARD.decode(text).map_err(|_| "body_base64 is not base64")?,
+            (Some(_), Some(_)) => return Err("write either body or body_base64, not both".to_owned()),
+        };
+        let entry = Entry { headers, body, delay: self.delay, at: self.at };
+        if entry.content().is_void() { Err("the body is empty".to_owned()) } else { Ok(entry) }
+    }
+}
+
+fn texts(object: Option<&RawValue>) -> Result<BTreeMap<String, String>, &'static str> {
+    match object.map(RawValue::get) {
+        None => Ok(BTreeMap::new()),
+        Some(json) if json.len() > HEADERS_JSON_MAX => Err("the headers are too large"),
+        Some(json) => serde_json::from_str(json).map_err(|_| "write headers as an object of strings"),
+    }
+}
+
+impl Entry {
+    pub fn content(&self) -> Content<'_> {
+        Content { headers: self.headers.headers(), body: &self.body }
+    }
+}

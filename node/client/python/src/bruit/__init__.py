@@ -1,0 +1,34 @@
+"""Publish to the message queue bruit, and work on its messages. `bruit help python` has the manual."""
+
+from ._client import AsyncClient, Client, Declared
+from ._errors import (
+    BruitError,
+    InvalidMessageError,
+    InvalidRequestError,
+    PermissionDeniedError,
+    QueueFullError,
+    Reject,
+    UnavailableError,
+)
+from ._message import Message
+from ._requests import Outgoing
+from ._worker import Running, Worker, run, worker
+
+__all__ = [
+    "AsyncClient",
+    "BruitError",
+    "Client",
+    "Declared",
+    "InvalidMessageError",
+    "InvalidRequestError",
+    "Message",
+    "Outgoing",
+    "PermissionDeniedError",
+    "QueueFullError",
+    "Reject",
+    "Running",
+    "UnavailableError",
+    "Worker",
+    "run",
+    "worker",
+]

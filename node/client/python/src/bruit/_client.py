@@ -1,0 +1,155 @@
+"""Publishing and declaring, for sync code and for asyncio."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+
+from . import _requests, _tracing
+from ._background import submit
+from ._credentials import File, Token, tls_context
+from ._errors import InvalidMessageError, InvalidRequestError
+from ._nodes import addresses_in_environment, nodes_at
+from ._requests import Duration, Outgoing, Policy, Request
+from ._transport import Response, Transport
+
+
+@dataclass(frozen=True)
+class Declared:
+    """What `declare` has done."""
+
+    changed: bool
+    overridden: dict[str, str]
+    """The operator's policies that apply instead of the declared ones."""
+
+
+class BaseClient:
+    def __init__(
+        self,
+        nodes: str | Sequence[str] | None = None,
+        *,
+        token: str | Callable[[], str] | None = None,
+        token_file: File | None = None,
+        ca_file: File | None = None,
+        cert_file: File | None = None,
+        key_file: File | None = None,
+        name: str | None = None,
+        timeout: Duration = 15,
+        discover: bool = True,
+    ) -> None:
+        """Make a client. It connects when it is used, and needs no closing.
+
+        Args:
+            nodes: HTTP addresses. By default `BRUIT_NODE` and `BRUIT_NODES`, or else 127.0.0.1:4151.
+            token: The token, or a function that returns the current one. By default `BRUIT_TOKEN`.
+            token_file: A file with the token. It is read again every minute, and after a refusal.
+            ca_file: The authorities to trust, instead of the system's.
+            cert_file: A certificate for nodes that ask for one.
+            key_file: The key of that certificate.
+            name: How the client appears in the web UI.
+            timeout: How long a call keeps trying. One try gets a third of it.
+            discover: Whether to fail over also to nodes that the given ones name.
+        """
+        if name and not name.isprintable():
+            raise InvalidRequestError(f"name={name!r} is invalid: pass one line of text")
+        self._addresses = nodes if nodes is None or isinstance(nodes, str) else ",".join(nodes)
+        self._discover = discover
+        self._token = Token(token, token_file)
+        self._tls = tls_context(ca_file, cert_file, key_file)
+        self._name = name or f"{socket.gethostname()}-{os.getpid()}"
+        self._timeout = _requests.seconds("timeout", timeout, least=0.001)
+
+    def _transport(self) -> Transport:
+        # The environment is read only now, so that a client made at import time follows a test to its node.
+        addresses = addresses_in_environment() if self._addresses is None else self._addresses
+        return Transport(nodes_at(addresses, self._discover), self._token, self._tls, self._name, self._timeout)
+
+
+class Client(BaseClient):
+    """A client whose calls block. Threads may share it, and it survives a fork."""
+
+    def publish(
+        self,
+        topic: str,
+        value: object,
+        *,
+        headers: Mapping[str, str] | None = None,
+        key: str | None = None,
+        delay: Duration | None = None,
+        at: datetime | None = None,
+    ) -> str | None:
+        """Publish `str` or `bytes` as they are, and any other value as JSON.
+
+        Return the id once the message is durable, or `None` if the topic has not stored it, as under `dedupe`.
+        `key` becomes `Message.key`, and is random by default. `delay` or `at` schedules the message.
+        """
+        with _tracing.sending(topic):
+            message = Outgoing(value, headers=headers, key=key, delay=delay, at=at)
+            return self._call(_requests.publish(topic, message)).get("id")
+
+    def publish_many(self, topic: str, values: Iterable[object]) -> list[str | None]:
+        """Publish up to 1,000 values in one request, and return their ids. `Outgoing` gives a value options."""
+        with _tracing.sending(topic):
+            batch = _listed(values)
+            return _ids(self._call(_requests.publish_batch(topic, batch))) if batch else []
+
+    def declare(self, name: str, **policies: Policy) -> Declared:
+        """Create `TOPIC` or `TOPIC/CHANNEL`, with defaults for its policies. `None` removes a default."""
+        return _declared(self._call(_requests.declare(name, policies)))
+
+    def _call(self, request: Request) -> Response:
+        response = submit(self._transport().call(request))
+        try:
+            return response.result()
+        finally:
+            response.cancel()  # After Ctrl-C, the retries must not go on.
+
+
+class AsyncClient(BaseClient):
+    """A client for asyncio. It belongs to no particular event loop."""
+
+    async def publish(
+        self,
+        topic: str,
+        value: object,
+        *,
+        headers: Mapping[str, str] | None = None,
+        key: str | None = None,
+        delay: Duration | None = None,
+        at: datetime | None = None,
+    ) -> str | None:
+        """See `Client.publish`."""
+        with _tracing.sending(topic):
+            message = Outgoing(value, headers=headers, key=key, delay=delay, at=at)
+            return (await self._call(_requests.publish(topic, message))).get("id")
+
+    async def publish_many(self, topic: str, values: Iterable[object]) -> list[str | None]:
+        """See `Client.publish_many`."""
+        with _tracing.sending(topic):
+            batch = _listed(values)
+            return _ids(await self._call(_requests.publish_batch(topic, batch))) if batch else []
+
+    async def declare(self, name: str, **policies: Policy) -> Declared:
+        """See `Client.declare`."""
+        return _declared(await self._call(_requests.declare(name, policies)))
+
+    async def _call(self, request: Request) -> Response:
+        return await asyncio.wrap_future(submit(self._transport().call(request)))
+
+
+def _listed(values: Iterable[object]) -> list[object]:
+    if isinstance(values, str | bytes | Mapping):
+        raise InvalidMessageError("publish_many would take this value apart: pass a list, or call publish")
+    return list(values)
+
+
+def _ids(response: Response) -> list[str | None]:
+    return [message.get("id") for message in response["messages"]]
+
+
+def _declared(response: Response) -> Declared:
+    return Declared(response["changed"], response.get("overridden", {}))

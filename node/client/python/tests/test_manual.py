@@ -1,0 +1,62 @@
+"""The manual's examples, run as printed."""
+
+import re
+import signal
+import sys
+from pathlib import Path
+from urllib.request import urlopen
+
+import pytest
+from conftest import TIMEOUT, Programs, received
+
+from bruit.testing import Node
+
+MANUAL = Path(__file__).parents[3] / "manual"
+
+
+def examples(page: str) -> list[str]:
+    return re.findall(r"```python\n(.*?)```", (MANUAL / page).read_text(), re.DOTALL)
+
+
+@pytest.fixture(autouse=True)
+def files(tmp_path: Path) -> None:
+    named = {code.split()[1]: code for code in examples("python.md")}
+    assert list(named) == ["billing.py", "test_billing.py", "shop.py", "web.py"], "each example needs a test here"
+    for name, code in named.items():
+        (tmp_path / name).write_text(code)
+
+
+def test_the_worker_passes_its_tests(programs: Programs) -> None:
+    programs.run(sys.executable, "-m", "pytest")
+    assert "2 passed" in programs.log()
+
+
+def test_the_shop_publishes(bruit_node: Node, programs: Programs) -> None:
+    programs.run(sys.executable, "shop.py")
+    assert [message.json()["total"] for message in received(bruit_node)] == [42, 1, 2]
+    bruit_node.promote("reminders")
+    assert {message.text() for message in received(bruit_node, "reminders/mail")} == {"call back", "renew"}
+
+
+def test_a_worker_runs_inside_fastapi(bruit_node: Node, programs: Programs, unused_address: str) -> None:
+    server = programs.start(sys.executable, "-m", "uvicorn", "web:app", "--port", unused_address.split(":")[1])
+    programs.wait_for("Uvicorn running")
+    urlopen(f"http://{unused_address}/orders?total=42", b"", TIMEOUT).close()
+    programs.wait_for("confirmed {'total': 42}")
+
+    server.terminate()
+    assert server.wait(TIMEOUT) in (0, -signal.SIGTERM)
+    assert "Application shutdown complete" in programs.log()
+    assert received(bruit_node, "orders/mail") == []
+
+
+def test_the_worker_without_a_client_takes_one_job_and_finishes_it(bruit_node: Node, programs: Programs) -> None:
+    job = "import os\ndef print(_):\n    os.write(1, b'working')\n    stopping.wait()\n"
+    code = examples("pull.md")[0].replace("127.0.0.1:4151", bruit_node.address)
+    bruit_node.client.publish_many("orders", [1, 2])
+    worker = programs.start(sys.executable, "-c", job + code)
+    programs.wait_for("working")
+
+    worker.terminate()
+    assert worker.wait(TIMEOUT) == 0
+    assert [(message.json(), message.attempts) for message in received(bruit_node, "orders/mail")] == [(2, 1)]

@@ -1,0 +1,213 @@
+//! A message that a worker has pulled, and its lease.
+
+use std::{
+    fmt,
+    sync::{Arc, OnceLock},
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use bruit_env::Rising;
+use bruit_fetch::escaped;
+use bytes::Bytes;
+use serde_json::Value;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::{
+    api::Api,
+    error::{Error, ErrorKind},
+    message::KEY,
+};
+
+/// The pause before a request is sent again.
+pub(crate) const PAUSE: Duration = Duration::from_millis(500);
+/// Most characters of an error to send. They go into the URL.
+const ERROR_MAX: usize = 1000;
+
+/// A message for a [`Worker`](crate::Worker)'s handler. Its lease is extended while the handler runs. Clones are cheap.
+#[derive(Clone)]
+pub struct Job(Arc<Leased>);
+
+struct Leased {
+    id: String,
+    body: Bytes,
+    headers: Vec<(String, Vec<u8>)>,
+    attempts: u16,
+    timestamp: SystemTime,
+    api: Api,
+    /// The parameters that name its channel and its receipt.
+    receipt: String,
+    lease: Duration,
+    /// 1 once the lease has ended.
+    losses: Rising,
+    /// Set once a node has responded to its ack or nack: whether that has counted.
+    settled: OnceLock<bool>,
+}
+
+/// Why a job has failed. `?` converts any error or text into one that is retried.
+#[derive(Debug)]
+pub struct Failure {
+    text: String,
+    /// The parameter of `/nack` that says what becomes of the message.
+    then: String,
+}
+
+impl Failure {
+    /// Make the message a dead letter at once, because no retry can help.
+    pub fn reject(why: impl fmt::Display) -> Self {
+        Self { then: "dead=true&backoff=true".to_owned(), ..why.into() }
+    }
+
+    /// Retry after this time, in place of the channel's backoff.
+    pub fn retry_after(delay: Duration, why: impl fmt::Display) -> Self {
+        Self { then: format!("delay={}ms", delay.as_millis()), ..why.into() }
+    }
+}
+
+impl<E: fmt::Display> From<E> for Failure {
+    fn from(error: E) -> Self {
+        Self { text: format!("{error:#}").chars().take(ERROR_MAX).collect(), then: "backoff=true".to_owned() }
+    }
+}
+
+impl Job {
+    /// Read a message of the response to a pull from the channel that `queue` names.
+    pub(crate) fn parse(message: &Value, api: &Api, queue: &str, lease: Duration) -> Option<Self> {
+        let text = |value: &Value| Some(value.as_str()?.as_bytes().to_vec());
+        let base64 = |value: &Value| BASE64_STANDARD.decode(value.as_str()?).ok();
+        let headers = |field: &str, read: fn(&Value) -> Option<Vec<u8>>| {
+            message[field]
+                .as_object()
+                .into_iter()
+                .flatten()
+                .filter_map(move |(name, value)| Some((name.clone(), read(value)?)))
+        };
+        Some(Self(Arc::new(Leased {
+            id: message["id"].as_str()?.to_owned(),
+            body: text(&message["body"]).or_else(|| base64(&message["body_base64"]))?.into(),
+            headers: headers("headers", text).chain(headers("headers_base64", base64)).collect(),
+            attempts: message["attempts"].as_u64()?.try_into().ok()?,
+            timestamp: UNIX_EPOCH + Duration::from_nanos(message["timestamp"].as_u64().unwrap_or(0)),
+            api: api.clone(),
+            receipt: format!("{queue}&receipt={}", message["receipt"].as_str()?),
+            lease,
+            losses: Rising::default(),
+            settled: OnceLock::new(),
+        })))
+    }
+
+    /// 16 hexadecimal digits.
+    #[must_use]
+    pub fn id(&self) -> &str {
+        &self.0.id
+    }
+
+    /// What to recognise a repeat by: the [key](crate::Message::key) of its publish, or else its id.
+    #[must_use]
+    pub fn key(&self) -> &str {
+        self.header(KEY).and_then(|key| str::from_utf8(key).ok()).unwrap_or(self.id())
+    }
+
+    #[must_use]
+    pub fn body(&self) -> &Bytes {
+        &self.0.body
+    }
+
+    /// How often it has been delivered, this time included.
+    #[must_use]
+    pub fn attempts(&self) -> u16 {
+        self.0.attempts
+    }
+
+    /// When it was published.
+    #[must_use]
+    pub fn timestamp(&self) -> SystemTime {
+        self.0.timestamp
+    }
+
+    /// The value of the header with this name, in any case.
+    #[must_use]
+    pub fn header(&self, name: &str) -> Option<&[u8]> {
+        self.headers().find(|(own, _)| own.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+    }
+
+    pub fn headers(&self) -> impl Iterator<Item = (&str, &[u8])> {
+        self.0.headers.iter().map(|(name, value)| (name.as_str(), value.as_slice()))
+    }
+
+    /// Whether its lease has ended, so that another worker may get the message.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        self.0.losses.now() > 0
+    }
+
+    /// Wait until it [is lost](Self::is_lost).
+    pub async fn lost(&self) {
+        self.0.losses.reaches(1).await;
+    }
+
+    /// Finish the message, and wait until the node that serves it has confirmed that. The worker does this when the handler returns
+    /// `Ok`, so call it only to know the outcome.
+    ///
+    /// # Errors
+    /// The lease had ended, or no node has responded for as long as a lease lasts. The message may come again.
+    pub async fn ack(&self) -> Result<(), Error> {
+        self.settle("/ack?").await
+    }
+
+    pub(crate) async fn nack(&self, Failure { text, then }: &Failure) -> Result<(), Error> {
+        self.settle(&format!("/nack?{then}&error={}&", escaped(text))).await
+    }
+
+    pub(crate) async fn give_back(&self) -> Result<(), Error> {
+        self.settle("/nack?unseen=true&").await
+    }
+
+    async fn settle(&self, request: &str) -> Result<(), Error> {
+        let has_counted = match self.0.settled.get() {
+            Some(has_counted) => *has_counted,
+            None => self.send(request, Instant::now() + self.0.lease).await?,
+        };
+        let lost = || Error::new(ErrorKind::Lost, format!("the lease of message {} has ended", self.id()));
+        self.0.settled.get_or_init(|| has_counted).then_some(()).ok_or_else(lost)
+    }
+
+    /// Extend the lease until it is lost or the message is settled.
+    pub(crate) async fn keep(&self) {
+        let lease = self.0.lease;
+        let request = format!("/extend?lease={}ms&", lease.as_millis());
+        let mut extended = Instant::now();
+        loop {
+            sleep(lease / 3).await;
+            let (asked, end) = (Instant::now(), extended + lease);
+            let outcome = timeout_at(end.max(asked + lease / 3), self.send(&request, end)).await;
+            match outcome {
+                _ if self.0.settled.get().is_some() => return,
+                Ok(Ok(true)) => extended = asked,
+                Ok(Ok(false)) => return self.0.losses.raise(1),
+                // A node that restarts gives its leases a moment more, so it is worth asking on.
+                _ if Instant::now() >= end => self.0.losses.raise(1),
+                _ => {}
+            }
+        }
+    }
+
+    /// Send the receipt with a request, and again until a node responds or the `deadline` has passed. Return whether it has counted.
+    async fn send(&self, request: &str, deadline: Instant) -> Result<bool, Error> {
+        loop {
+            match self.0.api.post(&format!("{request}{}", self.0.receipt)).await {
+                Err(why) if why.is_transient() && Instant::now() < deadline => sleep(PAUSE).await,
+                response => return Ok(response?["done"] == 1),
+            }
+        }
+    }
+}
+
+impl fmt::Debug for Job {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Job")
+            .field("id", &self.id())
+            .field("attempts", &self.attempts())
+            .finish_non_exhaustive()
+    }
+}

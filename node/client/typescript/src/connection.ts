@@ -1,0 +1,202 @@
+// Requests to the mesh: picks a node, retries, fails over, and turns refusals into errors.
+
+import { hostname } from 'node:os'
+import { setTimeout as sleep } from 'node:timers/promises'
+
+import { type Duration, milliseconds } from './duration.js'
+import {
+  BruitError,
+  InvalidMessageError,
+  InvalidRequestError,
+  PermissionDeniedError,
+  QueueFullError,
+  reason,
+  UnavailableError,
+} from './errors.js'
+import { type Address, type Entrances, Nodes } from './nodes.js'
+import { Token, type TokenSource } from './token.js'
+import { type Request, type Response, type TlsOptions, Transport } from './transport.js'
+
+export interface ClientOptions extends TlsOptions {
+  /** `HOST:PORT` or `https://HOST:PORT`. By default `BRUIT_NODE` and `BRUIT_NODES`, or else `127.0.0.1:4151`. */
+  nodes?: string | readonly string[]
+  /** By default `BRUIT_TOKEN`. A function is asked again after a minute, and after a refusal. */
+  token?: TokenSource
+  /** A file with the token, which is read again as often. */
+  tokenFile?: string
+  /** How long a call keeps trying while no node takes it. 15 s by default. */
+  timeout?: Duration
+  /** Whether to fail over to the other nodes that a node names. True by default. */
+  discover?: boolean
+  /** How the web UI lists this client. By default its host and process id. */
+  name?: string
+}
+
+export type Query = Record<string, string | number | boolean | undefined>
+
+interface CallOptions extends Partial<Pick<Request, 'method' | 'headers' | 'body'>> {
+  /** Ends the retries, but not an attempt that is under way. */
+  signal?: AbortSignal
+  /** How long all attempts may take. */
+  timeout?: number
+  /** How long one node may take. */
+  nodeTimeout?: number
+  /** Whether the first failure is final. The next call still goes to the next node. */
+  once?: boolean
+}
+
+/** The part of a call's time that one node gets. A silent one must leave time for another. */
+const NODE_SHARE = 0.4
+const PUBLISHES_MAX = 64
+const DISCOVER_EVERY = 10_000
+const DISCOVER_TIMEOUT = 3000
+const UNTRUSTED = /CERT|UNABLE_TO_VERIFY|^ERR_SSL|^EPROTO$/
+
+export class Connection {
+  readonly timeout: number
+  private readonly nodes: Nodes
+  private readonly token: Token
+  private readonly transport: Transport
+  private readonly name: string
+  private readonly discovers: boolean
+  private discovery?: { from: Address; at: number }
+  private readonly waiting: (() => void)[] = []
+  private publishes = 0
+  private publishedAt = 0
+
+  constructor(options: ClientOptions) {
+    const { BRUIT_NODE, BRUIT_NODES, BRUIT_TOKEN = '' } = process.env
+    const { nodes = [BRUIT_NODE, BRUIT_NODES].filter(Boolean).join() || '127.0.0.1', token, tokenFile } = options
+    if (token && tokenFile) throw new InvalidRequestError('give either token or tokenFile, not both')
+    this.timeout = milliseconds('timeout', options.timeout ?? '15s', 1)
+    this.nodes = new Nodes(String(nodes))
+    this.token = tokenFile ? Token.inFile(tokenFile) : new Token(token ?? BRUIT_TOKEN)
+    this.transport = new Transport(options)
+    this.name = (options.name ?? `${hostname()}:${process.pid}`).replace(/[^ -~]/g, '?')
+    this.discovers = options.discover ?? true
+  }
+
+  async call<T>(endpoint: string, query: Query, options: CallOptions = {}): Promise<T> {
+    const { method = 'POST', headers = {}, body, signal, timeout = this.timeout, nodeTimeout = timeout * NODE_SHARE } = options
+    const path = `${endpoint}?${encode(query)}`
+    const deadline = performance.now() + timeout
+    const failures = new Map<string, unknown>()
+
+    for (let attempt = 1; ; attempt++) {
+      const node = this.nodes.current
+      const limit = Math.max(1, Math.min(nodeTimeout, deadline - performance.now()))
+      const discovery = this.discover(node, limit)
+      try {
+        const result = interpret(node, await this.send(node, { method, path, headers, body, timeout: limit }))
+        await discovery
+        return result as T
+      } catch (error) {
+        if (error instanceof BruitError) throw error
+        failures.set(node.url, error)
+      }
+      this.nodes.failed(node)
+      this.discovery = undefined
+
+      // Every node gets its turn before a pause.
+      const rounds = attempt / this.nodes.all.length
+      const pause = Number.isInteger(rounds) ? Math.min(10 * 2 ** rounds, 500) * (0.5 + Math.random()) : 0
+      const isHopeless = rounds >= 1 && [...failures.values()].every(isUntrusted)
+      if (options.once || isHopeless || performance.now() + pause + 1 >= deadline) throw unavailable(endpoint, failures)
+      await sleep(pause, undefined, { signal })
+    }
+  }
+
+  /** A call that waits for its turn, so that `Promise.all` over a long list does not open a connection for each item. */
+  async publish<T>(endpoint: string, query: Query, content: Pick<Request, 'headers' | 'body'>): Promise<T> {
+    const began = performance.now()
+    if (++this.publishes > PUBLISHES_MAX) await new Promise<void>((resolve) => this.waiting.push(resolve))
+    try {
+      // The time in line counts only while the line does not move.
+      const timeout = this.timeout - (performance.now() - Math.max(began, this.publishedAt))
+      const result = await this.call<T>(endpoint, query, { ...content, timeout })
+      this.publishedAt = performance.now()
+      return result
+    } finally {
+      this.publishes--
+      this.waiting.shift()?.()
+    }
+  }
+
+  private async send(node: Address, request: Request): Promise<Response> {
+    const sendWith = (token: string) => {
+      const headers: Request['headers'] = { ...request.headers, 'bruit-client': this.name }
+      if (token) headers.authorization = `Bearer ${token}`
+      if (node.id) headers['bruit-mesh-of'] = node.id
+      return this.transport.send(node, { ...request, headers })
+    }
+    const token = await this.token.current()
+    const response = await sendWith(token)
+    if (response.status !== 401 && response.status !== 403) return response
+    const renewed = await this.token.renew()
+    return renewed === token ? response : sendWith(renewed)
+  }
+
+  /** Runs beside a call now and then. The first call at a node waits for it, so that the second can fail over. */
+  private discover(node: Address, limit: number): Promise<void> | undefined {
+    const isKnown = this.discovery?.from === node
+    if (isKnown && performance.now() - this.discovery!.at < DISCOVER_EVERY) return undefined
+    this.discovery = { from: node, at: performance.now() }
+    const { nodes } = this
+    const timeout = Math.min(limit, DISCOVER_TIMEOUT)
+    const ask = (at: Address, path: string, use: (text: string) => void) =>
+      this.send(at, { method: 'GET', path, headers: {}, timeout })
+        .then(({ status, text }) => (status === 200 ? use(text) : undefined))
+        // A sidecar names no nodes, and the call itself reports any other trouble.
+        .catch(() => undefined)
+
+    // Otherwise a rolling restart would leave clients away from the node beside them.
+    if (isKnown && node !== nodes.first) void ask(nodes.first, '/health/ready', () => (nodes.current = nodes.first))
+    if (!this.discovers) return undefined
+    const learned = ask(node, `/mesh/entrances?tls=${node.tls}`, (text) => nodes.learn(node, JSON.parse(text) as Entrances))
+    return isKnown ? undefined : learned
+  }
+}
+
+function encode(query: Query): string {
+  const given = Object.entries(query).filter(([, value]) => value !== undefined)
+  return new URLSearchParams(given as [string, string][]).toString()
+}
+
+/** Throws a `BruitError` if every node would refuse the request, and any other error if it is worth another attempt. */
+function interpret(node: Address, { status, headers, text }: Response): unknown {
+  if (status === 200) return JSON.parse(text)
+  const said = [explanation(text), headers['x-bruit-hint']].filter(Boolean).join(': ')
+  if (headers['x-bruit-refused'] === 'full') {
+    throw new QueueFullError(`${said}. Publish again later, add workers, or raise max-depth`)
+  }
+  if (status >= 500 || status === 408 || status === 429) throw new Error(`${status} ${said}`)
+  // During an upgrade, another node may do.
+  if (/^there is no parameter "(ack|backoff)"/.test(said)) throw new Error('it is older than 0.4.0')
+  if (status === 413) throw new InvalidMessageError(`too large: ${said}. Publish less at a time`)
+  if (status === 401 || status === 403) {
+    throw new PermissionDeniedError(`${node.url} denies access: ${said}. Check token, tokenFile or BRUIT_TOKEN`)
+  }
+  throw new InvalidRequestError(`${node.url} refuses the request with ${status}: ${said}`)
+}
+
+function explanation(text: string): string {
+  try {
+    return (JSON.parse(text) as { message: string }).message
+  } catch {
+    // A proxy's page.
+    return text.slice(0, 200)
+  }
+}
+
+function isUntrusted(error: unknown): boolean {
+  return UNTRUSTED.test((error as NodeJS.ErrnoException).code ?? '')
+}
+
+function unavailable(endpoint: string, failures: Map<string, unknown>): UnavailableError {
+  const errors = [...failures.values()]
+  const tried = [...failures].map(([url, error]) => `${url}: ${reason(error)}`).join('; ')
+  const advice = errors.some(isUntrusted)
+    ? 'Check caFile and certFile, and that this is the port for HTTPS'
+    : 'Check that a node runs there, or name another in nodes or BRUIT_NODE'
+  return new UnavailableError(`no node took ${endpoint} (${tried}). ${advice}`, { cause: errors.at(-1) })
+}

@@ -1,0 +1,16 @@
+export { Client } from './client.js'
+export type { ClientOptions } from './connection.js'
+export type { Duration } from './duration.js'
+export {
+  BruitError,
+  InvalidMessageError,
+  InvalidRequestError,
+  PermissionDeniedError,
+  QueueFullError,
+  Reject,
+  UnavailableError,
+} from './errors.js'
+export { Message } from './message.js'
+export type { BatchOptions, PublishOptions } from './outgoing.js'
+export type { ChannelPolicies, Declared, TopicPolicies } from './queue.js'
+export { type Handler, Worker, worker, type WorkerOptions } from './worker.js'
