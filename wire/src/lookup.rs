@@ -13,18 +13,33 @@ use crate::TopicName;
 pub struct Entrances {
     /// The node that has answered.
     pub node: Entrance,
-    /// Its id, for `mesh_of` in IDENTIFY. Versions up to 0.3.0 do not say.
-    pub node_id: Option<String>,
     /// A few others, those in the client's zone first.
     pub others: Vec<Entrance>,
+}
+
+/// The same answer with the ids of the nodes. Versions up to 0.3.0 name none.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NamedEntrances {
+    pub node: NamedEntrance,
+    /// The id of `node`, for `mesh_of` in IDENTIFY.
+    pub node_id: Option<String>,
+    pub others: Vec<NamedEntrance>,
+}
+
+/// An [`Entrance`] with the id of its node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NamedEntrance {
+    /// For the header `Bruit-Mesh-Of`.
+    pub id: Option<String>,
+    #[serde(flatten)]
+    pub entrance: Entrance,
 }
 
 /// Where a node takes clients. A port that it lacks is 0.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Entrance {
-    /// For the header `Bruit-Mesh-Of`. Earlier releases name none.
-    pub id: Option<String>,
     pub host: String,
     pub tcp_port: u16,
     pub http_port: u16,

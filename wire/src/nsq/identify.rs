@@ -78,8 +78,6 @@ pub struct Identify {
     pub relay: bool,
     /// Whether the client asks to send and receive headers. bruit's own.
     pub headers: bool,
-    /// The id of a node in whose mesh the client believes itself to be. bruit's own.
-    pub mesh_of: Option<String>,
 }
 
 impl Identify {
@@ -88,6 +86,14 @@ impl Identify {
     ///
     /// Takes memory in proportion to `body`, whose length the decoder has limited.
     pub fn parse(body: &[u8], limits: &IdentifyLimits) -> Result<Self, ClientError> {
+        Self::parse_with_mesh(body, limits).map(|(identify, _)| identify)
+    }
+
+    /// The same, with `mesh_of`: the id of a node in whose mesh the client believes itself to be. bruit's own.
+    pub fn parse_with_mesh(
+        body: &[u8],
+        limits: &IdentifyLimits,
+    ) -> Result<(Self, Option<String>), ClientError> {
         // Go replaces what is not UTF-8 instead of refusing it.
         let text = String::from_utf8_lossy(body);
         let asked: Option<Asked> = serde_json::from_str(&text).map_err(|_| ClientError::identify_json())?;
@@ -106,7 +112,7 @@ impl Identify {
             };
         let sample_rate = sample_rate(asked.sample_rate.unwrap_or(0))?;
         let msg_timeout = msg_timeout(asked.msg_timeout.unwrap_or(0), limits)?;
-        Ok(Self {
+        let identify = Self {
             client_id: asked.client_id,
             hostname: asked.hostname,
             user_agent: asked.user_agent.unwrap_or_default(),
@@ -124,8 +130,8 @@ impl Identify {
             topology_zone: asked.topology_zone.unwrap_or_default(),
             relay: asked.relay.unwrap_or(true),
             headers: asked.headers.is_some_and(|asked| asked.get() == "true"),
-            mesh_of: asked.mesh_of.and_then(|asked| serde_json::from_str(asked.get()).ok()),
-        })
+        };
+        Ok((identify, asked.mesh_of.and_then(|asked| serde_json::from_str(asked.get()).ok())))
     }
 }
 

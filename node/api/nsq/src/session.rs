@@ -183,8 +183,8 @@ impl Session {
     /// # Errors
     /// A fatal error for the client.
     pub(super) fn identify(&mut self, body: &[u8]) -> Result<Identified, ClientError> {
-        let identify = Identify::parse(body, &self.identify_limits())?;
-        if identify.mesh_of.as_ref().is_some_and(|id| !self.facts.is_member(id)) {
+        let (identify, mesh_of) = Identify::parse_with_mesh(body, &self.identify_limits())?;
+        if mesh_of.as_ref().is_some_and(|id| !self.facts.is_member(id)) {
             return Err(ClientError::other_mesh());
         }
         let (snappy, deflate) = self.compressions(&identify);

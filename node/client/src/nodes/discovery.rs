@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use bruit_fetch::{Bounds, escaped};
 use bruit_wire::{
     Endpoint,
-    lookup::{Entrance, Entrances},
+    lookup::{Entrance, NamedEntrance, NamedEntrances},
 };
 use futures_util::future::join_all;
 use http::StatusCode;
@@ -78,10 +78,11 @@ async fn ask(shared: &Shared, node: &Arc<Node>) -> Result<()> {
     }
 
     let document: Value = serde_json::from_slice(answer.body()).map_err(|_| foreign())?;
-    let Entrances { node: own, node_id, others } = match is_alone {
+    let NamedEntrances { node: NamedEntrance { entrance: own, .. }, node_id, others } = match is_alone {
         true => {
             let tcp_port = document["tcp_port"].as_u64().and_then(|port| port.try_into().ok()).unwrap_or(0);
-            Entrances { node: Entrance { tcp_port, ..Entrance::default() }, ..Entrances::default() }
+            let node = NamedEntrance { id: None, entrance: Entrance { tcp_port, ..Entrance::default() } };
+            NamedEntrances { node, ..NamedEntrances::default() }
         }
         false => serde_json::from_value(document).map_err(|_| foreign())?,
     };

@@ -1,7 +1,7 @@
 //! What a client knows of one node.
 
 use bruit_fetch::HttpServer;
-use bruit_wire::{Endpoint, lookup::Entrance};
+use bruit_wire::{Endpoint, lookup::NamedEntrance};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -38,14 +38,19 @@ impl Node {
     }
 
     /// A node that the one at `teller` has named. `None` if it cannot be reached in the same way.
-    pub(super) fn named(entrance: &Entrance, teller: &HttpServer, tellers_id: Option<&str>) -> Option<Self> {
+    pub(super) fn named(
+        named: &NamedEntrance,
+        teller: &HttpServer,
+        tellers_id: Option<&str>,
+    ) -> Option<Self> {
+        let NamedEntrance { id, entrance } = named;
         let port = if teller.secure { entrance.https_port } else { entrance.http_port };
         let mut server =
             HttpServer::plain(Endpoint::new(&entrance.host, port)?).certified_as(teller.certified_host());
         server.secure = teller.secure;
         let node = Self::new(server, false, Some(entrance.host.clone()));
         node.describe(Endpoint::new(&entrance.host, entrance.tcp_port), &entrance.zone, tellers_id);
-        node.id.lock().clone_from(&entrance.id);
+        node.id.lock().clone_from(id);
         Some(node)
     }
 

@@ -45,7 +45,6 @@ fn an_empty_object_and_null_get_the_defaults() {
         topology_zone: String::new(),
         relay: true,
         headers: false,
-        mesh_of: None,
     };
     assert_eq!(parse("{}"), defaults);
     assert_eq!(parse(" null\n"), defaults);
@@ -82,7 +81,6 @@ fn every_field_is_read() {
         topology_zone: "z".to_owned(),
         relay: true,
         headers: false,
-        mesh_of: None,
     };
     assert_eq!(identify, expected);
 }

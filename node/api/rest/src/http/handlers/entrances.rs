@@ -4,7 +4,7 @@ use bruit_cluster::ask::{INTERACTIVE, Who};
 use bruit_config::Sockets;
 use bruit_gossip::{About, Member};
 use bruit_http::reply::{self, Answer};
-use bruit_wire::lookup::{Entrance, Entrances};
+use bruit_wire::lookup::{Entrance, Entrances, NamedEntrance, NamedEntrances};
 
 use super::directory::Directory;
 use crate::http::call::Call;
@@ -22,16 +22,16 @@ pub(crate) async fn entrances(call: Call) -> Answer {
         guard.grant_of_bearer(&call.request).await.transpose()?;
     }
     let node_id = Some(state.mesh.view().me().to_string());
-    let node = Entrance {
-        id: node_id.clone(),
+    let entrance = Entrance {
         host: state.config.broadcast_address().to_owned(),
         tcp_port: state.ports.tcp,
         http_port: state.ports.http,
         https_port: state.https_port.get().copied().unwrap_or(0),
         zone: state.config.topology_zone.clone(),
     };
+    let node = NamedEntrance { id: node_id.clone(), entrance };
     if call.is_local() {
-        return Ok(reply::json(&Entrances { node, node_id, others: Vec::new() }));
+        return Ok(reply::json(&NamedEntrances { node, node_id, others: Vec::new() }));
     }
 
     let known = Directory::now(state).await;
@@ -40,18 +40,20 @@ pub(crate) async fn entrances(call: Call) -> Answer {
     let asked =
         Vec::from_iter(chosen.iter().map(|(member, _)| member.peer.id).filter(|_| query.flag("tls", false)));
     let answers = call.ask::<Entrances>(Who::Only(&asked), INTERACTIVE, None).await.nodes;
-    let others = chosen.into_iter().map(|(member, about)| Entrance {
+    let others = chosen.into_iter().map(|(member, about)| NamedEntrance {
         id: Some(member.peer.id.to_string()),
-        host: known.address(member, about, call.client()).to_owned(),
-        tcp_port: about.tcp_port,
-        http_port: about.http_port,
-        https_port: answers
-            .iter()
-            .find(|it| it.at.node == member.peer.id)
-            .map_or(0, |it| it.value.node.https_port),
-        zone: about.topology_zone.clone(),
+        entrance: Entrance {
+            host: known.address(member, about, call.client()).to_owned(),
+            tcp_port: about.tcp_port,
+            http_port: about.http_port,
+            https_port: answers
+                .iter()
+                .find(|it| it.at.node == member.peer.id)
+                .map_or(0, |it| it.value.node.https_port),
+            zone: about.topology_zone.clone(),
+        },
     });
-    Ok(reply::json(&Entrances { node, node_id, others: others.collect() }))
+    Ok(reply::json(&NamedEntrances { node, node_id, others: others.collect() }))
 }
 
 /// Draw the nodes by lot, so that the clients of a failed one spread over the others.
