@@ -202,7 +202,7 @@ impl Catalogue {
         std::mem::take(&mut self.notes.with_new_boundaries)
     }
 
-    fn standing_creations(&self, name: &Name) -> BTreeSet<(&Name, BoundaryId)> {
+    pub(crate) fn standing_creations(&self, name: &Name) -> BTreeSet<(&Name, BoundaryId)> {
         let mut standing = BTreeSet::new();
         for (name, id, entry) in self.entries_within(name).filter(|(_, id, _)| !id.verb.removes()) {
             match entry {

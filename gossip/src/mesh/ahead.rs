@@ -52,6 +52,11 @@ impl Mesh {
         self.spur(now);
     }
 
+    /// Return the names within `name` whose creation some node has missed. They may not be in the view yet.
+    pub fn created_within(&self, name: &Name) -> impl Iterator<Item = &Name> {
+        self.catalogue.standing_creations(name).into_iter().map(|(name, _)| name)
+    }
+
     /// Return what another node has to know of a name before it decides a command.
     #[must_use]
     pub fn excerpt(&self, name: &Name, verb: Verb) -> Excerpt {

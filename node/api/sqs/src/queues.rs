@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use bruit_broker::{Policies, Policy, dead_letter_channel};
-use bruit_cluster::ask::Missing;
 use bruit_gossip::Name;
 use bruit_http::reply::hinted;
 use bruit_queues::{Action, Asker};
@@ -139,11 +138,6 @@ fn check_same(before: &Settings, after: &Settings, name: &QueueName) -> Result<(
     Err(Kind::QueueAlreadyExists.because(why))
 }
 
-/// Empty or delete a topic or channel. Return the nodes that do it later.
-async fn remove(call: &Call, name: Name, action: Action) -> Result<Vec<Missing>> {
-    Ok(call.api.queues().change(&name, action, &Asker::client(call.author())).await?.missing)
-}
-
 /// GetQueueUrl
 pub(crate) async fn url(mut call: Call) -> Answer {
     let request: QueueRequest = call.read()?;
@@ -157,7 +151,12 @@ pub(crate) async fn url(mut call: Call) -> Answer {
 pub(crate) async fn purge(mut call: Call) -> Answer {
     let request: QueueRequest = call.read()?;
     let name = catalogue::named(&call, request.queue_url.as_deref(), |name| Right::Manage(name)).await?;
-    let missing = remove(&call, name.in_mesh(), Action::Empty).await?;
+    let missing = call
+        .api
+        .queues()
+        .change(&name.in_mesh(), Action::Empty, &Asker::client(call.author()))
+        .await?
+        .missing;
     call.reply_naming(missing, &Nothing {})
 }
 
@@ -167,21 +166,10 @@ pub(crate) async fn delete(mut call: Call) -> Answer {
     let name = catalogue::named(&call, request.queue_url.as_deref(), |name| Right::Manage(name)).await?;
     let view = call.api.node().mesh.current_view().await;
     let dead = dead_letter_channel(&name.queue.topic, &name.queue.channel);
-    let (own, others): (Vec<_>, Vec<_>) = view
-        .channels(name.topic())
-        .into_iter()
-        .partition(|it| *it == name.queue.channel || Some(it) == dead.as_ref());
-
-    let mut missing = Vec::new();
-    if others.is_empty() {
-        missing = remove(&call, Name::topic(name.queue.topic.clone()), Action::Delete).await?;
-    } else {
-        // In the order of their names, so the queue goes before its dead letters and adds none to them.
-        for channel in own {
-            let part = Name::channel(name.queue.topic.clone(), channel);
-            missing.extend(remove(&call, part, Action::Delete).await?);
-        }
-    }
+    // In the order of their names, so the queue goes before its dead letters and adds none to them.
+    let mut own = view.channels(name.topic());
+    own.retain(|it| *it == name.queue.channel || Some(it) == dead.as_ref());
+    let mut missing = call.api.queues().delete_channels(&name.queue.topic, &own, &call.author()).await?;
 
     let (pattern, of_fifo) = (name.queue.to_string(), fifo_topic_policies(&name));
     let is_its = |it: &&bruit_gossip::Policy| {

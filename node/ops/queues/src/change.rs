@@ -17,7 +17,7 @@ use bruit_cluster::{
     MeshHandle, Removed,
     ask::{Answers, At, Missing, NORMAL, Request, Who},
 };
-use bruit_gossip::{Name, Order, Verb, View};
+use bruit_gossip::{Member, Name, Order, Verb, View};
 use bruit_parts::NodeParts;
 use bruit_wire::{ChannelName, TopicName};
 use serde::{Deserialize, Serialize};
@@ -138,6 +138,45 @@ impl Queues {
             self.audit.record_name(author, action.verb(), name, messages);
         }
         Ok(report)
+    }
+
+    /// Delete some channels of a topic in this order, and the topic if it has no others. In doubt it stays: a node that does not
+    /// respond may have created one. Return the nodes that follow later.
+    ///
+    /// # Errors
+    /// A name is unknown, or this node cannot store the change.
+    pub async fn delete_channels(
+        &self,
+        topic: &TopicName,
+        channels: &[ChannelName],
+        author: &Author,
+    ) -> Result<Vec<Missing>, Error> {
+        let mesh = &self.node.mesh;
+        let (whole, asker) = (Name::topic(topic.clone()), Asker::client(author.clone()));
+        let view = mesh.current_view().await;
+        let may_be_last = view.channels(topic.as_str()).iter().all(|it| channels.contains(it))
+            && view.members().iter().all(Member::is_live);
+        if may_be_last && mesh.has_older_members() {
+            return Ok(self.change(&whole, Action::Delete, &asker).await?.missing);
+        }
+        if may_be_last
+            && let Some(removed) = mesh.delete_with_last_channels(topic, channels, &asker.shown()).await?
+        {
+            self.audit.record_name(
+                author,
+                "delete",
+                &whole,
+                Some(removed.done.iter().map(|it| it.value).sum()),
+            );
+            return Ok(removed.missing);
+        }
+
+        let mut missing = Vec::new();
+        for channel in channels {
+            let name = Name::channel(topic.clone(), channel.clone());
+            missing.extend(self.change(&name, Action::Delete, &asker).await?.missing);
+        }
+        Ok(missing)
     }
 
     /// Delete a name as nsqlookupd does: nothing is counted, and a topic need not exist.

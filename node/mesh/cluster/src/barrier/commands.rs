@@ -83,7 +83,34 @@ impl MeshHandle {
     /// This node cannot store the change.
     pub async fn remove(&self, name: &Name, verb: Verb, asked_by: &str) -> Result<Option<Removed>, Refused> {
         debug_assert!(verb.removes());
-        self.detached(self.clone().remove_everywhere(name.clone(), verb, asked_by.to_owned())).await
+        let (mesh, name, asked_by) = (self.clone(), name.clone(), asked_by.to_owned());
+        self.detached(async move {
+            let command = Command::prepare(&mesh.core, &name, verb).await;
+            mesh.remove_everywhere(command, verb, asked_by).await
+        })
+        .await
+    }
+
+    /// Delete a topic if it is certain to have no channel but these. `None` if nothing was done.
+    ///
+    /// # Errors
+    /// This node cannot store the change.
+    pub async fn delete_with_last_channels(
+        &self,
+        topic: &TopicName,
+        channels: &[ChannelName],
+        asked_by: &str,
+    ) -> Result<Option<Removed>, Refused> {
+        let (mesh, name) = (self.clone(), Name::topic(topic.clone()));
+        let (channels, asked_by) = (channels.to_vec(), asked_by.to_owned());
+        self.detached(async move {
+            let command = Command::prepare(&mesh.core, &name, Verb::Delete).await;
+            if !command.all_channels().is_some_and(|all| all.iter().all(|it| channels.contains(it))) {
+                return Ok(None);
+            }
+            mesh.remove_everywhere(command, Verb::Delete, asked_by).await
+        })
+        .await
     }
 
     /// Have `observe` told of each removal that this node carries out for another one. Only the first call has an effect.
@@ -179,11 +206,11 @@ impl MeshHandle {
 
     async fn remove_everywhere(
         self,
-        name: Name,
+        mut command: Command,
         verb: Verb,
         asked_by: String,
     ) -> Result<Option<Removed>, Refused> {
-        let mut command = Command::prepare(&self.core, &name, verb).await;
+        let name = command.name.clone();
         let holders = command.attendance.prepared.iter().filter(|(_, it)| it.is_held);
         let holders = BTreeSet::from_iter(holders.map(|(node, _)| *node));
         let view = self.view();
@@ -291,6 +318,16 @@ impl Command {
             had_settled,
             has_entries: false,
         }
+    }
+
+    /// The channels of the topic in the whole mesh. `None` if a member has not said which it has created.
+    fn all_channels(&self) -> Option<Vec<ChannelName>> {
+        self.core.show();
+        let mut channels = self.core.view().channels(self.name.topic.as_str());
+        channels.extend(
+            self.core.state.lock().mesh.created_within(&self.name).filter_map(|it| it.channel.clone()),
+        );
+        self.attendance.is_whole_mesh.then_some(channels)
     }
 
     /// Write the command into the catalogue, and send it to the others.
