@@ -49,6 +49,7 @@ mod news;
 mod notes;
 mod orders;
 mod policies;
+mod policy_history;
 mod registrants;
 mod removals;
 mod save;
@@ -70,9 +71,10 @@ use news::Outbox;
 pub use news::{Heard, NEWS_MAX, NewsKey};
 use notes::Notes;
 pub use orders::PAUSES_MAX;
-pub(crate) use policies::Policies;
+pub(crate) use policies::{Histories, Policies};
 pub use policies::{POLICIES_MAX, POLICY_MAX, Policy};
-pub(crate) use policies::{differing, naming, policy_at, policy_in};
+pub(crate) use policies::{differing, history_at, naming, policy_at, policy_in};
+pub use policy_history::PolicyHistory;
 use registrants::Registrants;
 pub use removals::Removal;
 use save::Additions;
@@ -130,6 +132,7 @@ pub struct Catalogue {
     registrants: Registrants,
     notes: Notes,
     policies: Arc<Policies>,
+    policy_histories: Arc<Histories>,
     homes: Arc<Homes>,
     /// By node: of whose messages it has copies.
     failovers: BTreeMap<(NodeId, u8), failovers::FailoverNote>,
@@ -172,6 +175,7 @@ impl Catalogue {
             registrants: Registrants::default(),
             notes: Notes::default(),
             policies: Arc::default(),
+            policy_histories: Arc::default(),
             homes: Arc::default(),
             failovers: BTreeMap::new(),
             storages: BTreeMap::new(),
@@ -399,7 +403,7 @@ impl Catalogue {
         let names = self.names.snapshot();
         let hidden = Arc::clone(&self.hidden);
         let view = View::new(self.me, members, registrants, names, hidden, failover_nodes);
-        Arc::new(view.with_notes(&self.policies, &self.homes, storages))
+        Arc::new(view.with_notes(&self.policies, &self.policy_histories, &self.homes, storages))
     }
 
     /// Return a number that rises with every change that a view shows, changes of members aside.

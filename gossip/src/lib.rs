@@ -49,7 +49,7 @@ pub use capabilities::{Capabilities, Capability};
 pub use catalogue::{
     Absence, Boundary, BoundaryId, Catalogue, CatalogueStats, Entry, FAILOVER_OWNERS_MAX, Heard, Home,
     HomeChange, Lag, LogEnd, Merged, NEWS_MAX, NewsKey, PAUSES_MAX, POLICIES_MAX, POLICY_MAX, Policy,
-    Removal, Seniority, Storage, Term, Unsaved, Verb, rank, saved_notes,
+    PolicyHistory, Removal, Seniority, Storage, Term, Unsaved, Verb, rank, saved_notes,
 };
 pub use digest::{Digest, Payload};
 pub use event::{

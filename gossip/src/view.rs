@@ -17,7 +17,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     About, Capabilities, Capability, ChannelHash, Interest, Name, NodeId, Peer,
     catalogue::{
-        FailoverNodes, Hide, Home, Homes, Policies, Policy, Statement, Storage, differing, naming, policy_at,
+        FailoverNodes, Hide, Histories, Home, Homes, Policies, Policy, PolicyHistory, Statement, Storage,
+        differing, history_at, naming, policy_at,
     },
     fact::{Items, holds},
     names::{Handle, Mark, Table},
@@ -98,6 +99,7 @@ pub struct View {
     names: Table,
     hidden: Arc<Hidden>,
     policies: Arc<Policies>,
+    policy_histories: Arc<Histories>,
     homes: Arc<Homes>,
     failover_nodes: FailoverNodes,
     storages: BTreeMap<NodeId, Statement>,
@@ -116,6 +118,7 @@ impl View {
             names: Table::default(),
             hidden: Arc::default(),
             policies: Arc::default(),
+            policy_histories: Arc::default(),
             homes: Arc::default(),
             failover_nodes: FailoverNodes::new(),
             storages: BTreeMap::new(),
@@ -152,7 +155,7 @@ impl View {
                 !own.any(|endpoint| known.contains(&endpoint))
             });
         }
-        let (policies, homes, storages) = Default::default();
+        let (policies, policy_histories, homes, storages) = Default::default();
         Self {
             me,
             members,
@@ -163,6 +166,7 @@ impl View {
             hidden,
             failover_nodes,
             policies,
+            policy_histories,
             homes,
             storages,
         }
@@ -171,10 +175,17 @@ impl View {
     pub(crate) fn with_notes(
         self,
         policies: &Arc<Policies>,
+        histories: &Arc<Histories>,
         homes: &Arc<Homes>,
         storages: BTreeMap<NodeId, Statement>,
     ) -> Self {
-        Self { policies: Arc::clone(policies), homes: Arc::clone(homes), storages, ..self }
+        Self {
+            policies: Arc::clone(policies),
+            policy_histories: Arc::clone(histories),
+            homes: Arc::clone(homes),
+            storages,
+            ..self
+        }
     }
 
     /// Return what a member says about its disk. `None` until that has arrived, and for earlier releases.
@@ -225,6 +236,13 @@ impl View {
     #[must_use]
     pub fn policy(&self, pattern: &str, key: &str) -> Option<&Policy> {
         policy_at(&self.policies, pattern, key)
+    }
+
+    /// Return when a policy has changed, whether it is set now or not.
+    #[must_use]
+    pub fn policy_history(&self, pattern: &str, key: &str) -> PolicyHistory {
+        let set_once = || Some(PolicyHistory::at(self.policy(pattern, key)?.set_ms));
+        history_at(&self.policy_histories, pattern, key).cloned().or_else(set_once).unwrap_or_default()
     }
 
     /// Return the policies that were set, changed or unset between this view and another. Some may come twice.

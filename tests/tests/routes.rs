@@ -401,6 +401,22 @@ fn a_node_without_a_seed_routes_what_it_took_before_a_restart_and_those_copies_c
 }
 
 #[test]
+fn a_route_that_two_sides_have_added_counts_from_the_earlier_time() {
+    let [early, late] = [Node::start(), Node::start()];
+    for node in [&early, &late] {
+        said(node, &["channel", "create", "billing", "c"]);
+    }
+    route(&early, &["add", "events", "billing"]);
+    late.client().publish_all("events", &numbers(0..3));
+    // Longer than clocks may differ.
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    route(&late, &["add", "events", "billing"]);
+
+    said(&early, &["join", &late.gossip_address().to_string()]);
+    early.consumer("billing", "c", 100).collect(&numbers(0..3));
+}
+
+#[test]
 fn a_node_that_stops_leaves_no_letter_half_moved() {
     let mut node = Node::start();
     said(&node, &["channel", "create", "t", "c"]);

@@ -278,7 +278,9 @@ impl Catalogue {
             return Heard::Refused(why);
         }
         let is_forgotten = note.worth() == Worth::Expiring && note.stamp <= self.ago(now, super::WEEK_MS);
-        if is_forgotten || self.is_void(&note) || self.keep_note(bytes).is_none() {
+        let joined = self.join_settings(note);
+        if is_forgotten || self.is_void(&note) || self.keep_note(joined.as_deref().unwrap_or(bytes)).is_none()
+        {
             return Heard::Known;
         }
         self.obey(now, &note);

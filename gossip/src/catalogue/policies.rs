@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! key   3 | pattern | 0xff | key
-//! value 1, or 0 for a policy that was unset | length of the value u8 | value | who set it
+//! value 1, or 0 for a policy that was unset | length of the value u8 | value | who set it | see `policy_history`
 //! ```
 //!
 //! What pattern, key and value mean is for the broker to say: a node passes on what it does not understand.
@@ -15,10 +15,15 @@ use std::sync::Arc;
 use bruit_wire::SharedMap;
 use bytes::Bytes;
 
-use super::{Catalogue, NewsKey, notes::Note};
+use super::{
+    Catalogue, NewsKey,
+    notes::Note,
+    policy_history::{PolicyHistory, ROOM_MIN},
+};
 use crate::{
     Now,
     codec::{take_byte, take_slice},
+    stamp::Stamp,
 };
 
 pub(super) const POLICY: u8 = 3;
@@ -26,6 +31,8 @@ pub(super) const POLICY: u8 = 3;
 pub const POLICY_MAX: usize = 220;
 /// Most policies that users may set.
 pub const POLICIES_MAX: usize = 65_536;
+/// Commands at different nodes that are less far apart than this may have overlapped, ms.
+const OVERLAP_MS: u64 = 1_000;
 
 /// A policy that holds in the whole mesh.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,6 +51,17 @@ pub struct Policy {
 
 /// Policies by the key of their note. Each view shares them, and so does the next map for all that have not changed.
 pub(crate) type Policies = SharedMap<Bytes, Arc<Policy>>;
+
+/// The same for their histories, and those of unset ones. Most policies are set once, and need no entry.
+pub(crate) type Histories = SharedMap<Bytes, Arc<PolicyHistory>>;
+
+pub(crate) fn history_at<'a>(
+    histories: &'a Histories,
+    pattern: &str,
+    key: &str,
+) -> Option<&'a PolicyHistory> {
+    histories.get(&note_key(pattern, key)[..]).map(|history| &**history)
+}
 
 /// The policies whose pattern is this topic, with or without a channel.
 pub(crate) fn naming<'a>(policies: &'a Policies, topic: &str) -> impl Iterator<Item = &'a Policy> + use<'a> {
@@ -88,9 +106,36 @@ impl Catalogue {
         if pattern.len() + key.len() + text.len() + by.len() > POLICY_MAX {
             return None;
         }
-        let value =
-            [&[u8::from(value.is_some()), text.len() as u8][..], text.as_bytes(), by.as_bytes()].concat();
-        self.write_note(now, &note_key(pattern, key), &value)
+
+        self.tick(now);
+        let stamp = self.clock.next(now);
+        let key = note_key(pattern, key);
+        let known = self.notes.get(&key);
+        let history = match known.as_deref().and_then(Note::parse).and_then(Setting::parse) {
+            Some(before) if before.value == value => before.history,
+            Some(before) => before.history.with(stamp.ms()),
+            None => PolicyHistory::at(stamp.ms()),
+        };
+        let note = Setting { stamp, value, by, history }.to_note(&key);
+        self.keep_note(&note)?;
+        Some((NewsKey::of_note(&key), note.into()))
+    }
+
+    /// If both sides of a partition have given a policy the same value, return a note that replaces the known and the `heard` one.
+    /// It has the earlier time too, of which the other side would never learn.
+    pub(super) fn join_settings(&self, heard: Note<'_>) -> Option<Vec<u8>> {
+        let theirs = Setting::parse(heard)?;
+        let known = self.notes.get(heard.key)?;
+        let ours = Setting::parse(Note::parse(&known)?).filter(|ours| ours.value == theirs.value)?;
+        let (loser, winner) = if ours.stamp < theirs.stamp { (ours, theirs) } else { (theirs, ours) };
+        let (lost_ms, kept_ms) = loser.history.last().zip(winner.history.last())?;
+
+        let joined = Setting { history: winner.history.clone().with(lost_ms), ..winner };
+        let is_news =
+            lost_ms.abs_diff(kept_ms) > OVERLAP_MS && joined.to_note(heard.key) != winner.to_note(heard.key);
+        // All nodes arrive at the same note, and it overrules no later command.
+        let stamp = Stamp::from_bits(winner.stamp.bits() + 1);
+        is_news.then(|| Setting { stamp, ..joined }.to_note(heard.key))
     }
 
     /// Unset a policy of a queue that is gone. That is forgotten after a week, so queues that come and go use up no room.
@@ -124,6 +169,10 @@ impl Catalogue {
             return;
         }
         let key = Bytes::copy_from_slice(note.key);
+        let listed = Setting::parse(*note)
+            .filter(|it| it.has_list() || it.value.is_none())
+            .map(|it| Arc::new(it.history));
+        Arc::make_mut(&mut self.policy_histories).set(key.clone(), listed);
         Arc::make_mut(&mut self.policies).set(key, parse(note).map(Arc::new));
         self.changed += 1;
     }
@@ -144,18 +193,50 @@ fn parse(note: &Note<'_>) -> Option<Policy> {
     let names = note.key.get(1..)?;
     let end = names.iter().position(|byte| *byte == 0xff)?;
     let text = |bytes| Some(str::from_utf8(bytes).ok()?.to_owned());
-    let mut value = note.value;
-    if take_byte(&mut value)? != 1 {
-        return None;
-    }
-    let len = take_byte(&mut value)?;
+    let setting = Setting::parse(*note)?;
     Some(Policy {
         pattern: text(names.get(..end)?)?,
         key: text(names.get(end + 1..)?)?,
-        value: text(take_slice(&mut value, len.into())?)?,
-        by: text(value)?,
-        set_ms: note.stamp.bits() >> 16,
+        value: setting.value?.to_owned(),
+        by: setting.by.to_owned(),
+        set_ms: note.stamp.ms(),
     })
+}
+
+/// What the note of a policy says.
+struct Setting<'a> {
+    stamp: Stamp,
+    /// `None` if it was unset.
+    value: Option<&'a str>,
+    by: &'a str,
+    history: PolicyHistory,
+}
+
+impl<'a> Setting<'a> {
+    fn parse(note: Note<'a>) -> Option<Self> {
+        let mut rest = Some(note.value).filter(|_| note.key.first() == Some(&POLICY))?;
+        let is_set = take_byte(&mut rest).filter(|byte| *byte <= 1)? == 1;
+        let len = take_byte(&mut rest)?;
+        let value = str::from_utf8(take_slice(&mut rest, len.into())?).ok()?;
+        let (by, listed) = PolicyHistory::split_off(str::from_utf8(rest).ok()?);
+        let history = listed.unwrap_or_else(|| PolicyHistory::at(note.stamp.ms()));
+        Some(Self { stamp: note.stamp, value: is_set.then_some(value), by, history })
+    }
+
+    fn has_list(&self) -> bool {
+        self.history != PolicyHistory::at(self.stamp.ms())
+    }
+
+    fn to_note(&self, key: &[u8]) -> Vec<u8> {
+        let text = self.value.unwrap_or_default();
+        let head = [u8::from(self.value.is_some()), text.len() as u8];
+        let mut value = [&head, text.as_bytes(), self.by.as_bytes()].concat();
+        if self.has_list() {
+            let used = key.len() + text.len() + self.by.len();
+            value.extend(self.history.to_text(ROOM_MIN + POLICY_MAX.saturating_sub(used)).bytes());
+        }
+        Note { stamp: self.stamp, key, value: &value }.to_bytes()
+    }
 }
 
 #[cfg(test)]
@@ -223,6 +304,52 @@ mod tests {
         assert_eq!((shown(&a).len(), shown(&b).len()), (3, 3));
         assert_eq!(patterns(differing(&before, &b.catalogue.policies)), ["t/c"]);
         assert_eq!(patterns(differing(&b.catalogue.policies, &before)), ["t/c"]);
+    }
+
+    fn set_at(node: &mut Node, second: u64, value: Option<&str>) {
+        let now = Now { wall_ms: NOW.wall_ms + second * 1000, ..NOW };
+        node.catalogue.set_policy(now, ("t", "k"), value, "ops").unwrap();
+    }
+
+    fn history(node: &Node) -> PolicyHistory {
+        history_at(&node.catalogue.policy_histories, "t", "k").unwrap().clone()
+    }
+
+    fn at_seconds(seconds: &[u64]) -> PolicyHistory {
+        seconds.iter().fold(PolicyHistory::default(), |all, second| all.with(NOW.wall_ms + second * 1000))
+    }
+
+    #[test]
+    fn a_late_node_learns_when_the_value_has_changed_but_not_when_it_was_repeated() {
+        let (mut a, mut late) = (Node::new(1), Node::new(2));
+        let values = [Some("a"), Some("a"), Some("b"), Some("c"), None, None, Some("d"), Some("d")];
+        (1..).zip(values).for_each(|(second, value)| set_at(&mut a, second, value));
+        pass(&a, &mut late);
+        assert_eq!(history(&late), at_seconds(&[1, 4, 5, 7]));
+        assert_eq!(policy_at(&late.catalogue.policies, "t", "k").unwrap().by, "ops");
+    }
+
+    #[test]
+    fn the_longest_policy_is_saved_with_its_first_time() {
+        let (mut a, mut again) = (Node::new(1), Node::new(1));
+        for (second, letter) in (1..).zip(["a", "b", "c"]) {
+            set_at(&mut a, second, Some(&letter.repeat(POLICY_MAX - "tkops".len())));
+        }
+        again.catalogue.restore(&a.catalogue.saved());
+        assert_eq!((shown(&again), history(&again)), (shown(&a), at_seconds(&[1])));
+    }
+
+    #[test]
+    fn a_value_that_both_sides_of_a_split_have_set_keeps_both_times_whoever_hears_first() {
+        for seconds in [[10, 20], [20, 10]] {
+            let (mut a, mut b) = (Node::new(1), Node::new(2));
+            set_at(&mut a, seconds[0], Some("v"));
+            set_at(&mut b, seconds[1], Some("v"));
+            pass(&a, &mut b);
+            pass(&b, &mut a);
+            assert_eq!(history(&a), at_seconds(&seconds));
+            assert_eq!(a.catalogue.notes_hash(), b.catalogue.notes_hash());
+        }
     }
 
     #[test]

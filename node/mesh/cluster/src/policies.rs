@@ -93,7 +93,7 @@ pub async fn follow(mesh: MeshHandle, broker: Arc<Broker>, configured: Vec<Polic
                 };
         }
         if !followed.has_policies_of(&earlier_view) {
-            undo_late_drops(&mesh, &followed.policies_differing(&earlier_view), &before);
+            undo_late_drops(&mesh, &earlier_view, &followed, &before);
         }
         if mesh.core.route_changes.lock().follow(routes_heard, broker.clock().timestamp()) {
             mesh.core.saves.ask();
@@ -103,13 +103,16 @@ pub async fn follow(mesh: MeshHandle, broker: Arc<Broker>, configured: Vec<Polic
     }
 }
 
-/// Bring back what the policies `before` have dropped here after a user had `changed` them elsewhere.
-fn undo_late_drops(mesh: &MeshHandle, changed: &[&bruit_gossip::Policy], before: &Policies) {
+/// Bring back what the policies `before` have dropped here after a user had changed them elsewhere.
+fn undo_late_drops(mesh: &MeshHandle, old: &View, new: &View, before: &Policies) {
     let core = &mesh.core;
     let mut earliest = BTreeMap::new();
-    for changed in changed {
-        if let Some(policy) = DropPolicy::named(plain_key(&changed.key))
-            && let Some(time_ms) = core.state.lock().mesh.policy_changed_ms(&changed.pattern, &changed.key)
+    for bruit_gossip::Policy { pattern, key, .. } in new.policies_differing(old) {
+        let first_missed_ms =
+            new.policy_history(pattern, key).first_beyond(&old.policy_history(pattern, key));
+        if let Some(policy) = DropPolicy::named(key)
+            && let Some(time_ms) =
+                first_missed_ms.or_else(|| core.state.lock().mesh.policy_changed_ms(pattern, key))
         {
             earliest.entry(policy).and_modify(|it| *it = time_ms.min(*it)).or_insert(time_ms);
         }

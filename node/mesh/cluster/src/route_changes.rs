@@ -25,10 +25,12 @@ pub(crate) struct RouteChange {
     pub(crate) key: String,
     /// The policy's value until then.
     pub(crate) before: Option<String>,
-    /// When it got its new value, by the clock of the node that was asked. 0 if it has none.
+    /// When it first changed from that, by the clock of the node that was asked. 0 if it has no value now.
     pub(crate) set_ms: u64,
     /// By this node's clock. `None` if no publish is owed anything, and the entry only helps to tell the routes of the past.
     pub(crate) owed_from_ms: Option<u64>,
+    /// If this node had the route before it heard how old that is: since when at the latest.
+    pub(crate) followed_by_ms: Option<u64>,
     /// No publish with a later timestamp has gone by the value before. `None` until the broker follows.
     pub(crate) followed_at: Option<i64>,
     /// Time since the node's start.
@@ -71,7 +73,10 @@ impl RouteChanges {
     pub(crate) fn follow(&mut self, count: usize, timestamp: i64) -> bool {
         let heard = &mut self.changes[..count.saturating_sub(self.done)];
         let first = heard.partition_point(|change| change.followed_at.is_some());
-        heard[first..].iter_mut().for_each(|change| change.followed_at = Some(timestamp));
+        for change in &mut heard[first..] {
+            let earlier = change.followed_by_ms.and_then(|ms| i64::try_from(ms).ok()?.checked_mul(1_000_000));
+            change.followed_at = Some(earlier.map_or(timestamp, |it| it.min(timestamp)));
+        }
         first < heard.len()
     }
 
@@ -116,6 +121,7 @@ mod tests {
             before: None,
             set_ms: 6,
             owed_from_ms,
+            followed_by_ms: None,
             followed_at: None,
             heard_at,
         }

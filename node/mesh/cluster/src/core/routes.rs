@@ -30,18 +30,29 @@ impl Core {
         let mut changes = BTreeMap::new();
         for policy in old.policies_differing(new).into_iter().filter(|it| is_route(&it.key)) {
             let [before, after] = [old, new].map(|view| view.policy(&policy.pattern, &policy.key));
-            if before.map(|it| &it.value) != after.map(|it| &it.value) {
-                let change = RouteChange {
-                    pattern: policy.pattern.clone(),
-                    key: policy.key.clone(),
-                    before: before.map(|it| it.value.clone()),
-                    set_ms: after.map_or(0, |it| it.set_ms),
-                    owed_from_ms: after.map(|it| self.owed_from_ms(it.set_ms, contact, now)),
-                    followed_at: None,
-                    heard_at: now.elapsed,
+            let [known, history] = [old, new].map(|view| view.policy_history(&policy.pattern, &policy.key));
+            let first_missed_ms = history.first_beyond(&known);
+            let set_ms = after.map(|it| first_missed_ms.unwrap_or(it.set_ms));
+            let mut change = RouteChange {
+                pattern: policy.pattern.clone(),
+                key: policy.key.clone(),
+                before: before.map(|it| it.value.clone()),
+                set_ms: set_ms.unwrap_or(0),
+                owed_from_ms: set_ms.map(|set_ms| self.owed_from_ms(set_ms, contact, now)),
+                followed_by_ms: None,
+                followed_at: None,
+                heard_at: now.elapsed,
+            };
+            if before.map(|it| &it.value) == after.map(|it| &it.value) {
+                // The other side of a partition may have added the same route before this side did.
+                let Some(ours_ms) = known.last().filter(|ours| first_missed_ms.is_some_and(|it| it < *ours))
+                else {
+                    continue;
                 };
-                changes.insert((&policy.pattern, &policy.key), change);
+                change.before = None;
+                change.followed_by_ms = Some(ours_ms + CLOCKS_APART_MS);
             }
+            changes.insert((&policy.pattern, &policy.key), change);
         }
         changes.into_values().collect()
     }
