@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{
+    beginnings::Beginnings,
     record::OPTIONAL,
     segment::{FORMAT, FORMATS, LATER},
 };
@@ -19,6 +20,8 @@ const PART_WITH_HEADERS: u8 = 1;
 const PART_LENGTHS: u8 = OPTIONAL | 3;
 /// The part with the topics' [floors](EncodedTopics::set_floor). Every release skips it.
 const PART_FLOORS: u8 = OPTIONAL | 4;
+/// The part with the channels' [`Beginnings`]. Every release skips it.
+const PART_BEGINNINGS: u8 = OPTIONAL | 5;
 
 /// The state from which replay starts.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Deserialize)]
@@ -46,6 +49,7 @@ pub struct EncodedTopics {
     lengths: Vec<u32>,
     /// Decoding leaves these here.
     pub(crate) floors: BTreeMap<String, u64>,
+    pub(crate) beginnings: Beginnings,
 }
 
 impl EncodedTopics {
@@ -53,6 +57,11 @@ impl EncodedTopics {
     /// name belongs to a deleted topic.
     pub fn set_floor(&mut self, topic: String, floor: u64) {
         self.floors.insert(topic, floor);
+    }
+
+    /// Say that a channel has had no message below `first`.
+    pub fn set_beginning(&mut self, topic: &str, channel: &str, first: u64) {
+        self.beginnings.set(topic, channel, first);
     }
 
     /// Add a topic.
@@ -188,6 +197,9 @@ impl Checkpoint {
         if !encoded.floors.is_empty() {
             put_part(&mut bytes, PART_FLOORS, &encoded.floors);
         }
+        if !encoded.beginnings.is_empty() {
+            put_part(&mut bytes, PART_BEGINNINGS, &encoded.beginnings);
+        }
 
         let len = (bytes.len() - HEADER_LEN) as u64;
         bytes[..8].copy_from_slice(&MAGIC);
@@ -227,6 +239,9 @@ impl Checkpoint {
                 checkpoint.set_lengths(postcard::from_bytes(content).map_err(|_| CheckpointError::Damaged)?);
             } else if kind == PART_FLOORS {
                 checkpoint.encoded.floors =
+                    postcard::from_bytes(content).map_err(|_| CheckpointError::Damaged)?;
+            } else if kind == PART_BEGINNINGS {
+                checkpoint.encoded.beginnings =
                     postcard::from_bytes(content).map_err(|_| CheckpointError::Damaged)?;
             } else if kind & OPTIONAL == 0 {
                 return Err(CheckpointError::UnknownPart(kind));

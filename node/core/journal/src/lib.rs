@@ -8,6 +8,7 @@
 //! commit loop holds the [`writer::Writer`].
 
 pub mod admission;
+pub mod beginnings;
 pub mod checkpoint;
 mod config;
 pub mod dense_map;
@@ -35,7 +36,7 @@ pub use self::{
 };
 pub use self::{
     index::{LEFT_OUT, READ_OVERHEAD, Run, RunList, SCATTERED},
-    open::{Opened, open},
+    open::{Opened, open, open_with_beginnings},
     record::{Held, NewRecord, Op, Redelivery, Span},
     store::Store,
     writer::Writer,

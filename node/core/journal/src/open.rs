@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, io, path::PathBuf, sync::Arc};
 use bruit_env::{ALIGNMENT, Env, Open};
 
 use super::{
+    beginnings::Beginnings,
     checkpoint::{Checkpoint, CheckpointError, SealedSegment},
     config::JournalConfig,
     record::{Found, OPTIONAL, Record, Walk, stamp_of_first},
@@ -91,6 +92,18 @@ pub struct Opened {
 /// # Errors
 /// Disk errors, and files that only a newer version can read. Damage is not an error: it is counted and named.
 pub async fn open(config: &JournalConfig, dir: PathBuf, env: Env) -> Result<Opened, OpenError> {
+    open_with_beginnings(config, dir, env).await.map(|(opened, _)| opened)
+}
+
+/// Like [`open`], and also return where the recovered channels began.
+///
+/// # Errors
+/// As for [`open`].
+pub async fn open_with_beginnings(
+    config: &JournalConfig,
+    dir: PathBuf,
+    env: Env,
+) -> Result<(Opened, Beginnings), OpenError> {
     let store = Arc::new(Store::new(env, dir, config.segment_size));
     let mut opening = Opening::new(Arc::clone(&store));
     let mut files = opening.list().await?;
@@ -118,13 +131,14 @@ pub async fn open(config: &JournalConfig, dir: PathBuf, env: Env) -> Result<Open
         tracing::warn!("left out {left_out} records that only a newer version of bruit knows");
     }
     let replicas = Replicas::new(replay.take_replicas());
+    let beginnings = std::mem::take(&mut replay.beginnings);
     let recovered = replay.finish();
     report.segments = store.usage().0;
     store.sealed_below(u64::MAX).iter().for_each(|segment| store.spares.note_used(segment.end));
     report.topics = recovered.topics.len() as u64;
     let writer = Writer::new(Arc::clone(&store), files.next_number());
     let fallback_from = files.checkpoints.iter().copied().rfind(|number| *number < replay_from).unwrap_or(0);
-    Ok(Opened { recovered, replicas, report, store, writer, replay_from, fallback_from })
+    Ok((Opened { recovered, replicas, report, store, writer, replay_from, fallback_from }, beginnings))
 }
 
 #[derive(Default)]

@@ -23,7 +23,8 @@ use bruit_wire::{TopicKey, nsq::MESSAGE_OVERHEAD};
 
 pub(crate) use self::{channel::ChannelReplay, topic::TopicReplay};
 use super::{
-    checkpoint::{Checkpoint, HeldRange, TopicState},
+    beginnings::Beginnings,
+    checkpoint::{Checkpoint, EncodedTopics, HeldRange, TopicState},
     index::{Run, RunList},
     ranges::RangeSet,
     record::{IndexRun, Op, RECORD_OVERHEAD_MAX, Record, Span},
@@ -35,8 +36,10 @@ pub const DEAD_SUFFIX: &str = bruit_wire::auth::DEAD_SUFFIX;
 /// The state of topics and channels while records are applied.
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
-    /// See [`EncodedTopics::set_floor`](crate::checkpoint::EncodedTopics::set_floor).
+    /// See [`EncodedTopics::set_floor`].
     floors: BTreeMap<String, u64>,
+    /// Only for the node's own topics.
+    pub(crate) beginnings: Beginnings,
     /// The highest number of a change.
     control: u64,
     /// The number after the last message of any deleted topic of this node.
@@ -88,7 +91,8 @@ impl Replay {
             let channels = channels.map(|channel| ChannelReplay::new(channel, state.mark)).collect();
             (state.name.clone(), TopicReplay { state, runs: RunList::default(), channels })
         });
-        Self { control, sequence_floor, topics: topics.collect(), floors: encoded.floors, ..Self::default() }
+        let EncodedTopics { floors, beginnings, .. } = encoded;
+        Self { control, sequence_floor, topics: topics.collect(), floors, beginnings, ..Self::default() }
     }
 
     /// Add the index of a segment that precedes the replayed ones.
@@ -191,7 +195,12 @@ impl Replay {
             _ => match self.topic_to_change(name, op, number) {
                 // The checkpoint has this change, but not what the records before it have just brought back.
                 Some(topic) if topic.state.control >= number => topic.finish_again(channel, op),
-                Some(topic) => topic.change(channel, op, number),
+                Some(topic) => {
+                    topic.change(channel, op, number);
+                    if TopicKey::parse_replica(name).is_none() {
+                        self.beginnings.change(name, channel, op);
+                    }
+                }
                 None => {}
             },
         }
