@@ -58,6 +58,8 @@ pub struct Channel {
     follows: bool,
     /// A channel that turns out to be older is given the earlier messages, up to this number.
     began: AtomicU64,
+    /// See [`Channel::distrust_others_below`].
+    distrusted_below: AtomicU64,
     /// See [`Channel::has_beginning`].
     has_beginning: AtomicBool,
     /// A copy of `WaitQueue::is_ranked` that can be read without the lock.
@@ -84,7 +86,7 @@ struct ChannelCore {
     /// Whether a task has been told that messages are too old or too many.
     over_bounds: bool,
     /// An expired message that blocks delivery until it is removed.
-    too_old: Option<u64>,
+    too_old: Option<bounds::Overage>,
     /// Whether publishes are refused because too many messages wait.
     full: bool,
     /// See [`Channel::set_depth_elsewhere`].
@@ -153,6 +155,7 @@ impl Channel {
             moves,
             follows,
             began,
+            distrusted_below: AtomicU64::new(0),
             has_beginning,
             ranked,
             is_halted: AtomicBool::new(false),
@@ -300,7 +303,7 @@ impl Channel {
             }
             Stop::TooOld(sequence) => {
                 state.waiters.wait(client, WaitState::Reading);
-                state.too_old = Some(sequence);
+                state.too_old = Some(bounds::Overage { sequence, below_stamp: state.queue.lowest.stamp });
                 self.note_excess(&mut state);
             }
         }

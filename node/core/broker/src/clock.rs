@@ -28,6 +28,8 @@ pub struct Clock {
     steps: Arc<Mutex<Vec<Step>>>,
     /// The peers' time at node time 0, while the wall clock is ahead of theirs. Otherwise `u64::MAX`.
     peers_start: Arc<AtomicU64>,
+    /// By how much the wall clock is ahead of the slowest peer's, if they disagree.
+    greatest_lead: Arc<AtomicU64>,
     is_compared: Arc<AtomicBool>,
 }
 
@@ -52,6 +54,7 @@ impl Clock {
             wall,
             steps,
             peers_start: Arc::new(u64::MAX.into()),
+            greatest_lead: Arc::default(),
             is_compared: Arc::default(),
         }
     }
@@ -75,6 +78,17 @@ impl Clock {
     pub fn set_lead(&self, lead: Option<u64>) {
         let start = lead.map(|lead| self.wall().saturating_sub(lead).saturating_sub(self.now()));
         self.peers_start.store(start.unwrap_or(u64::MAX), Relaxed);
+    }
+
+    /// Say by how many ms the wall clock is ahead of the slowest peer's.
+    pub fn set_greatest_lead(&self, lead: u64) {
+        self.greatest_lead.store(lead, Relaxed);
+    }
+
+    /// How old a message must seem to be certainly `age` ms old. Only wall clocks measure the time before the start, and most
+    /// of them can be wrong together, as after a power cut.
+    pub(crate) fn age_beyond_doubt(&self, age: u64) -> u64 {
+        if age > self.now() { age.saturating_add(self.greatest_lead.load(Relaxed)) } else { age }
     }
 
     /// Say that a peer has told its time.

@@ -108,11 +108,18 @@ impl Shared {
 
     /// The lowest times of a topic's messages that are not older than `age` ms.
     pub(super) fn lowest_within(&self, topic: &TopicKey, age: u64) -> Lowest {
+        let age = self.clock.age_beyond_doubt(age);
         let stamp = self.clock.stamp_before(age);
         let due = self.clock.due_before(age, stamp);
         let standing = self.standing.lock();
         let [stamp, due] = [stamp, due].map(|time_ms| standing.lowest_stamp(topic.owner(), time_ms));
         Lowest { stamp, due }
+    }
+
+    /// Whether a replica may take this node for absent.
+    pub(super) fn may_be_served_elsewhere(&self) -> bool {
+        let is_unsure = self.standing.lock().unsure_for(self.clock.now()).is_some();
+        is_unsure || !self.out_of_reach.lock().0.is_empty()
     }
 
     /// The limits of `keep` that may delete history now.

@@ -17,6 +17,7 @@ use bruit_delivery::{
 use bruit_journal::{
     Durability, Op, Run,
     admission::Refused,
+    beginnings::Beginnings,
     checkpoint::{HeldRange, TopicState},
     ranges::RangeSet,
     replay::RecoveredTopic,
@@ -156,6 +157,16 @@ impl Topic {
 
     /// Restore a topic from the journal.
     pub(super) fn recovered(key: TopicKey, shared: &Arc<Shared>, recovered: RecoveredTopic) -> Arc<Self> {
+        Self::recovered_with(key, shared, recovered, &Beginnings::default())
+    }
+
+    /// The same for one of the node's own topics, of whose channels the journal knows the `beginnings`.
+    pub(super) fn recovered_with(
+        key: TopicKey,
+        shared: &Arc<Shared>,
+        recovered: RecoveredTopic,
+        beginnings: &Beginnings,
+    ) -> Arc<Self> {
         let RecoveredTopic { mut state, runs, lost } = recovered;
         let mut tail = Tail::new(runs, state.next, state.mark);
         tail.lost = lost;
@@ -197,8 +208,7 @@ impl Topic {
             channel.learn(leases, monotonic, true);
             channel.recover_reentries(reentries);
             channel.follow_policies(&shared.policies());
-            // The journal does not say which messages it has had.
-            channel.begin_at(0);
+            channel.recover_beginning(beginnings.get(&state.name, name.as_str()));
             channel.start();
             core.channels.insert(name, channel);
         }
@@ -477,12 +487,18 @@ impl Topic {
 
     /// The topic's state for a checkpoint; `None` if the topic is deleted or not journalled.
     pub(super) fn snapshot(&self) -> Option<TopicState> {
+        self.snapshot_visiting(|_| {})
+    }
+
+    /// The same, and `visit` each channel in it while none can be created, extended or emptied.
+    pub(super) fn snapshot_visiting(&self, mut visit: impl FnMut(&Channel)) -> Option<TopicState> {
         let core = self.core.lock();
         if core.deleted || !self.is_journalled() {
             return None;
         }
         let journalled = core.channels.values().filter(|channel| self.storage(channel.name()).journalled);
         let channels: Vec<Arc<Channel>> = journalled.cloned().collect();
+        channels.iter().for_each(|channel| visit(channel));
         // Follow the lock order: each channel's lock, then the tail's.
         let channels = channels.iter().map(|channel| channel.snapshot()).collect();
         let tail = self.tail.lock();

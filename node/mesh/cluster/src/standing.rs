@@ -66,6 +66,8 @@ struct Inquiry {
     readings: Vec<Reading>,
     /// See [`clocks::witnesses`].
     witnesses: Vec<Reading>,
+    /// See [`clocks::slowest`].
+    slowest: Option<Reading>,
 }
 
 /// Keep the broker told until `exit`. A node that knows of others begins unsure.
@@ -79,6 +81,7 @@ pub(super) fn start(mesh: &MeshHandle, saved: &Peers, exit: &Exiting) {
         lease: Arc::new(Mutex::new(Lease::new(now, knows_others.then_some(now)))),
         readings: Vec::new(),
         witnesses: Vec::new(),
+        slowest: None,
     };
     if core.pool.is_none() {
         return;
@@ -169,6 +172,8 @@ impl Inquiry {
 
         self.witnesses = clocks::witnesses(&self.readings, &self.witnesses, self.mesh.core.now());
         self.witnesses.truncate(ASKED_MAX);
+        let earlier = self.slowest.filter(|it| self.mesh.view().member(it.node).is_some());
+        self.slowest = clocks::slowest(&self.readings, earlier, self.mesh.core.now());
 
         let ahead = clocks::disagreement(&self.readings, self.mesh.core.now());
         match self.company() {
@@ -278,6 +283,7 @@ impl Inquiry {
             core.broker.clock().set_compared();
         }
         core.broker.clock().set_lead(clocks::lead(&self.witnesses, now));
+        core.broker.clock().set_greatest_lead(self.slowest.map_or(0, |it| it.lead(now)));
         let lease = self.lease.lock();
         core.broker.set_standing(PolicyTrust {
             unsure_from: lease.lapses_at(),

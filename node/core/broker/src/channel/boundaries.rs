@@ -94,9 +94,28 @@ impl Channel {
         self.has_beginning.load(Ordering::Relaxed) || !self.follows || self.began() == 0
     }
 
-    /// The number of its first message, unless it has been recovered or emptied since.
+    /// The number of its first message, unless it has been emptied since, or the journal does not say.
     pub fn beginning(&self) -> Option<u64> {
         Some(self.began()).filter(|first| *first > 0)
+    }
+
+    /// Take the journal's word for where it began. A recovered cursor may lie before that, in front of deferred messages.
+    pub(crate) fn recover_beginning(&self, first: Option<u64>) {
+        self.began.store(first.unwrap_or(0), Ordering::Relaxed);
+        self.note_beginning();
+    }
+
+    /// Take no other node's word that messages below `end` are finished. They have become unfinished here, and the numbers of
+    /// changes cannot tell whether a node that has served them by itself has heard of that.
+    pub(crate) fn distrust_others_below(&self, end: u64) {
+        self.distrusted_below.fetch_max(end, Ordering::Relaxed);
+    }
+
+    /// The messages that stay unfinished here, even if another node calls them finished.
+    pub(crate) fn exempt_from_merges(&self) -> RangeSet {
+        let mut exempt = self.failover_redeliveries();
+        exempt.insert(0, self.distrusted_below.load(Ordering::Relaxed));
+        exempt
     }
 
     pub(crate) fn note_beginning(&self) {

@@ -17,6 +17,8 @@ use super::{Channel, ChannelCore};
 
 /// How long a node has to stay in touch after a drop until that is final, ms.
 const FINAL_AFTER: u64 = 30_000;
+/// By how much a later reading of the two clocks can come out lower, ms.
+const ROUNDING: u64 = 2;
 
 /// What is too old in a channel.
 #[derive(Debug, Clone, Copy, Default)]
@@ -27,6 +29,13 @@ pub(crate) struct Age {
     pub(crate) end: u64,
     /// Whether the stamps of the first messages are in the future, and nothing says that they are too old.
     pub(crate) is_ahead: bool,
+}
+
+/// A message that a consumer has found too old, and by which measure.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Overage {
+    pub(super) sequence: u64,
+    pub(super) below_stamp: u64,
 }
 
 impl Channel {
@@ -188,10 +197,18 @@ impl Channel {
             // Consumers that have met an old message stay asleep. The next look at all channels comes back to them.
             return false;
         }
-        let found = state.too_old.take().map_or(0..0, |found| found..found + 1);
+
+        // The clock or the policy may have been corrected since these messages were judged.
+        let limit =
+            state.queue.bounds.expire.map(|(age, _)| self.shared.lowest_within(&self.topic, age).stamp);
+        let still_holds = |stamp| limit.is_some_and(|limit| stamp <= limit + ROUNDING);
+        let found = state.too_old.take().filter(|it| still_holds(it.below_stamp));
+        let found = found.map_or(0..0, |it| it.sequence..it.sequence + 1);
+        let may_expire = ruling == Ruling::Act && still_holds(age.lowest.stamp);
+
         let over_bounds = std::mem::take(&mut state.over_bounds);
         let ChannelCore { queue, .. } = &mut *state;
-        queue.lowest = if ruling == Ruling::Act { age.lowest } else { Lowest::default() };
+        queue.lowest = if may_expire { age.lowest } else { Lowest::default() };
         let tail = self.tail.lock();
         let expired = expire(queue, age.first..age.end, &tail) + expire(queue, found, &tail);
         let dropped = if self.may_cut(queue) { cut(queue, &tail) } else { 0 };
@@ -224,7 +241,7 @@ impl Channel {
 
     /// A message that a consumer would have got although it is too old.
     pub(crate) fn met_too_old(&self) -> Option<u64> {
-        self.state.lock().too_old
+        self.state.lock().too_old.map(|it| it.sequence)
     }
 
     /// The lowest number that waits to be delivered.

@@ -163,7 +163,7 @@ impl Broker {
     fn not_finished_here(&self, key: &TopicKey, channel: &str, theirs: &Description) -> RangeSet {
         let Ok(name) = ChannelName::new(channel) else { return RangeSet::from_iter([(0, u64::MAX)]) };
         let served = self.served.get(key.as_str()).and_then(|topic| topic.channel(channel));
-        let replayed = served.map(|channel| channel.failover_redeliveries()).unwrap_or_default();
+        let replayed = served.map(|channel| channel.exempt_from_merges()).unwrap_or_default();
         let dead = theirs.dead_letters(key.name(), &name).into_values();
         dead.chain([theirs.redriven(&name)]).fold(replayed, RangeSet::union)
     }

@@ -12,7 +12,7 @@ use bruit_journal::{
     upkeep,
 };
 
-use crate::{log::rest, registry::Broker};
+use crate::{channel::Channel, log::rest, registry::Broker};
 
 /// Topics to copy before other background tasks get their turn.
 const AT_A_TIME: usize = 64;
@@ -66,8 +66,15 @@ pub(crate) async fn build(broker: &Broker, replay_from: u64) -> Checkpoint {
     let mut encoded = EncodedTopics::default();
     for (count, topic) in (1..).zip(broker.topics()) {
         // Before the snapshot, which may list messages that are finished and forgotten a moment later. Numbers begin at 1.
-        let floor = topic.with_tail(|tail| tail.lowest_number()).min(broker.sequence_floor());
-        if let Some(state) = topic.snapshot() {
+        let lowest = topic.with_tail(|tail| tail.lowest_number());
+        let floor = lowest.min(broker.sequence_floor());
+        // Most channels are older than all stored messages, and need no entry.
+        let note_beginning = |channel: &Channel| {
+            if channel.follows() && channel.began() > lowest {
+                encoded.set_beginning(topic.name().as_str(), channel.name().as_str(), channel.began());
+            }
+        };
+        if let Some(state) = topic.snapshot_visiting(note_beginning) {
             if floor > 1 {
                 encoded.set_floor(state.name.clone(), floor);
             }

@@ -192,9 +192,11 @@ impl Topic {
         }
         // A replica that knows only where the channel began would call these messages finished.
         self.note_redeliveries(channel);
+        channel.distrust_others_below(numbers.end);
 
         // Reclaim asks the channels what they need, and must not act on an answer from before this.
         let _core = self.core.lock();
+        tracing::debug!("channel {} of {} is extended by {missed:?}", channel.name(), self.key);
         channel.begin_at(numbers.start.max(1));
         let runs: Vec<Run> = self.with_tail(|tail| {
             tail.redeliveries += 1;
@@ -206,10 +208,11 @@ impl Topic {
 
         // Messages that were fetched from a replica meanwhile have reached the channel already.
         let (cursor, held) = channel.cursor_and_held();
-        missed.remove(cursor, u64::MAX);
         held.iter().for_each(|(first, end)| missed.remove(first, end));
         for run in runs {
-            let parts = missed.within(run.span.first, run.span.end());
+            // A cursor passes over deferred messages.
+            let end = if run.due > 0 { run.span.end() } else { cursor.clamp(run.span.first, run.span.end()) };
+            let parts = missed.within(run.span.first, end);
             for span in parts.flat_map(|(first, end)| Span::over(first, end)) {
                 channel.restore(&Run { span, ..run }, Some(&RangeSet::default()), false);
             }
@@ -301,6 +304,7 @@ impl Topic {
         }
 
         let (start, queue) = self.queue_from(name, first);
+        tracing::debug!("channel {name} of {} begins at {start}", self.key);
         let channel = self.make_channel(name.clone(), queue);
         core.channels.insert(name.clone(), Arc::clone(&channel));
         channel.follow_policies(&self.shared.policies());

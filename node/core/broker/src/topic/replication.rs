@@ -62,6 +62,9 @@ impl Topic {
             // Replicas number changes independently, so they mark the messages instead: see `QueuedAt`.
             return;
         }
+        if self.shared.may_be_served_elsewhere() {
+            channel.distrust_others_below(self.end());
+        }
         let mut core = self.core.lock();
         // A clock may be very wrong, and no node makes that many changes: this is the year 2109.
         let time = self.shared.clock.wall().min(1 << 42);
@@ -89,7 +92,7 @@ impl Topic {
         }
         let finished = &finished.difference(&core.reissued);
         if let Some(channel) = core.channels.get(name) {
-            let replayed = channel.failover_redeliveries();
+            let replayed = channel.exempt_from_merges();
             // A message can be in both channels there. It leaves this one only if it has left that one.
             let left = finished.difference(&replayed);
             channel.dead_letter(

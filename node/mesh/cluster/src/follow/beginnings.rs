@@ -107,8 +107,8 @@ fn begin(core: &Arc<Core>, log: &Arc<Topic>, name: &Name, clues: Clues) -> Optio
     for creation in &missed {
         firsts.push(position(core, log, name, creation).or(clues.last_contact)?);
     }
-    // The journal does not say where a channel began. Gossip can bring a name before its creation, so until the catalogue says
-    // that a missed creation is done, that may be anywhere before this start or failover.
+    // A copy does not say where a channel began, nor does a checkpoint of 0.3.0. Gossip can bring a name before its creation, so until
+    // the catalogue says that a missed creation is done, that may be anywhere before this start or failover.
     let is_in_doubt = missed.iter().any(|it| it.missed.is_some());
     let at_the_latest = is_in_doubt.then(|| log.position_at_start(None).end);
     let began = match &begun {

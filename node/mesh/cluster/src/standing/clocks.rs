@@ -28,6 +28,11 @@ impl Reading {
         i64::try_from(i128::from(now.wall_ms) - i128::from(nearest)).unwrap_or(i64::MIN)
     }
 
+    /// The same if that is a disagreement in which this node is ahead, or else 0.
+    pub(super) fn lead(&self, now: Now) -> u64 {
+        u64::try_from(self.ahead(now)).ok().filter(|lead| *lead > TOLERANCE).unwrap_or(0)
+    }
+
     pub(super) fn agrees(&self, now: Now) -> bool {
         self.ahead(now).unsigned_abs() <= TOLERANCE
     }
@@ -47,6 +52,12 @@ pub(super) fn lead(readings: &[Reading], now: Now) -> Option<u64> {
     let mut aheads = Vec::from_iter(readings.iter().map(|reading| reading.ahead(now)).chain([0]));
     aheads.sort_unstable();
     u64::try_from(*aheads.get(readings.len() / 2)?).ok().filter(|lead| *lead > TOLERANCE)
+}
+
+/// The reading of the clock that is furthest behind this node's. The `earlier` one stands until that peer answers again.
+pub(super) fn slowest(latest: &[Reading], earlier: Option<Reading>, now: Now) -> Option<Reading> {
+    let silent = earlier.filter(|it| latest.iter().all(|other| other.node != it.node));
+    latest.iter().copied().chain(silent).max_by_key(|reading| reading.ahead(now))
 }
 
 /// The readings that decide the [`lead`], the latest first. While any peer disagrees, those that have fallen silent keep their
