@@ -10,24 +10,16 @@ use std::{
 };
 
 use bruit_delivery::{
-    queue::{Queue, schedule::Schedule, storage::Storage},
-    queued_at::QueuedAt,
+    queue::{Queue, storage::Storage},
     tail::{Committed, Tail},
 };
-use bruit_journal::{
-    Durability, Op, Run,
-    admission::Refused,
-    beginnings::Beginnings,
-    checkpoint::{HeldRange, TopicState},
-    ranges::RangeSet,
-    replay::RecoveredTopic,
-};
+use bruit_journal::{Durability, Op, Run, admission::Refused, checkpoint::TopicState, ranges::RangeSet};
 use bruit_policy::Policies;
 use bruit_wire::{ChannelName, TopicKey, TopicName};
 use parking_lot::Mutex;
 
 use crate::{
-    channel::{Channel, boundaries::Reentries},
+    channel::Channel,
     log::{
         commits::{Change, CommitSource, Stored, Ticket},
         dedupe::DedupeWindow,
@@ -46,6 +38,7 @@ pub(crate) mod find;
 pub(crate) mod history;
 mod late;
 mod memory;
+mod recovery;
 mod released;
 mod replication;
 pub(crate) mod stager;
@@ -153,67 +146,6 @@ impl Topic {
             tail,
             moves,
         })
-    }
-
-    /// Restore a topic from the journal.
-    pub(super) fn recovered(key: TopicKey, shared: &Arc<Shared>, recovered: RecoveredTopic) -> Arc<Self> {
-        Self::recovered_with(key, shared, recovered, &Beginnings::default())
-    }
-
-    /// The same for one of the node's own topics, of whose channels the journal knows the `beginnings`.
-    pub(super) fn recovered_with(
-        key: TopicKey,
-        shared: &Arc<Shared>,
-        recovered: RecoveredTopic,
-        beginnings: &Beginnings,
-    ) -> Arc<Self> {
-        let RecoveredTopic { mut state, runs, lost } = recovered;
-        let mut tail = Tail::new(runs, state.next, state.mark);
-        tail.lost = lost;
-        tail.message_count = state.message_count;
-        tail.message_bytes = state.message_bytes;
-        if key.is_replica() {
-            replication::inherit_redeliveries(&mut state, &tail);
-        }
-        let topic = Self::build(key, Arc::clone(shared), state.next, tail, false);
-        let mut core = topic.core.lock();
-        core.paused = state.paused;
-        core.change = state.control;
-        let end = topic.tail.lock().runs().last().map_or(0, |run| run.span.end());
-        core.hidden_at_start = boundaries::mark_of(&state).min(end)..end;
-        let mut held = state.channels.iter().flat_map(|channel| &channel.held);
-        // Nodes that keep copies of an absent owner number its changes each for itself.
-        let is_own = !topic.key.is_replica();
-        core.redelivered.before_start =
-            if is_own && held.any(|held| topic.tail.lock().is_redelivery(held)) { state.control } else { 0 };
-        for channel in &state.channels {
-            let Ok(name) = ChannelName::new(&channel.name) else { continue };
-            let is_dead_letters = !topic.storage(&name).follows;
-            let schedule = Schedule::of(
-                channel.held.iter().copied(),
-                is_dead_letters,
-                &topic.tail.lock(),
-                shared.clock.wall(),
-                shared.lead_of(&topic.key),
-            );
-            let monotonic = |due, length| schedule.due(due, length).map(|due| shared.clock.monotonic(due));
-            let queue = Queue::recovered(channel, &topic.tail.lock(), topic.storage(&name), monotonic);
-            // A deferred publish has a due time too.
-            let reentries =
-                Reentries::among(channel.held.iter().filter(|it| topic.tail.lock().due(it.first) != it.due));
-            let is_lease =
-                |held: &&HeldRange| held.attempts > 0 && QueuedAt::is_lease(held.due, !is_dead_letters);
-            let leases = channel.held.iter().filter(is_lease).flat_map(HeldRange::each);
-            let channel = topic.make_channel(name.clone(), queue);
-            channel.learn(leases, monotonic, true);
-            channel.recover_reentries(reentries);
-            channel.follow_policies(&shared.policies());
-            channel.recover_beginning(beginnings.get(&state.name, name.as_str()));
-            channel.start();
-            core.channels.insert(name, channel);
-        }
-        drop(core);
-        topic
     }
 
     /// The topic's number, which distinguishes it from earlier topics of the same name on this node.
