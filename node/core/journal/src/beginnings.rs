@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::record::Op;
+use crate::record::{Op, Redelivery};
 
 /// The first number of each channel, by topic and channel. A channel that was emptied has none, since it is owed nothing older.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,7 +27,14 @@ impl Beginnings {
         self.0.is_empty()
     }
 
-    /// Apply a change that came after the checkpoint.
+    /// Apply a redelivery. One without a time is no replay: the channel was extended to those messages.
+    pub(crate) fn redeliver(&mut self, topic: &str, channel: &str, Redelivery { span, due }: Redelivery) {
+        if due == 0 && self.get(topic, channel).is_some_and(|first| span.first < first) {
+            self.set(topic, channel, span.first);
+        }
+    }
+
+    /// Apply a change. The checkpoint may have it already, since all that came later is applied again too.
     pub(crate) fn change(&mut self, topic: &str, channel: &str, op: Op) {
         match op {
             Op::ChannelCreated { first, follows: true } => self.set(topic, channel, first),

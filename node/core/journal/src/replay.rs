@@ -161,12 +161,18 @@ impl Replay {
             }
             Record::Redelivered { topic, channel, redeliveries } => {
                 self.revive_dead_letter_channel(topic, channel);
+                redeliveries
+                    .iter()
+                    .for_each(|redelivery| self.beginnings.redeliver(topic, channel, redelivery));
                 let Some(channel) = self.channel(topic, channel) else { return };
                 redeliveries.iter().for_each(|redelivery| channel.redeliver(redelivery));
             }
             Record::Control { topic, channel, op, number } => {
                 self.control = self.control.max(number);
                 self.change(topic, channel, op, number);
+                if TopicKey::parse_replica(topic).is_none() {
+                    self.beginnings.change(topic, channel, op);
+                }
             }
             Record::Index { .. } | Record::Unknown { .. } => {}
         }
@@ -195,12 +201,7 @@ impl Replay {
             _ => match self.topic_to_change(name, op, number) {
                 // The checkpoint has this change, but not what the records before it have just brought back.
                 Some(topic) if topic.state.control >= number => topic.finish_again(channel, op),
-                Some(topic) => {
-                    topic.change(channel, op, number);
-                    if TopicKey::parse_replica(name).is_none() {
-                        self.beginnings.change(name, channel, op);
-                    }
-                }
+                Some(topic) => topic.change(channel, op, number),
                 None => {}
             },
         }

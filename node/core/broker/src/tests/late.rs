@@ -133,6 +133,26 @@ async fn a_channel_gets_each_earlier_message_once_and_none_after_it_was_emptied_
 }
 
 #[tokio::test]
+async fn a_recovered_channel_knows_where_it_began_unless_it_was_emptied() {
+    for is_clean in [false, true] {
+        let node = Fixture::start(Limits::default()).await;
+        let topic = node.topic("t");
+        node.consumer(&topic, "first");
+        node.publish(&topic, &["1", "2"]).await;
+        let [_, emptied] = ["late", "emptied"].map(|name| node.consumer(&topic, name));
+        node.broker.settled(topic.empty_channel(&emptied.channel)).await.unwrap();
+
+        let again = if is_clean { node.restarted().await } else { node.killed().await };
+        let topic = again.topic("t");
+        for (name, depth) in [("late", 2), ("emptied", 0)] {
+            let channel = topic.channel(name).unwrap();
+            topic.backdate(&channel, 0).await;
+            assert_eq!(channel.stats().depth, depth, "{name}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_replay_at_a_replica_that_has_missed_a_deletion_does_not_bring_its_messages_back() {
     let (owner, replica) = (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
     let topic = owner.topic("t");
