@@ -1,5 +1,7 @@
 //! When a name was made or deleted: hybrid logical clocks (Kulkarni et al., 2014).
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
 use crate::Now;
@@ -57,6 +59,12 @@ impl Stamp {
 /// Tells the deletions of one name apart: a later one is greater. The least stands for none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Deletion(pub(crate) Stamp);
+
+impl fmt::Display for Deletion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:x}", self.0.bits())
+    }
+}
 
 /// Issues stamps, each greater than the last one and than every stamp seen, however the wall clock jumps.
 #[derive(Clone, Copy, Debug, Default)]

@@ -382,3 +382,25 @@ fn a_new_mesh_does_not_blame_a_policy_for_the_history_of_another_topic() {
     mesh[1].wait_until_done("other", "c");
     said(&mesh[0], &["policy", "set", "t", "home=one"]);
 }
+
+#[test]
+fn a_fifo_queue_that_is_created_again_in_a_shared_topic_has_forgotten_its_ids() {
+    let node = Node::start();
+    said(&node, &["channel", "create", "q.fifo", "audit"]);
+    for body in ["first", "second", "third"] {
+        let queue = sqs(
+            &node,
+            "CreateQueue",
+            &json!({ "QueueName": "q.fifo", "Attributes": { "FifoQueue": "true" } }),
+        );
+        let url = &queue["QueueUrl"];
+        let send = json!({ "QueueUrl": url, "MessageBody": body, "MessageGroupId": "g", "MessageDeduplicationId": "d" });
+        let [sent, repeated] = [(); 2].map(|()| sqs(&node, "SendMessage", &send));
+        assert_eq!(sent["MessageId"], repeated["MessageId"]);
+
+        let receive = json!({ "QueueUrl": url, "WaitTimeSeconds": 5, "AttributeNames": ["All"] });
+        let message = &sqs(&node, "ReceiveMessage", &receive)["Messages"][0];
+        assert_eq!([&message["Body"], &message["Attributes"]["MessageDeduplicationId"]], [body, "d"]);
+        sqs(&node, "DeleteQueue", &queue);
+    }
+}

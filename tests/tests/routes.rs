@@ -409,7 +409,7 @@ fn a_route_that_two_sides_have_added_counts_from_the_earlier_time() {
     route(&early, &["add", "events", "billing"]);
     late.client().publish_all("events", &numbers(0..3));
     // Longer than clocks may differ.
-    std::thread::sleep(std::time::Duration::from_secs(3));
+    wait::pause(std::time::Duration::from_secs(3));
     route(&late, &["add", "events", "billing"]);
 
     said(&early, &["join", &late.gossip_address().to_string()]);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bruit_gossip::{Deletion, Name, View};
 use bruit_http::reply::with_copies;
 use bruit_wire::nsq::HeaderBlock;
 use http::HeaderName;
@@ -48,6 +49,8 @@ struct Rules<'a> {
     name: &'a QueueName,
     options: Options,
     max_size: usize,
+    /// See [`deletion_within_topic`].
+    deletion: Option<Deletion>,
     sender: Option<&'a str>,
     /// For messages that name no trace of their own.
     trace: Option<&'a str>,
@@ -132,6 +135,7 @@ impl<'a> Rules<'a> {
             name,
             options,
             max_size,
+            deletion: name.is_fifo().then(|| deletion_within_topic(&node.mesh.view(), name)).flatten(),
             sender: call.known().and_then(|identity| identity.access_key.as_deref()),
             trace: call.header(TRACE_HEADER).filter(|trace| (1..=TRACE_HEADER_MAX).contains(&trace.len())),
         }
@@ -205,10 +209,18 @@ impl<'a> Rules<'a> {
         }
 
         let id = id.map_or_else(|| checksum::hex(digest(&SHA256, body.as_bytes()).as_ref()), str::to_owned);
-        let scoped = group.filter(|_| self.options.dedupes_per_group).map(|group| format!("{group} {id}"));
-        block.add_unchecked(DEDUPE, scoped.unwrap_or(id).as_bytes());
+        let mut key = self.deletion.map(|deletion| format!("{deletion} ")).unwrap_or_default();
+        key.extend(group.filter(|_| self.options.dedupes_per_group).map(|group| format!("{group} ")));
+        block.add_unchecked(DEDUPE, (key + &id).as_bytes());
         Ok(())
     }
+}
+
+/// The last deletion of a queue, if its topic has outlived that. The topic remembers the ids of the deleted queue, so those of
+/// the new one have to differ.
+fn deletion_within_topic(view: &View, name: &QueueName) -> Option<Deletion> {
+    let of_topic = view.last_deletion(&Name::topic(name.queue.topic.clone()));
+    Some(view.last_deletion(&name.in_mesh())).filter(|deletion| *deletion > of_topic)
 }
 
 pub(crate) fn checked_id<'a>(id: Option<&'a str>, parameter: &str) -> Result<Option<&'a str>> {
