@@ -35,8 +35,7 @@ pub struct ServerFacts {
 impl ServerFacts {
     /// Whether `id` is this node or another of its mesh. Behind a load balancer, a client may have asked any of them.
     fn is_member(&self, id: &str) -> bool {
-        let view = self.mesh.as_ref().map(MeshHandle::view);
-        view.zip(id.parse().ok()).is_some_and(|(view, id)| view.me() == id || view.member(id).is_some())
+        self.mesh.as_ref().zip(id.parse().ok()).is_some_and(|(mesh, id)| mesh.knows_node(id))
     }
 
     /// Whether clients without a token are let in although there are tokens.

@@ -90,6 +90,11 @@ impl MeshHandle {
         self.core.state.lock().mesh.has_retired(peer)
     }
 
+    /// Whether a node is of this mesh, or was until lately. Clients may know its successor by its id.
+    pub fn knows_node(&self, node: NodeId) -> bool {
+        node == self.node_id() || self.view().member(node).is_some() || self.was_written_off(node)
+    }
+
     /// Whether a node that is no member has retired, or was forgotten at a user's request.
     pub fn was_written_off(&self, node: NodeId) -> bool {
         self.core.state.lock().mesh.was_written_off(node)
