@@ -14,6 +14,10 @@ use tokio::time::Instant;
 
 /// How far the clocks must drift apart to count as a step of the wall clock, ms.
 const STEP: u64 = 100;
+/// For how long one peer is enough to put a step in doubt, ms. After that the majority decides.
+const STEP_DOUBTED_FOR: u64 = 60_000;
+/// Clocks that are this far apart still agree, ms.
+const TOLERANCE: u64 = bruit_policy::Dedupe::CLOCK_TOLERANCE;
 /// Most steps to remember.
 const STEPS_MAX: usize = 16;
 /// Longest delay, ms: 292 years, the most that a setting can allow. Only a file or a peer can name a later time.
@@ -28,8 +32,8 @@ pub struct Clock {
     steps: Arc<Mutex<Vec<Step>>>,
     /// The peers' time at node time 0, while the wall clock is ahead of theirs. Otherwise `u64::MAX`.
     peers_start: Arc<AtomicU64>,
-    /// By how much the wall clock is ahead of the slowest peer's, if they disagree.
-    greatest_lead: Arc<AtomicU64>,
+    /// The slowest peer's time at node time 0, or `u64::MAX`.
+    slowest_start: Arc<AtomicU64>,
     is_compared: Arc<AtomicBool>,
 }
 
@@ -54,7 +58,7 @@ impl Clock {
             wall,
             steps,
             peers_start: Arc::new(u64::MAX.into()),
-            greatest_lead: Arc::default(),
+            slowest_start: Arc::new(u64::MAX.into()),
             is_compared: Arc::default(),
         }
     }
@@ -80,15 +84,35 @@ impl Clock {
         self.peers_start.store(start.unwrap_or(u64::MAX), Relaxed);
     }
 
-    /// Say by how many ms the wall clock is ahead of the slowest peer's.
-    pub fn set_greatest_lead(&self, lead: u64) {
-        self.greatest_lead.store(lead, Relaxed);
+    /// Say by how many ms the wall clock is ahead of the slowest peer's, if any has told its time.
+    pub fn set_greatest_lead(&self, lead: Option<i64>) {
+        let start = lead
+            .map(|lead| self.wall().saturating_add_signed(lead.saturating_neg()).saturating_sub(self.now()));
+        self.slowest_start.store(start.unwrap_or(u64::MAX), Relaxed);
+    }
+
+    /// That lead as it is now, even if the wall clock was set since. 0 while the two agree.
+    fn greatest_lead(&self) -> u64 {
+        let lead = self.wall().saturating_sub(self.slowest_start.load(Relaxed).saturating_add(self.now()));
+        if lead > TOLERANCE { lead } else { 0 }
+    }
+
+    /// The time against which one that a client names is measured. A message that comes early also expires early, so a recent
+    /// step forward does not count while any peer has stayed behind.
+    pub fn wall_for_schedules(&self) -> u64 {
+        match self.greatest_lead() {
+            0 => self.mesh_wall(),
+            lead => {
+                let doubted = lead.min(self.set_forward_within(STEP_DOUBTED_FOR));
+                self.mesh_wall().min(self.wall().saturating_sub(doubted))
+            }
+        }
     }
 
     /// How old a message must seem to be certainly `age` ms old. Only wall clocks measure the time before the start, and most
     /// of them can be wrong together, as after a power cut.
     pub(crate) fn age_beyond_doubt(&self, age: u64) -> u64 {
-        if age > self.now() { age.saturating_add(self.greatest_lead.load(Relaxed)) } else { age }
+        if age > self.now() { age.saturating_add(self.greatest_lead()) } else { age }
     }
 
     /// Say that a peer has told its time.
@@ -102,7 +126,6 @@ impl Clock {
     }
 
     /// The wall clock without its lead. Retries and redeliveries are stored by this time, since another clock may read them.
-    /// A time that a client names is measured against it.
     pub fn mesh_wall(&self) -> u64 {
         match self.peers_start.load(Relaxed) {
             u64::MAX => self.wall(),

@@ -283,7 +283,7 @@ impl Inquiry {
             core.broker.clock().set_compared();
         }
         core.broker.clock().set_lead(clocks::lead(&self.witnesses, now));
-        core.broker.clock().set_greatest_lead(self.slowest.map_or(0, |it| it.lead(now)));
+        core.broker.clock().set_greatest_lead(self.slowest.map(|it| it.ahead(now)));
         let lease = self.lease.lock();
         core.broker.set_standing(PolicyTrust {
             unsure_from: lease.lapses_at(),

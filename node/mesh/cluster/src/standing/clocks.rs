@@ -22,15 +22,10 @@ pub(super) struct Reading {
 
 impl Reading {
     /// By how much this node's clock is ahead of the peer's at least, ms. Negative if it is behind.
-    fn ahead(&self, now: Now) -> i64 {
+    pub(super) fn ahead(&self, now: Now) -> i64 {
         let since = |then: Now| self.wall_ms.saturating_add(millis(now.elapsed.saturating_sub(then.elapsed)));
         let nearest = now.wall_ms.max(since(self.answered)).min(since(self.asked));
         i64::try_from(i128::from(now.wall_ms) - i128::from(nearest)).unwrap_or(i64::MIN)
-    }
-
-    /// The same if that is a disagreement in which this node is ahead, or else 0.
-    pub(super) fn lead(&self, now: Now) -> u64 {
-        u64::try_from(self.ahead(now)).ok().filter(|lead| *lead > TOLERANCE).unwrap_or(0)
     }
 
     pub(super) fn agrees(&self, now: Now) -> bool {

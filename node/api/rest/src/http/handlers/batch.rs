@@ -26,7 +26,7 @@ pub(crate) async fn publish(call: Call) -> Answer {
     // Only then is the body decoded, so that no second copy of it waits outside the budget for bodies.
     let publisher = state.front.queues.publisher().await;
     let mut entries = batch::parse(&body).map_err(ApiError::invalid)?;
-    let now_ms = state.broker.clock().mesh_wall();
+    let now_ms = state.broker.clock().wall_for_schedules();
     let mut delays = Vec::new();
     for (entry, number) in entries.iter_mut().zip(1..) {
         let numbered =

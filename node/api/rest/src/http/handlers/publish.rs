@@ -118,7 +118,7 @@ pub(crate) async fn publish_with_headers(call: Call) -> Answer {
     let publisher = state.front.queues.publisher().await;
     // Only now, or the time that the body and the wait have taken would be added to `at`.
     let [delay, at] = ["delay", "at"].map(|key| call.query.get(key));
-    let delay = schedule(delay.as_deref(), at.as_deref(), limits, state.broker.clock().mesh_wall())?;
+    let delay = schedule(delay.as_deref(), at.as_deref(), limits, state.broker.clock().wall_for_schedules())?;
     let outcome = publisher.publish(&topic, PublishKind::Numbered, iter::once((content, delay))).await;
     if outcome.is_ok() {
         state.watch.callers.note_publish(&call.caller(), 1);
