@@ -413,7 +413,7 @@ fn a_route_that_two_sides_have_added_counts_from_the_earlier_time() {
     route(&late, &["add", "events", "billing"]);
 
     said(&early, &["join", &late.gossip_address().to_string()]);
-    early.consumer("billing", "c", 100).collect(&numbers(0..3));
+    early.consumer("billing", "c", 100).collect(numbers(0..3));
 }
 
 #[test]
