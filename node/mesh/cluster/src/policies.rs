@@ -110,7 +110,7 @@ fn undo_late_drops(mesh: &MeshHandle, old: &View, new: &View, before: &Policies)
     for bruit_gossip::Policy { pattern, key, .. } in new.policies_differing(old) {
         let first_missed_ms =
             new.policy_history(pattern, key).first_beyond(&old.policy_history(pattern, key));
-        if let Some(policy) = DropPolicy::named(key)
+        if let Some(policy) = DropPolicy::named(plain_key(key))
             && let Some(time_ms) =
                 first_missed_ms.or_else(|| core.state.lock().mesh.policy_changed_ms(pattern, key))
         {
