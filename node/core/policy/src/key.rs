@@ -72,6 +72,8 @@ impl Key {
 /// The value to which `names` lead in a JSON document, as it stands there. The parser goes at most 127 levels deep.
 #[must_use]
 pub fn json_at<'a>(body: &'a [u8], names: &[String]) -> Option<&'a str> {
+    // Some programs on Windows write a byte order mark, which RFC 8259 lets a parser ignore.
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     let mut found = None;
     // The way back out fails, because the rest was not read.
     let _ = Way { names, found: &mut found }.deserialize(&mut serde_json::Deserializer::from_slice(body));
