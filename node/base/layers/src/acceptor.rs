@@ -1,13 +1,9 @@
 //! The certificates that a node shows and asks for in TLS handshakes with clients. They come from the operator's
 //! files, which are read again when they change, and on request.
 
-use std::{
-    path::Path,
-    sync::Arc,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::{path::Path, sync::Arc};
 
-use bruit_env::{Env, LogThrottle, Reload, exit::Exiting};
+use bruit_env::{Env, LogThrottle, Reload, WatchedFiles, exit::Exiting};
 use parking_lot::Mutex;
 use rustls::{
     ServerConfig, ServerConnection,
@@ -17,25 +13,26 @@ use rustls::{
 };
 
 use crate::{
-    certificates::{FlagFile, TlsError, Wall, certificates, invalid_file, private_key, read, verifier},
+    certificates::{
+        CertificateStatus, FlagFile, TlsError, Wall, certificates, check_validity, invalid_file, private_key,
+        validity, verifier,
+    },
     config::{ClientAuth, TlsConfig, TlsVersion},
     verifier::Verifier,
 };
-
-/// How often to look whether the files have changed.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-/// What is in each file, or `None` if it cannot be read.
-type Contents = Vec<Option<Vec<u8>>>;
 
 /// Begins handshakes with clients, using the certificates that were last read.
 pub struct TlsAcceptor {
     config: TlsConfig,
     env: Env,
-    current: Mutex<Arc<ServerConfig>>,
-    /// The files just before they were first loaded, so that no later change is missed.
-    first_contents: Contents,
+    current: Mutex<Loaded>,
+    files: WatchedFiles,
     failures: LogThrottle,
+}
+
+struct Loaded {
+    server: Arc<ServerConfig>,
+    chain: Vec<CertificateDer<'static>>,
 }
 
 impl std::fmt::Debug for TlsAcceptor {
@@ -53,33 +50,49 @@ impl TlsAcceptor {
         if !config.is_on() {
             return Ok(None);
         }
-        let first_contents = contents(config, env).await;
+        let authorities = config.root_ca.as_ref().filter(|_| config.client_auth == ClientAuth::RequireVerify);
+        let paths = config.cert.iter().chain(&config.key).chain(authorities).cloned().collect();
+        let files = WatchedFiles::open(env, paths).await;
         let current = Mutex::new(load(config, env).await?);
-        let (config, env) = (config.clone(), env.clone());
-        Ok(Some(Arc::new(Self { config, env, current, first_contents, failures: LogThrottle::default() })))
+        let acceptor = Self {
+            config: config.clone(),
+            env: env.clone(),
+            current,
+            files,
+            failures: LogThrottle::default(),
+        };
+        // It is used all the same, because there is no better one.
+        if let Err(error) = acceptor.check_validity() {
+            tracing::warn!("{error}; clients refuse it");
+        }
+        Ok(Some(Arc::new(acceptor)))
     }
 
-    /// Read the files again. Open connections are not affected.
+    /// Check the dates of the certificate in use.
     ///
     /// # Errors
-    /// A file is missing or invalid. Then the old certificates stay in use.
-    pub(crate) async fn reload(&self) -> Result<(), TlsError> {
-        let loaded = load(&self.config, &self.env).await?;
-        *self.current.lock() = loaded;
-        Ok(())
+    /// It has expired, or is not valid yet.
+    pub fn check_validity(&self) -> Result<(), TlsError> {
+        self.check_dates(&self.current.lock())
     }
 
-    /// Wait until the files differ from `known` and have come to rest: a certificate and its key are written one by one.
-    async fn change_from(&self, known: &Contents) -> Contents {
-        let mut before = None;
-        loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            let now = contents(&self.config, &self.env).await;
-            if now != *known && before.as_ref() == Some(&now) {
-                return now;
-            }
-            before = Some(now);
+    fn check_dates(&self, loaded: &Loaded) -> Result<(), TlsError> {
+        let path = self.config.cert.as_deref().unwrap_or(Path::new(""));
+        check_validity(&self.env, "tls-cert", path, &loaded.chain)
+    }
+
+    pub fn status(&self) -> CertificateStatus {
+        let valid_s = validity(&self.current.lock().chain);
+        CertificateStatus { flag: "tls-cert", valid_s, rejection: self.files.rejection() }
+    }
+
+    /// Read the files again. A valid certificate gives way only to another valid one.
+    async fn replacement(&self) -> Result<Loaded, TlsError> {
+        let loaded = load(&self.config, &self.env).await?;
+        if self.check_validity().is_ok() {
+            self.check_dates(&loaded)?;
         }
+        Ok(loaded)
     }
 
     /// Create the node's side of a handshake, in which the client speaks first.
@@ -87,7 +100,7 @@ impl TlsAcceptor {
     /// # Errors
     /// The settings cannot be used. The text is for the client.
     pub fn handshake(&self) -> Result<ServerConnection, String> {
-        let config = Arc::clone(&self.current.lock());
+        let config = Arc::clone(&self.current.lock().server);
         ServerConnection::new(config).map_err(|error| error.to_string())
     }
 
@@ -102,40 +115,27 @@ impl TlsAcceptor {
 /// Read the files again on each request and whenever they change, until the node exits. Kubernetes renews a mounted
 /// certificate without a signal.
 pub async fn follow_certificate(acceptor: Arc<TlsAcceptor>, asked: Reload, exit: Exiting) {
-    let mut seen = 0;
-    let mut tried = acceptor.first_contents.clone();
-    loop {
-        tried = tokio::select! {
-            biased;
-            () = exit.told() => return,
-            () = asked.asked_beyond(seen) => contents(&acceptor.config, &acceptor.env).await,
-            changed = acceptor.change_from(&tried) => changed,
-        };
-        seen = asked.asked();
-        match acceptor.reload().await {
-            Ok(()) => tracing::info!("read the certificate again: new connections get the new one"),
-            Err(error) => {
-                tracing::error!("the certificate was not changed, the one before stays in use: {error}");
-            }
-        }
+    let load = || async {
+        let loaded = acceptor.replacement().await;
+        loaded
+            .map_err(|error| format!("the certificate was not changed, the one before stays in use: {error}"))
+    };
+    let apply = |loaded| {
+        *acceptor.current.lock() = loaded;
+        tracing::info!("read the certificate again: new connections get the new one");
+    };
+    tokio::select! {
+        biased;
+        () = exit.told() => {}
+        () = acceptor.files.follow(&asked, load, apply) => {}
     }
 }
 
-async fn contents(config: &TlsConfig, env: &Env) -> Contents {
-    let authorities = config.root_ca.as_ref().filter(|_| config.client_auth == ClientAuth::RequireVerify);
-    let mut contents = Contents::new();
-    for path in config.cert.iter().chain(&config.key).chain(authorities) {
-        contents.push(read(env, "", path).await.ok());
-    }
-    contents
-}
-
-async fn load(config: &TlsConfig, env: &Env) -> Result<Arc<ServerConfig>, TlsError> {
+async fn load(config: &TlsConfig, env: &Env) -> Result<Loaded, TlsError> {
     let (cert, key) = (config.cert.as_deref(), config.key.as_deref());
     let (cert, key) = (cert.unwrap_or(Path::new("")), key.unwrap_or(Path::new("")));
     let chain = certificates(env, "tls-cert", cert).await?;
     let secret = private_key(env, "tls-key", key).await?;
-    mention_expiry(cert, &chain, env);
     let versions: &[_] = match config.min_version {
         TlsVersion::Tls12 => &[&rustls::version::TLS13, &rustls::version::TLS12],
         TlsVersion::Tls13 => &[&rustls::version::TLS13],
@@ -153,12 +153,12 @@ async fn load(config: &TlsConfig, env: &Env) -> Result<Arc<ServerConfig>, TlsErr
             "it is not the key of the certificate in --tls-cert".to_owned(),
         ));
     }
-    let certified = SingleCertAndKey::from(CertifiedKey::new(chain, secret));
+    let certified = SingleCertAndKey::from(CertifiedKey::new(chain.clone(), secret));
     let mut server = builder.with_cert_resolver(Arc::new(certified));
     // Resumption is off: no client library uses it, and a ticket must not outlive the trust in a certificate.
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
-    Ok(Arc::new(server))
+    Ok(Loaded { server: Arc::new(server), chain })
 }
 
 /// Whether a private key belongs to the first certificate, which may be of any version.
@@ -177,23 +177,5 @@ async fn clients(config: &TlsConfig, env: &Env) -> Result<Arc<dyn ClientCertVeri
             let named = config.root_ca.clone().map(|path| FlagFile { flag: "tls-root-ca-file", path });
             Ok(Arc::new(verifier(named.as_ref(), env).await?))
         }
-    }
-}
-
-/// Warn if the certificate has expired or is not valid yet. It is used all the same, because there is no better
-/// one.
-fn mention_expiry(path: &Path, chain: &[CertificateDer<'_>], env: &Env) {
-    let now = env.wall.now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs()) as i64;
-    let parsed = chain.first().and_then(|first| x509_parser::parse_x509_certificate(first).ok());
-    let Some((_, certificate)) = parsed else { return };
-    let validity = certificate.validity();
-    if validity.not_after.timestamp() < now {
-        tracing::warn!(
-            "--tls-cert {}: it has expired ({}); clients refuse it",
-            path.display(),
-            validity.not_after
-        );
-    } else if validity.not_before.timestamp() > now {
-        tracing::warn!("--tls-cert {}: it begins later ({})", path.display(), validity.not_before);
     }
 }

@@ -3,6 +3,7 @@
 
 use std::{
     io,
+    ops::Range,
     path::{Path, PathBuf},
     sync::{Arc, OnceLock},
     time::UNIX_EPOCH,
@@ -99,6 +100,46 @@ pub async fn private_key(
         Err(_) => "no private key in PEM form is in it",
     };
     Err(invalid_file(flag, path, problem.to_owned()))
+}
+
+/// From when to when the first certificate of a chain is valid, in seconds since 1970.
+pub fn validity(chain: &[CertificateDer<'_>]) -> Option<Range<i64>> {
+    let (_, certificate) = x509_parser::parse_x509_certificate(chain.first()?).ok()?;
+    Some(certificate.validity().not_before.timestamp()..certificate.validity().not_after.timestamp())
+}
+
+/// Check that the first certificate of a chain is valid now.
+///
+/// # Errors
+/// It has expired, or is not valid yet.
+pub fn check_validity(
+    env: &Env,
+    flag: &'static str,
+    path: &Path,
+    chain: &[CertificateDer<'_>],
+) -> Result<(), TlsError> {
+    let parsed = chain.first().and_then(|first| x509_parser::parse_x509_certificate(first).ok());
+    let Some((_, certificate)) = parsed else { return Ok(()) };
+    let validity = certificate.validity();
+    let now = (env.wall_ms() / 1000) as i64;
+    if validity.not_after.timestamp() < now {
+        Err(invalid_file(flag, path, format!("it has expired ({})", validity.not_after)))
+    } else if validity.not_before.timestamp() > now {
+        Err(invalid_file(flag, path, format!("it begins later ({})", validity.not_before)))
+    } else {
+        Ok(())
+    }
+}
+
+/// A certificate that a node shows.
+#[derive(Debug, Clone)]
+pub struct CertificateStatus {
+    /// The flag that names its file.
+    pub flag: &'static str,
+    /// When the one in use is valid, in seconds since 1970.
+    pub valid_s: Option<Range<i64>>,
+    /// Why newer files are not in use.
+    pub rejection: Option<String>,
 }
 
 /// A file, and the flag that named it.
