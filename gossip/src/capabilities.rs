@@ -41,6 +41,8 @@ pub enum Capability {
     Defaults = 15,
     /// It makes delayed messages due on request, and tells the errors of retries.
     Promotion = 16,
+    /// It follows the policy `quota`.
+    Quotas = 17,
 }
 
 /// A set of capabilities. It may contain some that this version does not know.
@@ -72,7 +74,8 @@ impl Capabilities {
         .with(Capability::MovedLetters)
         .with(Capability::Comparisons)
         .with(Capability::Defaults)
-        .with(Capability::Promotion);
+        .with(Capability::Promotion)
+        .with(Capability::Quotas);
 
     /// What a node without a note can do at least. Its release may write none, or the note is still on its way.
     pub(crate) fn of_release(version: &str) -> Self {

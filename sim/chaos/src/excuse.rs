@@ -58,6 +58,8 @@ pub enum Excuse {
     SmallDisk,
     /// The refusal names the policy `max-depth`.
     MaxDepth,
+    /// A quota of the plan has refused the publish.
+    Quota,
     /// The channel is paused, has no consumers, or a fault has hit them.
     ConsumersAway,
     /// The consumers are getting other old messages, each for the first time.

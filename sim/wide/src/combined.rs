@@ -25,6 +25,9 @@ const OF_TOPICS: [Choice; 5] = [
     ("keep", USUAL, &["1h", "1h 10MiB"]),
 ];
 
+/// From what a few messages fill to what only history or a long pause does.
+const QUOTA: Choice = ("quota", USUAL, &["2KiB", "8KiB", "32KiB"]);
+
 const OF_CHANNELS: [Choice; 10] = [
     ("backoff", 400, &["100ms 1s", "25s"]),
     ("concurrency", USUAL, &["2", "50"]),
@@ -87,6 +90,7 @@ pub(crate) fn draw(seed: u64) -> String {
     draft.commands();
     let length_s = draft.nodes();
     faults::add_details(&mut draft.faults, &mut draft.dice);
+    draft.policy("orders*", QUOTA);
 
     let faults = String::from_iter(draft.faults.iter().map(|line| format!("    {line:?},\n")));
     let rest = String::from_iter(draft.entries.iter().map(|(key, value)| format!("{key} = {value}\n")));

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use bruit_broker::{DEAD_ID, Gate, Policies};
+use bruit_broker::{Charge, DEAD_ID, Gate, Policies};
 use bruit_env::BoxFut;
 use bruit_pull::{Leased, Outcome, Queue};
 use bruit_queues::Destination;
@@ -101,7 +101,7 @@ pub(crate) async fn carry(
     let messages: Option<Vec<Outgoing>> = leased.iter().map(outgoing).collect();
     let messages = messages.ok_or_else(|| Kind::ServiceUnavailable.because("A message cannot be read."))?;
     if !messages.is_empty() {
-        store(api, target, messages).await?;
+        store(api, target, messages, Charge::Move).await?;
         api.queues().answer_moved(from, leased, Outcome::Finish).await;
     }
     Ok(())

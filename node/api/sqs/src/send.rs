@@ -64,7 +64,8 @@ pub(crate) async fn one(mut call: Call) -> Answer {
     let rules = Rules::of(&call, &name);
     rules.check_fifo(&request)?;
     let (message, sent) = rules.prepare(request)?;
-    let Accepted { stored, too_few_copies } = store(&call.api, &name, vec![message]).await?;
+    let Accepted { stored, too_few_copies } =
+        store(&call.api, &name, vec![message], bruit_broker::Charge::Publish).await?;
     call.api.node().watch.callers.note_publish(&call.caller(), 1);
     Ok(with_copies(call.reply(&sent.at(&name, stored.first())?)?, too_few_copies))
 }
@@ -92,7 +93,8 @@ pub(crate) async fn batch(mut call: Call) -> Answer {
         messages.extend(message);
         outcomes.push((id, sent));
     }
-    let Accepted { stored, too_few_copies } = store(&call.api, &name, messages).await?;
+    let Accepted { stored, too_few_copies } =
+        store(&call.api, &name, messages, bruit_broker::Charge::Publish).await?;
     call.api.node().watch.callers.note_publish(&call.caller(), stored.len());
     let mut stored = stored.iter();
     let batch = Batch::from_iter(

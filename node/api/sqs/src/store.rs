@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use bruit_broker::Charge;
 use bruit_cluster::ask::NORMAL;
 use bruit_gossip::NodeId;
 use bruit_homes::{HOME_WAIT, Oldest, OldestTerms, Place};
@@ -64,21 +65,26 @@ pub(crate) fn sequence_number(term: u64, sequence: u64) -> String {
 }
 
 /// Store messages as `OK` promises, and say where each one is. A repeat is where the first one is.
-pub(crate) async fn store(api: &Api, name: &QueueName, messages: Vec<Outgoing>) -> Result<Accepted> {
+pub(crate) async fn store(
+    api: &Api,
+    name: &QueueName,
+    messages: Vec<Outgoing>,
+    charge: Charge,
+) -> Result<Accepted> {
     if name.is_fifo() {
-        return Box::pin(store_at_home(api, name, Accept { name: name.to_string(), messages })).await;
+        return Box::pin(store_at_home(api, name, Accept { name: name.to_string(), messages }, charge)).await;
     }
-    publish(api, name, &messages).await
+    publish(api, name, &messages, charge).await
 }
 
 /// The home recognises repeats, so the messages can be sent again and again.
-async fn store_at_home(api: &Api, name: &QueueName, question: Accept) -> Result<Accepted> {
+async fn store_at_home(api: &Api, name: &QueueName, question: Accept, charge: Charge) -> Result<Accepted> {
     let deadline = Instant::now() + HOME_WAIT;
     loop {
         api.check_still_there(name)?;
         let outcome = match api.node().homes.older_home(&name.queue.topic) {
             Some(home) => peers::ask(api, home, &question, Kind::NoHome).await,
-            None => publish(api, name, &question.messages).await,
+            None => publish(api, name, &question.messages, charge).await,
         };
         match outcome {
             Err(error) if error.kind == Kind::NoHome && Instant::now() < deadline && !api.exit.is_told() => {
@@ -89,13 +95,13 @@ async fn store_at_home(api: &Api, name: &QueueName, question: Accept) -> Result<
     }
 }
 
-async fn publish(api: &Api, name: &QueueName, messages: &[Outgoing]) -> Result<Accepted> {
+async fn publish(api: &Api, name: &QueueName, messages: &[Outgoing], charge: Charge) -> Result<Accepted> {
     let (node, topic) = (api.node(), &name.queue.topic);
     let contents = messages
         .iter()
         .map(|it| (Content { headers: Headers::stored(&it.header_block), body: &it.body }, it.delay));
     let contents = Vec::from_iter(contents);
-    let publisher = api.queues().publisher().await;
+    let publisher = api.queues().publisher().await.charged(charge);
     api.check_still_there(name)?;
 
     let kind = match name.is_fifo() {
@@ -132,8 +138,11 @@ impl Question for Accept {
     async fn answer(self, api: &Api) -> Result<Accepted> {
         let name = QueueName::parse(&self.name).ok_or_else(Error::no_queue)?;
         // The asker knows the queue. It tries again until it has found the home.
-        let outcome =
-            if api.knows(&name) { publish(api, &name, &self.messages).await } else { Err(between_homes()) };
+        let outcome = if api.knows(&name) {
+            publish(api, &name, &self.messages, Charge::Publish).await
+        } else {
+            Err(between_homes())
+        };
         outcome.map_err(|error| if api.exit.is_told() { between_homes() } else { error })
     }
 }

@@ -4,9 +4,11 @@ use std::{cmp::Reverse, collections::BTreeMap, process::ExitCode};
 
 use bruit_access::http_client::escaped;
 use bruit_admin::http::{DiskUsage, UsageRow};
+use bruit_broker::QuotaUsage;
 use bruit_cluster::ask::At;
 use bruit_wire::TopicName;
 use clap::Args;
+use serde::Deserialize;
 
 use crate::{
     client::{http, show::ShowArgs},
@@ -33,6 +35,12 @@ pub(crate) struct UsageArgs {
     show: ShowArgs,
 }
 
+#[derive(Deserialize)]
+struct Quotas {
+    #[serde(default)]
+    quotas: Vec<At<QuotaUsage>>,
+}
+
 /// Show what takes up disk space.
 ///
 /// # Errors
@@ -42,8 +50,9 @@ pub(crate) async fn run(args: &UsageArgs) -> anyhow::Result<ExitCode> {
     let topic = args.topic.as_ref().map_or_else(String::new, |topic| escaped(topic.as_str()));
     let document = http.json(&format!("/usage?topic={topic}")).await?;
     let found: DiskUsage = http::read(&document, "shows its disk")?;
-    args.show
-        .print(&document, |_| rendered(&Vec::from_iter(found.usage.into_iter().chain(found.replicas))))?;
+    let Quotas { quotas } = http::read(&document, "shows its quotas")?;
+    let rows = Vec::from_iter(found.usage.into_iter().chain(found.replicas));
+    args.show.print(&document, |_| rendered(&rows) + &rendered_quotas(quotas))?;
     Ok(exit_code(&found.missing))
 }
 
@@ -67,6 +76,25 @@ fn rendered(rows: &[At<UsageRow>]) -> String {
         table.row([topic.to_owned(), why, size(bytes), since.map(local_time).unwrap_or_default()]);
     }
     table.render()
+}
+
+/// Each quota on each node, the fullest first.
+fn rendered_quotas(mut quotas: Vec<At<QuotaUsage>>) -> String {
+    if quotas.is_empty() {
+        return String::new();
+    }
+    quotas.sort_by_key(|quota| Reverse(quota.value.percent()));
+    let mut table = Table::new(&["QUOTA", "NODE", "USED", "LIMIT", "STATE"]);
+    for At { at, value: quota } in quotas {
+        let state = match quota.refusing {
+            true => "refuses publishes",
+            false if quota.is_nearly_full() => "nearly full",
+            false => "ok",
+        };
+        let used = format!("{} ({}%)", size(quota.bytes), quota.percent());
+        table.row([quota.pattern, at.to_string(), used, size(quota.limit), state.to_owned()]);
+    }
+    format!("\n{}", table.render())
 }
 
 fn size(bytes: u64) -> String {

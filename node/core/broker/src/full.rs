@@ -1,18 +1,21 @@
 //! Channels that are so full that their topics take no publishes.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
 };
 
 use bruit_journal::admission::Refused;
 use bruit_wire::{ChannelName, TopicName};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 #[derive(Debug, Default)]
 pub(super) struct Full {
     any: AtomicBool,
-    channels: Mutex<BTreeMap<TopicName, BTreeSet<ChannelName>>>,
+    /// Each with the time since when.
+    channels: Mutex<BTreeMap<TopicName, BTreeMap<ChannelName, Instant>>>,
 }
 
 impl Full {
@@ -22,14 +25,24 @@ impl Full {
             return Ok(());
         }
         let channels = self.channels.lock();
-        let first = channels.get(topic).and_then(|channels| channels.first());
+        let first = channels.get(topic).and_then(|channels| channels.keys().next());
         first.map_or(Ok(()), |channel| Err(Refused::Full(channel.as_str().into())))
+    }
+
+    pub(super) fn list(&self) -> Vec<(TopicName, ChannelName, Duration)> {
+        let mut all = Vec::new();
+        for (topic, channels) in &*self.channels.lock() {
+            all.extend(
+                channels.iter().map(|(channel, since)| (topic.clone(), channel.clone(), since.elapsed())),
+            );
+        }
+        all
     }
 
     pub(super) fn set(&self, topic: &TopicName, channel: &ChannelName, is_full: bool) {
         let mut topics = self.channels.lock();
         if is_full {
-            topics.entry(topic.clone()).or_default().insert(channel.clone());
+            topics.entry(topic.clone()).or_default().insert(channel.clone(), Instant::now());
         } else if let Some(channels) = topics.get_mut(topic) {
             channels.remove(channel);
             topics.retain(|_, channels| !channels.is_empty());

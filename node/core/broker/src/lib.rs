@@ -20,6 +20,7 @@ mod full;
 mod leases;
 mod log;
 mod opening;
+mod quotas;
 mod registry;
 mod regrouping;
 mod removals;
@@ -54,7 +55,7 @@ pub use bruit_journal::{admission::Refused, numbering::Numbering, ranges::RangeS
 pub use bruit_policy::{
     AND, ARRANGEMENTS, Backoff, Clearance, Comparison, Conditions, DEAD_ID, DEAD_TO, DECLARABLE, Dedupe,
     ERRORS, EVENTS, Gate, Gates, HOME, KEYS, Keep, Key, LEASE_MAX, MESSAGE_OVERHEAD, Order, Policies, Policy,
-    Rate, Reached, Route, SQS_DEDUPE, SQS_HOME, STORE, TARGETS_MAX, Throttle, TooWide, Trial, When,
+    QUOTA, Rate, Reached, Route, SQS_DEDUPE, SQS_HOME, STORE, TARGETS_MAX, Throttle, TooWide, Trial, When,
     default_key, glob_for, is_route, is_source, json_at, named_topic, plain_key, span,
     standing::{Pauses, PolicyTrust, SlowStamps, Standing},
 };
@@ -77,6 +78,7 @@ pub use self::{
         outbox::{Behind, Cargo, Outbox, Overdue, Parcel},
     },
     opening::{Opening, Tasks},
+    quotas::{Charge, QuotaUsage},
     registry::{Beginnings, Broker, JournalStats},
     removals::Missed,
     replication::{

@@ -24,10 +24,11 @@ use crate::{
     floors::Floors,
     full::Full,
     log::commits::Commits,
+    quotas::Quotas,
     registry::{Broker, Checkpoints},
     regrouping::Regrouping,
     shared::Shared,
-    tasks::{bounds, checkpoints, committer::Committer, dead_lettering, idle_topics, reclaim, scrub},
+    tasks::{bounds, checkpoints, committer::Committer, dead_lettering, idle_topics, quotas, reclaim, scrub},
     timer::Timer,
     topic::Topic,
     worklist::Worklist,
@@ -115,6 +116,7 @@ impl Broker {
             unclaimed: Arc::default(),
             throttled: Arc::default(),
             full: Full::default(),
+            quotas: Quotas::default(),
             ephemeral: Meters::default(),
             policies: Mutex::default(),
             reserves_events: false.into(),
@@ -150,6 +152,7 @@ impl Broker {
         env.background.spawn(Box::pin(dead_lettering::run(Arc::clone(&broker), exit.clone())));
         env.background.spawn(Box::pin(bounds::run(Arc::clone(&broker), exit.clone())));
         env.background.spawn(Box::pin(scrub::run(Arc::clone(&broker), exit.clone())));
+        env.spawn_until(&exit, quotas::run(Arc::clone(&broker)));
         env.spawn_until(&exit, idle_topics::run(Arc::clone(&broker)));
         let (store, admission) = (Arc::clone(&shared.store), Arc::clone(&shared.admission));
         let (min_free, changed) = (shared.journal.min_free_bytes, Arc::clone(&shared.commits.changed));

@@ -350,11 +350,17 @@ impl Broker {
     fn follow<T: Iterator<Item = Arc<Topic>>>(&self, policies: Policies, concerned: impl FnOnce() -> T) {
         let policies = Arc::new(policies);
         // First this: a channel that is made meanwhile follows them by itself. The old ones are freed outside the lock.
-        let _before = std::mem::replace(&mut *self.shared.policies.lock(), Arc::clone(&policies));
+        let before = std::mem::replace(&mut *self.shared.policies.lock(), Arc::clone(&policies));
+        self.shared.quotas.follow(&before, &policies);
         for topic in concerned() {
             topic.follow_policies(&policies);
         }
         self.shared.have_policies.notify_one();
+    }
+
+    /// The channels that make their topics refuse publishes, each with how long it has been full.
+    pub fn full_channels(&self) -> Vec<(TopicName, ChannelName, Duration)> {
+        self.shared.full.list()
     }
 
     /// A ticket for everything published or changed so far.

@@ -25,6 +25,7 @@ use crate::{
     config::{LatencyConfig, Limits},
     full::Full,
     log::{commits::Commits, stamps::StampCache},
+    quotas::Quotas,
     regrouping::Regrouping,
     timer::Timer,
     unclaimed::Unclaimed,
@@ -56,6 +57,7 @@ pub(crate) struct Shared {
     /// The channels that need a share of their `rate` or `concurrency`, and have no keeper.
     pub(super) throttled: Arc<Unclaimed>,
     pub(super) full: Full,
+    pub(super) quotas: Quotas,
     /// The memory of ephemeral topics.
     pub(super) ephemeral: Meters,
     pub(super) policies: Mutex<Arc<Policies>>,

@@ -7,5 +7,6 @@ pub(crate) mod dead_lettering;
 pub(crate) mod dedupe_recovery;
 pub(crate) mod idle_topics;
 mod logs;
+pub(crate) mod quotas;
 pub(crate) mod reclaim;
 pub(crate) mod scrub;

@@ -516,6 +516,7 @@ impl CommitSource for Topic {
     }
 
     fn committed(&self, parts: Vec<Committed>) {
+        let stored = parts.iter().filter_map(|part| part.run).map(|run| u64::from(run.own)).sum();
         let core = self.core.lock();
         self.moves.fetch_add(1, Ordering::Relaxed);
         let mut tail = self.tail.lock();
@@ -525,6 +526,10 @@ impl CommitSource for Topic {
         }
         drop(tail);
         self.advance(&core);
+        drop(core);
+        if self.shared.quotas.exist() {
+            self.shared.quotas.add(&self.shared.policies(), self.name().as_str(), stored);
+        }
     }
 
     fn refused(&self, parts: &[Committed]) {

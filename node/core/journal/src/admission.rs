@@ -33,10 +33,12 @@ pub enum Refused {
 }
 
 impl Refused {
-    /// Whether a channel is [full](Self::Full). From a topic's home or the target of a route, only the text of that arrives.
+    /// Whether a quota or a channel is [full](Self::Full). From a topic's home or the target of a route, only the text of that arrives.
     pub fn is_full(&self) -> bool {
         match self {
-            Self::Failed(why) => why.starts_with("channel ") && why.contains(" is full"),
+            Self::Failed(why) => {
+                (why.starts_with("channel ") || why.starts_with("quota ")) && why.contains(" is full")
+            }
             other => matches!(other, Self::Full(_)),
         }
     }

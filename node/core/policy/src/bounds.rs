@@ -48,6 +48,14 @@ impl Policies {
         Bounds { expire, max_depth }
     }
 
+    /// Whether a channel that the topic has, or may get, refuses publishes when it is full.
+    pub fn may_be_full(&self, topic: &str) -> bool {
+        let mut candidates = self.index.candidates(topic);
+        candidates.any(|(policy, value)| {
+            matches!(value, Value::MaxDepth(_, Then::Refuse)) && policy.matches_topic(topic)
+        })
+    }
+
     /// Whether any channel may have bounds.
     pub const fn have_bounds(&self) -> bool {
         self.have_bounds

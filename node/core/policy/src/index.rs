@@ -21,6 +21,8 @@ pub(super) struct Index {
     /// How many ask for each number of copies, and how many bound a channel. That would take a look at every policy.
     copies: [isize; COPIES_MAX + 1],
     bounds: isize,
+    /// The pattern and the limit of each quota.
+    pub(super) quotas: Arc<Vec<(String, u64)>>,
     /// Routes are kept apart: thousands may be about one topic, and none decides anything else.
     pub(super) routes: Table,
 }
@@ -61,10 +63,18 @@ impl Index {
     }
 
     fn count(&mut self, entries: &[Entry], step: isize) {
-        for (_, value) in entries {
+        for (policy, value) in entries {
             match value {
                 Value::Copies(Some(copies)) => self.copies[*copies] += step,
                 Value::Expire(..) | Value::MaxDepth(..) => self.bounds += step,
+                Value::Quota(limit) => {
+                    let quotas = Arc::make_mut(&mut self.quotas);
+                    let quota = (policy.pattern.clone(), *limit);
+                    match quotas.binary_search(&quota) {
+                        Ok(at) if step < 0 => drop(quotas.remove(at)),
+                        Ok(at) | Err(at) => quotas.insert(at, quota),
+                    }
+                }
                 _ => {}
             }
         }

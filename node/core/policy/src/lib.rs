@@ -2,7 +2,7 @@
 //!
 //! A policy is a pattern, a key and a value, such as `orders/*`, `max-attempts` and `5`. Each key is decided alone: by the
 //! pattern whose topic has most characters that are not `*`, then by its channel, then by the alphabet. So a policy for one
-//! queue covers one for many, and two policies never mix.
+//! queue covers one for many, and two policies never mix. Only a [`Quota`] applies beside all others that match.
 
 pub mod bounds;
 mod carried;
@@ -15,6 +15,7 @@ mod home;
 mod index;
 mod key;
 mod keyed;
+mod quota;
 mod retries;
 mod routes;
 mod sort;
@@ -40,6 +41,7 @@ pub use self::{
     index::named_topic,
     key::{Key, json_at},
     keyed::{Dedupe, Only, Order},
+    quota::{QUOTA, Quota},
     retries::{Backoff, LEASE_MAX},
     routes::{
         AND, DEAD_ID, DEAD_TO, MESSAGE_OVERHEAD, Reached, Route, STORE, TARGETS_MAX, TooWide, When, is_route,
@@ -51,7 +53,7 @@ pub use self::{
 };
 
 /// What a policy may decide, with what is to be written.
-pub const KEYS: [(&str, &str); 19] = [
+pub const KEYS: [(&str, &str); 20] = [
     (
         "backoff",
         "how long a failed message waits: \"1s 10m\" for a second at first, then twice as long each time up to ten \
@@ -109,6 +111,10 @@ pub const KEYS: [(&str, &str); 19] = [
         "where a message has a number, of which the highest is delivered first, such as \"by header:priority\"",
     ),
     (
+        QUOTA,
+        "how much all matching topics together may store on a node before their publishes are refused, such as 10GiB",
+    ),
+    (
         "rate",
         "how many deliveries a channel may make in the whole mesh, with a unit of time, such as 100/s, 30/m or 5/10s",
     ),
@@ -116,7 +122,7 @@ pub const KEYS: [(&str, &str); 19] = [
     ("store", "off for a topic that only passes its messages on by routes, or on"),
 ];
 /// Those that are about topics. The others are about channels.
-const OF_TOPICS: [&str; 6] = ["copies", "dedupe", "durability", "home", "keep", STORE];
+const OF_TOPICS: [&str; 7] = ["copies", "dedupe", "durability", "home", "keep", QUOTA, STORE];
 /// Most copies that a policy may ask for.
 const COPIES_MAX: usize = 7;
 /// Longest time that a policy may name: ten years, in ms.
@@ -178,6 +184,8 @@ enum Value {
     MaxDepth(u64, Then),
     Only(Arc<Only>),
     Order(Arc<Order>),
+    /// In bytes.
+    Quota(u64),
     Rate(Rate),
     Sort(Arc<Sort>),
     /// How long ago, in ms.
@@ -263,6 +271,7 @@ impl Policy {
             }
             DEAD_TO => Some(Value::DeadTo(routes::target_of(value)?)),
             "keep" => keep(value),
+            QUOTA => scaled(value, &SIZES).filter(|bytes| *bytes > 0).map(Value::Quota),
             "lease" => retries::lease(value),
             "dedupe" => Dedupe::parse(value).map(|dedupe| Value::Dedupe(Arc::new(dedupe))),
             "order" => Order::parse(value).map(|order| Value::Order(Arc::new(order))),
@@ -298,6 +307,11 @@ impl Policy {
             Ok(Value::MaxAttempts(max)) => !max.drop,
             _ => false,
         }
+    }
+
+    /// Whether it makes a full channel refuse the publishes of its topic.
+    pub fn refuses_publishes(&self) -> bool {
+        matches!(self.parse(), Ok(Value::MaxDepth(_, Then::Refuse)))
     }
 
     /// Whether it decides for a topic or channel, unless another one does.

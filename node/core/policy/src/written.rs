@@ -63,6 +63,7 @@ impl Policy {
             },
             "backoff" => Vec::from_iter(range(value).iter().map(|part| time(part))).join(" "),
             "lease" => time(value),
+            super::QUOTA => size(&quantities(value).join(" ")),
             "rate" => super::throttle::written_rate(value),
             "start" => {
                 value.strip_prefix('-').map_or_else(|| value.to_owned(), |ago| format!("-{}", time(ago)))

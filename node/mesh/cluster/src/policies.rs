@@ -39,6 +39,7 @@ pub fn capability_for(key: &str, value: &str) -> Option<Capability> {
         _ if plain_key(key) != key => Some(Capability::Defaults),
         HOME if value == "one" => Some(Capability::Homes),
         "rate" | "concurrency" => Some(Capability::Throttles),
+        bruit_broker::QUOTA => Some(Capability::Quotas),
         "priority" | "fair" => Some(Capability::Sorting),
         _ if is_route(key) || key == DEAD_TO || (key, value) == (STORE, "off") => Some(Capability::Routes),
         _ => None,

@@ -5,16 +5,20 @@
 //! message   delay in ms u64 | length of the headers u32 | length of the body u32 | headers | body
 //! ```
 //!
+//! The two highest bits of the mode say how quotas treat the batch. They are 0 unless all nodes know quotas.
+//!
 //! Integers are little-endian. A batch is a frame of a [link](bruit_cluster::framed) as it is.
 
 use std::time::Duration;
 
-use bruit_broker::millis;
+use bruit_broker::{Charge, millis};
 use bruit_wire::nsq::{Content, Headers};
 use bytes::{BufMut, Bytes, BytesMut};
 
 const LENGTH_LEN: usize = 4;
 const MESSAGE_HEAD: usize = 16;
+const MOVE: u8 = 0x40;
+const EXEMPT: u8 = 0x80;
 
 /// How a home stores a batch. The values are those of the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,6 +61,14 @@ impl Batch {
         self.0.put_slice(body);
     }
 
+    pub fn set_charge(&mut self, charge: Charge) {
+        self.0[LENGTH_LEN] |= match charge {
+            Charge::Publish => 0,
+            Charge::Move => MOVE,
+            Charge::Exempt => EXEMPT,
+        };
+    }
+
     /// Its size, in bytes.
     pub fn bytes(&self) -> usize {
         self.0.len()
@@ -74,7 +86,16 @@ impl Batch {
 pub(crate) fn mode(frame: &[u8]) -> Option<Mode> {
     [Mode::Together, Mode::Each, Mode::Fifo]
         .into_iter()
-        .find(|mode| frame.get(LENGTH_LEN) == Some(&(*mode as u8)))
+        .find(|mode| frame.get(LENGTH_LEN).map(|byte| byte & !(MOVE | EXEMPT)) == Some(*mode as u8))
+}
+
+/// How quotas treat a whole frame.
+pub(crate) fn charge(frame: &[u8]) -> Charge {
+    match frame.get(LENGTH_LEN).map(|byte| byte & (MOVE | EXEMPT)) {
+        Some(MOVE) => Charge::Move,
+        Some(EXEMPT) => Charge::Exempt,
+        _ => Charge::Publish,
+    }
 }
 
 /// The messages of a whole frame. `None` if it is malformed.

@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
-use bruit_broker::{Admit, Dedupe, Gate, Numbered, Refused, Signal, Staging, Ticket};
+use bruit_broker::{Admit, Charge, Dedupe, Gate, Numbered, Refused, Signal, Staging, Ticket};
 use bruit_gossip::{Deletion, Name, View};
 use bruit_wire::{
     TopicName,
@@ -164,7 +164,7 @@ impl HomeTerms {
         if !home_term.is_current(node) {
             return Err(NotStaged::Elsewhere(None));
         }
-        home_term.stage(node, mode, &messages, signal).map_err(|why| {
+        home_term.stage(node, mode, batch::charge(frame), &messages, signal).map_err(|why| {
             let view = node.mesh.view();
             let has_heir = home_term.term.is_some() && fit(&view).any(|other| other != view.me());
             match why {
@@ -280,6 +280,7 @@ impl HomeTerm {
         &self,
         node: &Node,
         mode: Mode,
+        charge: Charge,
         messages: &[Message<'_>],
         signal: &Arc<Signal>,
     ) -> Result<Staged, Refused> {
@@ -292,7 +293,7 @@ impl HomeTerm {
         let topic = node.broker.topic_or_create(&self.topic)?;
         let timestamp = node.broker.clock().timestamp();
         let is_unit = mode == Mode::Together;
-        let staging = Staging { timestamp, admit: Admit::Client, is_unit, signal: Some(signal) };
+        let staging = Staging { timestamp, admit: Admit::Client, charge, is_unit, signal: Some(signal) };
         let (tickets, numbered) = topic.stage(new.iter().copied(), staging)?;
         if is_unit {
             return Ok(Staged { tickets, stored: Stored::default() });

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use bruit_broker::{DEAD_ID, DEAD_TO, ERRORS, Gate, Policies};
+use bruit_broker::{Charge, DEAD_ID, DEAD_TO, ERRORS, Gate, Policies};
 use bruit_cluster::ask::{INTERACTIVE, Who};
 use bruit_env::BoxFut;
 use bruit_pull::{Leased, Outcome, Queue};
@@ -77,8 +77,11 @@ impl Destination for DeadTo {
             let messages = Vec::from_iter(contents.map(|content| (content, Duration::ZERO)));
             if !messages.is_empty() {
                 queues.router.check_homes_keep_letters(target, &messages).map_err(|why| why.to_string())?;
-                let published =
-                    queues.publisher().await.publish(target, PublishKind::Moved, messages.iter().copied());
+                let published = queues.publisher().await.charged(Charge::Move).publish(
+                    target,
+                    PublishKind::Moved,
+                    messages.iter().copied(),
+                );
                 published.await.map_err(|why| why.to_string())?;
             }
             queues.answer_moved(dead, &moving, Outcome::Finish).await;

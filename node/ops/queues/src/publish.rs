@@ -1,7 +1,7 @@
 //! Publishing for protocols that answer one request at a time. NSQ's connections call the [`PublishRouter`](crate::PublishRouter) themselves,
 //! since they do not wait.
 
-use bruit_broker::Refused;
+use bruit_broker::{Charge, Refused};
 use bruit_env::BoxFut;
 use bruit_wire::TopicName;
 
@@ -12,17 +12,23 @@ use crate::{
 
 /// A turn to publish. The publish finds or creates its topics before it first waits, so what the caller has checked since it got
 /// the turn still holds for them.
-pub struct Publisher<'a>(&'a Queues);
+pub struct Publisher<'a>(&'a Queues, Charge);
 
 impl Queues {
     /// Wait until the node has room for a publish.
     pub async fn publisher(&self) -> Publisher<'_> {
         self.node.broker.wait_to_publish().await;
-        Publisher(self)
+        Publisher(self, Charge::Publish)
     }
 }
 
 impl<'a> Publisher<'a> {
+    /// Have quotas treat the messages as something else than a client's publish.
+    #[must_use]
+    pub const fn charged(self, charge: Charge) -> Self {
+        Self(self.0, charge)
+    }
+
     /// Begin to store messages in a topic and in the targets of its routes. The result resolves once all of them are durable.
     ///
     /// # Errors
@@ -33,8 +39,8 @@ impl<'a> Publisher<'a> {
         kind: PublishKind,
         messages: M,
     ) -> BoxFut<'a, Result<Accepted, Refused>> {
-        let Self(queues) = self;
-        let pending = queues.router.publish(topic, kind, messages, None);
+        let Self(queues, charge) = self;
+        let pending = queues.router.publish_charged(topic, (kind, charge), messages, None);
         Box::pin(async move {
             let outcome = async { pending?.durable(&queues.node.broker).await }.await;
             if let Err(refused) = &outcome

@@ -28,9 +28,10 @@ mod steps;
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_broker::{Admit, Broker, Numbered, Refused, Signal, Staging, TARGETS_MAX, Ticket, Topic};
+use bruit_broker::{Admit, Broker, Charge, Numbered, Refused, Signal, Staging, TARGETS_MAX, Ticket, Topic};
 use bruit_cluster::MeshHandle;
 use bruit_env::Env;
+use bruit_gossip::Capability;
 use bruit_homes::{Batch, Forwarded, Homes, Mode, Place, Sequence, Stored};
 use bruit_wire::{TopicName, nsq::Content};
 
@@ -113,6 +114,7 @@ enum Destination {
 struct Context<'a> {
     timestamp: i64,
     admit: Admit,
+    charge: Charge,
     signal: Option<&'a Arc<Signal>>,
     sequence: Option<&'a Sequence>,
 }
@@ -156,6 +158,17 @@ impl PublishRouter {
         messages: impl Iterator<Item = Message<'m>> + Clone,
         pipeline: Option<&mut Pipeline>,
     ) -> Result<Pending, Refused> {
+        self.publish_charged(topic, (kind, Charge::Publish), messages, pipeline)
+    }
+
+    /// The same, and say how quotas treat the messages.
+    pub(crate) fn publish_charged<'m>(
+        self: &Arc<Self>,
+        topic: &TopicName,
+        (kind, charge): (PublishKind, Charge),
+        messages: impl Iterator<Item = Message<'m>> + Clone,
+        pipeline: Option<&mut Pipeline>,
+    ) -> Result<Pending, Refused> {
         // Before any policy is read: the timestamp has to tell later which routes the publish may have missed.
         let timestamp = self.broker.clock().timestamp();
         let own = match kind {
@@ -169,10 +182,16 @@ impl PublishRouter {
             }
         };
         if needs_plan || pipeline.as_deref().is_some_and(Pipeline::is_busy) {
-            return self.publish_in_parts(own, kind, &Vec::from_iter(messages), timestamp, pipeline);
+            return self.publish_in_parts(
+                own,
+                (kind, charge),
+                &Vec::from_iter(messages),
+                timestamp,
+                pipeline,
+            );
         }
 
-        let context = Context::new(timestamp, Admit::Client, pipeline.as_deref());
+        let context = Context { charge, ..Context::new(timestamp, Admit::Client, pipeline.as_deref()) };
         let mut pending = Pending::default();
         self.store(&own, kind.mode(), messages, context, &mut pending)?;
         Ok(pending)
@@ -181,7 +200,7 @@ impl PublishRouter {
     fn publish_in_parts(
         self: &Arc<Self>,
         own: Destination,
-        kind: PublishKind,
+        (kind, charge): (PublishKind, Charge),
         messages: &[Message<'_>],
         timestamp: i64,
         pipeline: Option<&mut Pipeline>,
@@ -190,7 +209,7 @@ impl PublishRouter {
         let marked = origins.as_ref().map(|origins| origins.on(messages));
         let messages = marked.as_deref().unwrap_or(messages);
 
-        let plan = self.plan(own, kind, messages)?;
+        let plan = self.plan(own, kind, charge, messages)?;
         let mut pending = Pending::default();
         pending.published.targets = plan.targets;
 
@@ -208,6 +227,14 @@ impl PublishRouter {
         Ok(if topic.has_home() { Destination::Home(name.clone()) } else { Destination::Here(topic) })
     }
 
+    /// Whether there are quotas, and no node that could become a home is too old for them.
+    fn do_all_know_quotas(&self) -> bool {
+        self.broker.policies().quotas().next().is_some() && {
+            let view = self.mesh.view();
+            !view.members().iter().any(|member| view.lacks(member.peer.id, Capability::Quotas))
+        }
+    }
+
     fn store_part(
         &self,
         part: &Part,
@@ -216,6 +243,7 @@ impl PublishRouter {
         pending: &mut Pending,
     ) -> Result<(), Refused> {
         let messages = part.indexes.iter().map(|index| all[*index]);
+        let context = Context { charge: part.charge, ..context };
         let own_places = pending.published.places.len();
         let stored = if part.role == Role::Kept {
             let messages = Vec::from_iter(messages);
@@ -239,19 +267,22 @@ impl PublishRouter {
         destination: &Destination,
         mode: Mode,
         messages: impl Iterator<Item = Message<'m>> + Clone,
-        Context { timestamp, admit, signal, sequence }: Context<'_>,
+        Context { timestamp, admit, charge, signal, sequence }: Context<'_>,
         pending: &mut Pending,
     ) -> Result<(), Refused> {
         match destination {
             Destination::Home(topic) => {
                 debug_assert!(pending.forwarded.is_none(), "the response of another home would be dropped");
-                let batch = Batch::of(mode, messages);
+                let mut batch = Batch::of(mode, messages);
+                if charge != Charge::Publish && self.do_all_know_quotas() {
+                    batch.set_charge(charge);
+                }
                 let bytes = batch.bytes();
                 pending.forwarded = Some((self.homes.forward(topic, batch, sequence)?, bytes));
             }
             Destination::Here(topic) => {
                 debug_assert!(mode != Mode::Fifo, "only its home stores a FIFO queue");
-                let staging = Staging { timestamp, admit, signal, is_unit: mode == Mode::Together };
+                let staging = Staging { timestamp, admit, charge, signal, is_unit: mode == Mode::Together };
                 let (tickets, numbered) = topic.stage(messages, staging)?;
                 for ticket in tickets {
                     if !pending.tickets.contains(&ticket) {
@@ -292,6 +323,7 @@ impl<'a> Context<'a> {
         Self {
             timestamp,
             admit,
+            charge: Charge::Publish,
             signal: pipeline.map(|it| &it.signal),
             sequence: pipeline.map(|it| &it.sequence),
         }

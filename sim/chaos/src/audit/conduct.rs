@@ -134,6 +134,7 @@ fn refusals(schedule: &Schedule<'_>, found: &mut Violations) {
         let reason = |period: &Period| {
             first_excuse! {
                 names_max_depth(error) => MaxDepth,
+                names_quota(schedule, topic.as_deref(), error) => Quota,
                 !schedule.is_well(node, period) => NodeUnwell,
                 schedule.candidates(node, period).count() < wanted => NoCandidate,
                 homed.is_some_and(|topic| may_lack_home(schedule, topic, period)) => NoHome,
@@ -168,6 +169,15 @@ fn names_max_depth(error: &str) -> bool {
     let words = Vec::from_iter(error.split([' ', ',', ':']));
     error.contains("max-depth")
         || words.windows(4).any(|words| matches!(words, ["channel", _, "is", "full" | "full."]))
+}
+
+/// Whether a refusal names a quota that the plan has for this topic.
+fn names_quota(schedule: &Schedule<'_>, topic: Option<&str>, error: &str) -> bool {
+    let mut quotas = schedule.plan.policies.iter().filter(|it| it.key == "quota");
+    quotas.any(|it| {
+        topic.is_none_or(|topic| it.matches_topic(topic))
+            && error.contains(&format!("quota {} is full", it.pattern))
+    })
 }
 
 /// Whether the home of a topic may have had no replica in `period`, or have been away without one that could follow it.

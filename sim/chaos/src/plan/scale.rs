@@ -23,7 +23,9 @@ impl Plan {
     /// How many messages one simulated message stands for.
     pub fn bundle(&self) -> u64 {
         // Such a policy would count bundles.
-        if self.mode != Mode::Simulation || self.policies.iter().any(|it| it.key == "max-depth") {
+        if self.mode != Mode::Simulation
+            || self.policies.iter().any(|it| ["max-depth", "quota"].contains(&&*it.key))
+        {
             return 1;
         }
         let for_bytes = self.excess_bytes().div_ceil(self.thinning_max());

@@ -28,6 +28,7 @@ use bruit_journal::Op;
 use bruit_policy::Keep;
 use tokio::time::{Instant, sleep};
 
+pub(super) use self::choice::level;
 #[cfg(test)]
 pub(crate) use self::needs::retention_of;
 use self::{

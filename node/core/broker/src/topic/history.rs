@@ -226,7 +226,7 @@ impl Topic {
     pub async fn gone_before_ms(&self) -> Option<u64> {
         let keep = self.shared().policies().history(self.name().as_str());
         let kept_from = match keep {
-            Some(keep) => self.kept_from(keep).await,
+            Some(keep) => self.history_from(keep).await,
             None => u64::MAX,
         };
         let (gaps, end, published) =
@@ -273,12 +273,17 @@ impl Topic {
         young.max(keep.bytes.map_or(0, |bytes| self.with_tail(|tail| tail.last_bytes(bytes, is_replica))))
     }
 
+    /// The same for history, which a quota may have cut.
+    pub(crate) async fn history_from(&self, keep: Keep) -> u64 {
+        self.kept_from(keep).await.max(self.shared().quotas.floor(self.key()))
+    }
+
     /// The messages on disk that the policy `keep` retains, finished or not.
     pub async fn retained(&self) -> RangeSet {
         let Some(keep) = self.shared().policies().history(self.name().as_str()) else {
             return RangeSet::default();
         };
-        let from = self.kept_from(keep).await;
+        let from = self.history_from(keep).await;
         self.with_tail(|tail| tail.existing(from..u64::MAX)).into_iter().collect()
     }
 

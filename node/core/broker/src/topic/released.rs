@@ -26,7 +26,13 @@ impl Topic {
         let timestamp = self.shared().clock.timestamp();
         self.stage(
             messages.iter().copied(),
-            Staging { timestamp, admit: Admit::Client, is_unit: false, signal: None },
+            Staging {
+                timestamp,
+                admit: Admit::Client,
+                charge: crate::quotas::Charge::Publish,
+                is_unit: false,
+                signal: None,
+            },
         )
     }
 

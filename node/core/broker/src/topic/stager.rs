@@ -17,6 +17,7 @@ use crate::{
         commits::Ticket,
         stage::{RecordKind, Stage},
     },
+    quotas::Charge,
 };
 
 /// Stages messages of one topic, and holds the lock for that.
@@ -33,9 +34,9 @@ pub struct Stager<'a> {
 pub enum Admit {
     /// All of them.
     Client,
-    /// Not a full channel: there was room a moment ago, and other topics have their copies by now.
+    /// Not a full channel or quota: there was room a moment ago, and other topics have their copies by now.
     Checked,
-    /// Not a drain: the node has acknowledged the messages before, and cannot leave until they are stored.
+    /// Not a drain or a quota: the node has acknowledged the messages before, and cannot leave until they are stored.
     Owed,
 }
 
@@ -45,6 +46,7 @@ pub struct Staging<'a> {
     /// In ns since the epoch.
     pub timestamp: i64,
     pub admit: Admit,
+    pub charge: Charge,
     /// Whether a crash keeps all or none. They then have the delay of the first, and are not [`Numbered`].
     pub is_unit: bool,
     /// Woken once the last ticket is settled.
@@ -213,7 +215,19 @@ impl<'a> Stager<'a> {
 }
 
 impl Topic {
-    /// Whether the topic takes publishes now.
+    /// Whether the topic's quotas have room. Costs one relaxed load while none is full on the whole node.
+    ///
+    /// # Errors
+    /// One has not.
+    pub fn check_quotas(&self, charge: Charge) -> Result<(), Refused> {
+        let shared = self.shared();
+        if !shared.quotas.may_refuse() || !self.is_journalled() {
+            return Ok(());
+        }
+        shared.quotas.check(&shared.policies(), self.name().as_str(), charge)
+    }
+
+    /// Whether the topic takes publishes now, quotas aside.
     ///
     /// # Errors
     /// It does not, for this reason.
@@ -241,6 +255,7 @@ impl Topic {
     /// # Errors
     /// Publishes are currently refused, or the topic is being deleted.
     pub fn stager(self: &Arc<Self>, timestamp: i64) -> Result<Stager<'_>, Refused> {
+        self.check_quotas(Charge::Publish)?;
         self.stager_for(timestamp, Admit::Client)
     }
 
@@ -276,8 +291,11 @@ impl Topic {
     pub fn stage<'a>(
         self: &Arc<Self>,
         messages: impl Iterator<Item = (Content<'a>, Duration)> + Clone,
-        Staging { timestamp, admit, is_unit, signal }: Staging<'_>,
+        Staging { timestamp, admit, charge, is_unit, signal }: Staging<'_>,
     ) -> Result<(Vec<Ticket>, Vec<Numbered>), Refused> {
+        if admit == Admit::Client {
+            self.check_quotas(charge)?;
+        }
         // Asking for a due time takes the lock that the stager holds.
         let mut dues = messages.clone().map(|(_, delay)| self.due(millis(delay)));
         let contents = messages.map(|(content, _)| content);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bruit_broker::{Admit, Broker, Policies, Reached, Refused, TARGETS_MAX, TooWide, millis};
+use bruit_broker::{Admit, Broker, Charge, Policies, Reached, Refused, TARGETS_MAX, TooWide, millis};
 use bruit_cluster::MeshHandle;
 use bruit_gossip::Capability;
 use bruit_homes::Mode;
@@ -24,6 +24,7 @@ pub(super) struct Part {
     pub(super) destination: Destination,
     pub(super) role: Role,
     pub(super) mode: Mode,
+    pub(super) charge: Charge,
     /// Which of the messages, in order.
     pub(super) indexes: Vec<usize>,
 }
@@ -53,10 +54,15 @@ impl PublishRouter {
         &self,
         own: Destination,
         kind: PublishKind,
+        charge: Charge,
         messages: &[Message<'_>],
     ) -> Result<Plan, Refused> {
         let policies = self.broker.policies();
         let source = own.name().clone();
+        if let Destination::Here(topic) = &own {
+            // Also if it only routes.
+            topic.check_quotas(charge)?;
+        }
         let reached = self.reach(&policies, &source, messages)?;
 
         let is_queue = matches!(kind, PublishKind::Queue | PublishKind::FifoQueue);
@@ -67,12 +73,20 @@ impl PublishRouter {
         };
         let mut parts = Vec::new();
         if !stored.is_empty() {
-            parts.push(Part { destination: own, role: Role::Own, mode: kind.mode(), indexes: stored });
+            parts.push(Part {
+                destination: own,
+                role: Role::Own,
+                mode: kind.mode(),
+                charge,
+                indexes: stored,
+            });
         }
         let own_is_stored = !parts.is_empty();
         for it in reached {
             if it.stores && it.by.is_some() {
-                parts.push(self.copy_to(it.topic, it.messages, messages)?);
+                let charge =
+                    if shares_quotas(&policies, it.topic, &source) { charge } else { Charge::Exempt };
+                parts.push(Part { charge, ..self.copy_to(it.topic, it.messages, messages)? });
             } else if !it.stores
                 && (it.by.is_some() || !own_is_stored)
                 && let Some(topic) = self.keeper(it.topic)
@@ -161,7 +175,7 @@ impl Part {
         );
         let has_one_delay = indexes.windows(2).all(|pair| all[pair[0]].1 == all[pair[1]].1);
         let mode = if has_one_delay { Mode::Together } else { Mode::Each };
-        Self { destination, role, mode, indexes }
+        Self { destination, role, mode, charge: Charge::Exempt, indexes }
     }
 
     pub(super) const fn has_home(&self) -> bool {
@@ -179,10 +193,19 @@ pub(super) fn check(parts: &[Part], messages: &[Message<'_>], admit: Admit) -> R
     let longest = messages.iter().map(|(_, delay)| millis(*delay)).max().unwrap_or(0);
     for part in parts {
         if let Destination::Here(topic) = &part.destination {
-            topic.check_open_for(admit).and_then(|()| topic.due(longest)).map_err(|why| part.explain(why))?;
+            let is_open = topic.check_open_for(admit).and_then(|()| topic.check_quotas(part.charge));
+            is_open.and_then(|()| topic.due(longest)).map_err(|why| part.explain(why))?;
         }
     }
     Ok(())
+}
+
+/// Whether all quotas of a route's `target` are also those of the `source`. Any other must not refuse the source's publishes: whoever
+/// owns the target could then stop them.
+fn shares_quotas(policies: &Policies, target: &TopicName, source: &TopicName) -> bool {
+    policies
+        .quotas_of(target.as_str())
+        .all(|quota| policies.quotas_of(source.as_str()).any(|own| own == quota))
 }
 
 /// The indexes of the messages that no topic but their own would store.

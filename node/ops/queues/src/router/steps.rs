@@ -84,7 +84,13 @@ impl PublishRouter {
             let asked = send_each(&homed, |part, pending| {
                 // A unit would be written even if it is empty.
                 let mode = if part.mode == Mode::Together { Mode::Each } else { part.mode };
-                self.store(&part.destination, mode, iter::empty(), context(), pending)
+                self.store(
+                    &part.destination,
+                    mode,
+                    iter::empty(),
+                    Context { charge: part.charge, ..context() },
+                    pending,
+                )
             })?;
             self.responses(&homed, asked).await?;
         }

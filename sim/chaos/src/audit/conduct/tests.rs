@@ -200,6 +200,18 @@ fn a_topic_with_a_home_is_refused_anywhere_while_no_node_can_be_its_home() {
 }
 
 #[test]
+fn only_a_quota_of_the_plan_excuses_a_refusal() {
+    let checks = |error| {
+        let mut scene = Scene::audited("policies.'orders*'.quota = '1KiB'");
+        scene.ledger.refuse("n1", None, error, 20_000);
+        judged(&scene)
+    };
+    assert_eq!(checks("E_PUB_FAILED quota orders* is full (1 KiB)"), []);
+    assert_eq!(checks("E_PUB_FAILED quota mail is full (1 KiB)"), [Check::CalmRefusals]);
+    assert_eq!(checks("E_PUB_FAILED the disk is full"), [Check::CalmRefusals]);
+}
+
+#[test]
 fn only_a_refusal_that_names_a_full_channel_is_put_down_to_max_depth() {
     let checks = |error| {
         let mut scene = Scene::audited("");

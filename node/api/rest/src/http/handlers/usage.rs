@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bruit_broker::{Topic, Usage, Why};
+use bruit_broker::{QuotaUsage, Topic, Usage, Why};
 use bruit_cluster::ask::{Answers, At, Missing, SCAN, Who};
 use bruit_gossip::NodeId;
 use bruit_http::reply::{self, Answer};
@@ -19,6 +19,15 @@ pub struct DiskUsage {
     pub replicas: Vec<At<UsageRow>>,
     #[serde(default)]
     pub missing: Vec<Missing>,
+}
+
+/// The response.
+#[derive(Serialize, Deserialize)]
+struct Document {
+    #[serde(flatten)]
+    disk: DiskUsage,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    quotas: Vec<At<QuotaUsage>>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -56,18 +65,28 @@ pub(crate) async fn usage(call: Call) -> Answer {
                 .extend(broker.replica_usage(&key).await.map(|usage| call.here(UsageRow::new(&key, usage))));
         }
     }
+    let policies = broker.policies();
+    let covers_wanted = |quota: &QuotaUsage| {
+        wanted.as_ref().is_none_or(|topic| policies.quotas_of(topic).any(|it| it.pattern == quota.pattern))
+    };
+    let quotas = broker.quotas().into_iter().filter(covers_wanted).map(|quota| call.here(quota)).collect();
+    let mine = Document { disk: mine, quotas };
+
     let Answers { nodes, missing } = call.ask(Who::All, SCAN, Some(mine)).await;
     let mut all = DiskUsage { missing, ..DiskUsage::default() };
+    let mut quotas = Vec::new();
     for node in nodes {
-        all.usage.extend(node.value.usage);
-        all.replicas.extend(node.value.replicas);
+        quotas.extend(node.value.quotas);
+        all.usage.extend(node.value.disk.usage);
+        all.replicas.extend(node.value.disk.replicas);
     }
     if let Some(team) = call.team() {
+        quotas.retain(|quota| team.manages(&quota.value.pattern, None));
         [&mut all.usage, &mut all.replicas]
             .into_iter()
             .for_each(|rows| rows.retain(|row| team.manages_part_of(&row.value.topic)));
     }
-    Ok(reply::json(&all))
+    Ok(reply::json(&Document { disk: all, quotas }))
 }
 
 impl UsageRow {

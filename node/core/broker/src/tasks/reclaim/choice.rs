@@ -102,7 +102,7 @@ pub(super) fn to_clean(segments: &[Segment], space: Space, horizon: u64, full_si
 }
 
 /// The size to which the largest of these have to shrink, so that together they give up `bytes`.
-pub(super) fn level(mut sizes: Vec<u64>, bytes: u64) -> u64 {
+pub(crate) fn level(mut sizes: Vec<u64>, bytes: u64) -> u64 {
     sizes.sort_unstable();
     let mut sum = 0;
     for count in 1.. {

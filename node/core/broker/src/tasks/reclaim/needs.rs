@@ -51,7 +51,7 @@ pub(crate) async fn retention_of(broker: &Broker, topic: &Topic) -> Retention {
         starts.push(awaited_from(broker, topic, keep).await);
     }
     if let Some(keep) = broker.policies().keep(topic.name().as_str()) {
-        starts.push(topic.kept_from(broker.shared().enforceable(keep)).await);
+        starts.push(topic.history_from(broker.shared().enforceable(keep)).await);
     }
     let from = starts.into_iter().min();
     retention.kept = from.map(|from| from.max(evicted_below(broker, topic.key())));
@@ -74,15 +74,17 @@ pub(super) async fn replica_retention(broker: &Broker, key: &TopicKey) -> Retent
     }
     let mut retention = Retention { redeliveries: 0, mark: u64::MAX, channels: Vec::new(), kept: None };
     let history = broker.policies().history(key.name().as_str());
-    let keeps = Vec::from_iter(history.into_iter().chain(broker.kept_for_unheard(key)));
+    let within_quota = history.map(|keep| (keep, broker.shared().quotas.floor(key)));
+    let keeps =
+        Vec::from_iter(within_quota.into_iter().chain(broker.kept_for_unheard(key).map(|keep| (keep, 0))));
     let Some(topic) = keeps.first().and_then(|_| broker.replica_reader(key)) else { return retention };
 
     let mut from = u64::MAX;
-    for keep in keeps {
+    for (keep, floor) in keeps {
         let keep = broker.shared().enforceable(keep);
         // Sizes are estimates, and differ between nodes. The replica must not drop what the owner still has.
         let keep = Keep { bytes: keep.bytes.map(|bytes| bytes.saturating_add(bytes / 10)), ..keep };
-        from = from.min(topic.kept_from(keep).await);
+        from = from.min(topic.kept_from(keep).await.max(floor));
     }
     retention.kept = Some(from.max(evicted_below(broker, key)));
     retention
