@@ -113,5 +113,6 @@ async fn check(client: &HttpClient, url: &Url) -> Result<(), String> {
     let asking =
         async { client.connect(url.server(), bounds).await?.ask(url.server(), request, bounds).await };
     let status = asking.await.map_err(|error| failed(error.to_string()))?.0.status();
-    if status.is_success() { Ok(()) } else { Err(failed(verdict::named(status))) }
+    // As for Kubernetes' probes, so that the same path serves both.
+    if status.is_success() || status.is_redirection() { Ok(()) } else { Err(failed(verdict::named(status))) }
 }
