@@ -163,6 +163,11 @@ mod tests {
     }
 
     #[test]
+    fn a_byte_order_mark_hides_no_key() {
+        assert_eq!(read("json:/a", "\u{feff}{\"a\": \"b\"}").as_deref(), Some("b"));
+    }
+
+    #[test]
     fn a_key_is_found_where_it_is_said_to_be() {
         let body = r#" {"x": [1, {"b": 2}], "a": {"b": "c", "d/e": 17.0}, "big": 340282366920938463463374607431768211455,
             "t": true, "quoted": "a\"\u00e9", "": 5, "a": 6}"#;
