@@ -16,7 +16,15 @@ impl Env {
     /// # Errors
     /// The name has no address, or all attempts failed. The error is then that of the last one.
     pub async fn connect(&self, host: &str, port: u16) -> io::Result<Conn> {
-        let mut untried = alternate_families(self.net.resolve(host, port).await?).into_iter();
+        self.connect_to_any(self.net.resolve(host, port).await?).await
+    }
+
+    /// The same for a host whose addresses are known.
+    ///
+    /// # Errors
+    /// As [`connect`](Self::connect).
+    pub async fn connect_to_any(&self, addresses: Vec<SocketAddr>) -> io::Result<Conn> {
+        let mut untried = alternate_families(addresses).into_iter();
         let mut attempts = FuturesUnordered::new();
         let mut failure = io::Error::other("its name has no address");
         loop {

@@ -9,8 +9,11 @@ use bruit_layers::{
     wrap,
 };
 use bruit_wire::Endpoint;
+use parking_lot::Mutex;
 use rustls::{ClientConfig, ClientConnection, pki_types::ServerName};
 use tokio::sync::OnceCell;
+
+use crate::resolver::Resolver;
 
 /// Opens a stream in place of the environment's network.
 pub type Dial = Arc<dyn Fn(Endpoint) -> BoxFut<'static, io::Result<Conn>> + Send + Sync>;
@@ -22,13 +25,34 @@ pub struct Dialer {
     trust: Trust,
     /// The configuration made from `trust` on first use.
     tls: OnceCell<Arc<ClientConfig>>,
+    /// Replaces it once the files have changed.
+    reloaded_tls: Mutex<Option<Arc<ClientConfig>>>,
+    resolver: Option<Resolver>,
 }
 
 impl Dialer {
     /// Connect with `dial` if there is one, and otherwise over the network of `env`.
     #[must_use]
     pub fn new(env: &Env, trust: Trust, dial: Option<Dial>) -> Self {
-        Self { env: env.clone(), dial, trust, tls: OnceCell::new() }
+        Self {
+            env: env.clone(),
+            dial,
+            trust,
+            tls: OnceCell::new(),
+            reloaded_tls: Mutex::default(),
+            resolver: None,
+        }
+    }
+
+    /// Use the last known addresses of a name while DNS is slow. This is for callers with short timeouts.
+    #[must_use]
+    pub fn remembering_addresses(self) -> Self {
+        Self { resolver: Some(Resolver::default()), ..self }
+    }
+
+    /// Use these authorities and this certificate for new connections.
+    pub fn set_tls(&self, config: Arc<ClientConfig>) {
+        *self.reloaded_tls.lock() = Some(config);
     }
 
     /// Open a stream. The caller sets the timeout.
@@ -39,7 +63,10 @@ impl Dialer {
         match (&self.dial, endpoint.path()) {
             (Some(dial), _) => dial(endpoint.clone()).await,
             (None, Some(path)) => self.env.net.connect_unix(path).await,
-            (None, None) => self.env.connect(endpoint.host(), endpoint.port()).await,
+            (None, None) => match &self.resolver {
+                Some(resolver) => self.env.connect_to_any(resolver.resolve(&self.env, endpoint).await?).await,
+                None => self.env.connect(endpoint.host(), endpoint.port()).await,
+            },
         }
     }
 
@@ -48,7 +75,11 @@ impl Dialer {
     /// # Errors
     /// A file is unusable, or the host cannot be a name in a certificate.
     pub async fn encrypt(&self, conn: Conn, host: &str) -> Result<(Conn, Layered), TlsError> {
-        let config = Arc::clone(self.read_trust().await?);
+        let reloaded = self.reloaded_tls.lock().clone();
+        let config = match reloaded {
+            Some(config) => config,
+            None => Arc::clone(self.read_trust().await?),
+        };
         let name = ServerName::try_from(host.to_owned()).map_err(|_| TlsError::Setup {
             reason: format!(
                 "{host:?} is not a valid name for a certificate: write a host name or an address"

@@ -7,6 +7,7 @@
 mod dialer;
 pub mod message_headers;
 mod redirect;
+mod resolver;
 mod url;
 
 use std::{
