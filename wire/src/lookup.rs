@@ -25,6 +25,22 @@ pub struct NamedEntrances {
     /// The id of `node`, for `mesh_of` in IDENTIFY.
     pub node_id: Option<String>,
     pub others: Vec<NamedEntrance>,
+    pub reached: Reached,
+}
+
+/// How a client has reached a node. That tells it whether any other node would do as well.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Reached {
+    /// From the node's own host.
+    Locally,
+    /// From another host, by one of the node's own names or addresses.
+    Directly,
+    /// By an address that may lead to other nodes too: a load balancer, a Kubernetes Service or an alias.
+    #[default]
+    #[serde(other)]
+    Indirectly,
 }
 
 /// An [`Entrance`] with the id of its node.

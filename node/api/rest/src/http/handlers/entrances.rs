@@ -1,10 +1,13 @@
 //! `/mesh/entrances`: a few nodes that a client can move on to. The answer does not grow with the mesh.
 
+use std::net::IpAddr;
+
 use bruit_cluster::ask::{INTERACTIVE, Who};
 use bruit_config::Sockets;
 use bruit_gossip::{About, Member};
 use bruit_http::reply::{self, Answer};
-use bruit_wire::lookup::{Entrance, Entrances, NamedEntrance, NamedEntrances};
+use bruit_wire::lookup::{Entrance, Entrances, NamedEntrance, NamedEntrances, Reached};
+use http::{header::HOST, uri::Authority};
 
 use super::directory::Directory;
 use crate::http::call::Call;
@@ -29,12 +32,20 @@ pub(crate) async fn entrances(call: Call) -> Answer {
         https_port: state.https_port.get().copied().unwrap_or(0),
         zone: state.config.topology_zone.clone(),
     };
-    let node = NamedEntrance { id: node_id.clone(), entrance };
+    let mut node = NamedEntrance { id: node_id.clone(), entrance };
     if call.is_local() {
-        return Ok(reply::json(&NamedEntrances { node, node_id, others: Vec::new() }));
+        return Ok(reply::json(&NamedEntrances { node, node_id, ..NamedEntrances::default() }));
     }
 
     let known = Directory::now(state).await;
+    let mut reached = Reached::Indirectly;
+    if let Some((member, about)) = known.find(known.view().me()) {
+        reached = how_reached(&call, (member, about), &node.entrance);
+        if reached == Reached::Indirectly {
+            // This client has no address of its own for this node.
+            known.address(member, about, call.client()).clone_into(&mut node.entrance.host);
+        }
+    }
     let chosen = choose(&call, &known);
     // Gossip does not carry the ports for HTTPS.
     let asked =
@@ -53,7 +64,35 @@ pub(crate) async fn entrances(call: Call) -> Answer {
             zone: about.topology_zone.clone(),
         },
     });
-    Ok(reply::json(&NamedEntrances { node, node_id, others: others.collect() }))
+    Ok(reply::json(&NamedEntrances { node, node_id, others: others.collect(), reached }))
+}
+
+/// Judge by the address that the client has written, and by the one that it comes from.
+fn how_reached(call: &Call, (member, about): (&Member, &About), own: &Entrance) -> Reached {
+    let headers = &call.request.headers;
+    let is_forwarded = ["forwarded", "x-forwarded-for"].iter().any(|name| headers.contains_key(*name));
+    let written = headers.get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
+    let (Some(written), Some(client), false) = (written, call.client(), is_forwarded) else {
+        return Reached::Indirectly;
+    };
+
+    let host = written.host().trim_matches(['[', ']']);
+    let (ip, client) = (host.parse::<IpAddr>().ok(), client.ip().to_canonical());
+    let mut names =
+        about.broadcast_addresses.iter().chain([&about.hostname]).map(String::as_str).chain(["localhost"]);
+    let is_own_ip = |ip: IpAddr| ip.is_loopback() || ip == member.peer.gossip.ip();
+    let is_own_host = names.any(|name| name.eq_ignore_ascii_case(host)) || ip.is_some_and(is_own_ip);
+    let is_own_port = written.port_u16().is_some_and(|port| [own.http_port, own.https_port].contains(&port));
+    // A connection to one of a host's own addresses also comes from that address.
+    let is_local = match ip {
+        Some(ip) => ip == client,
+        None => is_own_ip(client) || call.state.env.net.interfaces().contains(&client),
+    };
+    match (is_own_host && is_own_port, is_local) {
+        (true, true) => Reached::Locally,
+        (true, false) => Reached::Directly,
+        (false, _) => Reached::Indirectly,
+    }
 }
 
 /// Draw the nodes by lot, so that the clients of a failed one spread over the others.
