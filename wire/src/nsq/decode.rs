@@ -29,6 +29,7 @@ pub struct Decoder {
     /// An `MPUB` whose line has arrived, but not all its messages.
     multi: Option<MultiPublish>,
     repeated: RepeatedPublish,
+    takes_reauth: bool,
 }
 
 /// What a call to [`Decoder::decode`] found.
@@ -89,7 +90,18 @@ impl Default for Decoder {
 impl Decoder {
     /// Create a decoder for a connection whose [`MAGIC_V2`](super::MAGIC_V2) has been consumed.
     pub fn new() -> Self {
-        Self { need: Need::COMMAND, scanned: 0, multi: None, repeated: RepeatedPublish::default() }
+        Self {
+            need: Need::COMMAND,
+            scanned: 0,
+            multi: None,
+            repeated: RepeatedPublish::default(),
+            takes_reauth: false,
+        }
+    }
+
+    /// From now on decode `REAUTH`, as a [`Command::Auth`] that may also follow `SUB`. nsqd has no such command.
+    pub const fn allow_reauth(&mut self) {
+        self.takes_reauth = true;
     }
 
     /// Look for a command at the start of `input`, which must begin with the bytes of the previous call unless
@@ -188,6 +200,15 @@ impl Decoder {
             b"CLS" if rules.phase == Phase::Subscribed => Command::Close,
             b"CLS" => return Err(ClientError::wrong_state("CLS")),
             b"NOP" => Command::Nop,
+            b"REAUTH" if self.takes_reauth => {
+                return credentials(
+                    input,
+                    line_len,
+                    b"AUTH",
+                    params,
+                    &Rules { phase: Phase::Init, ..*rules },
+                );
+            }
             _ => return Err(ClientError::invalid_command(word)),
         };
         Ok(Found::Command(command, line_len))

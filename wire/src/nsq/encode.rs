@@ -15,6 +15,12 @@ pub fn put_auth(out: &mut Vec<u8>, secret: &[u8]) {
     put_sized(out, secret);
 }
 
+/// Append `REAUTH`, which replaces the secret of a connection that has negotiated `reauth`. bruit's own.
+pub fn put_reauth(out: &mut Vec<u8>, secret: &[u8]) {
+    put_line(out, "REAUTH");
+    put_sized(out, secret);
+}
+
 /// Append `PUB` with one message's body, shorter than 2 GiB.
 pub fn put_publish(out: &mut Vec<u8>, topic: &str, body: &[u8]) {
     put_line(out, format_args!("PUB {topic}"));

@@ -89,7 +89,13 @@ impl Identify {
         Self::parse_with_mesh(body, limits).map(|(identify, _)| identify)
     }
 
-    /// The same, with `mesh_of`: the id of a node in whose mesh the client believes itself to be. bruit's own.
+    /// Whether the body of an `IDENTIFY` asks for the command `REAUTH`. bruit's own.
+    pub fn asks_for_reauth(body: &[u8]) -> bool {
+        let asked = serde_json::from_slice::<Asked>(body).ok().and_then(|asked| asked.reauth);
+        asked.is_some_and(|asked| asked.get() == "true")
+    }
+
+    /// As [`parse`](Self::parse), with `mesh_of`: the id of a node in whose mesh the client believes itself to be. bruit's own.
     pub fn parse_with_mesh(
         body: &[u8],
         limits: &IdentifyLimits,
@@ -182,6 +188,17 @@ impl IdentifyReply<'_> {
         // Numbers, booleans and strings cannot fail to serialise.
         serde_json::to_vec(self).unwrap_or_default()
     }
+
+    /// The same for a client that is granted `reauth`.
+    pub fn to_json_with_reauth(&self) -> Vec<u8> {
+        #[derive(Serialize)]
+        struct WithReauth<'a> {
+            #[serde(flatten)]
+            reply: IdentifyReply<'a>,
+            reauth: bool,
+        }
+        serde_json::to_vec(&WithReauth { reply: *self, reauth: true }).unwrap_or_default()
+    }
 }
 
 fn heartbeat(asked_ms: i64, limits: &IdentifyLimits) -> Result<Option<Duration>, ClientError> {
@@ -237,7 +254,7 @@ fn between(asked_ms: i64, min: Duration, max: Duration) -> Option<Duration> {
 
 go_object! {
     /// The fields as they were sent. The integers are as wide as nsqd's: there, a number that does not fit is bad
-    /// JSON, not a bad value. `headers` and `mesh_of` have any type, since nsqd and earlier releases ignore them.
+    /// JSON, not a bad value. The last three have any type, since nsqd and earlier releases ignore them.
     struct Asked {
         client_id: Option<String>,
         hostname: Option<String>,
@@ -257,6 +274,7 @@ go_object! {
         relay: Option<bool>,
         headers: Option<Box<serde_json::value::RawValue>>,
         mesh_of: Option<Box<serde_json::value::RawValue>>,
+        reauth: Option<Box<serde_json::value::RawValue>>,
     }
 }
 

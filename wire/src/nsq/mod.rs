@@ -19,7 +19,7 @@ pub use command::{Command, Messages, Phase, Rules};
 pub use decode::{Decoded, Decoder, LINE_LEN_MAX, Need};
 pub use encode::{
     UNSEEN, put_auth, put_close, put_deferred_publish, put_finish, put_identify, put_multi_publish, put_nop,
-    put_publish, put_ready, put_requeue, put_subscribe, put_touch, put_unseen,
+    put_publish, put_ready, put_reauth, put_requeue, put_subscribe, put_touch, put_unseen,
 };
 pub use error::ClientError;
 pub use frame::{
