@@ -15,7 +15,7 @@ use tokio::{
 use crate::{
     client::Client,
     error::{Error, ErrorKind},
-    nodes::{Nodes, Setup, TokenSource},
+    nodes::{Nodes, Setup, Spread, TokenSource},
 };
 
 /// A node's usual ports for HTTP, and for NSQ's protocol.
@@ -46,6 +46,7 @@ pub struct Builder {
     tcp_port: Option<u16>,
     token: Option<TokenSource>,
     zone: Option<String>,
+    spread: Spread,
     name: Option<String>,
     trust: Trust,
     patience: Duration,
@@ -87,6 +88,7 @@ impl Builder {
             tcp_port: None,
             token,
             zone,
+            spread: Spread::IfDirect,
             name,
             trust,
             patience: PATIENCE,
@@ -120,6 +122,20 @@ impl Builder {
     /// Prefer the nodes with this `--topology-zone`.
     pub fn zone(self, zone: impl Into<String>) -> Self {
         Self { zone: Some(zone.into()), ..self }
+    }
+
+    /// Whether to pick a node at random, so that many clients spread over the mesh, or to prefer the named nodes.
+    ///
+    /// By default it spreads if the first address is a node's own, on another host. So a program keeps the node beside it, and a
+    /// load balancer keeps its say.
+    pub fn spread(self, spreads: bool) -> Self {
+        Self { spread: if spreads { Spread::Always } else { Spread::Never }, ..self }
+    }
+
+    /// Spread past a load balancer too, as a sidecar does.
+    #[doc(hidden)]
+    pub fn spread_unless_local(self) -> Self {
+        Self { spread: Spread::UnlessLocal, ..self }
     }
 
     /// Appear under this name among the nodes' clients.
@@ -157,6 +173,7 @@ impl Builder {
     }
 
     /// Open all streams with `connect`, which gets a host and a port. This is how a client runs in a simulation.
+    /// So that a run can be repeated, it then does not [spread](Self::spread) by default.
     pub fn connect_with<S, F>(self, connect: impl Fn(String, u16) -> F + Send + Sync + 'static) -> Self
     where
         S: AsyncRead + AsyncWrite + Send + Sync + 'static,
@@ -169,7 +186,8 @@ impl Builder {
                 Ok(Conn { reader: Box::new(reader), writer: Box::new(writer) })
             })
         });
-        Self { dial: Some(dial), ..self }
+        let spread = if self.spread == Spread::IfDirect { Spread::Never } else { self.spread };
+        Self { dial: Some(dial), spread, ..self }
     }
 
     /// Start the client's tasks with `spawn`, in place of the current runtime.
@@ -198,7 +216,7 @@ impl Builder {
     /// The nodes alone, without waiting for any.
     #[doc(hidden)]
     pub fn start(self, mut env: Env) -> Result<Nodes, Error> {
-        let Self { seeds, tcp_port, token, zone, trust, patience, dial, spawn, .. } = self;
+        let Self { seeds, tcp_port, token, zone, spread, trust, patience, dial, spawn, .. } = self;
         let seeds: Vec<HttpServer> =
             seeds.into_iter().collect::<Result<_, _>>().map_err(|why| Error::new(ErrorKind::Invalid, why))?;
         if seeds.windows(2).any(|pair| pair[0].secure != pair[1].secure) {
@@ -208,8 +226,8 @@ impl Builder {
         if let Some(spawn) = spawn {
             (env.spawn, env.background) = (Arc::clone(&spawn), spawn);
         }
-        let http = HttpClient::over(Dialer::new(&env, trust, dial));
-        Ok(Nodes::start(Setup { env, http, seeds, tcp_port, token, zone, patience }))
+        let http = HttpClient::over(Dialer::new(&env, trust, dial).remembering_addresses());
+        Ok(Nodes::start(Setup { env, http, seeds, tcp_port, token, zone, spread, patience }))
     }
 }
 

@@ -60,9 +60,20 @@ pub struct Connection {
     pub has_headers: bool,
     /// The node's answer to IDENTIFY.
     pub granted: Value,
+    token: Token,
     heard: Instant,
     /// Fires no later than the silence becomes too long.
     silence: Pin<Box<Sleep>>,
+}
+
+/// The token that the node has got last.
+struct Token(Option<String>);
+
+impl std::fmt::Debug for Token {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        // It must not appear in logs.
+        f.write_str("Token")
+    }
 }
 
 /// Anything that a node sends, except heartbeats.
@@ -97,7 +108,7 @@ impl Connection {
     /// Nothing answers there, the answer is not NSQ's protocol, or the node refuses.
     pub async fn open(dialer: &Dialer, address: &Endpoint, introduction: &Introduction) -> Result<Self> {
         let (conn, granted) = introduction::introduce(dialer, address, introduction).await?;
-        Ok(Self::over(conn, address, granted))
+        Ok(Self { token: Token(introduction.token.clone()), ..Self::over(conn, address, granted) })
     }
 
     fn over(conn: Conn, address: &Endpoint, granted: Value) -> Self {
@@ -114,6 +125,7 @@ impl Connection {
             msg_timeout: Duration::from_millis(granted["msg_timeout"].as_u64().unwrap_or(60_000)),
             has_headers: granted["headers"] == true,
             granted,
+            token: Token(None),
             heard: Instant::now(),
             silence: Box::pin(sleep(SILENCE)),
         }
@@ -123,6 +135,20 @@ impl Connection {
     pub fn into_stream(self) -> Conn {
         debug_assert!(self.received.is_empty() && self.out.is_empty(), "they would be lost");
         self.conn
+    }
+
+    /// Whether the node takes another token on this connection.
+    pub fn has_reauth(&self) -> bool {
+        self.granted["reauth"] == true
+    }
+
+    /// Send the `current` token if it is new, so that the connection outlasts the old one.
+    pub(crate) fn renew_token(&mut self, current: Option<String>) {
+        let is_new = |token: &String| !token.is_empty() && self.token.0.as_ref() != Some(token);
+        if let Some(token) = current.filter(is_new).filter(|_| self.has_reauth()) {
+            nsq::put_reauth(&mut self.out, token.as_bytes());
+            self.token = Token(Some(token));
+        }
     }
 
     /// The buffer for commands, which [`Connection::progress`] sends.

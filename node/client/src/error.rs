@@ -56,6 +56,7 @@ impl Error {
         let answer = String::from_utf8_lossy(answer);
         let is_full = answer
             .split_once("channel ")
+            .or_else(|| answer.split_once("quota "))
             .and_then(|(_, rest)| rest.split_once(' '))
             .is_some_and(|(_, rest)| rest.starts_with("is full"));
         Self { answer_at: Some(what.len() + 2), is_full, ..Self::new(kind, format!("{what}: {answer}")) }

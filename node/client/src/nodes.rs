@@ -1,7 +1,7 @@
 //! The nodes that a client knows, and which of them it uses. [`Client`](crate::Client) and `bruit sidecar` are built on this.
 //!
-//! A client begins with its *seeds*, and asks one of them for a few others. It uses the first node that has not failed, those in its
-//! zone first:
+//! A client begins with its *seeds*, and asks one of them for a few others. It uses the first node of its `choice` that has not
+//! failed, and is not full:
 //!
 //! ```text
 //!  in use --- no answer, or not ready ---> failed --- /health/ready succeeds ---> in use
@@ -9,28 +9,43 @@
 //!
 //! A host without power closes no connection. So whoever waits for a node also [watches](Nodes::until_silent) it.
 //!
-//! **Invariant:** having failed only changes a node's place in the order. While all have failed, all are tried.
+//! **Invariant:** having failed only changes a node's place in the order. While all have failed, all are tried, but for
+//! addresses that the mesh has named and that have never answered. Those are only probed, so no request waits for them.
 
+mod choice;
 mod discovery;
 mod node;
+mod traffic;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use bruit_env::{
-    BoxFut, Env,
+    BoxFut, Env, Reload,
     exit::{self, Exit},
 };
-use bruit_fetch::{Bounds, HttpClient, HttpServer};
+use bruit_fetch::{Bounds, Dialer, HttpClient, HttpServer};
 use bytes::Bytes;
-use http::{HeaderValue, Request, Response, StatusCode, Uri, header::AUTHORIZATION};
+use futures_util::future::join_all;
+use http::{
+    HeaderValue, Method, Request, Response, StatusCode, Uri,
+    header::{AUTHORIZATION, CONTENT_LENGTH},
+};
 use parking_lot::Mutex;
 use tokio::{
     select,
-    sync::Notify,
-    time::{Instant, sleep, sleep_until},
+    sync::{Notify, OnceCell},
+    time::{Instant, sleep, sleep_until, timeout_at},
 };
 
+pub(crate) use self::choice::Spread;
 pub use self::node::Node;
+use self::{choice::Choice, traffic::Traffic};
 use crate::{
     connection::{Connection, Introduction, Tls},
     error::{Error, ErrorKind, Result},
@@ -55,6 +70,7 @@ pub(crate) struct Setup {
     pub(crate) tcp_port: Option<u16>,
     pub(crate) token: Option<TokenSource>,
     pub(crate) zone: Option<String>,
+    pub(crate) spread: Spread,
     pub(crate) patience: Duration,
 }
 
@@ -71,12 +87,30 @@ struct Shared {
     /// Where the seeds speak NSQ's protocol, whatever they say.
     tcp_port: Option<u16>,
     token: Mutex<Option<TokenSource>>,
+    token_changes: Reload,
     zone: Option<String>,
     patience: Duration,
-    /// In the order of preference.
-    known: Mutex<Vec<Arc<Node>>>,
+    choice: Mutex<Choice>,
+    /// Set once requests need not wait for the choice of a node.
+    has_chosen: OnceCell<()>,
+    failovers: AtomicU64,
     /// Asks for a look at the mesh before its time.
     doubted: Notify,
+}
+
+/// Tells when the token is replaced.
+#[derive(Debug)]
+pub struct TokenChanges {
+    changes: Reload,
+    seen: u64,
+}
+
+impl TokenChanges {
+    /// Wait for a change that this has not told of yet. Safe to cancel.
+    pub async fn changed(&mut self) {
+        self.changes.asked_beyond(self.seen).await;
+        self.seen = self.changes.asked();
+    }
 }
 
 /// How one try at one node has ended.
@@ -84,11 +118,14 @@ enum Attempt<T> {
     Final(Result<T>),
     /// Another node may do better. If none does, this is the result.
     Failed(Result<T>),
+    /// The same, but the node is well, and stays in use for other traffic.
+    Full(Result<T>),
 }
 
 impl Nodes {
-    pub(crate) fn start(Setup { env, http, seeds, tcp_port, token, zone, patience }: Setup) -> Self {
-        let known = Mutex::new(seeds.into_iter().map(Node::seed).collect());
+    pub(crate) fn start(Setup { env, http, seeds, tcp_port, token, zone, spread, patience }: Setup) -> Self {
+        let choice = Choice::new(seeds.into_iter().map(Node::seed).collect(), zone.clone(), spread);
+        let waits_for_choice = matches!(spread, Spread::UnlessLocal | Spread::Always);
         let shared = Arc::new(Shared {
             env,
             http,
@@ -96,7 +133,10 @@ impl Nodes {
             token: token.into(),
             zone,
             patience,
-            known,
+            token_changes: Reload::default(),
+            choice: choice.into(),
+            has_chosen: OnceCell::new_with((!waits_for_choice).then_some(())),
+            failovers: AtomicU64::new(0),
             doubted: Notify::new(),
         });
         let (exit, exiting) = exit::channel();
@@ -109,15 +149,66 @@ impl Nodes {
     /// # Errors
     /// Why no node has answered.
     pub async fn discover(&self) -> Result<()> {
-        discovery::refresh(&self.shared).await
+        match self.discover_once().await {
+            Some(outcome) => outcome,
+            None => discovery::refresh(&self.shared).await,
+        }
+    }
+
+    /// Wait until the mesh was asked for the first time. Only the caller that has asked gets the outcome.
+    async fn discover_once(&self) -> Option<Result<()>> {
+        let mut outcome = None;
+        let asking = async { outcome = Some(Box::pin(discovery::refresh(&self.shared)).await) };
+        self.shared.has_chosen.get_or_init(|| asking).await;
+        outcome
     }
 
     /// Show another token from now on.
     pub fn set_token(&self, token: Option<String>) {
         *self.shared.token.lock() = token.map(|token| Arc::new(move || token.clone()) as TokenSource);
+        self.shared.token_changes.ask();
     }
 
-    pub(crate) fn token(&self) -> Option<String> {
+    /// Tells of each later [`set_token`](Self::set_token).
+    #[must_use]
+    pub fn token_changes(&self) -> TokenChanges {
+        TokenChanges { seen: self.shared.token_changes.asked(), changes: self.shared.token_changes.clone() }
+    }
+
+    /// A node that takes the current token and does not know the `new` one, if there is any.
+    pub async fn node_without_token(&self, new: &str) -> Option<Arc<Node>> {
+        let nodes = self.shared.in_order(Traffic::Request);
+        let checks = nodes.iter().filter(|node| !node.has_failed()).map(|node| async move {
+            let status = |token| async move {
+                let answer = self.shared.send_as(token, node, get("/mesh/entrances"), PROBE).await;
+                answer.ok().map(|answer| answer.status())
+            };
+            let lacks_it = status(Some(new.to_owned())).await? == StatusCode::UNAUTHORIZED
+                && status(self.token()).await? == StatusCode::OK;
+            lacks_it.then(|| Arc::clone(node))
+        });
+        join_all(checks).await.into_iter().flatten().next()
+    }
+
+    #[must_use]
+    pub fn dialer(&self) -> &Dialer {
+        self.shared.http.dialer()
+    }
+
+    /// The node that gets the next publish, unless all have failed.
+    #[must_use]
+    pub fn in_use(&self) -> Option<Arc<Node>> {
+        self.shared.in_order(Traffic::Publish).into_iter().find(|node| !node.has_failed())
+    }
+
+    /// How often the node in use has failed.
+    #[must_use]
+    pub fn failovers(&self) -> u64 {
+        self.shared.failovers.load(Relaxed)
+    }
+
+    #[must_use]
+    pub fn token(&self) -> Option<String> {
         self.shared.token()
     }
 
@@ -145,25 +236,43 @@ impl Nodes {
     /// # Errors
     /// No node has answered in time.
     pub async fn ask(&self, request: &Request<Bytes>) -> Result<Response<Bytes>> {
-        self.insist(Instant::now() + self.patience(), |node| async move {
-            let shown = self.token();
-            let answer = match self.shared.send(&node, request.clone(), REQUEST).await {
+        let traffic = Traffic::of(request);
+        let attempt = |node: Arc<Node>| async move {
+            let answer = match self.send_with_current_token(&node, request).await {
                 Ok(answer) => answer,
                 Err(error) => return Attempt::Failed(Err(error)),
             };
-            // The token was renewed, and the old one revoked, while the request waited.
-            if [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&answer.status())
-                && self.token() != shown
+            if traffic::is_node_full(&answer) {
+                return Attempt::Full(Ok(answer));
+            }
+            // If the node is ready, the refusal is about the request, and every node would give it.
+            if answer.status() == StatusCode::SERVICE_UNAVAILABLE
+                && (traffic::is_node_leaving(&answer) || !self.is_ready(&node).await)
             {
                 return Attempt::Failed(Ok(answer));
             }
-            // If the node is ready, the refusal is about the request, and every node would give it.
-            if answer.status() == StatusCode::SERVICE_UNAVAILABLE && !self.is_ready(&node).await {
-                return Attempt::Failed(Ok(answer));
+            if traffic == Traffic::Publish && answer.status().is_success() {
+                self.shared.choice.lock().has_published = true;
             }
             Attempt::Final(Ok(answer))
-        })
-        .await
+        };
+        self.insist(traffic, Instant::now() + self.patience(), attempt).await
+    }
+
+    /// Send a request once more if the token was renewed, and the old one revoked, while it waited.
+    async fn send_with_current_token(
+        &self,
+        node: &Node,
+        request: &Request<Bytes>,
+    ) -> Result<Response<Bytes>> {
+        let shown = self.token();
+        let answer = self.shared.send_as(shown.clone(), node, request.clone(), REQUEST).await?;
+        if [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&answer.status())
+            && self.token() != shown
+        {
+            return self.shared.send(node, request.clone(), REQUEST).await;
+        }
+        Ok(answer)
     }
 
     /// Connect in NSQ's protocol, with the token and TLS, to the first node that takes the connection.
@@ -175,13 +284,31 @@ impl Nodes {
         introduction: &Introduction,
         deadline: Instant,
     ) -> Result<(Connection, Arc<Node>)> {
-        self.insist(deadline, |node| async move {
+        let connected = self.connect_idle(introduction, deadline).await;
+        connected.inspect(|_| self.shared.choice.lock().has_published = true)
+    }
+
+    /// The same for a connection that will not publish, and so does not tie the client to its node.
+    ///
+    /// # Errors
+    /// As [`connect`](Self::connect).
+    pub async fn connect_idle(
+        &self,
+        introduction: &Introduction,
+        deadline: Instant,
+    ) -> Result<(Connection, Arc<Node>)> {
+        self.insist(Traffic::Connection, deadline, |node| async move {
             match self.open(&node, introduction.clone()).await {
                 Ok(connection) => Attempt::Final(Ok((connection, node))),
+                Err(error) if traffic::is_share_used(&error) => Attempt::Full(Err(error)),
                 Err(error) if error.kind() == ErrorKind::WrongToken => Attempt::Final(Err(error)),
-                // Any other refusal may be that of a node with too many connections.
+                // Every node would refuse this IDENTIFY.
                 Err(error) if error.answer().is_some_and(|it| it.starts_with("E_BAD_BODY")) => {
                     Attempt::Final(Err(error))
+                }
+                // Beyond its limit, a node closes connections without a word.
+                Err(error) if error.kind() == ErrorKind::Lost && self.is_ready(&node).await => {
+                    Attempt::Full(Err(error))
                 }
                 Err(error) => Attempt::Failed(Err(error)),
             }
@@ -192,6 +319,7 @@ impl Nodes {
     async fn open(&self, node: &Arc<Node>, mut introduction: Introduction) -> Result<Connection> {
         let (address, server) = (discovery::tcp_address(&self.shared, node).await?, node.server());
         introduction.token = self.token();
+        introduction.fields.extend(introduction.token.is_some().then(|| ("reauth".to_owned(), true.into())));
         introduction.fields.extend(node.named_by().map(|id| ("mesh_of".to_owned(), id.into())));
         if server.secure {
             (introduction.tls, introduction.certified_as) =
@@ -205,12 +333,17 @@ impl Nodes {
     /// Try the nodes in their order, round after round.
     async fn insist<T, F: Future<Output = Attempt<T>>>(
         &self,
+        traffic: Traffic,
         deadline: Instant,
         attempt: impl Fn(Arc<Node>) -> F,
     ) -> Result<T> {
+        let _ = timeout_at(deadline, self.discover_once()).await;
         loop {
-            let mut first = None;
-            for node in self.shared.in_order() {
+            let (mut first, mut full) = (None, None);
+            for node in self.shared.in_order(traffic) {
+                if node.is_out_of_reach() || (node.has_failed() && full.is_some()) {
+                    continue;
+                }
                 // The last hope gets all the time that is left.
                 let silent = async {
                     let mut why = self.until_unanswered(&node).await;
@@ -227,6 +360,11 @@ impl Nodes {
                 let failure = match outcome {
                     Attempt::Final(result) => return result,
                     Attempt::Failed(result) => result,
+                    Attempt::Full(result) => {
+                        node.note_full(traffic);
+                        full = Some(result);
+                        continue;
+                    }
                 };
                 self.shared.note_failure(&node, failure.as_ref().err());
                 // A node's refusal says more than another one's silence.
@@ -236,7 +374,11 @@ impl Nodes {
                     break;
                 }
             }
-            if let Some(failure) = first.filter(|_| Instant::now() + PAUSE > deadline) {
+            // If all are full, their answer tells the application to back off. Further rounds would add to their load.
+            if let Some(refusal) = full.take_if(|it| it.is_ok()) {
+                return refusal;
+            }
+            if let Some(failure) = full.or(first).filter(|_| Instant::now() + PAUSE > deadline) {
                 return failure;
             }
             sleep(PAUSE).await;
@@ -287,35 +429,46 @@ impl Shared {
         Some(source().trim().to_owned())
     }
 
-    fn in_order(&self) -> Vec<Arc<Node>> {
-        let mut nodes = self.known.lock().clone();
-        nodes.sort_by_cached_key(|node| node.has_failed());
-        nodes
+    fn in_order(&self, traffic: Traffic) -> Vec<Arc<Node>> {
+        self.choice.lock().in_order(traffic)
     }
 
     /// Whether a node other than this one is worth trying.
     fn has_other(&self, node: &Node) -> bool {
-        self.known.lock().iter().any(|other| !std::ptr::eq(&**other, node) && !other.has_failed())
+        self.choice.lock().nodes.iter().any(|other| !std::ptr::eq(&**other, node) && !other.has_failed())
     }
 
     fn note_failure(&self, node: &Node, why: Option<&Error>) {
-        if !node.set_failed(true) {
-            let server = node.server();
-            tracing::info!(
-                "leaving the node at {server}: {}",
-                why.map_or("it is not ready".to_owned(), Error::to_string)
-            );
-            self.http.forget(&server);
-            self.doubted.notify_one();
+        let mut choice = self.choice.lock();
+        if node.has_failed() {
+            return;
         }
+        let was_in_use = choice.leave(node);
+        drop(choice);
+        let (server, why) = (node.server(), why.map_or("it is not ready".to_owned(), Error::to_string));
+        if node.is_out_of_reach() {
+            return tracing::debug!("not using the node at {server}: {why}");
+        }
+        tracing::info!("leaving the node at {server}: {why}");
+        self.failovers.fetch_add(was_in_use.into(), Relaxed);
+        self.http.forget(&server);
+        self.doubted.notify_one();
     }
 
     /// Ask a node whether it is ready, and note that.
     async fn check(&self, node: &Node) -> bool {
-        let answer = self.send(node, get("/health/ready"), PROBE).await;
-        let is_ready = answer.as_ref().is_ok_and(|answer| answer.status() != StatusCode::SERVICE_UNAVAILABLE);
+        let mut answer = self.send(node, get("/health/ready"), PROBE).await;
+        if !node.is_seed && answer.as_ref().is_err_and(|why| why.kind() == ErrorKind::Certificate) {
+            // Now under its other name.
+            answer = self.send(node, get("/health/ready"), PROBE).await;
+        }
+        // A seed may be a proxy that does not pass probes on.
+        let passes =
+            |status: StatusCode| status == StatusCode::OK || (node.is_seed && status.is_client_error());
+        let is_ready = answer.as_ref().is_ok_and(|answer| passes(answer.status()));
         if is_ready {
             node.set_failed(false);
+            self.choice.lock().draw_lots(|| u64::from_le_bytes(self.env.random()));
         } else {
             self.note_failure(node, answer.as_ref().err());
         }
@@ -323,13 +476,22 @@ impl Shared {
     }
 
     /// Send a request to one node.
-    async fn send(
+    async fn send(&self, node: &Node, request: Request<Bytes>, bounds: Bounds) -> Result<Response<Bytes>> {
+        self.send_as(self.token(), node, request, bounds).await
+    }
+
+    async fn send_as(
         &self,
+        token: Option<String>,
         node: &Node,
         mut request: Request<Bytes>,
         bounds: Bounds,
     ) -> Result<Response<Bytes>> {
-        if let Some(token) = self.token() {
+        // Proxies refuse a POST without a length, and hyper names none for an empty body.
+        if request.method() == Method::POST && request.body().is_empty() {
+            request.headers_mut().insert(CONTENT_LENGTH, 0.into());
+        }
+        if let Some(token) = token {
             let shown = HeaderValue::try_from(format!("Bearer {token}"));
             request.headers_mut().insert(
                 AUTHORIZATION,
@@ -346,6 +508,10 @@ impl Shared {
             .await
             .map_err(|error| Error::of_request(&server.endpoint, &error));
         match &answer {
+            Ok(answer) if traffic::is_from_proxy(answer) => {
+                let why = format!("a proxy answers {} for the node at {}", answer.status(), server.endpoint);
+                return Err(Error::new(ErrorKind::Unreachable, why));
+            }
             Ok(_) => node.hear(),
             Err(error) if error.kind() == ErrorKind::Certificate => node.try_other_name(),
             Err(_) => {}
@@ -362,6 +528,6 @@ fn get(target: &str) -> Request<Bytes> {
 
 impl std::fmt::Debug for Nodes {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_list().entries(self.shared.known.lock().iter()).finish()
+        f.debug_list().entries(&self.shared.choice.lock().nodes).finish()
     }
 }

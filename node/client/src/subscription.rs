@@ -253,6 +253,7 @@ impl Subscriber {
             select! {
                 biased;
                 () = &mut due => {
+                    connection.renew_token(self.nodes.token());
                     leases.extend(connection.out());
                     due.as_mut().reset(Instant::now() + every);
                 }

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import os
+import select
 import signal
+import socket
 import time
 from collections.abc import Callable, Iterator
+from typing import Any
 
 from harness import Failed, Node, request, until
 from stage import CHANNEL, QUEUE, TOPIC, Driver, Refused, Stage, unused_address
@@ -270,6 +273,61 @@ def first_node_is_down(stage: Stage) -> None:
     driver.work()
     driver.publish("a")
     consume(stage, driver, ["a"])
+
+
+@behaviour
+def spread(stage: Stage) -> None:
+    stage.start(count=3, host="127.0.0.2")
+
+    def another_client_leaves_the_seed() -> bool:
+        before, driver = stage.published(), stage.driver()
+        for body in numbered(5):
+            driver.publish(body)
+        driver.kill()
+        taken = [now - earlier for now, earlier in zip(stage.published(), before)]
+        same(sorted(taken), [0, 0, 5])
+        return taken[0] == 0
+
+    assert any(another_client_leaves_the_seed() for _ in range(20)), "all clients use the seed"
+
+
+@behaviour
+def full_node(stage: Stage) -> None:
+    node = stage.start("--max-http-connections=40", count=2)
+    host, port = node.http.split(":")
+    # Three quarters of the connections may wait for messages.
+    pulls = [stage.enter_context(socket.create_connection((host, int(port)))) for _ in range(31)]
+    for pull in pulls:
+        pull.sendall(b"POST /pull?topic=idle&channel=c&wait=60s HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    until("one is refused", lambda: select.select(pulls, [], [], 0)[0])
+
+    driver = stage.driver()
+    driver.work()
+    until("it pulls at the other node", lambda: "bruit-pull" in str(stage.nodes[1].get(f"/stats?format=json&{QUEUE}")))
+    driver.publish("a")
+    same(stage.published(), [1, 0])
+    consume(stage, driver, ["a"])
+
+
+@behaviour
+def balancer(stage: Stage) -> None:
+    node = stage.start()
+    silent = [stage.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(6)]
+    failures: list[int] = []
+
+    def respond(target: str, method: str, body: str) -> tuple[int, Any]:
+        if target.startswith("/publish") and failures:
+            return failures.pop(), "no upstream"
+        status, document = request(node.http, target, method, body)
+        if target.startswith("/mesh/entrances"):
+            document["others"] = [{"host": "127.0.0.1", "http_port": it.getsockname()[1]} for it in silent]
+        return status, document
+
+    driver = stage.driver(stage.proxy(respond))
+    driver.publish("a")
+    failures += [502, 504]
+    driver.publish("b")
+    same(stage.count("depth"), 2)
 
 
 @behaviour

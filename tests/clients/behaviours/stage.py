@@ -9,6 +9,7 @@ import subprocess
 import tempfile
 import threading
 from collections.abc import Callable, Sequence
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
@@ -120,12 +121,12 @@ class Stage(contextlib.ExitStack):
         # In seconds. Unless a test is about leases, none ends by itself.
         self.lease = 600
 
-    def start(self, *flags: str, count: int = 1, policies: Sequence[str] = ()) -> Node:
-        """Start a mesh that has the queue, and return its first node."""
+    def start(self, *flags: str, count: int = 1, policies: Sequence[str] = (), host: str = "127.0.0.1") -> Node:
+        """Start a mesh that has the queue, and return its first node. To a client, 127.0.0.2 is another host."""
         shared = [*flags, "--min-free-disk=0", f"--cluster-name={self.folder.name}", f"--msg-timeout={self.lease}s"]
-        shared += ["--broadcast-address=127.0.0.1", *(f"--policy={TOPIC}/{CHANNEL}: {policy}" for policy in policies)]
+        shared += [f"--broadcast-address={host}", *(f"--policy={TOPIC}/{CHANNEL}: {policy}" for policy in policies)]
         for number in range(count):
-            ports = [f"--{kind}-address={unused_address()}" for kind in ("tcp", "http")]
+            ports = [f"--{kind}-address={host}:{reserved_port()}" for kind in ("tcp", "http")]
             seeds = [f"--join={node.gossip}" for node in self.nodes]
             self.nodes.append(self.adopt(Node(self.folder, *shared, *ports, *seeds, data=f"node{number}")))
 
@@ -154,6 +155,30 @@ class Stage(contextlib.ExitStack):
         nodes = addresses or [self.nodes[0].http]
         driver.call("connect", nodes=nodes, token_file=token_file and str(token_file), timeout_ms=timeout * 1000)
         return driver
+
+    def proxy(self, respond: Callable[[str, str, str], tuple[int, Any]]) -> str:
+        """Serve what `respond` makes of each target, method and body, and return the address."""
+
+        class Handler(BaseHTTPRequestHandler):
+            def do_POST(self) -> None:
+                body = self.rfile.read(int(self.headers.get("Content-Length", 0))).decode()
+                status, document = respond(self.path, self.command, body)
+                self.send_response_only(status)
+                self.end_headers()
+                with contextlib.suppress(OSError):
+                    self.wfile.write(json.dumps(document).encode())
+
+            do_GET = do_POST
+
+        server = self.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Handler))
+        threading.Thread(target=server.serve_forever, args=[0.05], daemon=True).start()
+        self.callback(server.shutdown)
+        return f"127.0.0.1:{server.server_port}"
+
+    def published(self) -> list[int]:
+        """How many messages each node has taken."""
+        stats = [node.get(f"/stats?format=json&topic={TOPIC}") for node in self.nodes]
+        return [sum(topic["message_count"] for topic in each["topics"] or []) for each in stats]
 
     def post(self, target: str) -> Any:
         status, answer = request(self.nodes[0].http, target, "POST", headers={"Authorization": "Bearer operator"})

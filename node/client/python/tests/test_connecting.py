@@ -108,7 +108,7 @@ def test_a_discovered_node_may_have_the_certificate_of_the_service(programs: Pro
     programs.start(*serve, "--data-path=second", f"--join={addresses['gossip']}")
 
     client = bruit.Client("https://" + addresses["https"].replace("127.0.0.1", "localhost"), ca_file=cert, timeout=60)
-    until(lambda: client.publish("orders", "a") and len(client._transport().nodes.all) > 1)
+    until(lambda: client.publish("orders", "a") and client._transport().nodes.named)
     first.kill()
     first.wait()
     assert client.publish("orders", "b")

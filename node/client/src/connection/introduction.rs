@@ -208,8 +208,8 @@ impl Opening<'_> {
         match timeout(AUTH_TIMEOUT, self.exchange(&out)).await {
             Ok(Ok((RESPONSE, _))) => Ok(()),
             Ok(Ok((_, text))) => {
-                // Otherwise no authorisation server has answered, which may pass.
-                let kind = if text.starts_with(b"E_AUTH_FAILED") {
+                // No authorisation server has answered, or the node has too many connections. Both may pass.
+                let kind = if text.starts_with(b"E_AUTH_FAILED") || text.ends_with(b"try again later") {
                     ErrorKind::Unreachable
                 } else {
                     ErrorKind::WrongToken

@@ -5,21 +5,19 @@ use std::{sync::Arc, time::Duration};
 use bruit_fetch::{Bounds, escaped};
 use bruit_wire::{
     Endpoint,
-    lookup::{Entrance, NamedEntrance, NamedEntrances},
+    lookup::{Entrance, NamedEntrance, NamedEntrances, Reached},
 };
 use futures_util::future::join_all;
 use http::StatusCode;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use super::{Node, PROBE, Shared, get};
+use super::{Node, PROBE, Shared, get, traffic::Traffic};
 use crate::error::{Error, ErrorKind, Result};
 
 /// How often the mesh is asked while all is well, and while some node has failed.
 const SELDOM: Duration = Duration::from_secs(30);
 const OFTEN: Duration = Duration::from_secs(2);
-/// Most nodes that are kept beside the seeds.
-const FOUND_MAX: usize = 8;
 /// The node may ask others first.
 const QUESTION: Bounds = Bounds { answer: Duration::from_secs(3), ..PROBE };
 
@@ -29,20 +27,41 @@ pub(super) async fn tend(shared: Arc<Shared>) {
     let mut pause = OFTEN;
     loop {
         let _ = timeout(pause, shared.doubted.notified()).await;
-        let failed = Vec::from_iter(shared.in_order().into_iter().filter(|node| node.has_failed()));
-        join_all(failed.iter().map(|node| shared.check(node))).await;
-        let is_well =
-            refresh(&shared).await.is_ok() && shared.known.lock().iter().all(|node| !node.has_failed());
+        probe(&shared, |node| node.has_failed() || is_untried(node)).await;
+        let is_well = refresh(&shared).await.is_ok()
+            && shared.in_order(Traffic::Request).iter().all(|node| !node.has_failed());
         pause = if is_well { SELDOM.min(pause * 2) } else { OFTEN };
         sleep(OFTEN / 4).await;
     }
 }
 
+fn is_untried(node: &Node) -> bool {
+    let is_named_by_mesh = !node.is_seed || node.first_id.get().is_some();
+    is_named_by_mesh && !node.has_answered() && !node.has_failed()
+}
+
+/// Ask some nodes whether they are ready, all at once: any number of them may be silent.
+async fn probe(shared: &Shared, is_due: fn(&Node) -> bool) {
+    let due = Vec::from_iter(shared.choice.lock().nodes.iter().filter(|node| is_due(node)).cloned());
+    let probes = due.iter().map(|node| async move {
+        shared.check(node).await;
+        // Most of them will not be used, and an idle connection takes one of their places.
+        shared.http.forget(&node.server());
+    });
+    join_all(probes).await;
+}
+
 /// Ask one node after the other until one names the others.
 pub(super) async fn refresh(shared: &Shared) -> Result<()> {
     let mut first: Option<Error> = None;
-    for node in shared.in_order() {
-        let Err(why) = ask(shared, &node).await else { return Ok(()) };
+    for node in shared.in_order(Traffic::Request) {
+        let Err(why) = ask(shared, &node).await else {
+            // One of the others may be the node to use, which has to be known before the first publish.
+            if shared.zone.is_some() || shared.choice.lock().is_spreading {
+                probe(shared, is_untried).await;
+            }
+            return Ok(());
+        };
         if why.answer().is_none() {
             shared.note_failure(&node, Some(&why));
         }
@@ -78,7 +97,7 @@ async fn ask(shared: &Shared, node: &Arc<Node>) -> Result<()> {
     }
 
     let document: Value = serde_json::from_slice(answer.body()).map_err(|_| foreign())?;
-    let NamedEntrances { node: NamedEntrance { entrance: own, .. }, node_id, others } = match is_alone {
+    let NamedEntrances { node: own, node_id, mut others, reached } = match is_alone {
         true => {
             let tcp_port = document["tcp_port"].as_u64().and_then(|port| port.try_into().ok()).unwrap_or(0);
             let node = NamedEntrance { id: None, entrance: Entrance { tcp_port, ..Entrance::default() } };
@@ -87,31 +106,20 @@ async fn ask(shared: &Shared, node: &Arc<Node>) -> Result<()> {
         false => serde_json::from_value(document).map_err(|_| foreign())?,
     };
     let host = if server.endpoint.path().is_some() { "127.0.0.1" } else { server.endpoint.host() };
-    let tcp_port = shared.tcp_port.filter(|_| node.is_seed).unwrap_or(own.tcp_port);
-    node.describe(Endpoint::new(host, tcp_port), &own.zone, node_id.as_deref());
+    let tcp_port = shared.tcp_port.filter(|_| node.is_seed).unwrap_or(own.entrance.tcp_port);
+    node.describe(Endpoint::new(host, tcp_port), &own.entrance.zone, node_id.as_deref());
 
-    let found = others.iter().filter_map(|entrance| Node::named(entrance, &server, node_id.as_deref()));
-    add(&mut shared.known.lock(), found.collect(), shared.zone.as_deref());
-    Ok(())
-}
-
-/// Add the nodes that were `found`. One is dropped only if it has failed, and the mesh has named others without it.
-fn add(known: &mut Vec<Arc<Node>>, found: Vec<Node>, zone: Option<&str>) {
-    let is_same = |one: &Node, other: &Node| one.server().endpoint == other.server().endpoint;
-    known.retain(|old| {
-        old.is_seed || !old.has_failed() || found.is_empty() || found.iter().any(|new| is_same(old, new))
-    });
-
-    let is_near = |node: &Node| zone.is_some_and(|zone| node.is_in(zone));
-    for new in found {
-        let has_room =
-            known.iter().filter(|it| !it.is_seed && is_near(it) == is_near(&new)).count() < FOUND_MAX;
-        match known.iter().find(|old| is_same(old, &new)) {
-            // Another node may have taken its place.
-            Some(old) if !old.is_seed => *old.id.lock() = new.id.into_inner(),
-            None if has_room => known.push(new.into()),
-            _ => {}
+    let mut choice = shared.choice.lock();
+    if node.is_seed {
+        choice.consider(node, reached, &others);
+        if reached != Reached::Indirectly {
+            node.identify(own.id.as_deref());
+        } else if choice.is_spreading && own.id.is_some() {
+            // The seed may lead to another node next time.
+            others.push(own);
         }
     }
-    known.sort_by_cached_key(|node| !is_near(node));
+    choice.add(others.iter().filter_map(|it| Node::named(it, &server, node_id.as_deref())).collect());
+    choice.draw_lots(|| u64::from_le_bytes(shared.env.random()));
+    Ok(())
 }

@@ -1,11 +1,17 @@
 //! What a client knows of one node.
 
+use std::{collections::BTreeMap, sync::OnceLock, time::Duration};
+
 use bruit_fetch::HttpServer;
 use bruit_wire::{Endpoint, lookup::NamedEntrance};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::traffic::Traffic;
 use crate::error::Error;
+
+/// How long other nodes are preferred to one that was full. No probe tells when it has room again.
+const FULL_FOR: Duration = Duration::from_secs(30);
 
 /// One node of the mesh, or an address that leads to several.
 #[derive(Debug)]
@@ -14,6 +20,8 @@ pub struct Node {
     pub(super) is_seed: bool,
     /// The id under which another node has named it. Whatever responds at its address has to know that member.
     pub(super) id: Mutex<Option<String>>,
+    /// The id of the first node that was known to have this address, by which it gets its lot. A load balancer has none.
+    pub(super) first_id: OnceLock<String>,
     state: Mutex<State>,
     /// Held while it is asked whether it lives. When that has last failed, and why.
     pub(super) probing: tokio::sync::Mutex<Option<(Instant, Error)>>,
@@ -29,6 +37,8 @@ struct State {
     named_by: Option<String>,
     zone: String,
     has_failed: bool,
+    has_answered: bool,
+    full_until: BTreeMap<Traffic, Instant>,
     heard: Instant,
 }
 
@@ -51,7 +61,24 @@ impl Node {
         let node = Self::new(server, false, Some(entrance.host.clone()));
         node.describe(Endpoint::new(&entrance.host, entrance.tcp_port), &entrance.zone, tellers_id);
         node.id.lock().clone_from(id);
+        node.identify(id.as_deref());
         Some(node)
+    }
+
+    pub(super) fn identify(&self, id: Option<&str>) {
+        if let Some(id) = id {
+            self.first_id.get_or_init(|| id.to_owned());
+        }
+    }
+
+    /// Take in what the mesh says of this address now. Another node may have taken its place.
+    pub(super) fn update(&self, named: Self) {
+        let id = named.id.into_inner();
+        self.identify(id.as_deref());
+        self.state.lock().zone = named.state.into_inner().zone;
+        if !self.is_seed {
+            *self.id.lock() = id;
+        }
     }
 
     fn new(server: HttpServer, is_seed: bool, other_name: Option<String>) -> Self {
@@ -62,9 +89,17 @@ impl Node {
             named_by: None,
             zone: String::new(),
             has_failed: false,
+            has_answered: false,
+            full_until: BTreeMap::new(),
             heard: Instant::now(),
         };
-        Self { is_seed, id: Mutex::default(), state: state.into(), probing: Default::default() }
+        Self {
+            is_seed,
+            id: Mutex::default(),
+            first_id: OnceLock::new(),
+            state: state.into(),
+            probing: Default::default(),
+        }
     }
 
     /// Where it takes HTTP.
@@ -80,6 +115,24 @@ impl Node {
     pub(crate) fn hear_since(&self, heard: Instant) {
         let mut state = self.state.lock();
         state.heard = state.heard.max(heard);
+        state.has_answered = true;
+    }
+
+    pub(super) fn has_answered(&self) -> bool {
+        self.state.lock().has_answered
+    }
+
+    /// Whether the mesh has named it, and it was tried, but has never answered. Such an address is probably internal to the mesh.
+    pub(super) fn is_out_of_reach(&self) -> bool {
+        !self.is_seed && self.has_failed() && !self.has_answered()
+    }
+
+    pub(super) fn note_full(&self, traffic: Traffic) {
+        self.state.lock().full_until.insert(traffic, Instant::now() + FULL_FOR);
+    }
+
+    pub(super) fn is_full_for(&self, traffic: Traffic) -> bool {
+        self.state.lock().full_until.get(&traffic).is_some_and(|until| Instant::now() < *until)
     }
 
     pub(super) fn heard(&self) -> Instant {
@@ -114,9 +167,8 @@ impl Node {
         self.state.lock().has_failed
     }
 
-    /// Return what held before.
-    pub(super) fn set_failed(&self, has_failed: bool) -> bool {
-        std::mem::replace(&mut self.state.lock().has_failed, has_failed)
+    pub(super) fn set_failed(&self, has_failed: bool) {
+        self.state.lock().has_failed = has_failed;
     }
 
     pub(super) fn try_other_name(&self) {

@@ -3,6 +3,7 @@
 import { hostname } from 'node:os'
 import { setTimeout as sleep } from 'node:timers/promises'
 
+import { Discovery } from './discovery.js'
 import { type Duration, milliseconds } from './duration.js'
 import {
   BruitError,
@@ -13,7 +14,7 @@ import {
   reason,
   UnavailableError,
 } from './errors.js'
-import { type Address, type Entrances, Nodes } from './nodes.js'
+import { type Address, Nodes } from './nodes.js'
 import { Token, type TokenSource } from './token.js'
 import { type Request, type Response, type TlsOptions, Transport } from './transport.js'
 
@@ -28,6 +29,10 @@ export interface ClientOptions extends TlsOptions {
   timeout?: Duration
   /** Whether to fail over to the other nodes that a node names. True by default. */
   discover?: boolean
+  /** Prefer the nodes with this `--topology-zone`. */
+  zone?: string
+  /** Whether to pick a node at random. By default it does if the first address is a node's own, on another host. */
+  spread?: boolean
   /** How the web UI lists this client. By default its host and process id. */
   name?: string
 }
@@ -48,7 +53,6 @@ interface CallOptions extends Partial<Pick<Request, 'method' | 'headers' | 'body
 /** The part of a call's time that one node gets. A silent one must leave time for another. */
 const NODE_SHARE = 0.4
 const PUBLISHES_MAX = 64
-const DISCOVER_EVERY = 10_000
 const DISCOVER_TIMEOUT = 3000
 const UNTRUSTED = /CERT|UNABLE_TO_VERIFY|^ERR_SSL|^EPROTO$/
 
@@ -58,8 +62,7 @@ export class Connection {
   private readonly token: Token
   private readonly transport: Transport
   private readonly name: string
-  private readonly discovers: boolean
-  private discovery?: { from: Address; at: number }
+  private readonly discovery: Discovery
   private readonly waiting: (() => void)[] = []
   private publishes = 0
   private publishedAt = 0
@@ -69,11 +72,11 @@ export class Connection {
     const { nodes = [BRUIT_NODE, BRUIT_NODES].filter(Boolean).join() || '127.0.0.1', token, tokenFile } = options
     if (token && tokenFile) throw new InvalidRequestError('give either token or tokenFile, not both')
     this.timeout = milliseconds('timeout', options.timeout ?? '15s', 1)
-    this.nodes = new Nodes(String(nodes))
+    this.nodes = new Nodes(String(nodes), options)
     this.token = tokenFile ? Token.inFile(tokenFile) : new Token(token ?? BRUIT_TOKEN)
     this.transport = new Transport(options)
     this.name = (options.name ?? `${hostname()}:${process.pid}`).replace(/[^ -~]/g, '?')
-    this.discovers = options.discover ?? true
+    this.discovery = new Discovery(this.nodes, options.discover ?? true, (node, path) => this.get(node, path))
   }
 
   async call<T>(endpoint: string, query: Query, options: CallOptions = {}): Promise<T> {
@@ -81,21 +84,22 @@ export class Connection {
     const path = `${endpoint}?${encode(query)}`
     const deadline = performance.now() + timeout
     const failures = new Map<string, unknown>()
+    const traffic = endpoint.startsWith('/publish') ? 'publish' : 'other'
+    await this.discovery.beforeCall()
 
     for (let attempt = 1; ; attempt++) {
-      const node = this.nodes.current
+      const node = this.nodes.current[traffic]
       const limit = Math.max(1, Math.min(nodeTimeout, deadline - performance.now()))
-      const discovery = this.discover(node, limit)
       try {
         const result = interpret(node, await this.send(node, { method, path, headers, body, timeout: limit }))
-        await discovery
+        this.nodes.hasPublished ||= traffic === 'publish'
+        await this.discovery.afterSuccess(node)
         return result as T
       } catch (error) {
         if (error instanceof BruitError) throw error
         failures.set(node.url, error)
       }
-      this.nodes.failed(node)
-      this.discovery = undefined
+      await this.discovery.afterFailure(traffic, node, deadline - performance.now())
 
       // Every node gets its turn before a pause.
       const rounds = attempt / this.nodes.all.length
@@ -136,24 +140,12 @@ export class Connection {
     return renewed === token ? response : sendWith(renewed)
   }
 
-  /** Runs beside a call now and then. The first call at a node waits for it, so that the second can fail over. */
-  private discover(node: Address, limit: number): Promise<void> | undefined {
-    const isKnown = this.discovery?.from === node
-    if (isKnown && performance.now() - this.discovery!.at < DISCOVER_EVERY) return undefined
-    this.discovery = { from: node, at: performance.now() }
-    const { nodes } = this
-    const timeout = Math.min(limit, DISCOVER_TIMEOUT)
-    const ask = (at: Address, path: string, use: (text: string) => void) =>
-      this.send(at, { method: 'GET', path, headers: {}, timeout })
-        .then(({ status, text }) => (status === 200 ? use(text) : undefined))
-        // A sidecar names no nodes, and the call itself reports any other trouble.
-        .catch(() => undefined)
-
-    // Otherwise a rolling restart would leave clients away from the node beside them.
-    if (isKnown && node !== nodes.first) void ask(nodes.first, '/health/ready', () => (nodes.current = nodes.first))
-    if (!this.discovers) return undefined
-    const learned = ask(node, `/mesh/entrances?tls=${node.tls}`, (text) => nodes.learn(node, JSON.parse(text) as Entrances))
-    return isKnown ? undefined : learned
+  private async get(node: Address, path: string): Promise<string | undefined> {
+    const timeout = Math.min(this.timeout * NODE_SHARE, DISCOVER_TIMEOUT)
+    // Most probed nodes will not be used, and an idle connection takes one of their places.
+    const headers: Request['headers'] = path === '/health/live' ? { connection: 'close' } : {}
+    const response = await this.send(node, { method: 'GET', path, headers, timeout }).catch(() => undefined)
+    return response?.status === 200 ? response.text : undefined
   }
 }
 

@@ -24,3 +24,10 @@ export function milliseconds(name: string, duration: Duration, least = 0): numbe
 export function after(time: number, action: () => void): NodeJS.Timeout {
   return setTimeout(action, Math.min(time, TIMER_MAX))
 }
+
+/** Waits until `work` has ended or `time` is over, and lets the work go on. */
+export async function atMost(time: number, work: Promise<unknown>): Promise<void> {
+  let timer: ReturnType<typeof after> | undefined
+  await Promise.race([work, new Promise<void>((resolve) => (timer = after(Math.max(time, 0), resolve)))])
+  clearTimeout(timer)
+}

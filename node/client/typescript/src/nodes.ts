@@ -14,11 +14,29 @@ export interface Address {
   id?: string
 }
 
-/** The response of `/mesh/entrances`. */
-export interface Entrances {
-  others: { id?: string; host: string; http_port: number; https_port?: number }[]
+interface Entrance {
+  id?: string
+  host: string
+  http_port: number
+  https_port?: number
+  zone?: string
 }
 
+/** The response of `/mesh/entrances`. */
+export interface Entrances {
+  node: Entrance
+  others: Entrance[]
+  reached?: 'locally' | 'directly' | 'indirectly'
+}
+
+/** Each fails over by itself: a node that has too many pulls must not lose its publishers. */
+export type Traffic = 'publish' | 'other'
+
+const LOOPBACK = ['127.0.0.1', '::1', 'localhost']
+/** Lots are below 1. This is added to those drawn after the first publish. */
+const LATE = 1
+/** Beyond this many lots, those of absent nodes are dropped. */
+const LOTS_MAX = 256
 const FORM = /^(?:(https?):\/\/)?(?:\[([\da-f:.]+)\]|([\w.-]*))(?::(\d+))?\/?$/i
 
 function address(tls: boolean, host: string, port: number, via?: string): Address {
@@ -39,29 +57,95 @@ function distinct(addresses: Address[]): Address[] {
   return addresses.filter((node, at) => addresses.findIndex(({ url }) => url === node.url) === at)
 }
 
-/** The nodes that a client knows. It uses one at a time, and prefers the first. */
+/**
+ * The nodes that a client knows, and which of them it uses.
+ *
+ * To spread, each client draws a lot for each node, and prefers the lowest in its zone. It keeps the lots by the nodes' ids, so it
+ * returns to its node after a restart. Messages have no order across nodes, so a node that is found after the first publish comes
+ * behind the others.
+ */
 export class Nodes {
   readonly first: Address
-  current: Address
+  readonly current: Record<Traffic, Address>
+  readonly zone?: string
+  /** Undefined until the first address turns out to be one node, on another host. */
+  spread?: boolean
+  named: Address[] = []
+  /** The configured nodes and the named ones that have responded, the best first. The others may be out of this host's reach. */
   all: Address[]
+  hasPublished = false
   private readonly configured: Address[]
+  private readonly entrances = new Map<string, Entrance>()
+  private readonly lots = new Map<string | undefined, number>()
 
-  constructor(list: string) {
+  constructor(list: string, { zone, spread }: { zone?: string; spread?: boolean }) {
     this.all = this.configured = distinct(list.split(/[\s,]+/).filter(Boolean).map(parse))
     if (!this.all[0]) throw new InvalidRequestError('nodes is empty: name a node, or leave it out to use BRUIT_NODE')
-    this.current = this.first = this.all[0]
+    this.first = this.all[0]
+    this.current = { publish: this.first, other: this.first }
+    this.zone = zone || undefined
+    this.spread = spread
   }
 
-  failed({ url }: Address): void {
+  /** Whether the mesh may name a better node than the first. */
+  get mayPreferOthers(): boolean {
+    return (this.spread ?? !LOOPBACK.includes(this.first.host)) || this.zone !== undefined
+  }
+
+  /** Its place in `all`, or -1. */
+  placeOf({ url }: Address): number {
+    return this.all.findIndex((node) => node.url === url)
+  }
+
+  failed(traffic: Traffic, node: Address): void {
     // Many requests fail together, and only the first may move on, or they would skip healthy nodes.
-    if (url !== this.current.url) return
-    this.current = this.all[(this.all.findIndex((node) => node.url === url) + 1) % this.all.length]!
+    if (node.url !== this.current[traffic].url) return
+    if (traffic === 'publish') {
+      // Publishes have to move anyway, so nodes that have joined since get their share.
+      for (const [id, lot] of this.lots) this.lots.set(id, lot % LATE)
+      this.rank(this.all)
+    }
+    this.current[traffic] = this.all[(this.placeOf(node) + 1) % this.all.length]!
   }
 
-  /** The configured nodes always stay: those that a node names may be out of this host's reach. */
-  learn(from: Address, { others }: Entrances): void {
+  learn(from: Address, { node: own, others, reached }: Entrances): void {
     const { tls, via = from.host } = from
-    const named = others.map(({ id, host, http_port, https_port = 0 }) => ({ ...address(tls, host, tls ? https_port : http_port, via), id }))
-    this.all = distinct([...this.configured, from, ...named.filter(({ port }) => port !== 0)])
+    if (from === this.first && reached === 'directly') this.spread ??= true
+    // A load balancer may lead to another node next time, so it gets no lot.
+    const isBalancer = this.configured.includes(from) && reached === 'indirectly'
+    if (!this.entrances.has(from.url)) this.entrances.set(from.url, isBalancer ? { ...own, id: undefined } : own)
+
+    const named = (isBalancer && this.spread ? [...others, own] : others).flatMap((entrance) => {
+      const { id, host, http_port, https_port = 0 } = entrance
+      const node = { ...address(tls, host, tls ? https_port : http_port, via), id }
+      this.entrances.set(node.url, entrance)
+      return node.port === 0 ? [] : [node]
+    })
+    // A node that is cut off names nobody, just when the others are needed.
+    if (named.length > 0) this.named = named
+    this.rank([...this.configured, ...this.named.filter((node) => this.placeOf(node) >= 0), ...Object.values(this.current)])
+    const urls = [...this.all, ...this.named].map(({ url }) => url)
+    for (const url of this.entrances.keys()) if (!urls.includes(url)) this.entrances.delete(url)
+  }
+
+  /** Notes that a named node has responded. */
+  admit(node: Address): void {
+    this.rank([...this.all, node])
+  }
+
+  private rank(nodes: Address[]): void {
+    const { lots, configured } = this
+    const idOf = ({ url }: Address) => this.entrances.get(url)?.id
+    const ids = nodes.map(idOf)
+    if (lots.size > LOTS_MAX) for (const id of lots.keys()) if (!ids.includes(id)) lots.delete(id)
+    for (const id of ids) {
+      // The first is for the configured node, which has had any publishes so far.
+      if (id && !lots.has(id)) lots.set(id, Math.random() + (this.hasPublished && lots.size > 0 ? LATE : 0))
+    }
+
+    const distance = ({ url }: Address) => Number(this.zone !== undefined && this.entrances.get(url)?.zone !== this.zone)
+    const place = (node: Address) => (!this.spread && configured.includes(node) ? configured.indexOf(node) : configured.length)
+    const lot = (node: Address) => lots.get(idOf(node)) ?? 2 * LATE
+    this.all = distinct(nodes).sort((a, b) => distance(a) - distance(b) || place(a) - place(b) || lot(a) - lot(b))
   }
 }

@@ -8,6 +8,7 @@ import { checkServerIdentity, createSecureContext } from 'node:tls'
 import { after } from './duration.js'
 import { InvalidRequestError, reason } from './errors.js'
 import type { Address } from './nodes.js'
+import { lookup } from './resolver.js'
 
 export interface TlsOptions {
   /** The authorities to trust, in PEM. By default those of Node.js, with `NODE_EXTRA_CA_CERTS`. */
@@ -53,7 +54,7 @@ export class Transport {
   send({ tls, host, port, socketPath, via }: Address, request: Request): Promise<Response> {
     const { method, path, headers, body, timeout } = request
     const agent = tls ? this.secure : this.plain
-    const options: https.RequestOptions = { host, port, socketPath, method, path, headers, agent }
+    const options: https.RequestOptions = { host, port, socketPath, method, path, headers, agent, lookup }
     const asksFirst = body !== undefined && body.length > ASK_FIRST_BYTES
     if (asksFirst) options.headers = { ...headers, expect: '100-continue', 'content-length': body.length }
     if (tls && via) {

@@ -16,6 +16,8 @@ from typing import Any, TypeVar
 
 import aiohttp
 
+from ._resolver import Resolver
+
 T = TypeVar("T")
 
 CALLS_MAX = 100
@@ -38,7 +40,11 @@ class Background:
     def session(self, unix_socket: str | None) -> aiohttp.ClientSession:
         if unix_socket not in self._sessions:
             # With a limit here, acks could queue behind pulls that wait.
-            connector = aiohttp.UnixConnector(unix_socket, limit=0) if unix_socket else aiohttp.TCPConnector(limit=0)
+            connector = (
+                aiohttp.UnixConnector(unix_socket, limit=0)
+                if unix_socket
+                else aiohttp.TCPConnector(limit=0, resolver=Resolver())
+            )
             self._sessions[unix_socket] = aiohttp.ClientSession(
                 connector=connector,
                 cookie_jar=aiohttp.DummyCookieJar(),

@@ -40,6 +40,8 @@ class BaseClient:
         name: str | None = None,
         timeout: Duration = 15,
         discover: bool = True,
+        zone: str | None = None,
+        spread: bool | None = None,
     ) -> None:
         """Make a client. It connects when it is used, and needs no closing.
 
@@ -53,11 +55,15 @@ class BaseClient:
             name: How the client appears in the web UI.
             timeout: How long a call keeps trying. One try gets a third of it.
             discover: Whether to fail over also to nodes that the given ones name.
+            zone: Prefer the nodes with this `--topology-zone`.
+            spread: Whether to pick a node at random. By default, if the first address is that of a remote node itself.
         """
         if name and not name.isprintable():
             raise InvalidRequestError(f"name={name!r} is invalid: pass one line of text")
         self._addresses = nodes if nodes is None or isinstance(nodes, str) else ",".join(nodes)
         self._discover = discover
+        self._zone = zone
+        self._spread = spread
         self._token = Token(token, token_file)
         self._tls = tls_context(ca_file, cert_file, key_file)
         self._name = name or f"{socket.gethostname()}-{os.getpid()}"
@@ -66,7 +72,8 @@ class BaseClient:
     def _transport(self) -> Transport:
         # The environment is read only now, so that a client made at import time follows a test to its node.
         addresses = addresses_in_environment() if self._addresses is None else self._addresses
-        return Transport(nodes_at(addresses, self._discover), self._token, self._tls, self._name, self._timeout)
+        nodes = nodes_at(addresses, self._discover, self._zone, self._spread)
+        return Transport(nodes, self._token, self._tls, self._name, self._timeout)
 
 
 class Client(BaseClient):

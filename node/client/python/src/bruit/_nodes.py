@@ -1,17 +1,30 @@
-"""The addresses of a mesh, and which of them to use next."""
+"""The addresses of a mesh, and which of them to use next.
+
+To spread, each client draws a lot for each node, and prefers the lowest in its zone. It keeps the lots by the nodes'
+ids, so it returns to its node after a restart. Messages have no order across nodes, so a node that is found after the
+first publish comes behind the others.
+"""
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import os
-from collections.abc import Iterable, Sequence
+import random
+from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Literal
 from urllib.parse import urlsplit
 
 from ._errors import InvalidRequestError
 
 PORTS = {"http": 4151, "https": 4152}
+LOOPBACK = ("127.0.0.1", "::1", "localhost")
+# Beyond this many lots, those of absent nodes are dropped.
+LOTS_MAX = 256
+
+# Each fails over by itself: a node that has too many pulls must not lose its publishers.
+Traffic = Literal["publish", "other"]
 
 
 @dataclass(frozen=True)
@@ -49,32 +62,87 @@ def parse_address(text: str) -> Address:
 class Nodes:
     """The seeds, which the program has named, and the nodes that those have named."""
 
-    def __init__(self, seeds: Sequence[Address], discovers: bool) -> None:
+    def __init__(self, seeds: Sequence[Address], discovers: bool, zone: str | None, spread: bool | None) -> None:
         self.seeds = list(dict.fromkeys(seeds))
-        self.all = self.seeds
-        self.current = self.seeds[0]
+        self.named: list[Address] = []
+        self.all = list(self.seeds)
+        """The seeds and the named nodes that have responded, the best first. The others may be out of reach."""
+        self.current: dict[Traffic, Address] = {"publish": self.seeds[0], "other": self.seeds[0]}
         self.discovers = discovers
+        self.zone = zone
+        self.spread = spread
+        """`None` until the first seed turns out to be one node, on another host."""
+        self.has_published = False
         self.refresh_at = 0.0
         self.refresh_pause = 1.0
+        self.tasks: dict[str, asyncio.Task[None]] = {}
+        self._entrances: dict[Address, dict[str, Any]] = {}
+        # By id: whether it was drawn after the first publish, and its number.
+        self._lots: dict[str, tuple[bool, float]] = {}
 
-    def move_on(self, failed: Address) -> None:
+    def may_prefer_others(self) -> bool:
+        """Whether the mesh may name a better node than the first seed."""
+        may_spread = self.seeds[0].host not in LOOPBACK if self.spread is None else self.spread
+        return self.discovers and (may_spread or bool(self.zone))
+
+    def move_on(self, traffic: Traffic, failed: Address) -> None:
         # Requests that fail together must move on by one node, not by one each.
-        if failed == self.current:
-            self.current = self.all[(self.all.index(failed) + 1) % len(self.all)]
+        if failed != self.current[traffic]:
+            return
+        if traffic == "publish":
+            # Publishes have to move anyway, so nodes that have joined since get their share.
+            self._lots = {node_id: (False, number) for node_id, (_, number) in self._lots.items()}
+            self.all.sort(key=self._rank)
+        self.current[traffic] = self.all[(self.all.index(failed) + 1) % len(self.all)]
 
-    def learn(self, teller: Address, entrances: Iterable[dict[str, Any]]) -> None:
+    def learn(self, teller: Address, response: dict[str, Any]) -> None:
         """Take in the response of `/mesh/entrances`."""
+        own, others, reached = response.get("node", {}), response.get("others", []), response.get("reached")
+        if self.spread is None and teller == self.seeds[0] and reached == "directly":
+            self.spread = True
+        if teller in self.seeds:
+            # A load balancer may lead to another node next time, so it gets no lot.
+            is_balancer = reached == "indirectly"
+            self._entrances.setdefault(teller, {**own, "id": None} if is_balancer else own)
+            if is_balancer and self.spread:
+                others = [*others, own]
+
         # A mesh's certificate is often for the name of its service, and not for each node.
         names = [self.seeds[0].host, None] if teller.scheme == "https" else [None]
-        found = [
-            Address(teller.scheme, entrance["host"], port, certified_as=name, node_id=entrance.get("id"))
-            for entrance in entrances
+        found = {
+            Address(teller.scheme, entrance["host"], port, certified_as=name, node_id=entrance.get("id")): entrance
+            for entrance in others
             if (port := entrance.get(f"{teller.scheme}_port"))
             for name in names
-        ]
+        }
         # A node that is cut off names nobody, just when the others are needed.
         if found:
-            self.all = list(dict.fromkeys([*self.seeds, self.current, *found]))
+            self.named = list(found)
+            kept = [*self.seeds, *(node for node in found if node in self.all), *self.current.values()]
+            self.all = list(dict.fromkeys(kept))
+            self._entrances = {node: it for node, it in self._entrances.items() if node in kept} | found
+        self._draw_lots()
+
+    def admit(self, node: Address) -> None:
+        """Note that a named node has responded."""
+        if node not in self.all:
+            self.all.append(node)
+            self._draw_lots()
+
+    def _draw_lots(self) -> None:
+        ids = [self._entrances.get(node, {}).get("id") for node in self.all]
+        if len(self._lots) > LOTS_MAX:
+            self._lots = {node_id: lot for node_id, lot in self._lots.items() if node_id in ids}
+        for node_id in filter(None, ids):
+            # The first is for the seed, which has had any publishes so far. A program may have seeded `random`.
+            self._lots.setdefault(node_id, (self.has_published and bool(self._lots), random.SystemRandom().random()))
+        self.all.sort(key=self._rank)
+
+    def _rank(self, node: Address) -> tuple[bool, int, bool, float]:
+        entrance = self._entrances.get(node, {})
+        is_far = bool(self.zone) and entrance.get("zone") != self.zone
+        place = self.seeds.index(node) if node in self.seeds and not self.spread else len(self.seeds)
+        return is_far, place, *self._lots.get(entrance.get("id", ""), (True, 1.0))
 
 
 def addresses_in_environment() -> str:
@@ -82,9 +150,9 @@ def addresses_in_environment() -> str:
 
 
 @functools.lru_cache(maxsize=64)
-def nodes_at(addresses: str, discovers: bool) -> Nodes:
+def nodes_at(addresses: str, discovers: bool, zone: str | None, spread: bool | None) -> Nodes:
     """Clients with the same addresses share what they know, so that even a short-lived one fails over."""
     seeds = [parse_address(text.strip()) for text in addresses.split(",") if text.strip()]
     if not seeds:
         raise InvalidRequestError("the list of nodes is empty: name one, such as '127.0.0.1:4151'")
-    return Nodes(seeds, discovers)
+    return Nodes(seeds, discovers, zone, spread)

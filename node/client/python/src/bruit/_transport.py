@@ -8,7 +8,7 @@ import json
 import random
 import ssl
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
@@ -25,7 +25,7 @@ from ._errors import (
     QueueFullError,
     UnavailableError,
 )
-from ._nodes import Address, Nodes
+from ._nodes import Address, Nodes, Traffic
 from ._requests import Request
 
 Response = dict[str, Any]
@@ -34,11 +34,11 @@ Response = dict[str, Any]
 FIRST_PAUSE = 0.05
 LONGEST_PAUSE = 1.0
 LONGEST_REFRESH_PAUSE = 30.0
+# Seconds that a named node has to respond, and that a request waits for those that stay silent.
+PROBE_TIMEOUT = 3.0
+PROBE_WAIT = 0.5
 # aiohttp wants a body of a megabyte as a stream, which is slower for small ones.
 STREAM_FROM = 1 << 19
-
-# The event loop keeps only weak references to its tasks.
-_refreshes: set[asyncio.Task[None]] = set()
 
 
 @dataclass
@@ -62,16 +62,19 @@ class Transport:
         deadline = time.monotonic() + (self.timeout if timeout is None else timeout)
         failures: dict[Address, UnavailableError] = {}
         tries, pause = 0, FIRST_PAUSE
+        traffic: Traffic = "publish" if request.path.startswith("/publish") else "other"
+        await self._wait_for_choice(min(deadline - time.monotonic(), self.timeout / 3))
 
         while (left := deadline - time.monotonic()) > 0 and not (give_up and give_up.is_set()):
-            node = self.nodes.current
+            node = self.nodes.current[traffic]
             try:
                 # A silent node must leave time for others.
                 response = await self._authorized(node, request, request.wait + min(left, self.timeout / 3))
             except UnavailableError as failure:
                 failures.setdefault(node, failure)
-                self.nodes.move_on(node)
+                await self._fail_over(traffic, node, deadline - time.monotonic())
             else:
+                self.nodes.has_published |= traffic == "publish"
                 self._refresh_if_due(node)
                 return response
 
@@ -133,6 +136,32 @@ class Transport:
             raise UnavailableError("what responds there is not bruit")
         return document
 
+    def _running(self, job: str) -> asyncio.Task[None] | None:
+        task = self.nodes.tasks.get(job)
+        # A forked child has its parent's tasks, which nothing runs.
+        return task if task and not task.done() and task.get_loop() is asyncio.get_running_loop() else None
+
+    def _start(self, job: str, work: Callable[[], Coroutine[Any, Any, None]]) -> asyncio.Task[None]:
+        """Start a job that all requests share, unless it is running."""
+        self.nodes.tasks[job] = self._running(job) or asyncio.create_task(work())
+        return self.nodes.tasks[job]
+
+    async def _wait_for_choice(self, timeout: float) -> None:
+        """Let the first publish go to the same node as the later ones."""
+        if "choose" not in self.nodes.tasks and self.nodes.may_prefer_others():
+            self._start("choose", lambda: self._refresh(self.nodes.seeds[0]))
+        if choosing := self._running("choose"):
+            await asyncio.wait([choosing], timeout=timeout)
+
+    async def _fail_over(self, traffic: Traffic, failed: Address, timeout: float) -> None:
+        async def search() -> None:
+            if not self.nodes.named:
+                await self._discover(failed)  # A full node still names the others.
+            await self._probe_named()
+
+        await asyncio.wait([self._start("search", search)], timeout=min(timeout, PROBE_WAIT))
+        self.nodes.move_on(traffic, failed)
+
     def _refresh_if_due(self, node: Address) -> None:
         nodes = self.nodes
         if time.monotonic() < nodes.refresh_at:
@@ -140,22 +169,45 @@ class Transport:
         # Often at first: a node that has started together with its client has yet to meet the others.
         nodes.refresh_at = time.monotonic() + nodes.refresh_pause
         nodes.refresh_pause = min(2 * nodes.refresh_pause, LONGEST_REFRESH_PAUSE)
-        task = asyncio.create_task(self._refresh(node))
-        _refreshes.add(task)
-        task.add_done_callback(_refreshes.discard)
+        self._start("refresh", lambda: self._refresh(node))
 
     async def _refresh(self, node: Address) -> None:
-        """Learn of other nodes, and return to the first seed, which is usually the nearest, once it is back."""
-        if self.nodes.discovers:
-            with suppress(BruitError):  # A sidecar names no nodes.
-                request = Request("/mesh/entrances", {"tls": json.dumps(node.scheme == "https")}, method="GET")
-                self.nodes.learn(node, (await self._authorized(node, request, self.timeout)).get("others", []))
+        """Learn of other nodes, and go to the best one that is ready."""
+        nodes = self.nodes
+        await self._discover(node)
+        if nodes.spread or nodes.zone:
+            await asyncio.wait([self._start("probe", self._probe_named)], timeout=PROBE_WAIT)
 
-        first = self.nodes.seeds[0]
-        if node != first:
-            with suppress(BruitError):
-                await self._authorized(first, Request("/health/ready", {}, method="GET"), self.timeout)
-                self.nodes.current = first
+        for traffic in nodes.current:
+            for better in nodes.all[: nodes.all.index(nodes.current[traffic])]:
+                if await self._passes(better, "/health/ready") and better in nodes.all:
+                    nodes.current[traffic] = better
+                    break
+
+    async def _discover(self, node: Address) -> None:
+        if self.nodes.discovers:
+            query = {"tls": json.dumps(node.scheme == "https")} | ({"zone": self.nodes.zone} if self.nodes.zone else {})
+            with suppress(BruitError):  # A sidecar names no nodes.
+                request = Request("/mesh/entrances", query, method="GET")
+                self.nodes.learn(node, await self._authorized(node, request, self.timeout / 3))
+
+    async def _probe_named(self) -> None:
+        """Try them all at once. Behind a load balancer, they may all be silent."""
+
+        async def probe(node: Address) -> None:
+            if await self._passes(node, "/health/live"):
+                self.nodes.admit(node)
+
+        await asyncio.gather(*(probe(node) for node in self.nodes.named if node not in self.nodes.all))
+
+    async def _passes(self, node: Address, probe: str) -> bool:
+        # An idle connection would take one of the node's places.
+        request = Request(probe, {}, headers={"Connection": "close"}, method="GET")
+        try:
+            await self._authorized(node, request, PROBE_TIMEOUT)
+        except BruitError:
+            return False
+        return True
 
 
 def _json_object(body: bytes) -> Response | None:
