@@ -17,17 +17,18 @@ use crate::{
     teams::{ask, guarded, sqs},
 };
 
-fn sidecar_of(address: &str) -> Options {
+pub(crate) fn sidecar_of(address: &str) -> Options {
     let options =
         Options::new().program("bruit").arg("sidecar").arg(format!("--node={address}")).arg("--name=pod-7");
     options.arg("--tcp-address=127.0.0.1:0").arg("--http-address=127.0.0.1:0")
 }
 
+/// A sidecar that prefers this node.
 pub(crate) fn beside(node: &Node) -> Options {
-    sidecar_of(&node.http_address().to_string())
+    sidecar_of(&node.http_address().to_string()).arg("--spread=false")
 }
 
-fn ready(options: Options) -> Node {
+pub(crate) fn ready(options: Options) -> Node {
     let sidecar = options.start();
     wait::until("the sidecar is ready", || sidecar.http().get("/health/ready").status == 200);
     sidecar
@@ -42,7 +43,7 @@ fn wait_for_trouble(sidecar: &Node, code: &str) {
     assert_eq!(sidecar.http().get("/health/live").status, 200);
 }
 
-fn token_file(folder: &tempfile::TempDir, token: &str) -> String {
+pub(crate) fn token_file(folder: &tempfile::TempDir, token: &str) -> String {
     let path = folder.path().join("token");
     std::fs::write(&path, format!("{token}\n")).expect("a temporary file can be written");
     format!("--token-file={}", path.display())
@@ -104,6 +105,8 @@ fn a_web_page_cannot_borrow_the_token() {
     }
     assert_eq!(sidecar.http().get("/?Action=CreateQueue&QueueName=t").status, 404);
     assert!(node.topic_names().is_empty());
+    let local = b"GET /info HTTP/1.1\r\nHost: sqs.localhost\r\nConnection: close\r\n\r\n";
+    assert_eq!(sidecar.http().exchange(local).status, 200);
 }
 
 #[test]
@@ -163,7 +166,42 @@ fn without_a_node_a_request_waits_and_then_gets_a_503() {
     consumer.expect_end();
     let (status, text) = sidecar.http().post("/pub?topic=t", "x").outcome();
     assert!(status == 503 && text.contains("no node is in reach"), "{text}");
+    assert!(sidecar.http().post("/", "Action=ListQueues").text().contains("<Code>ServiceUnavailable</Code>"));
     wait_for_trouble(&sidecar, "address");
+}
+
+#[test]
+fn sidecars_spread_and_return_to_their_node_after_its_restart() {
+    let mut mesh = Mesh::start(3);
+    // All of them draw the seed once in forty million runs.
+    let sidecars = Vec::from_iter((0..16).map(|_| ready(sidecar_of(&mesh[0].http_address().to_string()))));
+    let publishes_at = |sidecar: &Node, node: &Node| {
+        let count = || node.topic_stats("t").and_then(|topic| topic["message_count"].as_u64()).unwrap_or(0);
+        let before = count();
+        sidecar.http().post_ok("/pub?topic=t", "x");
+        count() > before
+    };
+    let mut pairs = sidecars.iter().flat_map(|sidecar| [(sidecar, 1), (sidecar, 2)]);
+    let (sidecar, place) =
+        pairs.find(|(it, place)| publishes_at(it, &mesh[*place])).expect("one has left the seed");
+
+    mesh[place].terminate();
+    sidecar.http().post_ok("/pub?topic=t", "x");
+    mesh[place].start_again();
+    wait::until("it is back", || publishes_at(sidecar, &mesh[place]));
+}
+
+#[test]
+fn the_port_for_metrics_lends_no_token() {
+    let node = Node::start();
+    let sidecar = ready(beside(&node).arg("--metrics-address=127.0.0.1:0"));
+    sidecar.http().post_ok("/pub?topic=t", "x");
+    let log = sidecar.log();
+    let address = log.lines().find_map(|line| line.strip_prefix("metrics: listening on ")).unwrap();
+    let monitor = bruit_tests::Http::new(address.parse().unwrap());
+    let metrics = monitor.get("/metrics").text();
+    assert!(metrics.contains(r#"bruit_sidecar_requests_total{endpoint="/pub",status="200"} 1"#), "{metrics}");
+    assert_eq!(monitor.post("/pub?topic=t", "x").status, 404);
 }
 
 #[test]

@@ -8,6 +8,7 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
 use axum::{
@@ -26,12 +27,13 @@ use bruit_http::{
 use bytes::Bytes;
 use http::{
     HeaderMap, HeaderValue, Method, StatusCode,
-    header::{AUTHORIZATION, HOST, ORIGIN},
+    header::{AUTHORIZATION, CONNECTION, HOST, ORIGIN},
     request::Parts,
 };
 use serde_json::json;
+use tokio::time::{Instant, timeout};
 
-use crate::{OUTPUT_MAX, Settings, presence::Presence};
+use crate::{OUTPUT_MAX, Settings, metrics::Metrics, presence::Presence, sqs};
 
 /// The POSTs that are passed on beside SQS's. None does harm if a node gets it twice, apart from a repeated message.
 const PASSED: [&str; 14] = [
@@ -57,10 +59,13 @@ const OF_CONNECTION: [&str; 7] =
     ["connection", "keep-alive", "proxy-connection", "te", "transfer-encoding", "upgrade", "expect"];
 /// Most bytes in the bodies of all requests.
 const BODIES_MAX: usize = 64 << 20;
+/// How long a request waits for a new token after the old one has ceased to work. A changed file takes two seconds to be read.
+const TOKEN_WAIT: Duration = Duration::from_secs(4);
 
 pub(crate) struct Front {
     nodes: Nodes,
     presence: Arc<Presence>,
+    pub(crate) metrics: Arc<Metrics>,
     settings: Settings,
     /// For NSQ's protocol and for HTTP.
     ports: [u16; 2],
@@ -74,12 +79,19 @@ struct Sent(Received);
 struct Unread(Bytes, Arc<AtomicUsize>);
 
 impl Front {
-    pub(crate) fn new(settings: &Settings, nodes: &Nodes, presence: Arc<Presence>, ports: [u16; 2]) -> Self {
+    pub(crate) fn new(
+        settings: &Settings,
+        nodes: &Nodes,
+        presence: Arc<Presence>,
+        metrics: Arc<Metrics>,
+        ports: [u16; 2],
+    ) -> Self {
         let limits =
             Limits { max_http_bodies: BODIES_MAX, max_body_size: settings.body_max, ..Limits::default() };
         Self {
             nodes: nodes.clone(),
             presence,
+            metrics,
             settings: settings.clone(),
             ports,
             bodies: Bodies::new(&limits),
@@ -91,25 +103,46 @@ impl Front {
         Box::pin(async move { self.route(request).await.into_response() })
     }
 
+    /// Answer on the port for monitoring, which lends the token to nobody.
+    pub(crate) fn answer_monitor(&self, request: &Request) -> BoxFut<'static, Response> {
+        let response = match request.uri().path() {
+            "/metrics" => self.metrics_page(),
+            path => self.probe(path).unwrap_or_else(reply::not_found),
+        };
+        Box::pin(std::future::ready(response))
+    }
+
+    fn probe(&self, path: &str) -> Option<Response> {
+        match path {
+            "/ping" => Some(reply::bare_text(StatusCode::OK, "OK")),
+            // A restart would mend nothing.
+            "/health/live" => Some(self.health(false)),
+            "/health/ready" | "/health/startup" => Some(self.health(true)),
+            _ => None,
+        }
+    }
+
+    fn metrics_page(&self) -> Response {
+        reply::metrics(self.metrics.text(&self.nodes, self.presence.trouble().is_none()))
+    }
+
     async fn route(&self, request: Request) -> Answer {
         let (request, body) = request.into_parts();
         let (method, path) = (&request.method, request.uri.path());
-        match path {
-            "/ping" => return Ok(reply::bare_text(StatusCode::OK, "OK")),
-            // A restart would mend nothing.
-            "/health/live" => return Ok(self.health(false)),
-            "/health/ready" | "/health/startup" => return Ok(self.health(true)),
-            _ => self.refuse_pages(&request)?,
+        if let Some(response) = self.probe(path) {
+            return Ok(response);
         }
+        self.refuse_pages(&request)?;
         match (method, path) {
+            (&Method::GET, "/metrics") => Ok(self.metrics_page()),
             (&Method::GET, "/info") => Ok(reply::json(&self.describe(&request))),
             // Any node brings the messages of all, so the one producer of every topic is this sidecar.
             (&Method::GET, "/lookup") => {
                 Ok(reply::json(&json!({ "channels": [], "producers": [self.describe(&request)] })))
             }
-            (&Method::POST, _) if PASSED.contains(&path) => self.pass_on(request, body).await,
-            (&Method::GET, _) if READS.contains(&path) => self.pass_on(request, body).await,
-            _ if is_for_sqs(&request) => self.pass_on(request, body).await,
+            (&Method::POST, _) if PASSED.contains(&path) => Ok(self.pass_on_and_count(request, body).await),
+            (&Method::GET, _) if READS.contains(&path) => Ok(self.pass_on_and_count(request, body).await),
+            _ if is_for_sqs(&request) => Ok(self.pass_on_and_count(request, body).await),
             _ => Err(ApiError::absent("NOT_FOUND").because(format!(
                 "a sidecar takes SQS's requests, a POST to {}, and a GET of {}: ask a node for the rest",
                 PASSED.join(", "),
@@ -150,6 +183,35 @@ impl Front {
         })
     }
 
+    async fn pass_on_and_count(&self, request: Parts, body: Body) -> Response {
+        let endpoint = PASSED.into_iter().chain(READS).find(|path| *path == request.uri.path());
+        let (began, is_json) = (Instant::now(), request.headers.contains_key("x-amz-target"));
+        let response = match self.pass_on(request, body).await {
+            Err(error) if endpoint.is_none() => sqs::refusal(&error, is_json),
+            answer => answer.into_response(),
+        };
+        self.metrics.count_request(endpoint.unwrap_or("sqs"), response.status(), began.elapsed());
+        response
+    }
+
+    /// Ask a node. If it has just dropped the token, the sidecar's file is probably being replaced too.
+    async fn ask(
+        &self,
+        request: &http::Request<Bytes>,
+    ) -> Result<http::Response<Bytes>, bruit_client::Error> {
+        let mut token_changes = self.nodes.token_changes();
+        let answer = self.nodes.ask(request).await.inspect_err(|_| self.presence.doubted.notify_one())?;
+        if !is_token_unknown(&answer) {
+            return Ok(answer);
+        }
+        let may_be_renewed = self.presence.trouble().is_none();
+        if may_be_renewed && timeout(TOKEN_WAIT, token_changes.changed()).await.is_ok() {
+            return Box::pin(self.nodes.ask(request)).await;
+        }
+        self.presence.doubted.notify_one();
+        Ok(answer)
+    }
+
     async fn pass_on(&self, mut request: Parts, body: Body) -> Answer {
         let body = self.bodies.take(&request.headers, body, self.settings.body_max, "BODY_TOO_BIG").await?;
         let takes_messages = matches!(request.uri.path(), "/pull" | "/read")
@@ -168,18 +230,28 @@ impl Front {
         }
         *passed.uri_mut() = request.uri.path_and_query().cloned().map(Into::into).unwrap_or_default();
         *passed.method_mut() = request.method;
-        let answer = self.nodes.ask(&passed).await;
-        if answer.as_ref().ok().is_none_or(|answer| answer.status() == StatusCode::UNAUTHORIZED) {
-            self.presence.doubted.notify_one();
-        }
+        let answer = self.ask(&passed).await;
         let unserved =
             |why| ApiError::sentence(StatusCode::SERVICE_UNAVAILABLE, format!("no node is in reach: {why}"));
         let (mut head, body) = answer.map_err(unserved)?.into_parts();
 
-        OF_CONNECTION.iter().for_each(|name| drop(head.headers.remove(*name)));
+        remove_hop_by_hop(&mut head.headers);
         self.unread.fetch_add(body.len(), Relaxed);
         Ok(Response::from_parts(head, Bytes::from_owner(Unread(body, Arc::clone(&self.unread))).into()))
     }
+}
+
+fn is_token_unknown(answer: &http::Response<Bytes>) -> bool {
+    let of_sqs = answer.headers().get("x-amzn-query-error");
+    answer.status() == StatusCode::UNAUTHORIZED
+        || of_sqs.is_some_and(|it| it.as_bytes().starts_with(b"InvalidClientTokenId"))
+}
+
+/// Remove the headers that are about one connection, with those that `Connection` names (RFC 9110, 7.6.1).
+fn remove_hop_by_hop(headers: &mut HeaderMap) {
+    let lists = Vec::from_iter(headers.get_all(CONNECTION).iter().cloned());
+    let named = lists.iter().filter_map(|list| list.to_str().ok()).flat_map(|list| list.split(','));
+    named.chain(OF_CONNECTION).for_each(|name| drop(headers.remove(name.trim())));
 }
 
 /// The application's headers, without its credentials. Of an SQS request, keep what the answer depends on.
@@ -187,7 +259,9 @@ fn headers_for_node(request: &mut Parts) -> HeaderMap {
     let is_for_sqs = is_for_sqs(request);
     let mut headers = std::mem::take(&mut request.headers);
     let (host, signature) = (headers.remove(HOST), headers.remove(AUTHORIZATION));
-    OF_CONNECTION.iter().chain(&["cookie", "content-length"]).for_each(|name| drop(headers.remove(*name)));
+    remove_hop_by_hop(&mut headers);
+    headers.remove("cookie");
+    headers.remove("content-length");
     if is_for_sqs {
         let scope = signature.as_ref().and_then(|it| it.to_str().ok()?.split_once("Credential="));
         let region = scope.and_then(|(_, scope)| HeaderValue::try_from(scope.split('/').nth(2)?).ok());
@@ -223,7 +297,9 @@ fn host_of(request: &Parts) -> Option<&str> {
 }
 
 fn is_local(host: &str) -> bool {
-    host.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok()
+    // All names below `localhost` are loopback too (RFC 6761), so no site can have one.
+    let top_level = host.trim_end_matches('.').rsplit('.').next().unwrap_or_default();
+    top_level.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok()
 }
 
 impl AsRef<[u8]> for Sent {

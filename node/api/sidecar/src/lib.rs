@@ -6,30 +6,35 @@
 //! **Invariants:** a success is a node's success, since nothing is kept here. No right is checked here, so a changed sidecar gains
 //! nothing.
 
+mod framing;
 mod http;
+mod metrics;
 mod nsq;
 mod presence;
 mod source;
+mod sqs;
 
 use std::{sync::Arc, time::Duration};
 
 use bruit_client::nodes::Nodes;
 use bruit_config::PushTarget;
 use bruit_env::{
-    Env, Listener,
-    exit::{self, Exit},
+    Env, Listener, WatchedFiles,
+    exit::{self, Exit, Exiting},
 };
 pub use bruit_http::listen::{Address, ListenError, listen};
 use bruit_http::serve::{Prelude, serve_with};
 use bruit_push::{Pushes, Setup};
 use tokio::{sync::oneshot, time::timeout};
 
-use self::{presence::Presence, source::Remote};
+use self::{metrics::Metrics, presence::Presence, source::Remote};
 
 /// Most connections of applications on each port, and most open pushes.
 pub const CONNECTIONS_MAX: u32 = 1_000;
 /// Most bytes of messages that applications have yet to read, for HTTP and for pushes each.
 pub const OUTPUT_MAX: usize = 64 << 20;
+/// Most connections on the port for monitoring.
+const MONITORS_MAX: u32 = 16;
 /// How long the last answers may take to reach a node when the sidecar stops.
 const LAST_ANSWERS: Duration = Duration::from_secs(3);
 
@@ -50,7 +55,9 @@ pub struct Settings {
 pub struct Sidecar {
     pushes: Arc<Pushes>,
     served: oneshot::Receiver<()>,
+    front: Arc<http::Front>,
     exit: Exit,
+    exiting: Exiting,
 }
 
 impl Sidecar {
@@ -66,16 +73,6 @@ impl Sidecar {
         let presence = Arc::new(Presence::new(nodes, &settings.name));
         env.spawn_until(&exiting, Arc::clone(&presence).keep());
 
-        let ports = [&tcp, &http].map(|listener| listener.local_addr().map_or(0, |address| address.port()));
-        let front = Arc::new(http::Front::new(settings, nodes, presence, ports));
-        let service = Arc::new(move |request| Arc::clone(&front).answer(request));
-        let served =
-            serve_with(http, Prelude::None, service, env.requests(), exiting.clone(), CONNECTIONS_MAX);
-        env.spawn_until(
-            &exiting,
-            nsq::serve(tcp, env.clone(), nodes.clone(), settings.name.clone(), exiting.clone()),
-        );
-
         let setup = Setup {
             targets: &settings.push,
             requests_max: CONNECTIONS_MAX as usize,
@@ -86,7 +83,40 @@ impl Sidecar {
         if !settings.push.is_empty() {
             env.spawn_until(&exiting, source.clone().extend_leases());
         }
-        Self { pushes: Pushes::from_source(setup, env, Arc::new(source), &exiting), served, exit }
+        let pushes = Pushes::from_source(setup, env, Arc::new(source), &exiting);
+        let metrics = Arc::new(Metrics::new(Arc::clone(&pushes)));
+
+        let ports = [&tcp, &http].map(|listener| listener.local_addr().map_or(0, |address| address.port()));
+        let front = Arc::new(http::Front::new(settings, nodes, presence, Arc::clone(&metrics), ports));
+        let serving = Arc::clone(&front);
+        let service = Arc::new(move |request| Arc::clone(&serving).answer(request));
+        let served =
+            serve_with(http, Prelude::None, service, env.requests(), exiting.clone(), CONNECTIONS_MAX);
+        env.spawn_until(
+            &exiting,
+            nsq::serve(tcp, env.clone(), nodes.clone(), settings.name.clone(), metrics, exiting.clone()),
+        );
+
+        Self { pushes, served, front, exit, exiting }
+    }
+
+    /// Serve `/metrics` and the probes on a further listener, and nothing else. Other hosts may reach that one.
+    pub fn serve_metrics(&self, env: &Env, listener: Box<dyn Listener>) {
+        let front = Arc::clone(&self.front);
+        let service = Arc::new(move |request| front.answer_monitor(&request));
+        drop(serve_with(
+            listener,
+            Prelude::None,
+            service,
+            env.requests(),
+            self.exiting.clone(),
+            MONITORS_MAX,
+        ));
+    }
+
+    /// Show in the metrics whether these files are rejected.
+    pub fn report_files(&self, kind: &'static str, files: Arc<WatchedFiles>) {
+        self.front.metrics.files.lock().insert(kind, files);
     }
 
     /// Wait up to `patience` for open pushes, and then briefly for open requests.

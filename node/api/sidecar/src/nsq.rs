@@ -2,26 +2,26 @@
 //!
 //! Only the beginning is understood. The sidecar makes the application's IDENTIFY its own, adds TLS and AUTH, and answers as a node
 //! without those would. From then on it copies bytes, so a connection ends with its node, and the client connects again.
+//! When the token changes, it puts a REAUTH between two commands.
 
 use std::{io, sync::Arc, time::Duration};
 
 use bruit_client::{
     ErrorKind,
     connection::Introduction,
-    nodes::{Node, Nodes},
+    nodes::{Node, Nodes, TokenChanges},
 };
 use bruit_env::{Conn, Env, Listener, LogThrottle, exit::Exiting};
-use bruit_wire::nsq::{FrameType, MAGIC_V2, put_frame};
+use bruit_wire::nsq::{FrameType, MAGIC_V2, put_frame, put_reauth};
 use bytes::{Buf, BytesMut};
 use serde_json::{Map, Value};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     select,
-    sync::Semaphore,
     time::{Instant, sleep, timeout},
 };
 
-use crate::CONNECTIONS_MAX;
+use crate::{CONNECTIONS_MAX, framing::Framing, metrics::Metrics};
 
 /// Largest body of an IDENTIFY, bytes.
 const IDENTIFY_MAX: usize = 64 << 10;
@@ -49,12 +49,13 @@ pub(crate) async fn serve(
     env: Env,
     nodes: Nodes,
     name: String,
+    metrics: Arc<Metrics>,
     exit: Exiting,
 ) {
-    let (places, failures) = (Arc::new(Semaphore::new(CONNECTIONS_MAX as usize)), LogThrottle::default());
+    let failures = LogThrottle::default();
     loop {
         let accepted = listener.accept().await.map_err(|error| error.to_string()).and_then(|(conn, _)| {
-            let place = Arc::clone(&places).try_acquire_owned();
+            let place = Arc::clone(&metrics.nsq_places).try_acquire_owned();
             Ok((conn, place.map_err(|_| format!("there are {CONNECTIONS_MAX} already"))?))
         });
         match accepted {
@@ -94,6 +95,8 @@ async fn pass_on(mut application: Conn, nodes: &Nodes, name: &str) -> io::Result
     input.advance(taken);
 
     let introduction = introduction(asked.clone().unwrap_or_default(), name, nodes.zone());
+    // Before the token is first shown, so that no change is missed.
+    let token_changes = nodes.token_changes();
     let (connection, node) = match nodes.connect(&introduction, Instant::now() + nodes.patience()).await {
         Ok(connected) => connected,
         Err(why) => {
@@ -110,9 +113,10 @@ async fn pass_on(mut application: Conn, nodes: &Nodes, name: &str) -> io::Result
         say(&mut application, FrameType::Response, &reply(asked, connection.granted.clone())).await?;
     }
 
+    let token_changes = connection.has_reauth().then_some(token_changes);
     let ended = select! {
         biased;
-        ended = join(application, connection.into_stream(), input, &node) => ended,
+        ended = join(application, connection.into_stream(), input, (nodes, &node), token_changes) => ended,
         why = nodes.until_silent(&node) => return Err(io::Error::other(why)),
     };
     // A node that drains takes connections, and closes them at each publish.
@@ -187,6 +191,7 @@ fn reply(asked: &Map<String, Value>, granted: Value) -> String {
     let (Value::Object(mut granted), true) = (granted, negotiates(asked)) else { return "OK".to_owned() };
     granted.extend(["tls_v1", "auth_required"].map(|field| (field.to_owned(), false.into())));
     granted.remove("auth_optional");
+    granted.remove("reauth");
     Value::from(granted).to_string()
 }
 
@@ -197,10 +202,20 @@ async fn say(application: &mut Conn, kind: FrameType, text: &str) -> io::Result<
 }
 
 /// Copy both ways, beginning with the commands that were `read` already, until the node's side ends.
-async fn join(mut application: Conn, mut upstream: Conn, read: BytesMut, node: &Node) -> io::Result<()> {
+async fn join(
+    mut application: Conn,
+    mut upstream: Conn,
+    read: BytesMut,
+    (nodes, node): (&Nodes, &Node),
+    token_changes: Option<TokenChanges>,
+) -> io::Result<()> {
     let up = async {
         // Whatever goes wrong here, the node's last words still have to be passed on.
-        let _ = copy(&mut application.reader, &mut upstream.writer, read, || {}).await;
+        let (from, to) = (&mut application.reader, &mut upstream.writer);
+        let _ = match token_changes {
+            Some(changes) => copy_with_reauth(from, to, read, nodes, changes).await,
+            None => copy(from, to, read, || {}).await,
+        };
         let _ = upstream.writer.shutdown().await;
         std::future::pending().await
     };
@@ -208,6 +223,36 @@ async fn join(mut application: Conn, mut upstream: Conn, read: BytesMut, node: &
         biased;
         ended = copy(&mut upstream.reader, &mut application.writer, BytesMut::new(), || node.hear()) => ended,
         ended = up => ended,
+    }
+}
+
+/// Copy commands, and put each new token between two of them.
+async fn copy_with_reauth(
+    from: &mut (impl AsyncRead + Unpin),
+    to: &mut (impl AsyncWrite + Unpin),
+    mut bytes: BytesMut,
+    nodes: &Nodes,
+    mut token_changes: TokenChanges,
+) -> io::Result<()> {
+    let (mut framing, mut new_token) = (Framing::default(), None::<String>);
+    loop {
+        if let Some(boundary) = framing.follow(&bytes)
+            && let Some(token) = new_token.take()
+        {
+            let mut front = bytes.split_to(boundary).to_vec();
+            put_reauth(&mut front, token.as_bytes());
+            to.write_all(&front).await?;
+        }
+        to.write_all_buf(&mut bytes).await?;
+        to.flush().await?;
+        bytes.reserve(CHUNK);
+        select! {
+            biased;
+            () = token_changes.changed() => new_token = nodes.token(),
+            read = from.read_buf(&mut bytes) => if read? == 0 {
+                return Ok(());
+            },
+        }
     }
 }
 

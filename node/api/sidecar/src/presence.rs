@@ -76,15 +76,18 @@ impl Presence {
     async fn connect(&self) -> Result<(Connection, Arc<Node>), Error> {
         self.nodes.discover().await?;
         // One round: the reason is wanted now.
-        self.nodes.connect(&self.introduction, Instant::now()).await
+        self.nodes.connect_idle(&self.introduction, Instant::now()).await
     }
 
     /// Return once there is reason to connect anew.
     async fn hold(&self, mut connection: Connection, node: &Node) {
+        let mut token_changes = self.nodes.token_changes();
+        let in_use = || self.nodes.in_use().map(|node| node.server().endpoint);
         let checking = async {
+            let first_in_use = in_use();
             loop {
                 let _ = timeout(CHECK, self.doubted.notified()).await;
-                if self.nodes.discover().await.is_err() || node.has_failed() {
+                if self.nodes.discover().await.is_err() || node.has_failed() || in_use() != first_in_use {
                     return;
                 }
                 sleep(RETRY.max).await;
@@ -93,6 +96,7 @@ impl Presence {
         select! {
             biased;
             _ = connection.next() => {}
+            () = token_changes.changed() => {}
             () = checking => {}
         }
     }

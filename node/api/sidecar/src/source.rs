@@ -29,7 +29,7 @@ use bruit_wire::{
 };
 use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
-use http::{HeaderValue, Method, Request};
+use http::{HeaderValue, Method, Request, StatusCode};
 use parking_lot::Mutex;
 use serde::{Deserialize, de::DeserializeOwned};
 use tokio::{sync::oneshot, time::sleep};
@@ -191,7 +191,9 @@ impl Remote {
             .await
             .map_err(|why| failed(&why, false))?;
         if !answer.status().is_success() {
-            return Err(failed(&Error::of_answer(&answer), answer.status().is_client_error()));
+            // A new token may be on its way, and a job whose ack is given up runs again.
+            let is_final = answer.status().is_client_error() && answer.status() != StatusCode::UNAUTHORIZED;
+            return Err(failed(&Error::of_answer(&answer), is_final));
         }
         serde_json::from_slice(answer.body()).map_err(|why| failed(&why, true))
     }

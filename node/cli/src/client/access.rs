@@ -95,7 +95,7 @@ impl AccessArgs {
 pub(crate) struct Access {
     /// The token for nodes that ask for one.
     pub(crate) token: Option<String>,
-    token_file: Option<PathBuf>,
+    pub(crate) token_file: Option<PathBuf>,
     /// Whether connections of NSQ's protocol use TLS, and the token is kept off plain HTTP.
     pub(crate) tls: bool,
     pub(crate) trust: Trust,

@@ -1,17 +1,19 @@
 //! `bruit sidecar`: serve an application on loopback, with a token in place of the mesh's secret.
 
-use std::{process::ExitCode, time::Duration};
+mod credentials;
+
+use std::{pin::pin, process::ExitCode, time::Duration};
 
 use anyhow::Context;
-use bruit_client::{Builder, node_address, nodes::Nodes};
+use bruit_client::{Builder, node_address};
 use bruit_env::real;
 use bruit_fetch::HttpServer;
-use bruit_layers::certificates::client_config;
 use bruit_sidecar::{Address, Settings, Sidecar, listen};
 use bruit_wire::{Endpoint, parse_duration, parse_size};
 use clap::Args;
-use tokio::{runtime::Handle, select, time::sleep};
+use tokio::{runtime::Handle, select};
 
+use self::credentials::Credentials;
 use super::systemd;
 use crate::{
     client::{Access, node},
@@ -19,9 +21,6 @@ use crate::{
     settings::{self, SettingsError},
     system::{StopSignals, hostname},
 };
-
-/// How often the file with the token is read again.
-const REREAD: Duration = Duration::from_secs(2);
 
 /// Arguments of `bruit sidecar`.
 #[derive(Debug, Args)]
@@ -41,6 +40,9 @@ pub(crate) struct SidecarArgs {
     /// Where it uses HTTP and SQS, or a Unix socket
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:4151", value_parser = address)]
     http_address: Address,
+    /// Serve only /metrics and the probes here too, such as 0.0.0.0:4153 for Prometheus
+    #[arg(long, value_name = "ADDR", value_parser = address)]
+    metrics_address: Option<Address>,
     /// Post a channel's messages to the application, as a node's --push does; may be repeated
     #[arg(long, value_name = "TOPIC/CHANNEL=URL")]
     push: Vec<String>,
@@ -56,6 +58,9 @@ pub(crate) struct SidecarArgs {
     /// Prefer the nodes of this zone
     #[arg(long, value_name = "ZONE")]
     topology_zone: Option<String>,
+    /// Pick a node at random; false prefers those in --node [default: true, unless only that node is on this host]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    spread: Option<bool>,
     /// How long a request waits while no node is in reach
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     node_timeout: Duration,
@@ -82,9 +87,8 @@ pub(crate) async fn run(args: &SidecarArgs) -> anyhow::Result<ExitCode> {
     let (settings, builder) = (args.settings().map_err(wrong)?, args.builder(&access).map_err(wrong)?);
     log::start(&bruit_node::LogControl::default())?;
     let mut signals = StopSignals::listen()?;
-    if access.trust.authorities.is_some() || access.trust.shown.is_some() {
-        client_config(&access.trust, &env).await?;
-    }
+    // Each connection of the application takes two descriptors, and systemd grants 1,024 until it is asked for more.
+    let _ = real::Platform::NATIVE.raise_descriptor_limit();
     let is_far = |node: &&HttpServer| {
         node.endpoint.path().is_none() && !["127.0.0.1", "::1", "localhost"].contains(&node.endpoint.host())
     };
@@ -95,6 +99,7 @@ pub(crate) async fn run(args: &SidecarArgs) -> anyhow::Result<ExitCode> {
     }
 
     let nodes = builder.start(env.clone()).map_err(|why| wrong(why.to_string()))?;
+    let credentials = Credentials::load(&access, &env, &nodes).await?;
     let (tcp, http) = (
         listen(&env, args.tcp_address.clone(), "tcp").await?,
         listen(&env, args.http_address.clone(), "http").await?,
@@ -105,31 +110,33 @@ pub(crate) async fn run(args: &SidecarArgs) -> anyhow::Result<ExitCode> {
     };
     let (version, name) = (env!("CARGO_PKG_VERSION"), &settings.name);
     let (tcp_address, http_address) = (shown(&*tcp, &args.tcp_address)?, shown(&*http, &args.http_address)?);
+    let (mut metrics, mut metrics_line) = (None, String::new());
+    if let Some(address) = &args.metrics_address {
+        let listener = metrics.insert(listen(&env, address.clone(), "metrics").await?);
+        metrics_line = format!("metrics: listening on {}\n", shown(&**listener, address)?);
+    }
     log::print(&format!(
-        "bruit {version} sidecar {name}\nTCP: listening on {tcp_address}\nHTTP: listening on {http_address}\n"
+        "bruit {version} sidecar {name}\n{metrics_line}TCP: listening on {tcp_address}\nHTTP: listening on {http_address}\n"
     ));
     let sidecar = Sidecar::start(&settings, &env, &nodes, tcp, http);
+    credentials.report_to(&sidecar);
+    if let Some(listener) = metrics {
+        sidecar.serve_metrics(&env, listener);
+    }
     systemd::ready();
 
+    // Also while it stops: the last jobs still need a valid token.
+    let mut following = pin!(credentials.follow());
     select! {
         biased;
         _ = signals.next() => tracing::info!("stopping; a second signal stops at once"),
-        () = follow_token(&access, &nodes) => {}
+        () = &mut following => {}
     }
     select! {
         biased;
         () = sidecar.stop(args.stop_timeout) => Ok(ExitCode::SUCCESS),
         code = signals.next() => Ok(ExitCode::from(code as u8)),
-    }
-}
-
-/// Show the token that the file has now, for good. While that is unusable, as in the middle of a change, the last one stays.
-async fn follow_token(access: &Access, nodes: &Nodes) {
-    loop {
-        sleep(REREAD).await;
-        if let Some(Ok(token)) = access.reread_token() {
-            nodes.set_token(token);
-        }
+        () = following => Ok(ExitCode::FAILURE),
     }
 }
 
@@ -170,6 +177,10 @@ impl SidecarArgs {
         }
 
         let mut builder = Builder::of_servers(seeds).trust(access.trust.clone()).patience(self.node_timeout);
+        builder = match self.spread {
+            Some(spreads) => builder.spread(spreads),
+            None => builder.spread_unless_local(),
+        };
         if let Some(port) = self.node_tcp_port {
             builder = builder.tcp_port(port);
         }
