@@ -121,6 +121,16 @@ class Manual(unittest.TestCase):
         self.assertEqual(node(pod)["args"][:2], ["sidecar", "--node=https://queue-consumers:4152"])
         self.assertIn("--push=t/c=http://127.0.0.1:1/ concurrency=16", node(pod)["args"])
 
+    def test_a_sidecar_with_a_token_has_limits_a_liveness_probe_and_metrics(self) -> None:
+        app = SIDECAR["app"] | {"tokenSecretName": "shop", "sidecarResources": {"limits": {"cpu": 1}}}
+        release = render({"mode": "sidecar", "app": app, "monitoring": {"prometheus": True}})
+        sidecar = node(pods(release)["Deployment"])
+        self.assertEqual(sidecar["resources"]["limits"], {"cpu": 1, "memory": "512Mi"})
+        self.assertEqual(sidecar["livenessProbe"]["exec"]["command"], ["bruit", "health", "live"])
+        [port] = sidecar["ports"]
+        self.assertIn(f"--metrics-address=0.0.0.0:{port['containerPort']}", sidecar["args"])
+        self.assertEqual(release["PodMonitor/queue-sidecars"]["spec"]["podMetricsEndpoints"], [{"port": port["name"]}])
+
     def test_values_without_a_token_keep_their_members(self) -> None:
         self.assertIn("--drain-on-stop=true", node(pods(render(SIDECAR))["Deployment"])["args"])
 

@@ -48,6 +48,12 @@ app:
   # For `bruit sidecar`: whether it uses TLS, with the authority in that Secret's key `ca.crt`, and more flags.
   tls: false
   sidecarArgs: []
+  # Its buffers take up to 192Mi while the application or the mesh is slow.
+  sidecarResources:
+    requests: {cpu: 10m, memory: 32Mi}
+    limits: {memory: 512Mi}
+  # Where it serves metrics, with monitoring.prometheus.
+  sidecarMetricsPort: 4153
   podLabels: {}
   podSpec: {}
   # Channels that each sidecar posts to its application, such as `orders/billing: {url: "http://127.0.0.1:8080/orders"}`.

@@ -149,6 +149,7 @@ volumeMounts:
 {{- define "bruit.tokenSidecar" -}}
 {{- $app := .root.Values.app -}}
 {{- $service := printf "%s-consumers" .root.Release.Name -}}
+{{- $metricsPort := int ($app.sidecarMetricsPort | default 4153) -}}
 name: bruit
 image: {{ quote .member.image }}
 restartPolicy: Always
@@ -162,6 +163,9 @@ args:
   {{- end }}
   - --token-file=/token/token
   - --topology-zone=$(POD_ZONE)
+  {{- if .root.Values.monitoring.prometheus }}
+  - --metrics-address=0.0.0.0:{{ $metricsPort }}
+  {{- end }}
   {{- range .push }}
   - {{ printf "--push=%s" . | quote }}
   {{- end }}
@@ -176,8 +180,17 @@ startupProbe:
   exec: {command: [bruit, health]}
   periodSeconds: 1
   failureThreshold: 600
-resources:
-  requests: {cpu: 10m, memory: 16Mi}
+{{- /* It passes while the mesh is away, which a restart would not mend. */}}
+livenessProbe:
+  exec: {command: [bruit, health, live]}
+  periodSeconds: 20
+  timeoutSeconds: 10
+{{- if .root.Values.monitoring.prometheus }}
+ports:
+  - {name: bruit-metrics, containerPort: {{ $metricsPort }}}
+{{- end }}
+{{- /* With --reuse-values, the value may be missing. */}}
+resources: {{ $app.sidecarResources | default (dict "requests" (dict "cpu" "10m" "memory" "16Mi")) | toJson }}
 securityContext: {{ toJson .member.securityContext }}
 volumeMounts:
   - {name: bruit-token, mountPath: /token, readOnly: true}
