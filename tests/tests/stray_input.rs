@@ -242,10 +242,11 @@ fn the_trace_of_an_sqs_request_reaches_the_receiver_and_both_are_listed_by_name(
     }
     let screen = node.http().get("/ui/data?clients=1").json();
     let listed = screen["clients"].as_array().expect("a list").iter().filter(|it| it["via"] != "");
-    let listed =
-        Value::from_iter(listed.map(|it| json!([it["via"], it["id"], it["published"], it["taken"]])));
+    let mut listed =
+        Vec::from_iter(listed.map(|it| json!([it["via"], it["id"], it["published"], it["taken"]])));
+    listed.sort_by_key(Value::to_string);
     assert_eq!(
-        listed,
+        Value::from(listed),
         json!([["HTTP", "127.0.0.1", 8, 0], ["SQS", "celery-1", 0, 1], ["SQS", "shop", 1, 0]])
     );
 }

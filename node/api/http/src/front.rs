@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use bruit_parts::NodeParts;
 use bruit_queues::{Author, Queues};
-use bruit_watch::watch::callers::Caller;
+use bruit_watch::watch::callers::{Caller, over_tls};
 use bruit_wire::auth::Grant;
 use http::{
     HeaderName,
@@ -19,7 +19,7 @@ use crate::{
     guard::Guard,
     query::Query,
     reply::ApiError,
-    serve::{ClientAddress, scheme},
+    serve::{ClientAddress, has_tls, scheme},
 };
 
 /// Longest name that a request may give for its author.
@@ -97,7 +97,7 @@ pub fn caller(request: &Parts, via: &'static str, grant: Option<&Grant>) -> Call
     // SDKs go on with the features that each request has used.
     agent.truncate(agent.find(' ').unwrap_or(agent.len()));
     Caller {
-        via,
+        via: if has_tls(request) { over_tls(via) } else { via },
         ip: request.extensions.get().map(|ClientAddress(from)| from.ip()),
         name: header(CLIENT_NAME),
         agent,

@@ -215,7 +215,10 @@ async fn watch_consumers(http: &Http) -> Result<BTreeMap<(String, String), Consu
                 _ => consumers.protocol,
             };
             consumers.ready = consumers.ready.max(number(&client["ready"]));
-            if let Some((then, before)) = seen.insert((node, address), (now, finished)) {
+            // A worker's messages are counted with that shared consumer.
+            if text(&client["via"]).is_empty()
+                && let Some((then, before)) = seen.insert((node, address), (now, finished))
+            {
                 consumers.finished = consumers.finished.saturating_add(finished.saturating_sub(before));
                 let (seconds, in_flight) = ((now - then).as_secs_f64(), number(&client["in_flight"]));
                 consumers.watched += seconds;

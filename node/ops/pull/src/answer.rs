@@ -320,6 +320,9 @@ impl Pulls {
 
     /// Do for each receipt what can be done at once.
     pub(crate) fn act(&self, answer: Answer<'_>, receipts: &[Receipt]) -> Vec<Fate> {
+        if let Some(observer) = self.observer.get().filter(|_| answer.via == Via::Pull) {
+            observer(answer.queue, receipts, answer.outcome);
+        }
         let mut fates = match self.consumer(answer.queue, answer.via) {
             Some(consumer) => consumer.settle(receipts, answer.outcome),
             None => vec![Fate::Unknown; receipts.len()],

@@ -123,10 +123,14 @@ pub struct Pulls {
     /// `None` once the node stops.
     consumers: Mutex<Option<Consumers>>,
     barrier: OnceLock<Barrier>,
+    observer: OnceLock<Observer>,
 }
 
 /// Returns what a pull has to wait for before it subscribes, if anything.
 pub type Barrier = Box<dyn Fn(&Queue) -> Option<BoxFut<'static, Result<(), Refused>>> + Send + Sync>;
+
+/// Hears each answer of a pulling worker that reaches this node, directly or through another. It may hear one several times.
+pub type Observer = Box<dyn Fn(&Queue, &[Receipt], Outcome) + Send + Sync>;
 
 type Consumers = BTreeMap<(Queue, Via), Arc<PullConsumer>>;
 
@@ -153,12 +157,18 @@ impl Pulls {
             usual_lease: millis(config.limits.msg_timeout).min(LEASE_MAX) as u32,
             consumers: Mutex::new(Some(Consumers::new())),
             barrier: OnceLock::new(),
+            observer: OnceLock::new(),
         })
     }
 
     /// Have all further pulls wait for `barrier`. A node has one; another is ignored.
     pub fn wait_for(&self, barrier: Barrier) {
         drop(self.barrier.set(barrier));
+    }
+
+    /// Tell `observer` of all further answers. A node has one; another is ignored.
+    pub fn observe(&self, observer: Observer) {
+        drop(self.observer.set(observer));
     }
 
     /// The lease of a channel's messages unless a worker names one, in ms.

@@ -3,7 +3,7 @@
 //!
 //! `/stats`, `/metrics` and statsd show the same rows in NSQ's formats.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use bruit_broker::{ChannelStats, ClientStats, TopicStats};
 use bruit_cluster::ask::At;
@@ -193,6 +193,8 @@ pub struct ClientRow {
     pub(crate) in_flight: u64,
     pub(crate) finished: u64,
     pub(crate) requeued: u64,
+    /// Known only for workers, and not from earlier releases. Those tell nothing of a worker's answers.
+    pub(crate) timed_out: Option<u64>,
     /// Whether it requeues too much of what it gets.
     pub(crate) fails: bool,
     pub(crate) finished_per_s: f64,
@@ -208,6 +210,29 @@ pub struct ClientRow {
     pub(crate) taken: u64,
     /// When it has sent its last request.
     pub(crate) seen_ms: u64,
+}
+
+impl ClientRow {
+    /// Whether it is the consumer that a node runs for all its workers. That has the node's name, and is never to blame.
+    pub(crate) fn is_for_workers(&self) -> bool {
+        self.address.starts_with("pull:")
+    }
+
+    /// Add what the same worker has done at another node.
+    fn add(&mut self, other: &Self) {
+        self.in_flight += other.in_flight;
+        self.taken += other.taken;
+        self.finished += other.finished;
+        self.requeued += other.requeued;
+        self.timed_out = self.timed_out.into_iter().chain(other.timed_out).reduce(|a, b| a + b);
+        self.fails |= other.fails;
+        self.finished_per_s += other.finished_per_s;
+        // That it is idle at one node must not hide that it is stuck at another.
+        self.takes_ms = self.takes_ms.max(other.takes_ms).filter(|ms| *ms > 0 || self.in_flight == 0);
+        if other.seen_ms > self.seen_ms {
+            (self.seen_ms, self.node, self.at) = (other.seen_ms, other.node.clone(), other.at.clone());
+        }
+    }
 }
 
 /// Why somebody should look at a queue.
@@ -385,6 +410,23 @@ impl ChannelRow {
     /// Messages that wait on other nodes for consumers here.
     pub fn waiting_elsewhere(&self) -> u64 {
         self.local.links.iter().map(|link| link.waiting).sum()
+    }
+
+    /// List and count each worker once. One that has moved, or goes through a balancer, is known to several nodes.
+    pub(crate) fn merge_workers(&mut self) {
+        let Some(detail) = &mut self.detail else { return };
+        let mut workers: BTreeMap<[String; 3], ClientRow> = BTreeMap::new();
+        for row in detail.clients.extract_if(.., |client| client.timed_out.is_some()) {
+            match workers.entry([&row.id, &row.identity, &row.address].map(String::clone)) {
+                Entry::Vacant(place) => drop(place.insert(row)),
+                Entry::Occupied(mut known) => {
+                    self.consumers -= u64::from(self.consumers > 1);
+                    detail.failing = detail.failing.saturating_sub(u64::from(known.get().fails && row.fails));
+                    known.get_mut().add(&row);
+                }
+            }
+        }
+        detail.clients.extend(workers.into_values());
     }
 
     pub(crate) fn clients(&self) -> &[ClientRow] {

@@ -91,6 +91,7 @@ fn of_topic(topic: &TopicRow) -> Vec<Finding> {
             Trouble::Unread => {
                 (format!("has no consumer. {}", waiting(row.depth)), row.idle_ms.or(row.oldest_ms))
             }
+            Trouble::Failing if row.reason() == Some(Reason::EarlierHome) => (gated(row), row.oldest_ms),
             Trouble::Failing => (joined(failing(row), row.explanation()), row.oldest_ms),
             Trouble::Behind => (behind(topic, row), row.oldest_ms),
         };
@@ -99,19 +100,27 @@ fn of_topic(topic: &TopicRow) -> Vec<Finding> {
     outside.into_iter().chain(inside).collect()
 }
 
+/// Behind a gate, sound consumers get little else than the few messages that keep it closed.
+fn gated(row: &ChannelRow) -> String {
+    format!("{} Some messages fail and are retried.", joined("falls behind.".to_owned(), row.explanation()))
+}
+
 fn failing(row: &ChannelRow) -> String {
-    let named = Vec::from_iter(row.clients().iter().filter(|client| client.fails).map(ClientRow::name));
+    let named = Vec::from_iter(suspects(row.clients()).filter(|client| client.fails).map(ClientRow::name));
     // Earlier releases only list some.
     let failing = row.detail.as_ref().map_or(0, |detail| detail.failing).max(named.len() as u64);
     // To name one of several would send people after the wrong cause.
-    let culprits = match named[..] {
-        [name] if failing == 1 => name.to_owned(),
+    let culprits = match &named[..] {
+        [name] if failing == 1 => name.clone(),
         _ if failing < 2 => "its consumers".to_owned(),
         _ if failing >= row.consumers => format!("all {failing} consumers"),
         _ => format!("{failing} of its {} consumers", row.consumers),
     };
     if row.finished_lately == 0 {
         return match named.first().filter(|_| failing == 1) {
+            Some(name) if row.timeout_count > row.requeue_count => {
+                format!("falls behind. {name} lets its messages time out and finishes none.")
+            }
             Some(name) => format!("falls behind. {name} requeues every message and finishes none."),
             None => "falls behind. Its consumers fail every message and finish none.".to_owned(),
         };
@@ -144,16 +153,29 @@ fn behind(topic: &TopicRow, channel: &ChannelRow) -> String {
 }
 
 impl ClientRow {
-    /// The client id, or else the address.
-    fn name(&self) -> &str {
-        if self.id.is_empty() { &self.address } else { &self.id }
+    /// The client id, or else the address. A worker chooses its own name, so its token's identity follows.
+    fn name(&self) -> String {
+        let Self { id, host, address, identity, via, .. } = self;
+        if address.starts_with("push:") {
+            format!("{host}'s application")
+        } else if !via.is_empty() && !identity.is_empty() && id == host {
+            format!("{id} ({identity})")
+        } else {
+            if id.is_empty() { address } else { id }.clone()
+        }
     }
+}
+
+/// The clients that a finding may name.
+fn suspects(clients: &[ClientRow]) -> impl Iterator<Item = &ClientRow> {
+    clients.iter().filter(|client| !client.is_for_workers())
 }
 
 /// The consumer that holds a channel up.
 fn culprit(clients: &[ClientRow]) -> Option<String> {
     let takes = |client: &ClientRow| client.takes_ms.unwrap_or(u64::MAX);
-    let slowest = clients.iter().max_by_key(|client| takes(client)).filter(|client| client.in_flight > 0)?;
+    let slowest =
+        suspects(clients).filter(|client| client.in_flight > 0).max_by_key(|client| takes(client))?;
     let name = slowest.name();
     let Some(slow) = slowest.takes_ms else {
         let held = match slowest.in_flight {
@@ -162,7 +184,7 @@ fn culprit(clients: &[ClientRow]) -> Option<String> {
         };
         return Some(format!("{name} holds {held} and finishes none."));
     };
-    let others = clients.iter().filter(|client| !std::ptr::eq(*client, slowest)).map(takes).max();
+    let others = suspects(clients).filter(|client| !std::ptr::eq(*client, slowest)).map(takes).max();
     match others {
         Some(others) if slow > SLOW_MS && slow > 10 * others.max(1) => {
             Some(format!("{name} takes {} for a message, the others up to {}.", span(slow), span(others)))
@@ -267,6 +289,20 @@ mod tests {
         ] {
             assert_eq!(told, [format!("orders / invoices {says}")]);
         }
+    }
+
+    #[test]
+    fn neither_a_node_nor_the_consumers_of_a_gated_channel_are_blamed() {
+        let says = |address: &str, is_gated| {
+            let client =
+                ClientRow { id: "q1".into(), address: address.into(), fails: true, ..ClientRow::default() };
+            let row = ChannelRow { failed_lately: 9, finished_lately: 0, is_gated, ..falling() };
+            told(&with(read_by(row, vec![client]))).concat()
+        };
+        assert!(says("10.0.0.7:5000", false).contains("q1 requeues"));
+        assert!(!says("pull:orders/invoices", false).contains("q1"));
+        let gated = says("10.0.0.7:5000", true);
+        assert!(gated.contains("earlier home") && !gated.contains("q1") && !gated.contains("consumers"));
     }
 
     #[test]
