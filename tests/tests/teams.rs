@@ -118,7 +118,14 @@ fn a_team_changes_its_own_names_and_no_others() {
         ("GET /mesh/queues?topic=shop.a&nodes=here", [403; 4]),
         ("GET /ui/data?topic=shop.a", of_mail),
         ("GET /stats", [403; 4]),
-        ("GET /events", [403; 4]),
+        ("GET /events", [200, 403, 200, 200]),
+        ("GET /events?nodes=here", [403; 4]),
+        ("GET /metrics", [200, 403, 200, 200]),
+        ("GET /metrics?topic=shop.a", of_mail),
+        ("GET /ui/data?nodes=here&wish=%7B%7D", [403; 4]),
+        ("GET /health/safe", [403; 4]),
+        ("GET /mesh/unauthorized", [403; 4]),
+        ("POST /mesh/dismiss?node=x", [403; 4]),
         ("POST /mesh/drain", [403; 4]),
         ("POST /topic/delete?topic=shop.a&channel=mail", of_topic),
     ] {
@@ -128,6 +135,57 @@ fn a_team_changes_its_own_names_and_no_others() {
     assert_eq!(teams.status("shop", "POST /routes/remove?source=shop.c&target=pay.a"), 403);
     let refusal = teams.ask("shop", "POST /topic/delete?topic=pay.a");
     assert_eq!(refusal.header("x-bruit-hint"), Some("the token lacks the permission manage for pay.a"));
+}
+
+#[test]
+fn the_routes_for_jobs_read_and_change_nothing_of_another_team() {
+    let teams = Teams::start();
+    let queue = "topic=shop.a&channel=work";
+    let send = |token, request: &str| {
+        let body = if request.contains("/batch") { r#"{"messages":[{"body":"x"}]}"# } else { "" };
+        ask(teams.node.http(), token, request, "", body).status
+    };
+    assert_eq!(
+        ask(teams.node.http(), "shop", "POST /publish?topic=shop.a&delay=50m", "", "later").status,
+        200
+    );
+    let pulled = teams.ask("shop", &format!("POST /pull?{queue}&lease=50m")).json();
+    let receipt = pulled["messages"][0]["receipt"].as_str().expect("there is a message");
+    let state = || {
+        let stats = teams.ask("root", "GET /stats?format=json&topic=shop.a").json();
+        let channels = stats["topics"][0]["channels"].as_array().expect("the channels").iter();
+        let counts =
+            channels.map(|it| ["depth", "in_flight_count", "deferred_count"].map(|key| it[key].clone()));
+        (Vec::from_iter(counts), teams.ask("root", "GET /policies").text())
+    };
+    wait::until("the later message is set aside", || state().0[1] == [0, 1, 1]);
+    let before = state();
+
+    let requests = [
+        "POST /declare?topic=shop.a&channel=new&max-attempts=1".to_owned(),
+        "POST /declare?topic=shop.a&keep=1h".to_owned(),
+        "POST /publish/batch?topic=shop.a".to_owned(),
+        format!("POST /messages/promote?{queue}&dry=true"),
+        format!("POST /messages/promote?{queue}"),
+        format!("GET /messages/errors?{queue}"),
+        format!("POST /pull?{queue}&wait=0s&ack={receipt}"),
+        format!("POST /nack?{queue}&backoff=true&receipt={receipt}"),
+    ];
+    for request in &requests {
+        assert_eq!(["nobody", "pay", "mail"].map(|token| send(token, request)), [401, 403, 403], "{request}");
+    }
+    // Nor does it help to name a queue of its own.
+    for request in [
+        format!("POST /pull?topic=pay.a&channel=work&wait=0s&ack={receipt}"),
+        "POST /declare?topic=pay.a&channel=work&dead-to=shop.a".to_owned(),
+        "POST /publish/batch?topic=pay.a&topic=shop.a".to_owned(),
+    ] {
+        assert!([400, 403].contains(&send("pay", &request)), "{request}");
+    }
+    assert_eq!(state(), before);
+    for request in &requests {
+        assert_eq!(send("shop", request), 200, "{request}");
+    }
 }
 
 #[test]
@@ -150,6 +208,8 @@ fn a_team_sees_its_own_names_and_no_others() {
     for target in ["/topics", "/mesh/queues", "/policies", "/routes", "/routes?topic=shop.a", "/usage", page]
     {
         let shown = teams.ask("shop", &format!("GET {target}")).text();
+        // It may know what is routed into its topics.
+        let shown = shown.replace(r#""source":"pay.a","target":"shop.a""#, "");
         assert!(shown.contains("shop.") && !shown.contains("pay."), "{target}: {shown}");
     }
     assert_eq!(teams.ask("user", "GET /topics?channel=work").json(), json!({ "topics": ["shop.a"] }));
@@ -170,11 +230,12 @@ fn a_team_redrives_its_dead_letters_with_the_commands() {
         "channel pause shop.a work",
         "topics",
         "route ls",
+        "events",
+        "top",
     ] {
         let ended = run(words);
         assert_eq!(ended.code, Some(0), "{words}: {ended:?}");
     }
-    assert!(run("doctor").stderr.contains("the scope read"));
     assert!(run("topic pause pay.a").stderr.contains("lacks the permission manage for pay.a"));
 }
 

@@ -124,6 +124,17 @@ impl Authorization {
 }
 
 impl Grant {
+    /// What it allows, as a text to compare. Nodes of different releases compare it, so it must not change.
+    #[must_use]
+    pub fn permissions_text(&self) -> String {
+        let mut text = format!("{} {}", self.may(Scope::Read), self.may(Scope::Admin));
+        for Authorization { topic, channels, publish, subscribe, manage } in &self.authorizations {
+            text.push_str(&format!("\n{publish} {subscribe} {manage} {topic}"));
+            text.extend(channels.iter().map(|channel| format!("\t{channel}")));
+        }
+        text
+    }
+
     /// Read the reply of an authorisation server.
     ///
     /// # Errors
@@ -161,6 +172,16 @@ impl Grant {
     /// Whether the owner manages any name.
     pub fn is_manager(&self) -> bool {
         self.authorizations.iter().any(|allowed| allowed.manage)
+    }
+
+    /// The identity and the permission `manage` alone, as a reply that [`Grant::parse`] reads.
+    pub fn managed_as_reply(&self) -> String {
+        let entry = |it: &Authorization| {
+            let channels = Vec::from_iter(it.channels.iter().map(Pattern::expression));
+            serde_json::json!({ "topic": it.topic.expression(), "channels": channels, "permissions": ["manage"] })
+        };
+        let entries = Vec::from_iter(self.authorizations.iter().filter(|it| it.manage).map(entry));
+        serde_json::json!({ "ttl": 1, "identity": self.identity, "authorizations": entries }).to_string()
     }
 
     /// The nodes' own topics belong to no team.

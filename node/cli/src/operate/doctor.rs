@@ -13,6 +13,7 @@ use bruit_admin::{
         snapshot::{NodeRow, Snapshot},
     },
 };
+use bruit_broker::is_dead_letter_channel;
 use bruit_wire::human::{count, counted, rate, span};
 use clap::Args;
 use serde_json::{Value, json};
@@ -88,6 +89,9 @@ pub(crate) async fn doctor(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
         _ if args.verbose => table::print(&format!("{}\n{}", checklist(&mesh), diagnosis(&mesh)))?,
         Output::Table | Output::Wide => table::print(&diagnosis(&mesh))?,
     };
+    if document["who"]["team"] == true {
+        remark!("bruit: this covers the queues that the token manages; the whole mesh needs the scope read");
+    }
     Ok(ExitCode::from(exit_code(&mesh)))
 }
 
@@ -126,12 +130,15 @@ pub(crate) async fn top(args: &TopArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn parse(document: &Value) -> anyhow::Result<Snapshot> {
-    // A team's part of the overview would look like a mesh in which nothing is wrong.
+    let mut mesh: Snapshot = http::read(document, "describes its mesh")?;
+    // An earlier release checks nothing for a team, which would look like a mesh in which nothing is wrong.
     anyhow::ensure!(
-        document["who"]["team"] != true,
-        "the token lacks the scope read: it sees only its own topics, as in `bruit topics`"
+        document["who"]["team"] != true || !mesh.conditions.is_empty(),
+        "the token lacks the scope read, which this node's release needs for that: upgrade the node"
     );
-    http::read(document, "describes its mesh")
+    // Dead letters wait for no consumer.
+    mesh.sums.waiting = document["backlog"]["waiting"].as_u64().unwrap_or(mesh.sums.waiting);
+    Ok(mesh)
 }
 
 fn missing_nodes(mesh: &Snapshot) -> impl Iterator<Item = &NodeRow> {
@@ -258,7 +265,9 @@ fn screen(mesh: &Snapshot) -> String {
     let mut topics = Table::new(&["TOPIC", "IN/S", "WAITING"]);
     for topic in busiest.iter().take(ROWS_MAX) {
         let name = format!("{}{}", topic.topic, if topic.paused { " (paused)" } else { "" });
-        topics.row([name, rate(topic.published_per_s), count(topic.waiting)]);
+        let dead =
+            topic.channels.iter().filter(|it| is_dead_letter_channel(&it.channel)).map(|it| it.depth).sum();
+        topics.row([name, rate(topic.published_per_s), count(topic.waiting.saturating_sub(dead))]);
     }
     let channels = mesh.topics.iter().flat_map(|topic| topic.channels.iter().map(move |one| (topic, one)));
     let mut deepest: Vec<(&TopicRow, &ChannelRow)> = channels.collect();

@@ -17,6 +17,7 @@ use bruit_http::{
     serve::ClientAddress,
 };
 use bruit_queues::{Author, Caller, Queues, messages::Reach};
+use bruit_watch::watch::team::Team;
 use bruit_wire::auth::{Grant, Scope};
 use http::{StatusCode, request::Parts};
 use parking_lot::Mutex;
@@ -94,6 +95,14 @@ impl Call {
             .get::<Arc<Grant>>()
             .filter(|grant| is_guarded && !grant.may(Scope::Read))
             .cloned()
+    }
+
+    /// The same for findings, events and metrics. Another node says for which team it asks.
+    pub(super) fn watching_team(&self) -> Option<Team> {
+        match self.is_from_peer() {
+            true => Team::parse(&self.query.first("team")?),
+            false => self.team().map(Team::new),
+        }
     }
 
     pub(super) fn client(&self) -> Option<SocketAddr> {

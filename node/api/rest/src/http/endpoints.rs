@@ -217,7 +217,7 @@ fn messages() -> Vec<Route> {
 fn bruit() -> Vec<Route> {
     vec![
         get("/openapi.json", Token, |_| async { reply::json(&openapi::document(&routes())) }).takes(&[]),
-        get("/metrics", Read, stats::metrics),
+        get("/metrics", Read, stats::metrics).or_own(Own::Listed),
         get("/health/safe", Read, probes::safe).takes(&[]),
         get("/ui/", Anyone, ui::page).lenient(),
         get("/ui/data", Screen, ui::data).or_own(Own::Listed),
@@ -225,6 +225,7 @@ fn bruit() -> Vec<Route> {
         post("/ui/logout", Anyone, ui::logout).lenient(),
         get("/ui/{*file}", Anyone, ui::file).lenient(),
         get("/events", Read, events::events)
+            .or_own(Own::Listed)
             .takes(&["from", "to", "zone", "contains"].map(text))
             .takes(&[number("n")]),
         get("/usage", Read, usage::usage).or_own(Own::Listed).takes(&[text("topic")]),

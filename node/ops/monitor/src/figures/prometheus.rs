@@ -1,26 +1,28 @@
 //! `/metrics`: figures in Prometheus' text format.
 //!
 //! **Bounded:** there are no series per client, those of topics and channels are limited (`series`), and the
-//! number of others depends only on this code, on the entries of `--push` and on the number of nodes in the mesh.
+//! number of others depends only on this code, on quotas, on the entries of `--push` and on the number of nodes in the mesh.
 
 use std::time::UNIX_EPOCH;
 
-use bruit_broker::JournalStats;
+use bruit_broker::{JournalStats, QuotaUsage};
 use bruit_cluster::MeshReport;
 use bruit_config::{BRUIT_VERSION, NSQ_VERSION};
 use bruit_parts::NodeParts;
 use bruit_push::PushFigures;
 use bruit_relay::{PeerReport, RelayReport};
 use bruit_replication::ReplicationReport;
-use bruit_watch::watch::findings::State;
+use bruit_watch::watch::{
+    findings::{Condition, State},
+    team::Team,
+};
 
 use super::{NodeFigures, exposition::Exposition, series::Series};
 
 /// Render all figures, with series for all topics or for one.
 pub fn render(sources: &NodeParts, topic: Option<String>) -> String {
     let mut out = Exposition::default();
-    let help = "Always 1; the labels are the versions of bruit and of the nsqd it is compatible with.";
-    out.gauge("build_info", help).sample(&[("version", BRUIT_VERSION), ("nsq_version", NSQ_VERSION)], 1);
+    build_info(&mut out);
     let node = sources.node_stats();
     process(&mut out, &node);
     journal(&mut out, &node.journal);
@@ -28,10 +30,9 @@ pub fn render(sources: &NodeParts, topic: Option<String>) -> String {
     relay(&mut out, &node.relay);
     copies(&mut out, &node.copies);
     pushes(&mut out, &sources.watch.pushes.figures());
-    let help = "1 for each condition of `bruit doctor` that this node finds broken, else 0.";
-    let conditions = sources.watch.here().conditions;
-    out.gauge("condition_fails", help)
-        .by("condition", conditions.iter().map(|it| (&it.name, u8::from(it.state == State::Fails))));
+    conditions(&mut out, &sources.watch.here().conditions);
+    quotas(&mut out, &sources.broker.quotas());
+    certificates(&mut out, sources);
     if let Some(decisions) = node.auth {
         out.counter("auth_decisions_total", "Secrets checked, by outcome.").by("outcome", decisions);
     }
@@ -39,11 +40,51 @@ pub fn render(sources: &NodeParts, topic: Option<String>) -> String {
         let help = "Connections and HTTP requests that were let in only because of --auth-optional.";
         out.counter("auth_tolerated_total", help).value(auth.tolerated_count());
     }
-    let series = Series::take(sources, topic);
-    let help = "Series of topics and channels left out because of --max-metrics-series.";
-    out.gauge("metrics_omitted_series", help).value(series.omitted);
-    series.write(&mut out);
+    Series::take(sources, topic, None).write(&mut out);
     out.text
+}
+
+/// Render the series of a team's queues, and nothing that counts those of others.
+pub fn render_for(team: &Team, sources: &NodeParts, topic: Option<String>) -> String {
+    let mut out = Exposition::default();
+    build_info(&mut out);
+    let mut entries = sources.watch.pushes.figures();
+    entries.retain(|entry| team.owns(&entry.topic, &entry.channel));
+    pushes(&mut out, &entries);
+    let mut here = sources.watch.here();
+    here.diagnose_for(team, &sources.config.alarms);
+    conditions(&mut out, &here.conditions);
+    let mut own = sources.broker.quotas();
+    own.retain(|quota| team.owns(&quota.pattern, ""));
+    quotas(&mut out, &own);
+    Series::take(sources, topic, Some(team)).write(&mut out);
+    out.text
+}
+
+fn build_info(out: &mut Exposition) {
+    let help = "Always 1; the labels are the versions of bruit and of the nsqd it is compatible with.";
+    out.gauge("build_info", help).sample(&[("version", BRUIT_VERSION), ("nsq_version", NSQ_VERSION)], 1);
+}
+
+fn conditions(out: &mut Exposition, conditions: &[Condition]) {
+    let help = "1 for each condition of `bruit doctor` that this node finds broken, else 0.";
+    out.gauge("condition_fails", help)
+        .by("condition", conditions.iter().map(|it| (&it.name, u8::from(it.state == State::Fails))));
+}
+
+fn quotas(out: &mut Exposition, all: &[QuotaUsage]) {
+    let mut gauge = |name, help, value: fn(&QuotaUsage) -> u64| {
+        out.gauge(name, help).by("quota", all.iter().map(|quota| (&quota.pattern, value(quota))));
+    };
+    gauge("quota_limit_bytes", "What the topics of a quota may store on this node.", |it| it.limit);
+    gauge("quota_used_bytes", "What they store, with replicas and history.", |it| it.bytes);
+    gauge("quota_refusing", "1 while a quota refuses publishes, else 0.", |it| it.refusing.into());
+}
+
+fn certificates(out: &mut Exposition, sources: &NodeParts) {
+    let expiries = sources.watch.certificates().into_iter().filter_map(|it| Some((it.flag, it.valid_s?.end)));
+    out.gauge("certificate_expiry_seconds", "When a certificate in use expires, in seconds since 1970.")
+        .by("flag", expiries);
 }
 
 fn process(out: &mut Exposition, node: &NodeFigures) {

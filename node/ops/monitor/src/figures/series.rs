@@ -1,14 +1,17 @@
 //! The figures of topics and channels for Prometheus, under the names that dashboards for NSQ use: those that
 //! `statsd_exporter` gives to statsd's figures.
 //!
-//! **Bounded:** at most `--max-metrics-series` series, with topics in order of their names; the caller reports how
+//! **Bounded:** at most `--max-metrics-series` series, with topics in order of their names; one more says how
 //! many were left out. No lock is held except that of one channel at a time.
 
 use std::{fmt::Display, sync::Arc};
 
 use bruit_broker::Policies;
 use bruit_parts::NodeParts;
-use bruit_watch::watch::rows::{ChannelRow, Latency, TopicRow, Trouble};
+use bruit_watch::watch::{
+    rows::{ChannelRow, Latency, TopicRow, Trouble},
+    team::Team,
+};
 
 use super::{
     Wanted,
@@ -65,6 +68,15 @@ fn awaits_dead_letters(policies: &Policies, topic: &TopicRow, row: &ChannelRow) 
         && ((max.attempts > 0 && !max.drop) || bounds != bounds.without_dead_letters())
 }
 
+/// The rows of a team's topics, or of `only` one.
+fn rows_of(team: &Team, sources: &NodeParts, only: Option<&str>) -> impl Iterator<Item = TopicRow> {
+    let names = sources.broker.topics().map(|topic| topic.name().to_string());
+    let own = names.filter(move |name| only.is_none_or(|only| only == name) && team.sees(name));
+    own.filter_map(|name| {
+        team.topic(sources.topics(&Wanted { topic: Some(name), ..Wanted::numbers() }, |_| true)?.next()?)
+    })
+}
+
 pub(super) struct Series {
     rows: Vec<TopicRow>,
     /// Whether there is room for what policies have done.
@@ -77,15 +89,15 @@ pub(super) struct Series {
     is_unsettled: bool,
     percentiles: Vec<f64>,
     /// Series left out for lack of room.
-    pub(super) omitted: usize,
+    omitted: usize,
 }
 
 impl Series {
     /// Gather the series of all topics, or of the named one, as far as there is room.
-    pub(super) fn take(sources: &NodeParts, topic: Option<String>) -> Self {
+    pub(super) fn take(sources: &NodeParts, topic: Option<String>, team: Option<&Team>) -> Self {
         let percentiles = sources.config.latency.percentiles.clone();
         let (mut room, mut omitted) = (sources.config.limits.max_metrics_series, 0);
-        let has_room = |channels: usize| {
+        let mut has_room = |channels: usize| {
             let size = TOPIC.len() + percentiles.len() + channels * (CHANNEL.len() + 1 + percentiles.len());
             match room.checked_sub(size) {
                 Some(left) => room = left,
@@ -96,9 +108,14 @@ impl Series {
             }
             true
         };
-        let rows = sources
-            .topics(&Wanted { topic: topic.clone(), ..Wanted::numbers() }, has_room)
-            .map_or_else(Vec::new, Vec::from_iter);
+        let rows = match team {
+            Some(team) => {
+                rows_of(team, sources, topic.as_deref()).filter(|row| has_room(row.channels.len())).collect()
+            }
+            None => sources
+                .topics(&Wanted { topic: topic.clone(), ..Wanted::numbers() }, has_room)
+                .map_or_else(Vec::new, Vec::from_iter),
+        };
         let channels = || rows.iter().flat_map(|row| &row.channels);
         let more: usize =
             POLICIES.iter().map(|(.., value)| channels().filter(|row| value(row) > 0).count()).sum();
@@ -107,7 +124,7 @@ impl Series {
             omitted += more;
         }
         let (mut troubles, mut is_unsettled) = (Vec::new(), sources.watch.is_young());
-        for row in sources.watch.active_rows() {
+        for row in sources.watch.active_rows_for(team) {
             is_unsettled |= row.channels.iter().any(|channel| channel.unsettled);
             let found = row.troubles().filter(|_| topic.as_ref().is_none_or(|one| *one == row.topic));
             troubles.extend(found.map(|(channel, trouble)| (row.topic.clone(), channel.to_owned(), trouble)));
@@ -141,6 +158,8 @@ impl Series {
 
     /// Append the series, one family after the other.
     pub(super) fn write(&self, out: &mut Exposition) {
+        let help = "Series of topics and channels left out because of --max-metrics-series.";
+        out.gauge("metrics_omitted_series", help).value(self.omitted);
         for (name, kind, help, value) in TOPIC {
             out.family(format!("nsq_topic_{name}"), kind, help);
             out.by("topic", self.rows.iter().map(|row| (&row.topic, value(row))));

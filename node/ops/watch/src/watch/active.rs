@@ -19,6 +19,7 @@ use super::{
     charts::STEP_MS,
     report::{DeadLetters, Lapses},
     rows::{ChannelRow, TopicRow},
+    team::Team,
 };
 
 /// How long an [`Active`] is reused.
@@ -55,6 +56,8 @@ pub(super) struct Tally {
     pub(super) waiting: u64,
     pub(super) in_flight: u64,
     pub(super) deferred: u64,
+    /// The dead letters among those that wait.
+    pub(super) dead: u64,
     /// Those that no channel has received yet, and those that the fullest channel has not finished.
     outside: u64,
     in_fullest: u64,
@@ -71,7 +74,10 @@ impl Tally {
             let size = stats.depth + stats.in_flight_count + stats.deferred_count;
             tally.add(stats.depth, stats.in_flight_count, stats.deferred_count);
             tally.in_fullest = tally.in_fullest.max(size);
-            tally.has_dead_letters |= is_dead_letter_channel(channel.name());
+            if is_dead_letter_channel(channel.name()) {
+                tally.has_dead_letters = true;
+                tally.dead += stats.depth;
+            }
             sizes.push(size);
         }
         tally
@@ -103,6 +109,7 @@ impl Watch {
                 dead_letters.extend(self.dead_letters(topic));
             }
             sums.add(tally.waiting, tally.in_flight, tally.deferred);
+            sums.dead += tally.dead;
 
             let (unfinished, is_events) = (tally.outside + tally.in_fullest, topic.name().as_str() == EVENTS);
             events += if is_events { unfinished } else { 0 };
@@ -129,7 +136,16 @@ impl Watch {
 
     /// The diagnosed rows of all of them, by name. Each is made when it is asked for.
     pub fn active_rows(&self) -> impl Iterator<Item = TopicRow> {
-        self.parts().into_values().filter_map(|parts| self.diagnosed(&parts))
+        self.active_rows_for(None)
+    }
+
+    /// The same as a team sees them.
+    pub fn active_rows_for(&self, team: Option<&Team>) -> impl Iterator<Item = TopicRow> {
+        self.parts().into_iter().filter_map(move |(name, parts)| match team {
+            None => self.diagnosed(&parts),
+            Some(team) if team.sees(name.as_str()) => team.topic(self.diagnosed(&parts)?),
+            Some(_) => None,
+        })
     }
 
     /// The diagnosed row of one topic, if it is among them.
@@ -189,7 +205,7 @@ impl Watch {
     }
 
     /// The dead-letter queues of a topic.
-    fn dead_letters(&self, topic: &Topic) -> Vec<DeadLetters> {
+    pub(super) fn dead_letters(&self, topic: &Topic) -> Vec<DeadLetters> {
         let all = topic.channels();
         let queues = all.iter().filter(|channel| channel.unfinished() > 0).filter_map(|channel| {
             let source = source_channel(channel.name(), all.iter().map(|channel| channel.name()))?;

@@ -17,6 +17,9 @@ const FOLD: u64 = 30;
 /// Most series. With 1.4 KB each, they take 16 MiB.
 const SERIES_MAX: usize = 12_000;
 
+/// The number of the series with what waits at the whole node, without dead letters.
+pub(crate) const BACKLOG: u64 = u64::MAX;
+
 /// What a series measures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Measure {
@@ -178,6 +181,11 @@ impl Charts {
         let Some(series) = self.series.get(&(number, measure)) else { return 0.0 };
         let steps = from.max(to.saturating_sub(FINE - 1)) + 1..=to.min(series.end);
         steps.map(|step| f64::from(series.fine(step))).sum::<f64>() * (STEP_MS / 1000) as f64
+    }
+
+    /// For how long a missing series has meant 0.
+    pub(crate) fn whole_ms(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.began.max(self.whole_from) * STEP_MS)
     }
 
     /// For how long everything has been measured.

@@ -5,18 +5,19 @@ use std::{cmp::Reverse, sync::Arc, time::UNIX_EPOCH};
 use bruit_access::auth::{HttpGuard, Optional};
 use bruit_broker::{Channel, ClientStats, Topic, dead_letter_channel, millis};
 use bruit_config::Role;
+use bruit_pull::Queue;
 use bruit_wire::{ChannelName, compress::Compression};
 
 pub(super) use super::active::DEAD_LETTER_QUEUES_MAX;
 pub use super::active::TROUBLED_MAX;
 use super::{
     Watch,
-    active::Tally,
     charts::{Measure, STEP_MS},
     queues::WINDOW,
-    report::{Activity, Guards, HostFigures, LimitReached, NodeReport, ReportQuery, Sums},
+    report::{Activity, Guards, HostFigures, LimitReached, NodeReport, ReportQuery},
     rows::{ChannelDetail, ChannelRow, ClientRow, TopicRow},
     rules::trouble,
+    team::Team,
 };
 
 /// Most channels in the report of a single topic.
@@ -30,23 +31,29 @@ const SLOWEST: usize = 3;
 impl Watch {
     /// This node's part of a screen.
     pub async fn report(&self, wanted: &ReportQuery) -> NodeReport {
+        self.report_for(wanted, None).await
+    }
+
+    /// The same with the sums, topics and clients of a team. It still has to be [restricted](NodeReport::restrict).
+    pub async fn report_for(&self, wanted: &ReportQuery, team: Option<&Team>) -> NodeReport {
         let mut report = NodeReport { host: self.host(), lost: self.stranded(), ..NodeReport::default() };
+        report.is_for_team = team.is_some();
         if wanted.fresh {
             // A member that has just vanished must not be overlooked.
             self.note_vanished(&self.mesh.view());
             *self.active.lock() = None;
         }
         if wanted.sums {
-            self.add_totals(wanted, &mut report);
+            self.add_overview(wanted, team, &mut report);
         } else {
             report.copies.holders = self.replication.replicas();
         }
         for topic in self.served(Some(&wanted.topics)) {
-            report.topics.push(self.detailed_row(&topic, wanted).await);
+            report.topics.push(self.detailed_row(&topic, wanted, team).await);
         }
         report.topics = TopicRow::merge(report.topics).into_values().collect();
         if wanted.clients {
-            report.clients = self.connections();
+            report.clients = self.connections(team);
         }
         if wanted.trips {
             let view = self.mesh.view();
@@ -71,13 +78,17 @@ impl Watch {
             bruit_cluster::policies::of(&self.mesh.view(), &self.config.policies)
                 .any(|policy| keys.contains(&&*policy.key))
         };
+        let full = self.broker.full_channels().into_iter();
         let unsure_ms = standing.unsure_for(self.broker.clock().now());
+        let charted_ms = Some(self.charts.lock().whole_ms(self.now_ms()));
         HostFigures {
             unsure_ms: unsure_ms
                 .filter(|_| has_policy(&["expire", "keep", "max-depth", "max-attempts", "only"])),
             held_by_clock_ms: standing.clock_ahead.filter(|_| has_policy(&["expire", "keep"])),
             stuck_routes: self.mesh.stuck_routes().map(|(waited, why)| (waited.as_millis() as u64, why)),
             uptime_s: self.started.elapsed().as_secs(),
+            charted_ms,
+            lacks_rates: !rates.are_known(),
             journal_bytes: journal.bytes,
             free_bytes: rates.free_bytes,
             used_bytes: rates.used_bytes,
@@ -90,6 +101,13 @@ impl Watch {
             limits: self.mesh.limits_reached().into_iter().map(LimitReached::of).collect(),
             is_seeking: !self.mesh.has_settled() && self.mesh.is_alone(),
             guards: Some(self.guards()),
+            secrets: self.secrets_report(),
+            tight_quotas: self.broker.quotas().into_iter().filter(|it| it.is_nearly_full()).collect(),
+            full_channels: full
+                .map(|(topic, channel, lasted)| {
+                    (topic.to_string(), channel.to_string(), lasted.as_millis() as u64)
+                })
+                .collect(),
             now_ms: self.now_ms(),
         }
     }
@@ -108,35 +126,23 @@ impl Watch {
         }
     }
 
-    fn add_totals(&self, wanted: &ReportQuery, report: &mut NodeReport) {
-        let (active, rates) = (self.active(), Arc::clone(&self.rates.lock()));
+    fn add_overview(&self, wanted: &ReportQuery, team: Option<&Team>, report: &mut NodeReport) {
+        let active = self.active();
         if wanted.leaders > 0 {
-            self.add_leaders(wanted, report);
+            self.add_leaders(wanted, team, report);
         }
-        (report.letters, report.copies) = (active.dead_letters.clone(), active.copies.clone());
+        report.copies = active.copies.clone();
         (report.lapses, report.holdings) = (Some(active.lapses.clone()), self.holdings());
-        let charts = self.charts.lock();
-        let read = |measure| charts.read(0, measure, wanted.range, wanted.until);
-        let measured = charts.at(0, Measure::Waiting, self.now_ms() / STEP_MS).unwrap_or_default();
-        let Tally { waiting, in_flight, deferred, .. } = active.sums;
-        report.sums = Sums {
-            published_per_s: rates.published_per_s,
-            finished_per_s: rates.finished_per_s,
-            waiting,
-            in_flight,
-            deferred,
-            connections: self.broker.connections() as u64,
-            change_per_s: self.growth(&charts, 0, f64::from(measured), None),
-            published: read(Measure::Published),
-            finished: read(Measure::Finished),
-            waited: charts.read_waiting(0, wanted.range, wanted.until, waiting),
-        };
+        match team {
+            Some(team) => self.add_team_totals(team, wanted, report),
+            None => self.add_totals(wanted, report),
+        }
     }
 
     /// Add the matching topics that are busiest and fullest, and all that have trouble.
-    fn add_leaders(&self, wanted: &ReportQuery, report: &mut NodeReport) {
+    fn add_leaders(&self, wanted: &ReportQuery, team: Option<&Team>, report: &mut NodeReport) {
         let view = self.mesh.view();
-        for row in self.active_rows() {
+        for row in self.active_rows_for(team) {
             if row.troubles().next().is_some() {
                 report.troubled.push(row.topic.clone());
             }
@@ -153,9 +159,10 @@ impl Watch {
         report.troubled.truncate(TROUBLED_MAX);
     }
 
-    async fn detailed_row(&self, topic: &Topic, wanted: &ReportQuery) -> TopicRow {
+    async fn detailed_row(&self, topic: &Topic, wanted: &ReportQuery, team: Option<&Team>) -> TopicRow {
         let is_alone = wanted.topics.len() == 1;
         let mut channels = topic.channels();
+        channels.retain(|it| team.is_none_or(|team| team.owns(topic.name().as_str(), it.name().as_str())));
         match &wanted.channel {
             Some(name) => {
                 let dead =
@@ -180,27 +187,31 @@ impl Watch {
         row.published =
             self.charts.lock().read(topic.number(), Measure::Published, wanted.range, wanted.until);
         for (figures, channel) in row.channels.iter_mut().zip(&channels) {
-            figures.detail = Some(self.detail(&row.topic, channel, figures, wanted));
+            let workers = self
+                .callers
+                .rows(Some(Queue { topic: topic.name().clone(), channel: channel.name().clone() }));
+            let is_busy = figures.in_flight > 0 || self.rates.lock().failed.contains(&channel.number());
+            let is_listed = is_busy || wanted.channel.is_some() || !workers.is_empty();
+            let mut clients = if is_listed { self.consumers(&row.topic, channel) } else { Vec::new() };
+            if clients.iter().any(ClientRow::is_for_workers) {
+                // The channel knows all workers as that one consumer.
+                figures.consumers += workers.len().saturating_sub(1) as u64;
+            }
+            clients.extend(workers);
+            figures.detail = Some(self.detail(channel.number(), figures, clients, wanted));
         }
         row
     }
 
     fn detail(
         &self,
-        topic: &str,
-        channel: &Channel,
+        number: u64,
         row: &ChannelRow,
+        mut clients: Vec<ClientRow>,
         wanted: &ReportQuery,
     ) -> ChannelDetail {
-        let number = channel.number();
-        let is_busy = row.in_flight > 0 || self.rates.lock().failed.contains(&number);
-        let mut clients =
-            if is_busy || wanted.channel.is_some() { self.consumers(topic, channel) } else { Vec::new() };
-        clients.sort_by_key(|client| Reverse((client.fails, client.takes_ms.unwrap_or(u64::MAX))));
-        let failing = clients.iter().filter(|client| client.fails).count() as u64;
-        if wanted.channel.is_some() {
-            clients.extend(self.callers.rows(Some((topic, channel.name().as_str()))));
-        }
+        clients.sort_by_key(|it| Reverse((!it.is_for_workers(), it.fails, it.takes_ms.unwrap_or(u64::MAX))));
+        let failing = clients.iter().filter(|client| client.fails && !client.is_for_workers()).count() as u64;
         clients.truncate(if wanted.channel.is_some() { CLIENTS_MAX } else { SLOWEST });
         let charts = self.charts.lock();
         let read = |measure| charts.read(number, measure, wanted.range, wanted.until);
@@ -226,7 +237,7 @@ impl Watch {
     }
 
     /// All clients, those with most messages in flight first.
-    fn connections(&self) -> Vec<ClientRow> {
+    fn connections(&self, team: Option<&Team>) -> Vec<ClientRow> {
         let mut rows = Vec::new();
         for topic in self.broker.topics() {
             rows.extend(
@@ -235,6 +246,7 @@ impl Watch {
         }
         rows.extend(self.broker.producers().iter().map(|client| self.client(client, "", "")));
         rows.extend(self.callers.rows(None));
+        rows.retain(|client| team.is_none_or(|team| team.has_client(client)));
         rows.sort_by_key(|client| Reverse(client.in_flight));
         rows.truncate(CLIENTS_MAX);
         rows

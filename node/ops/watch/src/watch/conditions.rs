@@ -6,6 +6,8 @@
 mod messages;
 mod nodes;
 mod queues;
+mod room;
+mod secrets;
 
 use bruit_broker::millis;
 use bruit_config::Alarms;
@@ -18,7 +20,7 @@ use super::{
 type Check = fn(&Snapshot, &mut Outcome);
 
 /// Each condition's name, what it promises, and its check. The names are in metrics and JSON, so they stay.
-const CONDITIONS: [(&str, &str, Check); 14] = [
+const CONDITIONS: [(&str, &str, Check); 16] = [
     ("nodes", "every node is there and answers", nodes::present),
     ("accounted", "every node that has held messages is accounted for", messages::accounted),
     ("served", "every unfinished message is served by a node", messages::served),
@@ -33,10 +35,12 @@ const CONDITIONS: [(&str, &str, Check); 14] = [
     ("clocks", "the nodes' clocks agree", nodes::clocks),
     ("versions", "no node was left out of an upgrade", nodes::versions),
     ("guards", "no node admits everybody while others ask for tokens", nodes::guards),
+    ("secrets", "tokens and certificates are current, and all nodes have the same tokens", secrets::current),
+    ("room", "no quota is nearly used up, and no full channel stops its topic", room::left),
 ];
 
 /// The kinds of finding during which no further node should be stopped.
-const UNSAFE: [&str; 10] = [
+const UNSAFE: [&str; 11] = [
     "down",
     "stopped",
     "no_seed",
@@ -47,6 +51,7 @@ const UNSAFE: [&str; 10] = [
     "one_zone",
     "disk_stuck",
     "unprotected",
+    "file_rejected",
 ];
 
 /// What a check has found.
@@ -91,13 +96,8 @@ impl Snapshot {
             let patience_ms = millis(alarms.settled);
             let mut outcome = Outcome { patience_ms, findings: found, pending: brief, unsettled };
             check(self, &mut outcome);
-            let state = match &outcome {
-                it if !it.findings.is_empty() => State::Fails,
-                it if !it.pending.is_empty() => State::Pending,
-                _ if !self.unanswered.is_empty() => State::Unknown,
-                it if !it.unsettled.is_empty() => State::Unsettled,
-                _ => State::Holds,
-            };
+            let (fails, is_pending) = (!outcome.findings.is_empty(), !outcome.pending.is_empty());
+            let state = State::of(fails, is_pending, &self.unanswered, &outcome.unsettled);
             let named = |finding| Finding { condition: name.to_owned(), ..finding };
             findings.extend(outcome.findings.into_iter().map(named));
             pending.extend(outcome.pending.into_iter().map(named));

@@ -31,6 +31,19 @@ pub enum State {
     Unknown,
 }
 
+impl State {
+    /// The state of a condition, given the nodes that are `unanswered` and its own `notes`.
+    pub(super) const fn of(fails: bool, is_pending: bool, unanswered: &[String], notes: &[String]) -> Self {
+        match (fails, is_pending) {
+            (true, _) => Self::Fails,
+            (_, true) => Self::Pending,
+            _ if !unanswered.is_empty() => Self::Unknown,
+            _ if !notes.is_empty() => Self::Unsettled,
+            _ => Self::Holds,
+        }
+    }
+}
+
 /// Something that is wrong, with the screen on which to fix it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::{
     Watch,
-    charts::Measure,
+    charts::{BACKLOG, Measure},
     rates::{Rates, Sample},
 };
 
@@ -22,21 +22,25 @@ impl Watch {
         let mut next = old.next(Instant::now(), is_full_scan);
         next.free_bytes = self.env.disk.free_bytes(&self.config.data_path).await.ok();
         next.used_bytes = self.env.disk.used_bytes(&self.config.data_path).await.ok();
-        let (mut noted, mut waiting) = (Vec::new(), 0);
+        let (mut noted, mut waiting, mut dead) = (Vec::new(), 0, 0);
         for topic in self.served(None) {
             // Read the change counter first, so that a concurrent change is sampled next time.
             let (number, moves) = (topic.number(), topic.moves());
             let last = old.samples.get(&number).filter(|last| last.moves == moves);
-            match last.filter(|last| last.is_settled && !is_full_scan) {
-                Some(last) => waiting += last.waiting,
+            let sample = match last.filter(|last| last.is_settled && !is_full_scan) {
+                Some(last) => *last,
                 None => {
-                    let found = self.sample(&topic, &old, &mut next, &mut noted).await;
+                    let (waiting, dead) = self.sample(&topic, &old, &mut next, &mut noted).await;
                     let (is_settled, is_empty) = (last.is_some(), topic.unfinished() == 0);
-                    next.samples.insert(number, Sample { moves, is_settled, is_empty, waiting: found });
-                    waiting += found;
+                    let sample = Sample { moves, is_settled, is_empty, waiting, dead };
+                    next.samples.insert(number, sample);
+                    sample
                 }
-            }
+            };
+            waiting += sample.waiting;
+            dead += sample.dead;
         }
+        noted.push((BACKLOG, Measure::Waiting, (waiting - dead) as f64));
         let mut charts = self.charts.lock();
         let sums = [
             (Measure::Published, next.published_per_s),
@@ -49,18 +53,19 @@ impl Watch {
         drop(charts);
         *self.rates.lock() = Arc::new(next);
         *self.active.lock() = None;
-        self.callers.forget_silent();
+        self.callers.measure();
     }
 
-    /// Sample a topic and its channels, and return their total depth.
-    async fn sample(&self, topic: &Topic, old: &Rates, next: &mut Rates, noted: &mut Noted) -> u64 {
+    /// Sample a topic and its channels, and return their total depth and the dead letters in that.
+    async fn sample(&self, topic: &Topic, old: &Rates, next: &mut Rates, noted: &mut Noted) -> (u64, u64) {
         let is_taken_over = topic.key().is_replica();
         let published = next.count(old, topic.number(), topic.stats().message_count, is_taken_over);
         noted.push((topic.number(), Measure::Published, published));
         next.published_per_s += published;
         let depth = topic.stats().depth;
+        noted.push((topic.number(), Measure::Waiting, depth as f64));
         next.find_oldest(old, topic, None, (depth > 0).then(|| topic.unseen_from())).await;
-        let mut waiting = depth;
+        let (mut waiting, mut dead) = (depth, 0);
         for channel in topic.channels() {
             let (number, stats) = (channel.number(), channel.stats());
             next.count(old, number, left(&stats), is_taken_over);
@@ -73,6 +78,7 @@ impl Watch {
             next.finished_per_s += done;
             waiting += stats.depth;
             if is_dead_letter_channel(channel.name()) {
+                dead += stats.depth;
                 next.count_dead_letters(old, number, stats.message_count);
             }
             next.answers(old, number, &channel.answer_counts(), self.config.alarms.failing);
@@ -80,7 +86,7 @@ impl Watch {
             let waits = stats.depth + stats.in_flight_count > 0;
             next.find_oldest(old, topic, Some(&channel), channel.oldest().filter(|_| waits)).await;
         }
-        waiting
+        (waiting, dead)
     }
 }
 

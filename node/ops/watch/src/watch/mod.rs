@@ -5,7 +5,8 @@
 //! of that, with the help of `lapses` for copies and `members` for absent nodes, and yields [`findings`].
 //! `neighbours` keeps the backlog of a dead node in view, `vanished` and `restores` account for it,
 //! and `incidents` remembers what was lost. `membership` and
-//! `problems` turn what changes into events. [`callers`] lists the clients that keep no connection.
+//! `problems` turn what changes into events. [`callers`] lists the clients that keep no connection, with their `worker_stats`.
+//! [`team`] says what a team's token may see of all this, and `team_snapshot` applies that.
 
 mod active;
 pub mod callers;
@@ -28,14 +29,19 @@ pub mod report;
 mod restores;
 pub mod rows;
 mod rules;
+mod secrets;
 mod sidecars;
 pub mod snapshot;
+pub mod team;
+mod team_snapshot;
+mod totals;
 mod vanished;
+mod worker_stats;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     pin::pin,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -90,6 +96,7 @@ pub struct Watch {
     vanished: Mutex<Vanished>,
     restores: Mutex<Restores>,
     incidents: Mutex<Incidents>,
+    secrets: OnceLock<secrets::Secrets>,
     skews: LogThrottle,
 }
 
@@ -118,13 +125,14 @@ impl Watch {
             active: Mutex::default(),
             troubled: Mutex::default(),
             events: EventLog::start(env, config, broker, mesh, exit.clone()),
-            callers: Callers::new(broker),
+            callers: Callers::new(broker, config.alarms.failing),
             inherited: Mutex::default(),
             neighbours: Mutex::default(),
             onsets: Mutex::default(),
             vanished: Mutex::default(),
             restores: Mutex::default(),
             incidents: Mutex::default(),
+            secrets: OnceLock::new(),
             skews: LogThrottle::default(),
         });
         env.background.spawn(Box::pin(Arc::clone(&watch).run(exit)));
@@ -149,6 +157,7 @@ impl Watch {
         let mut lone_oks = lone_oks::LoneOks::default();
         let mut record = || {
             self.update_incidents();
+            self.record_token_changes();
             problems.update(self);
             lone_oks.update(self);
         };

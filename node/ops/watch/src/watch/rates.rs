@@ -56,9 +56,16 @@ pub(super) struct Sample {
     pub(super) is_empty: bool,
     /// Messages that wait in its channels.
     pub(super) waiting: u64,
+    /// The dead letters among them.
+    pub(super) dead: u64,
 }
 
 impl Rates {
+    /// Whether there are rates yet. They take two measurements.
+    pub(super) const fn are_known(&self) -> bool {
+        self.seconds.is_some()
+    }
+
     /// Begin the next measurement. Unless it is a full scan, it inherits the values of unchanged queues.
     pub(super) fn next(&self, now: Instant, is_full_scan: bool) -> Self {
         let mut next = if is_full_scan { Self::default() } else { self.clone() };

@@ -62,6 +62,10 @@ impl Request for ReportQuery {
 #[serde(default)]
 pub struct NodeReport {
     pub sums: Sums,
+    /// Comes with the sums, except from earlier releases.
+    pub(crate) backlog: Option<Backlog>,
+    /// Whether the sums are a team's. Earlier releases always send those of all queues.
+    pub(crate) is_for_team: bool,
     pub host: HostFigures,
     /// Nodes that are gone: how long ago this one last asked them, in ms, and how many messages they held then.
     pub(crate) lost: Vec<(NodeId, u64, u64)>,
@@ -90,10 +94,10 @@ pub struct NodeReport {
 #[serde(default)]
 pub struct Activity {
     pub at_ms: u64,
-    topic: String,
-    channel: String,
+    pub(crate) topic: String,
+    pub(crate) channel: String,
     #[serde(flatten)]
-    change: Option<Change>,
+    pub(crate) change: Option<Change>,
     /// The host that got the request. Older nodes leave it to the one that asks them.
     pub node: String,
 }
@@ -142,11 +146,37 @@ pub struct Sums {
     pub waited: Vec<f32>,
 }
 
+/// The part of [`Sums::waiting`] that waits for consumers, and so without dead letters.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Backlog {
+    pub(crate) waiting: u64,
+    pub(crate) change_per_s: Option<f64>,
+    #[serde(serialize_with = "brief")]
+    pub(crate) waited: Vec<f32>,
+}
+
+impl Backlog {
+    pub(crate) fn empty() -> Self {
+        Self { change_per_s: Some(0.0), ..Self::default() }
+    }
+
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.waiting += other.waiting;
+        self.change_per_s = sum(self.change_per_s, other.change_per_s);
+        add_series(&mut self.waited, &other.waited);
+    }
+}
+
 /// A node's process and disk.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostFigures {
     pub(crate) uptime_s: u64,
+    /// For how long its charts lack nothing. Earlier releases do not tell.
+    pub(crate) charted_ms: Option<u64>,
+    /// Whether it has not run for long enough to have rates.
+    pub(crate) lacks_rates: bool,
     pub(crate) journal_bytes: u64,
     /// Space left for it on the disk; `None` if unknown.
     pub(crate) free_bytes: Option<u64>,
@@ -178,8 +208,27 @@ pub struct HostFigures {
     pub(crate) limits: Vec<LimitReached>,
     /// `None` for earlier releases.
     pub(crate) guards: Option<Guards>,
+    pub(crate) secrets: SecretsReport,
+    /// The quotas that are nearly used up.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) tight_quotas: Vec<bruit_broker::QuotaUsage>,
+    /// Topics that refuse publishes, each with a full channel and for how many ms that has been full.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) full_channels: Vec<(String, String, u64)>,
     /// The node's clock, in milliseconds since 1970.
     pub(crate) now_ms: u64,
+}
+
+/// A node's tokens and certificates. Files are named by their flags.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct SecretsReport {
+    /// Two nodes have the same tokens if they have one of these in common.
+    pub(crate) tokens: Vec<String>,
+    pub(crate) tokens_age_ms: u64,
+    pub(crate) rejected: Vec<String>,
+    /// In seconds since 1970.
+    pub(crate) validities: Vec<(String, std::ops::Range<i64>)>,
 }
 
 /// A limit that a node has run into in its dealings with others. It words that itself, so a later release can add more.
@@ -288,7 +337,19 @@ impl NodeReport {
     /// Leave out the queues, of a node whose messages another one reports.
     pub fn forget_queues(&mut self) {
         self.sums = Sums { connections: self.sums.connections, change_per_s: Some(0.0), ..Sums::default() };
-        (self.letters, self.topics) = Default::default();
+        (self.backlog, self.letters, self.topics) = Default::default();
+    }
+
+    /// Its backlog. For an earlier release that is an estimate, as if it always had the dead letters that it has now.
+    pub(crate) fn take_backlog(&mut self) -> Backlog {
+        self.backlog.take().unwrap_or_else(|| {
+            let dead: u64 = self.letters.iter().map(|queue| queue.count).sum();
+            Backlog {
+                waiting: self.sums.waiting.saturating_sub(dead),
+                change_per_s: self.sums.change_per_s,
+                waited: self.sums.waited.iter().map(|all| (all - dead as f32).max(0.0)).collect(),
+            }
+        })
     }
 }
 

@@ -14,8 +14,8 @@ use super::{
     charts::{ChartRange, STEP_MS},
     collect::DEAD_LETTER_QUEUES_MAX,
     findings::{Condition, Finding},
-    report::{Activity, DeadLetters, HostFigures, Lapses, NodeReport, ReportQuery, Sums},
-    rows::{ClientRow, TopicRow},
+    report::{Activity, Backlog, DeadLetters, HostFigures, Lapses, NodeReport, ReportQuery, Sums},
+    rows::{ChannelRow, ClientRow, TopicRow},
 };
 use crate::events::event::{Event, LATEST, newest};
 
@@ -65,6 +65,42 @@ pub struct TimeAxis {
     until_ms: u64,
     /// When the first node began to measure. What is before is not known.
     since_ms: u64,
+    /// From when on the series have the part of every node. Before, they are lower bounds, and a 0 says nothing.
+    whole_from_ms: u64,
+    /// Whether the present rates, and the present counts, lack a node's part in the same way.
+    lacks_rates: bool,
+    lacks_counts: bool,
+}
+
+impl TimeAxis {
+    /// The axis for the sum of these nodes' series.
+    fn of<'a>(wanted: &ReportQuery, now_ms: u64, nodes: impl Iterator<Item = &'a NodeRow>) -> Self {
+        let (range, until_ms) = (wanted.range, (wanted.until + 1) * STEP_MS);
+        let mut axis =
+            Self { range, pace_ms: range.pace_ms(), until_ms, since_ms: now_ms, ..Self::default() };
+        let is_of_one_topic = wanted.topics.len() == 1 && !wanted.sums;
+        for node in nodes {
+            let up_ms = node.figures.uptime_s.saturating_mul(1000);
+            axis.since_ms = axis.since_ms.min(now_ms.saturating_sub(up_ms));
+            let whole_from_ms = if !node.takes_messages {
+                0
+            } else if node.is_absent() {
+                // Its charts have gone with it, but it has done nothing since.
+                axis.lacks_counts |= node.is_unserved || node.lost > 0;
+                node.since_ms
+            } else if !node.has_answered() {
+                (axis.lacks_rates, axis.lacks_counts) = (true, true);
+                now_ms
+            } else if is_of_one_topic && node.topic.is_none() {
+                0
+            } else {
+                axis.lacks_rates |= node.figures.lacks_rates;
+                now_ms.saturating_sub(node.figures.charted_ms.map_or(up_ms, |ms| ms.min(up_ms)))
+            };
+            axis.whole_from_ms = axis.whole_from_ms.max(whole_from_ms);
+        }
+        axis
+    }
 }
 
 /// A node, with its figures if it answered.
@@ -89,6 +125,8 @@ pub struct NodeRow {
     /// Why there are no figures; empty if there are.
     pub why: String,
     pub sums: Sums,
+    #[serde(skip)]
+    pub(crate) backlog: Option<Backlog>,
     pub(crate) figures: HostFigures,
     pub copies: ReplicationReport,
     #[serde(skip)]
@@ -180,6 +218,13 @@ pub(super) fn disambiguate(nodes: &mut [NodeRow]) {
 }
 
 impl Snapshot {
+    /// What waits for consumers, at all nodes.
+    pub fn backlog(&self) -> Backlog {
+        let mut sum = Backlog::empty();
+        self.nodes.iter().filter_map(|node| node.backlog.as_ref()).for_each(|part| sum.add(part));
+        sum
+    }
+
     /// Leave out all but the topics that are `shown`, and the names and states of the nodes. A field that is added later is left out too.
     pub fn keep_topics(&mut self, is_shown: impl Fn(&str) -> bool) {
         let Self {
@@ -199,8 +244,15 @@ impl Snapshot {
         clients.retain(|row| !row.topic.is_empty() && is_shown(&row.topic));
         letters.retain(|row| is_shown(&row.topic));
         findings.retain(|it| matches!(&it.at[..], [place, topic, ..] if place != "mesh" && is_shown(topic)));
-        let bare = |NodeRow { id, host, state, zone, http, why, topic, copies, .. }| NodeRow {
-            copies,
+        let bare = |NodeRow { id, host, state, zone, http, why, topic, copies, backlog, .. }| NodeRow {
+            // The rest of it counts the messages of all topics.
+            copies: ReplicationReport {
+                wanted: copies.wanted,
+                have: copies.have,
+                holders: copies.holders,
+                ..ReplicationReport::default()
+            },
+            backlog,
             id,
             host,
             state,
@@ -243,6 +295,7 @@ impl Snapshot {
             let Some(id) = node.id.parse().ok() else { continue };
             let Some(mut report) = reports.remove(&id) else { continue };
             sums.add(&report.sums);
+            node.backlog = Some(report.take_backlog());
             node.sums = report.sums;
             if shown != Some(&*node.id) {
                 node.sums.forget_series();
@@ -277,6 +330,8 @@ impl Snapshot {
         for node in nodes.iter_mut().filter(|node| node.is_absent()) {
             node.lost = lost.get(&node.id).map_or(0, |(_, held)| *held);
         }
+        let measuring = nodes.iter().filter(|node| shown.is_none_or(|shown| shown == node.id));
+        let chart = TimeAxis::of(wanted, now_ms, measuring);
         let stopped = nodes.extract_if(.., |node| node.is_absent() && node.state == "left").collect();
         nodes.sort_by(|one, other| {
             (&one.zone, &one.host, &one.id).cmp(&(&other.zone, &other.host, &other.id))
@@ -285,19 +340,12 @@ impl Snapshot {
         activity.sort_by_key(|event: &Activity| Reverse(event.at_ms));
         activity.dedup();
         let mut merged = TopicRow::merge(topics);
+        merged.values_mut().flat_map(|topic| &mut topic.channels).for_each(ChannelRow::merge_workers);
         // In the order in which they were asked for.
         let topics: Vec<TopicRow> = wanted.topics.iter().filter_map(|topic| merged.remove(topic)).collect();
-        let (pace_ms, until_ms) = (wanted.range.pace_ms(), (wanted.until + 1) * STEP_MS);
-        let measuring = nodes.iter().filter(|node| shown.is_none_or(|shown| shown == node.id));
-        let up_s = measuring.map(|node| node.figures.uptime_s).max().unwrap_or_default();
         Self {
             now_ms,
-            chart: TimeAxis {
-                range: wanted.range,
-                pace_ms,
-                until_ms,
-                since_ms: now_ms.saturating_sub(up_s * 1000),
-            },
+            chart,
             sums,
             nodes,
             stopped,
@@ -313,7 +361,7 @@ impl Snapshot {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::rows::ChannelRow, *};
+    use super::*;
 
     fn report(topic: &str, waiting: u64) -> NodeReport {
         let channel = ChannelRow { channel: "c".into(), depth: waiting, ..ChannelRow::default() };
@@ -330,6 +378,22 @@ mod tests {
     fn node(id: u64, state: &str) -> NodeRow {
         let id = NodeId::new(id).to_string();
         NodeRow { id, host: "h".into(), http: "h:4151".into(), state: state.into(), ..NodeRow::default() }
+    }
+
+    #[test]
+    fn series_are_whole_only_since_the_last_restart() {
+        let mut nodes = [600, 30].map(|uptime_s| NodeRow {
+            takes_messages: true,
+            figures: HostFigures { uptime_s, ..HostFigures::default() },
+            ..node(uptime_s, "alive")
+        });
+        let axis = |nodes: &[NodeRow]| {
+            let axis = TimeAxis::of(&ReportQuery::default(), 1_000_000, nodes.iter());
+            (axis.since_ms, axis.whole_from_ms, axis.lacks_counts)
+        };
+        assert_eq!(axis(&nodes), (400_000, 970_000, false));
+        nodes[1].why = "did not answer".into();
+        assert_eq!(axis(&nodes), (400_000, 1_000_000, true));
     }
 
     #[test]

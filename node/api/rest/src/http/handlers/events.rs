@@ -3,7 +3,10 @@
 use bruit_broker::EVENTS;
 use bruit_cluster::ask::{Answers, Missing, SCAN, Who};
 use bruit_http::reply::{self, Answer, ApiError};
-use bruit_watch::events::event::{Event, newest};
+use bruit_watch::{
+    events::event::{Event, newest},
+    watch::team::Team,
+};
 use serde::{Deserialize, Serialize};
 
 use super::history::selected;
@@ -25,19 +28,33 @@ pub(crate) async fn events(mut call: Call) -> Answer {
     let count = call.query.number("n").unwrap_or(100).min(EVENTS_MAX);
     let selection = selected(&call.query, call.state.env.wall_ms(), (call.is_from_peer(), true));
     let (wanted, _) = selection.map_err(ApiError::invalid)?;
-    call.peer_query = format!("n={count}{}", wanted.query());
+    let team = call.watching_team();
+    call.peer_query = match &team {
+        // Earlier releases send the events of all teams, of which few may be left.
+        Some(team) => format!("n={EVENTS_MAX}{}{}", wanted.query(), team.query()),
+        None => format!("n={count}{}", wanted.query()),
+    };
     let period = wanted.from_ms.unwrap_or(0)..wanted.to_ms.unwrap_or(u64::MAX);
     let text = wanted.contains.unwrap_or_default();
     let matches =
         |one: &Event| period.contains(&one.at_ms) && (one.text.contains(&text) || one.event == text);
+    // A team searches only the words that it may read.
+    let as_read_by = |team: &Team, one: &Event| team.event(one).filter(matches);
+    let is_wanted =
+        |one: &Event| team.as_ref().map_or_else(|| matches(one), |team| as_read_by(team, one).is_some());
     let events =
-        call.state.watch.events.search(matches, count + 1).await.map_err(|_| ApiError::internal())?;
+        call.state.watch.events.search(is_wanted, count + 1).await.map_err(|_| ApiError::internal())?;
     let Answers { nodes, mut missing } =
         call.ask(Who::All, SCAN, Some(Events { events, ..Events::default() })).await;
     let view = call.state.mesh.view();
     let unserved = view.absent(EVENTS, None).filter(|away| view.orphaned_replicas(away.peer.id).count() == 0);
     missing.extend(unserved.map(|away| Missing::away(away, call.state.env.wall_ms())));
-    let more = nodes.iter().any(|node| node.value.more);
-    let events = newest(nodes.into_iter().flat_map(|node| node.value.events).collect(), count + 1);
+    let more = team.is_none() && nodes.iter().any(|node| node.value.more);
+    let found = nodes.into_iter().flat_map(|node| node.value.events);
+    let events = match &team {
+        Some(team) => found.filter_map(|one| as_read_by(team, &one)).collect(),
+        None => found.collect(),
+    };
+    let events = newest(events, count + 1);
     Ok(reply::json(&Events { more: more || events.len() > count, events: newest(events, count), missing }))
 }

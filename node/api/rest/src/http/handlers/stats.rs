@@ -25,6 +25,10 @@ pub(crate) async fn stats(Call { state, query, .. }: Call) -> Answer {
 }
 
 /// `GET /metrics?topic=`: all figures for Prometheus, for all topics or for one.
-pub(crate) async fn metrics(Call { state, query, .. }: Call) -> Answer {
-    Ok(reply::metrics(prometheus::render(&state, query.first("topic"))))
+pub(crate) async fn metrics(call: Call) -> Answer {
+    let topic = call.query.first("topic");
+    Ok(reply::metrics(match call.watching_team() {
+        Some(team) => prometheus::render_for(&team, &call.state, topic),
+        None => prometheus::render(&call.state, topic),
+    }))
 }

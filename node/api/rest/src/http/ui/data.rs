@@ -6,14 +6,15 @@ use std::{
     time::Duration,
 };
 
-use bruit_cluster::ask::{INTERACTIVE, NORMAL, Who};
+use bruit_cluster::ask::{INTERACTIVE, NORMAL, Request, Who};
 use bruit_gossip::{NodeId, View};
 use bruit_http::reply::{self, Answer, ApiError};
 use bruit_watch::watch::{
     charts::{ChartRange, STEP_MS},
     collect::TROUBLED_MAX,
-    report::{NodeReport, ReportQuery, top},
+    report::{Backlog, NodeReport, ReportQuery, top},
     snapshot::{NodeRow, Snapshot},
+    team::Team,
 };
 use bruit_wire::auth::{Grant, Scope};
 use parking_lot::Mutex;
@@ -38,6 +39,7 @@ struct Screen<'a> {
     host: &'a str,
     cluster: &'a str,
     who: User,
+    backlog: Backlog,
     #[serde(flatten)]
     snapshot: &'a Snapshot,
 }
@@ -91,9 +93,8 @@ pub(in crate::http) async fn data(call: Call) -> Answer {
     let Call { state, query, .. } = &call;
     if call.is_local() {
         let wanted = serde_json::from_str(&query.first("wish").unwrap_or_default());
-        return Ok(reply::json(
-            &state.watch.report(&wanted.map_err(|_| ApiError::bad("INVALID_WISH"))?).await,
-        ));
+        let wanted = wanted.map_err(|_| ApiError::bad("INVALID_WISH"))?;
+        return Ok(reply::json(&state.watch.report_for(&wanted, call.watching_team().as_ref()).await));
     }
     // After a change, the page bypasses the cache to show its effect.
     let snapshot = &match query.flag("fresh", false) || call.team().is_some() {
@@ -113,7 +114,14 @@ pub(in crate::http) async fn data(call: Call) -> Answer {
         admin: state.is_open() || call.grant().is_some_and(|grant| grant.may(Scope::Admin)),
     };
     let (host, cluster) = (&state.config.hostname, &state.config.mesh.cluster_name);
-    Ok(reply::json(&Screen { node: state.mesh.node_id(), host, cluster, who, snapshot }))
+    Ok(reply::json(&Screen {
+        node: state.mesh.node_id(),
+        host,
+        cluster,
+        who,
+        backlog: snapshot.backlog(),
+        snapshot,
+    }))
 }
 
 async fn snapshot(call: &Call) -> Snapshot {
@@ -140,8 +148,8 @@ async fn snapshot(call: &Call) -> Snapshot {
     let mut round = Round::new(call, &view, timeout, if wanted.fresh { timeout } else { SILENT_TIMEOUT });
     let mut names = view.topics();
     names.retain(|name| !state.broker.is_reserved(name.as_str()) || !view.channels(name.as_str()).is_empty());
-    let team = call.team();
-    let is_shown = |topic: &str| team.as_ref().is_none_or(|team| team.manages_part_of(topic));
+    let team = call.watching_team();
+    let is_shown = |topic: &str| team.as_ref().is_none_or(|team| team.sees(topic));
     names.retain(|name| is_shown(name.as_str()));
     let topic_count = names.len() as u64;
     if wanted.topics.is_empty() && rows > 0 {
@@ -157,16 +165,19 @@ async fn snapshot(call: &Call) -> Snapshot {
         wanted.topics.extend(idle);
     }
     round.ask(&wanted).await;
+    if let Some(team) = &team {
+        round.reports.values_mut().for_each(|report| report.restrict(team));
+    }
     let mut snapshot =
         Snapshot::of(&wanted, query.text("node").as_deref(), now_ms, round.rows(), round.reports);
     (snapshot.topic_count, snapshot.found) = (topic_count, names.len() as u64);
-    snapshot.diagnose(&state.config.alarms);
+    match &team {
+        Some(team) => snapshot.diagnose_for(team, &state.config.alarms),
+        None => snapshot.diagnose(&state.config.alarms),
+    }
     // Other screens have only some of the queues, and so cannot say what holds.
     if !query.is("sort", "both") || rows == 0 || !wanted.find.is_empty() || query.first("topic").is_some() {
         snapshot.conditions.clear();
-    }
-    if team.is_some() {
-        snapshot.keep_topics(is_shown);
     }
     snapshot
 }
@@ -180,6 +191,18 @@ pub(in crate::http) async fn hazards(call: &Call) -> Vec<(&'static str, String)>
     let mut snapshot = Snapshot::of(&wanted, None, now_ms, round.rows(), round.reports);
     snapshot.diagnose(&call.state.config.alarms);
     snapshot.hazards()
+}
+
+/// What another node is asked, and for which team.
+struct ReportRequest<'a>(&'a ReportQuery, Option<&'a Team>);
+
+impl Request for ReportRequest<'_> {
+    type Response = NodeReport;
+
+    fn target(&self) -> (impl AsRef<str> + Send, String) {
+        let (path, query) = self.0.target();
+        (path, query + &self.1.map(Team::query).unwrap_or_default())
+    }
 }
 
 /// The one or two questions behind a screen. A node that misses the first is not asked the second.
@@ -213,10 +236,12 @@ impl<'a> Round<'a> {
             ids.retain(|id| self.reports.contains_key(id));
         }
         let (silent, others): (Vec<_>, Vec<_>) = ids.into_iter().partition(|id| state.mesh.is_silent(*id));
+        let team = self.call.watching_team();
+        let request = &ReportRequest(wanted, team.as_ref());
         let (mine, others, silent) = tokio::join!(
-            state.watch.report(wanted),
-            state.mesh.request(Who::Only(&others), wanted, timeout),
-            state.mesh.request(Who::Only(&silent), wanted, self.silent_timeout)
+            state.watch.report_for(wanted, team.as_ref()),
+            state.mesh.request(Who::Only(&others), request, timeout),
+            state.mesh.request(Who::Only(&silent), request, self.silent_timeout)
         );
         for report in others.nodes.into_iter().chain(silent.nodes).chain([self.call.here(mine)]) {
             match self.reports.get_mut(&report.at.node) {
