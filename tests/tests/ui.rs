@@ -65,10 +65,13 @@ fn pages_of_other_sites_may_not_change_anything() {
     }
 }
 
-/// Options of a node that wants a token for everything, and knows `reader`.
+/// Options of a node that wants a token for everything, and knows `reader` and the team `shop`.
 fn guarded(dir: &tempfile::TempDir) -> Options {
     let path = dir.path().join("tokens.toml");
-    let tokens = "[[tokens]]\ntoken = \"reader\"\nidentity = \"mara\"\nscopes = [\"read\"]\n";
+    let tokens = r#"tokens = [
+        { token = "reader", identity = "mara", scopes = ["read"] },
+        { token = "shop", identity = "shop", authorizations = [{ topic = "^shop", permissions = ["publish", "subscribe", "manage"] }] },
+    ]"#;
     std::fs::write(&path, tokens).expect("a file can be written");
     Options::new().arg(format!("--auth-tokens-file={}", path.display())).arg("--http-auth=all")
 }

@@ -1,6 +1,6 @@
 // The web UI in a real browser: `node browser.mjs looks|acts|enters|many PID HTTP_ADDRESS...`. The addresses are nodes of one
 // mesh, which has a load for `looks` and `acts`; the process is the last of them, and is killed at the end of `acts`. For
-// `enters`, the node wants the token `reader`. Fails by an exception.
+// `enters`, the node wants the token `reader` or `shop`. Fails by an exception.
 
 import assert from 'node:assert/strict'
 import { readFile } from 'node:fs/promises'
@@ -98,7 +98,7 @@ await step('looks', 'every screen is sound in both themes and on a phone', async
   ])
   const page = await open('overview')
   await page.getByText('has 4 dead letters.').waitFor()
-  await page.getByText('2 nodes keep each message').waitFor()
+  await page.getByText('2 copies of each').waitFor()
   await page.getByRole('row', { name: 'there are no new dead letters' }).getByText('Fails').waitFor()
   await page.getByRole('button', { name: 'List them' }).click()
   await page.getByRole('row', { name: 'no node has found damaged records' }).getByText('Holds').waitFor()
@@ -370,6 +370,45 @@ await step('enters', 'a token opens the page, and closes it for what it does not
   assert.equal(await page.getByRole('button', { name: 'New topic…' }).isDisabled(), true)
   await page.getByRole('button', { name: 'Sign out' }).click()
   await page.getByLabel('Token').waitFor()
+  await page.close()
+})
+
+await step('enters', 'a team has its overview, clients and activity, and what is not known is a gap', async () => {
+  const queue = 'topic=shop&channel=work'
+  const send = (path, body, agent = 'app') =>
+    fetch(`http://${nodes[0]}/${path}`, { method: 'POST', body, headers: { Authorization: 'Bearer shop', 'Bruit-Client': 'pod-7', 'User-Agent': agent } })
+  await send(`declare?${queue}`)
+  await send('mpub?topic=shop', 'a\nb\nc', 'web')
+  const { messages } = await (await send(`pull?${queue}`)).json()
+  await send(`nack?${queue}&dead=true&receipt=${messages[0].receipt}`)
+
+  const page = await open('overview')
+  // As if a node had restarted 100 s ago, and the others had only had the first ten points.
+  await page.route('**/ui/data?*', async (route) => {
+    const response = await route.fetch()
+    const json = await response.json()
+    if (response.ok()) {
+      Object.assign(json.chart, { since_ms: 0, whole_from_ms: json.chart.until_ms - 100_000 })
+      json.sums.published = Array.from({ length: 60 }, (_, at) => (at < 10 ? 4.5 : 0))
+    }
+    await route.fulfill({ response, json })
+  })
+  await page.getByLabel('Token').fill('shop')
+  await page.getByRole('button', { name: 'Sign in' }).click()
+  for (const hasText of [/^Dead1/, /^Waiting2/]) await page.locator('.figures > div', { hasText }).waitFor()
+  const chart = page.getByRole('figure', { name: 'Messages published' })
+  const { width } = await chart.locator('.plot').boundingBox()
+  for (const [part, legend] of [[0.05, '≥ 4.5/s'], [0.5, '–'], [0.95, '0/s']]) {
+    await chart.locator('.plot').hover({ position: { x: part * width, y: 40 } })
+    await chart.locator('figcaption').getByText(legend, { exact: true }).waitFor()
+  }
+  await page.unrouteAll({ behavior: 'ignoreErrors' })
+
+  await page.getByRole('link', { name: 'Clients' }).click()
+  await page.getByRole('row', { name: /pod-7.* shop app, web/ }).waitFor()
+  assert.equal(await page.getByRole('table', { name: 'Clients by host' }).locator('tbody tr').count(), 1)
+  await page.getByRole('link', { name: 'Activity' }).click()
+  await page.getByRole('row', { name: /Create channel shop . work/ }).waitFor()
   await page.close()
 })
 

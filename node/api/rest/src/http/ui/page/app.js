@@ -24,14 +24,14 @@ import { leave, toggle } from './tail.js'
  * the places that are `ofTeams`.
  */
 const places = {
-  overview: { name: 'Overview', key: 'o', screens: [overview] },
+  overview: { name: 'Overview', key: 'o', screens: [overview], ofTeams: true },
   topics: { name: 'Topics', key: 't', screens: [topics, topic, channel], ofTeams: true },
   find: { name: 'Find', key: 'f', screens: [find, find, find], ofTeams: true },
   letters: { name: 'Dead letters', key: 'd', screens: [deadLetters, null, deadLetters], ofTeams: true },
-  clients: { name: 'Clients', key: 'c', screens: [clients] },
+  clients: { name: 'Clients', key: 'c', screens: [clients], ofTeams: true },
   policies: { name: 'Policies', key: 'p', screens: [policies], ofTeams: true },
   mesh: { name: 'Mesh', key: 'm', screens: [mesh, node] },
-  activity: { name: 'Activity', key: 'a', screens: [activity] },
+  activity: { name: 'Activity', key: 'a', screens: [activity], ofTeams: true },
 }
 
 let state = {
@@ -150,7 +150,7 @@ function foot({ node, nodes, who }) {
     'footer',
     h(
       'div',
-      answered < nodes.length && h('p.warn.answer', h('a', { href: '#/mesh' }, `${answered} of ${nodes.length} nodes responding`)),
+      answered < nodes.length && h('p.warn.answer', h('a', { href: who.team ? '#/overview' : '#/mesh' }, `${answered} of ${nodes.length} nodes responding`)),
       h('p', [host, who.name].filter(Boolean).join(' · ')),
       !who.open && h('p', who.known ? button('Sign out', signOut, { class: 'row' }) : button('Sign in', () => enter('asked'), { class: 'row' })),
     ),

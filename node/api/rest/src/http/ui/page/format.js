@@ -15,6 +15,10 @@ export const counted = (n, noun) => `${count(n)} ${noun}${n === 1 ? '' : 's'}`
 /** 4,812/s */
 export const rate = (n) => `${n > 0 && n < 9.95 ? n.toFixed(1) : count(n)}/s`
 
+/** A sum of rates or of counts. If it lacks a node's part, a 0 says nothing, and is not shown. */
+export const rateSum = ({ chart }, n) => (n === 0 && chart.lacks_rates ? '–' : rate(n))
+export const countSum = ({ chart }, n) => (n === 0 && chart.lacks_counts ? '–' : count(n))
+
 /** +312/s, for changes */
 export const change = (n) => `${n < 0 ? '−' : '+'}${rate(Math.abs(n))}`
 

@@ -27,6 +27,21 @@ export const address = (...names) => `#/${names.filter(Boolean).map(encodeURICom
 
 export const link = (to, ...children) => h('a', { href: address(...to) }, children)
 
+/** A link to a node's screen, which a team does not have. */
+export const nodeLink = ({ who }, id, ...children) => (who.team ? h('span', children) : link(['mesh', id], children))
+
+export const isDead = ({ channel }) => channel.endsWith('.dead')
+
+/** What waits in a topic for consumers, and so without its dead letters. */
+export const backlogOf = (topic) => topic.channels.filter(isDead).reduce((left, dead) => left - dead.depth, topic.waiting)
+
+/** Whether a client is the consumer that a node runs for all its workers. Those are listed themselves. */
+export const isForWorkers = ({ address }) => address.startsWith('pull:')
+
+/** How a client reaches its node. */
+export const wire = ({ address, via, tls, compression }) =>
+  address.startsWith('push:') ? 'push' : [via || 'NSQ', tls ? 'TLS' : 'plain', compression].filter(Boolean).join(', ')
+
 /** A screen's name, with what stands beside it. */
 export const heading = (name, ...more) => h('header.title', h('h1', name), more)
 
@@ -132,12 +147,12 @@ export const ranges = (state, set) =>
   )
 
 /** A list of findings: each is a sentence about something that is a link to where it is mended. */
-export const findings = (all, most = 5) =>
+export const findings = (all, isTeam = false, most = 5) =>
   all.length > 0 &&
   h(
     'ul.findings',
     all.slice(0, most).map(({ gravity, at, what, says, for_ms }) =>
-      h('li', { class: gravity }, h('p', link(at, what), ' ', says), for_ms != null && h('time', span(for_ms / 1000))),
+      h('li', { class: gravity }, h('p', isTeam && at[0] === 'mesh' ? h('b', what) : link(at, what), ' ', says), for_ms != null && h('time', span(for_ms / 1000))),
     ),
     all.length > most && h('li.more', h('p', `${all.length - most} more`)),
   )
@@ -149,7 +164,7 @@ export const trouble = (data, ...place) =>
 /** A badge for a queue with which something is wrong. */
 export function ailment(data, ...place) {
   const found = trouble(data, 'topics', ...place)
-  return found && badge('warn', { unread: 'Not read', failing: 'Fails' }[found.trouble] ?? 'Falls behind')
+  return found && badge('warn', { unread: 'Not read', failing: 'Fails', full: 'Full', quota_full: 'Quota full', quota_low: 'Quota nearly full' }[found.trouble ?? found.kind] ?? 'Falls behind')
 }
 
 /** Why a channel's messages wait. A paused one has its badge in any case. */

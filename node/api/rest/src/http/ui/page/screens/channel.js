@@ -1,11 +1,11 @@
 import { charted } from '../chart.js'
 import { ruling } from '../dialogs.js'
 import { h } from '../dom.js'
-import { count, counted, dated, rate, span, trend } from '../format.js'
+import { count, countSum, counted, dated, rateSum, span, trend } from '../format.js'
 import { promoting, replaying, skipping } from '../history.js'
 import { aside, query } from '../live.js'
 import { brief, read } from '../messages.js'
-import { badge, button, choice, crumbs, figures, findings, heading, link, listing, may, panel, ranges, waitReason } from '../parts.js'
+import { badge, button, choice, crumbs, figures, findings, heading, isForWorkers, link, listing, may, panel, ranges, waitReason, wire } from '../parts.js'
 import { holding } from './policies.js'
 import { absent } from './topic.js'
 
@@ -20,6 +20,7 @@ export const channel = {
     const unfinished = channel.depth + channel.in_flight + channel.deferred
     const [connected, workers] = [false, true].map((isWorker) => channel.clients.filter((client) => Boolean(client.via) === isWorker))
     const ready = connected.reduce((sum, client) => sum + client.ready, 0)
+    const direct = connected.filter((client) => workers.length === 0 || !isForWorkers(client))
     const found = data.findings.filter(({ at }) => at[2] === name)
     return [
       crumbs(['topics'], ['topics', topicName]),
@@ -36,19 +37,20 @@ export const channel = {
         ruling(data, tools, { paused: channel.paused, waiting: unfinished, all: unfinished }, topicName, name),
       ),
       findings(found),
+      stall(channel),
       figures([
         {
           name: 'Waiting',
-          value: count(channel.depth),
+          value: countSum(data, channel.depth),
           note: trend(channel.change_per_s),
           alarm: found.length > 0 && channel.depth > 0 && 'warn',
         },
         { name: 'Oldest', value: channel.oldest_ms == null ? '–' : span(channel.oldest_ms / 1000), note: 'unfinished' },
-        { name: 'Finished', value: rate(channel.finished_per_s ?? channel.out_per_s), note: channel.in_per_s == null ? `${rate(topic.published_per_s)} published` : `${rate(channel.in_per_s)} came` },
-        { name: 'In flight', value: count(channel.in_flight), note: `of ${count(ready)} asked for` },
-        { name: 'Deferred', value: count(channel.deferred), note: 'until they are due' },
-        { name: 'Requeued', value: count(channel.requeue_count), note: `${count(channel.timeout_count)} timed out` },
-        { name: 'Died', value: rate(channel.died_per_s), note: `${count(dead?.depth ?? 0)} dead letters`, alarm: channel.died_per_s > 0 && 'bad' },
+        { name: 'Finished', value: rateSum(data, channel.finished_per_s ?? channel.out_per_s), note: channel.in_per_s == null ? `${rateSum(data, topic.published_per_s)} published` : `${rateSum(data, channel.in_per_s)} came` },
+        { name: 'In flight', value: countSum(data, channel.in_flight), note: `of ${count(ready)} asked for` },
+        { name: 'Deferred', value: countSum(data, channel.deferred), note: 'until they are due' },
+        { name: 'Requeued', value: countSum(data, channel.requeue_count), note: `${countSum(data, channel.timeout_count)} timed out` },
+        { name: 'Died', value: rateSum(data, channel.died_per_s), note: `${countSum(data, dead?.depth ?? 0)} dead letters`, alarm: channel.died_per_s > 0 && 'bad' },
       ]),
       h(
         'div.columns',
@@ -57,37 +59,56 @@ export const channel = {
       ),
       channel.failures.length + channel.deaths.length > 0 && charted({ Retried: retried(channel), Died: channel.deaths }, data, state, set, 112),
       channel.requeue_count > 0 && unfinished > 0 && latestErrors(topicName, name, set),
-      consumers(connected, data.now_ms),
-      workers.length > 0 && workerList(workers, data.now_ms),
+      (direct.length > 0 || workers.length === 0) && consumers(direct, data),
+      workers.length > 0 && workerList(workers, data),
       messages(topicName, name, state, set),
       holding(data, set, tools, topicName, name, channel.clients.some((client) => client.fails)),
     ]
   },
 }
 
+const stalls = {
+  earlier_home: 'The topic has moved to another home. Newer messages wait until the older ones there are finished, skipped or dead.',
+  own_key: 'Messages wait for older ones of their keys, which are in flight or will be retried.',
+  push: 'Messages wait for the application to which they are pushed.',
+  unknown: 'Consumers have room and get nothing, for no known reason.',
+}
+
+/** Why messages wait beside idle consumers. A pause or a limit needs no more than its badge. */
+const stall = ({ wait }) => stalls[wait?.reason] && h('p.absence', stalls[wait.reason])
+
 /** Ten times slower than the quickest, and not just by a moment. */
 const isSlow = (client, clients) => {
   if (client.in_flight === 0) return false
-  const quickest = Math.min(...clients.map((one) => one.takes_ms ?? Infinity))
+  const quickest = Math.min(...clients.map((one) => (one.via ? one.takes_ms || null : one.takes_ms) ?? Infinity))
   return client.takes_ms == null || (client.takes_ms > 1000 && client.takes_ms > 10 * Math.max(1, quickest))
 }
 
 /** A last attempt fails too, but is not retried. */
 const retried = ({ failures, deaths }) => failures.map((failed, at) => Math.max(0, failed - (deaths[at] ?? 0)))
 
-const workerList = (workers, now) =>
+const verdict = (row, clients) => (row.fails ? badge('warn', 'Fails') : isSlow(row, clients) && badge('warn', 'Slow'))
+
+/** A column of what nodes of earlier releases do not know about a worker. */
+const measured = (name, cell, small) => ({ name, number: true, small, cell: (row) => (row.timed_out == null ? '–' : cell(row)) })
+
+const workerList = (workers, data) =>
   listing({
     title: 'Workers',
-    note: 'over HTTP and SQS; each node counts its own as one consumer',
-    id: (row) => [row.at, row.via, row.address, row.id, row.agent].join(' '),
+    note: 'sidecars, and programs that pull over HTTP or SQS',
+    id: (row) => [row.at, row.via, row.address, row.id, row.agent, row.identity].join(' '),
     rows: workers,
     columns: [
-      { name: 'Worker', cell: (row) => h('b', { title: row.address }, row.id) },
-      { name: 'Taken so far', number: true, cell: (row) => count(row.taken) },
-      { name: 'Through', small: true, cell: (row) => `${row.node}, ${row.via}` },
-      { name: 'Client', small: true, cell: (row) => h('span.soft', row.agent) },
-      { name: 'Last request', number: true, cell: (row) => `${span((now - row.seen_ms) / 1000)} ago` },
-    ],
+      { name: 'Worker', cell: (row) => [h('b', { title: `${row.agent} at ${row.address}` }, row.id), verdict(row, workers)] },
+      workers.some((row) => row.identity) && { name: 'Identity', small: true, cell: (row) => row.identity },
+      measured('In flight', (row) => count(row.in_flight), true),
+      measured('Finished', (row) => rateSum(data, row.finished_per_s)),
+      measured('Takes', (row) => (row.takes_ms ? span(row.takes_ms / 1000) : '–')),
+      measured('Failed', (row) => `${count(row.requeued)} of ${count(row.taken)}`),
+      measured('Timed out', (row) => row.timed_out > 0 && count(row.timed_out), true),
+      { name: 'Through', small: true, cell: (row) => [row.node, ' ', h('span.soft', wire(row))] },
+      { name: 'Last request', number: true, small: true, cell: (row) => `${span((data.now_ms - row.seen_ms) / 1000)} ago` },
+    ].filter(Boolean),
   })
 
 function latestErrors(topic, channel, set) {
@@ -138,7 +159,7 @@ function messages(topic, channel, { listed }, set) {
   })
 }
 
-const consumers = (clients, now) =>
+const consumers = (clients, data) =>
   listing({
     title: 'Consumers',
     note: clients.length > 0 && `${count(clients.length)} on ${counted(new Set(clients.map((client) => client.node)).size, 'node')}`,
@@ -146,14 +167,14 @@ const consumers = (clients, now) =>
     rows: clients,
     empty: 'No consumer is connected. Messages wait.',
     columns: [
-      { name: 'Consumer', cell: (row) => [h('b', { title: row.address }, row.id || row.address), row.fails ? badge('warn', 'Fails') : isSlow(row, clients) && badge('warn', 'Slow')] },
+      { name: 'Consumer', cell: (row) => [h('b', { title: row.address }, row.id || row.address), verdict(row, clients)] },
       {
         name: 'In flight',
         number: true,
         cell: (row) =>
           h('span.meter', h('i', { style: { width: `${(100 * row.in_flight) / Math.max(row.in_flight, row.ready, 1)}%` } }), `${row.in_flight} of ${row.ready}`),
       },
-      { name: 'Finished', number: true, cell: (row) => rate(row.finished_per_s) },
+      { name: 'Finished', number: true, cell: (row) => rateSum(data, row.finished_per_s) },
       {
         name: 'Takes',
         number: true,
@@ -162,6 +183,6 @@ const consumers = (clients, now) =>
       { name: 'Requeued', number: true, small: true, cell: (row) => (row.requeued ? count(row.requeued) : '') },
       { name: 'Through', small: true, cell: (row) => row.node },
       { name: 'Client', small: true, cell: (row) => h('span.soft', row.agent) },
-      { name: 'Connected', number: true, small: true, cell: (row) => span((now - row.since_ms) / 1000) },
+      { name: 'Connected', number: true, small: true, cell: (row) => span((data.now_ms - row.since_ms) / 1000) },
     ],
   })

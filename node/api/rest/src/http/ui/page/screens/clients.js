@@ -2,24 +2,26 @@ import { closing } from '../dialogs.js'
 import { h } from '../dom.js'
 import { count, rate, span } from '../format.js'
 import { aside } from '../live.js'
-import { button, heading, link, listing, mayAdminister } from '../parts.js'
+import { badge, button, heading, isForWorkers, link, listing, mayAdminister, nodeLink, wire } from '../parts.js'
 
-/** One row for each host and program, and the connections of the one that is chosen. */
+const distinct = (all, key) => [...new Set(all.map((one) => one[key]).filter(Boolean))].toSorted().join(', ')
+
+/** One row for each host or pod and its token, and the connections of the one that is chosen. */
 export const clients = {
   ask: () => ({ clients: 1 }),
 
   draw(data, state, set, _, tools) {
-    const groups = [...Map.groupBy(data.clients, (client) => `${client.host} ${client.agent}`)]
+    const groups = [...Map.groupBy(data.clients.filter((client) => !isForWorkers(client)), (client) => `${client.identity} ${client.host}`)]
     const sum = (all, value) => all.reduce((total, one) => total + value(one), 0)
     const rows = groups
       .map(([id, all]) => ({ id, all, in_flight: sum(all, (one) => one.in_flight), finished: sum(all, (one) => one.finished_per_s), published: sum(all, (one) => one.published) }))
-      .toSorted((one, other) => other.all.length - one.all.length || (one.id < other.id ? -1 : 1))
+      .toSorted((one, other) => (one.id < other.id ? -1 : 1))
     const open = rows.find((row) => row.id === state.group) ?? rows[0]
     return [
       heading('Clients'),
-      unauthorized(aside('../mesh/unauthorized', set).said),
+      !data.who.team && unauthorized(aside('../mesh/unauthorized', set).said),
       listing({
-        label: 'Clients by host and program',
+        label: 'Clients by host',
         id: (row) => row.id,
         rows,
         empty: 'No client is connected.',
@@ -27,15 +29,18 @@ export const clients = {
         columns: [
           {
             name: 'Host',
-            cell: (row) =>
+            cell: (row) => [
               button(row.all[0].host || row.all[0].address, () => set({ group: row.id }), { class: 'row', 'aria-pressed': String(row === open) }),
+              row.all.some((one) => one.fails) && badge('warn', 'Fails'),
+            ],
           },
-          { name: 'Program', cell: (row) => h('span.soft', row.all[0].agent || 'unknown') },
+          rows.some((row) => row.all[0].identity) && { name: 'Team', cell: (row) => row.all[0].identity },
+          { name: 'Programs', small: true, cell: (row) => h('span.soft.wrapped', distinct(row.all, 'agent') || 'unknown') },
           { name: 'Connections', number: true, cell: (row) => count(row.all.length) },
           { name: 'In flight', number: true, small: true, cell: (row) => (row.in_flight ? count(row.in_flight) : '') },
           { name: 'Finished', number: true, small: true, cell: (row) => (row.finished ? rate(row.finished) : '') },
           { name: 'Published so far', number: true, small: true, cell: (row) => (row.published ? count(row.published) : '') },
-        ],
+        ].filter(Boolean),
       }),
       open && connections(open.all, data, set, tools),
     ]
@@ -68,8 +73,8 @@ function unauthorized(said) {
 const connections = (all, data, set, tools) =>
   listing({
     title: 'Connections',
-    note: `of ${all[0].agent || 'unknown programs'} on ${all[0].host}`,
-    id: (row) => [row.at, row.via, row.address, row.id, row.topic, row.channel].join(' '),
+    note: `of ${all[0].host}`,
+    id: (row) => [row.at, row.via, row.address, row.id, row.agent, row.tls, row.topic, row.channel].join(' '),
     rows: all,
     empty: 'They are all gone.',
     columns: [
@@ -78,10 +83,10 @@ const connections = (all, data, set, tools) =>
         name: 'Consumes',
         cell: (row) => (row.topic ? link(['topics', row.topic, row.channel], h('span.faint', `${row.topic} / `), row.channel) : h('span.faint', 'publishes')),
       },
-      { name: 'In flight', number: true, cell: (row) => row.topic && (row.via ? `${count(row.taken)} taken so far` : `${row.in_flight} of ${row.ready}`) },
-      { name: 'Through', small: true, cell: (row) => link(['mesh', row.at], row.node) },
-      { name: 'Wire', small: true, cell: (row) => h('span.soft', [row.via, row.tls && 'TLS', row.compression].filter(Boolean).join(', ') || 'plain') },
-      { name: 'Identity', small: true, cell: (row) => row.identity },
+      { name: 'In flight', number: true, cell: (row) => row.topic && (row.via ? (row.timed_out == null ? '–' : count(row.in_flight)) : `${row.in_flight} of ${row.ready}`) },
+      { name: 'Through', small: true, cell: (row) => nodeLink(data, row.at, row.node) },
+      { name: 'Wire', small: true, cell: (row) => h('span.soft', wire(row)) },
+      { name: 'Program', small: true, cell: (row) => h('span.soft', row.agent) },
       { name: 'Connected', number: true, small: true, cell: (row) => span((data.now_ms - row.since_ms) / 1000) },
       { name: h('span.hidden', 'Do'), number: true, cell: (row) => !row.via && button('Close…', () => set({ dialog: closing(tools, row) }), { ...mayAdminister(data), class: 'plain' }) },
     ],

@@ -144,7 +144,7 @@ const deadLetter = (one, { topic, channel, held_in }, data, set, tools) => {
       ['Channel', link(['topics', topic, channel], `${topic} / ${channel}`)],
       ['Id', link(['find', topic, one.id], h('code', one.id))],
     ]),
-    one.error && [h('h3', 'Error'), h('pre', { tabindex: '0' }, one.error)],
+    one.error && [h('h3', 'Error'), h('pre.wrapped', one.error)],
     headerLines(one) && [h('h3', 'Headers'), headerLines(one)],
     h('h3', 'Body ', h('span.faint', size(one))),
     h('pre', { tabindex: '0' }, whole(one)),

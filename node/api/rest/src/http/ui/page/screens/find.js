@@ -104,10 +104,11 @@ const story = (one, data, tools) =>
     },
     facts([
       ['Published', `${dated(one.at)}, at ${hostOf(one.owner, data)}`],
+      ['Size', size(one)],
       ['Stored on', one.stored.map((node) => hostOf(node, data)).join(', ')],
       traceOf(one) && ['Trace', h('a.trace', { href: address('find', '*', traceOf(one)) }, traceOf(one))],
     ]),
-    h('details', h('summary', h('code', brief(one)), ' ', h('span.faint', size(one))), headerLines(one), h('pre', { tabindex: '0' }, whole(one))),
+    h('details', h('summary', h('code', brief(one))), headerLines(one), h('pre', { tabindex: '0' }, whole(one))),
     table({
       label: `Channels of ${one.topic} ${one.id}`,
       id: (row) => row.channel,

@@ -47,7 +47,7 @@ export const states = ({ state, why, draining }) => {
 
 const columns = (data, versions) => [
   { name: 'Node', cell: (row) => [link(['mesh', row.id], row.host), states(row), versions.length > 1 && badge('', row.version)] },
-  { name: 'Published', number: true, cell: (row) => (row.why || row.draining ? '–' : rate(row.sums.published_per_s)) },
+  { name: 'Published', number: true, cell: (row) => (row.why || row.draining || row.figures.lacks_rates ? '–' : rate(row.sums.published_per_s)) },
   { name: 'Waiting', number: true, cell: (row) => (row.why ? (row.lost ? count(row.lost) : '–') : count(row.sums.waiting)) },
   { name: 'Copies at', small: true, cell: (row) => h('span.soft', copies(row, data)) },
   { name: 'Disk', small: true, cell: (row) => disk(row) },

@@ -2,7 +2,7 @@ import { charted } from '../chart.js'
 import { atOnce } from '../confirm.js'
 import { dismissing, draining, forgetting } from '../dialogs.js'
 import { h } from '../dom.js'
-import { bytes, count, counted, rate, span } from '../format.js'
+import { bytes, count, counted, rateSum, span } from '../format.js'
 import { aside, post } from '../live.js'
 import { button, choice, copies, crumbs, facts, figures, findings, heading, listing, mayAdminister, panel, ranges } from '../parts.js'
 import { disk, states } from './mesh.js'
@@ -34,7 +34,7 @@ export const node = {
       node.why && panel({}, h('p.empty', `${node.host} ${node.why}. ${node.lost > 0 ? `At least ${counted(node.lost, 'unread message')} will be back with it.` : ''}`)),
       !node.why && [
         figures([
-          { name: 'Published', value: rate(sums.published_per_s), note: `${rate(sums.finished_per_s)} finished` },
+          { name: 'Published', value: rateSum(data, sums.published_per_s), note: `${rateSum(data, sums.finished_per_s)} finished` },
           { name: 'Waiting', value: count(sums.waiting), note: node.draining ? 'left to drain' : `${count(sums.in_flight)} in flight` },
           { name: 'Connections', value: count(sums.connections), note: 'clients and other nodes' },
           { name: 'Journal', value: bytes(own.journal_bytes), note: own.free_bytes == null ? '' : `${bytes(own.free_bytes)} free` },
@@ -83,7 +83,7 @@ function about(node, data) {
       ['Disk in use', disk(node)],
       ['Publishes stop below', own.min_free_bytes ? `${bytes(own.min_free_bytes)} free` : '–'],
       ['Its copies are at', copies(node, data)],
-      ['Keeps copies of', owners.length > 0 ? owners : 'nobody'],
+      ['Keeps copies of', owners.length > 0 ? owners : node.why ? '–' : 'nobody'],
     ]),
   )
 }

@@ -1,7 +1,7 @@
 import { charted, spark } from '../chart.js'
 import { h } from '../dom.js'
-import { change, count, counted, rate, span, trend } from '../format.js'
-import { badge, button, figures, findings, heading, link, listing, panel, ranges, trouble } from '../parts.js'
+import { change, count, countSum, counted, rateSum, span, trend } from '../format.js'
+import { backlogOf, badge, button, figures, findings, heading, isDead, link, listing, nodeLink, panel, ranges, trouble } from '../parts.js'
 
 const sum = (list, value) => list.reduce((total, one) => total + value(one), 0)
 
@@ -20,12 +20,14 @@ export const overview = {
   ask: () => ({ rows: 5, sort: 'both' }),
 
   draw(data, state, set) {
-    const { sums, nodes, topics } = data
+    // Earlier releases do not tell the backlog from the dead letters.
+    const { sums, backlog = sums, nodes, topics, who } = data
+    const dead = sums.waiting - backlog.waiting
     const busy = topics.toSorted((one, other) => other.published_per_s - one.published_per_s).slice(0, 5)
     // What waits for a first channel lies in the topic itself.
     const oldest = topics
       .filter((topic) => !topic.paused)
-      .flatMap((topic) => [{ oldest_ms: topic.oldest_ms, at: [topic.topic] }, ...topic.channels.map((one) => ({ ...one, at: [topic.topic, one.channel] }))])
+      .flatMap((topic) => [{ oldest_ms: topic.oldest_ms, at: [topic.topic] }, ...topic.channels.filter((one) => !isDead(one)).map((one) => ({ ...one, at: [topic.topic, one.channel] }))])
       .filter((one) => !one.paused && one.oldest_ms != null)
       .reduce((old, one) => (one.oldest_ms > (old?.oldest_ms ?? -1) ? one : old), null)
     const members = [...nodes, ...(data.stopped ?? [])]
@@ -33,33 +35,34 @@ export const overview = {
     const copies = Math.max(...nodes.map((node) => node.copies.wanted))
     const numbers = figures(
       [
-        { name: 'Published', value: rate(sums.published_per_s), note: counted(data.topic_count, 'topic') },
-        { name: 'Finished', value: rate(sums.finished_per_s), note: 'in all channels' },
-        { name: 'Waiting', value: count(sums.waiting), note: trend(sums.change_per_s), alarm: sums.change_per_s > 100 && 'warn' },
+        { name: 'Published', value: rateSum(data, sums.published_per_s), note: counted(data.topic_count, 'topic') },
+        { name: 'Finished', value: rateSum(data, sums.finished_per_s), note: who.team ? 'in your channels' : 'in all channels' },
+        { name: 'Waiting', value: countSum(data, backlog.waiting), note: trend(backlog.change_per_s), alarm: backlog.change_per_s > 100 && 'warn' },
+        ...(dead > 0 ? [{ name: 'Dead', value: count(dead), note: link(['letters'], 'see why') }] : []),
         {
           name: 'Oldest',
           value: oldest ? span(oldest.oldest_ms / 1000) : '–',
-          note: oldest ? link(['topics', ...oldest.at], oldest.at.join(' / ')) : sums.waiting > 0 ? 'not known yet' : 'nothing waits',
+          note: oldest ? link(['topics', ...oldest.at], oldest.at.join(' / ')) : backlog.waiting > 0 || data.chart.lacks_counts ? 'not known yet' : 'nothing waits',
         },
         alone.length > 0 && members.length > 1
           ? { name: 'At risk', value: count(sum(alone, atRisk)), note: `only on ${alone.map((node) => node.host).join(', ')}`, alarm: 'bad' }
-          : copies > 1 && nodes.length > 1
-            ? { name: 'At risk', value: '0', note: `${copies} nodes keep each message` }
-            : { name: 'In flight', value: count(sums.in_flight), note: counted(sums.connections, 'connection') },
+          : copies > 1 && nodes.length > 1 && !who.team
+            ? { name: 'At risk', value: countSum(data, 0), note: `${copies} copies of each` }
+            : { name: 'In flight', value: countSum(data, sums.in_flight), note: who.team ? 'at your consumers' : counted(sums.connections, 'connection') },
       ],
       state.wall && 'wall',
     )
     const fold = button(state.wall ? 'Show all' : 'Figures only', () => set({ wall: !state.wall }), { 'aria-keyshortcuts': 'f', class: 'small' })
-    if (state.wall) return [heading('Overview', h('span.space'), fold), findings(data.findings), numbers]
+    if (state.wall) return [heading('Overview', h('span.space'), fold), findings(data.findings, who.team), numbers]
     return [
-      heading('Overview', ranges(state, set), fold),
-      findings(data.findings),
+      heading('Overview', who.team && h('p.soft', `the queues of ${who.name || 'your token'}`), ranges(state, set), fold),
+      findings(data.findings, who.team),
       numbers,
       h(
         'div.columns.thirds',
         charted({ Published: sums.published }, data, state, set),
-        charted({ Waiting: sums.waited }, data, state, set),
-        panel({ title: 'Nodes', note: `${nodes.filter((node) => !node.why).length} of ${nodes.length}` }, cells(nodes)),
+        charted({ Waiting: backlog.waited }, data, state, set),
+        panel({ title: 'Nodes', note: `${nodes.filter((node) => !node.why).length} of ${nodes.length}` }, cells(data)),
       ),
       h(
         'div.columns',
@@ -92,8 +95,8 @@ export const overview = {
           columns: [
             { name: 'Topic', cell: (row) => link(['topics', row.topic], row.topic) },
             { name: { '10m': 'Last 10 min', '1h': 'Last hour', '1d': 'Last day' }[state.range], small: true, cell: (row) => spark(row.published, 'in', data.chart) },
-            { name: 'Published', number: true, cell: (row) => rate(row.published_per_s) },
-            { name: 'Waiting', number: true, cell: (row) => (row.waiting ? count(row.waiting) : '') },
+            { name: 'Published', number: true, cell: (row) => rateSum(data, row.published_per_s) },
+            { name: 'Waiting', number: true, cell: (row) => backlogOf(row) > 0 && count(backlogOf(row)) },
           ],
         }),
       ),
@@ -131,22 +134,39 @@ function checked({ conditions = [], findings: found, pending = [], unanswered = 
   })
 }
 
-function cell(node) {
-  const state = node.why ? 'down' : node.draining ? 'draining' : node.state
-  const says = `${node.host}: ${node.why || (node.draining ? 'draining' : 'responds')}`
-  return h('li', { class: state, title: says, style: { '--full': full(node) ?? 0 } }, link(['mesh', node.id], h('span.hidden', says)))
+/** Most nodes that are listed by name. */
+const NAMED = 16
+
+const condition = (node) => node.why || (node.draining ? 'draining' : 'responds')
+
+function named(node, data) {
+  const used = node.why || node.draining ? null : full(node)
+  return h(
+    'li',
+    { class: node.why ? 'bad' : node.draining ? 'in' : 'out' },
+    nodeLink(data, node.id, node.host, node.zone && h('span.faint', ` ${node.zone}`)),
+    h('span.soft', { title: condition(node) }, used == null ? condition(node) : `disk ${Math.round(100 * used)} %`),
+  )
 }
 
-/** A cell for each node, by zone: three or a thousand of them fit. */
-export const cells = (nodes) => {
+function cell(node, data) {
+  const state = node.why ? 'down' : node.draining ? 'draining' : node.state
+  const says = `${node.host}: ${condition(node)}`
+  return h('li', { class: state, title: says, style: { '--full': full(node) ?? 0 } }, nodeLink(data, node.id, h('span.hidden', says)))
+}
+
+/** A few nodes by name, or else a cell for each, by zone: a thousand of them fit. */
+function cells(data) {
+  const { nodes, who } = data
+  if (nodes.length <= NAMED) return h('ul.nodes', nodes.map((node) => named(node, data)))
   const zones = Map.groupBy(nodes, (node) => node.zone)
-  const size = Math.max(5, Math.min(14, Math.sqrt(12_000 / nodes.length)))
+  const size = Math.max(5, Math.min(24, Math.sqrt(12_000 / nodes.length)))
   return [
     h(
       'div.cells',
-      { class: nodes.length > 16 && 'many', style: { '--size': `${size}px` } },
-      [...zones].map(([zone, members]) => h('div', zone && h('h3', zone), h('ul', members.map(cell)))),
+      { style: { '--size': `${size}px` } },
+      [...zones].map(([zone, members]) => h('div', zone && h('h3', zone), h('ul', members.map((node) => cell(node, data))))),
     ),
-    h('p.note.foot', 'Filled: disk in use'),
+    h('p.note.foot', `A cell for each node${who.team ? '' : ', filled like its disk'}`),
   ]
 }

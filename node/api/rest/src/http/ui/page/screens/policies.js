@@ -1,8 +1,8 @@
 import { confirm, field, quoted } from '../confirm.js'
 import { h } from '../dom.js'
-import { count, counted } from '../format.js'
+import { bytes, count, counted } from '../format.js'
 import { aside, post, query } from '../live.js'
-import { badge, button, facts, finder, heading, listing, may, panel } from '../parts.js'
+import { badge, button, facts, finder, heading, link, listing, may, panel } from '../parts.js'
 import { routing } from './routes.js'
 
 /** What holds for which topics and channels. The nodes say which policies there are. */
@@ -46,10 +46,38 @@ export const policies = {
           },
         ],
       }),
+      quotas(data, set, topic),
       routing(data, set, tools, topic),
       panel({ title: 'What can be decided' }, facts(keys.map(({ key, says }) => [h('code', key), says]))),
     ]
   },
+}
+
+/** How full the quotas are, or those of one topic. Nodes go through their topics for that, so only if there is a quota. */
+export function quotas({ nodes }, set, topic) {
+  if (!aside(`../policies?${query({ topic })}`, set).said?.policies.some(({ key }) => key === 'quota')) return null
+  const { said } = aside(`../usage?${query({ topic })}`, set)
+  if (!said?.quotas) return null
+  const worstFirst = said.quotas.toSorted((one, other) => other.refusing - one.refusing || other.bytes / other.limit - one.bytes / one.limit)
+  const away = said.missing.map(({ host }) => host).join(', ')
+  const used = (row) => {
+    const percent = Math.floor((100 * row.bytes) / row.limit)
+    return h('span.meter', { class: percent >= 80 && 'warn' }, h('i', { style: { width: `${Math.min(100, percent)}%` } }), `${percent} % of ${bytes(row.limit)}`)
+  }
+  return listing({
+    title: 'Quotas',
+    note: 'each on the node where it is fullest',
+    id: (row) => row.pattern,
+    rows: [...Map.groupBy(worstFirst, (row) => row.pattern).values()].map(([worst]) => worst),
+    foot: away && `Without ${away}, which does not respond.`,
+    columns: [
+      { name: 'Pattern', cell: (row) => [h('b', row.pattern), row.refusing && badge('warn', 'Refuses publishes')] },
+      { name: 'Used', cell: used },
+      { name: 'Unfinished', number: true, small: true, cell: (row) => bytes(row.unfinished) },
+      { name: 'Largest topic', small: true, cell: (row) => row.largest && link(['topics', row.largest], row.largest) },
+      { name: 'Node', small: true, cell: (row) => h('span.soft', nodes.find(({ id }) => id === row.node)?.host ?? row.host) },
+    ],
+  })
 }
 
 /** What holds for one topic or channel, on its own screen. If a consumer `fails`, with what to do about its messages. */
@@ -71,7 +99,7 @@ export function holding(data, set, tools, topic, channel, fails) {
     holds.length > 0
       ? facts(holds.map((one) => [one.key, [one.value, h('span.faint', ` from ${one.pattern}`)]]))
       : !isStuck && h('p.empty', `No policy speaks of ${pattern}.`),
-    said.home && h('p.note', housed(said.home, data, channel)),
+    said.home && h('p.note.foot', housed(said.home, data, channel)),
   )
 }
 

@@ -1,11 +1,11 @@
 import { charted, spark } from '../chart.js'
 import { creating, hiding, publishing, ruling } from '../dialogs.js'
 import { h } from '../dom.js'
-import { bytes, count, counted, rate } from '../format.js'
+import { bytes, count, countSum, counted, rate, rateSum } from '../format.js'
 import { replaying, skipping } from '../history.js'
-import { ailment, badge, button, copies, crumbs, figures, finder, findings, heading, link, listing, may, mayAdminister, panel, ranges, waitReason } from '../parts.js'
+import { ailment, backlogOf, badge, button, copies, crumbs, figures, finder, findings, heading, link, listing, may, mayAdminister, panel, ranges, waitReason } from '../parts.js'
 import { liveTail } from '../tail.js'
-import { holding } from './policies.js'
+import { holding, quotas } from './policies.js'
 import { routing } from './routes.js'
 
 export const topic = {
@@ -39,11 +39,11 @@ function numbers(topic, data, state, set, tools) {
   const size = topic.message_count > 0 ? topic.message_bytes / topic.message_count : 0
   return [
     figures([
-      { name: 'Published', value: rate(topic.published_per_s), note: `${bytes(topic.published_per_s * size)}/s` },
-      { name: 'Since the start', value: count(topic.message_count), note: size > 0 ? `${bytes(size)} each` : '' },
+      { name: 'Published', value: rateSum(data, topic.published_per_s), note: topic.published_per_s > 0 && `${bytes(topic.published_per_s * size)}/s` },
+      { name: 'Since the start', value: countSum(data, topic.message_count), note: size > 0 ? `${bytes(size)} each` : '' },
       {
         name: 'Waiting',
-        value: count(topic.waiting),
+        value: countSum(data, backlogOf(topic)),
         note: topic.depth > 0 ? `${count(topic.depth)} not in a channel` : `in ${counted(topic.channel_count, 'channel')}`,
       },
       { name: 'Nodes', value: `${holders.filter((node) => node.topic.message_count > 0).length} of ${data.nodes.length}`, note: 'took its messages' },
@@ -72,7 +72,7 @@ function numbers(topic, data, state, set, tools) {
         { name: 'Waiting', number: true, cell: (row) => (row.depth ? count(row.depth) : '') },
         { name: 'Last 10 min', small: true, cell: (row) => spark(row.waited, 'wait', data.chart, topic.published_per_s) },
         { name: 'In flight', number: true, cell: (row) => (row.in_flight ? count(row.in_flight) : '') },
-        { name: 'Finished', number: true, cell: (row) => (row.paused ? '–' : rate(row.finished_per_s ?? row.out_per_s)) },
+        { name: 'Finished', number: true, cell: (row) => (row.paused ? '–' : rateSum(data, row.finished_per_s ?? row.out_per_s)) },
         { name: 'Died', number: true, cell: (row) => row.died_per_s > 0 && h('span.warn', rate(row.died_per_s)) },
         { name: 'Consumers', number: true, small: true, cell: (row) => (row.consumers ? count(row.consumers) : '') },
       ],
@@ -89,7 +89,7 @@ function numbers(topic, data, state, set, tools) {
       empty: 'No node that responds holds this topic.',
       columns: [
         { name: 'Node', cell: (row) => row.host },
-        { name: 'Published', number: true, cell: (row) => rate(row.topic.published_per_s) },
+        { name: 'Published', number: true, cell: (row) => rateSum(data, row.topic.published_per_s) },
         { name: 'Messages', number: true, small: true, cell: (row) => count(row.topic.message_count) },
         { name: 'Waiting', number: true, cell: (row) => count(row.topic.waiting) },
         { name: 'Copies at', small: true, cell: (row) => h('span.soft', row.topic.copied ? copies(row, data) : 'none') },
@@ -97,6 +97,7 @@ function numbers(topic, data, state, set, tools) {
       ],
     }),
     holding(data, set, tools, name),
+    quotas(data, set, name),
     routing(data, set, tools, name, true),
   ]
 }

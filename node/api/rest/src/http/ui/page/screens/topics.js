@@ -1,8 +1,8 @@
 import { spark } from '../chart.js'
 import { creating } from '../dialogs.js'
 import { h } from '../dom.js'
-import { count, counted, rate } from '../format.js'
-import { ailment, badge, button, finder, heading, link, listing, may } from '../parts.js'
+import { count, counted, rateSum } from '../format.js'
+import { ailment, backlogOf, badge, button, finder, heading, link, listing, may } from '../parts.js'
 
 /** A page of a hundred; finding and sorting is the nodes' work, so 10,000 topics cost what ten do. */
 export const topics = {
@@ -12,7 +12,7 @@ export const topics = {
     const orders = {
       name: (one, other) => (one.topic < other.topic ? -1 : 1),
       published: (one, other) => other.published_per_s - one.published_per_s,
-      waiting: (one, other) => other.waiting - one.waiting,
+      waiting: (one, other) => backlogOf(other) - backlogOf(one),
     }
     const rows = data.topics.toSorted(orders[state.sort])
     return [
@@ -41,9 +41,10 @@ export const topics = {
               ailment(data, row.topic),
             ],
           },
-          { name: 'Published', number: true, sort: 'published', cell: (row) => rate(row.published_per_s) },
+          { name: 'Published', number: true, sort: 'published', cell: (row) => rateSum(data, row.published_per_s) },
           { name: 'Last 10 min', small: true, cell: (row) => spark(row.published, 'in', data.chart) },
-          { name: 'Waiting', number: true, sort: 'waiting', cell: (row) => (row.waiting ? count(row.waiting) : '') },
+          { name: 'Waiting', number: true, sort: 'waiting', cell: (row) => backlogOf(row) > 0 && count(backlogOf(row)) },
+          { name: 'Dead', number: true, small: true, cell: (row) => row.waiting > backlogOf(row) && count(row.waiting - backlogOf(row)) },
           { name: 'Channels', number: true, small: true, cell: (row) => count(row.channel_count) },
         ],
         foot: rows.length > 0 && foot(rows, data, state, set),
