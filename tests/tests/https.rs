@@ -30,6 +30,19 @@ fn request(stream: &mut Secure, method: &str, target: &str, body: &[u8]) -> Repl
 }
 
 #[test]
+fn the_banner_and_the_list_of_clients_know_of_tls() {
+    let authority = Authority::new("authority");
+    let node = authority.options().arg("--tls-required=true").start();
+    let mut stream = connect(&node, &authority.client(None));
+    assert_eq!(request(&mut stream, "POST", "/pub?topic=t", b"x").status, 200);
+    let client = &request(&mut stream, "GET", "/ui/data?clients=1", b"").json()["clients"][0];
+    assert!(client["via"] == "HTTP" && client["tls"] == true, "{client}");
+    let banner = format!("web UI: https://{}/", node.https_address());
+    bruit_tests::wait::until("the banner leads to HTTPS", || node.log().contains(&banner));
+    assert!(!node.log().contains("web UI: http:"));
+}
+
+#[test]
 fn the_whole_api_is_served_inside_of_tls() {
     let authority = Authority::new("authority");
     let node = authority.options().start();

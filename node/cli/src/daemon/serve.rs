@@ -17,6 +17,7 @@ use anyhow::Context;
 use bruit_admin::listen::Address;
 use bruit_env::{Env, Reload, memory::MemoryDisk, real};
 use bruit_journal::{Durability, JournalConfig, RecoveryReport};
+use bruit_layers::TlsRequired;
 use bruit_node::{Config, MeshReady, Ready, Role, Sockets};
 use tokio::{
     runtime::{Builder, Runtime},
@@ -116,6 +117,7 @@ pub(crate) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode
     }
     let (data, journal) = (DataPath::new(&settings.config.data_path), settings.config.journal.clone());
     let (copies, sockets) = (settings.config.copies.copies, settings.config.sockets.clone());
+    let needs_https = settings.config.tls.required == TlsRequired::Everywhere;
     let retire = settings.config.drain_on_stop.then(|| settings.config.retire.clone());
     let (announced, moved) = watch_address(&background, &settings.config, &env);
     let has_moved = AtomicBool::new(false);
@@ -136,7 +138,7 @@ pub(crate) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode
     };
     let greet = |ready: &Ready| {
         match persona {
-            Persona::Bruit => log::print(&banner(ready, &sockets, &data, &journal, copies)),
+            Persona::Bruit => log::print(&banner(ready, &sockets, &data, &journal, copies, needs_https)),
             Persona::Nsqd | Persona::Nsqlookupd => classic::greet(persona, ready, &sockets),
         }
         // The banner says it, and nsqlookupd stores nothing.
@@ -280,6 +282,7 @@ fn banner(
     data: &DataPath,
     journal: &JournalConfig,
     copies: usize,
+    needs_https: bool,
 ) -> String {
     let mut banner = format!(
         "bruit {} node {} ready in {} ms\nTCP: listening on {}\n",
@@ -290,6 +293,7 @@ fn banner(
     );
     // Writing to a String cannot fail.
     let _ = match (ready.http_address, &sockets.http) {
+        (Some(address), _) if needs_https => writeln!(banner, "HTTP: listening on {address}"),
         (Some(address), _) => {
             writeln!(banner, "HTTP: listening on {address}\nweb UI: http://{}/", reachable(address))
         }
@@ -298,6 +302,9 @@ fn banner(
     };
     if let Some(address) = ready.https_address {
         let _ = writeln!(banner, "HTTPS: listening on {address}");
+        if needs_https || ready.http_address.is_none() {
+            let _ = writeln!(banner, "web UI: https://{}/", reachable(address));
+        }
     }
     if let Some(address) = ready.lookup_http_address {
         let _ = writeln!(banner, "lookup: nsqlookupd's HTTP on {address}");
