@@ -1,11 +1,19 @@
 //! Connections beyond a listener's limit. A node that is merely busy must not fail its probes, or it would be restarted. So a few
 //! more are taken, each for one request: a probe is answered, and any other is told to come back.
+//!
+//! Where tokens share the [places](bruit_access::places), a request with a token may also get the place of a larger holder.
 
 use std::{sync::Arc, time::Duration};
 
 use axum::{extract::Request, response::Response};
+use bruit_access::places::{Holder, Place};
 use bruit_env::{BoxFut, LogThrottle};
-use http::{HeaderValue, StatusCode, header::CONNECTION};
+use bruit_wire::auth::Grant;
+use http::{
+    HeaderValue, StatusCode,
+    header::{AUTHORIZATION, CONNECTION, COOKIE, RETRY_AFTER},
+    request::Parts,
+};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::timeout,
@@ -19,7 +27,14 @@ const VISITS_MAX: usize = 16;
 const VISIT_MAX: Duration = Duration::from_secs(1);
 /// How long a further one waits for its turn before it is closed. A turn is short unless its client is silent.
 const PATIENCE: Duration = Duration::from_millis(20);
-const PROBES: [&str; 4] = ["/ping", "/health/live", "/health/ready", "/health/startup"];
+/// The same if it may have a right to a place.
+const SHARED_PATIENCE: Duration = Duration::from_millis(250);
+const TOO_MANY: ApiError = ApiError::new(
+    StatusCode::SERVICE_UNAVAILABLE,
+    "there are too many HTTP connections: try again, or raise --max-http-connections",
+);
+/// With the last, a client whose only seed is full learns where else to go.
+const PROBES: [&str; 5] = ["/ping", "/health/live", "/health/ready", "/health/startup", "/mesh/entrances"];
 
 pub(crate) struct Overflow {
     visits: Arc<Semaphore>,
@@ -37,34 +52,58 @@ impl Overflow {
     }
 
     /// `None` if the connection is to be closed.
-    pub(crate) async fn admit(&self) -> Option<Visit> {
+    pub(crate) async fn admit(&self, is_shared: bool) -> Option<Visit> {
         if let Some(count) = self.log.due() {
             tracing::warn!(count, "too many HTTP connections: further ones are only for probes");
         }
-        let turn = timeout(PATIENCE, Arc::clone(&self.visits).acquire_owned()).await;
+        let patience = if is_shared { SHARED_PATIENCE } else { PATIENCE };
+        let turn = timeout(patience, Arc::clone(&self.visits).acquire_owned()).await;
         Some(Visit { _turn: turn.ok()?.ok()? })
     }
 }
 
 impl Visit {
-    pub(crate) async fn limit(self, serving: impl Future<Output = ()>) {
-        let _ = timeout(VISIT_MAX, serving).await;
+    /// Wait for the end of the turn. Return whether the connection has got a place.
+    pub(crate) async fn leads_to(self, place: &Place) -> bool {
+        place.is_claimed_within(VISIT_MAX).await
     }
 }
 
-/// Answer the one request of such a connection. Only a probe reaches the listener's `service`.
+/// Count a request's connection against the share of its token.
+///
+/// # Errors
+/// The connection is beyond the limit, and the token has its share already.
+pub fn claim_place(request: &Parts, grant: Option<&Grant>) -> Result<(), ApiError> {
+    match request.extensions.get::<Arc<Place>>() {
+        Some(place)
+            if grant.is_some()
+                && !place.claim(&Holder::of(grant))
+                && !PROBES.contains(&request.uri.path()) =>
+        {
+            Err(TOO_MANY)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Answer a request of such a connection. Only a probe reaches the listener's `service`, and a request that may claim a place.
 pub(crate) fn answer(
     request: Request,
     service: impl FnOnce(Request) -> BoxFut<'static, Response>,
 ) -> BoxFut<'static, Response> {
-    let probe = PROBES.contains(&request.uri().path()).then(|| service(request));
+    let place = request.extensions().get::<Arc<Place>>().cloned();
+    let may_have_token = [AUTHORIZATION, COOKIE].iter().any(|name| request.headers().contains_key(name));
+    let may_stay = place.as_ref().is_some_and(|place| may_have_token || place.is_held());
+    let served = (may_stay || PROBES.contains(&request.uri().path())).then(|| service(request));
     Box::pin(async move {
-        let Some(probe) = probe else {
-            let why = "there are too many HTTP connections: try again, or raise --max-http-connections";
-            return reply::turned_away(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, why));
-        };
-        let mut answer = probe.await;
-        answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        let Some(served) = served else { return reply::turned_away(TOO_MANY) };
+        let mut answer = served.await;
+        if !place.is_some_and(|place| place.is_held()) {
+            answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            if answer.status() == StatusCode::SERVICE_UNAVAILABLE {
+                answer.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
+            }
+        }
         answer
     })
 }

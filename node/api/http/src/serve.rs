@@ -3,19 +3,24 @@
 use std::{convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use axum::{body::Body, extract::Request, response::Response};
-use bruit_env::{BoxFut, Conn, Listener, Spawn, exit::Exiting};
+use bruit_access::places::{Holder, Place, Places};
+use bruit_env::{
+    BoxFut, Conn, Listener, Spawn,
+    exit::{self, Exiting},
+};
 use bruit_layers::{Handshake, Layered, Stack, TlsAcceptor, wrap};
 use bytes::BytesMut;
-use http::request::Parts;
+use http::{Extensions, request::Parts};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{
-    sync::{Semaphore, oneshot},
+    sync::{mpsc, oneshot},
     time::{sleep, timeout},
 };
 
+pub use super::overflow::claim_place;
 use super::{
-    overflow::{self, Overflow},
+    overflow::{self, Overflow, Visit},
     timeouts::{Phase, TimedConn, outlasts_half_close},
 };
 
@@ -28,6 +33,8 @@ pub const BUFFER_MAX: usize = 64 * 1024;
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// How long requests in progress may take to finish when the node stops.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
+/// The same when their connection has to give way to another token.
+const GIVING_WAY: Duration = Duration::from_secs(2);
 
 /// The address that a request came from. Handlers find it among the request's extensions.
 #[derive(Debug, Clone, Copy)]
@@ -63,106 +70,189 @@ pub enum Prelude {
     Shortcut(Box<TakeShortcut>),
 }
 
+/// The other end of a connection.
+#[derive(Debug, Clone)]
+pub struct Peer {
+    pub address: SocketAddr,
+    /// `None` unless tokens share the places.
+    place: Option<Arc<Place>>,
+}
+
+/// A [`TakeShortcut`] whose requests can [claim the place](claim_place) of their connection.
+pub type TakePeer = dyn Fn(Conn, Peer, Exiting) -> BoxFut<'static, Option<(Conn, BytesMut)>> + Send + Sync;
+
+/// How a listener serves its connections.
+pub struct Server {
+    pub service: Service,
+    pub tls: Option<Arc<TlsAcceptor>>,
+    pub shortcut: Option<Box<TakePeer>>,
+    pub max_connections: u32,
+    /// Whether tokens share those. The service then has to call [`claim_place`].
+    pub is_shared: bool,
+}
+
+impl From<SocketAddr> for Peer {
+    fn from(address: SocketAddr) -> Self {
+        Self { address, place: None }
+    }
+}
+
+impl Peer {
+    /// Mark a request as this peer's.
+    pub fn mark(&self, request: &mut Extensions) {
+        request.insert(ClientAddress(self.address));
+        if let Some(place) = &self.place {
+            request.insert(Arc::clone(place));
+        }
+    }
+}
+
 /// Serve HTTP on `listener` until `shutdown` is told, then give requests in progress a few seconds. Connections beyond
 /// `max` are [only for probes](super::overflow).
 ///
 /// Requests run on `background`, to which the listener must belong. The result resolves at the end.
 pub fn serve_with(
-    mut listener: Box<dyn Listener>,
+    listener: Box<dyn Listener>,
     prelude: Prelude,
     service: Service,
     background: Arc<dyn Spawn>,
     shutdown: Exiting,
     max: u32,
 ) -> oneshot::Receiver<()> {
-    if matches!(prelude, Prelude::Shortcut(_)) {
-        listener.expect_moves();
-    }
-    let (done, ended) = oneshot::channel();
-    Arc::clone(&background).spawn(Box::pin(async move {
-        accept(listener, Arc::new(prelude), service, &*background, shutdown, max).await;
-        // The receiver is gone if stopping took too long.
-        let _ = done.send(());
-    }));
-    ended
-}
-
-async fn accept(
-    mut listener: Box<dyn Listener>,
-    prelude: Arc<Prelude>,
-    service: Service,
-    background: &dyn Spawn,
-    shutdown: Exiting,
-    max: u32,
-) {
-    let slots = Arc::new(Semaphore::new(max as usize));
-    let (overflow, for_all) = (Overflow::new(), Arc::clone(&service));
-    let for_probes: Service = Arc::new(move |request| overflow::answer(request, &*for_all));
-    loop {
-        let accepted = tokio::select! {
-            biased;
-            () = shutdown.told() => break,
-            accepted = listener.accept() => accepted,
-        };
-        let (conn, peer) = match accepted {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                tracing::warn!(%error, "accepting an HTTP connection failed");
-                sleep(ACCEPT_BACKOFF).await;
-                continue;
-            }
-        };
-        let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else {
-            if let Some(visit) = overflow.admit().await {
-                let (prelude, service, shutdown) =
-                    (Arc::clone(&prelude), Arc::clone(&for_probes), shutdown.clone());
-                background.spawn(Box::pin(async move {
-                    // The shortcut would take publishes.
-                    let prelude =
-                        if matches!(*prelude, Prelude::Tls(_)) { &*prelude } else { &Prelude::None };
-                    visit.limit(serve_connection(conn, peer, prelude, service, shutdown)).await;
-                }));
-            }
-            continue;
-        };
-        let (prelude, service, shutdown) = (Arc::clone(&prelude), service.clone(), shutdown.clone());
-        background.spawn(Box::pin(async move {
-            serve_connection(conn, peer, &prelude, service, shutdown).await;
-            drop(slot);
-        }));
-    }
-    drop(listener);
-    // All slots are free when the last connection has ended.
-    if timeout(GRACE_PERIOD, slots.acquire_many(max)).await.is_err() {
-        tracing::warn!("HTTP requests are still under way; stopping without them");
-    }
-}
-
-async fn serve_connection(conn: Conn, peer: SocketAddr, prelude: &Prelude, service: Service, exit: Exiting) {
-    let (mut layered, mut unread) = (None, BytesMut::new());
-    let conn = match prelude {
-        Prelude::None => conn,
+    let mut server = Server { service, tls: None, shortcut: None, max_connections: max, is_shared: false };
+    match prelude {
+        Prelude::None => {}
+        Prelude::Tls(acceptor) => server.tls = Some(acceptor),
         Prelude::Shortcut(take) => {
-            let Some((conn, rest)) = take(conn, peer, exit.clone()).await else { return };
-            unread = rest;
-            conn
+            server.shortcut = Some(Box::new(move |conn, peer, exit| take(conn, peer.address, exit)))
         }
-        // The handshake happens when the first request is read, and has its own time limit.
-        Prelude::Tls(acceptor) => match acceptor.handshake() {
-            Ok(tls) => {
-                let (conn, layers) = wrap(conn, Stack::tls(tls));
-                layered = Some(layers);
-                conn
-            }
-            Err(why) => return tracing::warn!("an HTTPS connection cannot be served: {why}"),
-        },
-    };
+    }
+    server.serve(listener, background, shutdown)
+}
 
-    Box::pin(converse((conn, unread), layered.clone(), peer, service, exit)).await;
-    if let (Prelude::Tls(acceptor), Some(Handshake::Failed(why))) =
-        (prelude, layered.map(|it| it.handshake()))
-    {
-        acceptor.failed(peer, &why);
+impl Server {
+    /// See [`serve_with`].
+    pub fn serve(
+        self,
+        mut listener: Box<dyn Listener>,
+        background: Arc<dyn Spawn>,
+        shutdown: Exiting,
+    ) -> oneshot::Receiver<()> {
+        if self.shortcut.is_some() {
+            listener.expect_moves();
+        }
+        let (done, ended) = oneshot::channel();
+        Arc::clone(&background).spawn(Box::pin(async move {
+            Arc::new(self).accept(listener, &*background, shutdown).await;
+            // The receiver is gone if stopping took too long.
+            let _ = done.send(());
+        }));
+        ended
+    }
+
+    async fn accept(
+        self: Arc<Self>,
+        mut listener: Box<dyn Listener>,
+        background: &dyn Spawn,
+        shutdown: Exiting,
+    ) {
+        let places = Places::new(self.max_connections as usize);
+        let overflow = Overflow::new();
+        let for_visits = Arc::new(self.for_visits());
+        // Nothing is sent: the channel closes when the last connection has ended.
+        let (open, mut all_closed) = mpsc::channel::<()>(1);
+        loop {
+            let accepted = tokio::select! {
+                biased;
+                () = shutdown.told() => break,
+                accepted = listener.accept() => accepted,
+            };
+            let (conn, address) = match accepted {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    tracing::warn!(%error, "accepting an HTTP connection failed");
+                    sleep(ACCEPT_BACKOFF).await;
+                    continue;
+                }
+            };
+            let place = Arc::new(places.enter(&Holder::default()));
+            let (server, visit) = if place.is_held() {
+                (Arc::clone(&self), None)
+            } else {
+                let Some(visit) = overflow.admit(self.is_shared).await else { continue };
+                (Arc::clone(&for_visits), Some(visit))
+            };
+
+            let peer = Peer { address, place: self.is_shared.then(|| Arc::clone(&place)) };
+            let shutdown = shutdown.clone();
+            let open = open.clone();
+            background.spawn(Box::pin(async move {
+                if server.is_shared || visit.is_some() {
+                    Box::pin(server.serve_in(&place, visit, conn, peer, shutdown)).await;
+                } else {
+                    server.serve_connection(conn, peer, shutdown).await;
+                }
+                drop(open);
+            }));
+        }
+        drop((listener, open));
+        if timeout(GRACE_PERIOD, all_closed.recv()).await.is_err() {
+            tracing::warn!("HTTP requests are still under way; stopping without them");
+        }
+    }
+
+    /// The same for connections beyond the limit. They get no shortcut, which would take publishes.
+    fn for_visits(&self) -> Self {
+        let for_all = Arc::clone(&self.service);
+        let service = Arc::new(move |request| overflow::answer(request, &*for_all));
+        Self { service, tls: self.tls.clone(), shortcut: None, ..*self }
+    }
+
+    /// Serve a connection for as long as it has its `place`, or its `visit` lasts.
+    async fn serve_in(&self, place: &Place, visit: Option<Visit>, conn: Conn, peer: Peer, shutdown: Exiting) {
+        let (close, closing) = exit::channel();
+        let has_to_go = async {
+            if let Some(visit) = visit
+                && !visit.leads_to(place).await
+            {
+                return;
+            }
+            let grace = tokio::select! {
+                biased;
+                () = shutdown.told() => GRACE_PERIOD,
+                () = place.revoked() => GIVING_WAY,
+            };
+            close.tell();
+            sleep(grace).await;
+        };
+        tokio::select! {
+            biased;
+            () = has_to_go => {}
+            () = self.serve_connection(conn, peer, closing) => {}
+        }
+    }
+
+    async fn serve_connection(&self, mut conn: Conn, peer: Peer, exit: Exiting) {
+        let mut layered = None;
+        let mut unread = BytesMut::new();
+        if let Some(acceptor) = &self.tls {
+            // The handshake happens when the first request is read, and has its own time limit.
+            let (encrypted, layers) = match acceptor.handshake() {
+                Ok(tls) => wrap(conn, Stack::tls(tls)),
+                Err(why) => return tracing::warn!("an HTTPS connection cannot be served: {why}"),
+            };
+            conn = encrypted;
+            layered = Some(layers);
+        } else if let Some(take) = &self.shortcut {
+            let Some(returned) = take(conn, peer.clone(), exit.clone()).await else { return };
+            (conn, unread) = returned;
+        }
+
+        Box::pin(converse((conn, unread), layered.clone(), &peer, Arc::clone(&self.service), exit)).await;
+        if let (Some(acceptor), Some(Handshake::Failed(why))) = (&self.tls, layered.map(|it| it.handshake()))
+        {
+            acceptor.failed(peer.address, &why);
+        }
     }
 }
 
@@ -170,14 +260,14 @@ async fn serve_connection(conn: Conn, peer: SocketAddr, prelude: &Prelude, servi
 async fn converse(
     (conn, unread): (Conn, BytesMut),
     layered: Option<Layered>,
-    peer: SocketAddr,
+    peer: &Peer,
     service: Service,
     exit: Exiting,
 ) {
     let phase = Phase::default();
     let io = TokioIo::new(TimedConn::new(conn, unread, phase.clone(), exit.clone()));
     let service = service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(ClientAddress(peer));
+        peer.mark(request.extensions_mut());
         if let Some(layered) = &layered {
             request.extensions_mut().insert(layered.clone());
         }
@@ -209,7 +299,7 @@ async fn converse(
         }
     };
     if let Err(error) = ended {
-        tracing::debug!(%peer, %error, "an HTTP connection ended badly");
+        tracing::debug!(peer = %peer.address, %error, "an HTTP connection ended badly");
     }
 }
 

@@ -20,6 +20,7 @@ use std::{
     time::Duration,
 };
 
+use bruit_access::places::Place;
 use bruit_broker::{Broker, Client, Topic, Want, millis};
 use bruit_cluster::MeshHandle;
 use bruit_env::{Conn, exit::Exit};
@@ -99,6 +100,7 @@ struct Connection {
     mesh: MeshHandle,
     router: Arc<PublishRouter>,
     client: Arc<Client>,
+    place: Arc<Place>,
     facts: Arc<ServerFacts>,
     session: Session,
     authorization: Authorization,
@@ -139,6 +141,7 @@ pub(super) async fn run(
     Parts { broker, relays, mesh, .. }: Parts,
     router: Arc<PublishRouter>,
     client: Arc<Client>,
+    place: Arc<Place>,
     facts: Arc<ServerFacts>,
     seed: u64,
     conn: Conn,
@@ -155,6 +158,7 @@ pub(super) async fn run(
         mesh,
         router,
         client,
+        place,
         facts,
         session,
         authorization,

@@ -2,9 +2,17 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
+use bruit_access::{
+    auth::Optional,
+    places::{Holder, Place, Places},
+};
+use bruit_broker::Client;
 use bruit_env::{Conn, Env, Listener, LogThrottle, exit::Exiting};
 use bruit_queues::PublishRouter;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::timeout,
+};
 
 use super::{
     connection::{self, Parts},
@@ -13,6 +21,11 @@ use super::{
 
 /// Delay after a failed accept, for example because the node is out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+/// Most connections beyond the limit that may show a token, and how long each has for that.
+const CANDIDATES_MAX: usize = 16;
+const AUTH_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a further one waits for its turn.
+const TURN_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Like [`serve_routed`], with a router of its own, which makes up for no route that comes late.
 pub async fn serve(
@@ -26,7 +39,7 @@ pub async fn serve(
     serve_routed(listener, parts, router, facts, env, exit).await;
 }
 
-/// Accept connections until the node exits. Those beyond the limit are closed at once.
+/// Accept connections until the node exits. Those beyond the limit are closed, unless their token has less than its share.
 pub async fn serve_routed(
     mut listener: Box<dyn Listener>,
     parts: Parts,
@@ -35,17 +48,24 @@ pub async fn serve_routed(
     env: Env,
     exit: Exiting,
 ) {
-    // One permit for each open socket. Another node returns its permit after the handshake.
-    let places = Arc::new(Semaphore::new(facts.limits.max_connections.min(Semaphore::MAX_PERMITS)));
+    // One for each open socket. Another node returns its place after the handshake.
+    let places = Places::new(facts.limits.max_connections);
+    let is_shared = facts.auth.as_ref().is_some_and(|auth| auth.optional() != Optional::All);
+    let candidates = Arc::new(Semaphore::new(CANDIDATES_MAX));
     let refusals = LogThrottle::default();
-    let start = |conn: Conn, peer: SocketAddr, place: OwnedSemaphorePermit| {
+    let start = |conn: Conn, peer: SocketAddr, place: Arc<Place>, turn: Option<OwnedSemaphorePermit>| {
         let client = parts.broker.connect(peer.to_string(), peer.ip().to_string(), env.wall.now());
         let mut seed = [0; 8];
         env.entropy.fill(&mut seed);
         let (mesh, parts, facts) = (parts.mesh.clone(), parts.clone(), Arc::clone(&facts));
         let router = Arc::clone(&router);
         env.spawn.spawn(Box::pin(async move {
-            let trunk = connection::run(parts, router, client, facts, u64::from_le_bytes(seed), conn).await;
+            let seed = u64::from_le_bytes(seed);
+            let trunk = tokio::select! {
+                biased;
+                () = async { Box::pin(close_without(&place, turn, &client)).await }, if is_shared => None,
+                trunk = connection::run(parts, router, Arc::clone(&client), Arc::clone(&place), facts, seed, conn) => trunk,
+            };
             if let Some(conn) = trunk
                 && let Err(error) = mesh.accept_trunk(conn).await
             {
@@ -61,16 +81,24 @@ pub async fn serve_routed(
             accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok((conn, peer)) => match Arc::clone(&places).try_acquire_owned() {
-                Ok(place) => start(conn, peer, place),
-                Err(_) => {
-                    if let Some(count) = refusals.due() {
-                        tracing::warn!(
-                            "connections refused: {count}, the last one from {peer}; raise --max-connections"
-                        );
-                    }
+            Ok((conn, peer)) => {
+                let place = Arc::new(places.enter(&Holder::default()));
+                if place.is_held() {
+                    start(conn, peer, place, None);
+                    continue;
                 }
-            },
+                if let Some(count) = refusals.due() {
+                    let fate = if is_shared { "refused or made to give way" } else { "refused" };
+                    tracing::warn!(
+                        "connections {fate}: {count}, the last one from {peer}; raise --max-connections"
+                    );
+                }
+                if is_shared
+                    && let Ok(Ok(turn)) = timeout(TURN_TIMEOUT, Arc::clone(&candidates).acquire_owned()).await
+                {
+                    start(conn, peer, place, Some(turn));
+                }
+            }
             Err(error) if connection::is_shortage(&error) => {
                 tracing::warn!("cannot accept connections: {error}");
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
@@ -78,4 +106,15 @@ pub async fn serve_routed(
             Err(_) => {}
         }
     }
+}
+
+/// Have a client closed once it has lost its place, or has not got one in its `turn`. Never returns, since the connection has to
+/// end by itself.
+async fn close_without(place: &Place, mut turn: Option<OwnedSemaphorePermit>, client: &Client) {
+    if place.is_claimed_within(AUTH_TIMEOUT).await {
+        drop(turn.take());
+        place.revoked().await;
+    }
+    client.close();
+    std::future::pending().await
 }

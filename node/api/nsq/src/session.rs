@@ -76,6 +76,8 @@ pub(super) struct Session {
     pub(super) relays: bool,
     /// Whether the client sends and receives headers.
     pub(super) has_headers: bool,
+    /// Whether the client may replace its token with REAUTH.
+    pub(super) has_reauth: bool,
     /// The client's last RDY.
     pub(super) ready: u64,
     identified: bool,
@@ -128,6 +130,7 @@ impl Session {
             sample_rate: 0,
             relays: true,
             has_headers: false,
+            has_reauth: false,
             ready: 0,
             identified: false,
             layers: Granted::default(),
@@ -199,6 +202,8 @@ impl Session {
             self.relays = identify.relay;
             // Only a client that negotiates can learn that they are granted.
             self.has_headers = identify.headers && identify.feature_negotiation;
+            self.has_reauth =
+                self.facts.auth.is_some() && identify.feature_negotiation && Identify::asks_for_reauth(body);
             self.rules.max_msg_size += self.framing();
         }
         if !identify.feature_negotiation {
@@ -277,7 +282,7 @@ impl Session {
             topology_region: &self.facts.location.region,
             topology_zone: &self.facts.location.zone,
         };
-        reply.to_json()
+        if self.has_reauth { reply.to_json_with_reauth() } else { reply.to_json() }
     }
 }
 

@@ -14,6 +14,7 @@ use bruit_http::{
     body::Received,
     extension::{Extension, is_from_peer},
     reply,
+    serve::claim_place,
 };
 use http::{HeaderMap, HeaderName, Method, StatusCode, header::AUTHORIZATION, request::Parts};
 use tokio::sync::oneshot;
@@ -162,6 +163,7 @@ async fn begin(api: Arc<Api>, request: Request, writer: Writer) -> Result<Option
     };
 
     let known = identity.as_ref().and_then(|identity| identity.as_ref().ok());
+    claim_place(&request, known.map(|known| &*known.grant))?;
     // Any web page can make a browser send a GET, but not one with this header.
     let only_reads = action.starts_with("Get") || action.starts_with("List");
     if request.method == Method::GET

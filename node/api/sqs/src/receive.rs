@@ -3,6 +3,7 @@
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use bruit_access::places::Holder;
 use bruit_broker::Gate;
 use bruit_env::BoxFut;
 use bruit_http::guard::REVOKED;
@@ -42,6 +43,7 @@ struct Receive {
     writer: Writer,
     caller: bruit_queues::Caller,
     name: QueueName,
+    holder: Holder,
     pull: Pull,
     attempt_id: Option<String>,
     attribute_names: Vec<String>,
@@ -129,9 +131,21 @@ impl Receive {
         ];
         let system_names = Vec::from_iter(system_names.into_iter().flat_map(names));
         let region = if system_names.is_empty() { String::new() } else { call.region() };
+        let holder = Holder::of(call.identity.iter().flatten().next().map(|known| &*known.grant));
         let (revoked, caller, Call { api, writer, .. }) = (call.until_revoked(&name), call.caller(), call);
         Ok((
-            Self { api, writer, caller, name, pull, attempt_id, attribute_names, system_names, region },
+            Self {
+                api,
+                writer,
+                caller,
+                name,
+                holder,
+                pull,
+                attempt_id,
+                attribute_names,
+                system_names,
+                region,
+            },
             revoked,
         ))
     }
@@ -142,8 +156,12 @@ impl Receive {
         let lease = if self.pull.lease == 0 { BRIEF_LEASE } else { self.pull.lease };
         let callers = &self.api.node().watch.callers;
         callers.note_pull(&self.caller, &self.name.queue, &[]);
-        let leased = self.api.queues().pull_existing(&self.name.queue, Pull { lease, ..self.pull }).await?;
-        callers.note_pull(&self.caller, &self.name.queue, &leased);
+        let leased = self
+            .api
+            .queues()
+            .pull_existing_for(&self.holder, &self.name.queue, Pull { lease, ..self.pull })
+            .await?;
+        callers.note_leases(&self.caller, &self.name.queue, &leased, lease);
         if self.pull.lease == 0 {
             // The owner has to have them back before the worker can delete them. If it cannot be reached, their leases end soon.
             let receipts = Vec::from_iter(leased.iter().map(|it| it.receipt));

@@ -2,12 +2,10 @@
 
 use std::{future::poll_fn, pin::pin, task::Poll, time::Duration};
 
+use bruit_access::places::{Holder, Place};
 use bruit_gossip::Name;
 use bruit_pull::{Leased, Pull, Queue, Via};
-use tokio::{
-    sync::SemaphorePermit,
-    time::{Instant, timeout_at},
-};
+use tokio::time::{Instant, timeout_at};
 
 use crate::{error::Error, queues::Queues};
 
@@ -26,9 +24,9 @@ impl Queues {
     ///
     /// # Errors
     /// The node cannot consume the channel now.
-    pub async fn pull(&self, queue: &Queue, pull: Pull) -> Result<Vec<Leased>, Error> {
+    pub async fn pull_for(&self, holder: &Holder, queue: &Queue, pull: Pull) -> Result<Vec<Leased>, Error> {
         self.node.mesh.note_subscription(&Name::channel(queue.topic.clone(), queue.channel.clone()));
-        self.pull_existing(queue, pull).await
+        self.pull_existing_for(holder, queue, pull).await
     }
 
     /// The same for a protocol whose consumers create nothing. It has checked that the channel exists, and does not keep it
@@ -36,8 +34,29 @@ impl Queues {
     ///
     /// # Errors
     /// The node cannot consume the channel now.
-    pub async fn pull_existing(&self, queue: &Queue, pull: Pull) -> Result<Vec<Leased>, Error> {
-        let _place = self.place_to_wait()?;
+    pub async fn pull_existing_for(
+        &self,
+        holder: &Holder,
+        queue: &Queue,
+        pull: Pull,
+    ) -> Result<Vec<Leased>, Error> {
+        let place = self.pull_places.enter(holder);
+        if !place.is_held() {
+            // Only waiting needs a place.
+            let leased = Box::pin(self.take(queue, Pull { wait: Duration::ZERO, ..pull })).await?;
+            if !leased.is_empty() || pull.wait.is_zero() {
+                return Ok(leased);
+            }
+            self.claim(&place, holder)?;
+        }
+        tokio::select! {
+            biased;
+            leased = self.take(queue, pull) => leased,
+            () = place.revoked() => Ok(Vec::new()),
+        }
+    }
+
+    async fn take(&self, queue: &Queue, pull: Pull) -> Result<Vec<Leased>, Error> {
         let began = Instant::now();
         loop {
             let has_room = timeout_at(began + pull.wait.max(ROOM_WAIT), self.answers.until_room()).await;
@@ -57,12 +76,9 @@ impl Queues {
         }
     }
 
-    /// One of the places for requests that wait for messages. It is free again once the result is dropped.
-    ///
-    /// # Errors
-    /// All are taken.
-    pub fn place_to_wait(&self) -> Result<SemaphorePermit<'_>, Error> {
-        self.pull_places.try_acquire().map_err(|_| self.refuse_pull(Error::TooManyPulls))
+    /// Make sure that a request has a place in which to wait for messages.
+    pub(crate) fn claim(&self, place: &Place, holder: &Holder) -> Result<(), Error> {
+        if place.claim(holder) { Ok(()) } else { Err(self.refuse_pull(Error::TooManyPulls)) }
     }
 
     fn refuse_pull(&self, why: Error) -> Error {

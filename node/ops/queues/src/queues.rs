@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bruit_access::places::Places;
 use bruit_broker::Refused;
 use bruit_env::LogThrottle;
 use bruit_gossip::Verb;
@@ -16,8 +17,10 @@ pub struct Queues {
     pub router: Arc<PublishRouter>,
     pub audit: AuditLog,
     pub answers: Arc<Answers>,
-    /// One permit for each pull that may wait. The other connections are for acks and probes.
-    pub(crate) pull_places: Semaphore,
+    /// For the pulls that wait. The other connections are for acks and probes.
+    pub(crate) pull_places: Arc<Places>,
+    /// As many again, for the programs that call [`Self::place_to_wait`].
+    pub(crate) permits_as_released: Semaphore,
     /// Whether dead letters may be moved. Each batch holds it for reading.
     pub(crate) may_move: RwLock<bool>,
     pub(crate) refused_pulls: LogThrottle,
@@ -32,6 +35,7 @@ impl Queues {
         node.mesh.observe_removals(move |name, verb| {
             noted.note(name, if verb == Verb::Delete { "deleted" } else { "emptied" })
         });
+        let waiting_max = (node.config.limits.max_http_connections as usize * 3 / 4).max(1);
         Self {
             router: PublishRouter::new(
                 &node.env,
@@ -41,7 +45,8 @@ impl Queues {
                 node.config.limits.max_routed,
             ),
             audit: AuditLog::new(&node.env, &node.config, &node.watch),
-            pull_places: Semaphore::new((node.config.limits.max_http_connections as usize * 3 / 4).max(1)),
+            pull_places: Places::new(waiting_max),
+            permits_as_released: Semaphore::new(waiting_max),
             answers: Answers::new(&node.broker, node.config.limits.max_waiting_output),
             may_move: RwLock::new(true),
             refused_pulls: LogThrottle::default(),

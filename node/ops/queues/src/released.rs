@@ -2,6 +2,7 @@
 
 use std::{iter, sync::Arc, time::Duration};
 
+use bruit_access::places::Holder;
 pub use bruit_broker::MESSAGE_OVERHEAD;
 use bruit_broker::{Admit, Broker, Refused, Signal, Staging, TARGETS_MAX, Ticket, Topic};
 use bruit_cluster::MeshHandle;
@@ -151,7 +152,13 @@ impl Router<'_> {
             routed.forwarded.push((self.homes.forward(topic.name(), batch, self.sequence)?, bytes));
         } else {
             let timestamp = self.broker.clock().timestamp();
-            let staging = Staging { timestamp, admit: Admit::Client, is_unit: true, signal: self.signal };
+            let staging = Staging {
+                timestamp,
+                admit: Admit::Client,
+                charge: bruit_broker::Charge::Publish,
+                is_unit: true,
+                signal: self.signal,
+            };
             routed.tickets.extend(topic.stage(messages.iter().copied(), staging)?.0);
         }
         Ok(())
@@ -162,5 +169,39 @@ impl Routed {
     /// Whether the topic of the publish is to store nothing. Messages that are then stored nowhere are counted.
     pub fn passes(&self, source: &Topic) -> bool {
         self.unrouted.as_ref().map(|unrouted| source.count_unrouted(unrouted.len() as u64)).is_some()
+    }
+}
+
+impl Queues {
+    /// [`pull_for`](Self::pull_for) a client without a token.
+    ///
+    /// # Errors
+    /// The node cannot consume the channel now.
+    pub async fn pull(
+        &self,
+        queue: &Queue,
+        pull: bruit_pull::Pull,
+    ) -> Result<Vec<Leased>, crate::error::Error> {
+        self.pull_for(&Holder::default(), queue, pull).await
+    }
+
+    /// [`pull_existing_for`](Self::pull_existing_for) a client without a token.
+    ///
+    /// # Errors
+    /// The node cannot consume the channel now.
+    pub async fn pull_existing(
+        &self,
+        queue: &Queue,
+        pull: bruit_pull::Pull,
+    ) -> Result<Vec<Leased>, crate::error::Error> {
+        self.pull_existing_for(&Holder::default(), queue, pull).await
+    }
+
+    /// A place for a request that waits for messages. It is free again once the result is dropped.
+    ///
+    /// # Errors
+    /// All are taken.
+    pub fn place_to_wait(&self) -> Result<tokio::sync::SemaphorePermit<'_>, crate::error::Error> {
+        self.permits_as_released.try_acquire().map_err(|_| crate::error::Error::TooManyPulls)
     }
 }

@@ -8,6 +8,7 @@ use std::{
 };
 
 use bruit_access::auth::{self, Asker, Auth, Caller, Decision, Optional, Presence, Undecided, Via};
+use bruit_access::places::Holder;
 use bruit_broker::Identity;
 use bruit_wire::{
     auth::{Grant, Scope},
@@ -25,6 +26,8 @@ pub(super) struct Authorization {
     /// `None` when everybody may do everything.
     auth: Option<Arc<Auth>>,
     secret: Arc<[u8]>,
+    /// The secret of a REAUTH, for as long as this node's file of tokens lacks it.
+    next_secret: Option<Arc<[u8]>>,
     /// The last decision; `None` before a successful AUTH.
     decision: Option<Decision>,
     /// The question in progress. No commands are taken until it is answered.
@@ -76,12 +79,31 @@ impl Offence {
 impl Authorization {
     pub(super) fn new(auth: Option<Arc<Auth>>) -> Self {
         let secret = Arc::from(Vec::new());
-        Self { auth, secret, decision: None, asking: None, topic: String::new(), tolerated: None }
+        Self {
+            auth,
+            secret,
+            next_secret: None,
+            decision: None,
+            asking: None,
+            topic: String::new(),
+            tolerated: None,
+        }
     }
 
     /// Whether commands have to wait for an answer.
     pub(super) const fn is_asking(&self) -> bool {
         self.asking.is_some()
+    }
+
+    /// Switch to the secret of the last REAUTH, unless that is known to allow nothing. A client may get a token before its node.
+    fn rotate_secret(&mut self) {
+        let Some(auth) = &self.auth else { return };
+        let may_be_valid = |next: &mut Arc<[u8]>| {
+            auth.decide_alone(next).is_none_or(|it| !it.grant.authorizations.is_empty())
+        };
+        if let Some(next) = self.next_secret.take_if(may_be_valid) {
+            self.secret = next;
+        }
     }
 
     const fn is_authorized(&self) -> bool {
@@ -222,7 +244,17 @@ impl Connection {
         Ok(())
     }
 
+    /// Handle REAUTH. It has no answer, so that a sidecar can put it between an application's commands.
+    pub(super) fn reauthenticate(&mut self, secret: &[u8]) {
+        if self.authorization.is_due() {
+            return self.fail(&ClientError::auth_first("REAUTH"));
+        }
+        self.authorization.next_secret = Some(Arc::from(secret));
+        self.ask(false);
+    }
+
     fn ask(&mut self, first: bool) {
+        self.authorization.rotate_secret();
         let asker = self.asker();
         let authorization = &mut self.authorization;
         let Some(auth) = &authorization.auth else { return };
@@ -255,6 +287,11 @@ impl Connection {
             Err(Undecided) => return self.not_authorized(first, ClientError::auth_failed(), auth::UNDECIDED),
         };
         let grant = Arc::clone(&decision.grant);
+        if !self.place.claim(&Holder::of(Some(&grant))) {
+            let text = "too many connections on this node, try again later".into();
+            // With any other code, clients take their token for wrong and give up.
+            return self.fail(&ClientError { text, ..ClientError::auth_failed() });
+        }
         self.authorization.topic.clear();
         self.authorization.tolerated = None;
         self.authorization.decision = Some(decision);
@@ -264,9 +301,12 @@ impl Connection {
         if first {
             self.reply(FrameType::Response, &grant.to_json());
         }
-        // Its subscription is not requested again, and has to stay listed.
-        if let Some(offence) = self.forbidden_subscription().filter(|_| self.authorization.is_optional()) {
-            self.judge(offence);
+        // Its subscription is not requested again. It has to stay listed, and must not pass to a token that does not allow it.
+        let is_checked = self.authorization.is_optional() || self.session.has_reauth;
+        if let Some(offence) = self.forbidden_subscription().filter(|_| is_checked)
+            && let Some(error) = self.judge(offence)
+        {
+            self.fail(&error);
         }
     }
 
@@ -285,6 +325,7 @@ impl Connection {
     /// about this again, as in nsqd.
     pub(super) fn revoked(&mut self) -> Option<ClientError> {
         self.subscription.as_ref()?;
+        self.authorization.rotate_secret();
         let (auth, decision) = (self.authorization.auth.as_ref()?, self.authorization.decision.as_ref()?);
         if !decision.is_of_tokens() || auth.is_current(decision) {
             return None;

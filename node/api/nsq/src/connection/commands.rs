@@ -65,6 +65,12 @@ impl Connection {
                     at += consumed;
                     self.give_back(id).unwrap_or_else(|error| self.fail(&error));
                 }
+                Ok(Decoded::Command { command: Command::Auth { secret }, consumed })
+                    if bytes[at..].starts_with(b"REAUTH") =>
+                {
+                    at += consumed;
+                    self.reauthenticate(secret);
+                }
                 Ok(Decoded::Command { command, consumed }) => {
                     at += consumed;
                     at += self.apply(command, &bytes[at..]);
@@ -151,6 +157,9 @@ impl Connection {
 
     fn identify(&mut self, body: &[u8]) -> Result<(), ClientError> {
         let Identified { identify, reply, granted } = self.session.identify(body)?;
+        if self.session.has_reauth {
+            self.decoder.allow_reauth();
+        }
         self.client.set_metadata(&identify);
         self.client.msg_timeout.store(clamp(self.session.msg_timeout), Ordering::Relaxed);
         let (region, zone) = (&identify.topology_region, &identify.topology_zone);

@@ -16,7 +16,9 @@ use bruit_http::{
     page::protect,
     query::Query,
     reply::{self, ApiError},
+    serve::claim_place,
 };
+use bruit_wire::auth::Grant;
 use bytes::Bytes;
 use http::{
     HeaderName, HeaderValue, Method, StatusCode,
@@ -213,6 +215,7 @@ impl App {
             parts.extensions.insert(grant);
             refused = route.waits.then(|| guard.until_refused(&parts, route.right));
         }
+        claim_place(&parts, parts.extensions.get::<Arc<Grant>>().map(|grant| &**grant))?;
         let mut hint = checked.map_err(ApiError::invalid)?;
 
         let query = if route.is_lenient { Ok(Query::lenient(&parts.uri)) } else { Query::of(&parts.uri) };

@@ -7,7 +7,7 @@ use bruit_env::{Env, Listener, exit::Exiting};
 use bruit_http::{
     extension::Extension,
     listen::{Address, ListenError, listen_on},
-    serve::{Prelude, Service, serve_with},
+    serve::Server,
 };
 use bruit_layers::{TlsAcceptor, TlsRequired};
 use tokio::sync::oneshot;
@@ -77,15 +77,21 @@ impl Listeners {
         let lookups = || lookup_app(state.clone()).refusing(refusing(Refusing::Changes));
         let http = self.http.map(|listener| {
             let app = Arc::new(plain());
-            (listener, if is_required { Prelude::None } else { shortcut::prelude(Arc::clone(&app)) }, app)
+            (listener, None, (!is_required).then(|| shortcut::prelude(Arc::clone(&app))), app)
         });
-        let https = self.https.map(|(listener, tls)| (listener, Prelude::Tls(tls), Arc::new(full())));
-        let lookup_http = self.lookup_http.map(|listener| (listener, Prelude::None, Arc::new(lookups())));
-        let served = [http, https, lookup_http].into_iter().flatten().map(|(listener, prelude, app)| {
-            let service: Service = Arc::new(move |request| Arc::clone(&app).answer_client(request));
-            let max = state.config.limits.max_http_connections;
-            serve_with(listener, prelude, service, state.env.requests(), exiting.clone(), max)
-        });
+        let https = self.https.map(|(listener, tls)| (listener, Some(tls), None, Arc::new(full())));
+        let lookup_http = self.lookup_http.map(|listener| (listener, None, None, Arc::new(lookups())));
+        let served =
+            [http, https, lookup_http].into_iter().flatten().map(|(listener, tls, shortcut, app)| {
+                let server = Server {
+                    service: Arc::new(move |request| Arc::clone(&app).answer_client(request)),
+                    tls,
+                    shortcut,
+                    max_connections: state.config.limits.max_http_connections,
+                    is_shared: state.front.guard().is_some_and(|guard| guard.is_enforced()),
+                };
+                server.serve(listener, state.env.requests(), exiting.clone())
+            });
         served.collect()
     }
 }

@@ -12,7 +12,6 @@ use std::{
     future::poll_fn,
     io::{self, Write},
     mem,
-    net::SocketAddr,
     pin::{Pin, pin},
     sync::Arc,
     task::{Context, Poll},
@@ -24,7 +23,7 @@ use bruit_access::message_headers::is_deliberate;
 use bruit_env::{Conn, exit::Exiting};
 use bruit_http::{
     front::caller,
-    serve::{BUFFER_MAX, ClientAddress, IDLE_MAX, Prelude},
+    serve::{BUFFER_MAX, IDLE_MAX, Peer, TakePeer},
     timeouts::{HALF_CLOSED_MAX, WRITE_STALL_MAX, outlasts_half_close},
 };
 use bruit_queues::Caller;
@@ -64,7 +63,7 @@ const OK_HEAD: &str = "HTTP/1.1 200 OK\r\nContent-Type: text/plain; charset=utf-
 struct Shortcut {
     app: Arc<App>,
     conn: Conn,
-    peer: SocketAddr,
+    peer: Peer,
     exit: Exiting,
     /// Bytes that are read and not answered.
     input: BytesMut,
@@ -108,14 +107,14 @@ struct Post {
 }
 
 /// Have a listener's connections begin here.
-pub(super) fn prelude(app: Arc<App>) -> Prelude {
-    Prelude::Shortcut(Box::new(move |conn, peer, exit| {
+pub(super) fn prelude(app: Arc<App>) -> Box<TakePeer> {
+    Box::new(move |conn, peer, exit| {
         Box::pin(Box::new(Shortcut::new(Arc::clone(&app), conn, peer, exit)).serve())
-    }))
+    })
 }
 
 impl Shortcut {
-    fn new(app: Arc<App>, conn: Conn, peer: SocketAddr, exit: Exiting) -> Self {
+    fn new(app: Arc<App>, conn: Conn, peer: Peer, exit: Exiting) -> Self {
         Self {
             app,
             conn,
@@ -171,7 +170,7 @@ impl Shortcut {
         let caller = match &mut self.caller {
             Some(known) => known,
             none => {
-                let first = request(&self.input[..post.head_len], self.peer).ok_or(Stop::NeedsHyper)?;
+                let first = request(&self.input[..post.head_len], &self.peer).ok_or(Stop::NeedsHyper)?;
                 none.insert(Box::new(caller(&first.into_parts().0, "HTTP", None)))
             }
         };
@@ -190,7 +189,7 @@ impl Shortcut {
     /// Answer a request as one that hyper has read.
     async fn route(&mut self, post: &Post) -> Result<(), Stop> {
         let len = post.head_len + post.body_len;
-        let request = request(&self.input[..len], self.peer).ok_or(Stop::NeedsHyper)?;
+        let request = request(&self.input[..len], &self.peer).ok_or(Stop::NeedsHyper)?;
         let is_owed = outlasts_half_close(request.uri().path());
         let mut work = Box::pin(self.app.answer(request));
         self.input.advance(len);
@@ -333,7 +332,7 @@ fn plain_length(headers: &[Header<'_>]) -> Option<usize> {
 }
 
 /// The request as hyper would make it. `None` if hyper would refuse it. All its parts share one copy of the `bytes`.
-fn request(bytes: &[u8], peer: SocketAddr) -> Option<Request> {
+fn request(bytes: &[u8], peer: &Peer) -> Option<Request> {
     let bytes = Bytes::copy_from_slice(bytes);
     let mut headers = [EMPTY_HEADER; HEADERS_MAX];
     let mut parsed = httparse::Request::new(&mut headers);
@@ -348,7 +347,7 @@ fn request(bytes: &[u8], peer: SocketAddr) -> Option<Request> {
         let value = HeaderValue::from_maybe_shared(bytes.slice_ref(value)).ok()?;
         request.headers_mut().append(HeaderName::from_bytes(name.as_bytes()).ok()?, value);
     }
-    request.extensions_mut().insert(ClientAddress(peer));
+    peer.mark(request.extensions_mut());
     Some(request)
 }
 

@@ -9,6 +9,7 @@ mod round;
 
 use std::time::Duration;
 
+use bruit_access::places::Holder;
 use bruit_cluster::ask::NORMAL;
 use bruit_wire::TopicName;
 use jiff::tz::TimeZone;
@@ -36,12 +37,13 @@ impl Queues {
     /// The topic is unknown, or there are too many readers.
     pub async fn read<T>(
         &self,
+        holder: &Holder,
         reach: Reach,
         mut read: Read,
         wait: Duration,
         encode: impl FnOnce(&Reading) -> T,
     ) -> Result<T, Error> {
-        let _place = self.place_to_wait()?;
+        let place = self.pull_places.enter(holder);
         let deadline = Instant::now() + wait;
         let mut pause = PAUSES.0;
         loop {
@@ -54,6 +56,10 @@ impl Queues {
                 return Ok(encode(&reading));
             }
 
+            self.claim(&place, holder)?;
+            if !place.is_held() {
+                return Ok(encode(&reading));
+            }
             drop(room);
             sleep(pause.min(deadline.saturating_duration_since(Instant::now()))).await;
             pause = PAUSES.1.min(2 * pause);

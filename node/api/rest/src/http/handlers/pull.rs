@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bruit_access::places::Holder;
 use bruit_broker::millis;
 use bruit_http::{
     query::Query,
@@ -46,6 +47,7 @@ pub(crate) async fn pull(call: Call) -> Answer {
     // The server notices that a client has hung up only once it has read the whole request.
     call.refuse_body().await?;
     let terms = call.request.headers.contains_key(PUSHES).then(|| terms(state, &queue));
+    let holder = Holder::of(call.grant());
     // The request's head would keep a read buffer alive for as long as the pull waits.
     let (caller, state) = (call.caller(), call.into_state());
     state.watch.callers.note_pull(&caller, &queue, &[]);
@@ -57,11 +59,11 @@ pub(crate) async fn pull(call: Call) -> Answer {
         acked = Some(leases::finish(&state.pulls, &queue, &receipts).await?);
         pull.wait = pull.wait.saturating_sub(began.elapsed());
     }
-    let leased = match state.front.queues.pull(&queue, pull).await {
+    let leased = match state.front.queues.pull_for(&holder, &queue, pull).await {
         Err(error @ Error::TooManyPulls) => return Ok(reply::turned_away(error.into())),
         pulled => pulled?,
     };
-    state.watch.callers.note_pull(&caller, &queue, &leased);
+    state.watch.callers.note_leases(&caller, &queue, &leased, pull.lease);
 
     let messages = leased.iter().filter_map(|leased| message(&queue, leased)).collect();
     let mut json = Vec::with_capacity(leased.iter().map(|leased| leased.frame.len() + JSON_OVERHEAD).sum());

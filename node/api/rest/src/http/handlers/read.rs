@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bruit_access::places::Holder;
 use bruit_http::reply::{self, Answer, ApiError};
 use bruit_queues::{
     Error,
@@ -37,7 +38,7 @@ pub(crate) async fn read(call: Call) -> Answer {
         let json = serde_json::to_vec(reading).map_err(|_| ApiError::internal())?;
         Ok(reply::json_bytes(call.state.front.output(json)))
     };
-    match call.queues().read(call.reach(), read, wait, encode).await {
+    match call.queues().read(&Holder::of(call.grant()), call.reach(), read, wait, encode).await {
         Err(error @ Error::TooManyPulls) => Ok(reply::turned_away(error.into())),
         response => response?,
     }
