@@ -30,6 +30,12 @@ pub(crate) async fn declare(call: Call) -> Answer {
     let channel = query.get("channel").map(|_| query.name("channel")).transpose()?;
     let name = Name { topic: query.name("topic")?, channel };
     let typed = Vec::from_iter(DECLARABLE.into_iter().filter_map(|key| Some((key, query.first(key)?))));
+    if let Some(channel) = &name.channel {
+        let pattern = format!("{}/{channel}", name.topic);
+        for (key, value) in &typed {
+            super::refusing::check(&call, &pattern, &bruit_broker::default_key(key), Some(value))?;
+        }
+    }
     Ok(reply::json(&call.queues().declare(&name, &typed, &call.author()).await?))
 }
 

@@ -24,6 +24,7 @@ pub(super) mod publish;
 pub(super) mod pull;
 pub(super) mod queues;
 pub(super) mod read;
+mod refusing;
 pub(super) mod routes;
 pub(super) mod sifting;
 pub(super) mod stats;

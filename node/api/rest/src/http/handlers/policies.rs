@@ -2,8 +2,8 @@
 
 use bruit_access::{auth::lacks, http_client::escaped};
 use bruit_broker::{
-    Broker, DEAD_TO, HOME, KEYS, Loss, Policies, Policy, SQS_HOME, STORE, Sifted, Trial, dead_letter_channel,
-    default_key, glob_for, is_route, is_source, plain_key,
+    Broker, DEAD_TO, HOME, KEYS, Loss, Policies, Policy, QUOTA, SQS_HOME, STORE, Sifted, Trial,
+    dead_letter_channel, default_key, glob_for, is_route, is_source, plain_key,
 };
 use bruit_cluster::{
     ask::{At, INTERACTIVE, Missing, NodeName, Request, SCAN, Who},
@@ -21,7 +21,10 @@ use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::sifting::{self, Lost};
+use super::{
+    refusing,
+    sifting::{self, Lost},
+};
 use crate::http::call::Call;
 
 /// The policy that stands for SQS's RedrivePolicy.
@@ -133,7 +136,8 @@ pub(crate) async fn list(call: Call) -> Answer {
     let followed = Policies::new(policies::of(&view, configured));
     let mut policies: Vec<PolicyRow> = Vec::new();
     for about in followed.about(&topic, channel.as_deref()) {
-        let holds = policies.last().is_none_or(|last| plain_key(&last.key) != about.key);
+        let holds =
+            about.key == QUOTA || policies.last().is_none_or(|last| plain_key(&last.key) != about.key);
         let key =
             if followed.is_declared(&topic, about) { default_key(&about.key) } else { about.key.clone() };
         let at = all.iter().position(|policy| policy.pattern == about.pattern && policy.key == key);
@@ -191,6 +195,7 @@ pub(crate) async fn losses(mut call: Call) -> Answer {
         report.notes.extend(note_on_home(&policy, view, &after));
         report.notes.extend(note_on_routing(&policy, view, &after));
         report.notes.extend(note_on_backoff(&policy, &after));
+        report.notes.extend(note_on_quota(&policy, view, &after));
         report.value = Some(policy.value);
     }
     let lost = |Loss { topic, channel, messages, dead }| call.here(Lost { topic, channel, messages, dead });
@@ -359,6 +364,15 @@ fn note_on_backoff(Policy { pattern, key, value }: &Policy, after: &Policies) ->
     })
 }
 
+/// A quota cuts history without a count beforehand.
+fn note_on_quota(policy: &Policy, view: &View, after: &Policies) -> Option<String> {
+    let has_history = |topic: &str| {
+        after.quotas_of(topic).any(|it| it.pattern == policy.pattern) && after.keep(topic).is_some()
+    };
+    (policy.key == QUOTA && view.topics().iter().any(|topic| has_history(topic.as_str())))
+        .then(|| "history that does not fit into the quota is deleted, whatever keep says".to_owned())
+}
+
 /// What becomes of messages that have nowhere to go.
 fn note_on_routing(Policy { pattern, key, value }: &Policy, view: &View, after: &Policies) -> Option<String> {
     match key.as_str() {
@@ -388,6 +402,7 @@ async fn change(call: &Call, value: Option<String>) -> Answer {
 
 /// Set a policy, or unset it if there is no value.
 pub(super) async fn apply(call: &Call, (pattern, key): (&str, &str), value: Option<&str>) -> Answer {
+    refusing::check(call, pattern, key, value)?;
     // A team must not take away what an administrator has set up, and it could not put back.
     let is_admin = call.grant().is_none_or(|grant| grant.may(Scope::Admin));
     let before = call
@@ -412,6 +427,9 @@ pub(super) async fn apply(call: &Call, (pattern, key): (&str, &str), value: Opti
     let mut warning = String::new();
     if let Some(policy) = &policy {
         warning.extend(ring_warning(call, policy));
+        if !call.state.is_open() && refusing::refusing_behind(call, policy).is_some() {
+            warning.push_str("a channel behind this route has max-depth with refuse: while it is full, publishes to the source fail. ");
+        }
         warning.extend(idle_route_warning(call, policy).await);
     }
     if !is_saved {

@@ -76,10 +76,12 @@ pub(crate) async fn list(call: Call) -> Answer {
             topic.as_ref().is_none_or(|topic| route.leaves(topic) || route.target.as_str() == topic)
         })
         .filter(|(route, ..)| {
-            let leaves_its_own = |team: &Grant| {
-                team.manages_part_of(&route.source) || topic.as_ref().is_some_and(|it| route.leaves(it))
+            let touches_its_own = |team: &Grant| {
+                team.manages_part_of(&route.source)
+                    || team.manages(route.target.as_str(), None)
+                    || topic.as_ref().is_some_and(|it| route.leaves(it))
             };
-            team.as_deref().is_none_or(leaves_its_own)
+            team.as_deref().is_none_or(touches_its_own)
         })
         .map(|(route, by, set_ms)| RouteRow { by, set_ms, ..RouteRow::of(route) });
     Ok(reply::json(&Routes { routes: routes.collect() }))
