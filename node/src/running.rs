@@ -199,11 +199,14 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let deliveries = Deliveries::start(&config, &env, &broker, &mesh, &replication, &exiting);
     let lookups = bruit_lookupd::start(&config, &env, &broker, &mesh, ports, &exiting);
     let config = Arc::new(config);
+    let watch =
+        Watch::start(&env, &config, &broker, &mesh, &replication, &deliveries.pushes, exiting.clone());
+    deliveries.pulls.observe(watch.callers.observer());
     let figures = NodeParts {
         started: env.wall.now(),
         started_at: Instant::now(),
         env: env.clone(),
-        watch: Watch::start(&env, &config, &broker, &mesh, &replication, &deliveries.pushes, exiting.clone()),
+        watch,
         config,
         broker: Arc::clone(&broker),
         mesh: mesh.clone(),
@@ -216,7 +219,7 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let retired = retire_on_request(&figures, &exiting);
     let lookup_port = lookup_http_address.or(http_address).map_or(0, |address| address.port());
     let registry_address = registry.and_then(|tcp| serve_registry(&figures, tcp, lookup_port, &exiting));
-    renew_certificate(&figures, acceptor.clone(), &exiting);
+    follow_secrets(&figures, acceptor.clone(), &exiting);
     let facts = server_facts(&figures, acceptor);
     health::supervise(&figures, &exiting);
     statsd::start(&figures, ports.http, &exiting);
@@ -363,12 +366,14 @@ async fn follow_policies(
     let followed = policies::apply(mesh, broker, &config.policies);
     policies::warn_of_patterns(config, broker);
     broker.recover_dedupe().await;
+    broker.count_quotas().await;
     let (mesh, broker, own) = (mesh.clone(), Arc::clone(broker), config.policies.clone());
     env.spawn_until(exiting, policies::follow(mesh, broker, own, followed));
 }
 
-/// Read the certificate for clients again whenever the node is told to.
-fn renew_certificate(node: &NodeParts, acceptor: Option<Arc<TlsAcceptor>>, exiting: &Exiting) {
+/// Report on tokens and certificates, and read the certificate for clients again whenever it changes.
+fn follow_secrets(node: &NodeParts, acceptor: Option<Arc<TlsAcceptor>>, exiting: &Exiting) {
+    node.watch.follow_secrets(node.auth.clone(), acceptor.clone());
     let Some(acceptor) = acceptor else { return };
     node.env.background.spawn(Box::pin(follow_certificate(
         acceptor,

@@ -93,9 +93,19 @@ impl Authority {
 
     /// Like [`certify`](Self::certify), for a node at `hosts`, which are addresses or DNS names.
     pub fn certify_for(&self, name: &str, hosts: &[&str]) -> Certified {
-        let key = KeyPair::generate().expect("a key can be made");
         let hosts: Vec<String> = hosts.iter().map(|&host| host.to_owned()).collect();
-        let mut params = CertificateParams::new(hosts).expect("good names");
+        self.sign(name, CertificateParams::new(hosts).expect("good names"))
+    }
+
+    /// Make a certificate that expired long ago.
+    pub fn certify_expired(&self, name: &str) -> Certified {
+        let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).expect("a good name");
+        params.not_after = rcgen::date_time_ymd(2001, 1, 1);
+        self.sign(name, params)
+    }
+
+    fn sign(&self, name: &str, mut params: CertificateParams) -> Certified {
+        let key = KeyPair::generate().expect("a key can be made");
         params.distinguished_name.push(DnType::CommonName, name);
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];

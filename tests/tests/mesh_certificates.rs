@@ -102,3 +102,21 @@ fn a_certificate_that_others_would_not_accept_is_refused_at_the_start() {
         assert!(said.contains(flag) && said.contains(why), "{flag}, {why}: {said}");
     }
 }
+
+#[test]
+fn a_running_node_moves_to_another_authority() {
+    let (old, new) = (Authority::new("old"), Authority::new("new"));
+    let files = old.certify("first");
+    let first = options(&old.file(), &files.cert_file, &files.key_file).start();
+
+    let renewed = new.certify("first");
+    std::fs::copy(&renewed.cert_file, &files.cert_file).unwrap();
+    std::fs::copy(&renewed.key_file, &files.key_file).unwrap();
+    crate::conditions::doctor_says(&first, 5, "has rejected the new files for --mesh-cert-file");
+    std::fs::copy(new.file(), old.file()).unwrap();
+    wait::until("it has read them", || first.log().contains("read the mesh certificate again"));
+
+    let second = certified(&new, "second").join(&first).start();
+    wait::until("an exchange is counted", || count(&first, "exchanges") + count(&second, "exchanges") > 0);
+    assert_eq!(count(&second, "handshakes_failed"), 0);
+}

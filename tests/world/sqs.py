@@ -409,6 +409,14 @@ class Signatures(SqsCase):
         Queue(client(node), "q", {}).send("x")
         self.assertIn("No token has this access key", str(node.get("/mesh/unauthorized")))
 
+    def test_an_old_and_a_new_token_share_an_access_key(self):
+        entry = '[[tokens]]\naccess_key = "a"\nscopes = ["admin"]\ntoken = "{}"\n'
+        (self.dir / "tokens.toml").write_text(entry.format("old") + entry.format("new"))
+        node = self.node("--auth-tokens-file=tokens.toml", "--http-auth=all")
+        for secret in ("old", "new"):
+            Queue(client(node, "a", secret), secret, {})
+        self.refused("SignatureDoesNotMatch", client(node, "a", "guess").list_queues)
+
     def test_an_access_key_needs_the_token_itself(self):
         (self.dir / "tokens.toml").write_text(f'[[tokens]]\naccess_key = "a"\nsha256 = "{"0" * 64}"\n')
         node = self.node("--auth-tokens-file=tokens.toml")

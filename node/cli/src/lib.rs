@@ -162,7 +162,7 @@ enum Command {
     Key(key::KeyArgs),
     /// Show the clients that are let in only because tokens are optional
     Unauthorized(unauthorized::UnauthorizedArgs),
-    /// Show the settings of a node, and where each one comes from
+    /// Show the settings of a node, or check them with their tokens and certificates
     Config(config::ConfigArgs),
     /// Copy the data directory of a running node
     Backup(backup::BackupArgs),

@@ -9,7 +9,7 @@ use http::request::Parts;
 
 use crate::{
     api::Api,
-    error::{Kind, Result},
+    error::{Error, Kind, Result},
     name::QueueName,
     signature::Signature,
 };
@@ -44,7 +44,8 @@ pub(crate) enum Right<'a> {
 /// What a request claims before its body is read. Only a known client may send a large one.
 pub(crate) enum Claim {
     Bearer(Arc<Grant>),
-    Signed(Signature, bruit_access::auth::Signer),
+    /// With one of these tokens.
+    Signed(Signature, Vec<bruit_access::auth::Signer>),
 }
 
 impl Claim {
@@ -58,19 +59,20 @@ impl Claim {
             Err(Kind::MissingAuthenticationToken.because("The request is not signed, and shows no token."))
         };
         Some(Signature::of(request).unwrap_or_else(unsigned).and_then(|signature| {
-            let signer = api.node().auth.as_ref().and_then(|auth| auth.signer(&signature.access_key));
-            let unknown =
-                || Kind::InvalidClientTokenId.because("No token has this access key (bruit help sqs).");
-            Ok(Self::Signed(signature, signer.ok_or_else(unknown)?))
+            let signers = api.node().auth.as_ref().map(|auth| auth.signers(&signature.access_key));
+            Ok(Self::Signed(signature, signers.filter(|all| !all.is_empty()).ok_or_else(unknown_key)?))
         }))
     }
 
     pub(crate) fn verify(self, api: &Api, request: &Parts, body: &[u8]) -> Result<Identity> {
         match self {
             Self::Bearer(grant) => Ok(Identity { grant, access_key: None, signed_with: None }),
-            Self::Signed(signature, signer) => {
+            Self::Signed(signature, signers) => {
                 let now = (api.node().env.wall_ms() / 1000) as i64;
-                signature.verify(request, body, has_tls(request), &signer.secret, now)?;
+                let verdicts = signers.into_iter().map(|signer| {
+                    signature.verify(request, body, has_tls(request), &signer.secret, now).map(|()| signer)
+                });
+                let signer = verdicts.reduce(Result::or).unwrap_or_else(|| Err(unknown_key()))?;
                 Ok(Identity {
                     grant: signer.grant,
                     access_key: Some(signature.access_key),
@@ -79,6 +81,10 @@ impl Claim {
             }
         }
     }
+}
+
+fn unknown_key() -> Error {
+    Kind::InvalidClientTokenId.because("No token has this access key (bruit help sqs).")
 }
 
 impl Right<'_> {

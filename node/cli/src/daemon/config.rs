@@ -1,5 +1,7 @@
 //! `bruit config show`: the settings in effect, and where each one comes from.
 
+mod check;
+
 use std::{
     io::{self, Write},
     process::ExitCode,
@@ -23,6 +25,8 @@ enum ConfigCommand {
     /// Show each setting as a node would take it, and whether a flag, the environment, the file or nobody
     /// decided it
     Show(ShowArgs),
+    /// Check the settings, and the tokens and certificates that they name, before a node gets them. Exits with 1 if a file is unfit
+    Check(Flags),
 }
 
 #[derive(Debug, Args)]
@@ -40,16 +44,19 @@ enum Output {
     Json,
 }
 
-/// Show the settings.
+/// Show or check the settings.
 ///
 /// # Errors
 /// Invalid settings.
 pub(crate) fn run(args: &ConfigArgs) -> anyhow::Result<ExitCode> {
-    let ConfigCommand::Show(args) = &args.command;
-    let settings = Settings::resolve(&args.flags, std::env::vars_os())?;
+    let (ConfigCommand::Show(ShowArgs { flags, .. }) | ConfigCommand::Check(flags)) = &args.command;
+    let settings = Settings::resolve(flags, std::env::vars_os())?;
     for warning in &settings.warnings {
         remark!("bruit: {warning}");
     }
+    let ConfigCommand::Show(args) = &args.command else {
+        return crate::runtime::block_on(check::run(&settings.config));
+    };
     let shown = match args.output {
         Output::Table => table(&settings.rows),
         Output::Json => json(&settings.rows, |row| row.value.clone()),

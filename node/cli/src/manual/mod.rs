@@ -35,7 +35,7 @@ macro_rules! page {
     };
 }
 
-const PAGES: [Page; 47] = [
+const PAGES: [Page; 49] = [
     page!("concepts", "Topics, channels, owners and replicas, and what is lost when"),
     page!("choosing", "When to choose bruit, beside NSQ, Kafka, RabbitMQ, Redis and SQS"),
     page!("installing", "Packages, tarball, container image, and from source"),
@@ -65,6 +65,8 @@ const PAGES: [Page; 47] = [
     page!("copies", "When a node is lost: who has copies, and who takes over"),
     page!("limits", "What can fill up, and what happens then"),
     page!("security", "Tokens, TLS, and the secret of a mesh"),
+    page!("rotating", "New tokens, certificates and CAs without a restart"),
+    page!("quotas", "Several teams on one mesh: disk quotas and shared connections"),
     page!("deploying", "systemd, Compose, discovery, Unix sockets, health probes, logs"),
     page!("kubernetes", "The Helm chart: StatefulSet, DaemonSet or sidecar"),
     page!("sidecars", "With a token or as a member: which to choose, and how to run it"),

@@ -44,6 +44,7 @@ pub mod policies;
 mod quic;
 mod reach;
 mod recall;
+mod renewal;
 mod report;
 mod route_changes;
 mod saved;
@@ -90,7 +91,9 @@ use self::{
     socket::Datagrams,
     trunk::Trunks,
 };
-pub use self::{limits::MeshLimit, reach::Vantage, report::MeshReport, seeds::JoinError};
+pub use self::{
+    limits::MeshLimit, reach::Vantage, renewal::check_certificates, report::MeshReport, seeds::JoinError,
+};
 
 /// The rest of the node's interface to the mesh. Cheap to clone.
 #[derive(Clone)]
@@ -102,6 +105,7 @@ pub struct MeshHandle {
     handlers: Arc<Mutex<Vec<(Purpose, ServeStream)>>>,
     /// Challenges that a tool must answer before it may change keys.
     challenges: Arc<Mutex<Challenges>>,
+    renewal: Option<Arc<renewal::Renewal>>,
 }
 
 /// The addresses and the cluster of a node in the mesh.
@@ -253,6 +257,7 @@ pub async fn start_after(
     }
     let about = about(&opening, peer);
     let broadcast_addresses = about.broadcast_addresses.clone();
+    let renewal = renewal::Renewal::open(config.mesh.pki.as_ref(), env).await;
     let pool = match &bound {
         Some(bound) => {
             let certificates = tls::build(&config.mesh, &keyring, me, env).await?;
@@ -296,7 +301,11 @@ pub async fn start_after(
         trunks: Arc::new(Trunks::new(&config.mesh)),
         handlers: Arc::default(),
         challenges: Arc::new(Mutex::new(Challenges::of(env))),
+        renewal,
     };
+    if let Some(renewal) = handle.renewal.clone() {
+        env.spawn_until(exit, renewal.follow(Arc::clone(&handle.core), config.reload.clone()));
+    }
     if opening.retired {
         handle.leave(false);
     }

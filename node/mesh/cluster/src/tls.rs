@@ -94,12 +94,18 @@ pub(super) async fn build(
 ) -> Result<Certificates, TlsError> {
     match &config.pki {
         None => derived(&config.cluster_name, keyring, me, env),
-        Some(pki) => {
-            let material = Material::load(pki, env).await?;
-            material.check(pki, &env.crypto)?;
-            material.configs(&config.cluster_name, env)
-        }
+        Some(pki) => of_operator(pki, &config.cluster_name, env).await,
     }
+}
+
+/// Load an operator's own certificates.
+///
+/// # Errors
+/// The files are missing or invalid.
+pub(super) async fn of_operator(pki: &Pki, cluster_name: &str, env: &Env) -> Result<Certificates, TlsError> {
+    let material = Material::load(pki, env).await?;
+    material.check(pki, &env.crypto)?;
+    material.configs(cluster_name, env)
 }
 
 /// Derive certificates from the cluster's secrets.

@@ -29,7 +29,7 @@ use tokio::{sync::oneshot, time::Instant};
 
 pub use self::{
     config::{AuthConfig, AuthMethod, HttpGuard, Optional, auth_server},
-    tokens::Signer,
+    tokens::{Signer, TokensStatus},
     tolerated::{Caller, Presence, Tolerated, Via, Visits},
 };
 use self::{server::Servers, tokens::Tokens, tolerated::List};
@@ -200,9 +200,24 @@ impl Auth {
         }
     }
 
-    /// The token that has an access key. Only the file of tokens has those.
+    /// The first token that has an access key. Only the file of tokens has those.
     pub fn signer(&self, access_key: &str) -> Option<Signer> {
-        self.tokens.as_ref()?.signer(access_key)
+        self.signers(access_key).into_iter().next()
+    }
+
+    /// All tokens that have it.
+    pub fn signers(&self, access_key: &str) -> Vec<Signer> {
+        self.tokens.as_ref().map(|tokens| tokens.signers(access_key)).unwrap_or_default()
+    }
+
+    /// `None` without a file of tokens.
+    pub fn tokens_status(&self) -> Option<TokensStatus> {
+        self.tokens.as_ref().map(|tokens| tokens.status())
+    }
+
+    /// How the tokens have changed since the last call, in words.
+    pub fn take_token_changes(&self) -> Vec<String> {
+        self.tokens.as_ref().map(|tokens| std::mem::take(&mut *tokens.untold.lock())).unwrap_or_default()
     }
 
     /// Decide what `secret` allows.

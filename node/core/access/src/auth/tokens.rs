@@ -1,6 +1,6 @@
 //! The file of tokens, which replaces an authorisation server.
 //!
-//! The file is read again and again, and its changes take effect. If it contains a mistake, the previous tokens
+//! The file is read again and again, and its changes take effect. If it is empty or contains a mistake, the previous tokens
 //! stay in force. Secrets are looked up by a keyed digest, so that the time of a comparison reveals nothing about
 //! them.
 
@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_env::{Disk, Env, Open, exit::Exiting};
+use bruit_env::{Disk, Env, Open, Reload, WatchedFiles, exit::Exiting};
 use bruit_wire::{
     auth::{Authorization, Grant, Pattern, Scope},
     decode_text,
@@ -27,6 +27,7 @@ use serde::{
     Deserialize, Deserializer,
     de::{self, SeqAccess, Visitor},
 };
+use tokio::time::Instant;
 
 use super::AuthError;
 
@@ -35,8 +36,9 @@ const FILE_MAX: u64 = 4 * 1024 * 1024;
 /// Longest token, in bytes.
 const TOKEN_MAX: usize = 4096;
 const ACCESS_KEY_MAX: usize = 128;
-/// How often to read the file.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Most changes that wait to become events, and most identities that each names.
+const CHANGES_MAX: usize = 100;
+const NAMED_MAX: usize = 10;
 
 /// The current tokens.
 pub(super) struct Tokens {
@@ -45,13 +47,31 @@ pub(super) struct Tokens {
     key: hmac::Key,
     table: Mutex<Arc<Table>>,
     version: AtomicU64,
+    file: WatchedFiles,
+    loaded: Mutex<Instant>,
+    /// The changes that no event has told yet.
+    pub(super) untold: Mutex<Vec<String>>,
+}
+
+/// Which tokens a node goes by.
+pub struct TokensStatus {
+    pub count: usize,
+    /// The same on all nodes whose tokens allow the same, however their files are written. It would confirm guesses, so keep it secret.
+    pub digest: [u8; 32],
+    /// How long ago they were loaded.
+    pub age: Duration,
+    /// Why the file that is there now is not in use.
+    pub rejection: Option<String>,
 }
 
 #[derive(Default)]
 struct Table {
     /// What each token allows, by its keyed digest.
     grants: BTreeMap<[u8; 32], Arc<Grant>>,
-    signers: BTreeMap<String, Signer>,
+    /// An old and a new token may share an access key.
+    signers: BTreeMap<String, Vec<Signer>>,
+    /// By identity, a digest of each token with what it allows.
+    identities: BTreeMap<String, BTreeSet<[u8; 32]>>,
 }
 
 /// A token with an access key. Clients sign their requests with it, so it has to be kept as it is.
@@ -69,11 +89,20 @@ impl Tokens {
     pub(super) async fn open(path: PathBuf, env: &Env, exit: Exiting) -> Result<Arc<Self>, AuthError> {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &env.random::<32>());
         let cannot = |problem: String| AuthError::Tokens { path: path.clone(), problem };
+        let file = WatchedFiles::open(env, vec![path.clone()]).await;
         let content = read(&*env.disk, &path).await.map_err(|error| cannot(format!(": {error}")))?;
         let table = table(&key, &content).map_err(&cannot)?;
-        let tokens = Self { path, key, table: Mutex::new(Arc::new(table)), version: AtomicU64::new(1) };
+        let tokens = Self {
+            path,
+            key,
+            table: Mutex::new(Arc::new(table)),
+            version: AtomicU64::new(1),
+            file,
+            loaded: Mutex::new(Instant::now()),
+            untold: Mutex::default(),
+        };
         let tokens = Arc::new(tokens);
-        env.spawn_until(&exit, Arc::clone(&tokens).watch(env.clone(), content));
+        env.spawn_until(&exit, Arc::clone(&tokens).watch(env.clone()));
         Ok(tokens)
     }
 
@@ -84,8 +113,18 @@ impl Tokens {
         (table.grants.get(&tag).cloned(), self.version())
     }
 
-    pub(super) fn signer(&self, access_key: &str) -> Option<Signer> {
-        self.table.lock().signers.get(access_key).cloned()
+    pub(super) fn signers(&self, access_key: &str) -> Vec<Signer> {
+        self.table.lock().signers.get(access_key).cloned().unwrap_or_default()
+    }
+
+    pub(super) fn status(&self) -> TokensStatus {
+        let table = Arc::clone(&self.table.lock());
+        TokensStatus {
+            count: table.grants.len(),
+            digest: sha256(table.identities.values().flatten().map(|digest| &digest[..])),
+            age: self.loaded.lock().elapsed(),
+            rejection: self.file.rejection(),
+        }
     }
 
     /// The version of the tokens, which rises with every change.
@@ -93,36 +132,74 @@ impl Tokens {
         self.version.load(Ordering::Acquire)
     }
 
-    async fn watch(self: Arc<Self>, env: Env, mut known: Bytes) {
-        let mut said = None;
-        loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            let problem = match read(&*env.disk, &self.path).await {
-                Ok(content) if content == known => None,
-                Ok(content) => match table(&self.key, &content) {
-                    Ok(table) => {
-                        tracing::info!(path = %self.path.display(), tokens = table.grants.len(), "the tokens have changed");
-                        self.replace(table);
-                        known = content;
-                        None
-                    }
-                    Err(problem) => Some(problem),
-                },
-                Err(error) => Some(format!(": {error}")),
-            };
-            // Log each problem once, not every second.
-            if let Some(problem) = problem.as_ref().filter(|problem| said.as_ref() != Some(*problem)) {
-                tracing::error!("{}{problem}; keeping the previous tokens", self.path.display());
-            }
-            said = problem;
+    async fn watch(self: Arc<Self>, env: Env) {
+        let load = || async {
+            let loaded = self.replacement(&env).await;
+            loaded.map_err(|problem| format!("{}{problem}; keeping the previous tokens", self.path.display()))
+        };
+        self.file.follow(&Reload::default(), load, |table| self.replace(table)).await;
+    }
+
+    async fn replacement(&self, env: &Env) -> Result<Table, String> {
+        let content = read(&*env.disk, &self.path).await.map_err(|error| format!(": {error}"))?;
+        let table = table(&self.key, &content)?;
+        // A program that fails while it writes the file leaves nothing, or only its opening comment.
+        let is_blank =
+            |text: String| text.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#'));
+        if decode_text(&content).is_ok_and(is_blank) && !self.table.lock().grants.is_empty() {
+            return Err(": it is empty; to revoke all tokens, write `tokens = []`".to_owned());
         }
+        Ok(table)
     }
 
     fn replace(&self, table: Table) {
+        let table = Arc::new(table);
         let mut current = self.table.lock();
-        *current = Arc::new(table);
+        let before = std::mem::replace(&mut *current, Arc::clone(&table));
         self.version.fetch_add(1, Ordering::Release);
+        drop(current);
+
+        tracing::info!(path = %self.path.display(), tokens = table.grants.len(), "the tokens have changed");
+        if let Some(change) = table.difference_from(&before) {
+            *self.loaded.lock() = Instant::now();
+            let mut untold = self.untold.lock();
+            untold.truncate(CHANGES_MAX - 1);
+            untold.push(change);
+        }
     }
+}
+
+impl Table {
+    /// Whose tokens were added, removed or changed, in words.
+    fn difference_from(&self, before: &Self) -> Option<String> {
+        let none = BTreeSet::new();
+        let mut parts = Vec::new();
+        for name in BTreeSet::from_iter(self.identities.keys().chain(before.identities.keys())) {
+            let [old, new] = [before, self].map(|table| table.identities.get(name).unwrap_or(&none));
+            let verb = match (old.is_subset(new), new.is_subset(old)) {
+                (true, true) => continue,
+                (true, false) => "added",
+                (false, true) => "removed",
+                (false, false) => "changed",
+            };
+            parts.push(if name.is_empty() {
+                format!("{verb} without an identity")
+            } else {
+                format!("{verb} for {name}")
+            });
+        }
+        let more = parts.split_off(parts.len().min(NAMED_MAX)).len();
+        parts.extend((more > 0).then(|| format!("and {more} more")));
+        (!parts.is_empty()).then(|| parts.join(", "))
+    }
+}
+
+fn sha256<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> [u8; 32] {
+    let mut context = digest::Context::new(&digest::SHA256);
+    parts.into_iter().for_each(|part| context.update(part));
+    let mut digest = [0; 32];
+    digest.copy_from_slice(context.finish().as_ref());
+    digest
 }
 
 async fn read(disk: &dyn Disk, path: &Path) -> io::Result<Bytes> {
@@ -140,10 +217,22 @@ fn table(key: &hmac::Key, content: &[u8]) -> Result<Table, String> {
     for Entry { digest, grant, signs_as } in parse(content)?.tokens {
         let grant = Arc::new(grant);
         table.grants.insert(tag(key, &digest), Arc::clone(&grant));
-        if let Some((access_key, secret)) = signs_as
-            && table.signers.insert(access_key.clone(), Signer { secret, grant }).is_some()
-        {
-            return Err(format!(": two tokens have the access key {access_key:?}"));
+        let access_key = signs_as.as_ref().map_or("", |(access_key, _)| access_key);
+        let allows = format!("{access_key} {:?} {}", grant.identity, grant.permissions_text());
+        table
+            .identities
+            .entry(grant.identity.clone())
+            .or_default()
+            .insert(sha256([&digest[..], allows.as_bytes()]));
+
+        if let Some((access_key, secret)) = signs_as {
+            let signers = table.signers.entry(access_key.clone()).or_default();
+            if signers.iter().any(|other| other.grant.identity != grant.identity) {
+                return Err(format!(
+                    ": two tokens have the access key {access_key:?}, and different identities"
+                ));
+            }
+            signers.push(Signer { secret, grant });
         }
     }
     Ok(table)

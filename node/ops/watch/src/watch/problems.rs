@@ -182,6 +182,11 @@ fn ended(began: &Event, host: &str, at_ms: u64) -> Event {
         "link_limit" | "guest_limit" | "tcp_limit" | "owner_limit" => {
             format!("{node} is below its limit again")
         }
+        "file_rejected" => format!("{node} has accepted its files"),
+        "certificate_expired" => format!("{node} has a valid certificate again"),
+        "certificate_expiring" => format!("{node} no longer has a certificate that is about to expire"),
+        "quota_full" => format!("{queue} no longer takes most of a full quota"),
+        "quota_low" => format!("{queue} no longer takes most of a nearly full quota"),
         "dead_letters" => format!("{queue} has no new dead letters"),
         trouble => format!("{queue} is no longer {trouble}"),
     };

@@ -1,0 +1,59 @@
+//! `bruit config check`: reads the files of tokens and certificates with the node's own code, and starts nothing.
+
+use std::{io::Write, process::ExitCode};
+
+use bruit_access::auth::Auth;
+use bruit_env::{Env, exit, real};
+use bruit_layers::{
+    TlsAcceptor,
+    certificates::{CertificateStatus, FlagFile, verifier},
+};
+use bruit_node::Config;
+use bruit_wire::human::{counted, span};
+use tokio::runtime::Handle;
+
+/// Print a line for each flag with a file.
+pub(super) async fn run(config: &Config) -> anyhow::Result<ExitCode> {
+    let env = &real::env(Handle::current(), Handle::current());
+    let mut verdicts = Vec::new();
+    if config.auth.tokens_file.is_some() {
+        verdicts.push(tokens(config, env).await);
+    }
+    if let Some(acceptor) = TlsAcceptor::open(&config.tls, env).await.transpose() {
+        let valid = acceptor.and_then(|acceptor| acceptor.check_validity().map(|()| acceptor.status()));
+        verdicts.push(valid.map(|status| describe(status, env)).map_err(Into::into));
+    }
+    if let Some(path) = config.tls.root_ca.clone() {
+        let loaded = verifier(Some(&FlagFile { flag: "tls-root-ca-file", path }), env).await;
+        verdicts.push(loaded.map(|_| "--tls-root-ca-file".to_owned()).map_err(Into::into));
+    }
+    if let Some(pki) = &config.mesh.pki {
+        let valid = bruit_cluster::check_certificates(pki, env).await;
+        verdicts.push(valid.map(|status| describe(status, env)).map_err(Into::into));
+    }
+    if verdicts.is_empty() {
+        verdicts.push(Ok("the settings, which name no tokens or certificates".to_owned()));
+    }
+
+    let mut out = std::io::stdout();
+    for verdict in &verdicts {
+        match verdict {
+            Ok(what) => writeln!(out, "ok     {what}")?,
+            Err(why) => writeln!(out, "error  {why}")?,
+        }
+    }
+    Ok(if verdicts.iter().all(Result::is_ok) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+async fn tokens(config: &Config, env: &Env) -> anyhow::Result<String> {
+    let (_exit, exiting) = exit::channel();
+    let auth = Auth::open(&config.auth, config.tls.root_ca.as_deref(), env, exiting).await?;
+    let count = auth.and_then(|auth| auth.tokens_status()).map_or(0, |tokens| tokens.count);
+    anyhow::ensure!(count > 0, "--auth-tokens-file: there is no token in it");
+    Ok(format!("--auth-tokens-file: {}", counted(count as u64, "token")))
+}
+
+fn describe(CertificateStatus { flag, valid_s, .. }: CertificateStatus, env: &Env) -> String {
+    let left_ms = valid_s.map(|valid| (valid.end.unsigned_abs() * 1000).saturating_sub(env.wall_ms()));
+    format!("--{flag}{}", left_ms.map(|left| format!(": expires in {}", span(left))).unwrap_or_default())
+}

@@ -1,0 +1,62 @@
+//! The condition that topics have room: no quota is nearly used up, and no full channel keeps refusing publishes.
+
+use std::{cmp::Reverse, collections::BTreeSet};
+
+use bruit_broker::QuotaUsage;
+use bruit_wire::human::bytes;
+
+use super::Outcome;
+use crate::watch::{
+    findings::{Finding, Severity},
+    snapshot::Snapshot,
+};
+
+/// Each quota and channel is named once, with the node on which it is worst.
+pub(super) fn left(mesh: &Snapshot, outcome: &mut Outcome) {
+    let mut quotas = Vec::new();
+    let mut channels = Vec::new();
+    for node in mesh.answering() {
+        quotas.extend(node.figures.tight_quotas.iter().map(|quota| (quota, &node.host)));
+        channels.extend(&node.figures.full_channels);
+    }
+
+    quotas.sort_by_key(|(quota, _)| Reverse((quota.refusing, quota.bytes)));
+    let mut named = BTreeSet::new();
+    quotas.retain(|(quota, _)| named.insert(&quota.pattern));
+    outcome.findings.extend(quotas.into_iter().filter_map(|(quota, host)| of_quota(quota, host)));
+
+    channels.sort_by_key(|(topic, channel, for_ms)| (topic, channel, Reverse(for_ms)));
+    channels.dedup_by_key(|(topic, channel, _)| (topic, channel));
+    for (topic, channel, for_ms) in channels {
+        // A channel that is full now and then only slows its publishers down, as it should.
+        outcome.lapse(Finding {
+            severity: Severity::Bad,
+            kind: "full".to_owned(),
+            at: vec!["topics".to_owned(), topic.clone(), channel.clone()],
+            what: format!("{topic} / {channel}"),
+            says: format!("is full, so {topic} refuses publishes. Consume it, or raise its max-depth."),
+            for_ms: Some(*for_ms),
+            ..Finding::default()
+        });
+    }
+}
+
+fn of_quota(quota: &QuotaUsage, host: &str) -> Option<Finding> {
+    let topic = quota.largest.as_ref()?.to_string();
+    let (severity, kind, then) = match quota.refusing {
+        true => {
+            (Severity::Bad, "quota_full", "Publishes are refused: consume or delete messages, or raise it.")
+        }
+        false => {
+            (Severity::Warn, "quota_low", "At the limit history is deleted, and then publishes are refused.")
+        }
+    };
+    let QuotaUsage { pattern, limit, .. } = quota;
+    let says = format!(
+        "takes most of the quota {pattern}, which is at {}% of {} on {host}. {then}",
+        quota.percent(),
+        bytes(*limit)
+    );
+    let at = vec!["topics".to_owned(), topic.clone()];
+    Some(Finding { severity, kind: kind.to_owned(), at, what: topic, says, ..Finding::default() })
+}

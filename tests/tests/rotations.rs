@@ -1,0 +1,83 @@
+//! A node takes new tokens and certificates while it runs, never takes bad ones, and says what is wrong with them.
+
+use std::fs;
+
+use bruit_tests::{
+    Node, Options,
+    certificates::{Authority, Certified},
+    command,
+    command::bruit,
+    wait,
+};
+
+use crate::{conditions::doctor_says, events::wait_for};
+
+fn tokens(names: &[&str]) -> String {
+    let entry = |name| {
+        format!(
+            "[[tokens]]\ntoken = '{name}'\nidentity = '{name}'\nauthorizations = [{{ topic = '.*', permissions = ['publish'] }}]\n"
+        )
+    };
+    names.iter().map(entry).collect()
+}
+
+fn admits(node: &Node, token: &str) -> bool {
+    let mut client = node.client();
+    client.send(command("AUTH", token.as_bytes()));
+    String::from_utf8_lossy(&client.frame().body).contains("identity")
+}
+
+fn install(new: &Certified, old: &Certified) {
+    fs::copy(&new.cert_file, &old.cert_file).unwrap();
+    fs::copy(&new.key_file, &old.key_file).unwrap();
+}
+
+#[test]
+fn an_emptied_file_of_tokens_locks_nobody_out_and_nodes_compare_their_tokens() {
+    let folder = tempfile::tempdir().unwrap();
+    let paths = ["one", "two"].map(|name| folder.path().join(name));
+    fs::write(&paths[0], tokens(&["shop", "pay"])).unwrap();
+    fs::write(&paths[1], tokens(&["pay", "shop"])).unwrap();
+    let flag = |at: usize| format!("--auth-tokens-file={}", paths[at].display());
+    let first = Options::new().arg("--warn-after=0s").arg(flag(0)).start();
+    let second = Options::new().arg(flag(1)).join(&first).start();
+    first.wait_for_state(&second.id(), "alive");
+    doctor_says(&first, 0, "");
+
+    fs::write(&paths[0], "# rendered\n").unwrap();
+    doctor_says(&second, 5, "has rejected the new files for --auth-tokens-file");
+    assert!(admits(&first, "shop"));
+    assert_eq!(second.http().get("/health/safe").status, 503);
+    assert_eq!([0, 1].map(|at| bruit(&["config", "check", &flag(at)]).code), [Some(1), Some(0)]);
+
+    fs::write(&paths[0], tokens(&["shop", "data"])).unwrap();
+    doctor_says(&first, 5, "has other tokens than");
+    wait_for(&first, "added+for+data,+removed+for+pay");
+
+    fs::write(&paths[0], "tokens = []").unwrap();
+    wait::until("all are revoked", || !admits(&first, "shop"));
+}
+
+#[test]
+fn an_expired_certificate_is_reported_and_never_replaces_a_valid_one() {
+    let authority = Authority::new("ca");
+    let files = authority.certify_expired("node");
+    let node = files.options().start();
+    let check = || {
+        let [cert, key] = [&files.cert_file, &files.key_file].map(|path| path.to_str().unwrap());
+        bruit(&["config", "check", "--tls-cert", cert, "--tls-key", key])
+    };
+    doctor_says(&node, 5, "has a certificate that expired");
+    assert!(check().stdout.contains("it has expired"));
+
+    let valid = authority.certify("valid");
+    install(&valid, &files);
+    assert_eq!(check().code, Some(0));
+    doctor_says(&node, 0, "");
+
+    install(&authority.certify_expired("old"), &files);
+    doctor_says(&node, 5, "has rejected the new files for --tls-cert");
+    let mut client = node.client();
+    client.negotiate(Some(&authority.client(None)), bruit_tests::Packing::None);
+    assert_eq!(client.certificate().as_deref(), Some(&*valid.certificate));
+}
