@@ -35,7 +35,13 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use self::buffer::{ALIGNMENT, AlignedBuf};
-pub use self::{backoff::Backoff, quic::QuicRuntime, reload::{Reload, WatchedFiles}, rising::Rising, throttle::LogThrottle};
+pub use self::{
+    backoff::Backoff,
+    quic::QuicRuntime,
+    reload::{Reload, WatchedFiles},
+    rising::Rising,
+    throttle::LogThrottle,
+};
 
 /// A boxed future that may move between threads, as returned by object-safe async methods.
 pub type BoxFut<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

@@ -1,10 +1,6 @@
 //! Tells a running node to do something, such as reading its files again, and notices when they have changed.
 
-use std::{
-    path::PathBuf,
-    sync::Arc,
-    time::Duration,
-};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -58,7 +54,8 @@ pub struct WatchedFiles {
 impl WatchedFiles {
     /// Call this before the files are first loaded, so that no change is missed.
     pub async fn open(env: &Env, paths: Vec<PathBuf>) -> Self {
-        let mut files = Self { disk: Arc::clone(&env.disk), paths, first: Contents::new(), rejection: Mutex::default() };
+        let mut files =
+            Self { disk: Arc::clone(&env.disk), paths, first: Contents::new(), rejection: Mutex::default() };
         files.first = files.read().await;
         files
     }

@@ -1,0 +1,150 @@
+//! The policy `quota`: what counts, what gives way, who is refused, and who never is.
+
+use bruit_tests::{Node, Options, command, wait};
+use serde_json::{Value, json};
+
+use crate::{cli_mesh::asked, conditions::doctor_says, teams::sqs};
+
+const BODY: [u8; 10_000] = [b'x'; 10_000];
+
+fn run(node: &Node, line: &str) -> String {
+    let ended = asked(node, &Vec::from_iter(line.split(' ')));
+    assert_eq!(ended.code, Some(0), "{ended:?}");
+    ended.stdout
+}
+
+fn takes(node: &Node, topic: &str) -> bool {
+    node.http().post(&format!("/pub?topic={topic}"), BODY).status == 200
+}
+
+/// Publish until the quota `data.*` refuses. Return how many messages were taken.
+fn flood(node: &Node, topic: &str) -> usize {
+    let mut taken = 0;
+    wait::until("the quota refuses", || {
+        let reply = node.http().post(&format!("/pub?topic={topic}"), BODY);
+        taken += usize::from(reply.status == 200);
+        reply.text().contains("quota data.* is full") && reply.header("x-bruit-refused") == Some("full")
+    });
+    taken
+}
+
+fn quota(node: &Node) -> Value {
+    node.http().get("/usage?nodes=here").json()["quotas"][0].clone()
+}
+
+#[test]
+fn a_full_quota_refuses_its_topics_on_every_protocol_until_they_are_consumed() {
+    let mut node = Node::start();
+    run(&node, "channel create data.a c");
+    run(&node, "policy set data.* quota=100KiB");
+    run(&node, "policy set data.a quota=1GiB");
+    let taken = flood(&node, "data.a");
+    assert!(taken >= 10, "{taken}");
+
+    node.crash();
+    assert!(!takes(&node, "data.b") && takes(&node, "shop"));
+    let mut client = node.client();
+    client.send(command("PUB data.a", b"x"));
+    assert!(
+        String::from_utf8_lossy(&client.frame().body)
+            .starts_with("E_PUB_FAILED PUB failed quota data.* is full")
+    );
+    let send = json!({ "QueueUrl": "http://localhost/000000000000/data.a/c", "MessageBody": "x" });
+    assert!(sqs(node.http(), "", "SendMessage", &send).text().contains("quota data.* is full"));
+
+    doctor_says(&node, 5, "takes most of the quota data.*");
+    assert!(run(&node, "usage -o table").contains("refuses publishes"));
+    assert!(node.http().get("/metrics").text().contains("bruit_quota_refusing{quota=\"data.*\"} 1"));
+
+    node.consumer("data.a", "c", 100).finish_messages(taken);
+    wait::until("there is room again", || takes(&node, "data.b"));
+    flood(&node, "data.b");
+    run(&node, "policy unset data.* quota");
+    assert!(takes(&node, "data.b"));
+}
+
+#[test]
+fn the_history_of_its_own_topics_gives_way_first() {
+    let node = Options::new().arg("--segment-size=1MiB").start();
+    run(&node, "policy set * keep=7d");
+    run(&node, "policy set data.* quota=300KiB");
+    node.client().publish("data.waits", "unfinished");
+    for (topic, count) in [("shop", 40), ("data.a", 400)] {
+        let mut consumer = node.consumer(topic, "c", 10);
+        for _ in 0..count / 10 {
+            node.client().publish_all(topic, &[BODY; 10]);
+            consumer.finish_messages(10);
+            consumer.settle();
+        }
+    }
+
+    let stored = |topic| {
+        let usage = node.http().get(&format!("/usage?topic={topic}")).json();
+        usage["usage"][0]["bytes"].as_u64().expect("something is stored")
+    };
+    wait::until("history is deleted", || stored("data.a") < 2_000_000);
+    wait::until("it fits", || (250_000..=300 * 1024).contains(&quota(&node)["bytes"].as_u64().unwrap_or(0)));
+    doctor_says(&node, 5, "At the limit history is deleted");
+    assert!(stored("shop") >= 400_000);
+    assert_eq!(node.consumer("data.waits", "c", 1).message().text(), "unfinished");
+}
+
+#[test]
+fn replicas_and_routed_copies_count_and_are_never_refused() {
+    let mesh = crate::copies::copying(2, &Options::new());
+    for line in [
+        "channel create data.a c",
+        "channel create data.homed c",
+        "policy set data.homed home=one",
+        "policy set data.* quota=50KiB",
+        "route add shop data.a",
+        "route add shop data.homed",
+    ] {
+        run(&mesh[0], line);
+    }
+    let taken = flood(&mesh[0], "data.a");
+    wait::until("the replica is full", || quota(&mesh[1])["refusing"] == true);
+
+    for node in mesh.iter() {
+        assert_eq!(flood(node, "data.homed"), 0);
+        assert!(takes(node, "shop"));
+    }
+    let all = (taken + 4) * BODY.len();
+    wait::until("both have everything", || {
+        mesh.iter().all(|node| quota(node)["bytes"].as_u64() >= Some(all as u64))
+    });
+    mesh[1].consumer("data.homed", "c", 10).finish_messages(2);
+}
+
+#[test]
+fn dead_letters_that_fill_a_quota_can_still_move_on() {
+    let node = Node::start();
+    for line in [
+        "channel create data.a c",
+        "channel create data.failed c",
+        "policy set data.* quota=50KiB",
+        "policy set data.a/c max-attempts=1",
+    ] {
+        run(&node, line);
+    }
+    let taken = flood(&node, "data.a");
+    let mut consumer = node.consumer("data.a", "c", 1);
+    for _ in 0..taken {
+        let message = consumer.message();
+        consumer.requeue(&message.id, 0);
+    }
+    node.wait_for("data.a", "c.dead", "depth", taken as u64);
+    assert!(!takes(&node, "data.a"));
+
+    run(&node, "policy set data.a/c dead-to=data.failed");
+    node.consumer("data.failed", "c", 10).finish_messages(taken);
+    wait::until("there is room again", || takes(&node, "data.a"));
+}
+
+#[test]
+fn doctor_names_a_channel_that_stops_its_topic() {
+    let node = Options::new().arg("--warn-after=0s").arg("--policy=t/c: max-depth=1 refuse").start();
+    run(&node, "channel create t c");
+    wait::until("it is full", || !takes(&node, "t"));
+    doctor_says(&node, 5, "is full, so t refuses publishes");
+}
