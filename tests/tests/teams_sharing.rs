@@ -98,6 +98,10 @@ fn a_team_can_refuse_only_its_own_publishes_and_changes_no_quota() {
     let sees = |token, target: &str, text| {
         ask(node.http(), token, &format!("GET {target}"), "", "").text().contains(text)
     };
+    let trial = "/policies/losses?pattern=shop.*&key=keep&value=1h";
+    assert!(
+        sees("root", trial, "shop*") && sees("shop", trial, "nothing yet") && !sees("shop", trial, "shop*")
+    );
     assert!(sees("pay", "/routes", "shop.a"));
     for target in ["/usage", "/metrics"] {
         wait::until(target, || sees("shop", target, "shop.*"));

@@ -14,7 +14,7 @@ use bruit_http::reply::{self, Answer, ApiError};
 use bruit_queues::PolicyChange;
 use bruit_wire::{
     ChannelName,
-    auth::Scope,
+    auth::{Grant, Scope},
     human::{counted, grouped},
 };
 use http::StatusCode;
@@ -191,7 +191,7 @@ pub(crate) async fn losses(mut call: Call) -> Answer {
     if let Some(policy) = changed {
         report.only = Broker::sift(&topics, &policy).await;
         report.keyed = sifting::keyed(&topics, &policy).await;
-        report.notes = notes(&policy, view);
+        report.notes = notes(&policy, view, call.grant());
         report.notes.extend(note_on_home(&policy, view, &after));
         report.notes.extend(note_on_routing(&policy, view, &after));
         report.notes.extend(note_on_backoff(&policy, &after));
@@ -289,7 +289,7 @@ fn withhold_bodies(call: &Call, pattern: &str, report: &mut Losses) {
 }
 
 /// Warnings to show before a policy is set.
-fn notes(policy: &Policy, view: &View) -> Vec<String> {
+fn notes(policy: &Policy, view: &View, grant: Option<&Grant>) -> Vec<String> {
     let (mut is_about_any, mut without) = (false, Vec::new());
     for topic in view.topics().iter().filter(|topic| policy.matches_topic(topic.as_str())) {
         if !policy.pattern.contains('/') {
@@ -306,8 +306,13 @@ fn notes(policy: &Policy, view: &View) -> Vec<String> {
     }
     let mut notes = Vec::new();
     if !is_about_any {
-        let meant =
-            glob_for(&policy.pattern).map(|glob| format!("; for any characters write * alone: {glob}"));
+        // `data.*` is as likely to be meant as it is written, and `data*` may be beyond a team's permissions.
+        let is_allowed = |glob: &String| {
+            grant.is_none_or(|it| it.may(Scope::Admin) || it.manages_part_of(topics_of(glob)))
+        };
+        let meant = glob_for(&policy.pattern)
+            .filter(is_allowed)
+            .map(|glob| format!("; for any characters write * alone: {glob}"));
         notes.push(format!(
             "there is nothing yet that matches {}{}",
             policy.pattern,
