@@ -18,12 +18,15 @@ use crate::events::event::{Change, Event};
 const PARAMETER_MAX: usize = 16 * 1024;
 
 /// The findings about nodes that concern every team, with sentences that have no names and counts of others.
-const OF_NODES: [(&str, &str); 5] = [
+const OF_NODES: [(&str, &str); 8] = [
     ("down", "is down."),
     ("stopped", "has left and not returned."),
     ("refusing", "refuses publishes."),
     ("disk_low", "is low on disk space."),
     ("disk_stuck", "cannot write."),
+    ("lost", "has lost messages, which may be of any team."),
+    ("missing", "may have lost messages, which may be of any team."),
+    ("unserved", "has messages that no node serves, which may be of any team."),
 ];
 /// Those that name queues. For a team they are made from its own queues alone.
 const OF_OWN_QUEUES: [&str; 3] = ["no_home", "push_paused", "push_failing"];
@@ -121,7 +124,7 @@ impl Team {
             "mesh" if OF_OWN_QUEUES.contains(&finding.kind.as_str()) => Some(finding),
             "mesh" => {
                 let (_, says) = OF_NODES.into_iter().find(|(kind, _)| *kind == finding.kind)?;
-                Some(Finding { says: says.to_owned(), messages: None, ..finding })
+                Some(Finding { says: says.to_owned(), messages: None, dismissible: false, ..finding })
             }
             _ => None,
         }
