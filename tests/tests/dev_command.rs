@@ -93,6 +93,17 @@ fn a_worker_that_ignores_sigterm_is_reported() {
 }
 
 #[test]
+fn an_exported_plan_knows_a_pushed_channel() {
+    let application = Node::start();
+    let push = format!("--push=t/c=http://{}/pub?topic=pushed", application.http_address());
+    let node = bruit_tests::Options::new().arg(push).start();
+    node.http().post_ok("/pub?topic=t", "x");
+    wait::until("it is pushed", || application.topic_stats("pushed").is_some());
+    let plan = asked(&node, &["export", "--plan"]).stdout;
+    assert!(plan.contains("protocol = \"push\""), "{plan}");
+}
+
+#[test]
 fn an_exported_plan_has_keys_and_protocols_and_publishes_routed_messages_once() {
     let node = Node::start();
     let http = node.http();

@@ -203,11 +203,12 @@ async fn watch_consumers(http: &Http) -> Result<BTreeMap<(String, String), Consu
                 ["topic", "channel", "at", "address"].map(|key| text(&client[key]).to_owned());
             let (consumers, finished) =
                 (channels.entry((topic, channel)).or_default(), number(&client["finished"]));
+            let program = text(&client["agent"]).split('/').next().unwrap_or_default();
             // The workers at a node share one consumer, which outlasts them by a minute.
             let is_abandoned =
-                client["id"] == "bruit-pull" && number(&client["ready"]) + number(&client["in_flight"]) == 0;
+                program == "bruit-pull" && number(&client["ready"]) + number(&client["in_flight"]) == 0;
             consumers.count += u64::from(text(&client["via"]).is_empty() && !is_abandoned);
-            consumers.protocol = match (text(&client["via"]), text(&client["id"])) {
+            consumers.protocol = match (text(&client["via"]), program) {
                 // A plan's consumers speak SQS only to the channel of that name.
                 ("SQS", _) if client["channel"] == "sqs" => Some("sqs"),
                 ("SQS" | "HTTP", _) => Some("http"),
