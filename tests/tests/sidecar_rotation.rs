@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use crate::{
     push::{App, status},
     sidecars::{ready, sidecar_of, token_file},
-    teams::{TOKENS, ask, guarded},
+    teams::{TOKENS, ask, guarded, sqs},
 };
 
 /// Give the team `shop` the token `renewed` in place of its old one.
@@ -48,6 +48,31 @@ fn open_connections_get_a_new_token_once_the_node_knows_it() {
     // A subscription does not pass to a token that lacks the right.
     token_file(&folder, "pay");
     assert!(consumer.frame().body.starts_with(b"E_UNAUTHORIZED"));
+}
+
+#[test]
+fn a_waiting_receive_goes_on_with_the_new_token() {
+    let (options, folder) = guarded(Options::new());
+    let node = options.start();
+    let sidecar = ready(sidecar_of(&node.http_address().to_string()).arg(token_file(&folder, "shop")));
+    sidecar.http().post_ok("/declare?topic=shop-q&channel=sqs", "");
+    let is_waiting =
+        || ask(node.http(), "root", "GET /stats?format=json", "", "").text().contains("\"ready_count\":1");
+
+    std::thread::scope(|scope| {
+        let http = sidecar.http();
+        let receive =
+            serde_json::json!({ "QueueUrl": "http://localhost/000000000000/shop-q", "WaitTimeSeconds": 20 });
+        let received = scope.spawn(move || sqs(http, "", "ReceiveMessage", &receive).text());
+        wait::until("it waits", is_waiting);
+        replace_token(&node, &folder);
+        wait::until("the node has ended it", || !is_waiting());
+        token_file(&folder, "renewed");
+        sidecar.signal("HUP");
+        ask(node.http(), "root", "POST /pub?topic=shop-q", "", "job");
+        let received = received.join().unwrap();
+        assert!(received.contains("\"job\""), "{received}");
+    });
 }
 
 #[test]

@@ -21,6 +21,7 @@ use bruit_config::{BRUIT_VERSION, Limits, NSQ_VERSION};
 use bruit_env::BoxFut;
 use bruit_http::{
     body::{Bodies, Received},
+    guard::REVOKED,
     reply::{self, Answer, ApiError},
     sidecar,
 };
@@ -245,6 +246,8 @@ fn is_token_unknown(answer: &http::Response<Bytes>) -> bool {
     let of_sqs = answer.headers().get("x-amzn-query-error");
     answer.status() == StatusCode::UNAUTHORIZED
         || of_sqs.is_some_and(|it| it.as_bytes().starts_with(b"InvalidClientTokenId"))
+        // SQS has another code for a receive that was waiting when its token went.
+        || (answer.status() == StatusCode::FORBIDDEN && String::from_utf8_lossy(answer.body()).contains(REVOKED))
 }
 
 /// Remove the headers that are about one connection, with those that `Connection` names (RFC 9110, 7.6.1).
