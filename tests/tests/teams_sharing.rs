@@ -78,6 +78,8 @@ fn a_team_can_refuse_only_its_own_publishes_and_changes_no_quota() {
         ("root", "/policies/set?pattern=shop.*&key=quota&value=1GiB", 200),
         ("shop", "/policies/set?pattern=shop.*&key=quota&value=9GiB", 403),
         ("shop", "/policies/unset?pattern=shop.*&key=quota", 403),
+        ("shop", "/routes/add?source=shop-in&target=shop.raw", 403),
+        ("shop", "/routes/add?source=shop.in*&target=shop.raw", 200),
         ("shop", "/policies/set?pattern=shop.a&key=default:quota&value=9GiB", 400),
         ("mail", "/policies/set?pattern=shop.a/mail&key=max-depth&value=5+refuse", 403),
         ("mail", "/policies/set?pattern=shop.a/mail&key=default:max-depth&value=5+refuse&force=true", 403),

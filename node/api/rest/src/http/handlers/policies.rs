@@ -195,7 +195,7 @@ pub(crate) async fn losses(mut call: Call) -> Answer {
         report.notes.extend(note_on_home(&policy, view, &after));
         report.notes.extend(note_on_routing(&policy, view, &after));
         report.notes.extend(note_on_backoff(&policy, &after));
-        report.notes.extend(note_on_quota(&policy, view, &after));
+        report.notes.extend(refusing::notes_on_quota(&policy, view, &after));
         report.value = Some(policy.value);
     }
     let lost = |Loss { topic, channel, messages, dead }| call.here(Lost { topic, channel, messages, dead });
@@ -311,7 +311,7 @@ fn notes(policy: &Policy, view: &View, grant: Option<&Grant>) -> Vec<String> {
             grant.is_none_or(|it| it.may(Scope::Admin) || it.manages_part_of(topics_of(glob)))
         };
         let meant = glob_for(&policy.pattern)
-            .filter(is_allowed)
+            .filter(|glob| policy.key != QUOTA && is_allowed(glob))
             .map(|glob| format!("; for any characters write * alone: {glob}"));
         notes.push(format!(
             "there is nothing yet that matches {}{}",
@@ -369,15 +369,6 @@ fn note_on_backoff(Policy { pattern, key, value }: &Policy, after: &Policies) ->
     })
 }
 
-/// A quota cuts history without a count beforehand.
-fn note_on_quota(policy: &Policy, view: &View, after: &Policies) -> Option<String> {
-    let has_history = |topic: &str| {
-        after.quotas_of(topic).any(|it| it.pattern == policy.pattern) && after.keep(topic).is_some()
-    };
-    (policy.key == QUOTA && view.topics().iter().any(|topic| has_history(topic.as_str())))
-        .then(|| "history that does not fit into the quota is deleted, whatever keep says".to_owned())
-}
-
 /// What becomes of messages that have nowhere to go.
 fn note_on_routing(Policy { pattern, key, value }: &Policy, view: &View, after: &Policies) -> Option<String> {
     match key.as_str() {
@@ -432,6 +423,12 @@ pub(super) async fn apply(call: &Call, (pattern, key): (&str, &str), value: Opti
     let mut warning = String::new();
     if let Some(policy) = &policy {
         warning.extend(ring_warning(call, policy));
+        let bypassed = refusing::bypassed_quota(&call.state.broker.policies(), policy);
+        warning.extend(
+            bypassed.map(|quota| {
+                format!("the quota {quota} counts what this route brings, and never refuses it. ")
+            }),
+        );
         if !call.state.is_open() && refusing::refusing_behind(call, policy).is_some() {
             warning.push_str("a channel behind this route has max-depth with refuse: while it is full, publishes to the source fail. ");
         }
