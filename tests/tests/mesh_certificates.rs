@@ -119,4 +119,17 @@ fn a_running_node_moves_to_another_authority() {
     let second = certified(&new, "second").join(&first).start();
     wait::until("an exchange is counted", || count(&first, "exchanges") + count(&second, "exchanges") > 0);
     assert_eq!(count(&second, "handshakes_failed"), 0);
+    crate::conditions::doctor_says(&second, 0, "");
+
+    // The other node has not been given this CA.
+    let third = Authority::new("third");
+    let hasty = third.certify("first");
+    for (from, to) in
+        [(hasty.cert_file, files.cert_file), (hasty.key_file, files.key_file), (third.file(), old.file())]
+    {
+        std::fs::copy(from, to).unwrap();
+    }
+    wait::until("no node may be stopped", || {
+        second.http().get("/health/safe").text().contains("certificate_untrusted")
+    });
 }

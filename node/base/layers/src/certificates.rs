@@ -131,6 +131,38 @@ pub fn check_validity(
     }
 }
 
+/// Tells whether two nodes would accept each other's certificates, without a handshake. Both lists have digests of public keys.
+#[derive(Debug, Clone, Default)]
+pub struct TrustDigests {
+    /// A node accepts this one's certificate if it trusts one of these.
+    pub signers: Vec<u32>,
+    pub trusted: Vec<u32>,
+}
+
+impl TrustDigests {
+    pub fn of(chain: &[CertificateDer<'_>], authorities: &[CertificateDer<'_>]) -> Self {
+        let [mut signers, trusted] = [chain, authorities].map(|all| {
+            Vec::from_iter(all.iter().filter_map(|it| Some(x509_parser::parse_x509_certificate(it).ok()?.1)))
+        });
+        // Whoever has signed an intermediate CA vouches for the certificate too.
+        let mut others = trusted.clone();
+        while let Some(at) = others.iter().position(|ca| {
+            signers.iter().any(|it| {
+                it.issuer().as_raw() == ca.subject().as_raw()
+                    && it.verify_signature(Some(ca.public_key())).is_ok()
+            })
+        }) {
+            signers.push(others.swap_remove(at));
+        }
+        let [signers, trusted] = [signers, trusted].map(|all| {
+            let digests =
+                all.iter().map(|it| ring::digest::digest(&ring::digest::SHA256, it.public_key().raw));
+            digests.filter_map(|it| Some(u32::from_le_bytes(*it.as_ref().first_chunk()?))).collect()
+        });
+        Self { signers, trusted }
+    }
+}
+
 /// A certificate that a node shows.
 #[derive(Debug, Clone)]
 pub struct CertificateStatus {

@@ -40,7 +40,7 @@ const CONDITIONS: [(&str, &str, Check); 16] = [
 ];
 
 /// The kinds of finding during which no further node should be stopped.
-const UNSAFE: [&str; 11] = [
+const UNSAFE: [&str; 12] = [
     "down",
     "stopped",
     "no_seed",
@@ -52,6 +52,7 @@ const UNSAFE: [&str; 11] = [
     "disk_stuck",
     "unprotected",
     "file_rejected",
+    "certificate_untrusted",
 ];
 
 /// What a check has found.

@@ -227,6 +227,9 @@ pub(crate) struct SecretsReport {
     pub(crate) tokens: Vec<String>,
     pub(crate) tokens_age_ms: u64,
     pub(crate) rejected: Vec<String>,
+    /// Of the mesh certificate: see [`TrustDigests`](bruit_layers::certificates::TrustDigests).
+    pub(crate) signers: Vec<u32>,
+    pub(crate) trusted: Vec<u32>,
     /// In seconds since 1970.
     pub(crate) validities: Vec<(String, std::ops::Range<i64>)>,
 }

@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use bruit_access::auth::{Auth, TokensStatus};
 use bruit_broker::millis;
-use bruit_layers::{TlsAcceptor, certificates::CertificateStatus};
+use bruit_layers::{
+    TlsAcceptor,
+    certificates::{CertificateStatus, TrustDigests},
+};
 
 use super::{Watch, report::SecretsReport};
 use crate::events::event::{Event, Level};
@@ -31,7 +34,8 @@ impl Watch {
     }
 
     pub(super) fn secrets_report(&self) -> SecretsReport {
-        let mut report = SecretsReport::default();
+        let TrustDigests { signers, trusted } = self.mesh.trust_digests();
+        let mut report = SecretsReport { signers, trusted, ..SecretsReport::default() };
         // The reasons stay in the log: a parser's error may quote a token.
         if let Some(tokens) = self.auth().and_then(Auth::tokens_status) {
             report.tokens = self.fingerprints(&tokens);

@@ -36,6 +36,24 @@ pub(super) fn current(mesh: &Snapshot, outcome: &mut Outcome) {
         }
     }
     same_tokens(mesh, outcome);
+    mutual_trust(mesh, outcome);
+}
+
+/// Open connections outlast a change of certificates. So a wrong one would show only at the next restart.
+fn mutual_trust(mesh: &Snapshot, outcome: &mut Outcome) {
+    let nodes = || mesh.answering().filter(|node| !node.figures.secrets.signers.is_empty());
+    for node in nodes() {
+        let accepts = |other: &NodeRow| {
+            node.figures.secrets.signers.iter().any(|it| other.figures.secrets.trusted.contains(it))
+        };
+        if let Some(other) = nodes().find(|other| !accepts(other)) {
+            let says = format!(
+                "has a mesh certificate that {} would refuse. Add its CA to every --mesh-ca-file.",
+                other.host
+            );
+            outcome.findings.push(node.finding(Severity::Bad, "certificate_untrusted", says, None));
+        }
+    }
 }
 
 /// Name the nodes whose tokens are not those of most.
