@@ -85,6 +85,7 @@ fn the_history_of_its_own_topics_gives_way_first() {
     wait::until("history is deleted", || stored("data.a") < 2_000_000);
     wait::until("it fits", || (250_000..=300 * 1024).contains(&quota(&node)["bytes"].as_u64().unwrap_or(0)));
     doctor_says(&node, 5, "At the limit history is deleted");
+    crate::events::wait_for(&node, "because+a+quota+is+reached");
     assert!(stored("shop") >= 400_000);
     assert_eq!(node.consumer("data.waits", "c", 1).message().text(), "unfinished");
 }

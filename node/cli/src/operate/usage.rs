@@ -92,7 +92,13 @@ fn rendered_quotas(mut quotas: Vec<At<QuotaUsage>>) -> String {
             false => "ok",
         };
         let used = format!("{} ({}%)", size(quota.bytes), quota.percent());
-        table.row([quota.pattern, at.to_string(), used, size(quota.limit), state.to_owned()]);
+        table.row([
+            quota.pattern,
+            format!("{} ({})", at.host, at.node),
+            used,
+            size(quota.limit),
+            state.to_owned(),
+        ]);
     }
     format!("\n{}", table.render())
 }

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_env::Rising;
+use bruit_env::{LogThrottle, Rising};
 use bruit_wire::auth::Grant;
 use parking_lot::Mutex;
 use tokio::time::timeout;
@@ -26,6 +26,7 @@ pub struct Holder(Arc<str>);
 pub struct Places {
     capacity: usize,
     table: Mutex<Table>,
+    log: LogThrottle,
 }
 
 #[derive(Debug, Default)]
@@ -57,7 +58,7 @@ impl Holder {
 
 impl Places {
     pub fn new(capacity: usize) -> Arc<Self> {
-        Arc::new(Self { capacity, table: Mutex::default() })
+        Arc::new(Self { capacity, table: Mutex::default(), log: LogThrottle::default() })
     }
 
     /// Take a free place. If there is none, the result is not [held](Place::is_held).
@@ -89,15 +90,14 @@ impl Table {
         Some(stage)
     }
 
+    fn largest(&self) -> Option<(&Holder, &BTreeSet<u64>)> {
+        self.shares.iter().max_by_key(|(_, share)| share.len())
+    }
+
     /// The place that has to give way to a `newcomer`.
     fn surplus(&self, newcomer: &Holder) -> Option<u64> {
         let own = self.shares.get(newcomer).map_or(0, BTreeSet::len);
-        self.shares
-            .values()
-            .max_by_key(|share| share.len())
-            .filter(|share| share.len() > own + 1)?
-            .last()
-            .copied()
+        self.largest().map(|(_, share)| share).filter(|share| share.len() > own + 1)?.last().copied()
     }
 }
 
@@ -115,6 +115,16 @@ impl Place {
         }
         table.remove(self.id);
         if table.held.len() >= self.places.capacity {
+            if self.places.log.due().is_some()
+                && let Some((Holder(name), share)) = table.largest()
+                && !name.is_empty()
+            {
+                tracing::warn!(
+                    "{name:?} has {} of all {} connections or waiting pulls",
+                    share.len(),
+                    self.places.capacity
+                );
+            }
             let Some(revoked) = table.surplus(holder).and_then(|id| table.remove(id)) else { return false };
             revoked.raise(REVOKED);
         }

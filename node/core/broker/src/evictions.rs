@@ -19,4 +19,6 @@ pub(crate) struct Evictions {
 pub struct Evicted {
     pub messages: u64,
     pub bytes: u64,
+    /// Whether a quota has asked for any of that.
+    pub is_for_quota: bool,
 }

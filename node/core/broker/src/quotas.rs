@@ -12,7 +12,7 @@ use std::{
 
 use bruit_journal::admission::Refused;
 use bruit_policy::{Policies, Quota};
-use bruit_wire::{TopicKey, TopicName, human::bytes};
+use bruit_wire::{TopicKey, TopicName};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -127,12 +127,9 @@ impl Quotas {
         let accounts = self.accounts.lock();
         let refuses =
             |quota: &Quota<'_>| accounts.get(quota.pattern).is_some_and(|it| it.refuses(quota.limit, charge));
-        let Some(Quota { pattern, limit }) = policies.quotas_of(topic).find(refuses) else { return Ok(()) };
+        let Some(Quota { pattern, .. }) = policies.quotas_of(topic).find(refuses) else { return Ok(()) };
         // `Refused::is_full` and the clients go by the first words.
-        let why = format!(
-            "quota {pattern} is full ({}): consume or delete messages, or have it raised",
-            bytes(limit)
-        );
+        let why = format!("quota {pattern} is full: consume or delete messages, or have it raised");
         Err(Refused::Failed(why.into()))
     }
 

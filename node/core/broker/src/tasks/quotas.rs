@@ -155,15 +155,25 @@ impl Measured {
 
     /// Give up the oldest history, until about `level` bytes are left.
     fn cut_history(&mut self, broker: &Broker, level: u64) {
+        let had = self.history;
+        let mut gone = 0;
         for run in self.log.runs(broker, None) {
             while self.history > level
                 && let before @ 1.. = self.history_in(&run)
             {
                 let messages = (self.history - level).div_ceil(run.bytes_of(1).max(1).into());
                 self.history_from = (self.history_from.max(run.span.first) + messages).min(run.span.end());
-                self.history = self.history.saturating_sub(before - self.history_in(&run));
+                let freed = before - self.history_in(&run);
+                self.history = self.history.saturating_sub(freed);
+                gone += freed / u64::from(run.bytes_of(1).max(1));
             }
         }
+
+        let mut evictions = broker.evictions.lock();
+        let untold = evictions.untold.entry(self.log.key().name().clone()).or_default();
+        untold.messages += gone;
+        untold.bytes += had - self.history;
+        untold.is_for_quota = true;
     }
 }
 

@@ -90,6 +90,9 @@ pub(super) async fn gone(node: &NodeParts, topic: &Topic, selection: &Selection)
         _ if topic.key().is_replica() => {
             "so it seems to the replica that serves them, which gets only what is unfinished or under the policy keep".to_owned()
         }
+        Some(keep) if policies.quotas_of(topic.name().as_str()).next().is_some() => {
+            format!("they did not fit into a quota or the disk, are beyond keep={}, or went before that was set", keep.value)
+        }
         Some(keep) => format!("they are beyond keep={}, or went before that was set or for lack of disk space", keep.value),
         None => "without the policy keep, a topic deletes messages soon after all its channels have finished them".to_owned(),
     };

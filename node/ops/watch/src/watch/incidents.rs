@@ -197,10 +197,12 @@ impl Watch {
             let size = bytes(others.iter().map(|(_, gone)| gone.bytes).sum());
             parts.push(format!("{size} of {}", counted(others.len() as u64, "other topic")));
         }
-        let text = format!(
-            "{host} has deleted its oldest history, because the disk is nearly full: {}",
-            parts.join(", ")
-        );
+        let cause = match evicted.iter().filter(|(_, gone)| gone.is_for_quota).count() {
+            0 => "the disk is nearly full",
+            count if count == evicted.len() => "a quota is reached",
+            _ => "the disk is nearly full and a quota is reached",
+        };
+        let text = format!("{host} has deleted its oldest history, because {cause}: {}", parts.join(", "));
         tracing::warn!("{text}");
         self.events.record(Event {
             topic: largest.to_string(),

@@ -3,7 +3,6 @@
 use std::{cmp::Reverse, collections::BTreeSet};
 
 use bruit_broker::QuotaUsage;
-use bruit_wire::human::bytes;
 
 use super::Outcome;
 use crate::watch::{
@@ -44,19 +43,18 @@ pub(super) fn left(mesh: &Snapshot, outcome: &mut Outcome) {
 fn of_quota(quota: &QuotaUsage, host: &str) -> Option<Finding> {
     let topic = quota.largest.as_ref()?.to_string();
     let (severity, kind, then) = match quota.refusing {
-        true => {
-            (Severity::Bad, "quota_full", "Publishes are refused: consume or delete messages, or raise it.")
-        }
+        true => (
+            Severity::Bad,
+            "quota_full",
+            "Publishes are refused: consume or delete messages, or have it raised.",
+        ),
         false => {
             (Severity::Warn, "quota_low", "At the limit history is deleted, and then publishes are refused.")
         }
     };
-    let QuotaUsage { pattern, limit, .. } = quota;
-    let says = format!(
-        "takes most of the quota {pattern}, which is at {}% of {} on {host}. {then}",
-        quota.percent(),
-        bytes(*limit)
-    );
+    let pattern = &quota.pattern;
+    let says =
+        format!("takes most of the quota {pattern}, which is at {}% on {host}. {then}", quota.percent());
     let at = vec!["topics".to_owned(), topic.clone()];
     Some(Finding { severity, kind: kind.to_owned(), at, what: topic, says, ..Finding::default() })
 }

@@ -80,7 +80,7 @@ const connections = (all, data, set, tools) =>
     columns: [
       { name: 'Client', cell: (row) => h('b', { title: row.address }, row.id || row.address) },
       {
-        name: 'Consumes',
+        name: 'Queue',
         cell: (row) => (row.topic ? link(['topics', row.topic, row.channel], h('span.faint', `${row.topic} / `), row.channel) : h('span.faint', 'publishes')),
       },
       { name: 'In flight', number: true, cell: (row) => row.topic && (row.via ? (row.timed_out == null ? '–' : count(row.in_flight)) : `${row.in_flight} of ${row.ready}`) },

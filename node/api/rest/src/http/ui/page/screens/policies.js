@@ -2,7 +2,7 @@ import { confirm, field, quoted } from '../confirm.js'
 import { h } from '../dom.js'
 import { bytes, count, counted } from '../format.js'
 import { aside, post, query } from '../live.js'
-import { badge, button, facts, finder, heading, link, listing, may, panel } from '../parts.js'
+import { badge, button, facts, finder, heading, link, listing, may, mayAdminister, panel } from '../parts.js'
 import { routing } from './routes.js'
 
 /** What holds for which topics and channels. The nodes say which policies there are. */
@@ -40,8 +40,8 @@ export const policies = {
             number: true,
             // Others are settings of this node.
             cell: (row) => row.set_ms && [
-              button('Change…', () => ask(row), { ...may(data), class: 'plain' }),
-              button('Unset…', () => set({ dialog: unsetting(tools, data, row) }), { ...may(data), class: 'plain' }),
+              button('Change…', () => ask(row), { ...mayChange(data, row), class: 'plain' }),
+              button('Unset…', () => set({ dialog: unsetting(tools, data, row) }), { ...mayChange(data, row), class: 'plain' }),
             ],
           },
         ],
@@ -182,3 +182,5 @@ const unsetting = (tools, { who }, { pattern, key, value }) =>
       return `${key} is unset for ${pattern}. ${warning}`.trim()
     },
   })
+
+const mayChange = (data, { key }) => (key === 'quota' ? mayAdminister(data) : may(data))
