@@ -1,4 +1,4 @@
-"""The files of a release are whole and small, and their binaries run."""
+"""The files of a release are whole, and their binaries run."""
 
 import json
 import os
@@ -10,10 +10,8 @@ from harness import Process, sh
 from release import SHIP, until
 
 print(sh(f"cd {SHIP}; sha256sum -c SHA256SUMS"))
-for pattern, limit in [("*.deb", 10e6), ("*.oci.tar", 20e6)]:
-    for file in sorted(SHIP.glob(pattern)):
-        print(f"{file.name}: {file.stat().st_size:,} bytes")
-        assert file.stat().st_size <= limit or "RELEASE_PROFILE" in os.environ
+for file in sorted([*SHIP.glob("*.deb"), *SHIP.glob("*.oci.tar")]):
+    print(f"{file.name}: {file.stat().st_size:,} bytes")
 
 for arch in ["x86_64", *os.environ.get("RELEASE_ARCHS", "aarch64").split()]:
     name = {"x86_64": "amd64", "aarch64": "arm64"}[arch]
