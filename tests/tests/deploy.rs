@@ -236,6 +236,6 @@ fn completions_and_man_pages_cover_the_commands() {
 fn the_changelog_has_this_version_and_leads_to_what_has_changed() {
     let (changelog, version) = (tree::text("CHANGELOG.md"), env!("CARGO_PKG_VERSION"));
     assert!(changelog.contains(&format!("\n## {version}\n")));
-    assert!(changelog.contains("(node/manual/upgrading.md#what-changes-with-"));
+    assert!(changelog.contains("(node/manual/upgrading.md#before-you-upgrade)"));
     assert!(tree::text("node/manual/installing.md").contains(&format!("bruit:{version}")));
 }

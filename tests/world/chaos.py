@@ -9,7 +9,8 @@ import unittest
 from harness import BRUIT, LIBRARIES, ROOT, Case
 
 MANUAL = (ROOT / "node/manual/chaos.md").read_text()
-ORDERS, KILL_PROGRAM, *_, EVERYTHING = re.findall(r"```toml\n(.*?)```", MANUAL, re.S)
+ORDERS, KILL_PROGRAM, *_ = re.findall(r"```toml\n(.*?)```", MANUAL, re.S)
+EVERYTHING = re.search(r"```toml\n(.*?)```", (ROOT / "sim/chaos/README.md").read_text(), re.S)[1]
 KILLING = ORDERS.replace('faults = "rough"', KILL_PROGRAM)
 PYNSQ = ["--", LIBRARIES / "py/bin/python", "-c", re.search(r"```python\n(.*?)```", MANUAL, re.S)[1]]
 NSQJS = ["--", "node", ROOT / "tests/clients/nsqjs_chaos.js"]
