@@ -24,7 +24,7 @@ use super::{
     quic::PeerStream,
 };
 
-/// Longest question, in bytes. Released versions take 64 KiB, which is enough for a tail cursor for 1,000 nodes, and no body.
+/// Longest question, in bytes. Releases before 0.2.0 take 64 KiB, which is enough for a tail cursor for 1,000 nodes, and no body.
 pub const QUESTION_MAX: usize = 16 * 1024 * 1024;
 /// Longest answer, in bytes.
 pub const ANSWER_MAX: usize = 16 * 1024 * 1024;
@@ -264,7 +264,7 @@ impl MeshHandle {
         timeout: Duration,
     ) -> BTreeMap<NodeId, Result<Answer, String>> {
         let deadline = Instant::now() + timeout;
-        let late = || Err(format!("did not answer within {} ms", timeout.as_millis()));
+        let late = || Err(format!("did not respond within {} ms", timeout.as_millis()));
         let mut found: BTreeMap<_, _> = peers.iter().map(|peer| (peer.id, late())).collect();
         let jobs = peers.into_iter().map(|peer| {
             let (core, question) = (Arc::clone(&self.core), question.clone());
@@ -273,7 +273,7 @@ impl MeshHandle {
                 if answer.is_ok() {
                     core.silent.lock().remove(&peer.id);
                 }
-                (peer.id, answer.map_err(|error| format!("did not answer: {error}")))
+                (peer.id, answer.map_err(|error| format!("did not respond: {error}")))
             }
         });
         let running = FanOut::start(|job| self.core.env.background.spawn(job), jobs);
@@ -292,10 +292,10 @@ impl MeshHandle {
 fn decode<T: DeserializeOwned>((status, body): Answer) -> Result<Option<T>, String> {
     match status {
         200 => serde_json::from_slice(&body)
-            .map_err(|_| "gave an answer that this version cannot read".to_owned()),
+            .map_err(|_| "gave a response that this version cannot read".to_owned()),
         404 if body == r#"{"message":"NOT_FOUND"}"# => Err(NO_PAGE.to_owned()),
         404 => Ok(None),
-        _ => Err(format!("answered {status}")),
+        _ => Err(format!("responded with {status}")),
     }
 }
 
