@@ -144,7 +144,8 @@ class Manual(unittest.TestCase):
         self.assertNotIn(flag, specs["StatefulSet"]["spec"]["containers"][0]["args"])
 
     def test_the_values_for_service_meshes_reach_every_pod(self) -> None:
-        examples = re.findall("```yaml\n(.*?)```", (ROOT / "node/manual/service-meshes.md").read_text(), re.DOTALL)
+        section = (ROOT / "node/manual/kubernetes.md").read_text().split("## Service meshes")[1]
+        examples = re.findall("```yaml\n(.*?)```", section, re.DOTALL)
         modes = [{}, {"mode": "daemonset"}, SIDECAR]
         self.assertEqual(len(examples), len(modes))
         for values, mode in zip(map(yaml.safe_load, examples), modes):

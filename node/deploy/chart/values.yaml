@@ -20,7 +20,7 @@ extraVolumes: []
 extraVolumeMounts: []
 # More flags for `bruit pre-stop`, such as --tls-cert-file and --tls-key-file where nodes ask clients for a certificate.
 preStopArgs: []
-# For the pods of all modes. `bruit help service-meshes` has those for Istio and Linkerd.
+# For the pods of all modes. `bruit help kubernetes` has those for Istio and Linkerd.
 podAnnotations: {}
 
 # The request suits a light load. Under a heavy one, request 512Mi. A node fits its buffers to a memory limit: see `bruit help sizing`.
