@@ -227,10 +227,11 @@ fn only_the_real_environment_and_the_clients_of_the_command_line_open_sockets_an
 
 #[test]
 fn only_the_command_line_reads_environment_variables() {
+    let programs = ["node/cli/src/", "node/cli/commit/", "node/cli/log/", "node/manual/examples/"];
     let found = mentions(
         &["wire/", "gossip/", "node/", "sim/chaos/"],
         &["std::env::var", "env::var(", "env::vars"],
-        |path| ["node/cli/src/", "node/cli/commit/", "node/cli/log/"].iter().any(|it| path.starts_with(it)),
+        |path| programs.iter().any(|it| path.starts_with(it)),
     );
     assert_none(&found, "settings come in through bruit_node::Config");
 }

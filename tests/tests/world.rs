@@ -14,11 +14,13 @@ fn needs_of(script: &str) -> &'static [Need] {
         "certificates.py" => &[Need::Program("openssl")],
         "chaos.py" => &[Need::Python, Need::JavaScript],
         "frameworks.py" => &[Need::Python, Need::JavaScript, Need::Namespaces, Need::Program("nginx")],
+        "live.py" => &[Need::Browser, Need::Namespaces],
         "names.py" => &[Need::Namespaces],
         "network.py" => &[Need::Namespaces, Need::Program("curl")],
         "nsqadmin.py" => &[Need::Browser],
         "pods.py" => &[Need::Namespaces, Need::Program("openssl")],
         "tools.py" => &[Need::Program("curl")],
+        "tutorial.py" => &[Need::Python, Need::JavaScript, Need::Namespaces],
         _ => &[],
     }
 }
@@ -162,6 +164,33 @@ fn pushes_to_flask_through_a_deploy_an_outage_and_a_crash() {
 #[test]
 fn the_recipes_of_the_manual() {
     sidecar("Recipes");
+}
+
+#[test]
+fn the_recipe_for_live_updates_in_a_browser() {
+    python(&["live.py"]);
+}
+
+#[test]
+fn the_recipes_for_fair_groups_and_keda() {
+    sqs(&["sqs_recipes.py"], false);
+}
+
+#[test]
+fn the_whole_tutorial_in_python() {
+    python(&["tutorial.py", "Python"]);
+}
+
+#[test]
+fn the_tutorial_in_typescript_and_rust() {
+    python(&["tutorial.py", "TypeScript", "Rust"]);
+}
+
+#[test]
+fn the_tutorial_in_go() {
+    if !lacks(&[Need::Python, Need::Program("go")]) {
+        python(&["tutorial.py", "Go"]);
+    }
 }
 
 #[test]

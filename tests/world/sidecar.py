@@ -19,7 +19,7 @@ from cloudevents.v1.http import CloudEvent, from_http
 from opentelemetry import baggage, propagate, trace
 from opentelemetry.sdk.trace import TracerProvider
 
-from harness import ROOT, Case, main_in_namespaces, request, until
+from harness import BRUIT, ROOT, Case, main_in_namespaces, request, until
 
 TOOLS = Path(sys.executable).parent
 
@@ -55,10 +55,26 @@ class Recipes(TwoNodes):
 
         def serve():
             while not over.is_set():
-                service["answer_one"](lambda question: over.set() or question.upper())
+                service["serve_one"](lambda body: over.set() or body.upper())
 
         threading.Thread(target=serve, daemon=True).start()
         self.assertEqual(caller["ask"]("anybody there?"), "ANYBODY THERE?")
+
+    def test_a_recurring_job_is_scheduled_once_by_all_instances(self):
+        nodes = self.mesh()
+        instances = [recipes_at(node)["schedule_next"] for node in nodes]
+        tomorrow = (int(time.time()) // 3600 + 24) * 3600
+
+        def schedule():
+            for seconds, schedule_next in itertools.product([0, 3599.5, 3600], instances):
+                schedule_next(tomorrow + seconds)
+            return [sum(node.channel("reports").get(count, 0) for node in nodes) for count in ("message_count", "deferred_count")]
+
+        until("two runs are scheduled", lambda: schedule() == [2, 2])
+        self.call(BRUIT, "cancel", "reports", f"--contains={tomorrow + 3600}", "--yes", BRUIT_NODE=nodes[0].http)
+        self.assertEqual(schedule(), [2, 1])
+        self.call(BRUIT, "promote", "reports", "--yes", BRUIT_NODE=nodes[0].http)
+        self.assertEqual(until("a run is due", lambda: pulled(nodes[1], "reports", "render")), [str(tomorrow + 7200)])
 
     def test_an_outbox_publishes_what_was_committed_once(self):
         node = self.node()
