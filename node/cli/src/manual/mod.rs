@@ -4,6 +4,8 @@
 //! terminal they are laid out and paged; elsewhere they are printed unchanged.
 
 mod layout;
+mod pages;
+mod search;
 
 use std::{
     env,
@@ -14,6 +16,8 @@ use std::{
 use anyhow::anyhow;
 use clap::Args;
 
+pub(super) use self::pages::contents;
+use self::pages::page_named;
 use super::terminal::{exit::USAGE, table};
 
 /// Widest layout; longer lines are hard to read.
@@ -23,102 +27,12 @@ const WIDTH: usize = 80;
 /// Exit code of a shell that does not find a command.
 const NO_SUCH_COMMAND: i32 = 127;
 
-struct Page {
-    name: &'static str,
-    about: &'static str,
-    text: &'static str,
-}
-
-macro_rules! page {
-    ($name:literal, $about:literal) => {
-        Page { name: $name, about: $about, text: include_str!(concat!("../../../manual/", $name, ".md")) }
-    };
-}
-
-const PAGES: [Page; 49] = [
-    page!("concepts", "Topics, channels, owners and replicas, and what is lost when"),
-    page!("choosing", "When to choose bruit, beside NSQ, Kafka, RabbitMQ, Redis and SQS"),
-    page!("installing", "Packages, tarball, container image, and from source"),
-    page!("mesh", "Nodes that find each other: start, addresses and ports"),
-    page!("nsq", "Replacing nsqd and nsqlookupd, and what differs"),
-    page!("consuming", "Topics and channels, client libraries, consumers on any node"),
-    page!("pull", "Consume over HTTP, without a client library"),
-    page!("python", "The client for Python: a worker, and a node in each test"),
-    page!("typescript", "The same for TypeScript and JavaScript"),
-    page!("rust", "The client for Rust, and a node inside your tests"),
-    page!("push", "Have the node post messages to your application"),
-    page!("sqs", "Amazon SQS's API, for its SDKs and the programs that use them"),
-    page!("headers", "Publish with headers, or for a later time"),
-    page!("recipes", "Request and reply, an outbox, each message exactly once"),
-    page!("http", "Every endpoint, with its parameters and the right that it needs"),
-    page!("policies", "Settings for topics and channels, by pattern"),
-    page!("finding", "Where a message is, and what has become of it"),
-    page!("history", "Replay, skip and keep messages; dead letters"),
-    page!("routing", "Filter a channel, deliver in order, drop duplicates"),
-    page!("homes", "One order, and each message once, across all nodes"),
-    page!("throttling", "Limit the rate and the concurrency of a channel"),
-    page!("priorities", "Urgent messages first, and tenants in turn"),
-    page!("routes", "Copy messages to other topics; dead letters that move on"),
-    page!("reading", "Read a topic from a position that the client keeps"),
-    page!("tools", "Publish, read, archive and forward from the command line"),
-    page!("durability", "What OK promises, and what crashes and full disks do"),
-    page!("copies", "When a node is lost: who has copies, and who takes over"),
-    page!("limits", "What can fill up, and what happens then"),
-    page!("security", "Tokens, TLS, and the secret of a mesh"),
-    page!("rotating", "New tokens, certificates and CAs without a restart"),
-    page!("quotas", "Several teams on one mesh: disk quotas and shared connections"),
-    page!("deploying", "systemd, Compose, discovery, Unix sockets, health probes, logs"),
-    page!("kubernetes", "The Helm chart: StatefulSet, DaemonSet or sidecar"),
-    page!("sidecars", "With a token or as a member: which to choose, and how to run it"),
-    page!("service-meshes", "Running beside Istio or Linkerd"),
-    page!("sizing", "How much CPU, memory and disk a node needs"),
-    page!("settings", "Every setting with its default, and where to set it"),
-    page!("operating", "Moving a node, several on one machine, certificates, bug reports"),
-    page!("changes", "What creating, emptying and deleting mean on all nodes, also absent ones"),
-    page!("retiring", "Take a node out for good, without losing a message"),
-    page!("backups", "Back up a running node, and restore it"),
-    page!("upgrading", "From release to release, and back"),
-    page!("ui", "The web page: what is wrong, and how to fix it there"),
-    page!("event-log", "Events: what happened, who changed what, and how to page on it"),
-    page!("metrics", "Prometheus and statsd"),
-    page!("alerts", "Rules for Prometheus, a dashboard, and what to page on"),
-    page!("troubleshooting", "Symptoms, causes, and damaged files"),
-    page!("chaos", "Test your clients against crashes, partitions and full disks"),
-    page!("simulating", "Predict what a lost zone does to your mesh, and test Rust code against it"),
-];
-
-/// Other words for pages: their names in earlier releases, and what people ask for.
-const OTHER_NAMES: [(&str, &str); 11] = [
-    ("monitoring", "event-log"),
-    ("testing", "chaos"),
-    ("backoff", "consuming"),
-    ("retries", "consuming"),
-    ("retry", "consuming"),
-    ("tracing", "headers"),
-    ("scheduling", "headers"),
-    ("declare", "policies"),
-    ("javascript", "typescript"),
-    ("nodejs", "typescript"),
-    ("worker", "pull"),
-];
-
-fn page_named(name: &str) -> Option<&'static Page> {
-    let name = OTHER_NAMES.iter().find(|(other, _)| *other == name).map_or(name, |(_, now)| now);
-    PAGES.iter().find(|page| page.name == name)
-}
-
 /// Arguments of `bruit help`.
 #[derive(Debug, Args)]
 pub(super) struct HelpArgs {
-    /// A command, or a page of the manual; without either, a list of both
+    /// A command, a page of the manual, or words to search for; without any, a list of commands and pages
     #[arg(value_name = "COMMAND|PAGE")]
     words: Vec<String>,
-}
-
-/// The list of pages, for the end of `bruit --help`.
-pub(super) fn contents() -> String {
-    let pages = PAGES.iter().map(|page| format!("  {:<16} {}\n", page.name, page.about));
-    format!("Manual, `bruit help PAGE`:\n{}", pages.collect::<String>())
 }
 
 /// Show the help of a command below `root`, or a page.
@@ -135,11 +49,7 @@ pub(super) fn run(args: &HelpArgs, mut root: clap::Command) -> anyhow::Result<Ex
     let mut command = &mut root;
     for word in &args.words {
         let Some(inner) = command.find_subcommand_mut(word) else {
-            remark!(
-                "bruit: {:?} is neither a command nor a page of the manual; `bruit help` lists both",
-                args.words.join(" ")
-            );
-            return Ok(ExitCode::from(USAGE));
+            return find(&args.words.join(" "));
         };
         command = inner;
     }
@@ -147,6 +57,23 @@ pub(super) fn run(args: &HelpArgs, mut root: clap::Command) -> anyhow::Result<Ex
         // A broken pipe only means that the reader has stopped reading.
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
         _ => Ok(ExitCode::SUCCESS),
+    }
+}
+
+/// Show the one page that some words lead to, or list the sections if there are several.
+fn find(words: &str) -> anyhow::Result<ExitCode> {
+    let hits = search::search(words);
+    match hits.first() {
+        None => {
+            remark!(
+                "bruit: {words:?} is neither a command nor in the manual; `bruit help` lists commands and pages"
+            );
+            Ok(ExitCode::from(USAGE))
+        }
+        Some(first) if hits.iter().all(|hit| hit.page.name == first.page.name) => show(first.page.text),
+        Some(_) => table::print(&String::from_iter(
+            hits.iter().map(|hit| format!("bruit help {:<16} {}\n", hit.page.name, hit.heading)),
+        )),
     }
 }
 
@@ -186,7 +113,7 @@ mod tests {
 
     use clap::CommandFactory;
 
-    use super::*;
+    use super::{pages::PAGES, *};
     use crate::{Cli, argv};
 
     const README: &str = include_str!("../../../../README.md");
@@ -209,8 +136,8 @@ mod tests {
         while let Some(word) = words.next() {
             match word {
                 "#" => break,
-                "|" | "&&" => commands.push(Vec::new()),
-                "<" | ">" => drop(words.next()),
+                "|" | "&&" | "&" => commands.push(Vec::new()),
+                "<" | ">" | "2>" => drop(words.next()),
                 _ => commands.last_mut().unwrap().push(word.trim_matches(['\'', '"']).to_owned()),
             }
         }
@@ -273,28 +200,12 @@ mod tests {
             files.filter(|name| name.ends_with(".md") && name != "README.md").collect();
         assert_eq!(files, PAGES.iter().map(|page| format!("{}.md", page.name)).collect());
         let cli = Cli::command();
-        for page in &PAGES {
+        for page in PAGES {
             assert!(
                 cli.get_subcommands().all(|it| it.get_name() != page.name),
                 "{} is a command, too",
                 page.name
             );
         }
-    }
-
-    #[test]
-    fn the_index_and_readme_lead_to_every_page() {
-        let index = include_str!("../../../manual/README.md");
-        for Page { name, about, .. } in &PAGES {
-            let row = format!("| [{name}]({name}.md) | {about} |\n");
-            assert!(index.contains(&row), "node/manual/README.md lacks {row}");
-            assert!(README.contains(&format!("[{name}](node/manual/{name}.md)")), "README.md lacks {name}");
-        }
-    }
-
-    #[test]
-    fn former_names_of_pages_are_still_known() {
-        let titles = ["monitoring", "testing"].map(|name| page_named(name)?.text.lines().next());
-        assert_eq!(titles, [Some("# Events"), Some("# Chaos testing")]);
     }
 }
