@@ -36,7 +36,7 @@ pub(crate) fn holds(items: &[Item], handle: Handle) -> bool {
     items.binary_search_by_key(&handle, |item| item.handle).is_ok()
 }
 
-pub(crate) const TOO_MANY_ITEMS: &str = "a node holds too many names";
+pub(crate) const TOO_MANY_ITEMS: &str = "a node has too many names";
 
 /// One node's statements, as far as they are known here.
 #[derive(Debug, Default)]

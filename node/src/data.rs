@@ -58,7 +58,7 @@ pub enum DataError {
     },
     /// The topics and channels of the nsqd that used the directory before cannot be taken over.
     #[error(
-        "cannot take over {path}: {reason}; mend the file, or remove it to begin without its topics and channels"
+        "cannot take over {path}: {reason}; fix the file, or remove it to begin without its topics and channels"
     )]
     Foreign {
         /// The file.

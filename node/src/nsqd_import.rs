@@ -114,7 +114,7 @@ async fn backlog(env: &Env, dir: &Path, listed: &[DirEntry]) -> Option<String> {
     left.truncate(NAMED_MAX);
     (!left.is_empty()).then(|| {
         format!(
-            "{} holds messages that an nsqd stored and this node does not read: {}{more}. Start that nsqd on other \
+            "{} has messages that an nsqd stored and this node does not read: {}{more}. Start that nsqd on other \
              ports until its consumers have emptied it",
             dir.display(),
             left.join(", ")

@@ -286,7 +286,7 @@ fn only_libraries_that_can_take_it_are_asked_and_a_silent_server_stops_nobody() 
     client.send(command("AUTH", b"any"));
     client.expect_response(r#"{"identity":"","identity_url":"","permission_count":0}"#);
     client.publish("t", "x");
-    assert_eq!(listed(&node), [("AUTH: no authorisation server has answered".to_owned(), 1)].into());
+    assert_eq!(listed(&node), [("AUTH: no authorisation server has responded".to_owned(), 1)].into());
 }
 
 #[test]

@@ -77,7 +77,7 @@ fn tail_reads_from_every_node_that_holds_the_topic_and_prints_no_more_than_it_wa
     let mut all: Vec<String> =
         ["a", "b", "c"].iter().flat_map(|l| (0..50).map(move |i| format!("{l}{i}"))).collect();
     all.sort();
-    assert_eq!(printed, all, "each message is printed once, whichever node holds it");
+    assert_eq!(printed, all, "each message is printed once, whichever node has it");
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn joining_says_whether_somebody_answered() {
     let part = asked(&one, &["join", &other.gossip_address().to_string(), silent]);
     assert_eq!(part.code, Some(4), "{part:?}");
     assert!(part.stdout.contains("in the mesh, which has 2 nodes alive"), "{part:?}");
-    assert!(part.stderr.contains(&format!("nobody answers at {silent}")), "{part:?}");
+    assert!(part.stderr.contains(&format!("nobody responds at {silent}")), "{part:?}");
     wait::until("both are there", || other.alive().len() == 2);
     for wrong in ["no.such.host.invalid", "a b", "host:0"] {
         let ended = asked(&one, &["join", wrong]);

@@ -106,7 +106,7 @@ fn what_is_recent_or_unanswered_is_neither_wrong_nor_well() {
     // It is down in the end, and that is a finding.
     let partial = asked(&mesh[0], &["doctor", "-o", "table"]);
     let is_partial =
-        partial.code == Some(4) && partial.stdout.contains("This answer is partial: 1 node of 2");
+        partial.code == Some(4) && partial.stdout.contains("This response is partial: 1 node of 2");
     assert!(is_partial || partial.stdout.contains("is down"), "{partial:?}");
     mesh[1].signal("CONT");
     wait_until_rollout_may_go_on(&mesh[0]);

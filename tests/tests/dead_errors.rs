@@ -110,7 +110,7 @@ fn a_topic_of_that_name_stays_its_users() {
     node.client().publish("bruit.errors", "mine");
     node.client().publish("t", "x");
     answer(&node, "/nack?dead=true&error=why", &[pull_one(&node, "")]);
-    wait::until("the node says so", || node.log().contains("holds messages of a client"));
+    wait::until("the node says so", || node.log().contains("has messages of a client"));
     node.client().publish("bruit.errors", "mine too");
     node.consumer("bruit.errors", "c", 5).collect(["mine", "mine too"]);
     node.wait_for("t", "c.dead", "depth", 1);

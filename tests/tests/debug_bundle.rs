@@ -23,7 +23,7 @@ fn a_bundle_describes_the_node_without_bodies_or_secrets() {
     client.publish("orders", "private-body");
     client.send("private-body-out-of-frame\n");
     assert!(client.frame().body.starts_with(b"E_INVALID"));
-    wait::until("the webhook is logged", || node.log().contains("answers a notification"));
+    wait::until("the webhook is logged", || node.log().contains("responds to a notification"));
 
     let file = directory.path().join("bundle.json");
     let write = || asked(&node, &["debug", "bundle", file.to_str().unwrap()]);

@@ -364,7 +364,7 @@ fn no_answer_and_no_log_has_more_of_a_url_than_its_host() {
             .map(|it| guarded.node.http().get(it).text())
     };
     wait::until("both failures are logged", || {
-        ["a notification", "failed: it answered"].iter().all(|it| shown()[0].contains(it))
+        ["a notification", "failed: it responded with"].iter().all(|it| shown()[0].contains(it))
     });
     for text in shown() {
         assert!(text.contains(&server.address().to_string()) && !text.contains("S3CRET"), "{text}");

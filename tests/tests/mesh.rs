@@ -199,7 +199,7 @@ fn nobody_waits_for_a_seed_that_comes_late() {
     // The node serves although its seed is silent, as when all nodes of a cluster start at once.
     let early = Options::new().join_address(address).start();
     early.client().publish("t", "x");
-    wait::until("the node says whom it misses", || early.log().contains("no answer yet from"));
+    wait::until("the node says whom it misses", || early.log().contains("no response yet from"));
     drop(placeholder);
     let late = Options::new().arg(format!("--gossip-address={address}")).start();
     let both = BTreeSet::from([early.id(), late.id()]);

@@ -78,7 +78,7 @@ fn a_node_of_another_authority_gets_no_exchange_and_both_say_why() {
 
 fn says(node: &Node) -> bool {
     let log = node.log();
-    let lines = log.lines().filter(|line| line.contains("Give both certificates of one authority")).count();
+    let lines = log.lines().filter(|line| line.contains("Give both certificates of one CA")).count();
     assert!(lines <= 1, "it is to be said once, and not with every attempt:\n{log}");
     lines == 1
 }
@@ -91,7 +91,7 @@ fn a_certificate_that_others_would_not_accept_is_refused_at_the_start() {
     let data = tempfile::tempdir().expect("a temporary directory");
     let (ca, cert_flag, ca_flag) = (&ours.file(), "--mesh-cert-file", "--mesh-ca-file");
     for (ca, cert, key, flag, why) in [
-        (ca, &b.cert_file, &b.key_file, cert_flag, "no authority in --mesh-ca-file"),
+        (ca, &b.cert_file, &b.key_file, cert_flag, "no CA in --mesh-ca-file"),
         (ca, &a.cert_file, &b.key_file, "--mesh-key-file", "not the key of the certificate"),
         (&a.key_file, &a.cert_file, &a.key_file, ca_flag, "no certificate in PEM form"),
         (&none, &a.cert_file, &a.key_file, ca_flag, "none.pem"),

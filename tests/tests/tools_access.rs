@@ -95,11 +95,8 @@ fn who_lacks_something_is_told_what() {
     let (address, token, trust) = (guarded.address(), guarded.token(), guarded.trust());
     let publish = |flags: &[&str]| bruit_with(&[&["pub", "t", &address], flags].concat(), &[], b"x\n");
     refused(&publish(&[&token]), "E_INVALID cannot AUTH in current state (TLS required)");
-    refused(
-        &publish(&["--tls", &token]),
-        "name the authority that its certificate comes from with --tls-ca-file",
-    );
-    refused(&publish(&["--tls", &trust]), "wants a token: name a file that holds it with --token-file");
+    refused(&publish(&["--tls", &token]), "name the CA that its certificate comes from with --tls-ca-file");
+    refused(&publish(&["--tls", &trust]), "wants a token: name a file that contains it with --token-file");
     refused(&publish(&["--tls", "--tls-ca-file=/none", &token]), "cannot read --tls-ca-file /none");
     assert_eq!(publish(&["--tls", "--tls-insecure", &token]).code, Some(0));
     let plain = Node::start();

@@ -103,7 +103,7 @@ class Addresses(Network):
         owner = self.member(one, "a")
         owner.address()
         self.member(two, "b", "--join=10.77.0.1").address()
-        owner.says("large packets get no answer; using QUIC")
+        owner.says("large packets get no response; using QUIC")
         self.wait_for_copies(one, two)
         body = "x" * 50_000
         self.call(*one, BRUIT, "pub", "orders", body)

@@ -149,7 +149,7 @@ class Simulate(Case):
 
     def test_hosts_decide_how_long_a_publish_takes_and_when_a_disk_is_full(self):
         story = self.simulate(plan("1s", more='hosts = { sync = "30ms", distance = "40ms" }'), "--explain=longest_wait")
-        self.assertGreaterEqual(int(re.search(r"answers OK after (\d+) ms", story)[1]), 110)
+        self.assertGreaterEqual(int(re.search(r"responds with OK after (\d+) ms", story)[1]), 110)
         full = plan("10s", "0s kill billing for 10s", more='hosts.disk = "12MiB"\nsettings.min_free_disk = "4MiB"')
         self.assertGreater(self.report(full.replace('/s"', '/s", size = "96KiB"'))["refused"], 0)
 

@@ -81,7 +81,7 @@ enum Command {
     Sidecar(sidecar::SidecarArgs),
     /// Run a node with nsqd's command line, as a link named nsqd does
     Nsqd(serve::ServeArgs),
-    /// Answer lookups only, with nsqlookupd's command line, as a link named nsqlookupd does
+    /// Serve lookups only, with nsqlookupd's command line, as a link named nsqlookupd does
     Nsqlookupd(serve::ServeArgs),
     /// Serve the web UI of a mesh elsewhere, with nsqadmin's command line, as a link named nsqadmin does
     Nsqadmin(nsqadmin::AdminArgs),
@@ -148,7 +148,7 @@ enum Command {
     Import(definitions::ImportArgs),
     /// Show what takes up disk space
     Usage(usage::UsageArgs),
-    /// Show which nodes hold a topic
+    /// Show which nodes have a topic
     Lookup(lookup::LookupArgs),
     /// Join a running node to the mesh of another
     Join(join::JoinArgs),

@@ -220,7 +220,7 @@ impl Builder {
         let seeds: Vec<HttpServer> =
             seeds.into_iter().collect::<Result<_, _>>().map_err(|why| Error::new(ErrorKind::Invalid, why))?;
         if seeds.windows(2).any(|pair| pair[0].secure != pair[1].secure) {
-            let why = "write https:// before all nodes or before none: the token must not depend on which one answers";
+            let why = "write https:// before all nodes or before none: the token must not depend on which one responds";
             return Err(Error::new(ErrorKind::Invalid, why));
         }
         if let Some(spawn) = spawn {

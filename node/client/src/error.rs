@@ -74,7 +74,7 @@ impl Error {
 
     pub(crate) fn not_nsq(address: &Endpoint, why: &str) -> Self {
         let text =
-            format!("what answers at {address} does not speak NSQ ({why}): is it the TCP port of a node?");
+            format!("what responds at {address} does not speak NSQ ({why}): is it the TCP port of a node?");
         Self::new(ErrorKind::Foreign, text)
     }
 
@@ -89,19 +89,19 @@ impl Error {
             }
             RequestError::Handshake(why) if why.contains("InvalidContentType") => {
                 let text = format!(
-                    "what answers at {address} does not speak TLS: write its port for HTTPS, or leave https:// out"
+                    "what responds at {address} does not speak TLS: write its port for HTTPS, or leave https:// out"
                 );
                 return Self::new(ErrorKind::NoTls, text);
             }
             RequestError::Foreign(_) => {
                 let text = format!(
-                    "what answers at {address} is no node's port for HTTP, which is usually 4151: write https:// before it if that is encrypted"
+                    "what responds at {address} is no node's port for HTTP, which is usually 4151: write https:// before it if that is encrypted"
                 );
                 return Self::new(ErrorKind::Foreign, text);
             }
             _ => ErrorKind::Unreachable,
         };
-        Self::new(kind, format!("the node at {address} does not answer: {error}"))
+        Self::new(kind, format!("the node at {address} does not respond: {error}"))
     }
 
     /// The refusal in an answer over HTTP.
@@ -119,8 +119,11 @@ impl Error {
             _ => ErrorKind::Refused,
         };
         let status = answer.status().as_u16();
-        let error =
-            Self::of_node(kind, &format!("the node answers {status}"), format!("{said}{hint}").as_bytes());
+        let error = Self::of_node(
+            kind,
+            &format!("the node responds with {status}"),
+            format!("{said}{hint}").as_bytes(),
+        );
         Self { status: Some(status), ..error }
     }
 

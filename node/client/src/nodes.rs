@@ -509,7 +509,8 @@ impl Shared {
             .map_err(|error| Error::of_request(&server.endpoint, &error));
         match &answer {
             Ok(answer) if traffic::is_from_proxy(answer) => {
-                let why = format!("a proxy answers {} for the node at {}", answer.status(), server.endpoint);
+                let why =
+                    format!("a proxy responds with {} for the node at {}", answer.status(), server.endpoint);
                 return Err(Error::new(ErrorKind::Unreachable, why));
             }
             Ok(_) => node.hear(),

@@ -152,7 +152,7 @@ impl Task {
         if !connection.has_headers {
             return Err(Error::new(
                 ErrorKind::Foreign,
-                format!("what answers at {} is an nsqd, or older than 0.2.0", node.server()),
+                format!("what responds at {} is an nsqd, or older than 0.2.0", node.server()),
             ));
         }
         let mut silent = pin!(nodes.until_silent(node));
@@ -177,7 +177,7 @@ impl Task {
                     other => {
                         return Err(Error::new(
                             ErrorKind::Foreign,
-                            format!("the node answers a publish with {other:?}"),
+                            format!("the node responds to a publish with {other:?}"),
                         ));
                     }
                 }
@@ -200,7 +200,7 @@ impl Task {
                 why = &mut silent, if !self.open.is_empty() => return Err(why),
                 // With nobody else to go to, a silent node still must not keep a publish for ever.
                 () = sleep_until(since + nodes.patience()), if !self.open.is_empty() => {
-                    let why = Error::new(ErrorKind::Unreachable, format!("the node at {} does not answer", node.server()));
+                    let why = Error::new(ErrorKind::Unreachable, format!("the node at {} does not respond", node.server()));
                     self.answer(self.sent, &Err(why.clone()));
                     return Err(why);
                 }

@@ -170,7 +170,7 @@ impl Subscriber {
         drained?;
 
         leases.take_answers(connection.out());
-        let unconfirmed = Error::new(ErrorKind::Lost, "the node does not confirm the last answers");
+        let unconfirmed = Error::new(ErrorKind::Lost, "the node does not confirm the last acks");
         timeout(CONFIRMATION, connection.close()).await.unwrap_or(Err(unconfirmed))
     }
 

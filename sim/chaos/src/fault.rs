@@ -208,7 +208,7 @@ impl Fault {
             Kind::Destroy => "is destroyed",
             Kind::Partition => "is cut off",
             Kind::Disconnect => "is disconnected",
-            Kind::Delay => "answers late",
+            Kind::Delay => "responds late",
             Kind::SlowDisk => "has a slow disk",
             Kind::FillDisk => "has a full disk",
             Kind::FailDisk => "has a failing disk",

@@ -185,7 +185,10 @@ impl Nemesis {
     /// Send a request as an operator with this much `patience` would.
     async fn ask(&self, method: Method, node: Addresses, target: &str, patience: Duration) -> Result<Value> {
         let observer = Observer::new(&self.board);
-        timeout(patience, observer.ask(method, node.http, target)).await.ok().context("there is no answer")?
+        timeout(patience, observer.ask(method, node.http, target))
+            .await
+            .ok()
+            .context("there is no response")?
     }
 
     /// Give consumers the plan's time to catch up, unless that is `cut_short`.

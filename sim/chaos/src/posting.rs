@@ -47,7 +47,7 @@ pub(crate) async fn post_all(
             body.len()
         );
         let status = timeout(patience, ask(&mut conn, &[head.as_bytes(), body].concat())).await??.status();
-        ensure!(status.is_success(), "the node answers {status}");
+        ensure!(status.is_success(), "the node responds with {status}");
     }
     Ok(())
 }

@@ -47,7 +47,7 @@ pub(crate) async fn pull_at<F: Future<Output = ()>>(
         let sent = board.clock();
         let pulled =
             post(node, "/pull", format!("n={}&wait=3s", consumer.ready.min(BATCH_MAX)), TIMEOUT).await?;
-        let messages = Leased::pulled(&pulled).context("/pull answers something else")?;
+        let messages = Leased::pulled(&pulled).context("/pull responds with something else")?;
         let now = board.clock();
         board.ledger.lock().subscribed(
             &board.plan,

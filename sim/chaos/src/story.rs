@@ -88,7 +88,7 @@ fn published(Publish { party, sent, answered, .. }: &Publish) -> Event {
     let took = span(answered.saturating_sub(*sent));
     Event {
         at_ms: *sent,
-        text: format!("{} publishes it at {}, which answers OK after {took}", party.client, party.node),
+        text: format!("{} publishes it at {}, which responds with OK after {took}", party.client, party.node),
     }
 }
 

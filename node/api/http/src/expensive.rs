@@ -80,7 +80,7 @@ impl Expensive {
             return response;
         }
         if self.unread.load(Relaxed) >= self.unread_max {
-            let hint = "other clients have yet to read large answers: try again, or ask for less";
+            let hint = "other clients have yet to read large responses: try again, or ask for less";
             return ApiError::unavailable("TOO_BUSY").because(hint).into_response();
         }
 

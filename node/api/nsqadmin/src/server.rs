@@ -130,7 +130,7 @@ impl Server {
             None if path == "/ping" => reply::text("OK"),
             None => {
                 let known = Vec::from_iter(upstreams.all().map(ToString::to_string)).join(", ");
-                let why = format!("no node of bruit answers at {known}, nor one that it knows");
+                let why = format!("no node of bruit responds at {known}, nor one that it knows");
                 reply::message(StatusCode::BAD_GATEWAY, &why)
             }
         }

@@ -116,7 +116,7 @@ impl<'a> Round<'a> {
         let body: Value = serde_json::from_slice(answer.body()).unwrap_or_default();
         match answer.status() {
             StatusCode::OK if body.is_object() || method == Method::POST => Ok(body),
-            StatusCode::OK => Err(Failure::upstream("the answer is not a JSON object")),
+            StatusCode::OK => Err(Failure::upstream("the response is not a JSON object")),
             status => {
                 let message = format!("{} {}", status.as_u16(), body["message"].as_str().unwrap_or_default());
                 if !matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {

@@ -220,7 +220,7 @@ impl Front {
             || is_for_sqs(&request);
         if takes_messages && self.unread.load(Relaxed) >= OUTPUT_MAX {
             return Err(
-                ApiError::unavailable("TOO_BUSY").because("the application has yet to read large answers")
+                ApiError::unavailable("TOO_BUSY").because("the application has yet to read large responses")
             );
         }
 

@@ -95,7 +95,7 @@ fn put_pushes(page: &mut Page, entries: &[PushFigures]) {
             page.sample(&[("topic", &entry.topic), ("channel", &entry.channel)], value(entry));
         }
     };
-    gauge("push_open_requests", "Pushes that wait for their answer.", |it| it.open);
+    gauge("push_open_requests", "Pushes that wait for their response.", |it| it.open);
     gauge("push_concurrency", "The limit on pushes at a time now.", |it| it.concurrency);
     gauge("push_paused", "Topics that wait for the application.", |it| it.paused);
 }

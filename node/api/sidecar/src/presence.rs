@@ -41,7 +41,7 @@ impl Presence {
         let agent = format!("{SIDECAR_AGENT}{}", env!("CARGO_PKG_VERSION"));
         let fields = [("client_id", name), ("hostname", name), ("user_agent", &agent)];
         let fields = fields.into_iter().map(|(field, text)| (field.to_owned(), text.into())).collect();
-        let starting = Trouble { code: "starting", message: "no node has answered yet".to_owned() };
+        let starting = Trouble { code: "starting", message: "no node has responded yet".to_owned() };
         let introduction = Introduction { fields, ..Introduction::default() };
         Self { nodes: nodes.clone(), introduction, trouble: Some(starting).into(), doubted: Notify::new() }
     }

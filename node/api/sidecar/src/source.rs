@@ -288,7 +288,7 @@ impl Source for Remote {
                 match self.settle(queue, path, receipts, &more).await {
                     Ok(_) => {}
                     Err(Failure { why, is_final: true }) => {
-                        tracing::debug!("an answer for {queue} is refused: {why}")
+                        tracing::debug!("an ack for {queue} is refused: {why}")
                     }
                     Err(_) => left.extend(receipts),
                 }

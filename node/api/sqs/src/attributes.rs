@@ -61,7 +61,7 @@ pub(crate) async fn read(mut call: Call) -> Answer {
 
     let answer =
         if all.is_empty() { call.reply(&Nothing {}) } else { call.reply(&json!({ "Attributes": all })) };
-    let hint = "some nodes did not answer: their messages are counted as they were last known";
+    let hint = "some nodes did not respond: their messages are counted as they were last known";
     Ok(hinted(answer?, counts.is_partial.then(|| hint.to_owned())))
 }
 

@@ -261,7 +261,7 @@ pub(crate) async fn list(mut call: Call) -> Answer {
         entry.as_object_mut().into_iter().for_each(|members| members.retain(|_, value| !value.is_null()));
         entry
     });
-    let hint = is_partial.then(|| "some nodes did not answer: their tasks are missing".to_owned());
+    let hint = is_partial.then(|| "some nodes did not respond: their tasks are missing".to_owned());
     Ok(hinted(call.reply(&json!({ "Results": Vec::from_iter(listed) }))?, hint))
 }
 

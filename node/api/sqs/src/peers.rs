@@ -58,7 +58,7 @@ pub(crate) async fn ask_all<Q: Question>(
     let reply = |answer: std::result::Result<(u16, bytes::Bytes), String>| match answer {
         Ok((200, body)) => postcard::from_bytes(&body).map_or(Reply::Older, Reply::Answered),
         Ok((400 | 404, _)) => Reply::Older,
-        Ok((status, _)) => Reply::Silent(format!("answered {status}")),
+        Ok((status, _)) => Reply::Silent(format!("responded with {status}")),
         Err(why) => Reply::Silent(why),
     };
     answers.into_iter().map(|(node, answer)| (node, reply(answer))).collect()

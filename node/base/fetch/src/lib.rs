@@ -88,7 +88,7 @@ pub enum RequestError {
     #[error("no connection within {0:?}")]
     ConnectTimeout(Duration),
     /// The answer did not arrive in time, or not in full.
-    #[error("no answer within {0:?}")]
+    #[error("no response within {0:?}")]
     AnswerTimeout(Duration),
     /// TLS cannot be set up.
     #[error(transparent)]
@@ -103,7 +103,7 @@ pub enum RequestError {
     #[error("the server does not speak HTTP: {0}")]
     Foreign(hyper::Error),
     /// The answer is too long.
-    #[error("the answer is longer than {0} bytes")]
+    #[error("the response is longer than {0} bytes")]
     TooLong(usize),
     /// The server redirects in a way that is not safe to follow.
     #[error("it redirects to {0}, which is not followed: {1}")]

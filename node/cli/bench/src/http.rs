@@ -74,13 +74,13 @@ fn accepted(input: &[u8]) -> Result<Option<usize>> {
 
     let length = answer.headers.iter().find(|header| header.name.eq_ignore_ascii_case("content-length"));
     let length = length.and_then(|header| std::str::from_utf8(header.value).ok()?.parse::<usize>().ok());
-    let end = head_len.saturating_add(length.context("the server's answer has no length")?);
+    let end = head_len.saturating_add(length.context("the server's response has no length")?);
     let Some(body) = input.get(head_len..end) else { return Ok(None) };
 
     let status = answer.code.unwrap_or_default();
     ensure!(
         status == 200 && body == b"OK",
-        "the server answered {status} {:?} where OK was due",
+        "the server responded with {status} {:?} where OK was due",
         String::from_utf8_lossy(body)
     );
     Ok(Some(end))

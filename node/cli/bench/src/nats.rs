@@ -94,10 +94,10 @@ impl Nats {
                     socket.send(b"PONG\r\n")?;
                 }
                 if let Some(reply) = reply {
-                    return reply.context("NATS answered no JSON");
+                    return reply.context("NATS responded with no JSON");
                 }
             }
-            ensure!(clock::now() < deadline, "NATS did not answer {subject}");
+            ensure!(clock::now() < deadline, "NATS did not respond to {subject}");
             ensure!(socket.receive()? != Received::Closed, "NATS closed the connection");
         }
     }
@@ -148,7 +148,8 @@ impl Dialect for Nats {
         while let Some((event, len)) = parse(&input[replies.consumed..])? {
             match event {
                 Event::Message { body, .. } => {
-                    let stored: Stored = serde_json::from_slice(body).context("NATS answered no JSON")?;
+                    let stored: Stored =
+                        serde_json::from_slice(body).context("NATS responded with no JSON")?;
                     let Some(sequence) = stored.seq else {
                         bail!("NATS refused a message: {:?}", stored.error)
                     };
@@ -222,14 +223,14 @@ pub(super) fn parse(input: &[u8]) -> Result<Option<(Event<'_>, usize)>> {
             // The subject and the id of the subscription come first.
             let reply_to = words.nth(2);
             if let (None, Some(status)) = (reply_to, headers.strip_prefix(b"NATS/1.0 ")) {
-                bail!("NATS answered with the status {:?}", String::from_utf8_lossy(status).trim_end());
+                bail!("NATS responded with the status {:?}", String::from_utf8_lossy(status).trim_end());
             }
             Ok(Some((Event::Message { reply_to, body }, after + payload.len())))
         }
         Some("PONG") => Ok(Some((Event::Pong, after))),
         Some("PING") => Ok(Some((Event::Ping, after))),
         Some("INFO" | "+OK") => Ok(Some((Event::Other, after))),
-        _ => bail!("NATS answered {:?}", line.trim_end()),
+        _ => bail!("NATS responded with {:?}", line.trim_end()),
     }
 }
 

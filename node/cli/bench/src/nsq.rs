@@ -67,7 +67,7 @@ impl Dialect for Nsq {
                 put_nop(owed);
             } else if let Some((frame, _)) = self.decoder.decode(rest)? {
                 let text = String::from_utf8_lossy(frame.body);
-                bail!("the server answered {text:?} where OK was due");
+                bail!("the server responded with {text:?} where OK was due");
             } else {
                 return Ok(replies);
             }
@@ -122,7 +122,7 @@ impl Subscription for Subscriber {
                 FrameType::Response if frame.body == b"_heartbeat_" => put_nop(out),
                 FrameType::Response if frame.body == b"CLOSE_WAIT" => self.stopped = true,
                 FrameType::Response | FrameType::Error => {
-                    bail!("the server answered {:?} to a consumer", String::from_utf8_lossy(frame.body))
+                    bail!("the server responded with {:?} to a consumer", String::from_utf8_lossy(frame.body))
                 }
             }
         }
@@ -172,12 +172,12 @@ pub(super) fn hello(socket: &mut Socket, tls: bool) -> Result<Granted> {
     socket.send(&out)?;
     let reply = response(socket).context("the server refused IDENTIFY")?;
     let granted: Granted = serde_json::from_slice(&reply)
-        .context("the server answered IDENTIFY with something else than its settings")?;
+        .context("the server responded to IDENTIFY with something else than its settings")?;
     if tls {
         ensure!(granted.tls_v1, "the server has no TLS: give it --tls-cert and --tls-key");
         socket.encrypt()?;
         let reply = response(socket).context("the handshake failed")?;
-        ensure!(reply == b"OK", "the server answered TLS with {:?}", String::from_utf8_lossy(&reply));
+        ensure!(reply == b"OK", "the server responded to TLS with {:?}", String::from_utf8_lossy(&reply));
     }
     Ok(granted)
 }
@@ -196,7 +196,7 @@ pub(super) fn subscribe(socket: &mut Socket, topic: &str, channel: &str, rdy: u6
     put_subscribe(&mut out, topic, channel);
     socket.send(&out)?;
     let reply = response(socket).with_context(|| format!("the server refused SUB {topic} {channel}"))?;
-    ensure!(reply == b"OK", "the server answered SUB with {:?}", String::from_utf8_lossy(&reply));
+    ensure!(reply == b"OK", "the server responded to SUB with {:?}", String::from_utf8_lossy(&reply));
     Ok(())
 }
 

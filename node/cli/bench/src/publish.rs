@@ -70,7 +70,7 @@ pub(super) fn measure(args: &PubArgs) -> Result<Report> {
         let after = asking[0].held()?.unwrap_or_default();
         let expected = before + published.messages;
         if after != expected {
-            report.faults.push(format!("the server holds {after} messages where {expected} are due"));
+            report.faults.push(format!("the server has {after} messages where {expected} are due"));
         }
     }
     Ok(report)

@@ -40,7 +40,7 @@ pub(super) struct PublishArgs {
     /// Messages in a command: 1 publishes by PUB, more by MPUB
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub(super) batch: u32,
-    /// Commands that each connection sends before it waits for an answer
+    /// Commands that each connection sends before it waits for a response
     #[arg(long, default_value_t = 100, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub(super) pipeline: u32,
     /// Sends each command by a system call of its own, as most client libraries do, instead of as many at once
@@ -220,7 +220,7 @@ fn receive(
             Received::Nothing if !is_owed() => since = clock::now(),
             Received::Nothing => ensure!(
                 clock::now() - since < ANSWER_TIMEOUT,
-                "no answer for {} s with commands in flight",
+                "no response for {} s with commands in flight",
                 ANSWER_TIMEOUT.as_secs()
             ),
             Received::Bytes => {

@@ -43,8 +43,8 @@ impl Dialect for Redis {
     fn replies(&mut self, input: &[u8], _: &mut Vec<u8>) -> Result<Replies> {
         let mut replies = Replies::default();
         while let Some((reply, len)) = parse(&input[replies.consumed..])? {
-            let Reply::Text(id) = reply else { bail!("Redis answered {reply:?} to XADD") };
-            let id = entry_id(id).context("Redis answered XADD with something else than an id")?;
+            let Reply::Text(id) = reply else { bail!("Redis responded with {reply:?} to XADD") };
+            let id = entry_id(id).context("Redis responded to XADD with something else than an id")?;
             ensure!(id > self.latest, "Redis gave the id {id:?} after {:?}", self.latest);
             self.latest = id;
             replies.consumed += len;
@@ -58,7 +58,7 @@ impl Dialect for Redis {
         socket.send(format!("*2\r\n$4\r\nXLEN\r\n${}\r\n{name}\r\n", name.len()).as_bytes())?;
         loop {
             if let Some((reply, len)) = parse(socket.unread())? {
-                let Reply::Number(held) = reply else { bail!("Redis answered {reply:?} to XLEN") };
+                let Reply::Number(held) = reply else { bail!("Redis responded with {reply:?} to XLEN") };
                 socket.consume(len);
                 return Ok(Some(held));
             }
@@ -91,7 +91,7 @@ fn parse(input: &[u8]) -> Result<Option<(Reply<'_>, usize)>> {
             let whole = input.get(after..after + len + 2);
             Ok(whole.map(|text| (Reply::Text(&text[..len]), after + len + 2)))
         }
-        _ => bail!("Redis answered {text:?}"),
+        _ => bail!("Redis responded with {text:?}"),
     }
 }
 

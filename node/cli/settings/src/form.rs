@@ -76,7 +76,7 @@ impl<T, F: Form<T>> Form<Vec<T>> for List<F> {
 /// Prefix of log lines.
 pub(super) fn log_prefix(text: &str) -> Result<String, String> {
     if text.chars().any(char::is_control) {
-        return Err("holds control characters: write plain text".to_owned());
+        return Err("contains control characters: write plain text".to_owned());
     }
     Ok(text.to_owned())
 }

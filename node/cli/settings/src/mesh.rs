@@ -56,7 +56,7 @@ pub(super) fn show_join(config: &Config) -> String {
 pub fn read_secret(path: &str) -> Result<Secret, String> {
     let text = text::read(Path::new(path), SECRET_FILE_MAX)
         .map_err(|error| format!("cannot read {path}: {error}"))?;
-    text.parse().map_err(|error| format!("{path} holds no secret: {error}"))
+    text.parse().map_err(|error| format!("{path} contains no secret: {error}"))
 }
 
 /// Parse a secret.
@@ -276,7 +276,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let flag = format!("--cluster-secret-file={}", file.path().display());
         for (content, because) in [
-            ("".to_owned(), "holds no secret: a cluster secret is 64"),
+            ("".to_owned(), "contains no secret: a cluster secret is 64"),
             ("x".repeat(2000), "is it another file?"),
         ] {
             fs::write(file.path(), content).unwrap();

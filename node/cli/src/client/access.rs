@@ -28,7 +28,7 @@ pub(crate) struct AccessArgs {
     /// Use TLS for NSQ's protocol, and never send the token unencrypted; an address with https:// encrypts everything
     #[arg(long, global = true, hide_short_help = true)]
     tls: bool,
-    /// Certificate authorities to trust (PEM); by default those of the system
+    /// CAs to trust (PEM); by default those of the system
     #[arg(long, value_name = "FILE", global = true, hide_short_help = true)]
     tls_ca_file: Option<PathBuf>,
     /// Certificate for nodes that ask for one (PEM)

@@ -37,7 +37,7 @@ pub(crate) struct TimeoutArgs {
     /// Time to connect to a node's HTTP port
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = parse_duration, hide_short_help = true)]
     http_client_connect_timeout: Duration,
-    /// Time for its answer
+    /// Time for its response
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration, hide_short_help = true)]
     http_client_request_timeout: Duration,
 }
@@ -276,7 +276,7 @@ impl Http {
                 ": is this a node's port for HTTP, usually 4151? Write https:// before it where that is encrypted"
             }
             RequestError::Handshake(why) if why.contains("UnknownIssuer") => {
-                ": name its certificate, or the authority that issued it, with --tls-ca-file"
+                ": name its certificate, or the CA that issued it, with --tls-ca-file"
             }
             _ => "",
         };
@@ -284,7 +284,7 @@ impl Http {
             RequestError::Unreachable(_) | RequestError::ConnectTimeout(_) => {
                 anyhow!("cannot reach a {role} at {address} ({error}){hint}")
             }
-            error => anyhow!("the {role} at {address} did not answer {what}: {error}{hint}"),
+            error => anyhow!("the {role} at {address} did not respond to {what}: {error}{hint}"),
         }
     }
 }
@@ -309,7 +309,7 @@ impl Answer {
     pub(crate) fn json(&self) -> anyhow::Result<Value> {
         self.ensure_success()?;
         let json = serde_json::from_slice(&self.body);
-        json.with_context(|| format!("the node at {} answered with something that is not JSON", self.from))
+        json.with_context(|| format!("the node at {} responded with something that is not JSON", self.from))
     }
 
     /// A sentence that says why the node refused.

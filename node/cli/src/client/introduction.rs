@@ -77,12 +77,12 @@ impl Introduction {
                 ErrorKind::NoTls => &format!(
                     "give it --tls-cert and --tls-key, or accept that with --nsqd-tcp-address {address}"
                 ),
-                ErrorKind::NoToken => "name a file that holds it with --token-file, or set BRUIT_TOKEN",
+                ErrorKind::NoToken => "name a file that contains it with --token-file, or set BRUIT_TOKEN",
                 _ if text.contains("E_OTHER_MESH") => {
                     "if the node's ports are forwarded, name that one with --nsqd-tcp-address"
                 }
                 _ if text.contains("UnknownIssuer") => {
-                    "name the authority that its certificate comes from with --tls-ca-file"
+                    "name the CA that its certificate comes from with --tls-ca-file"
                 }
                 _ => return error.into(),
             };

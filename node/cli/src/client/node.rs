@@ -76,7 +76,7 @@ impl NodeArgs {
         let port = info["tcp_port"].as_u64().and_then(|port| u16::try_from(port).ok());
         let address = port.and_then(|port| Endpoint::new(host, port)).ok_or_else(|| {
             anyhow!(
-                "what answers at {} has no port for clients: is it an nsqlookupd? name a node",
+                "what responds at {} has no port for clients: is it an nsqlookupd? name a node",
                 http.address()
             )
         })?;

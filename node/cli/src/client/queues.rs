@@ -304,7 +304,7 @@ mod tests {
         let silent = serde_json::json!({ "node": "000000000000000e", "host": "", "why": "no\u{1b} answer", "topics": [] });
         assert_eq!(
             Missing::deserialize(&silent).unwrap().to_string(),
-            "000000000000000e, no answer: no known messages"
+            "000000000000000e, no response: no known messages"
         );
         assert_eq!(Queues::default().exit_code(), ExitCode::SUCCESS);
     }

@@ -32,7 +32,7 @@ fn read(path: &Path) -> anyhow::Result<String> {
         .with_context(|| format!("cannot read the token in {}", path.display()))?;
     let token = checked(&text, &path.display().to_string())?;
     if token.is_empty() {
-        bail!("{} holds no token", path.display());
+        bail!("{} contains no token", path.display());
     }
     Ok(token)
 }
@@ -41,7 +41,7 @@ fn read(path: &Path) -> anyhow::Result<String> {
 fn checked(text: &str, place: &str) -> anyhow::Result<String> {
     let token = text.trim();
     if token.chars().any(char::is_control) {
-        bail!("{place} should hold one token, in one line");
+        bail!("{place} should contain one token, in one line");
     }
     Ok(token.to_owned())
 }
@@ -60,7 +60,7 @@ mod tests {
         assert_eq!(told(" s3cret \n").as_deref(), Ok("s3cret"));
         assert_eq!(told("\u{feff}s3cret\r\n").as_deref(), Ok("s3cret"));
         assert!(told("a\nb").unwrap_err().contains("in one line"));
-        assert!(told("\n").unwrap_err().contains("holds no token"));
+        assert!(told("\n").unwrap_err().contains("contains no token"));
         assert!(told(&"x".repeat(40_000)).unwrap_err().contains("another file"));
         assert!(read(Path::new("/no/such/file")).unwrap_err().to_string().contains("cannot read the token"));
     }

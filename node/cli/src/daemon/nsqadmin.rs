@@ -44,7 +44,7 @@ pub(crate) struct AdminArgs {
     /// Time to connect to a node
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_duration)]
     http_client_connect_timeout: Duration,
-    /// Time for a node's answer
+    /// Time for a node's response
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = parse_duration)]
     http_client_request_timeout: Duration,
     /// A user who may change things; may be repeated. Without one, everybody may
@@ -63,7 +63,7 @@ pub(crate) struct AdminArgs {
 #[derive(Debug, Default, Args, Deserialize)]
 #[serde(default)]
 struct ClientTls {
-    /// Authorities of the nodes' certificates (PEM)
+    /// CAs of the nodes' certificates (PEM)
     #[arg(long, value_name = "FILE")]
     http_client_tls_root_ca_file: Option<String>,
     /// Certificate to present to nodes (PEM)

@@ -46,7 +46,7 @@ const IN_MEMORY: &str = "OK means held in memory: this is tmpfs or ramfs, so a r
     file.\nnsqd's other flags are accepted; the node names those without effect when it starts.\n\nSIGTERM \
     and SIGINT stop the node once everything received is on disk. A second signal stops it at once, with \
     exit code 143 or 130. Neither loses an acknowledged message.\nSIGUSR2 retires the node: it refuses \
-    publishes, and stops once other nodes have everything that it holds. Its disk can go then.")]
+    publishes, and stops once other nodes have everything that it has. Its disk can go then.")]
 pub(crate) struct ServeArgs {
     /// Once the node is ready, print its id and addresses as a line of JSON
     #[arg(long, hide_short_help = true)]

@@ -49,7 +49,7 @@ pub(crate) struct SidecarArgs {
     /// How long all pushes of a channel may fail before they use attempts, one message at a time
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_duration)]
     push_grace_period: Duration,
-    /// Listen beyond loopback. Whoever reaches those addresses has the token's rights
+    /// Listen beyond loopback. Whoever reaches those addresses has the token's permissions
     #[arg(long)]
     allow_remote: bool,
     /// Its name among the nodes' clients [default: the host's name]
@@ -148,7 +148,7 @@ impl SidecarArgs {
             .find(|(_, address)| matches!(address, Address::Tcp(it) if !it.ip().is_loopback()));
         if let Some((flag, address)) = remote.filter(|_| !self.allow_remote) {
             return Err(format!(
-                "--{flag}-address {address} can be reached from other machines, which would all have the token's rights: write \
+                "--{flag}-address {address} can be reached from other machines, which would all have the token's permissions: write \
                  127.0.0.1, or add --allow-remote"
             ));
         }

@@ -40,7 +40,7 @@ pub(crate) struct SimulateArgs {
     /// Run this many seeds, on all cores
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     seeds: u64,
-    /// Show the figures of another plan beside them
+    /// Show the results of another plan beside them
     #[arg(long, value_name = "PLAN")]
     compare: Option<PathBuf>,
     /// Tell the story of one message instead: longest_wait, repeated, lost, or a message's id

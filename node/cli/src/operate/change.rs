@@ -81,7 +81,7 @@ enum Action {
     Empty,
     /// Remove it with its messages
     Delete,
-    /// Show what each node holds of it
+    /// Show what each node has of it
     Show,
 }
 

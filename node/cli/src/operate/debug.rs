@@ -39,9 +39,9 @@ pub(crate) struct DebugArgs {
 
 #[derive(Debug, Subcommand)]
 enum DebugCommand {
-    /// Write a node's settings, log and figures to a file, without messages or secrets
+    /// Write a node's settings, log and stats to a file, without messages or secrets
     #[command(after_help = "The file names hosts, topics, channels and policies.\n\n\
-        Exit codes: 0 done, 1 the node does not answer, 4 some parts are missing.")]
+        Exit codes: 0 done, 1 the node does not respond, 4 some parts are missing.")]
     Bundle {
         /// The file to create, or - for standard output
         #[arg(default_value = "bruit-debug.json")]

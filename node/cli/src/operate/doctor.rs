@@ -39,14 +39,14 @@ const OVERVIEW: &str = "/ui/data?rows=10&sort=both&again=1";
 #[command(
     after_help = "Asks all nodes, and checks a list of conditions, which -v shows. Prints a sentence for each thing \
     that somebody should look at, the worst first, as the web UI does.\n\n\
-    Exit codes: 0 nothing is wrong; 4 a node has not answered, or something has been amiss for less than --warn-after; \
+    Exit codes: 0 nothing is wrong; 4 a node has not responded, or something has been amiss for less than --warn-after; \
     5 something is wrong."
 )]
 pub(crate) struct DoctorArgs {
     /// Output format
     #[arg(short, long, value_enum)]
     output: Option<Output>,
-    /// Also list every condition, and whether it holds
+    /// Also list every condition, and whether it passes
     #[arg(short, long)]
     verbose: bool,
     /// End the finding about lost messages or damaged records of this node, by name or id
@@ -179,7 +179,7 @@ fn doubts(mesh: &Snapshot) -> String {
     text.extend(unanswered.iter().map(|sentence| printable(&format!("? {sentence}")) + "\n"));
     if !unanswered.is_empty() {
         let silent = counted(unanswered.len() as u64, "node");
-        text += &format!("This answer is partial: {silent} of {} did not answer.\n", mesh.nodes.len());
+        text += &format!("This response is partial: {silent} of {} did not respond.\n", mesh.nodes.len());
     } else if !mesh.pending.is_empty() && mesh.findings.is_empty() {
         text += "That may pass by itself, as after a restart. It counts as wrong once it has lasted for --warn-after.\n";
     }
@@ -304,14 +304,14 @@ mod tests {
         );
         assert!(text.ends_with("is not known yet: h1 started just now.\n"), "{text}");
         let unhealthy = parse(&json!({
-            "nodes": [{"host": "h1"}, {"host": "h2", "why": "is down"}, {"host": "h3", "why": "did not answer"}],
+            "nodes": [{"host": "h1"}, {"host": "h2", "why": "is down"}, {"host": "h3", "why": "did not respond"}],
             "findings": [{"gravity": "bad", "what": "h2", "says": "is down.", "for_ms": 61_000}],
             "topics": [{"topic": "t", "published_per_s": 4.2, "channels": [{"channel": "c", "depth": 12_345}]}],
         }));
         let unhealthy = unhealthy.unwrap();
         assert_eq!(
             diagnosis(&unhealthy),
-            "! h2 is down. (1 min 1 s)\n? h3 did not answer.\nThis answer is partial: 1 node of 3 did not answer.\n"
+            "! h2 is down. (1 min 1 s)\n? h3 did not respond.\nThis response is partial: 1 node of 3 did not respond.\n"
         );
         let screen = screen(&unhealthy);
         assert!(screen.starts_with("1 of 3 nodes") && screen.contains("t/c      12.3 k"), "{screen}");

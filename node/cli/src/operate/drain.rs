@@ -40,7 +40,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(30);
     the rest, history included, to other nodes. With --wait, the command shows what is left, and takes the node out of the mesh \
     as soon as nothing would be lost with its disk: it can be stopped then, and its disk thrown away. Messages that no \
     other node keeps (--copies 1, --topic-copies) stay until somebody reads them or empties their channel.\n\n\
-    Exit codes: 0 done, 1 the node does not answer, 4 messages were left after --timeout."
+    Exit codes: 0 done, 1 the node does not respond, 4 messages were left after --timeout."
 )]
 pub(crate) struct DrainArgs {
     /// Wait until its disk can go, then take it out of the mesh

@@ -18,13 +18,13 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Arguments of `bruit health`.
 #[derive(Debug, Args)]
-#[command(after_help = "Exit codes: 0 healthy, 1 the node does not answer, 5 the probe fails.")]
+#[command(after_help = "Exit codes: 0 healthy, 1 the node does not respond, 5 the probe fails.")]
 pub(crate) struct HealthArgs {
-    /// live: the process answers; startup: it has found its mesh; ready: it also takes publishes; safe: any one node of the
+    /// live: the process responds; startup: it has found its mesh; ready: it also takes publishes; safe: any one node of the
     /// mesh can be stopped or lost now
     #[arg(default_value = "ready", value_parser = ["live", "startup", "ready", "safe"])]
     probe: String,
-    /// Ask again until the probe succeeds, also while the node does not answer
+    /// Ask again until the probe succeeds, also while the node does not respond
     #[arg(long)]
     wait: bool,
     /// Wait no longer than this

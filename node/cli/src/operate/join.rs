@@ -136,7 +136,7 @@ async fn join_one(http: &Http, peer: &Endpoint) -> anyhow::Result<bool> {
         }
         if Instant::now() >= deadline {
             remark!(
-                "bruit: nobody answers at {peer} within {} s; the node goes on trying. Is the address right (nodes \
+                "bruit: nobody responds at {peer} within {} s; the node goes on trying. Is the address right (nodes \
                  usually meet at port {GOSSIP_PORT}), is UDP let through, and do both have the same --cluster-name \
                  and secret?",
                 ANSWER.as_secs()

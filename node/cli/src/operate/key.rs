@@ -52,7 +52,7 @@ pub(crate) struct KeyArgs {
 enum KeyCommand {
     /// Print a new random secret
     Generate,
-    /// Show which keys the nodes hold and use
+    /// Show which keys the nodes have and use
     List(MeshArgs),
     /// Make every node accept one more key
     Install {
@@ -72,7 +72,7 @@ enum KeyCommand {
 struct OneKeyArgs {
     /// The key, as `bruit key list` names it
     fingerprint: Fingerprint,
-    /// Do it even if that cuts off nodes that lack the key or do not answer
+    /// Do it even if that cuts off nodes that lack the key or do not respond
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -85,7 +85,7 @@ struct OneKeyArgs {
 struct MeshArgs {
     #[command(flatten)]
     node: NodeArgs,
-    /// A file with a secret of the cluster, any that its nodes hold [env: BRUIT_CLUSTER_SECRET_FILE]. The secret
+    /// A file with a secret of the cluster, any that its nodes have [env: BRUIT_CLUSTER_SECRET_FILE]. The secret
     /// itself can be given as [env: BRUIT_CLUSTER_SECRET]
     #[arg(long, value_name = "FILE")]
     cluster_secret_file: Option<String>,
@@ -163,8 +163,9 @@ async fn request(http: &Http, secret: Secret, operation: &Operation) -> anyhow::
     if offer.status != 200 {
         return Err(refusal(&offer, http));
     }
-    let offer: Offer = serde_json::from_value(offer.json()?)
-        .with_context(|| format!("the node at {} does not answer as a node of bruit does", http.address()))?;
+    let offer: Offer = serde_json::from_value(offer.json()?).with_context(|| {
+        format!("the node at {} does not respond as a node of bruit does", http.address())
+    })?;
     let conversation = Conversation::new(offer, secret, random()?);
     let answer = http.post("/mesh/keys", &conversation.request(operation)?).await?;
     if answer.status != 200 {
@@ -172,7 +173,7 @@ async fn request(http: &Http, secret: Secret, operation: &Operation) -> anyhow::
     }
     conversation.report(&answer.body).ok_or_else(|| {
         anyhow!(
-            "what answers at {} does not know the secret of the cluster: do not trust it. Whether it has done \
+            "what responds at {} does not know the secret of the cluster: do not trust it. Whether it has done \
              anything is unknown; ask another node",
             http.address()
         )
@@ -183,7 +184,7 @@ fn refusal(answer: &Answer, http: &Http) -> anyhow::Error {
     let address = http.address();
     match answer.message().as_str() {
         "WRONG_SECRET" => anyhow!(
-            "the node at {address} holds other keys than the one given: give a secret that its cluster uses"
+            "the node at {address} has other keys than the one given: give a secret that its cluster uses"
         ),
         "NO_CLUSTER_SECRET" => anyhow!(
             "the node at {address} has no cluster secret: make one with `bruit key generate > secret`, and start \
@@ -275,10 +276,10 @@ fn summary(report: &Report, operation: &Operation) -> String {
     let (it, how) = match (operation, of) {
         (Operation::Use { .. }, 1) => ("uses", "key"),
         (Operation::Use { .. }, _) => ("use", "key"),
-        (Operation::Remove { .. }, 1) => ("holds", "no key"),
-        (Operation::Remove { .. }, _) => ("hold", "no key"),
-        (_, 1) => ("holds", "key"),
-        (_, _) => ("hold", "key"),
+        (Operation::Remove { .. }, 1) => ("has", "no key"),
+        (Operation::Remove { .. }, _) => ("have", "no key"),
+        (_, 1) => ("has", "key"),
+        (_, _) => ("have", "key"),
     };
     let nodes = if of == 1 { "node" } else { "nodes" };
     format!("{done} of {of} {nodes} {it} {how} {fingerprint}\n")
@@ -345,7 +346,7 @@ mod tests {
             let keys = numbers.iter().enumerate();
             let keys = keys.map(|(at, number)| HeldKey { fingerprint: fingerprint(*number), used: at == 0 });
             let keys: Vec<_> = keys.collect();
-            let error = keys.is_empty().then(|| "no answer\x1b[2J".to_owned());
+            let error = keys.is_empty().then(|| "no response\x1b[2J".to_owned());
             NodeKeys { node: NodeId::new(at as u64 + 1), address: format!("10.0.0.{at}:4160"), keys, error }
         };
         Report {
@@ -363,10 +364,10 @@ mod tests {
         let install = Operation::Install { key: Secret::new([2; 32]) };
         let (one, two) = (fingerprint(1), fingerprint(2));
         for (nodes, operation, text, code) in [
-            (&[&[2, 1][..], &[1, 2], &[1, 2]][..], &install, format!("3 of 3 nodes hold key {two}\n"), 0),
-            (&[&[2, 1], &[1, 2], &[]], &install, format!("2 of 3 nodes hold key {two}\n"), IN_PART),
+            (&[&[2, 1][..], &[1, 2], &[1, 2]][..], &install, format!("3 of 3 nodes have key {two}\n"), 0),
+            (&[&[2, 1], &[1, 2], &[]], &install, format!("2 of 3 nodes have key {two}\n"), IN_PART),
             (&[&[2, 1], &[1, 2]], &activate, format!("1 of 2 nodes use key {two}\n"), IN_PART),
-            (&[&[2], &[]], &remove, format!("1 of 2 nodes hold no key {one}\n"), IN_PART),
+            (&[&[2], &[]], &remove, format!("1 of 2 nodes have no key {one}\n"), IN_PART),
             (&[&[1]], &activate, format!("0 of 1 node uses key {two}\n"), FAILED),
         ] {
             let report = report(nodes);
@@ -386,7 +387,7 @@ mod tests {
         );
         let wide = shown(&report, &Operation::List, Output::Wide);
         assert!(wide.contains(&format!("10.0.0.0:4160  {one}  {two}  -")), "{wide}");
-        assert!(wide.contains("no answer[2J") && !wide.contains('\x1b'), "{wide}");
+        assert!(wide.contains("no response[2J") && !wide.contains('\x1b'), "{wide}");
         let json: serde_json::Value =
             serde_json::from_str(&shown(&report, &Operation::List, Output::Json)).unwrap();
         assert_eq!(json["nodes"][0]["keys"][0], json!({ "fingerprint": one, "used": true }));

@@ -83,7 +83,7 @@ pub(crate) async fn plan(
     for (name, node) in &members {
         plan += &match http.json(&format!("/mesh/settings?at={}", escaped(text(&node["id"])))).await {
             Ok(own) => own_settings(name, &own, &shared),
-            Err(_) => format!("\n# check this: {name} did not answer, and may have other settings\n"),
+            Err(_) => format!("\n# check this: {name} did not respond, and may have other settings\n"),
         };
     }
     plan += &format!("\n{definitions}");

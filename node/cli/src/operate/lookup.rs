@@ -80,7 +80,7 @@ fn lookup_table(found: &Value, wide: bool) -> String {
     }
     let channels = strings(&found["channels"]);
     let channels = if channels.is_empty() { "none".to_owned() } else { channels.join(" ") };
-    let nodes = if producers.is_empty() { "no node holds it now\n".to_owned() } else { table.render() };
+    let nodes = if producers.is_empty() { "no node has it now\n".to_owned() } else { table.render() };
     format!("{nodes}channels: {}\n", table::printable(&channels))
 }
 
@@ -117,6 +117,6 @@ mod tests {
         );
         assert!(shown.ends_with("-               -               damaged  -\nchannels: c d\n"), "{shown}");
         let nobody = lookup_table(&serde_json::json!({ "channels": [], "producers": [] }), false);
-        assert_eq!(nobody, "no node holds it now\nchannels: none\n");
+        assert_eq!(nobody, "no node has it now\nchannels: none\n");
     }
 }

@@ -35,11 +35,11 @@ const CLEAR: &str = "\x1b[H\x1b[2J\x1b[3J";
 /// Arguments of `bruit members`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Prints a table on a terminal and JSON otherwise. * marks the node that answers.\nStates: \
-    alive; suspect: does not answer, and will be declared down soon; down; left: stopped or left in order.\n\
+    after_help = "Prints a table on a terminal and JSON otherwise. * marks the node that responds.\nStates: \
+    alive; suspect: does not respond, and will be declared down soon; down; left: stopped or left in order.\n\
     SINCE is the time since the last change of state, RTT the round trip of a packet, COPIES how many nodes keep \
-    each message of the node, or who serves its messages while it is away.\nNodes that do not answer follow \
-    below the table if they were last known to hold unread messages of which nobody has copies."
+    each message of the node, or who serves its messages while it is away.\nNodes that do not respond follow \
+    below the table if they were last known to have unread messages of which nobody has copies."
 )]
 pub(crate) struct MembersArgs {
     /// Output format

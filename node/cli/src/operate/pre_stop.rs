@@ -45,7 +45,7 @@ enum Fate {
 /// Arguments of `bruit pre-stop`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The pod needs the right to get statefulsets/scale. If the API server does not answer, the node is \
+    after_help = "The pod needs the permission to get statefulsets/scale. If the API server does not respond, the node is \
     drained to be safe, so run it with --remember-drain=false.\n\n\
     If the pod will come back and TERMINATION_GRACE_PERIOD_SECONDS is set, the hook waits as `bruit health safe` does, \
     until 20 seconds of that time are left.\n\n\
@@ -133,7 +133,7 @@ async fn fate(args: &PreStopArgs, api: HttpServer) -> anyhow::Result<Fate> {
     if [StatusCode::NOT_FOUND, StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&answer.status()) {
         return Ok(Fate::AllGo);
     }
-    ensure!(answer.status().is_success(), "the API server answers {}", answer.status());
+    ensure!(answer.status().is_success(), "the API server responds with {}", answer.status());
     let scale: Value = serde_json::from_slice(answer.body())?;
     Ok(match scale["spec"]["replicas"].as_u64().unwrap_or(0) {
         0 => Fate::AllGo,

@@ -70,7 +70,7 @@ struct Named {
     source: String,
     /// The topic that gets copies
     target: String,
-    /// Only messages that meet this condition, such as 'header:type ~ invoice.*'; if repeated, all have to hold
+    /// Only messages that meet this condition, such as 'header:type ~ invoice.*'; if repeated, all have to match
     #[arg(long, value_name = "CONDITION")]
     only: Vec<String>,
     /// Only messages that take no route with --only

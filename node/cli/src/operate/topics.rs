@@ -23,8 +23,8 @@ use crate::{
 
 const COLUMNS: &str = "INFLT counts messages that consumers are working on, DEF those that are delayed. IN/S and \
     OUT/S are messages per second, OLDEST is the age of the oldest unread message. The last column ends with the \
-    reason why messages wait, if it is known.\nNodes that do not answer are listed below the table, with the messages \
-    that they were last known to hold; the exit code is then 4.";
+    reason why messages wait, if it is known.\nNodes that do not respond are listed below the table, with the messages \
+    that they were last known to have; the exit code is then 4.";
 
 /// Arguments of `bruit topics`.
 #[derive(Debug, Args)]
@@ -150,7 +150,7 @@ pub(crate) fn shown(queues: &Queues, of: Rows, order: Order, wide: bool) -> Stri
     let mut text = match (rows.is_empty(), queues.missing.is_empty()) {
         (false, _) => table(of, &rows, wide),
         (true, true) => format!("no {}\n", of.name()),
-        (true, false) => format!("no {} on the nodes that answer\n", of.name()),
+        (true, false) => format!("no {} on the nodes that respond\n", of.name()),
     };
     for missing in &queues.missing {
         text.push_str(&format!("{missing}\n"));
@@ -326,7 +326,7 @@ mod tests {
         assert_eq!(lines[2], ["h1", "1,090", "3", "0", "-", "-", "2", "min", "-", "2"]);
         queues.topics.clear();
         let text = shown(&queues, Rows::Topics, Order::Attention, false);
-        assert!(text.starts_with("no topics on the nodes that answer\nh4, down"), "{text}");
+        assert!(text.starts_with("no topics on the nodes that respond\nh4, down"), "{text}");
         assert_eq!(shown(&Queues::default(), Rows::Channels, Order::Name, false), "no channels\n");
     }
 

@@ -348,7 +348,7 @@ impl Publisher {
                     return Err(anyhow!("the node refuses {unit} {}: {text}{hint}", sent.through));
                 }
                 (Reply::Error(text), None) => return Err(anyhow!("the node reports {text}")),
-                (other, _) => return Err(anyhow!("the node answers a publish with {other:?}")),
+                (other, _) => return Err(anyhow!("the node responds to a publish with {other:?}")),
             }
         }
         Ok(())

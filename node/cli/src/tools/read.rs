@@ -40,7 +40,7 @@ const SHORT_MAX: usize = 2_000;
 #[command(
     after_help = "Takes no message from any channel. The position is saved after its messages are printed, so a command that is \
     killed may print some again.\n\n\
-    Exit codes: 0 done, 1 the node does not answer or refuses, 3 no node knows the topic, 4 messages of some nodes are missing or gone."
+    Exit codes: 0 done, 1 the node does not respond or refuses, 3 no node knows the topic, 4 messages of some nodes are missing or gone."
 )]
 pub(crate) struct ReadArgs {
     /// The topic
@@ -54,7 +54,7 @@ pub(crate) struct ReadArgs {
     /// End after N messages
     #[arg(short = 'n', value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// Wait for new messages, and for a node that does not answer
+    /// Wait for new messages, and for a node that does not respond
     #[arg(short, long)]
     follow: bool,
     /// Print each message as a line of JSON, with its id, time and headers

@@ -46,7 +46,7 @@ pub(crate) struct StatArgs {
     count: u64,
     #[command(flatten)]
     node: NodeArgs,
-    /// HTTP address of a node or of an nsqd, for what it holds itself; may be given several times
+    /// HTTP address of a node or of an nsqd, for what it has itself; may be given several times
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -56,7 +56,7 @@ pub(crate) struct StatArgs {
         conflicts_with = "node"
     )]
     nsqd_http_address: Vec<HttpServer>,
-    /// HTTP address of an nsqlookupd, for all nodes that hold the topic; may be given several times
+    /// HTTP address of an nsqlookupd, for all nodes that have the topic; may be given several times
     #[arg(
         long,
         value_name = "HOST:PORT",

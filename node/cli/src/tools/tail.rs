@@ -27,7 +27,7 @@ const PAGE_SIZE: usize = 256 << 10;
 #[command(
     after_help = "Shows the messages of all nodes and takes none: no channel misses anything. With --channel, the \
     command is a consumer instead: what it prints is finished, and no other consumer of that channel gets it.\n\n\
-    Exit codes: 0 done, 1 the node does not answer, 3 no node knows the topic, 4 messages of some nodes are \
+    Exit codes: 0 done, 1 the node does not respond, 3 no node knows the topic, 4 messages of some nodes are \
     missing."
 )]
 pub(crate) struct TailArgs {
@@ -142,7 +142,7 @@ async fn ask(lookup: &Http, topics: &[&TopicName]) -> anyhow::Result<()> {
     for topic in topics {
         let found = lookup::lookup(lookup, topic).await?;
         if found.iter().flat_map(lookup::producers).next().is_none() {
-            remark!("bruit: no node holds the topic {topic} now; waiting for one");
+            remark!("bruit: no node has the topic {topic} now; waiting for one");
         }
     }
     Ok(())

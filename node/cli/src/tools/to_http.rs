@@ -21,12 +21,12 @@ use crate::{
 /// Arguments of `bruit to-http`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "A message is finished once a server has answered 2xx (200 for GET). Otherwise it is \
+    after_help = "A message is finished once a server has responded with 2xx (200 for GET). Otherwise it is \
     delivered again, and the command slows down for a while, unless --consumer-opt says max_backoff_duration,0. \
     The certificate of an https server must come \
-    from an authority in --tls-ca-file or known to the system; the token is not sent to these servers.\n\
+    from a CA in --tls-ca-file or known to the system; the token is not sent to these servers.\n\
     A node that you name as the source brings the messages of its whole mesh.\n\
-    SIGTERM and SIGINT end the command once the open requests are answered."
+    SIGTERM and SIGINT end the command once the open requests are finished."
 )]
 pub(crate) struct ToHttpArgs {
     /// The topic; may be repeated
@@ -62,7 +62,7 @@ pub(crate) struct ToHttpArgs {
     /// How long a connection may take
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_duration, hide_short_help = true)]
     http_client_connect_timeout: Duration,
-    /// How long an answer may take
+    /// How long a response may take
     #[arg(long, value_name = "TIME", default_value = "20s", value_parser = parse_duration, hide_short_help = true)]
     http_client_request_timeout: Duration,
     #[command(flatten)]
@@ -156,7 +156,7 @@ impl Sender {
         let status = http.ask(request, self.bounds).await?.status();
         let is_good = if self.gets { status == StatusCode::OK } else { status.is_success() };
         if !is_good {
-            bail!("the server at {} answered {}", http.address(), status.as_u16());
+            bail!("the server at {} responded with {}", http.address(), status.as_u16());
         }
         Ok(())
     }

@@ -96,7 +96,7 @@ pub(super) async fn introduce(
 ) -> Result<(Conn, Value)> {
     let conn = timeout(TIMEOUT, dialer.open(address)).await;
     let conn =
-        conn.unwrap_or_else(|_| Err(io::Error::other(format!("no answer within {} s", TIMEOUT.as_secs()))));
+        conn.unwrap_or_else(|_| Err(io::Error::other(format!("no response within {} s", TIMEOUT.as_secs()))));
     let mut opening =
         Opening { conn: conn.map_err(|error| Error::unreachable(address, &error))?, address, introduction };
 
@@ -129,9 +129,10 @@ impl Opening<'_> {
                 Err(Error::not_nsq(address, &error.to_string()))
             }
             Ok(Err(error)) => Err(Error::lost(address, &error.to_string())),
-            Err(_) => {
-                Err(Error::not_nsq(address, &format!("no answer to IDENTIFY within {} s", TIMEOUT.as_secs())))
-            }
+            Err(_) => Err(Error::not_nsq(
+                address,
+                &format!("no response to IDENTIFY within {} s", TIMEOUT.as_secs()),
+            )),
         }
     }
 
@@ -183,7 +184,10 @@ impl Opening<'_> {
             Ok(Ok((RESPONSE, answer))) if answer == b"OK" => return Ok(()),
             Ok(Ok((_, answer))) => (
                 ErrorKind::Foreign,
-                format!("the node at {address} answers {layer} with {:?}", String::from_utf8_lossy(&answer)),
+                format!(
+                    "the node at {address} responds to {layer} with {:?}",
+                    String::from_utf8_lossy(&answer)
+                ),
             ),
             Ok(Err(error)) => {
                 let kind = if error.kind() == io::ErrorKind::InvalidData {

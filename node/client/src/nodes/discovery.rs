@@ -75,7 +75,7 @@ pub(super) async fn tcp_address(shared: &Shared, node: &Arc<Node>) -> Result<End
     if node.tcp_address().is_none() {
         ask(shared, node).await?;
     }
-    let why = || format!("what answers at {} has no port for clients: name a node", node.server());
+    let why = || format!("what responds at {} has no port for clients: name a node", node.server());
     node.tcp_address().ok_or_else(|| Error::new(ErrorKind::Foreign, why()))
 }
 
@@ -89,7 +89,7 @@ async fn ask(shared: &Shared, node: &Arc<Node>) -> Result<()> {
     if is_alone {
         answer = shared.send(node, get("/info"), QUESTION).await?;
     }
-    let foreign = || Error::new(ErrorKind::Foreign, format!("what answers at {server} is no node of bruit"));
+    let foreign = || Error::new(ErrorKind::Foreign, format!("what responds at {server} is no node of bruit"));
     match answer.status() {
         StatusCode::OK => {}
         StatusCode::NOT_FOUND => return Err(foreign()),

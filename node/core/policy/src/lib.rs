@@ -84,7 +84,7 @@ pub const KEYS: [(&str, &str); 20] = [
     ),
     (
         "home",
-        "one to have a single node store all publishes, so that order, dedupe and max-depth hold in the whole mesh, or any \
+        "one to have a single node store all publishes, so that order, dedupe and max-depth apply in the whole mesh, or any \
          to store each at the node that takes it",
     ),
     ("keep", "how long or how much to keep of what everybody is done with: 7d, 50GiB, or \"7d 50GiB\""),

@@ -128,7 +128,7 @@ impl Contact {
         if std::mem::replace(&mut self.is_provisional, is_provisional) != is_provisional {
             match is_provisional {
                 true => tracing::info!(
-                    "all members are new, and a seed has not answered: they keep finished messages for its channels, for up to an hour"
+                    "all members are new, and a seed has not responded: they keep finished messages for its channels, for up to an hour"
                 ),
                 false => tracing::info!("the members keep no more messages for the channels of a seed"),
             }

@@ -204,7 +204,9 @@ impl super::MeshHandle {
 fn tell(core: &Core, event: Event) {
     match event {
         Event::Up(peer) => tracing::info!("{} is up at {}", named(core, &peer), peer.gossip),
-        Event::Suspected(peer) => tracing::info!("{} at {} does not answer", named(core, &peer), peer.gossip),
+        Event::Suspected(peer) => {
+            tracing::info!("{} at {} does not respond", named(core, &peer), peer.gossip)
+        }
         Event::Down(peer) => {
             let has_left = core.state.lock().mesh.has_left(&peer);
             if has_left {

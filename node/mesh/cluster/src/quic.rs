@@ -476,7 +476,7 @@ fn undone(error: ConnectionError) -> io::Error {
 }
 
 fn timed_out() -> io::Error {
-    io::Error::new(TimedOut, "no answer within 5 s")
+    io::Error::new(TimedOut, "no response within 5 s")
 }
 
 fn transport() -> Arc<TransportConfig> {

@@ -74,7 +74,7 @@ pub enum JoinError {
     #[error("{peer}: {error}; write host:port, or an address, of a node's --gossip-address")]
     Unresolved { peer: Endpoint, error: std::io::Error },
     /// Too many names are known already, and none is silent.
-    #[error("{SEEDS_MAX} nodes to join are known already, and none of them has failed to answer")]
+    #[error("{SEEDS_MAX} nodes to join are known already, and none of them has failed to respond")]
     TooMany,
 }
 
@@ -96,7 +96,7 @@ impl Seeds {
             let silent = joined.iter().find(|(_, last)| **last == Attempt::Silent);
             let silent = silent.map(|(name, _)| name.clone()).ok_or(JoinError::TooMany)?;
             joined.remove(&silent);
-            tracing::warn!("{silent} does not answer and is tried no more, to make room for {peer}");
+            tracing::warn!("{silent} does not respond and is tried no more, to make room for {peer}");
         }
         joined.insert(peer, Attempt::None);
         Ok(())
@@ -283,7 +283,7 @@ async fn join_missing(
     if alone && !silent.is_empty() && !first && due {
         *named = Some(Instant::now());
         tracing::warn!(
-            "no answer yet from {}; still trying. Is that UDP port open, and are --cluster-name and the secret the \
+            "no response yet from {}; still trying. Is that UDP port open, and are --cluster-name and the secret the \
              same there? If they are not, the log of that node says so",
             silent.join(", ")
         );
@@ -331,7 +331,7 @@ pub(super) async fn resolve(env: &Env, peer: &Endpoint) -> std::io::Result<Vec<S
         return Ok(vec![SocketAddr::new(ip, peer.port())]);
     }
     let resolved = timeout(RESOLVE, env.net.resolve(peer.host(), peer.port())).await;
-    let mut addresses = resolved.map_err(|_| std::io::Error::other("the resolver does not answer"))??;
+    let mut addresses = resolved.map_err(|_| std::io::Error::other("the resolver does not respond"))??;
     addresses.truncate(ADDRESSES_MAX);
     Ok(addresses)
 }

@@ -330,7 +330,7 @@ async fn ask_one(core: &Core, peer: Peer) -> io::Result<Answer> {
 async fn time_of_older(core: &Core, peer: &Peer) -> io::Result<Option<u64>> {
     match ask::ask_one(core, peer, b"GET /mesh/queues?nodes=here&waiting=1").await {
         Ok((200, body)) => Ok(serde_json::from_slice::<serde_json::Value>(&body)?["now_ms"].as_u64()),
-        Ok((status, _)) => Err(io::Error::other(format!("answered {status}"))),
+        Ok((status, _)) => Err(io::Error::other(format!("responded with {status}"))),
         Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(None),
         Err(error) => Err(error),
     }

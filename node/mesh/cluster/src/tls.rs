@@ -315,7 +315,7 @@ pub(crate) fn version(connection: &quinn::Connection) -> u8 {
 fn plain(error: &rustls::Error) -> String {
     match error {
         rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
-            "it comes from no authority in --mesh-ca-file".to_owned()
+            "it comes from no CA in --mesh-ca-file".to_owned()
         }
         rustls::Error::InvalidCertificate(error) => error.to_string(),
         other => other.to_string(),

@@ -165,7 +165,7 @@ async fn dial(mesh: &MeshHandle, peer: &Peer) -> io::Result<Option<Route>> {
 
 /// Where large packets vanish, TCP connects and then stalls. QUIC finds out by itself what fits.
 async fn try_out(mux: Arc<Mux>) -> io::Result<Arc<Mux>> {
-    let stalls = |_| io::Error::new(ErrorKind::TimedOut, "large packets get no answer");
+    let stalls = |_| io::Error::new(ErrorKind::TimedOut, "large packets get no response");
     timeout(STALL, mux.round_trip()).await.map_err(stalls)?;
     if mux.is_open() { Ok(mux) } else { Err(ErrorKind::ConnectionReset.into()) }
 }

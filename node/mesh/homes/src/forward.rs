@@ -343,7 +343,7 @@ impl Line {
             if std::mem::replace(&mut progress, jobs.progress) != jobs.progress {
                 progressed = Instant::now();
             }
-            let silent = || format!("its home {} does not answer", used.node);
+            let silent = || format!("its home {} does not respond", used.node);
             match (jobs.sent.is_empty(), jobs.unsent.front()) {
                 (false, _) if last_seen.elapsed() >= LAST_WORDS || progressed.elapsed() >= HOME_WAIT => {
                     return End::Broken(silent());

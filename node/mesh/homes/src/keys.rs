@@ -176,7 +176,7 @@ pub(crate) async fn inherit(
                     return Err(format!("its home cannot read the latest messages: {why}"));
                 }
                 tracing::warn!(
-                    "{silent} does not answer, so repeats in {topic} are recognised by its replicas' copies: {why}"
+                    "{silent} does not respond, so repeats in {topic} are recognised by its replicas' copies: {why}"
                 );
                 given_up.insert(silent);
             }

@@ -94,7 +94,7 @@ async fn ask_all(
             channels(&lookup, topic).await
         };
         let answer = timeout_at(deadline, answer).await;
-        match answer.unwrap_or_else(|_| Err("no answer in time".to_owned())) {
+        match answer.unwrap_or_else(|_| Err("no response in time".to_owned())) {
             Ok(channels) => {
                 hear(channels);
                 None
@@ -132,7 +132,7 @@ async fn channels(lookup: &LookupdHttp, topic: &TopicName) -> Result<Vec<Channel
     let answer = lookup.client.fetch(&lookup.server, request, bounds).await;
     let answer = answer.map_err(|error| error.to_string())?;
     if answer.status() != StatusCode::OK {
-        return Err(format!("it answered {}", answer.status().as_u16()));
+        return Err(format!("it responded with {}", answer.status().as_u16()));
     }
     let answer: Answer = serde_json::from_slice(answer.body()).map_err(|error| error.to_string())?;
     Ok(answer.channels.iter().filter_map(|name| ChannelName::new(name).ok()).collect())

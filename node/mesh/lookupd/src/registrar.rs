@@ -237,5 +237,5 @@ impl Session {
 }
 
 fn late() -> io::Error {
-    io::Error::other(format!("no answer within {} s", TIMEOUT.as_secs()))
+    io::Error::other(format!("no response within {} s", TIMEOUT.as_secs()))
 }

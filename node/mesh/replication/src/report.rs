@@ -235,7 +235,7 @@ impl Display for ReplicationReport {
         }
         for (place, owner) in self.owners.iter().enumerate() {
             let joint = if place == 0 { "; kept for others:" } else { "," };
-            let out = if owner.handed_out { ", handed out here" } else { "" };
+            let out = if owner.handed_out { ", served here" } else { "" };
             write!(f, "{joint} {} messages of {}{out}", owner.messages, name(&owner.host, owner.node))?;
         }
         Ok(())
@@ -265,7 +265,7 @@ mod tests {
             handed_out,
         };
         report.owners = vec![owner(3, "c", 4113, true), owner(4, "", 7, false)];
-        let expected = "2 of 2, also at b; kept for others: 4113 messages of c, handed out here, 7 messages of \
+        let expected = "2 of 2, also at b; kept for others: 4113 messages of c, served here, 7 messages of \
                         0000000000000004";
         assert_eq!(report.to_string(), expected);
     }

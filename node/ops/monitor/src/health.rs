@@ -19,7 +19,7 @@ pub fn why_not_started(node: &NodeParts) -> Vec<Reason> {
         return Vec::new();
     }
     let message = match node.mesh.is_alone() {
-        true => "no other node has answered yet",
+        true => "no other node has responded yet",
         false => "the mesh's topics and channels have not arrived yet",
     };
     vec![Reason { code: "joining", message: message.to_owned() }]

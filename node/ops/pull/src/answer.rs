@@ -385,7 +385,7 @@ impl Pulls {
             _ if self.consumers.lock().is_none() => "this node is stopping".to_owned(),
             _ if self.mesh.has_left() => "this node has left the mesh".to_owned(),
             (Some(Missing { at, why }), ..) => {
-                format!("{at} has handed out some of these messages, and {why}")
+                format!("{at} has delivered some of these messages, and {why}")
             }
             (_, Some(Missing { at, why }), _) => format!("{at} stores some of these messages, and {why}"),
             (.., Some(Missing { at, why })) => {

@@ -132,9 +132,7 @@ impl ErrorLog {
         self.broker.settled(self.broker.barrier()).await?;
         if holds_entries(&topic).await == Some(false) {
             topic.claim(false);
-            tracing::warn!(
-                "{ERRORS} holds messages of a client, so this node keeps no errors of dead letters"
-            );
+            tracing::warn!("{ERRORS} has messages of a client, so this node keeps no errors of dead letters");
             return Ok(());
         }
         topic.publish_events(entries).await

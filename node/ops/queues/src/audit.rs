@@ -125,7 +125,7 @@ impl AuditLog {
                 match client.fetch(url.server(), request, TIMEOUT).await {
                     Ok(answer) if answer.status().is_success() => {}
                     Ok(answer) => {
-                        tracing::warn!("{url} answers a notification with {}", answer.status())
+                        tracing::warn!("{url} responds to a notification with {}", answer.status())
                     }
                     Err(error) => tracing::warn!("{url} cannot be notified: {error}"),
                 }

@@ -28,7 +28,7 @@ pub enum Error {
         "too many pulls are waiting: take more messages at a time on fewer connections, or raise --max-http-connections"
     )]
     TooManyPulls,
-    #[error("other clients have yet to read large answers: try again, or raise --max-waiting-output")]
+    #[error("other clients have yet to read large responses: try again, or raise --max-waiting-output")]
     AnswersUnread,
     #[error(transparent)]
     Unreached(#[from] Unreached),

@@ -220,7 +220,7 @@ impl Nemesis {
 
         let observer = Observer::new(&self.board);
         let answer = timeout(PATIENCE, observer.exchange(Method::POST, process.http, &target)).await;
-        let answer = answer.ok().context("there is no answer")??;
+        let answer = answer.ok().context("there is no response")??;
         let mut said = serde_json::from_slice(answer.body()).unwrap_or_default();
         binary::rename_hosts(&self.board, &mut said);
 

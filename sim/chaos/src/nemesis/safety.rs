@@ -104,7 +104,7 @@ impl Nemesis {
         let mut reports = BTreeMap::new();
         for (node, answer) in running.keys().zip(answers) {
             let name = self.name_of(*node);
-            let copies = answer.map_err(|_| format!("{name} does not answer"))?;
+            let copies = answer.map_err(|_| format!("{name} does not respond"))?;
             if copies["at_risk"] != 0 {
                 return Err(format!("{name} has messages at risk"));
             }

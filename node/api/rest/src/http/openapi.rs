@@ -50,7 +50,7 @@ pub(super) fn document(routes: &[Route]) -> Value {
     }
     json!({
         "openapi": "3.1.0",
-        "info": { "title": "bruit", "version": BRUIT_VERSION, "description": "Any node answers for the whole mesh." },
+        "info": { "title": "bruit", "version": BRUIT_VERSION, "description": "Any node responds for the whole mesh." },
         "paths": paths,
         "components": { "schemas": components["schemas"], "securitySchemes": components["securitySchemes"] },
     })

@@ -98,9 +98,9 @@ async fn ask(server: SocketAddr, name: &str) -> io::Result<Vec<(String, u16)>> {
     let reply = Packet::parse(&reply).map_err(io::Error::other)?;
     match reply.rcode() {
         RCODE::NoError | RCODE::NameError => Ok(targets(&reply)),
-        RCODE::ServerFailure => Err(io::Error::other("it answers SERVFAIL")),
-        RCODE::Refused => Err(io::Error::other("it answers REFUSED")),
-        other => Err(io::Error::other(format!("it answers {other:?}"))),
+        RCODE::ServerFailure => Err(io::Error::other("it responds with SERVFAIL")),
+        RCODE::Refused => Err(io::Error::other("it responds with REFUSED")),
+        other => Err(io::Error::other(format!("it responds with {other:?}"))),
     }
 }
 

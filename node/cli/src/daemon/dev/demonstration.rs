@@ -93,7 +93,7 @@ async fn publish(node: &Ready, topic: &TopicName, body: &[u8]) -> anyhow::Result
     nsq::put_publish(client.out(), topic.as_str(), body);
     match client.next().await? {
         Reply::Ok => Ok(()),
-        other => bail!("the node answered the publish with {other:?}"),
+        other => bail!("the node responded to the publish with {other:?}"),
     }
 }
 
@@ -123,7 +123,7 @@ async fn receive(address: &Endpoint, topic: &TopicName, body: &[u8]) -> anyhow::
                 }
             }
             Reply::Ok => {}
-            other => bail!("the node answered the subscription with {other:?}"),
+            other => bail!("the node responded to the subscription with {other:?}"),
         }
     }
     Ok(client.close().await?)

@@ -53,7 +53,7 @@ pub(super) async fn run(address: &Endpoint, topic: &TopicName, shared: &Shared) 
     match client.next().await? {
         Reply::Ok => {}
         Reply::Error(text) => bail!("the node refuses the subscription: {text}"),
-        other => bail!("the node answers the subscription with {other:?}"),
+        other => bail!("the node responds to the subscription with {other:?}"),
     }
     let (answers, mut answered) = mpsc::unbounded_channel();
     let pace = &shared.pace;

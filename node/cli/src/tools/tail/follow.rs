@@ -107,14 +107,14 @@ impl View<'_> {
             return match answer.message().as_str() {
                 "TOPIC_NOT_FOUND" => Ok(None),
                 _ => Err(anyhow!(
-                    "what answers at {} cannot show messages, as an nsqd cannot: name a node of bruit, or a channel to \
+                    "what responds at {} cannot show messages, as an nsqd cannot: name a node of bruit, or a channel to \
                      consume with --channel",
                     http.address()
                 )),
             };
         }
         let answer: Page = serde_json::from_value(answer.json()?).with_context(|| {
-            format!("the node at {} does not answer as a node of bruit does", http.address())
+            format!("the node at {} does not respond as a node of bruit does", http.address())
         })?;
         if self.only.is_some() && answer.only.is_none() {
             bail!(

@@ -50,7 +50,7 @@ impl Destination {
         if self.0.send(Request { topic, headers, body, done }).is_err() {
             return Err("the command ends".to_owned());
         }
-        outcome.await.unwrap_or_else(|_| Err("the connection was lost before the answer".to_owned()))
+        outcome.await.unwrap_or_else(|_| Err("the connection was lost before the response".to_owned()))
     }
 }
 
@@ -97,7 +97,7 @@ async fn publish(
             let outcome = match reply {
                 Reply::Ok => Ok(()),
                 Reply::Error(text) => Err(text),
-                other => anyhow::bail!("the node answers a publish with {other:?}"),
+                other => anyhow::bail!("the node responds to a publish with {other:?}"),
             };
             let refused = outcome.clone().err();
             if let Some(done) = waiting.pop_front() {

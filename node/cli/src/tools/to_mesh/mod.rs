@@ -25,7 +25,7 @@ use crate::client::{self, Introduction, Options};
 #[command(
     after_help = "A message is finished once a destination has acknowledged it. Otherwise it is delivered \
     again, and the command slows down for a while.\nA node that you name as the source gives only the messages \
-    that it holds itself. --lookupd-http-address reads from all nodes of a mesh except the destinations.\nAt the \
+    that it has itself. --lookupd-http-address reads from all nodes of a mesh except the destinations.\nAt the \
     destination, every channel of the topic gets the messages.\nSIGTERM and SIGINT end the command once \
     everything sent is acknowledged."
 )]

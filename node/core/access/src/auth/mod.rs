@@ -37,7 +37,7 @@ use self::{server::Servers, tokens::Tokens, tolerated::List};
 /// Why a client is refused, in the same words over TCP and HTTP.
 pub const NO_TOKEN: &str = "no token was shown";
 pub const UNKNOWN_TOKEN: &str = "the token is unknown, or allows nothing";
-pub const UNDECIDED: &str = "no authorisation server has answered";
+pub const UNDECIDED: &str = "no authorisation server has responded";
 
 /// How often to note which tolerated clients are still connected.
 const TENDING: Duration = Duration::from_secs(1);

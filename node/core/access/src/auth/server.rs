@@ -67,7 +67,7 @@ impl Servers {
     pub(super) async fn ask(&self, asker: &Asker, secret: &[u8]) -> Result<Grant, Undecided> {
         let room = timeout(self.config.request_timeout, self.room.acquire()).await;
         let Ok(Ok(_room)) = room else {
-            self.log(&format!("authorisation servers have {QUESTIONS_MAX} questions to answer already"));
+            self.log(&format!("authorisation servers have {QUESTIONS_MAX} requests to respond to already"));
             return Err(Undecided);
         };
         let count = self.config.servers.len();
@@ -76,7 +76,7 @@ impl Servers {
             let why = match timeout(self.config.request_timeout, self.ask_one(server, asker, secret)).await {
                 Ok(Ok(grant)) => return Ok(grant),
                 Ok(Err(why)) => why,
-                Err(_) => "no answer in time (see --http-client-request-timeout)".to_owned(),
+                Err(_) => "no response in time (see --http-client-request-timeout)".to_owned(),
             };
             self.log(&format!("authorisation server {server} failed: {why}"));
         }
@@ -112,7 +112,7 @@ impl Servers {
 fn understood(answer: &Response<Bytes>) -> Result<Grant, String> {
     match answer.status() {
         StatusCode::OK => Grant::parse(answer.body()).map_err(|error| error.to_string()),
-        other => Err(format!("it answered {}", other.as_u16())),
+        other => Err(format!("it responded with {}", other.as_u16())),
     }
 }
 

@@ -204,7 +204,7 @@ impl Round {
             if late.member.is_live() && matches!(late.progress, Progress::Asked) {
                 self.core.silent.lock().insert(*id);
             }
-            late.progress = Progress::Failed("did not answer in time".to_owned());
+            late.progress = Progress::Failed("did not respond in time".to_owned());
         }
     }
 }
@@ -236,7 +236,7 @@ impl Conversation {
         self.report(match outcome {
             Ok(followed) => Progress::Followed(followed),
             Err(_) if self.has_ended().await => Progress::Ended,
-            Err(error) => Progress::Failed(format!("did not answer: {error}")),
+            Err(error) => Progress::Failed(format!("did not respond: {error}")),
         });
     }
 

@@ -47,7 +47,7 @@ impl Dropped {
         if self.claim_warning("certificate") {
             tracing::warn!(
                 "no connection to node {} at {}: the certificate of one is not accepted by the other ({error}). \
-                 Give both certificates of one authority, or stop it from joining here",
+                 Give both certificates of one CA, or stop it from joining here",
                 peer.id,
                 peer.mesh()
             );

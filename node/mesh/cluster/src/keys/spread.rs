@@ -94,7 +94,7 @@ fn objection(operation: &Operation, nodes: &[NodeKeys]) -> Option<String> {
             let count = nodes.iter().filter(holds).count();
             (count < all).then(|| {
                 format!(
-                    "{count} of {all} nodes hold key {fingerprint}: the others would be cut off. Install it again, \
+                    "{count} of {all} nodes have key {fingerprint}: the others would be cut off. Install it again, \
                      or --force it"
                 )
             })
@@ -108,7 +108,7 @@ fn objection(operation: &Operation, nodes: &[NodeKeys]) -> Option<String> {
                 Some(format!("key {fingerprint} is in use on {using} of {all} nodes: use another one first"))
             } else if silent > 0 && !force {
                 Some(format!(
-                    "{silent} of {all} nodes do not answer, and may still use key {fingerprint}: they would be cut \
+                    "{silent} of {all} nodes do not respond, and may still use key {fingerprint}: they would be cut \
                      off. Try again, or --force it"
                 ))
             } else {
@@ -140,7 +140,7 @@ async fn ask_all(core: &Arc<Core>, others: &[Peer], operation: &Operation) -> Ve
 }
 
 async fn ask_one(core: &Core, peer: &Peer, operation: &Operation) -> NodeKeys {
-    let late = |_| io::Error::other(format!("no answer within {} s", TIMEOUT.as_secs()));
+    let late = |_| io::Error::other(format!("no response within {} s", TIMEOUT.as_secs()));
     let (keys, error) = match timeout(TIMEOUT, request(core, peer, operation)).await.map_err(late).flatten() {
         Ok(Answer { keys, error }) => (keys, error),
         Err(error) => (Vec::new(), Some(error.to_string())),
@@ -192,10 +192,10 @@ mod tests {
     fn a_key_is_used_only_where_all_hold_it() {
         assert_eq!(objection_to("use", false, &[&[2, 1], &[2, 1], &[1]]), None);
         let refused = objection_to("use", false, &[&[2, 1], &[2], &[1]]).unwrap();
-        assert!(refused.starts_with("2 of 3 nodes hold key"), "{refused}");
+        assert!(refused.starts_with("2 of 3 nodes have key"), "{refused}");
         assert!(
             objection_to("use", false, &[&[2, 1], &[]]).is_some(),
-            "one that does not answer may lack it"
+            "one that does not respond may lack it"
         );
         assert_eq!(objection_to("use", true, &[&[2, 1], &[2], &[]]), None);
     }
@@ -208,7 +208,7 @@ mod tests {
             assert!(refused.contains("in use on 1 of 3 nodes"), "{refused}");
         }
         let refused = objection_to("remove", false, &[&[2, 1], &[]]).unwrap();
-        assert!(refused.contains("1 of 2 nodes do not answer"), "{refused}");
+        assert!(refused.contains("1 of 2 nodes do not respond"), "{refused}");
         assert_eq!(objection_to("remove", true, &[&[2, 1], &[]]), None);
     }
 }

@@ -271,7 +271,7 @@ async fn files_that_cannot_work_are_named_at_the_start_with_what_is_wrong() {
     operator.issue(|_| {});
     let foreign = fs::read_to_string(Operator::new(2).path("cert")).unwrap();
     operator.write("cert", &foreign);
-    says("cert", "no authority in --mesh-ca-file").await;
+    says("cert", "no CA in --mesh-ca-file").await;
     operator.issue(|_| {});
     operator.write("key", "nothing");
     says("key", "no private key").await;

@@ -116,7 +116,7 @@ fn pushes(out: &mut Exposition, entries: &[PushFigures]) {
             .iter()
             .for_each(|it| out.sample(&[("topic", &it.topic), ("channel", &it.channel)], value(it)));
     };
-    gauge("push_open_requests", "Pushes that wait for their answer.", |entry| entry.open);
+    gauge("push_open_requests", "Pushes that wait for their response.", |entry| entry.open);
     gauge("push_concurrency", "The limit on pushes at a time now; for a pattern, the lowest.", |entry| {
         entry.concurrency
     });
@@ -167,7 +167,7 @@ fn mesh(out: &mut Exposition, report: &MeshReport) {
     let tombstones = mesh.name_tombstones;
     out.gauge("mesh_catalogue_tombstones", "Deleted topics and channels that the mesh remembers.")
         .value(tombstones);
-    out.gauge("mesh_catalogue_items", "Topics and channels held, counted for each node that holds them.")
+    out.gauge("mesh_catalogue_items", "Topics and channels held, counted for each node that has them.")
         .value(mesh.fact_items);
     out.gauge("mesh_catalogue_bytes", "Approximate memory of everything the node knows about the mesh.")
         .value(mesh.catalogue_bytes);

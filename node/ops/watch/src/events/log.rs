@@ -95,9 +95,7 @@ impl EventLog {
 
     async fn run(&self) {
         if self.has_foreign_messages().await {
-            tracing::warn!(
-                "{EVENTS} holds messages of a client, so this node keeps its events in memory only"
-            );
+            tracing::warn!("{EVENTS} has messages of a client, so this node keeps its events in memory only");
             return self.broker.reserve_events(false);
         }
         loop {

@@ -21,7 +21,7 @@ type Check = fn(&Snapshot, &mut Outcome);
 
 /// Each condition's name, what it promises, and its check. The names are in metrics and JSON, so they stay.
 const CONDITIONS: [(&str, &str, Check); 16] = [
-    ("nodes", "every node is there and answers", nodes::present),
+    ("nodes", "every node is there and responds", nodes::present),
     ("accounted", "every node that has held messages is accounted for", messages::accounted),
     ("served", "every unfinished message is served by a node", messages::served),
     ("copies", "every unfinished message is on as many disks as asked", messages::copied),

@@ -167,7 +167,7 @@ fn ended(began: &Event, host: &str, at_ms: u64) -> Event {
         "one_zone" => format!("{node} no longer has messages in one zone only"),
         "headers_at_risk" => format!("{node} no longer has a replica that drops headers"),
         "policies_held" => format!("{node} is sure of its policies again"),
-        "expiry_held" => format!("{node} no longer holds expiry for its clock"),
+        "expiry_held" => format!("{node} no longer suspends expiry for its clock"),
         "push_paused" => format!("{node} no longer waits for its application"),
         "push_failing" => format!("{node} no longer gets only failures from its application"),
         "unserved" => format!("{node} no longer has messages that wait for a node to serve them"),

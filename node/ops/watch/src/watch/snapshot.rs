@@ -392,7 +392,7 @@ mod tests {
             (axis.since_ms, axis.whole_from_ms, axis.lacks_counts)
         };
         assert_eq!(axis(&nodes), (400_000, 970_000, false));
-        nodes[1].why = "did not answer".into();
+        nodes[1].why = "did not respond".into();
         assert_eq!(axis(&nodes), (400_000, 1_000_000, true));
     }
 

@@ -16,7 +16,7 @@ use crate::http::call::Call;
 /// How many messages an answer has by default, and at most.
 const SHOWN: (usize, usize) = (20, 100);
 const NO_CURSOR: ApiError =
-    ApiError::bad("after is no cursor: pass that of the last answer as it is, or none to begin");
+    ApiError::bad("after is no cursor: pass that of the last response as it is, or none to begin");
 
 /// `GET /messages/find?pattern=&q=&from=&to=&zone=&id=&contains=&only=&n=&after=`
 pub(crate) async fn find(call: Call) -> Answer {

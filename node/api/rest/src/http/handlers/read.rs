@@ -60,7 +60,7 @@ fn parse(Call { state, query, .. }: &Call, body: &[u8]) -> Result<Read, ApiError
     };
     // There is no default: a position that a script has lost must not have it apply everything again.
     let from = query.text("from").or_else(in_body).ok_or(ApiError::bad(
-        "from is missing: write first, a time such as -1h, or the position of the last answer",
+        "from is missing: write first, a time such as -1h, or the position of the last response",
     ))?;
     Read::new(topic, &from, count, state.broker.clock().wall()).map_err(ApiError::invalid)
 }

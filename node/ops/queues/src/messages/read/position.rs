@@ -105,7 +105,7 @@ impl Position {
         text.starts_with('p').then(|| match read(text.trim_end()) {
             Some(position) if position.topic == hash(topic.as_str().as_bytes()) => Ok(position),
             Some(_) => Err(format!("this position is of another topic: keep one for each topic, and begin {topic} with from=first")),
-            None => Err("this position is cut off or damaged: send it whole, as the last answer had it. Store it as text of any length".to_owned()),
+            None => Err("this position is cut off or damaged: send it whole, as the last response had it. Store it as text of any length".to_owned()),
         })
     }
 

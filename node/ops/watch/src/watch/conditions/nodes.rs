@@ -23,7 +23,7 @@ pub(super) fn unanswered(mesh: &Snapshot) -> Vec<String> {
         let NodeRow { host, why, quic, .. } = node;
         // Gossip and questions take different ports, and a firewall may know only the first.
         // The first release answers that it does not know the question.
-        match node.state == "alive" && why.starts_with("did not answer") && !why.contains("does not know") {
+        match node.state == "alive" && why.starts_with("did not respond") && !why.contains("does not know") {
             true => format!("{host} {why}. If it runs, check that UDP {quic} (--mesh-address) is open."),
             false => format!("{host} {why}."),
         }
@@ -34,7 +34,7 @@ pub(super) fn unanswered(mesh: &Snapshot) -> Vec<String> {
 pub(super) fn present(mesh: &Snapshot, outcome: &mut Outcome) {
     for node in mesh.absent() {
         let served = serving(mesh, &node.id)
-            .map(|(host, messages)| format!(" {host} hands out its {} unread messages.", count(messages)));
+            .map(|(host, messages)| format!(" {host} serves its {} unread messages.", count(messages)));
         let (served, age) = (served.unwrap_or_default(), Some(mesh.age(node)));
         if node.state == "down" {
             outcome.findings.push(node.finding(Severity::Bad, "down", format!("is down.{served}"), age));
@@ -48,7 +48,7 @@ pub(super) fn present(mesh: &Snapshot, outcome: &mut Outcome) {
         outcome.lapse(node.finding(Severity::Bad, "no_seed", says, Some(node.figures.uptime_s * 1000)));
     }
     for node in mesh.answering().filter(|node| node.figures.unsure_ms.is_some()) {
-        let says = "holds expiry and other policies that drop messages: it is out of touch with half of the mesh or more, where \
+        let says = "suspends expiry and other policies that drop messages: it is out of touch with half of the mesh or more, where \
                     they may have changed. If nodes are gone for good, run `bruit members --forget NODE`.";
         outcome.lapse(node.finding(Severity::Warn, "policies_held", says.to_owned(), node.figures.unsure_ms));
     }
@@ -121,7 +121,7 @@ pub(super) fn clocks(mesh: &Snapshot, outcome: &mut Outcome) {
         if let Some(ahead) = node.figures.held_by_clock_ms {
             let way = if ahead > 0 { "ahead of" } else { "behind" };
             let says = format!(
-                "holds expiry: its clock is {} {way} its peers'. Synchronise the clocks.",
+                "suspends expiry: its clock is {} {way} its peers'. Synchronise the clocks.",
                 span(ahead.unsigned_abs())
             );
             outcome.findings.push(node.finding(Severity::Warn, "expiry_held", says, None));
@@ -155,7 +155,7 @@ pub(super) fn guards(mesh: &Snapshot, outcome: &mut Outcome) {
     let ways: [Way; 3] = [
         (|guards| guards.clients, "lets any client publish and consume"),
         (|guards| guards.changes, "lets anybody change the mesh over HTTP"),
-        (|guards| guards.reads, "lets anybody read the mesh's figures over HTTP"),
+        (|guards| guards.reads, "lets anybody read the mesh's stats over HTTP"),
     ];
     let has = |node: &NodeRow, (guard, _): &Way| node.figures.guards.and_then(guard);
     let guarded = ways.map(|way| Some((way, mesh.answering().find(|node| has(node, &way) == Some(true))?)));

@@ -49,7 +49,7 @@ fn every_condition_holds_in_a_mesh_that_is_well() {
 #[test]
 fn nothing_is_said_to_hold_while_a_node_has_not_answered() {
     let mesh = checked(|mesh| {
-        mesh.nodes.push(NodeRow { why: "did not answer".into(), quic: "10.0.0.3:4161".into(), ..node(3) })
+        mesh.nodes.push(NodeRow { why: "did not respond".into(), quic: "10.0.0.3:4161".into(), ..node(3) })
     });
     assert!(mesh.conditions.iter().all(|condition| condition.state == State::Unknown));
     assert!(mesh.unanswered[0].contains("UDP 10.0.0.3:4161"));
@@ -100,7 +100,7 @@ fn a_node_that_is_down_comes_first_with_who_serves_its_messages() {
         mesh.nodes.push(NodeRow { lost: 1_204, ..absent("down", 60_000) });
     });
     let expected = [
-        "h3 is down. h2 hands out its 4,113 unread messages.",
+        "h3 is down. h2 serves its 4,113 unread messages.",
         "h3 last had 1,204 unread messages that no node serves.",
         "h1 has 900 MB left on its disk. It refuses publishes below 512 MB.",
     ];

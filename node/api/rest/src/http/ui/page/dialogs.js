@@ -184,7 +184,7 @@ const keys = [
   ['j, k, Enter, Backspace', 'next, previous, open, up'],
   ['Space', 'stop or start the live tail'],
   ['1, 2, 3', 'time range'],
-  ['f', 'figures only, for a screen on the wall'],
+  ['f', 'stats only, for a screen on the wall'],
   ['t', 'light or dark'],
 ]
 export const keyList =

@@ -35,7 +35,7 @@ export async function ask(path, options) {
   const json = (answer.headers.get('content-type') ?? '').includes('json')
   const said = json && text ? JSON.parse(text) : text
   if (answer.ok) return said
-  const why = refusals[said?.message] ?? said?.message ?? `The node answered ${answer.status}.`
+  const why = refusals[said?.message] ?? said?.message ?? `The node responded with ${answer.status}.`
   const hint = answer.headers.get('x-bruit-hint')
   throw new Refused(answer.status, hint ? `${why} ${hint[0].toUpperCase()}${hint.slice(1)}.` : why)
 }

@@ -69,7 +69,7 @@ export function copies(node, { nodes }) {
   const host = (id, name) => nodes.find((one) => one.id === id)?.host ?? name
   if (node.why) {
     const servers = nodes.filter((one) => one.copies.owners.some((owner) => owner.node === node.id && owner.handed_out))
-    return servers.length > 0 ? `handed out by ${servers.map((one) => one.host).join(', ')}` : '–'
+    return servers.length > 0 ? `served by ${servers.map((one) => one.host).join(', ')}` : '–'
   }
   const { have, wanted, holders } = node.copies
   return [holders.map((one) => host(one.node, one.host)).join(', '), have < wanted && nodes.length > 1 && badge('warn', `${have} of ${wanted}`)]

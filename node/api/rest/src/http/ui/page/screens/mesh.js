@@ -41,7 +41,7 @@ export const mesh = {
 export const states = ({ state, why, draining }) => {
   if (state === 'down') return badge('bad', 'Down')
   if (state === 'left' && why) return badge('warn', 'Stopped')
-  if (why || state === 'suspect') return badge('warn', state === 'suspect' ? 'Suspect' : 'No answer')
+  if (why || state === 'suspect') return badge('warn', state === 'suspect' ? 'Suspect' : 'No response')
   return draining && badge('info', 'Draining')
 }
 

@@ -72,7 +72,7 @@ function about(node, data) {
   const { figures: own, copies: kept } = node
   const owners = kept.owners.map((owner) => {
     const host = data.nodes.find((one) => one.id === owner.node)?.host ?? owner.host
-    return h('div', `${host}: ${counted(owner.messages, 'message')}${owner.handed_out ? ', handed out here' : ''}`)
+    return h('div', `${host}: ${counted(owner.messages, 'message')}${owner.handed_out ? ', served here' : ''}`)
   })
   return panel(
     { title: 'About' },

@@ -52,7 +52,7 @@ export const overview = {
       ],
       state.wall && 'wall',
     )
-    const fold = button(state.wall ? 'Show all' : 'Figures only', () => set({ wall: !state.wall }), { 'aria-keyshortcuts': 'f', class: 'small' })
+    const fold = button(state.wall ? 'Show all' : 'Stats only', () => set({ wall: !state.wall }), { 'aria-keyshortcuts': 'f', class: 'small' })
     if (state.wall) return [heading('Overview', h('span.space'), fold), findings(data.findings, who.team), numbers]
     return [
       heading('Overview', who.team && h('p.soft', `the queues of ${who.name || 'your token'}`), ranges(state, set), fold),
@@ -121,11 +121,11 @@ function checked({ conditions = [], findings: found, pending = [], unanswered = 
   const open = conditions.filter((one) => one.state !== 'holds')
   return listing({
     title: 'Conditions',
-    note: `${conditions.length - open.length} of ${conditions.length} hold`,
-    tools: [button(all ? 'Hide those that hold' : 'List them', () => set({ all: !all }))],
+    note: `${conditions.length - open.length} of ${conditions.length} pass`,
+    tools: [button(all ? 'Hide those that pass' : 'List them', () => set({ all: !all }))],
     id: (row) => row.name,
     rows: all ? conditions : open,
-    empty: conditions.length > 0 ? 'Each was checked, and holds.' : 'This node does not list them.',
+    empty: conditions.length > 0 ? 'Each was checked, and passes.' : 'This node does not list them.',
     columns: [
       { name: 'Condition', cell: (row) => row.says },
       { name: 'State', cell: ({ state }) => (state === 'holds' ? h('span.soft', 'Holds') : badge(...looks[state])) },

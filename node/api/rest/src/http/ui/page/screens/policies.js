@@ -93,7 +93,7 @@ export function holding(data, set, tools, topic, channel, fails) {
     isStuck &&
       h(
         'p.hint',
-        'What fails comes again and again until the consumer is mended. It can wait among the dead letters instead.',
+        'What fails comes again and again until the consumer is fixed. It can wait among the dead letters instead.',
         button('Put aside what fails…', () => ask({ key: 'max-attempts', value: '5' }), may(data)),
       ),
     holds.length > 0
@@ -143,7 +143,7 @@ const setting = (tools, { who }, keys, row) => {
         const { pattern, key, value } = values(form)
         return pattern && value && `../policies/losses?${query({ pattern, key, value })}`
       },
-      says: (_, report) => ['It holds on all nodes, also on those that are away, when they are back.', report && costs(report)],
+      says: (_, report) => ['It applies on all nodes, also on those that are away, when they are back.', report && costs(report)],
       command: (form) => {
         const { pattern, key, value } = values(form)
         return `bruit policy set ${quoted(pattern || 'PATTERN')} ${key}=${value ? quoted(value) : 'VALUE'}`

@@ -86,7 +86,7 @@ function numbers(topic, data, state, set, tools) {
       label: 'Nodes with this topic',
       id: (row) => row.id,
       rows: holders,
-      empty: 'No node that responds holds this topic.',
+      empty: 'No node that responds has this topic.',
       columns: [
         { name: 'Node', cell: (row) => row.host },
         { name: 'Published', number: true, cell: (row) => rateSum(data, row.topic.published_per_s) },
@@ -119,8 +119,8 @@ export const absent = (name, data) => {
       h(
         'p.empty',
         away.length > 0
-          ? `No node that responds holds this. It may lie on ${away.join(', ')}.`
-          : 'No node holds this. The first message that is published to it makes it.',
+          ? `No node that responds has this. It may lie on ${away.join(', ')}.`
+          : 'No node has this. The first message that is published to it makes it.',
       ),
     ),
   ]
