@@ -1,4 +1,4 @@
-//! The story that `bruit help history` tells: a consumer with a bug, its dead letters, and what helps, with clients that know
+//! The story that `bruit help dead-letters` tells: a consumer with a bug, its dead letters, and what helps, with clients that know
 //! nothing of it.
 
 use std::{

@@ -247,6 +247,10 @@ fn unlink(markdown: &str) -> String {
         match page {
             Some(page) if !page.contains('/') => text.push_str(&format!(" (`bruit help {page}`)")),
             _ if target.starts_with("https://") => text.push_str(&format!(" ({target})")),
+            Some(page) if page.starts_with("../") || page.starts_with("examples/") => {
+                let path = format!("node/manual/{page}.md").replace("manual/../", "").replace("node/../", "");
+                text.push_str(&format!(" (`{path}` in the source)"));
+            }
             _ => {}
         }
         rest = after;
@@ -292,6 +296,7 @@ mod tests {
         let markdown = "See [Mesh](mesh.md#ports), [NSQ](https://nsq.io) and [the code](../src).![A](a.png)";
         let text = "  See Mesh (bruit help mesh), NSQ (https://nsq.io) and the code.\n";
         assert_eq!(lay_out(markdown, 100, false), text);
+        assert_eq!(unlink("[plans](../../sim/README.md#wide)"), "plans (`sim/README.md` in the source)");
     }
 
     #[test]

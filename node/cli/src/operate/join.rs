@@ -51,7 +51,7 @@ fn gossip_address(text: &str) -> Result<Endpoint, InvalidEndpoint> {
 #[command(
     after_help = "Other nodes are told at once. The node keeps running on its own until it joins a mesh \
     again or restarts.\nIts unread messages stay with it, and a replica delivers those too that it has copies of. So the \
-    command asks first if there are any. To retire a node, see `bruit help retiring`."
+    command asks first if there are any. To retire a node, see `bruit help operating`."
 )]
 pub(crate) struct LeaveArgs {
     /// Leave without asking, even if unread messages stay behind

@@ -60,3 +60,10 @@ def test_the_worker_without_a_client_takes_one_job_and_finishes_it(bruit_node: N
     worker.terminate()
     assert worker.wait(TIMEOUT) == 0
     assert [(message.json(), message.attempts) for message in received(bruit_node, "orders/mail")] == [(2, 1)]
+
+
+def test_the_worker_of_the_readme(bruit_node: Node, programs: Programs) -> None:
+    [code] = examples("../../README.md")
+    bruit_node.client.publish("orders", {"total": 42})
+    programs.start(sys.executable, "-u", "-c", code)
+    programs.wait_for("charging 42")
