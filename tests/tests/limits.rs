@@ -45,7 +45,7 @@ const TESTS: &[(&str, &str)] = &[
     ("messages waiting for one client to read them", "hostile::a_consumer_that_never_reads"),
     ("responses owed to a client", "hostile::a_publisher_that_does_not_read"),
     (
-        "a publish's wait for the [home](homes.md) of its topic",
+        "a publish's wait for the [home](ordering.md#a-topics-home) of its topic",
         "homes::without_a_replica_publishes_are_refused",
     ),
     (

@@ -19,7 +19,7 @@ const FIXED: &[(&str, &str)] = &[
     ("delayed messages of a channel, for publishes", "config::DEFERRED_PUBLISHES_MAX"),
     ("messages waiting for one client to read them", "connection::OUTPUT_MAX bytes"),
     ("responses owed to a client", "connection::OWED_MAX"),
-    ("a publish's wait for the [home](homes.md) of its topic", "messages::HOME_WAIT"),
+    ("a publish's wait for the [home](ordering.md#a-topics-home) of its topic", "messages::HOME_WAIT"),
     ("priorities or keys that a channel tells apart", "tracks::TRACKS_MAX"),
     ("gaps in the backlog of a channel with `priority` or `fair`", "sorted::RANGES_MAX"),
     ("topics that the [routes](routes.md) of a message reach", "table::TARGETS_MAX"),
