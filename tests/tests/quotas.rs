@@ -148,4 +148,5 @@ fn doctor_names_a_channel_that_stops_its_topic() {
     run(&node, "channel create t c");
     wait::until("it is full", || !takes(&node, "t"));
     doctor_says(&node, 5, "is full, so t refuses publishes");
+    assert!(run(&node, "channels -o table").contains("full: refuses publishes"));
 }

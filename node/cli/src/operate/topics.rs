@@ -205,6 +205,7 @@ impl Row {
         let mut reasons = obstacles(topic, channel);
         let is_stuck = channel.depth > 0 && !reasons.is_empty();
         reasons.extend(wait(topic, channel, &[Reason::Rate, Reason::Concurrency, Reason::OwnKey]));
+        reasons.extend(channel.is_full.then(|| "full: refuses publishes".to_owned()));
         reasons.extend(channel.is_beyond_sorting.then(|| "too scattered to sort".to_owned()));
         reasons.extend(trouble(channel));
         reasons.extend(pause(&topic.outside_channels()).map(|pause| format!("topic {pause}")));

@@ -150,6 +150,7 @@ impl Watch {
             behind_keys: stats.behind_keys,
             is_push_paused: self.pushes.is_paused(channel.topic_key().name(), channel.name()),
             is_gated: stats.is_gated,
+            is_full: stats.full,
             is_beyond_sorting: stats.is_beyond_sorting,
             held_back: stats.held_by.map(|limit| self.policy_text(channel, limit)),
             in_per_s: is_dead_letter_channel(channel.name()).then(|| rates.arrived.rate(number)),

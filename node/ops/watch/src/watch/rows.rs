@@ -95,6 +95,9 @@ pub struct ChannelRow {
     /// Whether messages wait for those of an earlier home of the topic.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_gated: bool,
+    /// Whether it makes its topic refuse publishes, on any node.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_full: bool,
     /// Whether it is too scattered to follow its policy `priority` or `fair` now.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_beyond_sorting: bool,
@@ -373,6 +376,7 @@ impl ChannelRow {
         self.behind_keys += other.behind_keys;
         self.is_push_paused |= other.is_push_paused;
         self.is_gated |= other.is_gated;
+        self.is_full |= other.is_full;
         self.is_beyond_sorting |= other.is_beyond_sorting;
         self.held_back = self.held_back.take().or(other.held_back);
         self.in_per_s =
