@@ -1,5 +1,7 @@
 //! Finds pages of the manual by the words that people use. Pure.
 
+use std::collections::BTreeSet;
+
 use super::pages::{PAGES, Page};
 
 /// Most sections that a search lists.
@@ -7,15 +9,15 @@ const HITS_MAX: usize = 20;
 
 /// What the subjects of pages are called elsewhere.
 const SYNONYMS: [(&str, &str); 30] = [
-    ("changes", "purge, delete queue"),
+    ("changes", "purge, create queue, delete queue"),
     ("choosing", "kafka, rabbitmq, redis, amqp, comparison"),
-    ("concepts", "queue, consumer group, pub sub, pubsub, fan out, fanout, glossary"),
+    ("concepts", "consumer group, pub sub, pubsub, fan out, fanout, glossary"),
     ("dead-letters", "dlq, dlx, dead letter queue, deadletter, poison message, redrive"),
     ("event-log", "audit, audit log"),
     ("filtering", "filter, selector"),
     ("guarantees", "at least once, data loss, known issues"),
     ("headers", "tracing, opentelemetry, metadata"),
-    ("history", "retention, ttl, expiry, expiration, rewind, max length"),
+    ("history", "retention, ttl, expiry, expiration, rewind"),
     ("installing", "install, docker"),
     ("kubernetes", "k8s, helm"),
     ("mesh", "cluster, clustering, firewall, split brain"),
@@ -26,14 +28,17 @@ const SYNONYMS: [(&str, &str); 30] = [
     ("pull", "worker, ack, nack, long polling"),
     ("push", "webhook"),
     ("quotas", "multi tenancy, tenant, vhost, noisy neighbour, noisy neighbor"),
-    ("rate-limits", "rate limiting, throttle, priority, priority queue"),
+    ("rate-limits", "rate limiting, throttle, priority, priority queue, max length, qos"),
     ("reading", "offset, stream, event sourcing"),
     ("recipes", "cron, rpc, sse, websocket, hpa, exactly once"),
     ("replication", "ha, high availability, quorum, fsync, persistence, publisher confirms"),
     ("retries", "backoff, redelivery, visibility timeout"),
     ("routes", "exchange, binding, routing key"),
     ("scheduling", "schedule, delay, delayed message, defer"),
-    ("security", "tls, mtls, ssl, auth, authentication, authorization, authorisation, acl, rbac, permission"),
+    (
+        "security",
+        "tls, mtls, ssl, auth, authentication, authorization, authorisation, acl, rbac, permission, user",
+    ),
     ("tutorial", "quickstart, quick start, getting started, go, golang"),
     ("typescript", "javascript, nodejs, js"),
     ("upgrading", "upgrade, downgrade, rollback"),
@@ -45,19 +50,15 @@ pub(super) struct Hit {
     pub(super) heading: &'static str,
 }
 
-/// The page with such a name or synonym; or else the sections that have all words in their heading; or else in their text.
+/// The page with such a name or synonym. Otherwise those that one of the words names, and the sections that have all words in
+/// their heading, or else in their text.
 pub(super) fn search(query: &str) -> Vec<Hit> {
     let wanted = words(query);
     if wanted.is_empty() {
         return Vec::new();
     }
-    let is_named = |page: &&Page| {
-        let synonyms =
-            SYNONYMS.iter().filter(|(name, _)| *name == page.name).flat_map(|(_, all)| all.split(','));
-        synonyms.chain([page.name]).any(|name| words(name) == wanted)
-    };
-    if let Some(page) = PAGES.iter().find(is_named) {
-        return sections(page).into_iter().map(|(hit, _)| hit).take(1).collect();
+    if let Some(hit) = named(&wanted) {
+        return vec![hit];
     }
 
     let has_all = |text: &str| {
@@ -68,7 +69,23 @@ pub(super) fn search(query: &str) -> Vec<Hit> {
     if found.iter().any(|(hit, _)| has_all(hit.heading)) {
         found.retain(|(hit, _)| has_all(hit.heading));
     }
-    found.into_iter().map(|(hit, _)| hit).take(HITS_MAX).collect()
+
+    let mut hits = Vec::from_iter(wanted.chunks(1).filter_map(named));
+    hits.extend(found.into_iter().map(|(hit, _)| hit));
+    let mut seen = BTreeSet::new();
+    hits.retain(|hit| seen.insert((hit.page.name, hit.heading)));
+    hits.truncate(HITS_MAX);
+    hits
+}
+
+/// The beginning of the page that has these words as its name, or as a synonym.
+fn named(wanted: &[String]) -> Option<Hit> {
+    let is_named = |page: &&Page| {
+        let synonyms =
+            SYNONYMS.iter().filter(|(name, _)| *name == page.name).flat_map(|(_, all)| all.split(','));
+        synonyms.chain([page.name]).any(|name| words(name) == wanted)
+    };
+    sections(PAGES.iter().find(is_named)?).into_iter().map(|(hit, _)| hit).next()
 }
 
 /// In lower case and in the singular, as far as the ending tells.
@@ -123,6 +140,7 @@ mod tests {
             [["rate-limits"], ["retries"], ["dead-letters"]]
         );
         assert_eq!(pages("known weakness")[0], "guarantees");
+        assert_eq!(pages("quorum cluster")[..2], ["replication", "mesh"]);
         assert!(pages("E_REQ_FAILED").contains(&"limits"));
         assert!(pages("xyzzy").is_empty() && pages("?").is_empty());
     }
