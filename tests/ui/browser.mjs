@@ -446,7 +446,7 @@ await step('many', 'ten thousand channels with the longest names are found', asy
 await step('acts', 'a connection is closed and a node drained from any other', async () => {
   const page = await open('clients')
   const press = (name) => page.getByRole('button', { name, exact: true }).click()
-  await page.locator('td button.row').first().click()
+  await page.getByRole('row', { name: 'shop/2.4' }).locator('td button.row').first().click()
   await page.getByRole('button', { name: 'Close…' }).first().click()
   await press('Close connection')
   await page.getByText(/The connection of .* is closed/).waitFor()

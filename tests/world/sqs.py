@@ -131,7 +131,7 @@ class Room(SqsCase):
     def test_queues_stop_short_of_the_meshs_limit_and_free_their_policies(self):
         node = self.node()
         node.post("/policies/set?pattern=precious&key=keep&value=7d")
-        sqs = client(node)
+        sqs = client(node, attempts=5)  # On busy cores, saving so many can take longer than a request may.
         # Each such tag takes about 30 policies.
         tags = {f"{number:02}" + "🙂" * 126: "🙂" * 256 for number in range(50)}
         fill = lambda name: sqs.create_queue(QueueName=name, tags=tags)  # noqa: E731

@@ -301,7 +301,7 @@ mod tests {
         let queues = Queues::read(&example()).unwrap();
         assert_eq!(queues.missing[0].to_string(), "h4, down for 2 min: 499 messages of invoices/bill");
         assert_eq!(queues.exit_code(), ExitCode::from(IN_PART));
-        let silent = serde_json::json!({ "node": "000000000000000e", "host": "", "why": "no\u{1b} answer", "topics": [] });
+        let silent = serde_json::json!({ "node": "000000000000000e", "host": "", "why": "no\u{1b} response", "topics": [] });
         assert_eq!(
             Missing::deserialize(&silent).unwrap().to_string(),
             "000000000000000e, no response: no known messages"

@@ -174,8 +174,8 @@ mod tests {
                        message-body no-overwrite-dir now open path print-architecture profile queue-name queue-url reuse-values set \
                        pack-destination save-dev strip-components";
         let mut flags: BTreeSet<String> = foreign.split(' ').map(str::to_owned).collect();
-        // clap adds this one when it parses.
-        flags.insert("version".to_owned());
+        // clap adds these when it parses.
+        flags.extend(["help", "version"].map(str::to_owned));
         let mut short = BTreeSet::new();
         argv::collect_flags(&Cli::command(), &mut flags, &mut short);
         for text in PAGES.iter().map(|page| page.text).chain([README]) {

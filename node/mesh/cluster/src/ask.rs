@@ -333,6 +333,6 @@ mod tests {
         assert_eq!((read(200, "5"), read(404, r#"{"message":"TOPIC_NOT_FOUND"}"#)), (Ok(Some(5)), Ok(None)));
         assert!(read(200, r#"{"sums":7}"#).unwrap_err().contains("this version cannot read"));
         assert!(read(404, r#"{"message":"NOT_FOUND"}"#).unwrap_err().contains("without this page"));
-        assert_eq!(read(500, "").unwrap_err(), "answered 500");
+        assert_eq!(read(500, "").unwrap_err(), "responded with 500");
     }
 }
