@@ -66,7 +66,8 @@ pub async fn serve_routed(
                 () = async { Box::pin(close_without(&place, turn, &client)).await }, if is_shared => None,
                 trunk = connection::run(parts, router, Arc::clone(&client), Arc::clone(&place), facts, seed, conn) => trunk,
             };
-            if let Some(conn) = trunk
+            // Without a place, nothing would limit such handshakes. A node that is refused uses QUIC.
+            if let Some(conn) = trunk.filter(|_| place.is_held())
                 && let Err(error) = mesh.accept_trunk(conn).await
             {
                 tracing::debug!("refused a trunk from {peer}: {error}");
