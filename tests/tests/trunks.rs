@@ -1,8 +1,11 @@
 //! Copies and links use the TCP port for clients where they can, and QUIC where they cannot.
 
-use bruit_tests::{Mesh, Node, Options, wait};
+use bruit_tests::{Mesh, Node, Options, command, wait};
 
-use crate::copies::{copies, copying, fill, finish_all, wait_until_safe};
+use crate::{
+    copies::{copies, copying, fill, finish_all, wait_until_safe},
+    teams::guarded,
+};
 
 fn trunks(node: &Node) -> u64 {
     node.mesh_stats()["tcp_connections"].as_u64().expect("a count")
@@ -46,6 +49,21 @@ fn a_peer_whose_port_refuses_is_reached_over_quic() {
     wait::until("the full node keeps copies", || copies(&owner)["holders"][0]["complete"] == true);
     wait::until("the log says why", || owner.log().contains("using QUIC, which takes more CPU"));
     finish_all(&mut only_client, fill(&owner, "t", 10));
+}
+
+/// With tokens, a connection beyond the limit stays open for a moment, to say whose it is.
+#[test]
+fn a_full_node_with_tokens_accepts_no_trunk_either() {
+    let (options, _folder) = guarded(Options::new().arg("--max-connections=1"));
+    let full = options.start();
+    let mut only_client = full.client();
+    only_client.send(command("AUTH", b"pay"));
+    only_client.frame();
+
+    let owner = Options::new().join(&full).start();
+    wait::until("the full node keeps copies", || copies(&owner)["holders"][0]["complete"] == true);
+    wait::until("the log says why", || owner.log().contains("using QUIC, which takes more CPU"));
+    only_client.publish("pay.a", "still connected");
 }
 
 #[test]
