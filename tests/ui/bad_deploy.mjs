@@ -51,10 +51,10 @@ page.on('pageerror', (error) => complaints.push(String(error)))
 const press = (name) => page.getByRole('button', { name, exact: true }).click()
 const figure = async (name) => parseFloat(await page.locator('.figures > div', { hasText: name }).locator('dd').first().textContent())
 
-async function check(name) {
+async function check(name, { fullPage = true } = {}) {
   const { violations } = await page.evaluate(() => globalThis.axe.run({ resultTypes: ['violations'] }))
   assert.deepEqual(violations.map(({ id, nodes: [{ html }] }) => `${id}: ${html}`), [], name)
-  if (folder) await page.screenshot({ path: join(folder, `${name}.png`), fullPage: true })
+  if (folder) await page.screenshot({ path: join(folder, `${name}.png`), fullPage })
   await page.setViewportSize({ width: 390, height: 844 })
   assert.ok((await page.evaluate(() => document.documentElement.scrollWidth)) <= 390, `${name} fits a phone`)
   await page.setViewportSize({ width: 1280, height: 720 })
@@ -68,6 +68,12 @@ await page.locator('.figures > .bad', { hasText: 'Died' }).waitFor()
 for (const name of ['billing-1', 'billing-2']) await page.getByRole('table', { name: 'Workers' }).getByText(name).waitFor()
 assert.ok((await figure('Died')) > 0)
 await check('bad-deploy')
+
+await page.goto(`http://${nodes[1]}/ui/#/letters/orders/billing`)
+await page.getByRole('list', { name: 'Errors' }).getByRole('button', { name: /KeyError/ }).click()
+await page.getByRole('heading', { name: /with this error/ }).waitFor()
+await page.getByRole('heading', { name: /^Body/ }).waitFor()
+await check('dead-letters', { fullPage: false })
 
 await page.getByRole('link', { name: 'Find', exact: true }).click()
 await page.getByLabel('What').pressSequentially('json:/id = 4711', { delay: 150 })
