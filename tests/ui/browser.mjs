@@ -101,7 +101,7 @@ await step('looks', 'every screen is sound in both themes and on a phone', async
   await page.getByText('2 copies of each').waitFor()
   await page.getByRole('row', { name: 'there are no new dead letters' }).getByText('Fails').waitFor()
   await page.getByRole('button', { name: 'List them' }).click()
-  await page.getByRole('row', { name: 'no node has found damaged records' }).getByText('Holds').waitFor()
+  await page.getByRole('row', { name: 'no node has found damaged records' }).getByText('OK', { exact: true }).waitFor()
   await page.evaluate(rules)
   for (const place of screens) {
     await page.setViewportSize({ width: 1280, height: 720 })
@@ -120,6 +120,25 @@ await step('looks', 'every screen is sound in both themes and on a phone', async
   await page.route('**/ui/data?*', () => {})
   await page.getByText('has not responded since').waitFor()
   await checkAccessibility(page, 'the overview of a silent node')
+  await page.close()
+})
+
+// Which of these the screens show depends on what the load has done so far.
+await step('looks', 'every colour of a text or a badge can be read on every background', async () => {
+  const page = await open('overview')
+  await page.evaluate(rules)
+  await page.evaluate(() => {
+    const samples = Object.assign(document.createElement('dialog'), { ariaLabel: 'Samples' })
+    const add = (parent, tag, properties) => parent.appendChild(Object.assign(document.createElement(tag), properties))
+    for (const surface of ['page', 'paper', 'sunken']) {
+      const row = add(samples, 'p')
+      row.style.background = `var(--${surface})`
+      for (const look of ['', 'info', 'out', 'warn', 'bad']) add(row, 'span', { className: `badge ${look}`, textContent: surface })
+      for (const ink of ['soft', 'faint', 'in', 'out', 'wait', 'bad']) add(row, 'div', { textContent: surface }).style.color = `var(--${ink})`
+    }
+    document.body.appendChild(samples).showModal()
+  })
+  await checkAccessibility(page, 'the samples')
   await page.close()
 })
 

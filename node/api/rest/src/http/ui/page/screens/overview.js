@@ -128,7 +128,7 @@ function checked({ conditions = [], findings: found, pending = [], unanswered = 
     empty: conditions.length > 0 ? 'Each was checked, and passes.' : 'This node does not list them.',
     columns: [
       { name: 'Condition', cell: (row) => row.says },
-      { name: 'State', cell: ({ state }) => (state === 'holds' ? h('span.soft', 'Holds') : badge(...looks[state])) },
+      { name: 'State', cell: ({ state }) => (state === 'holds' ? h('span.soft', 'OK') : badge(...looks[state])) },
       { name: 'Why', small: true, cell: (row) => h('span.soft', why(row)) },
     ],
   })
