@@ -96,7 +96,8 @@ class FromFiles(Project):
         (self.dir / "bruit").symlink_to(shutil.which("false"))
 
     def test_names_have_the_version_and_the_platform(self) -> None:
-        glibc = max(map(int, re.findall(r"GLIBC_2\.(\d+)", sh(f"objdump -p '{BRUIT}'"))))
+        # pip knows no older manylinux tag for arm64 than 2.17.
+        glibc = max(17, *map(int, re.findall(r"GLIBC_2\.(\d+)", sh(f"objdump -p '{BRUIT}'"))))
         self.assertEqual({file.name for file in self.ship.iterdir()}, {
             f"bruit-{VERSION}-py3-none-any.whl",
             f"bruit_bin-{VERSION}-py3-none-manylinux_2_{glibc}_{platform.machine()}.whl",
