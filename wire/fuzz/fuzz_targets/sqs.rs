@@ -4,6 +4,10 @@
 #![no_main]
 #![allow(dead_code)]
 
+// So would these two crates, so this one stands in for them, with `SqsId` and four names of headers.
+extern crate self as bruit_broker;
+extern crate self as bruit_queues;
+
 #[path = "../../../node/api/sqs/src/checksum.rs"]
 mod checksum;
 #[path = "../../../node/api/sqs/src/content.rs"]
@@ -14,6 +18,8 @@ mod error;
 mod protocol;
 #[path = "../../../node/api/sqs/src/requests.rs"]
 mod requests;
+#[path = "../../../node/ops/queues/src/sqs_id.rs"]
+mod sqs_id;
 
 use bruit_wire::nsq::{Content, HeaderBlock, Headers};
 use libfuzzer_sys::fuzz_target;
@@ -21,7 +27,18 @@ use libfuzzer_sys::fuzz_target;
 use self::{
     protocol::{Parameters, Protocol, form},
     requests::{BatchRequest, MoveRequest, QueueRequest, ReceiptRequest, ReceiveRequest, SendRequest},
+    sqs_id::SqsId,
 };
+
+const ORIGIN: &str = "bruit.origin";
+const SQS_DEDUPE: &str = "aws.dedupe";
+
+struct Gate;
+
+impl Gate {
+    const TERM: &str = "bruit.term";
+    const AHEAD: &str = "bruit.clock-ahead";
+}
 
 fn read_all<'a>(parameters: impl Fn() -> Parameters<&'a [u8]>) {
     drop((
@@ -38,9 +55,11 @@ fn read_all<'a>(parameters: impl Fn() -> Parameters<&'a [u8]>) {
     for send in batch.into_iter().flatten().chain(parameters().read::<SendRequest>()) {
         drop(content::sent_trace(send.message_system_attributes));
         match content::sent(send.message_attributes) {
-            Ok(attributes) => {
+            Ok(mut attributes) => {
                 let mut block = HeaderBlock::default();
                 attributes.iter().for_each(|attribute| attribute.add_to(&mut block));
+                // Receivers never get the headers that nodes write.
+                attributes.retain(|it| ![ORIGIN, Gate::TERM, Gate::AHEAD].contains(&&*it.name));
                 assert_eq!(content::stored(Content { headers: block.headers(), body: b"x" }).1, attributes);
             }
             Err(error) => assert!(content::text(&Protocol::Query.write_error(&error, "id")).is_some()),
