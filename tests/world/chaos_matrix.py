@@ -1,7 +1,7 @@
 """How well `bruit dev --chaos` tells broken consumers from correct ones, with the plans of the manual.
 
 Usage: chaos_matrix.py [FIRST_SEED]. It fails if a correct consumer fails, or a bug is caught by none of its seeds.
-The runs take real time and little CPU, so JOBS of them (12) run at once. Two cores that do nothing else manage that.
+The runs take real time and little CPU, so JOBS of them (8) run at once. Two cores that do nothing else manage that.
 """
 
 import os
@@ -38,7 +38,7 @@ def is_caught(bug: str, run: Run) -> bool:
 
 
 def main(first: int) -> bool:
-    with ThreadPoolExecutor(int(os.environ.get("JOBS", "12"))) as pool:
+    with ThreadPoolExecutor(int(os.environ.get("JOBS", "8"))) as pool:
         broken: dict[str, dict[int, Run]] = {}
         for bug in BUGS:
             plan, program = KILLING if bug == "early" else ORDERS, worker(bug, HEARTBEATS.get(bug, 2))
