@@ -4,7 +4,7 @@
 #![no_main]
 #![allow(dead_code)]
 
-// So would these two crates, so this one stands in for them, with `SqsId` and four names of headers.
+// The modules import `SqsId` and four header names from these large crates. This file supplies them instead.
 extern crate self as bruit_broker;
 extern crate self as bruit_queues;
 
