@@ -87,6 +87,10 @@ impl Replay {
     pub(crate) fn new(checkpoint: Checkpoint) -> Self {
         let Checkpoint { control, sequence_floor, topics, encoded, .. } = checkpoint;
         let topics = topics.into_iter().map(|mut state| {
+            // The mark of a copy does not move while its topic flows.
+            if TopicKey::parse_replica(&state.name).is_none() {
+                state.channels.iter_mut().for_each(|channel| channel::cut_at_mark(channel, state.mark));
+            }
             let channels = std::mem::take(&mut state.channels).into_iter();
             let channels = channels.map(|channel| ChannelReplay::new(channel, state.mark)).collect();
             (state.name.clone(), TopicReplay { state, runs: RunList::default(), channels })

@@ -143,3 +143,25 @@ async fn the_messages_of_a_deleted_topic_do_not_come_back_in_the_next_one_of_its
     }
     assert_eq!(found, vec![stored; 3]);
 }
+
+#[tokio::test]
+async fn a_pause_holds_for_messages_that_are_read_back_together_with_earlier_ones() {
+    let node = Fixture::start(Limits::default()).await;
+    let topic = node.topic("t");
+    let consumer = node.consumer(&topic, "c");
+    node.publish(&topic, &["before"]).await;
+    topic.set_paused(true);
+    node.publish(&topic, &["during"]).await;
+    let mut came = Vec::new();
+    while came.is_empty() {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        came = consumer.take(2);
+    }
+    assert_eq!(came, [(1, "before".to_owned())]);
+    consumer.finish(&[1]);
+
+    let node = node.restarted().await;
+    let topic = node.topic("t");
+    topic.set_paused(false);
+    assert_eq!(node.consumer(&topic, "c").consume(1).await, ["during"]);
+}

@@ -205,7 +205,6 @@ impl Queue {
             Next::Gap => return Ok(0),
             Next::Cold(run) => return Err(Stop::Cold(run, reader)),
             Next::End => {
-                // A run that was read back may reach beyond the mark.
                 self.caught_up(tail);
                 return Err(Stop::Empty);
             }

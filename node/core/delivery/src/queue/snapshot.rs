@@ -92,7 +92,7 @@ impl Queue {
     /// Copy the channel's state for a checkpoint.
     pub fn snapshot(&self, tail: &Tail) -> Snapshot {
         let (next, mark) = (self.cursor.next, tail.mark());
-        debug_assert!(next <= tail.end() || !self.follows(), "the cursor {next} is beyond the topic's end");
+        debug_assert!(next <= mark || !self.follows(), "the cursor {next} is beyond the mark {mark}");
         Snapshot {
             next,
             paused: self.paused,

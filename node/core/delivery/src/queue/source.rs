@@ -61,7 +61,9 @@ impl Source {
 
     /// Take the record at `next`, from there on. `look_up` finds a message that the source does not hold.
     pub(super) fn record(&mut self, tail: &Tail, look_up: impl FnOnce(u64) -> Lookup) -> Next {
-        if self.next >= self.end.unwrap_or(u64::MAX).min(tail.mark()) {
+        // Reads and the cleaner join neighbours, so one record may have messages from before and during a pause.
+        let limit = self.end.unwrap_or(u64::MAX).min(tail.mark());
+        if self.next >= limit {
             return Next::End;
         }
         if let Some(current) = self.current.take().filter(|current| current.next == self.next) {
@@ -73,11 +75,11 @@ impl Source {
         if let Some(record) = self.ahead.front().filter(|record| record.span.first <= self.next) {
             let (first, end) = (record.span.first, record.span.end());
             let current = from(self.next, first, end, &record.frames);
-            return self.within(current, end);
+            return self.within(current, end.min(limit));
         }
         match look_up(self.next) {
             Lookup::Cached(span, frames) => {
-                self.within(from(self.next, span.first, span.end(), &frames), span.end())
+                self.within(from(self.next, span.first, span.end(), &frames), span.end().min(limit))
             }
             Lookup::Skip(to) => {
                 assert!(to > self.next, "a source only moves forward");
@@ -93,11 +95,10 @@ impl Source {
         }
     }
 
-    /// Cut a record that reaches beyond the source's end. Pass over it if its frames are malformed.
-    fn within(&mut self, current: Option<Current>, record_end: u64) -> Next {
-        let end = self.end.unwrap_or(u64::MAX);
+    /// Cut a record that reaches beyond `end`. Pass over it if its frames are malformed.
+    fn within(&mut self, current: Option<Current>, end: u64) -> Next {
         let Some(mut current) = current else {
-            self.pass(record_end.min(end));
+            self.pass(end);
             return Next::Gap;
         };
         if end < current.end {

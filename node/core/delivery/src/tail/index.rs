@@ -107,10 +107,10 @@ impl Tail {
         runs.map(move |run| overlap(run.span, &numbers))
     }
 
-    /// The runs of deferred messages among `numbers`. A skip can leave a cursor in the middle of one.
+    /// The runs of deferred messages among `numbers`, cut to those. A cursor or the mark can be in the middle of one.
     pub fn deferred_in(&self, numbers: Range<u64>) -> impl Iterator<Item = Run> {
         let runs = self.runs.between(numbers.start, numbers.end).filter(|run| run.due > 0);
-        runs.map(move |run| run.part(numbers.start, u64::MAX))
+        runs.map(move |run| run.part(numbers.start, numbers.end)).filter(|run| run.span.count > 0)
     }
 
     /// Whether this range is a redelivery, as opposed to a deferred publish or messages that came back unseen.

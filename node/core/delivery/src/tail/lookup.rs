@@ -17,7 +17,7 @@ pub enum Lookup {
     Cached(Span, Bytes),
     /// The message must be read from the journal.
     Cold(Run),
-    /// There is nothing to deliver below this number.
+    /// There is nothing to deliver below this number, which is at most the mark.
     Skip(u64),
     /// There is no such message, or the cursor has reached the mark.
     End,
@@ -51,7 +51,7 @@ impl Tail {
             return Lookup::End;
         }
         match self.shown_record_with(sequence) {
-            Some(record) if is_skipped(record.due) => return Lookup::Skip(record.span.end()),
+            Some(record) if is_skipped(record.due) => return Lookup::Skip(record.span.end().min(self.mark)),
             Some(record) => return Lookup::Cached(record.span, record.frames.clone()),
             None => {}
         }
@@ -61,7 +61,7 @@ impl Tail {
             Some(run) if sequence < run.span.first => {
                 Lookup::Skip(run.span.first.min(self.next_in_memory(sequence)))
             }
-            Some(run) if is_skipped(run.due) => Lookup::Skip(run.span.end()),
+            Some(run) if is_skipped(run.due) => Lookup::Skip(run.span.end().min(self.mark)),
             Some(run) => Lookup::Cold(*run),
             None => Lookup::Skip(self.next_in_memory(sequence)),
         }
@@ -109,7 +109,7 @@ impl Tail {
                 }
                 Lookup::End => break,
             };
-            let passed = count.min(end - at);
+            let passed = count.min(end.min(self.mark) - at);
             at += passed;
             count -= passed;
         }

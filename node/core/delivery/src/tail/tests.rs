@@ -107,3 +107,19 @@ fn deferred_messages_are_found_from_the_middle_of_their_run() {
     tail.push(committed(1, 5, 99));
     assert_eq!(Vec::from_iter(tail.deferred_in(3..6).map(|run| run.span)), [Span { first: 3, count: 3 }]);
 }
+
+#[test]
+fn a_run_that_reaches_across_the_mark_ends_there_for_cursors() {
+    let paused = |due| {
+        let mut runs = RunList::default();
+        runs.push(Run { span: Span { first: 1, count: 6 }, segment: 1, offset: 0, len: 600, own: 600, due });
+        Tail::new(runs, 7, 3)
+    };
+    assert_eq!(paused(0).skip(1, 5), 3);
+    assert!(matches!(paused(9).at_cursor(1), Lookup::Skip(3)));
+    assert_eq!(
+        Vec::from_iter(paused(9).deferred_in(1..3).map(|run| run.span)),
+        [Span { first: 1, count: 2 }]
+    );
+    assert_eq!(paused(9).deferred_in(3..3).count(), 0);
+}

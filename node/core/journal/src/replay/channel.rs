@@ -55,6 +55,20 @@ pub(super) struct Holding {
     pub(super) length: u32,
 }
 
+/// Forget what a checkpoint calls finished from the topic's `mark` on.
+///
+/// Version 0.4.0 let cursors pass the mark of a paused topic, also over messages that nobody got. Those cannot be told from
+/// the ones that a consumer has finished, so all of them are delivered after the pause.
+pub(super) fn cut_at_mark(state: &mut ChannelState, mark: u64) {
+    if state.next != PAST_EVERYTHING {
+        state.next = state.next.min(mark);
+        state.finished.retain_mut(|(first, end)| {
+            *end = mark.min(*end);
+            first < end
+        });
+    }
+}
+
 impl ChannelReplay {
     /// A channel as a checkpoint has it, with its name. `mark` is that of its topic.
     pub(super) fn new(state: ChannelState, mark: u64) -> (String, Box<Self>) {
@@ -151,7 +165,8 @@ impl ChannelReplay {
 
     /// The state from which a running channel goes on. `runs` and `mark` are those of its topic.
     pub(super) fn state(self, name: String, runs: &RunList, mark: u64) -> ChannelState {
-        let next = self.cursor(runs);
+        // Records may speak of messages beyond the mark: see `cut_at_mark`. The cursor meets them again when the mark moves.
+        let next = if self.follows() { self.cursor(runs).min(mark) } else { PAST_EVERYTHING };
         let mut held = Vec::new();
         for run in runs.iter().take_while(|run| run.span.first < mark) {
             // Where no record says more: a deferred message still waits, and another one below the cursor was delivered once.

@@ -521,3 +521,37 @@ fn an_entry_of_an_index_that_a_failed_write_has_lengthened_is_cut_not_dropped() 
     let spans: Vec<Span> = recovered.topics[0].runs.iter().map(|run| run.span).collect();
     assert_eq!(spans, [Span { first: 5, count: 5 }]);
 }
+
+#[test]
+fn what_was_delivered_beyond_a_pause_waits_for_its_end() {
+    let recovered = replayed(&[
+        control(Op::ChannelCreated { first: 1, follows: true }, "c", 1),
+        control(Op::TopicPaused { mark: 3, paused: true }, "", 2),
+        messages(1, 6),
+        Entry::Finished { topic: "t", channel: "c", spans: vec![Span { first: 5, count: 1 }] },
+    ]);
+    let channel = &recovered.topics[0].state.channels[0];
+    assert_eq!(channel.next, 3);
+    assert_eq!(channel.held, [HeldRange { first: 1, count: 2, due: 0, attempts: 1, length: 0 }]);
+}
+
+#[test]
+fn a_checkpoint_finishes_no_scheduled_message_beyond_a_pause() {
+    // Version 0.4.0 wrote either, depending on whether the channel had a consumer.
+    for (next, finished) in [(7, vec![]), (1, vec![(1, 7)])] {
+        let channels = vec![ChannelState { name: "c".into(), next, finished, ..ChannelState::default() }];
+        let topic = TopicState {
+            name: "t".into(),
+            next: 7,
+            mark: 3,
+            paused: true,
+            channels,
+            ..TopicState::default()
+        };
+        let mut replay = Replay::new(Checkpoint { topics: vec![topic], ..Checkpoint::default() });
+        feed(&mut replay, &[Entry::Messages { topic: "t", first: 1, count: 6, due: 9 }], true);
+        feed(&mut replay, &[control(Op::TopicPaused { mark: 3, paused: false }, "", 1)], false);
+        let held = HeldRange { first: 3, count: 4, due: 9, attempts: 0, length: 0 };
+        assert_eq!(replay.finish().topics[0].state.channels[0].held, [held]);
+    }
+}
