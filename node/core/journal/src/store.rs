@@ -272,7 +272,7 @@ impl Store {
 
     /// Call `visit` with each of their records, and with the messages in it that belong to them: each message once, as they lie.
     ///
-    /// That need not be the order of their numbers. The cleaner may have written a message again into the same stretch, where
+    /// That need not be the order of their numbers. The cleaner of 0.4.0 may have written a message again into the same stretch, where
     /// its old record then lies ahead of lower numbers.
     async fn visit_runs(
         &self,

@@ -318,7 +318,12 @@ impl Committer {
         for Move { topic, from, span, due, frames } in
             moves.into_iter().filter(|moved| !moved.topic.is_closed())
         {
+            // Beside their old records they would lie out of order, and releases up to 0.3.0 skip such messages.
+            if from == self.writer.segment() {
+                self.writer.roll().await?;
+            }
             let run = self.append_messages(&*topic, span, due, &frames).await?;
+            debug_assert!(run.segment > from, "segment {from} is copied into segment {}", run.segment);
             if from == 0 {
                 self.gather(None, run.offset.into(), Some(&frames));
             }

@@ -140,3 +140,19 @@ async fn a_power_cut_at_any_step_of_regrouping_loses_nothing() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn no_segment_is_regrouped_into_itself() {
+    let (node, disk) = Fixture::simulated(64 * MIB, None).await;
+    let topics = node.topics(50);
+    node.interleave(&topics, 0..20, 1_000).await.unwrap();
+    for topic in &topics {
+        topic.with_tail(|tail| while tail.evict_oldest() > 0 {});
+    }
+    node.expect(&topics[..25], 0..20, 1_000).await;
+
+    let runs = topics[49].with_tail(|tail| Vec::from_iter(tail.runs().copied()));
+    assert!(runs.iter().all(|run| !run.is_scattered() && run.segment > 1), "{runs:?}");
+    let node = node.after_power_cut(&disk).await;
+    node.expect(&node.topics(50)[25..], 0..20, 1_000).await;
+}

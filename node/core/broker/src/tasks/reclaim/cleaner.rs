@@ -90,7 +90,7 @@ async fn sources(broker: &Arc<Broker>, segment: u64, selection: Selection) -> BT
     let mut sources = BTreeMap::new();
     for log in Log::all(broker) {
         let mut runs = log.runs(broker, Some(segment));
-        // Some of the segment may have been regrouped into it.
+        // Earlier segments may have been regrouped into this one.
         runs.retain(|run| selection == Selection::Needed || run.is_scattered());
         if runs.is_empty() {
             continue;
