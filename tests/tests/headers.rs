@@ -308,3 +308,16 @@ fn pub_gives_headers_and_to_mesh_passes_them_on() {
     let ended = asked(&source, &["pub", "t", "x", "-H", "a b: c"]);
     assert!(ended.code == Some(1) && ended.stderr.contains("is no name for a header"), "{ended:?}");
 }
+
+#[test]
+fn a_header_with_a_prefix_wins_over_the_one_that_a_library_adds() {
+    let node = Node::start();
+    for name in ["traceparent", "tracestate", "baggage", "content-type"] {
+        let added = format!("{name}: added");
+        let [text, encoded] = [format!("Bruit-Header-{name}: own"), format!("Bruit-Base64-{name}: b3du")];
+        for headers in [[&*added, &*text], [&*encoded, &*added]] {
+            assert_eq!(publish(&node, "", &headers, "x").status, 200, "{headers:?}");
+            assert_eq!(pull_one(&node, "n=1")["headers"][name], "own");
+        }
+    }
+}

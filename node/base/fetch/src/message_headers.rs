@@ -22,12 +22,17 @@ const IDEMPOTENCY_KEY: &str = "idempotency-key";
 const CONTENT_ENCODING: &str = "content-encoding";
 /// W3C's lists. They may come in several lines, which mean the same as one line with commas.
 const LISTS: [&str; 2] = ["tracestate", "baggage"];
+/// Libraries and proxies add these by themselves. The same name with a prefix is the publisher's own word, and comes first.
+const AUTOMATIC: [&str; 4] = ["content-type", "traceparent", "tracestate", "baggage"];
 
 /// Whether a header has the same name in HTTP. `name` is in lower case.
 fn keeps_its_name(name: &str) -> bool {
-    ["content-type", CONTENT_ENCODING, "traceparent"].contains(&name)
-        || LISTS.contains(&name)
-        || name.starts_with(CLOUD_EVENT_PREFIX)
+    AUTOMATIC.contains(&name) || name == CONTENT_ENCODING || name.starts_with(CLOUD_EVENT_PREFIX)
+}
+
+fn has_prefixed(request: &HeaderMap, name: &str) -> bool {
+    let mut prefixes = request.keys().filter_map(|key| key.as_str().strip_suffix(name));
+    prefixes.any(|prefix| [PREFIX, BASE64_PREFIX].contains(&prefix))
 }
 
 /// Whether a publisher sends this header only because it expects it to be stored. Libraries add a type and a trace by themselves.
@@ -45,7 +50,7 @@ pub fn from_http(request: &HeaderMap) -> Result<HeaderBlock, String> {
     let mut add = |name: &str, value: &[u8]| block.add(name, value).map_err(|why| why.to_string());
     for key in request.keys() {
         let (name, mut values) = (key.as_str(), request.get_all(key).iter().map(HeaderValue::as_bytes));
-        if OPTIONAL.contains(&name) {
+        if OPTIONAL.contains(&name) || (AUTOMATIC.contains(&name) && has_prefixed(request, name)) {
             continue;
         }
         if LISTS.contains(&name) {

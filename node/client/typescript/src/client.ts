@@ -6,6 +6,8 @@ import { tracePublish } from './tracing.js'
 
 type Published = { id?: string }
 
+const TRACE_HEADERS = ['traceparent', 'tracestate', 'baggage']
+
 /** Publishes messages and declares queues. It connects when it is first used; share one in a process. */
 export class Client {
   readonly #options: ClientOptions
@@ -38,9 +40,7 @@ export class Client {
   async publish(topic: string, value: unknown, options: PublishOptions = {}): Promise<string | undefined> {
     return tracePublish(topic, async (trace) => {
       const { body, headers, ...schedule } = outgoing(value, options, trace)
-      // HTTP would trim or refuse some values.
-      const encoded = Object.entries(headers).map(([name, text]) => [`bruit-base64-${name}`, base64(text)] as const)
-      const request = { headers: Object.fromEntries(encoded), body: Buffer.from(body) }
+      const request = { headers: Object.fromEntries(Object.entries(headers).map(httpHeader)), body: Buffer.from(body) }
       return (await this.connection.publish<Published>('/publish', { topic, ...schedule }, request)).id
     })
   }
@@ -67,6 +67,13 @@ export class Client {
   async declare(name: string, policies: ChannelPolicies | TopicPolicies = {}): Promise<Declared> {
     return this.connection.call('/declare', { ...policyParameters(policies), ...parseName(name) })
   }
+}
+
+function httpHeader([name, text]: [string, string]): [string, string] {
+  // Instrumented HTTP sets these too, and a node of 0.4.0 refuses a header that comes under two names.
+  if (TRACE_HEADERS.includes(name) && /^[ -~]+$/.test(text) && text === text.trim()) return [name, text]
+  // HTTP would trim or refuse some values.
+  return [`bruit-base64-${name}`, base64(text)]
 }
 
 function base64(content: string | Uint8Array): string {

@@ -1,10 +1,10 @@
 import { context, propagation, SpanStatusCode, trace } from '@opentelemetry/api'
 import { InMemorySpanExporter, NodeTracerProvider, SimpleSpanProcessor } from '@opentelemetry/sdk-trace-node'
-import { worker } from 'bruit'
+import { Client, worker } from 'bruit'
 import { test } from 'bruit/vitest'
 import { expect } from 'vitest'
 
-import { QUEUE } from './stage.mjs'
+import { proxy, QUEUE, received } from './stage.mjs'
 
 test('a trace and its baggage go on in the handler', async ({ bruitNode }) => {
   const exporter = new InMemorySpanExporter()
@@ -31,4 +31,19 @@ test('a trace and its baggage go on in the handler', async ({ bruitNode }) => {
     ['process orders/billing', spans[0].spanContext().spanId, SpanStatusCode.UNSET],
     ['process orders/billing', spans[1].spanContext().spanId, SpanStatusCode.ERROR],
   ])
+})
+
+test('trace headers travel under the names that instrumented HTTP sets too', async ({ bruitNode }) => {
+  const headers = { traceparent: `00-${'1'.repeat(32)}-${'2'.repeat(16)}-01`, tracestate: 'a=1', baggage: 'tenant=north' }
+  const sent: string[] = []
+  const { nodes } = await proxy(bruitNode, {
+    before: (_, { req }) => {
+      sent.push(...Object.keys(req.headers))
+      Object.assign(req.headers, headers)
+    },
+  })
+  await new Client({ nodes }).publish('orders', 1, { headers })
+
+  expect(sent.filter((name) => /trace|baggage/.test(name))).toEqual(Object.keys(headers))
+  expect(await received(bruitNode)).toMatchObject([{ headers }])
 })
