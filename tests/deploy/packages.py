@@ -13,6 +13,7 @@ import sys
 import tempfile
 import time
 import unittest
+import zipfile
 from pathlib import Path
 
 from harness import BRUIT, LIBRARIES, ROOT, Case, sh
@@ -104,6 +105,12 @@ class FromFiles(Project):
             f"bruit-{VERSION}.tgz",
             f"bruit-linux-{CPU}-{VERSION}.tgz",
         })
+
+    def test_the_client_asks_no_index_for_the_binary(self) -> None:
+        wheel = self.ship / f"bruit-{VERSION}-py3-none-any.whl"
+        metadata = zipfile.Path(wheel, f"bruit-{VERSION}.dist-info/METADATA").read_text()
+        self.assertIn("Provides-Extra: node", metadata)
+        self.assertNotIn("Requires-Dist: bruit", metadata)
 
     def test_python(self) -> None:
         self.pytest(commands("bruit_bin"))
