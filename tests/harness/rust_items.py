@@ -4,6 +4,8 @@ Usage: rust_items.py check|record FOLDER, where FOLDER has rustdoc's JSON of all
 
 It compares paths, fields, variants, methods and their numbers of parameters, but no types. cargo-semver-checks and cargo-public-api
 read one crate at a time, so to them an item is gone that has moved to another crate and is re-exported.
+
+A type that users can build or match in full has the member `exhaustive=N`, which counts its fields and variants. It must not grow.
 """
 
 from __future__ import annotations
@@ -31,6 +33,7 @@ class Item:
     kind: str
     inner: Any
     is_public: bool
+    may_grow: bool
 
 
 class Workspace:
@@ -51,10 +54,19 @@ class Workspace:
                 home, key = self.definitions.get((summary["kind"], *summary["path"]), (crate, key))
             if item := home["index"].get(key):
                 [(kind, inner)] = item["inner"].items()
-                yield Item(home, item["name"], kind, inner, item["visibility"] in ("public", "default"))
+                is_public = item["visibility"] in ("public", "default")
+                yield Item(home, item["name"], kind, inner, is_public, "non_exhaustive" in item["attrs"])
 
     def public(self, parent: Item, keys: list[Any]) -> list[Item]:
         return [item for item in self.find(parent.crate, keys) if item.is_public]
+
+    def size(self, item: Item) -> int | None:
+        """How many fields and variants a program may have to name. None if it cannot name all."""
+        if item.may_grow or item.kind == "trait":
+            return None
+        if item.kind == "enum":
+            return sum(1 + (self.size(variant) or 0) for variant in self.find(item.crate, item.inner["variants"]))
+        return len(fields(item)) if len(self.public(item, fields(item))) == len(fields(item)) else None
 
     def members(self, item: Item) -> set[str]:
         if item.kind == "type_alias":
@@ -63,12 +75,11 @@ class Workspace:
         if item.kind not in ("struct", "enum", "trait"):
             return set()
 
-        keys = item.inner.get("variants", []) + item.inner.get("items", [])
-        if isinstance(shape := item.inner.get("kind"), dict):
-            keys += shape["plain"]["fields"] if "plain" in shape else shape["tuple"]
+        keys = item.inner.get("variants", []) + item.inner.get("items", []) + fields(item)
         for block in self.find(item.crate, item.inner.get("impls", [])):
             keys += [] if block.inner["trait"] else block.inner["items"]
-        return {member.name + parameters(member) for member in self.public(item, keys)}
+        names = {member.name + parameters(member) for member in self.public(item, keys)}
+        return names if (size := self.size(item)) is None else names | {f"exhaustive={size}"}
 
     def walk(self, path: str, item: Item) -> Iterator[tuple[str, set[str]]]:
         yield path + parameters(item), self.members(item)
@@ -88,6 +99,13 @@ class Workspace:
         return items
 
 
+def fields(item: Item) -> list[Any]:
+    if not isinstance(shape := item.inner.get("kind"), dict):
+        return []
+    [(kind, inner)] = shape.items()
+    return list(inner if kind == "tuple" else inner["fields"])
+
+
 def parameters(item: Item) -> str:
     return f"({len(item.inner['sig']['inputs'])})" if item.kind == "function" else ""
 
@@ -105,7 +123,8 @@ def main(command: str, folder: str) -> int:
     gone = [path for path in released if path not in present]
     gone += [f"{path}::{it}" for path in released.keys() & present.keys() for it in released[path] - present[path]]
     for path in sorted(gone):
-        print(f"{path} was released: keep it, or re-export it there")
+        advice = "add no field or variant to it" if "exhaustive=" in path else "keep it, or re-export it there"
+        print(f"{path} was released: {advice}")
     print(f"{len(gone)} of {sum(1 + len(members) for members in released.values())} released Rust items are gone")
     return 1 if gone else 0
 
