@@ -26,7 +26,7 @@ use serde_json::Value;
 
 use crate::{cli_mesh::asked, tools::http_server};
 
-const RELEASES: [&str; 6] = ["3d1ae9f", "b85ef82", "3795c73", "5d12dc6", "8e7a05d", "2e00695"];
+const RELEASES: [&str; 7] = ["3d1ae9f", "b85ef82", "3795c73", "5d12dc6", "8e7a05d", "2e00695", "40b4e93"];
 /// What a node has before each command.
 const UNCHANGED: &str = "billing:3, reports:3, stale";
 
@@ -91,6 +91,7 @@ fn opens_whole(release: &str) {
     let holds = lines(release, "holds.txt");
     let of =
         |kind: &str| holds.iter().filter(|line| line.starts_with(kind)).cloned().collect::<BTreeSet<_>>();
+    wait::until("late routes are made up for", || !path.join("late-routes").exists());
     assert_eq!(queues(&node), of("queue "));
     let http = node.http();
     for line in of("due ") {
@@ -115,9 +116,9 @@ fn opens_whole(release: &str) {
         assert!(shown.into_iter().any(|shown| shown == line), "{line} is not in {policies}");
     }
     if let Some(copies) = of("copies ").first() {
-        let owners = &http.get("/mesh/copies").json()["nodes"][0]["owners"][0];
-        let shown = format!("copies {} {}", owners["node"].as_str().unwrap(), owners["messages"]);
-        assert_eq!(shown, *copies);
+        let owners = &http.get("/mesh/copies").json()["nodes"][0]["owners"];
+        let shown = |it: &Value| format!("copies {} {}", it["node"].as_str().unwrap(), it["messages"]);
+        assert!(owners.as_array().unwrap().iter().any(|it| shown(it) == *copies), "{copies}: {owners}");
     }
     http.post_ok("/topic/unpause?topic=halted", "");
     http.post_ok("/channel/unpause?topic=plain&channel=stopped", "");
@@ -156,6 +157,31 @@ fn a_directory_of_the_fifth_release_opens_whole() {
 #[test]
 fn a_directory_of_the_sixth_release_opens_whole() {
     opens_whole(RELEASES[5]);
+}
+
+#[test]
+fn a_directory_of_the_seventh_release_opens_whole() {
+    opens_whole(RELEASES[6]);
+}
+
+/// 0.4.0 has regrouped its newest segment into itself, so one stretch has a topic's records out of order. Each of 30 topics got 95
+/// messages, and consumers finished the first 25 of all but three. 0.3.0 finds only 80 in each of those.
+#[test]
+fn a_regrouped_directory_of_the_seventh_release_opens_whole() {
+    let directory = tempfile::tempdir().unwrap();
+    unpack("40b4e93/regrouped", directory.path());
+    let node = Options::new().data_path(directory.path()).start();
+    for number in (0..30).rev() {
+        let topic = format!("t{number}");
+        let left = if number < 27 { 25..95 } else { 0..95 };
+        let messages = node.consumer(&topic, "c", 100).finish_messages(left.len());
+        for (message, at) in messages.iter().zip(left) {
+            assert_eq!(
+                String::from_utf8_lossy(&message.body),
+                format!("{:x<1000}", format!("{topic} {at} "))
+            );
+        }
+    }
 }
 
 #[test]
