@@ -402,7 +402,7 @@ impl Opening {
             }
             // The node died while it turned a spare file into this segment. The old content was released before
             // the file became a spare.
-            Front::Segment(header) if self.is_dead(header) => return Ok(None),
+            Front::Segment(header) if self.is_dead(header, newest) => return Ok(None),
             Front::OtherFormat(found) => {
                 return Err(OpenError::OtherFormat { path: self.store.path(name), found });
             }
@@ -418,9 +418,10 @@ impl Opening {
     }
 
     /// Whether the segment for which `header` was written is no longer needed. The checkpoint contains its
-    /// changes.
-    fn is_dead(&self, header: SegmentHeader) -> bool {
-        header.number < self.replay_from && !self.listed.iter().any(|sealed| sealed.number == header.number)
+    /// changes. It may still list a segment that was dropped since, and whose file was to become the `newest` one.
+    fn is_dead(&self, header: SegmentHeader, newest: bool) -> bool {
+        let is_listed = self.listed.iter().any(|sealed| sealed.number == header.number);
+        header.number < self.replay_from && (newest || !is_listed)
     }
 
     fn name_missing(&mut self, files: &Files, replay: &Replay) {

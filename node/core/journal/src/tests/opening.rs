@@ -396,6 +396,21 @@ async fn a_spare_file_that_was_about_to_become_a_segment_is_no_segment() {
 }
 
 #[tokio::test]
+async fn a_recycled_segment_is_not_replayed_although_the_checkpoint_lists_it() {
+    let disk = MemoryDisk::of(&write_log(true).await);
+    let mut journal = opened(&disk).await.unwrap();
+    journal.writer.roll().await.unwrap();
+    append(&mut journal.writer, &control("", "", Op::SegmentDropped { segment: 1 }, 1_000)).await;
+    journal.writer.commit(true).await.unwrap();
+
+    let mut files = disk.files();
+    let recycled = files.remove(&segment_name(1)).unwrap();
+    let without = opened(&MemoryDisk::of(&files)).await.unwrap();
+    files.insert(segment_name(journal.writer.segment() + 1), recycled);
+    assert_eq!(opened(&MemoryDisk::of(&files)).await.unwrap().report, without.report);
+}
+
+#[tokio::test]
 async fn a_used_spare_shows_nothing_of_its_past() {
     let mut files = write_log(true).await;
     let names = segments(&files);
