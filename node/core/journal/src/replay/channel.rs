@@ -197,7 +197,19 @@ impl ChannelReplay {
         let deferred = runs.iter().filter(|run| run.due > 0).map(|run| run.span.first..run.span.end());
         let bypassed = RangeSet::from_iter(deferred.chain(self.skipped.ranges()));
         let delivered = self.finished.iter().chain(self.holdings.iter());
-        delivered.flat_map(|(first, end)| bypassed.gaps(first, end)).map(|(_, end)| end).max().unwrap_or(0)
+
+        // A message that is no longer here may have been either. So only the others prove that those before them were delivered.
+        let (mut proven, mut possible) = (0, 0);
+        for (first, end) in delivered.flat_map(|(first, end)| bypassed.gaps(first, end)) {
+            possible = possible.max(end);
+            if let Some(run) = runs.between(first, end).last() {
+                proven = proven.max(run.span.end().min(end));
+            }
+        }
+        let mut in_doubt = runs
+            .between(proven, possible)
+            .flat_map(|run| bypassed.gaps(run.span.first.max(proven), run.span.end()));
+        in_doubt.next().map_or(possible, |(first, _)| first.min(possible))
     }
 
     /// Messages that have reached the channel when the topic's mark is at `mark`.

@@ -555,3 +555,17 @@ fn a_checkpoint_finishes_no_scheduled_message_beyond_a_pause() {
         assert_eq!(replay.finish().topics[0].state.channels[0].held, [held]);
     }
 }
+
+#[test]
+fn a_finished_message_that_was_reclaimed_uses_no_attempt_of_the_backlog_before_it() {
+    // Number 6 was scheduled and cancelled, of which only the second is still known.
+    let spans = vec![Span { first: 2, count: 1 }, Span { first: 6, count: 1 }];
+    let recovered = replayed(&[
+        control(Op::ChannelCreated { first: 1, follows: true }, "c", 1),
+        messages(1, 5),
+        Entry::Finished { topic: "t", channel: "c", spans },
+    ]);
+    let channel = &recovered.topics[0].state.channels[0];
+    assert_eq!(channel.next, 3);
+    assert_eq!(channel.held, [HeldRange { first: 1, count: 1, due: 0, attempts: 1, length: 0 }]);
+}
