@@ -110,7 +110,6 @@ impl TopicReplay {
         let channels = channels.into_iter();
         state.channels = channels.map(|(name, channel)| channel.state(name, &runs, state.mark)).collect();
 
-        // Only now: the channels had to see which of these messages were deferred.
         emptied.ranges().for_each(|numbers| runs.remove(numbers.start, numbers.end));
         RecoveredTopic { state, runs, lost }
     }
@@ -126,9 +125,15 @@ impl TopicReplay {
     }
 
     /// Messages that some channel skips and no other channel needs. A cursor must not meet them again.
+    ///
+    /// Deferred ones stay. No cursor delivers those, and they may have been finished when they were due, and so be history.
     fn emptied(&self) -> RangeSet {
-        let skipped: RangeSet =
+        let mut skipped: RangeSet =
             self.channels.values().flat_map(|channel| channel.skipped().ranges()).collect();
+        self.runs
+            .iter()
+            .filter(|run| run.due > 0)
+            .for_each(|run| skipped.remove(run.span.first, run.span.end()));
         self.channels.values().fold(skipped, |emptied, channel| emptied.intersection(&channel.finished))
     }
 

@@ -509,7 +509,7 @@ fn a_deferred_message_that_every_channel_finished_says_nothing_of_their_cursors(
     let recovered = replay.finish();
     let cursors: Vec<u64> = recovered.topics[0].state.channels.iter().map(|channel| channel.next).collect();
     assert_eq!(cursors, [1, 1]);
-    assert_eq!(recovered.topics[0].runs.missing(1, 5), [(4, 5)], "nobody needs it any more");
+    assert_eq!(recovered.topics[0].runs.missing(1, 5), [], "the topic may keep it as history");
 }
 
 #[test]
