@@ -56,6 +56,12 @@ impl QueuedAt {
         queued == Self::lease(queued.ms, follows, queued.in_failover)
     }
 
+    /// The due time for a delivered message that waits again, and was queued at `since`. That may look like the end of a lease,
+    /// by chance or because a start has taken it from one.
+    pub(crate) fn unlike_a_lease(since: u64, follows: bool) -> u64 {
+        if Self::is_lease(since, follows) { since - GRAIN } else { since }
+    }
+
     /// The due time to journal.
     pub fn encode(self) -> u64 {
         self.ms

@@ -254,7 +254,10 @@ impl Queue {
 
     /// Journal a message that waits to be delivered again, with the time at which its age begins.
     pub(super) fn journal_waiting(&mut self, sequence: u64, attempts: u16) {
-        let due = self.redeliveries.since(sequence).unwrap_or(0);
+        let due = self
+            .redeliveries
+            .since(sequence)
+            .map_or(0, |since| QueuedAt::unlike_a_lease(since, self.follows()));
         let length = if due > 0 { length_of(0) } else { 0 };
         self.journal_held(Held { sequence, due, attempts, length });
     }

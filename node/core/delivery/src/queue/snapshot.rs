@@ -5,8 +5,8 @@ use bruit_journal::{
     ranges::{RangeMap, RangeSet},
 };
 
-use super::{Queue, in_order, schedule::length_of};
-use crate::tail::Tail;
+use super::{PAST_EVERYTHING, Queue, in_order, schedule::length_of};
+use crate::{queued_at::QueuedAt, tail::Tail};
 
 /// A copy of the channel's state for a checkpoint. Clients wait for the channel's lock, so the rest of the work is
 /// done after it is released.
@@ -49,7 +49,10 @@ impl Snapshot {
             parts.map(move |(first, end, since)| {
                 let part = HeldRange { first, count: end - first, ..range };
                 match since.filter(|_| range.due == 0) {
-                    Some(due) if range.attempts > 0 => HeldRange { due, length: length_of(0), ..part },
+                    Some(due) if range.attempts > 0 => {
+                        let due = QueuedAt::unlike_a_lease(due, next != PAST_EVERYTHING);
+                        HeldRange { due, length: length_of(0), ..part }
+                    }
                     Some(due) => HeldRange { due, ..part },
                     None => part,
                 }

@@ -524,3 +524,20 @@ fn a_paced_redelivery_that_was_leased_early_and_requeued_comes_at_once_after_a_r
         world.check();
     }
 }
+
+#[test]
+fn a_lease_that_was_given_back_between_two_restarts_is_over() {
+    let mut world = World::new(false, false);
+    // The model queues redeliveries with its time as it is, and this one says "during a failover".
+    world.now = QueuedAt::after(1_000, true).encode();
+    world.publish(1, 0);
+    world.apply(&Step::Empty);
+    world.redeliver(1, 1, None);
+    world.take(1, 1, 1);
+    for step in
+        [Step::Detach { nth: 0, left: 1 }, Step::Restart, Step::Requeue { nth: 0, delay: 0 }, Step::Restart]
+    {
+        world.apply(&step);
+        world.check();
+    }
+}
