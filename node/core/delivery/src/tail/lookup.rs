@@ -62,7 +62,8 @@ impl Tail {
                 Lookup::Skip(run.span.first.min(self.next_in_memory(sequence)))
             }
             Some(run) if is_skipped(run.due) => Lookup::Skip(run.span.end().min(self.mark)),
-            Some(run) => Lookup::Cold(*run),
+            // A cursor trusts what it has read ahead, and what is beyond the mark may yet be emptied from the topic.
+            Some(run) => Lookup::Cold(Run { span: run.part(0, self.mark).span, ..*run }),
             None => Lookup::Skip(self.next_in_memory(sequence)),
         }
     }

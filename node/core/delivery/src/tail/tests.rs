@@ -115,6 +115,7 @@ fn a_run_that_reaches_across_the_mark_ends_there_for_cursors() {
         runs.push(Run { span: Span { first: 1, count: 6 }, segment: 1, offset: 0, len: 600, own: 600, due });
         Tail::new(runs, 7, 3)
     };
+    assert!(matches!(paused(0).at_cursor(1), Lookup::Cold(run) if run.span.end() == 3));
     assert_eq!(paused(0).skip(1, 5), 3);
     assert!(matches!(paused(9).at_cursor(1), Lookup::Skip(3)));
     assert_eq!(
