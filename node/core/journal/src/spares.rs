@@ -155,6 +155,8 @@ impl Spares {
     }
 
     async fn cut(&self, path: &Path, len: u64) -> io::Result<()> {
+        // Otherwise a power cut could leave the shorter file under the segment's name, and a start would report it as damaged.
+        self.disk.sync_dir(&self.dir).await?;
         self.disk.open(path, Open::Direct).await?.set_len(len).await
     }
 
