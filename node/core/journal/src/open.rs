@@ -183,7 +183,13 @@ impl Opening {
                 FileKind::Segment(number) => files.segments.push(number),
                 FileKind::Checkpoint(number) => files.checkpoints.push(number),
                 FileKind::Unfinished => files.useless.push(entry.name),
-                FileKind::Spare(number) if self.store.spares.adopt(number, entry.len) => {}
+                FileKind::Spare(number) if self.store.spares.adopt(number, entry.len) => {
+                    // The node may have died before it synced the length. A power cut would leave a segment that seems cut.
+                    if let Ok(file) = self.store.disk().open(&self.store.path(&entry.name), Open::Write).await
+                    {
+                        drop(file.sync().await);
+                    }
+                }
                 FileKind::Spare(_) => files.useless.push(entry.name),
                 FileKind::Other => {}
             }
@@ -403,6 +409,10 @@ impl Opening {
             // The node died while it turned a spare file into this segment. The old content was released before
             // the file became a spare.
             Front::Segment(header) if self.is_dead(header, newest) => return Ok(None),
+            // The same, with a spare that was begun once before, when a power cut undid its new name. Its records are older still.
+            Front::Segment(header) if newest && stamp_of_first(bytes) != Some(header.stamp) => {
+                return Ok(None);
+            }
             Front::OtherFormat(found) => {
                 return Err(OpenError::OtherFormat { path: self.store.path(name), found });
             }

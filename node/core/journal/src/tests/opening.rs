@@ -381,7 +381,11 @@ async fn a_spare_file_that_was_about_to_become_a_segment_is_no_segment() {
     NewRecord::Messages { topic: "gone", span: Span { first: 1, count: 10 }, due: 0, frames: &frames }
         .encode(99, &mut record);
     old[ALIGNMENT..ALIGNMENT + record.len()].copy_from_slice(record.as_slice());
-    for content in [vec![0; old.len()], old.clone()] {
+    // It may also have been begun before, as a segment whose name a power cut has undone.
+    let mut begun = old.clone();
+    let header = SegmentHeader { number: segments(&files).len() as u64, stamp: 100, blocks: 4 };
+    begun[..ALIGNMENT].copy_from_slice(&header.encode(FORMAT));
+    for content in [vec![0; old.len()], old.clone(), begun] {
         let mut more = files.clone();
         more.insert(next.clone(), content);
         more.insert(spare_name(3), old.clone());
