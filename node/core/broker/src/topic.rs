@@ -432,8 +432,13 @@ impl Topic {
         let channels: Vec<Arc<Channel>> = journalled.cloned().collect();
         channels.iter().for_each(|channel| visit(channel));
         // Follow the lock order: each channel's lock, then the tail's.
-        let channels = channels.iter().map(|channel| channel.snapshot()).collect();
+        let channels = Vec::from_iter(channels.iter().map(|channel| channel.snapshot()));
         let tail = self.tail.lock();
+        debug_assert!(
+            channels.iter().flat_map(|channel| &channel.finished).all(|(_, end)| *end <= tail.mark()),
+            "checkpoints and replicas would take messages of {} for finished that no channel has seen",
+            self.key
+        );
         Some(TopicState {
             name: self.key.to_string(),
             next: tail.end(),

@@ -371,6 +371,11 @@ impl Active {
             self.raise_format().await?;
         }
         let end = self.end();
+        debug_assert!(self.base.is_multiple_of(ALIGNMENT as u64), "a write begins within a block");
+        debug_assert!(
+            (self.base..=end).contains(&self.committed),
+            "a write leaves a gap, or undoes a commit"
+        );
         let used = self.buffer.len();
         self.buffer.resize(used.next_multiple_of(ALIGNMENT));
         let buffer = std::mem::take(&mut self.buffer);

@@ -326,6 +326,10 @@ impl Commits {
 
     /// Record the outcome of batch `number`.
     pub(crate) fn settle(&self, number: u64, outcome: Result<(), Refused>) {
+        debug_assert!(
+            self.settled.load(Ordering::Relaxed) < number,
+            "batch {number} is settled out of order"
+        );
         if let Err(why) = outcome {
             let mut failures = self.failures.lock();
             match failures.back_mut() {

@@ -169,6 +169,7 @@ impl Outbox {
     pub(crate) fn post(&self, number: u64, Posting { own, served, messages }: Posting) {
         let mut state = self.state.lock();
         let now = state.now;
+        debug_assert!(state.last < number, "batch {number} is posted after {}", state.last);
         state.last = number;
 
         for stream in state.streams.values_mut() {
@@ -342,6 +343,11 @@ impl Outbox {
         }
 
         let copied = state.waiting.front().map_or(state.last, |first| first.parcel.number - 1);
+        debug_assert!(
+            self.copied() <= copied,
+            "a batch waits for replicas after its publishers were answered"
+        );
+        debug_assert!(!state.waiting.is_empty() || state.waiting_bytes == 0, "bytes wait without a batch");
         self.copied.store(copied, Ordering::Release);
         self.is_on.store(state.expects_replica || !state.streams.is_empty(), Ordering::Relaxed);
 
@@ -393,6 +399,11 @@ impl StreamQueue {
         if parcel.chunks.is_empty() || self.is_lost {
             return;
         }
+        debug_assert!(
+            self.unconfirmed.back().is_none_or(|(last, _)| *last < parcel.number),
+            "a replica gets batch {} out of order",
+            parcel.number
+        );
         self.bytes += parcel.bytes();
         self.is_lost = self.bytes > lag_max;
         self.unconfirmed.push_back((parcel.number, now));

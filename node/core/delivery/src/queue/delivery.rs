@@ -104,6 +104,7 @@ impl Queue {
                 Err(stop) => break stop,
             }
         };
+        debug_assert!(self.cursor.next <= tail.mark() || !self.follows(), "the cursor has passed the mark");
         self.ready_next_of_keys();
         if !self.cache.is_empty() && !self.is_due_soon(now) {
             self.free_idle_cache();

@@ -192,6 +192,12 @@ impl Redeliveries {
         ready
     }
 
+    /// In builds with assertions: compare the running counts with a recount.
+    pub(super) fn check(&self) {
+        debug_assert_eq!(self.waiting, self.ready().map(|(first, end)| end - first).sum::<u64>());
+        debug_assert_eq!(self.waiting + self.deferred, self.held().map(|held| held.count).sum::<u64>());
+    }
+
     /// Drop all messages.
     pub(super) fn clear(&mut self) {
         *self = Self { total: self.total, ..Self::default() };

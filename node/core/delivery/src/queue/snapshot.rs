@@ -96,6 +96,7 @@ impl Queue {
     pub fn snapshot(&self, tail: &Tail) -> Snapshot {
         let (next, mark) = (self.cursor.next, tail.mark());
         debug_assert!(next <= mark || !self.follows(), "the cursor {next} is beyond the mark {mark}");
+        self.redeliveries.check();
         Snapshot {
             next,
             paused: self.paused,

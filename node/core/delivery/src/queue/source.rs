@@ -55,6 +55,7 @@ impl Source {
 
     /// Move to `to`, over messages without a gap.
     pub(super) fn pass(&mut self, to: u64) {
+        debug_assert!(self.end.is_none_or(|end| to <= end), "{to} is beyond the end of its range");
         self.passed += to - self.next;
         self.next = to;
     }

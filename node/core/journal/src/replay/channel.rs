@@ -185,6 +185,16 @@ impl ChannelReplay {
             held.is_sorted_by(|one, next| one.first + one.count <= next.first),
             "runs overlap: {held:?}"
         );
+        debug_assert!(
+            runs.between(next, mark).filter(|run| run.due == 0).map(|run| run.part(next, mark).span).all(
+                |span| {
+                    self.finished
+                        .within(span.first, span.end())
+                        .all(|(first, end)| self.skipped.covers(first, end))
+                }
+            ),
+            "the cursor {next} of channel {name} would deliver finished messages"
+        );
 
         let message_count = self.message_count(runs, mark);
         ChannelState { name, next, paused: self.paused, held, finished: Vec::new(), message_count }

@@ -111,6 +111,16 @@ impl TopicReplay {
         state.channels = channels.map(|(name, channel)| channel.state(name, &runs, state.mark)).collect();
 
         emptied.ranges().for_each(|numbers| runs.remove(numbers.start, numbers.end));
+        debug_assert!(
+            runs.iter().is_sorted_by(|one, next| one.span.end() <= next.span.first),
+            "the index of {} is out of order",
+            state.name
+        );
+        debug_assert!(
+            runs.at_or_after(state.next).is_none(),
+            "{} would use the number of a stored message again",
+            state.name
+        );
         RecoveredTopic { state, runs, lost }
     }
 
