@@ -108,6 +108,16 @@ pub(crate) async fn pass(broker: &Arc<Broker>) {
     Reclaimer::default().pass(broker).await;
 }
 
+/// Clean or regroup the `nth` newest of the segments that have ended, whether or not that pays.
+#[cfg(test)]
+pub(crate) async fn copy_forward(broker: Arc<Broker>, nth: usize, regroups: bool) {
+    let _cleaning = broker.cleaning.lock().await;
+    let ended = broker.shared().store.sealed_below(broker.segment_begun.now());
+    if let Some(segment) = ended.iter().rev().cycle().nth(nth) {
+        clean(&broker, segment.number, if regroups { Selection::AllRuns } else { Selection::Needed }).await;
+    }
+}
+
 impl Broker {
     /// Keep the finished messages that any of `keeps` names, for channels that this node has yet to hear of. Like history,
     /// they give way before the disk is full.

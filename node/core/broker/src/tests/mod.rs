@@ -12,6 +12,7 @@ mod failover;
 mod history;
 mod late;
 mod limits;
+mod model;
 mod ranges;
 mod replicas;
 mod resting;
