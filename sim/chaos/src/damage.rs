@@ -7,14 +7,19 @@ use bruit_journal::{
 };
 use rand::{RngExt, rngs::StdRng};
 
-use crate::drive::Image;
+use crate::{
+    drive::Image,
+    fault::{Aim, Part},
+};
 
 /// Three times in four, one of the last so many records is hit: their messages are the likeliest to be unfinished.
 const RECENT: usize = 16;
 /// The end of a record may be padding, which means nothing.
 const PADDING_MAX: usize = 7;
+/// Bytes of a front block that have a meaning.
+const FRONT_USED: usize = 36;
 
-/// A bit in a record of messages.
+/// A bit in a record.
 pub(crate) struct Flip<'a> {
     pub(crate) record: Stored<'a>,
     /// From the beginning of the file.
@@ -22,7 +27,7 @@ pub(crate) struct Flip<'a> {
     pub(crate) bit: u8,
 }
 
-/// A record of messages, and where it lies.
+/// A record, or another part of a journal, and where it lies.
 #[derive(Clone, Copy)]
 pub(crate) struct Stored<'a> {
     pub(crate) file: &'a str,
@@ -32,9 +37,16 @@ pub(crate) struct Stored<'a> {
 }
 
 /// Return `None` if there is no record to damage.
-pub(crate) fn choose<'a>(image: &'a Image, rng: &mut StdRng) -> Option<Flip<'a>> {
-    let segments = image.iter().filter(|(name, _)| matches!(kind_of(name), FileKind::Segment(_)));
-    let records = Vec::from_iter(segments.flat_map(|(name, bytes)| records(name, bytes)));
+pub(crate) fn choose<'a>(image: &'a Image, aim: Aim, rng: &mut StdRng) -> Option<Flip<'a>> {
+    let records = Vec::from_iter(image.iter().flat_map(|(file, bytes)| {
+        let front = |len| vec![Stored { file, messages: 0, offset: 0, len: len + PADDING_MAX }];
+        match (kind_of(file), aim.part) {
+            (FileKind::Checkpoint(_), Part::Checkpoint) => front(bytes.len()),
+            (FileKind::Segment(_), Part::Front) => front(FRONT_USED),
+            (FileKind::Segment(_), _) => records(file, bytes, aim),
+            _ => Vec::new(),
+        }
+    }));
     if records.is_empty() {
         return None;
     }
@@ -44,18 +56,25 @@ pub(crate) fn choose<'a>(image: &'a Image, rng: &mut StdRng) -> Option<Flip<'a>>
     Some(Flip { record, offset, bit: rng.random_range(0..8) })
 }
 
-/// The records of messages in a segment, without those in its last block. The node may write that block again, from
-/// memory, which would undo the damage.
-fn records<'a>(file: &'a str, segment: &[u8]) -> Vec<Stored<'a>> {
+/// The records of a segment that are aimed at. A node that goes on may write the last block again, from memory, which would
+/// undo the damage. So those in it are left out then.
+fn records<'a>(file: &'a str, segment: &[u8], aim: Aim) -> Vec<Stored<'a>> {
     let Front::Segment(header) = SegmentHeader::parse(segment) else { return Vec::new() };
     let mut walk = Walk::new(segment, header.stamp, FIRST_RECORD as usize);
-    let mut records = Vec::from_iter(walk.by_ref().filter_map(|found| match found {
-        Found::Record { offset, len, record: Record::Messages { span, .. } } => {
-            Some(Stored { file, messages: span.count, offset, len })
-        }
-        _ => None,
+    let mut records = Vec::from_iter(walk.by_ref().filter_map(|found| {
+        let Found::Record { offset, len, record } = found else { return None };
+        let (part, messages) = match record {
+            Record::Messages { span, .. } => (Part::Messages, span.count),
+            Record::Finished { .. } => (Part::Finished, 0),
+            Record::Requeued { .. } => (Part::Requeued, 0),
+            Record::Redelivered { .. } => (Part::Redelivered, 0),
+            Record::Control { .. } => (Part::Control, 0),
+            Record::Index { .. } => (Part::Index, 0),
+            Record::Unknown { .. } => return None,
+        };
+        (part == aim.part).then_some(Stored { file, messages, offset, len })
     }));
     let last_block = walk.offset() / ALIGNMENT * ALIGNMENT;
-    records.retain(|record| record.offset + record.len <= last_block);
+    records.retain(|record| aim.crashes || record.offset + record.len <= last_block);
     records
 }

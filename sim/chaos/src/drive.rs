@@ -25,6 +25,11 @@ pub trait Drive {
     /// Flip one `bit` of the byte at `offset`.
     fn flip(&self, name: &str, offset: usize, bit: u8) -> io::Result<()>;
 
+    /// Have reads of the block at `offset` fail. Only a simulated disk can; another gets a flipped bit.
+    fn make_unreadable(&self, name: &str, offset: usize) -> io::Result<()> {
+        self.flip(name, offset, 0)
+    }
+
     /// Throw all files away, and put those of `image` in their place. No process is running.
     fn replace(&self, image: &Image) -> io::Result<()>;
 

@@ -1,5 +1,6 @@
 //! The vocabulary of faults: `TIME FAULT WHOM`, and clauses such as `for TIME`. Pure.
 
+mod aim;
 mod detail;
 mod kind;
 mod parse;
@@ -9,11 +10,15 @@ use std::{fmt, time::Duration};
 use bruit_access::http_client::escaped;
 use bruit_wire::{parse_duration, show_duration};
 
+pub(crate) use self::{
+    aim::{Aim, Part},
+    kind::KINDS,
+    parse::Scope,
+};
 pub use self::{
     detail::{Access, Detail, Rate},
     kind::Kind,
 };
-pub(crate) use self::{kind::KINDS, parse::Scope};
 
 /// The channel that is the SQS queue of its topic.
 pub(crate) const SQS_CHANNEL: &str = "sqs";
@@ -96,6 +101,7 @@ pub struct Fault {
     /// How long it lasts.
     pub lasts: Duration,
     pub detail: Detail,
+    pub(crate) aim: Aim,
 }
 
 impl Queue {
@@ -151,6 +157,7 @@ impl Fault {
             when_safe: false,
             lasts: Duration::ZERO,
             detail: Detail::Plain,
+            aim: Aim::default(),
         }
     }
 
@@ -366,7 +373,7 @@ impl fmt::Display for Fault {
         if self.when_safe {
             write!(f, " when safe")?;
         }
-        write!(f, "{}", self.detail)?;
+        write!(f, "{}{}", self.detail, self.aim)?;
         self.then.iter().try_for_each(|next| write!(f, " then {next}"))
     }
 }

@@ -202,6 +202,11 @@ impl Drive for Directory {
         if exists { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
     }
 
+    fn make_unreadable(&self, name: &str, offset: usize) -> io::Result<()> {
+        let exists = self.disk.set_bad_block(&Path::new(DATA).join(name), offset, true);
+        if exists { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
+    }
+
     fn replace(&self, image: &Image) -> io::Result<()> {
         self.disk.replace();
         for (name, content) in image {

@@ -7,6 +7,7 @@
 //! **Invariant:** no plan takes a disk before the mesh has said that it can go, so every loss is the nodes' fault.
 
 mod combined;
+mod damaged;
 mod faults;
 #[cfg(test)]
 mod kept;

@@ -50,7 +50,7 @@ pub(crate) fn plan(seed: u64, size: Size) -> Result<Plan> {
 /// The text of a seed's plan. Only real hosts can run the binary of an `older` release.
 pub(crate) fn draw(seed: u64, size: Size, hosts: Hosts, older: Option<&Path>) -> String {
     if size == Size::Storage {
-        return storage::draw(seed);
+        return if seed % 2 == 0 { crate::damaged::draw(seed) } else { storage::draw(seed) };
     }
     let (dice, is_mixed) = (Dice::new(seed), older.is_some());
     if !is_mixed && seed.is_multiple_of(3) {

@@ -5,7 +5,7 @@
 //! | fault | with |
 //! |---|---|
 //! | `kill`, `power-off` | `operation=17`, or `recoveries=3,40` |
-//! | `damage` | `bits=2` |
+//! | `damage` | `bits=2`, or an [aim](super::aim) |
 //! | `fail-disk` | one of `syncs`, `writes` and `reads`, as `once`, `always` or `30/1000` |
 //! | `fill-disk` | `room=4096` |
 //! | `slow-disk` | `transfers=10ms` |
@@ -169,6 +169,8 @@ mod tests {
             "1s kill a for 30ms with operation=17",
             "1s power-off a for 30ms with recoveries=3,40",
             "1s damage b with bits=2",
+            "1s damage b with flipped=finished",
+            "1s damage b when safe with unreadable=control crash",
             "1s fail-disk a for 0s with syncs=once",
             "1s fail-disk a for 1s with writes=always",
             "1s fail-disk a for 1s with reads=200/1000",
@@ -188,6 +190,8 @@ mod tests {
             "kill a with operation=0",
             "kill a with recoveries=1,",
             "kill a with",
+            "kill a with flipped=index",
+            "damage a with torn=index",
             "fail-disk a with syncs=1001/1000",
             "fail-disk a with seeks=once",
             "partition a with only=tcp",

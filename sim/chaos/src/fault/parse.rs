@@ -7,7 +7,9 @@ use std::{
 
 use bruit_wire::show_duration;
 
-use super::{Api, Beyond, Detail, Fault, KINDS, Kind, Queue, Rate, SQS_CHANNEL, Side, Target, time, unknown};
+use super::{
+    Aim, Api, Beyond, Detail, Fault, KINDS, Kind, Queue, Rate, SQS_CHANNEL, Side, Target, time, unknown,
+};
 
 /// The words with which a clause begins.
 const CLAUSES: [&str; 10] = ["for", "by", "from", "to", "at", "when", "with", "over", "after", "losing"];
@@ -126,6 +128,10 @@ impl Fault {
             }
             ("when", "safe") if is_of_nodes => self.when_safe = true,
             ("with", words) if is_of_nodes => {
+                if let Some(aim) = Aim::parse(words).filter(|_| self.kind == Kind::Damage) {
+                    self.aim = aim;
+                    return Ok(true);
+                }
                 let Some(detail) = Detail::parse(self.kind, words) else { return Ok(false) };
                 if matches!(detail, Detail::Failing(_, Rate::Once)) {
                     self.lasts = Duration::ZERO;

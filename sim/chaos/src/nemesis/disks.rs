@@ -6,6 +6,7 @@ use anyhow::{Context, Result};
 use bruit_wire::human::counted;
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
+use rand::rngs::StdRng;
 use tokio::time::timeout;
 
 use super::{
@@ -15,7 +16,7 @@ use super::{
 use crate::{
     binary, damage,
     drive::{Drive, Image, snapshot},
-    fault::{Detail, Fault, Kind},
+    fault::{Detail, Fault, Kind, Part},
     host::Node,
 };
 
@@ -56,7 +57,9 @@ impl Nemesis {
             Kind::Restore => disk.backup.lock().is_none().then_some("has no backup"),
             Kind::Damage if fault.detail == Detail::Plain => {
                 let image = self.copy(node).unwrap_or_default();
-                damage::choose(&image, &mut self.dice(fault)).is_none().then_some("stores too few messages")
+                damage::choose(&image, fault.aim, &mut self.dice(fault))
+                    .is_none()
+                    .then_some("stores too few messages")
             }
             _ if disk.drive.names().is_ok_and(|names| names.is_empty()) => Some("has an empty disk"),
             Kind::Clone => suffers(Kind::Clone).then_some("has a clone already"),
@@ -72,20 +75,50 @@ impl Nemesis {
         Ok(())
     }
 
-    pub(super) fn damage(&self, Strike { stage, fault, .. }: &Strike<'_>) -> Result<()> {
-        let mut dice = self.dice(fault);
-        for node in self.present(fault) {
-            let (name, drive) = (self.name_of(node), &*self.disks[node].drive);
-            let flipped = self.while_frozen(node, || {
-                let image = snapshot(drive)?;
-                let Some(flip) = damage::choose(&image, &mut dice) else { return Ok(None) };
-                drive.flip(flip.record.file, flip.offset, flip.bit)?;
-                let messages = counted(u64::from(flip.record.messages) * self.board.plan.bundle(), "message");
-                Ok(Some(format!("a record of {messages}, at byte {} of {}", flip.offset, flip.record.file)))
-            });
-            if let Some(place) = flipped.with_context(|| format!("cannot damage the disk of {name}"))? {
-                self.mention(stage, format_args!("a bit flips on {name}, in {place}"));
+    pub(super) async fn damage(&self, strike: &Strike<'_>) -> Result<()> {
+        let mut dice = self.dice(&strike.fault);
+        for node in self.present(&strike.fault) {
+            let mut outcome = Ok(());
+            let damage = async { outcome = self.damage_node(strike, node, &mut dice) };
+            if strike.fault.aim.crashes {
+                self.outage(vec![self.nodes[node].lock().await], Kind::Kill, damage).await?;
+            } else {
+                damage.await;
             }
+            outcome?;
+        }
+        Ok(())
+    }
+
+    fn damage_node(
+        &self,
+        Strike { stage, fault, .. }: &Strike<'_>,
+        node: usize,
+        dice: &mut StdRng,
+    ) -> Result<()> {
+        let (name, drive, aim) = (self.name_of(node), &*self.disks[node].drive, fault.aim);
+        let damaged = self.while_frozen(node, || {
+            let image = snapshot(drive)?;
+            let Some(flip) = damage::choose(&image, aim, dice) else { return Ok(None) };
+            match aim.is_unreadable {
+                true => drive.make_unreadable(flip.record.file, flip.offset)?,
+                false => drive.flip(flip.record.file, flip.offset, flip.bit)?,
+            }
+            let content = match aim.part {
+                Part::Messages => {
+                    counted(u64::from(flip.record.messages) * self.board.plan.bundle(), "message")
+                }
+                other => format!("the kind {other}"),
+            };
+            Ok(Some(format!("a record of {content}, at byte {} of {}", flip.offset, flip.record.file)))
+        });
+        if let Some(place) = damaged.with_context(|| format!("cannot damage the disk of {name}"))? {
+            let what = if aim.is_unreadable && self.board.plan.is_simulated() {
+                "a block fails"
+            } else {
+                "a bit flips"
+            };
+            self.mention(stage, format_args!("{what} on {name}, in {place}"));
         }
         Ok(())
     }

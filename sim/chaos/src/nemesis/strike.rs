@@ -218,7 +218,7 @@ impl Nemesis {
             (Kind::FailDisk | Kind::FillDisk | Kind::SlowDisk, _) if fault.detail != Detail::Plain => {
                 self.impair_disks(strike).await;
             }
-            (Kind::Damage, _) => self.damage(strike)?,
+            (Kind::Damage, _) => self.damage(strike).await?,
             (kind, Target::Nodes(_)) if kind.stops() => {
                 let crashes =
                     if let Detail::Recoveries(operations) = &fault.detail { &operations[..] } else { &[] };

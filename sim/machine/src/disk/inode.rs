@@ -1,6 +1,12 @@
 //! One simulated file: what the page cache shows and what the platter holds.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::Arc,
+};
+
+use bruit_env::ALIGNMENT;
 
 use crate::dice::Dice;
 
@@ -20,6 +26,8 @@ pub struct Inode {
     /// longer part of the file.
     low_len: usize,
     stamp: u64,
+    /// The blocks whose reads fail until they are written again, by number.
+    bad_blocks: BTreeSet<usize>,
     /// Each open handle has a clone.
     pub(super) opened: Arc<()>,
 }
@@ -67,6 +75,7 @@ impl Inode {
             self.set_len(end);
         }
         self.cache[offset..end].copy_from_slice(bytes);
+        self.bad_blocks.retain(|block| !blocks_of(offset..end).contains(block));
         self.stamp += 1;
         for sector in offset / SECTOR..end.div_ceil(SECTOR) {
             self.dirty.insert(sector, self.stamp);
@@ -146,6 +155,22 @@ impl Inode {
         }
     }
 
+    /// Make the block at `offset` unreadable, or readable again. Its bytes are inverted meanwhile, so that an audit does not
+    /// take them for an intact copy.
+    pub(super) fn set_bad(&mut self, offset: usize, is_bad: bool) {
+        let block = offset / ALIGNMENT;
+        let has_changed = if is_bad { self.bad_blocks.insert(block) } else { self.bad_blocks.remove(&block) };
+        if has_changed {
+            for image in [&mut self.cache, &mut self.durable] {
+                image.iter_mut().skip(block * ALIGNMENT).take(ALIGNMENT).for_each(|byte| *byte = !*byte);
+            }
+        }
+    }
+
+    pub(super) fn has_bad_block(&self, bytes: Range<usize>) -> bool {
+        !bytes.is_empty() && self.bad_blocks.range(blocks_of(bytes)).next().is_some()
+    }
+
     fn sector(&self, sector: usize) -> &[u8] {
         let start = (sector * SECTOR).min(self.cache.len());
         &self.cache[start..(start + SECTOR).min(self.cache.len())]
@@ -176,6 +201,10 @@ impl Inode {
             self.low_len = self.low_len.min(snapshot.len);
         }
     }
+}
+
+const fn blocks_of(bytes: Range<usize>) -> Range<usize> {
+    bytes.start / ALIGNMENT..bytes.end.div_ceil(ALIGNMENT)
 }
 
 #[cfg(test)]

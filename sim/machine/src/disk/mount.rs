@@ -322,6 +322,9 @@ impl DiskFile for File {
             let cache = state.inodes.get(&self.inode).map_or(&[][..], super::Inode::cache);
             let start = usize::try_from(offset).unwrap_or(usize::MAX).min(cache.len());
             let end = start.saturating_add(len).min(cache.len());
+            if state.inodes.get(&self.inode).is_some_and(|inode| inode.has_bad_block(start..end)) {
+                return Err(input_output_error());
+            }
             state.traffic.read += ((end.div_ceil(ALIGNMENT) - start / ALIGNMENT) * ALIGNMENT) as u64;
             Ok(Bytes::copy_from_slice(&cache[start..end]))
         })

@@ -32,6 +32,18 @@ impl SimDisk {
         self.trace.event(format_args!("disk put {}", path.display()));
     }
 
+    /// Have reads of the block at `offset` of a file fail until it is written again, or end that. Return false if there is no
+    /// such file.
+    pub fn set_bad_block(&self, path: &Path, offset: usize, is_bad: bool) -> bool {
+        let mut state = self.state.lock();
+        let Some(inode) = state.names.find(path).and_then(|id| state.inodes.get_mut(&id)) else {
+            return false;
+        };
+        inode.set_bad(offset, is_bad);
+        self.trace.event(format_args!("disk bad block {} at {offset}: {is_bad}", path.display()));
+        true
+    }
+
     /// Flip one bit of a file. Return false if there is no such file.
     pub fn flip_at(&self, path: &Path, offset: usize, bit: u8) -> bool {
         let mut state = self.state.lock();

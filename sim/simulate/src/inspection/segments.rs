@@ -7,7 +7,7 @@ use std::{
 
 use bruit_chaos::fingerprint;
 use bruit_journal::{
-    record::{Found, Record, Walk},
+    record::{Found, Record, Walk, stamp_of_first},
     segment::{FIRST_RECORD, FileKind, Front, SegmentHeader, kind_of},
 };
 use bruit_machine::disk::SimDisk;
@@ -72,9 +72,15 @@ impl Segment {
         // Damage, a power cut or a restore may have changed what was read before.
         let has_changed = bytes.get(..self.end).map(crc32c::crc32c) != Some(self.checksum);
         let before = if has_changed { std::mem::take(self) } else { Self::default() };
-        let Front::Segment(header) = SegmentHeader::parse(bytes) else { return };
+        let stamp = match SegmentHeader::parse(bytes) {
+            Front::Segment(header) => Some(header.stamp),
+            // The records are still whole, and repeat the stamp.
+            Front::Damaged => stamp_of_first(bytes),
+            Front::OtherFormat(_) => None,
+        };
+        let Some(stamp) = stamp else { return };
 
-        let mut walk = Walk::new(bytes, header.stamp, self.end.max(FIRST_RECORD as usize));
+        let mut walk = Walk::new(bytes, stamp, self.end.max(FIRST_RECORD as usize));
         let mut has_damage = false;
         for found in walk.by_ref() {
             has_damage |= matches!(found, Found::Damage { .. });
