@@ -1,6 +1,6 @@
 //! The history that a node has given up for lack of space.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bruit_wire::{TopicKey, TopicName};
 
@@ -8,6 +8,8 @@ use bruit_wire::{TopicKey, TopicName};
 pub(crate) struct Evictions {
     /// While space is short: the number below which each log keeps no history.
     pub(crate) below: BTreeMap<TopicKey, u64>,
+    /// And the segments in which that history lies.
+    pub(crate) segments: BTreeSet<u64>,
     /// Whether one of the node's own topics has lost any since the start.
     pub(crate) has_hit_own: bool,
     /// What no event has told yet.

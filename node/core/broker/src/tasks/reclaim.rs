@@ -168,9 +168,17 @@ impl Survey {
             0 => Space::Short,
             _ => Space::Plenty,
         };
+        let evicted = &mut broker.evictions.lock().segments;
+        evicted.retain(|number| space != Space::Plenty && store.size_of(*number) > 0);
         let segment = |(number, written): (u64, u64)| {
             let usage = census.segments.get(&number).copied().unwrap_or_default();
-            Segment { number, size: written.max(store.size_of(number)), written, usage }
+            Segment {
+                number,
+                size: written.max(store.size_of(number)),
+                written,
+                usage,
+                has_evicted: evicted.contains(&number),
+            }
         };
         Self { segments: written.into_iter().map(segment).collect(), census, droppable_below, free, space }
     }
@@ -261,7 +269,8 @@ impl Reclaimer {
         }
 
         let within = || segments.iter().filter(|it| it.number <= self.horizon);
-        let has_waste = |it: &&Segment| it.written.saturating_sub(it.usage.live) > it.size / 8;
+        let has_waste =
+            |it: &&Segment| it.has_evicted || it.written.saturating_sub(it.usage.live) > it.size / 8;
         if let Some(last) = within().rfind(has_waste).filter(|_| *space == Space::Full) {
             broker.wanted_below.store(last.number + 1, Ordering::Relaxed);
             broker.commits().changed.notify_one();
@@ -270,7 +279,7 @@ impl Reclaimer {
         // Of the last segments, only what was written counts: unused room does not make them droppable.
         let gain = |it: &Segment| match it.number < survey.droppable_below {
             true => it.gain(*space).filter(|_| it.usage.live < *free),
-            false => has_waste(&it).then(|| it.written - it.usage.live),
+            false => has_waste(&it).then(|| it.written.saturating_sub(it.usage.live)),
         };
         let expected = free.saturating_add(within().filter_map(gain).sum());
         for whose in [Whose::Others, Whose::Served] {

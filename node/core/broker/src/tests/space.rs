@@ -80,3 +80,23 @@ async fn a_full_disk_keeps_a_history_that_is_too_small_to_make_room() {
     sleep(Duration::from_secs(10)).await;
     assert_eq!(topics[0].stored(u64::MAX).count(), 5);
 }
+
+#[tokio::test(start_paused = true)]
+async fn history_that_is_a_small_part_of_each_segment_gives_way_only_until_there_is_room() {
+    let (node, disk) = Fixture::simulated(MIB / 4, None).await;
+    node.follow("t0", "keep", "7d");
+    let topics = node.topics(2);
+    for round in 0..200 {
+        node.interleave(&topics[..1], round..round + 1, SIZE).await.unwrap();
+        node.interleave(&topics[1..], 9 * round..9 * (round + 1), SIZE).await.unwrap();
+    }
+    node.expect(&topics[..1], 0..200, SIZE).await;
+    sleep(Duration::from_secs(30)).await;
+
+    // A segment less than the margin.
+    let capacity = disk.used_bytes() + 3 * MIB - MIB / 4;
+    disk.set_faults(|faults| faults.capacity = Some(capacity));
+    sleep(Duration::from_secs(60)).await;
+    let (left, free) = (topics[0].stored(u64::MAX).count(), capacity - disk.used_bytes());
+    assert!(left > 100 && free >= 3 * MIB - MIB / 4, "{left} messages are left, and {free} bytes free");
+}

@@ -45,6 +45,8 @@ pub(super) struct Segment {
     pub(super) size: u64,
     pub(super) written: u64,
     pub(super) usage: SegmentUse,
+    /// Whether history in it was deleted to make room. Unless that room comes, however little it is, more has to go.
+    pub(super) has_evicted: bool,
 }
 
 /// Whether a run with so many `unfinished` bytes is still to be read.
@@ -78,7 +80,8 @@ impl Segment {
             Space::Short => 4,
             Space::Full => 64,
         };
-        Some(self.size.saturating_sub(self.usage.live)).filter(|gain| gain * part > self.size)
+        Some(self.size.saturating_sub(self.usage.live))
+            .filter(|gain| gain * part > self.size || (self.has_evicted && space != Space::Plenty))
     }
 }
 
@@ -123,7 +126,13 @@ mod tests {
     use super::*;
 
     fn segment(number: u64, size: u64, live: u64) -> Segment {
-        Segment { number, size, written: size, usage: SegmentUse { live, ..SegmentUse::default() } }
+        Segment {
+            number,
+            size,
+            written: size,
+            usage: SegmentUse { live, ..SegmentUse::default() },
+            has_evicted: false,
+        }
     }
 
     fn cleaned(live: &[u64], space: Space, horizon: u64) -> Vec<u64> {

@@ -1,6 +1,6 @@
 //! Gives up history before the disk is so full that publishes are refused: the oldest of whoever has most.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bruit_policy::{ERRORS, EVENTS};
 use bruit_wire::TopicName;
@@ -64,12 +64,14 @@ async fn evict_oldest(broker: &Broker, log: &Log, bytes: u64) -> bool {
     let needs = Needs::of(broker, log).await;
     let mut gone = Evicted::default();
     let mut below = 0;
+    let mut segments = BTreeSet::new();
     for run in log.runs(broker, None) {
         let count = needs.within(&run).count() - needs.unfinished_in(&run);
         if count > 0 && gone.bytes < bytes {
             gone.messages += count;
             gone.bytes += u64::from(run.bytes_of(count));
             below = run.span.end();
+            segments.insert(run.segment);
         }
     }
     if gone.messages == 0 {
@@ -80,6 +82,7 @@ async fn evict_oldest(broker: &Broker, log: &Log, bytes: u64) -> bool {
     let is_wanted = broker.policies().history(key.name().as_str()).is_some();
     let mut evictions = broker.evictions.lock();
     evictions.below.insert(key.clone(), below);
+    evictions.segments.append(&mut segments);
     evictions.has_hit_own |= !key.is_replica();
     // The rest was only kept just in case.
     if is_wanted {
