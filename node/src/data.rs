@@ -39,9 +39,7 @@ pub enum DataError {
         path: PathBuf,
     },
     /// The disk reported an error.
-    #[error(
-        "cannot use {path}: {error}; make it readable and writable for this user, or name another --data-path"
-    )]
+    #[error("cannot use {path}: {error}; {}, or name another --data-path", remedy(error))]
     Unusable {
         /// The file or directory.
         path: PathBuf,
@@ -119,6 +117,35 @@ pub(crate) async fn open(env: &Env, path: &Path) -> Result<DataDirectory, DataEr
             random_identity(env)
         }
     };
-    env.disk.replace_small(path, IDENTITY, &identity.to_bytes()).await.map_err(unusable(file))?;
+    write_identity(env, path, identity).await.map_err(unusable(file))?;
     Ok(DataDirectory { identity, previous_generation, _lock: lock })
+}
+
+/// Replace the identity, also on a full disk: consumers can only empty a node that runs.
+async fn write_identity(env: &Env, dir: &Path, identity: Identity) -> io::Result<()> {
+    let content = identity.to_bytes();
+    let full = match env.disk.replace_small(dir, IDENTITY, &content).await {
+        Err(error) if is_full(&error) => error,
+        written => return written,
+    };
+
+    // A disk writes one sector whole or not at all, and most file systems need no space to overwrite it.
+    let files = env.disk.list(dir).await?;
+    let has_same_length = files.iter().any(|file| file.name == IDENTITY && file.len == content.len() as u64);
+    if has_same_length && env.disk.extend_small(dir, IDENTITY, 0, &content).await.is_ok() {
+        return Ok(());
+    }
+
+    let spare = files.iter().find(|file| matches!(kind_of(&file.name), FileKind::Spare(_))).ok_or(full)?;
+    env.disk.remove(&dir.join(&spare.name)).await?;
+    env.disk.sync_dir(dir).await?;
+    env.disk.replace_small(dir, IDENTITY, &content).await
+}
+
+fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+fn remedy(error: &io::Error) -> &'static str {
+    if is_full(error) { "free some space" } else { "make it readable and writable for this user" }
 }

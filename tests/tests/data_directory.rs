@@ -78,7 +78,7 @@ fn written_offset(path: &Path, part: usize) -> Option<u64> {
 /// Offset of the first record in a segment.
 const FIRST_RECORD: usize = 4096;
 
-fn flip(path: &Path, offset: u64) {
+pub(crate) fn flip(path: &Path, offset: u64) {
     let file = OpenOptions::new().read(true).write(true).open(path).expect("the file can be opened");
     let mut byte = [0];
     file.read_exact_at(&mut byte, offset).expect("the offset is inside of the file");
@@ -142,6 +142,24 @@ fn a_directory_that_turns_read_only_refuses_publishes() {
     mount.remount("rw");
     node.start_again();
     assert_eq!(node.consumer("t", "c", 1).message().text(), "before");
+}
+
+#[test]
+fn a_node_starts_and_delivers_on_a_disk_without_a_free_byte() {
+    let Some(mount) = Mount::new("size=16m") else { return };
+    let mut node = Options::new().data_path(mount.path().join("data")).start();
+    node.http().post_ok("/topic/create?topic=t", "");
+    node.http().post_ok("/channel/create?topic=t&channel=c", "");
+    node.client().publish("t", "before");
+    node.kill();
+    let filler = mount.path().join("filler");
+    assert!(fs::write(&filler, vec![1; 16 << 20]).is_err(), "the disk is not full");
+
+    node.start_again();
+    assert_eq!(node.consumer("t", "c", 1).message().text(), "before");
+    assert_eq!(node.http().post("/pub?topic=t", "refused").status, 503);
+    fs::remove_file(filler).expect("the file can be removed");
+    wait::until("publishes are taken", || node.http().post("/pub?topic=t", "after").status == 200);
 }
 
 #[test]
