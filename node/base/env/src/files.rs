@@ -4,7 +4,7 @@ use std::{io, path::Path};
 
 use bytes::Bytes;
 
-use super::{AlignedBuf, Disk, Open};
+use super::{AlignedBuf, Disk, Open, salvage};
 
 impl dyn Disk {
     /// Read a small file in `dir`, up to `max` bytes. Return `None` if there is no such file.
@@ -18,6 +18,23 @@ impl dyn Disk {
         }
         let file = self.open(&dir.join(name), Open::Read).await?;
         file.read_at(0, max).await.map(Some)
+    }
+
+    /// Like `read_small`, for a file whose reader skips damage: bad blocks are logged, and read as zeroes.
+    ///
+    /// # Errors
+    /// Other disk errors.
+    pub async fn salvage_small(&self, dir: &Path, name: &str, max: usize) -> io::Result<Option<Bytes>> {
+        match self.read_small(dir, name, max).await {
+            Err(error) if salvage::may_be_bad_block(&error) => {}
+            read => return read,
+        }
+        let path = dir.join(name);
+        let content = salvage::read(self, &path, Open::Read, 0..max as u64).await?;
+        for bytes in content.bad_ranges() {
+            tracing::error!("the disk cannot read bytes {bytes:?} of {}: they are left out", path.display());
+        }
+        Ok(Some(content.bytes))
     }
 
     /// Write a small file beside the old one and swap them, so that a crash leaves one of the two.

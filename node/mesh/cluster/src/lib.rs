@@ -448,7 +448,7 @@ async fn read(
     file: &'static str,
     max: usize,
 ) -> Result<Option<bytes::Bytes>, MeshError> {
-    let content = env.disk.read_small(dir, file, max).await;
+    let content = env.disk.salvage_small(dir, file, max).await;
     content.map_err(|error| MeshError::Saved { file, dir: dir.to_owned(), error })
 }
 

@@ -31,7 +31,7 @@ fn holders(lines: &[String]) -> BTreeSet<NodeId> {
 }
 
 async fn lines(env: &Env, dir: &Path) -> io::Result<Vec<String>> {
-    let content = env.disk.read_small(dir, REPLICAS_FILE, REPLICAS_FILE_MAX).await?.unwrap_or_default();
+    let content = env.disk.salvage_small(dir, REPLICAS_FILE, REPLICAS_FILE_MAX).await?.unwrap_or_default();
     Ok(String::from_utf8_lossy(&content).lines().map(str::to_owned).collect())
 }
 
