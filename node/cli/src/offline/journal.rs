@@ -10,18 +10,19 @@ use std::{
 
 use anyhow::Context;
 use bruit_broker::EVENTS;
-use bruit_env::ALIGNMENT;
+use bruit_env::{ALIGNMENT, Open};
 use bruit_journal::{
     checkpoint::Checkpoint, checkpoint::CheckpointError, record::Found, record::Record, record::Walk,
     record::stamp_of_first, segment::FIRST_RECORD, segment::FORMATS, segment::FileKind, segment::Front,
     segment::SegmentHeader, segment::kind_of,
 };
-use bruit_wire::{
-    TopicName,
-    nsq::{MessageView, message_frame_len},
-};
+use bruit_wire::{TopicName, nsq::message_frame_len};
 use clap::{Args, Subcommand};
 
+use super::{
+    bodies::{Bodies, Place},
+    disk::{bad_places, read_file, with_disk},
+};
 use crate::terminal::exit::{IN_PART, NOT_FOUND, UNHEALTHY};
 
 /// Arguments of `bruit journal`.
@@ -168,6 +169,7 @@ fn dump(
     output: &mut impl Write,
 ) -> anyhow::Result<u8> {
     let mut damaged = false;
+    let mut messages = Bodies::default();
     read(files, |name, content| {
         match content {
             Content::Damage(what) => {
@@ -176,15 +178,10 @@ fn dump(
             }
             Content::Record { record, .. } if only.is_some_and(|only| record.topic() != only.as_str()) => {}
             Content::Record { record, .. } if bodies && only.is_none() && is_event(record) => {}
-            Content::Record { record: Record::Messages { frames, .. }, .. } if bodies => {
-                for frame in each_frame(frames) {
-                    if let Some(message) = MessageView::parse_frame(frame) {
-                        output.write_all(message.body)?;
-                        output.write_all(b"\n")?;
-                    }
-                }
+            Content::Record { record: Record::Messages { topic, span, .. }, place } if bodies => {
+                messages.add(topic, *span, place);
             }
-            Content::Record { offset, record } if !bodies => line(output, name, offset, record)?,
+            Content::Record { place, record } if !bodies => line(output, name, place.offset, record)?,
             Content::Checkpoint(checkpoint) if !bodies && only.is_none() => {
                 let (topics, from) = (checkpoint.topics.len(), checkpoint.replay_from);
                 writeln!(output, "{name} checkpoint topics={topics} replay_from={from}")?;
@@ -196,7 +193,11 @@ fn dump(
         }
         Ok(())
     })?;
-    Ok(if damaged { IN_PART } else { 0 })
+    let gone = messages.print(output)?;
+    if gone > 0 {
+        remark!("bruit: {gone} messages are left out: the node has moved or removed them meanwhile");
+    }
+    Ok(if damaged || gone > 0 { IN_PART } else { 0 })
 }
 
 fn line(output: &mut impl Write, name: &str, offset: usize, record: &Record<'_>) -> io::Result<()> {
@@ -242,7 +243,7 @@ fn line(output: &mut impl Write, name: &str, offset: usize, record: &Record<'_>)
 }
 
 /// A part of a file's content.
-enum Content<'a> {
+enum Content<'a, 'file> {
     /// The start of a segment.
     Segment,
     /// A whole checkpoint.
@@ -250,24 +251,26 @@ enum Content<'a> {
     /// A required part of a checkpoint that only a newer version knows, by its kind.
     UnknownPart(u8),
     /// A whole record.
-    Record { offset: usize, record: &'a Record<'a> },
+    Record { place: Place<'file>, record: &'a Record<'a> },
     /// Damage, as the end of a sentence that begins with the file's name.
     Damage(&'a dyn Display),
 }
 
 /// Pass the content of each file to `visit`, in the order in which it was written.
-fn read(
-    files: &[JournalFile],
-    mut visit: impl FnMut(&str, Content<'_>) -> io::Result<()>,
+fn read<'file>(
+    files: &'file [JournalFile],
+    mut visit: impl FnMut(&str, Content<'_, 'file>) -> io::Result<()>,
 ) -> anyhow::Result<()> {
     let mut newest = Checkpoint::default();
-    for JournalFile { path, name, kind } in files {
-        let bytes = match fs::read(path) {
-            Ok(bytes) => bytes,
+    for file @ JournalFile { path, name, kind } in files {
+        let content = match with_disk(async |disk| Ok(read_file(disk, path, Open::Read).await))? {
+            Ok(content) => content,
             // A running node removes files that it no longer needs.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
         };
+        bad_places(&content).try_for_each(|place| visit(name, Content::Damage(&place)))?;
+        let bytes = content.bytes;
         match kind {
             FileKind::Checkpoint(_) => match Checkpoint::decode(&bytes) {
                 Ok(checkpoint) => {
@@ -285,7 +288,7 @@ fn read(
                 // The checkpoint knows where these segments end, which tells a lost end from a torn one.
                 let sealed = newest.segments.iter().find(|sealed| sealed.number == *number);
                 let end = sealed.and_then(|sealed| usize::try_from(sealed.end).ok()).unwrap_or(0);
-                read_segment(name, *number, &bytes, end, &mut visit)?;
+                read_segment(file, *number, &bytes, end, &mut visit)?;
             }
             FileKind::Spare(_) | FileKind::Unfinished | FileKind::Other => {}
         }
@@ -297,12 +300,12 @@ fn other_format(found: u32) -> String {
     format!(" has format {found}, and this version of bruit reads formats up to {}", FORMATS.end())
 }
 
-fn read_segment(
-    name: &str,
+fn read_segment<'file>(
+    JournalFile { path, name, .. }: &'file JournalFile,
     number: u64,
     bytes: &[u8],
     end: usize,
-    visit: &mut impl FnMut(&str, Content<'_>) -> io::Result<()>,
+    visit: &mut impl FnMut(&str, Content<'_, 'file>) -> io::Result<()>,
 ) -> io::Result<()> {
     let first = FIRST_RECORD as usize;
     let stamp = match SegmentHeader::parse(bytes) {
@@ -325,13 +328,13 @@ fn read_segment(
     let mut walk = Walk::new(bytes, stamp, first);
     for found in walk.by_ref() {
         match found {
-            Found::Record { offset, record, .. } => {
+            Found::Record { offset, len, record } => {
                 if let Record::Messages { span, frames, .. } = &record
                     && each_frame(frames).count() as u64 != u64::from(span.count)
                 {
                     visit(name, Content::Damage(&format!(":{offset} its messages do not add up")))?;
                 }
-                visit(name, Content::Record { offset, record: &record })?;
+                visit(name, Content::Record { place: Place { path, stamp, offset, len }, record: &record })?;
             }
             Found::Damage { offset, len } => {
                 visit(name, Content::Damage(&format!(":{offset} {len} bytes unreadable")))?;
@@ -474,6 +477,20 @@ mod tests {
         let (_, lines) = dumped(&dir, false, Some("t"));
         let name = segment_name(1);
         assert_eq!(lines, format!("{name}:4096 messages topic=t first=0 count=2 due=0 bytes=70\n"));
+    }
+
+    #[test]
+    fn bodies_that_the_cleaner_has_written_again_come_once_and_in_order() {
+        let (dir, ..) = journal();
+        let mut bytes = AlignedBuf::default();
+        bytes.extend_from_slice(&SegmentHeader { number: 2, stamp: STAMP, blocks: 1 }.encode(1));
+        for (first, bodies) in [(3, [b"y", b"z"]), (1, [b"b", b"x"])] {
+            let frames = frames(&bodies.map(|body| &body[..]));
+            let span = Span { first, count: 2 };
+            NewRecord::Messages { topic: "t", span, due: 0, frames: &frames }.encode(STAMP, &mut bytes);
+        }
+        fs::write(dir.path().join(segment_name(2)), bytes.as_slice()).unwrap();
+        assert_eq!(dumped(&dir, true, Some("t")), (0, "a\nb\nx\ny\nz\n".to_owned()));
     }
 
     #[test]

@@ -12,12 +12,12 @@ use std::{
 
 use anyhow::{Context, ensure};
 use bruit_admin::watch::RESTORED;
-use bruit_env::{Disk, real};
+use bruit_env::Disk;
 use clap::Args;
 
 use self::manifest::{LOCK, Manifest, write_file};
-use super::journal;
-use crate::text::plain;
+use super::{disk::with_disk, journal};
+use crate::{terminal::exit::UNHEALTHY, text::plain};
 
 /// The file with a node's identity.
 const IDENTITY: &str = "node";
@@ -59,16 +59,21 @@ pub(crate) fn backup(args: &BackupArgs) -> anyhow::Result<ExitCode> {
     let (from, to) = (args.data_path(), &args.dir);
     fs::metadata(from.join(IDENTITY))
         .with_context(|| format!("cannot find a node's data in {} (see --data-path)", from.display()))?;
-    with_disk(async |disk| {
+    let left_out = with_disk(async |disk| {
         create_empty(disk, to, &[]).await?;
-        let manifest = snapshot::take(disk, &from, to).await?;
+        let (manifest, left_out) = snapshot::take(disk, &from, to).await?;
         disk.sync_dir(to).await?;
         manifest.save(to)?;
-        Ok(disk.sync_dir(to).await?)
+        disk.sync_dir(to).await?;
+        Ok(left_out)
     })
     .with_context(|| format!("cannot back up {} to {}", from.display(), to.display()))?;
     say!("backed up {} to {}", from.display(), to.display());
-    journal::verify_directory(to)
+    let verdict = journal::verify_directory(to)?;
+    for place in &left_out {
+        say!("left out: {place}");
+    }
+    Ok(if left_out.is_empty() { verdict } else { ExitCode::from(UNHEALTHY) })
 }
 
 /// Fill an empty data directory from a backup.
@@ -113,12 +118,6 @@ async fn fill(disk: &dyn Disk, manifest: &Manifest, from: &Path, to: &Path) -> a
     }
     disk.sync_dir(to).await?;
     Ok(write_file(&to.join(IDENTITY), &manifest.read(from, IDENTITY)?)?)
-}
-
-fn with_disk(work: impl AsyncFnOnce(&dyn Disk) -> anyhow::Result<()>) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let env = real::env(runtime.handle().clone(), runtime.handle().clone());
-    runtime.block_on(work(&*env.disk))
 }
 
 /// Create a directory, or check that it has nothing but `allowed` files.

@@ -15,16 +15,29 @@ use bruit_journal::{
 use bytes::Bytes;
 
 use super::manifest::{LOCK, MANIFEST, Manifest, write_file};
+use crate::offline::disk::{bad_places, read_file};
 
 /// After this many passes, assume that the node writes faster than the copy.
 const ATTEMPTS_MAX: usize = 200;
 
-/// Copy the data directory `from` into the empty directory `to`.
-pub(super) async fn take(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<Manifest> {
-    let mut snapshot = Snapshot { disk, from, to, copied: Manifest::default(), sealed: BTreeSet::new() };
+/// Copy the data directory `from` into the empty directory `to`. Also return the places that the disk cannot read, for
+/// which the copy has zeroes.
+pub(super) async fn take(
+    disk: &dyn Disk,
+    from: &Path,
+    to: &Path,
+) -> io::Result<(Manifest, BTreeSet<String>)> {
+    let mut snapshot = Snapshot {
+        disk,
+        from,
+        to,
+        copied: Manifest::default(),
+        sealed: BTreeSet::new(),
+        left_out: BTreeSet::new(),
+    };
     for _ in 0..ATTEMPTS_MAX {
         match snapshot.pass().await {
-            Ok(true) => return Ok(snapshot.copied),
+            Ok(true) => return Ok((snapshot.copied, snapshot.left_out)),
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
@@ -39,16 +52,19 @@ struct Snapshot<'a> {
     copied: Manifest,
     /// Segments that were copied after the node had finished writing them.
     sealed: BTreeSet<String>,
+    left_out: BTreeSet<String>,
 }
 
 impl Snapshot<'_> {
     /// Bring the copy up to date, and return whether it is consistent.
     async fn pass(&mut self) -> io::Result<bool> {
         let names = self.names().await?;
-        let (mut segments, others): (Vec<_>, Vec<_>) =
+        let (mut segments, small): (Vec<_>, Vec<_>) =
             names.iter().partition(|name| matches!(kind_of(name), FileKind::Segment(_)));
-        let others = others.into_iter().map(|name| Ok((name, fs::read(self.from.join(name))?)));
-        let others = others.collect::<io::Result<Vec<_>>>()?;
+        let mut others = Vec::new();
+        for name in small {
+            others.push((name, self.salvage(name, Open::Read).await?));
+        }
         // These files must not know of a segment that is newer than the newest one here.
         if self.names().await? != names {
             return Ok(false);
@@ -83,17 +99,21 @@ impl Snapshot<'_> {
     }
 
     /// Read a segment, bypassing the page cache as the node's writes do.
-    async fn read(&self, name: &str) -> io::Result<Bytes> {
-        let path = self.from.join(name);
-        let file = self.disk.open(&path, Open::ReadDirect).await?;
-        let content = file.read_at(0, usize::try_from(file.size().await?).map_err(io::Error::other)?).await?;
+    async fn read(&mut self, name: &str) -> io::Result<Bytes> {
+        let content = self.salvage(name, Open::ReadDirect).await?;
         // A file is renamed before it is reused.
-        fs::metadata(path).map(|_| content)
+        fs::metadata(self.from.join(name)).map(|_| content)
+    }
+
+    async fn salvage(&mut self, name: &str, how: Open) -> io::Result<Bytes> {
+        let content = read_file(self.disk, &self.from.join(name), how).await?;
+        self.left_out.extend(bad_places(&content).map(|place| format!("{name}{place}")));
+        Ok(content.bytes)
     }
 
     /// Read the segment that is being written, up to its last whole record. `None` if the writer overtook the read,
     /// which leaves a gap.
-    async fn read_growing(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
+    async fn read_growing(&mut self, name: &str) -> io::Result<Option<Vec<u8>>> {
         let mut content = Vec::from(self.read(name).await?);
         let end = end_of_records(&content);
         content[end..].fill(0);
