@@ -7,6 +7,7 @@ mod auth_optional;
 mod auth_tokens;
 mod backoff;
 mod backup;
+mod bad_blocks;
 mod barrier;
 mod classic_lookupd;
 mod classic_names;

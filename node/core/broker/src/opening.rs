@@ -21,6 +21,7 @@ use crate::{
     changes::Changes,
     clock::Clock,
     config::{LatencyConfig, Limits, ReplicationConfig},
+    damage_reports::DamageReports,
     floors::Floors,
     full::Full,
     log::commits::Commits,
@@ -28,7 +29,10 @@ use crate::{
     registry::{Broker, Checkpoints},
     regrouping::Regrouping,
     shared::Shared,
-    tasks::{bounds, checkpoints, committer::Committer, dead_lettering, idle_topics, quotas, reclaim, scrub},
+    tasks::{
+        bounds, checkpoints, committer::Committer, damage, dead_lettering, idle_topics, quotas, reclaim,
+        scrub,
+    },
     timer::Timer,
     topic::Topic,
     worklist::Worklist,
@@ -104,6 +108,8 @@ impl Broker {
             limits,
             read_cache: ReadCache::new(journal.cache_bytes),
             regrouping: Regrouping::new(store.segment_size),
+            damage_reports: DamageReports::default(),
+            recovered_change: recovered.control,
             journal,
             latency,
             commits,
@@ -152,6 +158,7 @@ impl Broker {
         env.background.spawn(Box::pin(dead_lettering::run(Arc::clone(&broker), exit.clone())));
         env.background.spawn(Box::pin(bounds::run(Arc::clone(&broker), exit.clone())));
         env.background.spawn(Box::pin(scrub::run(Arc::clone(&broker), exit.clone())));
+        env.spawn_until(&exit, damage::run(Arc::clone(&broker)));
         env.spawn_until(&exit, quotas::run(Arc::clone(&broker)));
         env.spawn_until(&exit, idle_topics::run(Arc::clone(&broker)));
         let (store, admission) = (Arc::clone(&shared.store), Arc::clone(&shared.admission));

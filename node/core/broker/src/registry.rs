@@ -24,6 +24,7 @@ use crate::{
     evictions::Evictions,
     floors::{Floors, Reach},
     log::commits::{Commits, Ticket},
+    quarantine::Quarantine,
     shared::Shared,
     topic::{Topic, directory::Directory},
 };
@@ -69,6 +70,10 @@ pub struct Broker {
     /// Messages that the journal had lost, and that replicas have sent back since the start.
     pub(super) fetched_back: AtomicU64,
     pub(super) evictions: Mutex<Evictions>,
+    /// Locked before any topic or replica.
+    pub(super) quarantine: Mutex<Quarantine>,
+    /// Told when messages are added to it.
+    pub(super) quarantined: Notify,
     /// While somebody else has this, the cleaner moves no message and drops no segment.
     pub(super) cleaning: tokio::sync::Mutex<()>,
     /// The segments below this number have space that is wanted back, even if that takes more checkpoints.
@@ -122,8 +127,11 @@ impl Broker {
         checkpoints: Checkpoints,
         replicas: Replicas,
     ) -> Self {
+        let unread_segments = shared.store.segments_with_bad_blocks();
         Self {
             shared,
+            quarantine: Mutex::new(Quarantine { entries: Vec::new(), unread_segments }),
+            quarantined: Notify::new(),
             topics: Directory::default(),
             ephemeral: Directory::default(),
             replicas: Mutex::new(replicas),

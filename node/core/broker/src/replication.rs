@@ -2,6 +2,7 @@
 
 pub(crate) mod catchup;
 pub(crate) mod description;
+mod doubts;
 mod failover;
 pub(crate) mod inventory;
 mod merge;

@@ -10,7 +10,7 @@ use std::{
 
 use bruit_delivery::{meter::Meters, queue::bounds::Lowest, read_cache::ReadCache};
 use bruit_env::Env;
-use bruit_journal::{Durability, JournalConfig, Store, admission::Admission};
+use bruit_journal::{Durability, JournalConfig, Run, Store, admission::Admission, store::ReadBack};
 use bruit_policy::{
     Keep, Policies,
     standing::{PolicyTrust, Ruling},
@@ -23,6 +23,7 @@ use crate::{
     changes::Changes,
     clock::Clock,
     config::{LatencyConfig, Limits},
+    damage_reports::DamageReports,
     full::Full,
     log::{commits::Commits, stamps::StampCache},
     quotas::Quotas,
@@ -47,6 +48,9 @@ pub(crate) struct Shared {
     pub(super) store: Arc<Store>,
     pub(super) read_cache: ReadCache,
     pub(super) regrouping: Regrouping,
+    pub(super) damage_reports: DamageReports,
+    /// The highest number of a change that the journal had at the start.
+    pub(super) recovered_change: u64,
     pub(super) admission: Arc<Admission>,
     pub(super) changes: Changes,
     /// Channels with messages that have failed for the last time.
@@ -132,6 +136,15 @@ impl Shared {
     /// Have this node and the others that have a topic tell each other again what they have of it.
     pub(super) fn request_resync(&self, topic: &TopicKey) {
         self.resyncs.lock().insert(topic.owner());
+    }
+
+    /// Have the messages of `runs` quarantined that are missing from `records` because of a bad block.
+    pub(super) async fn quarantine_unread(&self, topic: &TopicKey, runs: &[Run], records: &[ReadBack]) {
+        if runs.first().is_some_and(|run| self.store.has_had_bad_block(run)) {
+            for run in runs {
+                self.damage_reports.report(topic, run, records).await;
+            }
+        }
     }
 
     /// Whether publishes to a topic are synced before `OK`.

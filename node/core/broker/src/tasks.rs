@@ -3,6 +3,7 @@
 pub(crate) mod bounds;
 pub(crate) mod checkpoints;
 pub(crate) mod committer;
+pub(crate) mod damage;
 pub(crate) mod dead_lettering;
 pub(crate) mod dedupe_recovery;
 pub(crate) mod idle_topics;

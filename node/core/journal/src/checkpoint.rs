@@ -22,6 +22,8 @@ const PART_LENGTHS: u8 = OPTIONAL | 3;
 const PART_FLOORS: u8 = OPTIONAL | 4;
 /// The part with the channels' [`Beginnings`]. Every release skips it.
 const PART_BEGINNINGS: u8 = OPTIONAL | 5;
+/// The part with the topics that are [in doubt](crate::doubts). Every release skips it.
+const PART_DOUBTS: u8 = OPTIONAL | 6;
 
 /// The state from which replay starts.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Deserialize)]
@@ -50,6 +52,7 @@ pub struct EncodedTopics {
     /// Decoding leaves these here.
     pub(crate) floors: BTreeMap<String, u64>,
     pub(crate) beginnings: Beginnings,
+    pub(crate) doubts: BTreeSet<String>,
 }
 
 impl EncodedTopics {
@@ -62,6 +65,11 @@ impl EncodedTopics {
     /// Say that a channel has had no message below `first`.
     pub fn set_beginning(&mut self, topic: &str, channel: &str, first: u64) {
         self.beginnings.set(topic, channel, first);
+    }
+
+    /// Say which topics are [in doubt](crate::doubts).
+    pub fn set_doubts(&mut self, keys: BTreeSet<String>) {
+        self.doubts = keys;
     }
 
     /// Add a topic.
@@ -200,6 +208,9 @@ impl Checkpoint {
         if !encoded.beginnings.is_empty() {
             put_part(&mut bytes, PART_BEGINNINGS, &encoded.beginnings);
         }
+        if !encoded.doubts.is_empty() {
+            put_part(&mut bytes, PART_DOUBTS, &encoded.doubts);
+        }
 
         let len = (bytes.len() - HEADER_LEN) as u64;
         bytes[..8].copy_from_slice(&MAGIC);
@@ -242,6 +253,9 @@ impl Checkpoint {
                     postcard::from_bytes(content).map_err(|_| CheckpointError::Damaged)?;
             } else if kind == PART_BEGINNINGS {
                 checkpoint.encoded.beginnings =
+                    postcard::from_bytes(content).map_err(|_| CheckpointError::Damaged)?;
+            } else if kind == PART_DOUBTS {
+                checkpoint.encoded.doubts =
                     postcard::from_bytes(content).map_err(|_| CheckpointError::Damaged)?;
             } else if kind & OPTIONAL == 0 {
                 return Err(CheckpointError::UnknownPart(kind));

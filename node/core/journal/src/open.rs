@@ -1,14 +1,18 @@
 //! Opening a data directory: list its files, recover their content, and continue writing.
 
-use std::{collections::BTreeSet, io, path::PathBuf, sync::Arc};
+use std::{collections::BTreeSet, io, ops::Range, path::PathBuf, sync::Arc};
 
-use bruit_env::{ALIGNMENT, Env, Open};
+use bruit_env::{
+    ALIGNMENT, Env, Open,
+    salvage::{self, Salvaged},
+};
 
 use super::{
     beginnings::Beginnings,
     checkpoint::{Checkpoint, CheckpointError, SealedSegment},
     config::JournalConfig,
-    record::{Found, OPTIONAL, Record, Walk, stamp_of_first},
+    doubts::DoubtTracker,
+    record::{Found, OPTIONAL, Record, Remains, Walk, stamp_of_first},
     replay::{Recovered, Replay},
     replicas::Replicas,
     segment::{FORMATS, FileKind, Front, SegmentHeader, checkpoint_name, kind_of, segment_name},
@@ -111,6 +115,7 @@ pub async fn open_with_beginnings(
     let replay_from = checkpoint.replay_from;
     opening.listed.clone_from(&checkpoint.segments);
     opening.replay_from = replay_from;
+    opening.doubts = DoubtTracker::new(checkpoint.encoded.doubts.clone());
     let mut replay = Replay::new(checkpoint);
     for sealed in opening.listed.clone() {
         if files.segments.contains(&sealed.number) {
@@ -126,7 +131,8 @@ pub async fn open_with_beginnings(
     }
     opening.name_missing(&files, &replay);
     opening.tidy(&files).await?;
-    let Opening { mut report, left_out, .. } = opening;
+    let Opening { mut report, left_out, doubts, .. } = opening;
+    store.doubts().set(replay.topics.keys().filter(|key| doubts.is_in_doubt(key)).cloned().collect());
     if left_out > 0 {
         tracing::warn!("left out {left_out} records that only a newer version of bruit knows");
     }
@@ -167,11 +173,19 @@ struct Opening {
     listed: Vec<SealedSegment>,
     /// Skipped records that only a newer version knows.
     left_out: u64,
+    doubts: DoubtTracker,
 }
 
 impl Opening {
     fn new(store: Arc<Store>) -> Self {
-        Self { store, report: RecoveryReport::default(), replay_from: 0, listed: Vec::new(), left_out: 0 }
+        Self {
+            store,
+            report: RecoveryReport::default(),
+            replay_from: 0,
+            listed: Vec::new(),
+            left_out: 0,
+            doubts: DoubtTracker::default(),
+        }
     }
 
     async fn list(&mut self) -> Result<Files, OpenError> {
@@ -222,20 +236,29 @@ impl Opening {
         Ok(())
     }
 
-    async fn read_file(&self, name: &str) -> Result<bytes::Bytes, OpenError> {
-        let read = async {
-            let file = self.store.disk().open(&self.store.path(name), Open::Read).await?;
-            let size = file.size().await?.min(READ_MAX);
-            file.read_at(0, usize::try_from(size).map_err(io::Error::other)?).await
-        };
-        read.await.map_err(|error| self.io("read", name, error))
+    /// Read a part of a file, with zeroes in the place of bad blocks.
+    async fn read(&self, name: &str, bytes: Range<u64>) -> Result<Salvaged, OpenError> {
+        let read = salvage::read(&**self.store.disk(), &self.store.path(name), Open::Read, bytes).await;
+        read.map_err(|error| self.io("read", name, error))
+    }
+
+    /// Read all of a segment.
+    async fn read_segment(&mut self, number: u64) -> Result<Salvaged, OpenError> {
+        let name = segment_name(number);
+        let content = self.read(&name, 0..READ_MAX).await?;
+        self.store.note_bad_blocks(number, &content.bad_blocks);
+        // Even behind the last record: only their content could show that the records end before them.
+        for Range { start, end } in content.bad_ranges() {
+            self.note(0, format!("{name} at {start}: the disk cannot read {} bytes", end - start));
+        }
+        Ok(content)
     }
 
     /// Load the newest whole checkpoint. Damaged ones are marked for removal.
     async fn newest_checkpoint(&mut self, files: &mut Files) -> Result<Checkpoint, OpenError> {
         for &number in files.checkpoints.iter().rev() {
             let name = checkpoint_name(number);
-            let bytes = self.read_file(&name).await?;
+            let bytes = self.read(&name, 0..READ_MAX).await?.bytes;
             match Checkpoint::decode(&bytes) {
                 Ok(checkpoint) => return Ok(checkpoint),
                 Err(CheckpointError::Damaged) => {
@@ -259,17 +282,12 @@ impl Opening {
         let name = segment_name(sealed.number);
         let path = self.store.path(&name);
         let len = usize::try_from(sealed.end.saturating_sub(sealed.index)).unwrap_or(usize::MAX);
-        let open = async {
-            let file = self.store.disk().open(&path, Open::Read).await?;
-            let size = file.size().await?;
-            let there = usize::try_from(size.saturating_sub(sealed.index)).unwrap_or(usize::MAX);
-            let bytes = match sealed.index {
-                0 => bytes::Bytes::new(),
-                index => file.read_at(index, len.min(there)).await?,
-            };
-            Ok((size, bytes))
+        let size = async { self.store.disk().open(&path, Open::Read).await?.size().await };
+        let size = size.await.map_err(|error| self.io("read", &name, error))?;
+        let bytes = match sealed.index {
+            0 => bytes::Bytes::new(),
+            index => self.read(&name, index..sealed.end).await?.bytes,
         };
-        let (size, bytes) = open.await.map_err(|error| self.io("read", &name, error))?;
         self.store.add(sealed, true, size);
         let mut walk = Walk::new(&bytes, sealed.stamp, 0);
         let mut entries = Vec::new();
@@ -298,7 +316,7 @@ impl Opening {
 
     async fn walk_old(&mut self, replay: &mut Replay, sealed: SealedSegment) -> Result<(), OpenError> {
         let name = segment_name(sealed.number);
-        let bytes = self.read_file(&name).await?;
+        let bytes = self.read_segment(sealed.number).await?.bytes;
         let records = &bytes[..bytes.len().min(usize::try_from(sealed.end).unwrap_or(usize::MAX))];
         let mut walk = Walk::new(records, sealed.stamp, ALIGNMENT);
         for found in walk.by_ref() {
@@ -332,12 +350,7 @@ impl Opening {
         let newest = files.segments.last();
         let mut ordered = Vec::new();
         for &number in files.segments.iter().filter(|&&number| number >= self.replay_from) {
-            let name = segment_name(number);
-            let read = async {
-                let file = self.store.disk().open(&self.store.path(&name), Open::Read).await?;
-                file.read_at(0, ALIGNMENT).await
-            };
-            let front = read.await.map_err(|error| self.io("read", &name, error))?;
+            let front = self.read(&segment_name(number), 0..ALIGNMENT as u64).await?.bytes;
             let written = match SegmentHeader::parse(&front) {
                 Front::Segment(header) => header.number,
                 Front::OtherFormat(_) | Front::Damaged => number,
@@ -356,8 +369,18 @@ impl Opening {
         newest: bool,
     ) -> Result<bool, OpenError> {
         let name = segment_name(number);
-        let bytes = self.read_file(&name).await?;
-        let Some(stamp) = self.stamp_of(&name, number, &bytes, newest)? else { return Ok(false) };
+        let damaged_before = self.report.damaged;
+        let Salvaged { bytes, bad_blocks, .. } = self.read_segment(number).await?;
+        let stamp = self.stamp_of(&name, number, &bytes, newest)?;
+        // Bad blocks, or a file that was cut, may have taken the last records without a trace.
+        let may_lack_end = self.report.damaged > damaged_before;
+        let Some(stamp) = stamp else {
+            if may_lack_end {
+                self.doubts.note_gap();
+            }
+            return self.keep_if_unreadable(&name, &bad_blocks).await;
+        };
+
         let mut walk = Walk::new(&bytes, stamp, ALIGNMENT);
         let mut has_headers = false;
         for found in walk.by_ref() {
@@ -368,15 +391,25 @@ impl Opening {
                 Found::Record { offset, len, record } => {
                     self.report.records += 1;
                     has_headers |= record.has_headers();
-                    replay.record(number, place(offset), place(len), &record);
+                    if self.doubts.admits(&record) {
+                        replay.record(number, place(offset), place(len), &record);
+                    }
                 }
                 Found::Damage { offset, len } => {
                     replay.follows_damage = true;
                     self.note(len, format!("{name} at {offset}: {len} bytes unreadable"));
+                    if !Remains::at(&bytes, stamp, offset).is_some_and(|it| it.is_only_messages(len)) {
+                        self.doubts.note_gap();
+                    }
                 }
-                Found::Unsynced { .. } => {}
+                // Most likely a power cut has left this gap, but the first half of a move would look the same.
+                Found::Unsynced { .. } => self.doubts.note_gap(),
             }
         }
+        if may_lack_end || Remains::at(&bytes, stamp, walk.offset()).is_some_and(|it| it.may_redeliver()) {
+            self.doubts.note_gap();
+        }
+
         let end = walk.offset() as u64;
         let sealed = SealedSegment { number, stamp, end, index: 0, has_headers };
         self.store.add(sealed, true, bytes.len() as u64);
@@ -386,6 +419,19 @@ impl Opening {
             file.sync().await
         };
         synced.await.map_err(|error| self.io("sync", &name, error))?;
+        Ok(true)
+    }
+
+    /// Rename a segment whose stamp may lie in bad blocks, so that no start removes what somebody could still rescue. Return
+    /// whether it has such blocks.
+    async fn keep_if_unreadable(&self, name: &str, bad_blocks: &BTreeSet<u64>) -> Result<bool, OpenError> {
+        if !bad_blocks.contains(&0) {
+            return Ok(false);
+        }
+        let kept = self.store.path(&format!("{name}.damaged"));
+        let renamed = self.store.disk().rename(&self.store.path(name), &kept).await;
+        renamed.map_err(|error| self.io("rename", name, error))?;
+        tracing::error!("all of {name} is left out, and kept as {}", kept.display());
         Ok(true)
     }
 
@@ -444,6 +490,9 @@ impl Opening {
         let mut from = self.replay_from.max(1);
         for &number in there.range(from..) {
             let missing = (number - from).saturating_sub(replay.dropped_in(from, number));
+            if missing > 0 {
+                self.doubts.note_gap();
+            }
             let name = segment_name(from);
             match missing {
                 0 => {}

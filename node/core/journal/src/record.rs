@@ -8,6 +8,7 @@ use bruit_env::AlignedBuf;
 use bruit_wire::nsq;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::walk::Remains;
 pub use self::walk::{Found, Walk, stamp_of_first};
 pub use super::op::Op;
 

@@ -267,6 +267,13 @@ impl Replicas {
         true
     }
 
+    /// Add messages that were [forgotten](Self::forget_damaged), and have been written anew.
+    pub fn restore(&mut self, name: &TopicKey, run: Run) {
+        if let Some(topic) = self.unpack(name.as_str()) {
+            topic.runs.push(run);
+        }
+    }
+
     /// Where the messages of a replica lie.
     pub fn runs(&self, name: &TopicKey) -> Vec<Run> {
         self.get(name).map_or_else(Vec::new, |topic| topic.runs.iter().copied().collect())

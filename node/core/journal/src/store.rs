@@ -2,6 +2,7 @@
 //!
 //! Every reader of records is a [`Scan`] over stretches of one segment. [`run_map`] finds single messages within a run.
 
+mod bad_blocks;
 mod read_back;
 mod run_map;
 mod scan;
@@ -29,6 +30,7 @@ pub use self::{
 };
 use super::{
     checkpoint::SealedSegment,
+    doubts::Doubts,
     index::Run,
     ranges::RangeSet,
     record::{PUBLISHED_HEAD, published},
@@ -67,6 +69,9 @@ pub struct Store {
     damaged_records: AtomicU64,
     /// The segments and offsets at which reads have found damage. Each place is reported once, however often it is read.
     damaged_places: Mutex<BTreeSet<(u64, u64)>>,
+    /// By segment: the offsets of the blocks that the disk cannot read.
+    bad_blocks: Mutex<BTreeMap<u64, BTreeSet<u64>>>,
+    doubts: Doubts,
     /// Held while a checkpoint is written: two may have the same name.
     pub(super) checkpointing: tokio::sync::Mutex<()>,
 }
@@ -101,6 +106,8 @@ impl Store {
             has_headers: AtomicBool::new(false),
             damaged_records: AtomicU64::new(0),
             damaged_places: Mutex::default(),
+            bad_blocks: Mutex::default(),
+            doubts: Doubts::default(),
             checkpointing: tokio::sync::Mutex::default(),
         }
     }
@@ -205,6 +212,11 @@ impl Store {
         tracing::error!("journal damaged: {what}");
     }
 
+    /// The topics whose state may lack what a damaged record said.
+    pub const fn doubts(&self) -> &Doubts {
+        &self.doubts
+    }
+
     /// The data directory.
     pub fn dir(&self) -> &Path {
         &self.dir
@@ -233,7 +245,7 @@ impl Store {
     async fn read_at(&self, segment: u64, offset: u32, len: usize) -> io::Result<(Bytes, u64)> {
         let _turn = self.reads.acquire().await;
         let (file, stamp) = self.reader(segment).await?;
-        let bytes = file.read_at(offset.into(), len).await?;
+        let bytes = self.read_readable(segment, &*file, offset.into(), len).await?;
         // A segment may be released while it is read; its file then holds something else.
         if !self.segments.lock().contains_key(&segment) {
             return Err(io::ErrorKind::NotFound.into());
@@ -341,7 +353,12 @@ impl Store {
     ///
     /// # Errors
     /// Disk errors; the file stays and is found at the next start.
-    pub async fn release(&self, Retired(known): &Retired) -> io::Result<()> {
+    pub async fn release(&self, retired: &Retired) -> io::Result<()> {
+        let Retired(known) = retired;
+        // New messages must not go where a block has failed.
+        if self.bad_blocks.lock().contains_key(&known.sealed.number) {
+            return self.remove(retired).await;
+        }
         self.spares.recycle(&self.path(&segment_name(known.sealed.number)), known.len).await
     }
 
@@ -350,6 +367,7 @@ impl Store {
     /// # Errors
     /// As [`release`](Self::release).
     pub async fn remove(&self, Retired(known): &Retired) -> io::Result<()> {
+        self.bad_blocks.lock().remove(&known.sealed.number);
         self.disk().remove(&self.path(&segment_name(known.sealed.number))).await
     }
 }

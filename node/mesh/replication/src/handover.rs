@@ -144,6 +144,13 @@ impl Replication {
             self.await_copies(owner, own.complete > 0, &mut awaited);
         }
 
+        let unreadable = self.broker.unreadable_messages();
+        if unreadable > 0 {
+            awaited.backlog += unreadable;
+            awaited.reason =
+                Some("messages in unreadable blocks to be repaired, or their finding to be dismissed");
+        }
+
         // Events count last, so that the figures are those of the user's messages.
         let is_safe = awaited.backlog + awaited.history == 0;
         let history = if is_safe { awaited.events } else { awaited.history };

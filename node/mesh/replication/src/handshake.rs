@@ -60,6 +60,11 @@ impl Replication {
             self.merge(&greeting).await?;
         }
 
+        if task.route.owners.contains(&self.mesh.node_id())
+            && let Some(merged) = &mut self.state.lock().merged
+        {
+            merged.insert(task.route.peer.id);
+        }
         self.progressed(task.id, Progress::Heard);
         Ok(greeting)
     }
@@ -100,6 +105,9 @@ impl Replication {
             }
             yield_after(chunk).await;
         }
+        for (key, theirs) in greeting.topics.iter_mut().filter(|(key, _)| self.broker.is_in_doubt(key)) {
+            self.note_removals(key.name(), theirs);
+        }
         self.merge(&greeting).await?;
         if greeting.topics.keys().any(TopicKey::is_replica) {
             // A copy whose deletion is staged would get no news, and then no messages.
@@ -123,6 +131,15 @@ impl Replication {
         // The replicas must exist here before their messages are fetched.
         self.settled(tickets).await?;
         Ok(greeting)
+    }
+
+    /// Keep a replica that has been away from bringing back what users have removed meanwhile.
+    fn note_removals(&self, topic: &TopicName, theirs: &mut Description) {
+        theirs.note_deleted(self.mesh.removed(&Name::topic(topic.clone())));
+        for channel in Vec::from_iter(theirs.channels.keys().cloned()) {
+            let removed = self.mesh.removed(&Name::channel(topic.clone(), channel.clone()));
+            theirs.note_removed(channel, removed);
+        }
     }
 
     async fn merge(&self, greeting: &Greeting) -> Result<(), Refused> {

@@ -111,7 +111,8 @@ impl Replication {
         ReplicationReport {
             wanted: outbox.config().copies,
             have: 1 + outbox.counted().min(outbox.config().others()),
-            at_risk,
+            // These have left the backlogs.
+            at_risk: at_risk + self.broker.unreadable_messages(),
             history_at_risk,
             lone_oks: outbox.lone_messages(),
             extra_holders: self.replicas_that(true),

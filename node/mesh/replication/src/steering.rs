@@ -1,6 +1,10 @@
 //! Runs the [`Control`]: gives it the facts, and makes streams, outbox, broker and gossip match what it has decided.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use bruit_broker::{Overdue, Policies, millis};
 use bruit_control::{Action, Control, End, Facts, InboundId, Progress, ReleaseState, Stream, StreamId, Time};
@@ -40,6 +44,8 @@ pub(super) struct State {
     pub(super) is_safe: bool,
     /// Whether a drain has found the node without its mesh's names.
     pub(super) was_drained_unsettled: bool,
+    /// The nodes whose copies of this one's topics have been merged since the start. `None` once that is all of them.
+    pub(super) merged: Option<BTreeSet<NodeId>>,
     has_exited: bool,
 }
 
@@ -59,6 +65,7 @@ impl State {
             announced,
             is_safe,
             was_drained_unsettled,
+            merged: Some(BTreeSet::new()),
             has_exited,
         }
     }
@@ -147,6 +154,12 @@ impl Replication {
         self.broker.refuse_alone(state.control.refuses().then_some(synced));
         self.broker.hold_back(state.control.holds_back());
         self.broker.note_holders(!state.control.own_holders().is_empty());
+        let has_heard_all = |merged: &mut BTreeSet<NodeId>| {
+            self.mesh.has_settled() && state.control.own_holders().is_subset(merged)
+        };
+        if let Some(merged) = state.merged.take_if(has_heard_all) {
+            self.broker.end_doubts(!merged.is_empty());
+        }
         self.broker.start_served_channels();
         self.broker.complete_served_channels(|topic, channel| {
             self.mesh.owed_since(&Name::channel(topic.clone(), channel.clone()))

@@ -124,6 +124,11 @@ impl Channel {
         self.enqueue(ranges, rate, self.queued_now(), schedules, false);
     }
 
+    /// Like [`redeliver`](Self::redeliver), for messages that have been due before, if only by a promotion.
+    pub(crate) fn redeliver_now(self: &Arc<Self>, ranges: &RangeSet) {
+        self.enqueue(ranges, 0, self.queued_now(), Schedules::Over, false);
+    }
+
     fn queued_now(&self) -> QueuedAt {
         QueuedAt::before(self.shared.clock.mesh_wall(), None, self.topic.is_replica())
     }
@@ -246,6 +251,16 @@ impl Channel {
         let mut idle = holding.ranges(None, u64::MAX);
         holding.in_flight.keys().for_each(|&sequence| idle.remove(sequence, sequence + 1));
         idle.intersection(ranges)
+    }
+
+    /// Those of these stored messages that the channel is done with, or never gets.
+    pub(crate) fn finished_among(&self, numbers: &RangeSet) -> RangeSet {
+        let state = self.state.lock();
+        let tail = self.tail.lock();
+        let unseen = numbers.within(tail.mark(), u64::MAX).filter(|_| !self.follows);
+        let mut finished = RangeSet::from_iter(state.queue.redeliverable(numbers, &tail));
+        finished.extend(unseen);
+        finished
     }
 
     /// The messages that should be dead letters, by the cause.

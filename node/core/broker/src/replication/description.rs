@@ -26,6 +26,9 @@ pub struct Description {
     pub(super) finished_here: RangeSet,
     /// See [`Description::note_removed`].
     pub(super) removed_here: BTreeMap<ChannelName, RangeSet>,
+    /// See [`Description::note_deleted`].
+    pub(super) deleted_here: RangeSet,
+    pub(super) is_paused: bool,
     /// The messages that it has.
     pub present: RangeSet,
     /// The number behind the highest one that it has heard of.
@@ -41,6 +44,7 @@ pub struct Description {
 /// What another node knows of a channel.
 #[derive(Debug, Default)]
 pub struct ChannelDescription {
+    pub(super) is_paused: bool,
     /// The messages that it would not deliver.
     pub(crate) finished: RangeSet,
     /// In a dead-letter channel: the messages that it holds.
@@ -69,7 +73,10 @@ impl Description {
                 Record::Control { op: Op::TopicCreated { first }, number, .. } => {
                     (topic.next, topic.change, topic.last_change) = (first, number, number)
                 }
-                Record::Control { number, .. } => topic.last_change = topic.last_change.max(number),
+                Record::Control { op, number, .. } => {
+                    topic.last_change = topic.last_change.max(number);
+                    topic.is_paused |= matches!(op, Op::TopicPaused { paused: true, .. });
+                }
                 _ => {}
             }
             if let Ok(name) = ChannelName::new(record.channel()) {
@@ -88,6 +95,11 @@ impl Description {
     /// Note what users have removed from a channel that the other node does not have.
     pub fn note_removed(&mut self, channel: ChannelName, removed: RangeSet) {
         self.removed_here.insert(channel, removed);
+    }
+
+    /// Note the messages that users have deleted with an earlier topic of this name.
+    pub fn note_deleted(&mut self, deleted: RangeSet) {
+        self.deleted_here = deleted;
     }
 
     /// The dead letters of a channel.
@@ -123,6 +135,7 @@ impl ChannelDescription {
             Record::Control { op: Op::ChannelCreated { first, follows }, .. } => {
                 self.finished.insert(0, if follows { first } else { u64::MAX });
             }
+            Record::Control { op: Op::ChannelPaused { paused }, .. } => self.is_paused = paused,
             Record::Finished { spans, .. } => {
                 let set = if holds_dead { &mut self.removed } else { &mut self.finished };
                 set.extend(spans.iter().map(|span| (span.first, span.end())));
@@ -197,9 +210,25 @@ impl Broker {
         let (stamp, mut records) = (1, AlignedBuf::default());
         let state = self.replica_state(name)?;
         replicas::describe(&state, state.control, stamp, &mut records);
+        if self.shared().store.doubts().contains(name) {
+            // The copy may have lost a replay. The last such record says which changes it knows, and so it claims none. The
+            // one behind it keeps the highest number for readers that begin counting anew.
+            let (topic, channel) = (name.as_str(), "");
+            let op = Op::TopicCreated { first: state.next };
+            NewRecord::Control { topic, channel, op, number: 0 }.encode(stamp, &mut records);
+            let op = Op::TopicPaused { mark: state.mark, paused: state.paused };
+            NewRecord::Control { topic, channel, op, number: state.control }.encode(stamp, &mut records);
+        }
         replicas::describe_given_back(&state, stamp, &mut records);
         inventory::put(name, &self.replicas.lock().present(name), stamp, &mut records);
         Some(Chunk { stamp, records: records.freeze() })
+    }
+
+    /// What each channel of a replica would not deliver.
+    pub(crate) fn finished_in_replica(&self, key: &TopicKey) -> BTreeMap<ChannelName, RangeSet> {
+        let chunk = self.describe_replica(key);
+        let described = chunk.iter().flat_map(Description::parse).flat_map(|(_, topic)| topic.channels);
+        described.map(|(name, channel)| (name, channel.finished)).collect()
     }
 
     /// Reserve numbers for the changes of one topic's description.

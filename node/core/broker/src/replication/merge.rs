@@ -2,7 +2,7 @@
 //!
 //! Finished messages are merged by union, with three exceptions. A dead letter is not finished until it is a dead letter here
 //! too. A redrive takes a dead letter only while the message is in its channel here. And a replay or redrive wins over a node
-//! that has not heard of it. When in doubt, a message is delivered again.
+//! that has not heard of it. When in doubt, a message is delivered again. After damage, see also [`doubts`](super::doubts).
 //!
 //! Leases and delays are merged by their attempts: see [`Queue::learn`](bruit_delivery::queue::Queue::learn).
 
@@ -48,7 +48,8 @@ impl Broker {
         rest::yield_after(theirs.channels.values().map(|channel| channel.finished.entries()).sum()).await;
         topic.number_above(theirs.next).await?;
         let is_current = topic.has_no_redeliveries_after(theirs.change);
-        let resumed = resume_redeliveries(topic, theirs, is_deleted)?;
+        let mut resumed = self.reopen(topic, theirs, &is_deleted)?;
+        resumed.extend(resume_redeliveries(topic, theirs, is_deleted)?);
         for (name, channel) in theirs.channels.iter().filter(|(name, _)| !is_dead_letter_channel(name)) {
             let finished = channel.finished.difference(&channel.redeliveries.iter().collect());
             topic.finish_elsewhere(name, &finished, &theirs.dead_letters(topic.name(), name), theirs.change);
@@ -57,8 +58,8 @@ impl Broker {
         if is_current {
             self.learn_leases(topic, theirs);
         }
-        if let Some(channel) = resumed {
-            topic.note_redeliveries(&channel);
+        if !resumed.is_empty() {
+            resumed.iter().for_each(|channel| topic.note_redeliveries(channel));
             // A redriven message must be safe in its channel before it leaves the dead letters.
             self.settled(self.barrier()).await?;
             if topic.is_closed() {

@@ -71,6 +71,7 @@ impl Broker {
         let mut replicas = self.replicas.lock();
         for (key, (segment, offset, len), record) in kept {
             replicas.apply(*segment, *offset, *len, &record.of_topic(key.as_str()));
+            self.shared().store.doubts().note_received(key, record);
         }
         // Changes and progress, which have no place in the index.
         served.iter().flat_map(Chunk::walk).for_each(|record| replicas.apply(0, 0, 0, &record));

@@ -64,13 +64,18 @@ impl Broker {
         let needed_there =
             theirs.channels.values().flat_map(|channel| channel.dead.values().flat_map(RangeSet::iter));
         let needed_there: RangeSet = needed_there.chain(worth_fetching.iter()).collect();
-        topic.close_gaps(theirs.change, |name| {
+        let mut finished = topic.close_gaps(theirs.change, |name| {
             theirs
                 .channels
                 .get(name)
                 .map(|channel| channel.finished.difference(&needed_there))
                 .unwrap_or_default()
         });
+        // A replica sends back nothing that it has finished, so the quarantine must not wait for that.
+        if topic.has_no_redeliveries_after(theirs.change) {
+            finished.extend(theirs.present.difference(&theirs.backlog()).iter());
+        }
+        self.quarantine.lock().note_finished(topic.key(), &finished);
 
         let mut useful = theirs.redeliveries();
         if !has_given_way && self.room_for_history().await > 0 {

@@ -64,6 +64,8 @@ async fn pause(broker: &Broker) {
 pub(crate) async fn build(broker: &Broker, replay_from: u64) -> Checkpoint {
     let shared = broker.shared();
     let mut encoded = EncodedTopics::default();
+    // Before the topics: a doubt that ends meanwhile may have changed one after its snapshot.
+    encoded.set_doubts(shared.store.doubts().keys());
     for (count, topic) in (1..).zip(broker.topics()) {
         // Before the snapshot, which may list messages that are finished and forgotten a moment later. Numbers begin at 1.
         let lowest = topic.with_tail(|tail| tail.lowest_number());

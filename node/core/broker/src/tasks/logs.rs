@@ -20,6 +20,14 @@ impl Log {
         own.map(Self::Own).chain(broker.replica_keys().map(Self::Copy))
     }
 
+    pub(super) fn named(broker: &Broker, key: &TopicKey) -> Option<Self> {
+        if key.is_replica() {
+            Some(Self::Copy(key.clone()))
+        } else {
+            broker.topic(key.as_str()).map(Self::Own)
+        }
+    }
+
     pub(super) fn key(&self) -> &TopicKey {
         match self {
             Self::Own(topic) => topic.key(),
@@ -34,18 +42,6 @@ impl Log {
             (Self::Own(topic), _) => topic.with_tail(|tail| tail.runs().filter(is_meant).copied().collect()),
             (Self::Copy(key), Some(segment)) => broker.replicas.lock().runs_in(key, segment),
             (Self::Copy(key), None) => broker.replica_runs(key),
-        }
-    }
-
-    /// Forget messages that cannot be read, and have them fetched from another copy.
-    pub(super) fn forget_damaged(&self, broker: &Broker, run: &Run) {
-        match self {
-            Self::Own(topic) => topic.note_unread(run, &[]),
-            Self::Copy(key) => {
-                if broker.replicas.lock().forget_damaged(key, run.segment, run.span) {
-                    broker.shared().request_resync(key);
-                }
-            }
         }
     }
 }

@@ -155,9 +155,13 @@ impl Survey {
         let store = &broker.shared().store;
         // Before the census: a segment that ends later may get messages after their log was counted.
         let droppable_below = store.sealed_below(broker.replay_from()).last().map_or(0, |it| it.number + 1);
-        let written = store.written_bytes();
+        let mut written = store.written_bytes();
         let free = store.free_bytes().await;
         let census = Census::take(broker).await;
+        // After the census, which does not count the messages that have gone into quarantine before it.
+        broker.still_quarantined();
+        let kept = broker.quarantine.lock().segments();
+        written.retain(|(number, _)| !kept.contains(number));
 
         let live = census.live_bytes();
         let room = free.saturating_sub(broker.wanted_free(Whose::Others));

@@ -1,9 +1,7 @@
 //! Reads stored messages back before they are needed, so that damage is found while the other copy is intact.
 //!
 //! A pass reads each segment once, for all topics together. Only where that meets damage does it look which messages are hit.
-//!
-//! A message that cannot be read is forgotten here. The streams of its owner then begin again, both ends compare what they
-//! have, and the message comes back from the other one.
+//! [`damage`] has those repaired.
 
 use std::{
     collections::BTreeMap,
@@ -13,14 +11,10 @@ use std::{
 };
 
 use bruit_env::exit::Exiting;
-use bruit_journal::{
-    Run,
-    ranges::RangeSet,
-    store::{Placed, Stretches},
-};
+use bruit_journal::{Run, store::Stretches};
 use tokio::time::sleep;
 
-use super::logs::Log;
+use super::{damage, logs::Log};
 use crate::registry::Broker;
 
 /// Bytes per second during a pass.
@@ -152,7 +146,11 @@ impl<'a> Reader<'a> {
                     Ok(Some(bytes)) => self.pay(bytes.max(READ_MIN)).await,
                     Ok(None) => break,
                     // That says nothing about the messages: the segment may have been cleaned, or the disk may come back.
-                    Err(_) => self.is_intact = false,
+                    Err(error) => {
+                        if std::mem::take(&mut self.is_intact) && error.kind() != io::ErrorKind::NotFound {
+                            tracing::error!("cannot scrub segment {segment}: {error}");
+                        }
+                    }
                 }
             }
             if scan.has_found_damage() && self.forget_damaged(logs, segment).await.is_err() {
@@ -189,31 +187,13 @@ impl<'a> Reader<'a> {
 
     /// Read a segment again, and forget the messages that it lacks.
     async fn forget_damaged(&mut self, logs: &[Log], segment: u64) -> io::Result<()> {
-        let broker = self.broker;
-        let mut by_name = BTreeMap::new();
+        let mut wanted = Vec::new();
         for log in logs {
             let mut runs = Vec::new();
             self.each_run(log, |run| runs.extend(Some(*run).filter(|_| run.segment == segment))).await;
-            by_name.insert(log.key().as_str(), (log, runs, RangeSet::default()));
+            wanted.push((log, runs));
         }
-
-        let stretches = by_name.values().flat_map(|(_, runs, _)| runs).collect();
-        let mut scan = broker.shared().store.scan(segment, stretches);
-        let mut note = |placed: Placed<'_>| {
-            if let Some((_, runs, found)) = by_name.get_mut(placed.topic) {
-                found.extend(placed.within(runs).map(|record| record.span.first..record.span.end()));
-            }
-        };
-        while scan.step_in_background(&mut note).await?.is_some() {}
-
-        for (log, runs, found) in by_name.into_values() {
-            for run in runs {
-                for (first, end) in found.missing(run.span.first, run.span.end()) {
-                    self.is_intact = false;
-                    log.forget_damaged(broker, &run.part(first, end));
-                }
-            }
-        }
+        self.is_intact &= !damage::forget_unread(self.broker, segment, &wanted).await?;
         Ok(())
     }
 

@@ -1,5 +1,6 @@
 //! A broker with its journal in a temporary directory, and consumers without sockets.
 
+mod bad_blocks;
 mod bounds;
 mod checkpoints;
 mod clocks;
@@ -7,6 +8,7 @@ mod committing;
 mod costs;
 mod damage;
 mod dead;
+mod doubts;
 mod ephemeral;
 mod failover;
 mod history;

@@ -55,6 +55,11 @@ impl Topic {
         change >= self.core.lock().redelivered.in_any()
     }
 
+    /// The number of the topic's latest change.
+    pub(crate) fn last_change(&self) -> u64 {
+        self.core.lock().change
+    }
+
     /// Record that a channel has to redeliver messages that it had finished. The change is numbered by the time, so that it
     /// comes after whatever replicas did before they heard of it.
     pub(crate) fn note_redeliveries(&self, channel: &Channel) {
@@ -175,17 +180,17 @@ impl Topic {
     }
 
     /// Stop looking for unknown messages that every channel has `finished` at a replica, which knows the topic's changes up
-    /// to `change`.
-    pub(crate) fn close_gaps(&self, change: u64, finished: impl Fn(&ChannelName) -> RangeSet) {
+    /// to `change`. Return what they have all finished.
+    pub(crate) fn close_gaps(&self, change: u64, finished: impl Fn(&ChannelName) -> RangeSet) -> RangeSet {
         let core = self.core.lock();
         let following =
             core.channels.values().filter(|channel| channel.follows() && !channel.name().is_ephemeral());
         let everywhere =
             following.map(|channel| finished(channel.name())).reduce(|all, one| all.intersection(&one));
-        if let Some(everywhere) = everywhere.filter(|_| change >= core.redelivered.in_any()) {
-            let mut tail = self.tail.lock();
-            tail.lost = tail.lost.difference(&everywhere.difference(&tail.damaged));
-        }
+        let everywhere = everywhere.filter(|_| change >= core.redelivered.in_any()).unwrap_or_default();
+        let mut tail = self.tail.lock();
+        tail.lost = tail.lost.difference(&everywhere.difference(&tail.damaged));
+        everywhere
     }
 
     /// Forget the messages of `run` that are missing from `records`, and have the replicas asked for them.

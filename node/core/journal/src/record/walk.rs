@@ -2,7 +2,13 @@
 
 use bruit_env::ALIGNMENT;
 
-use super::{Decoded, HEADER, KIND_FINISHED, KIND_REQUEUED, PAD, Record, decode, decode_as, u64_at};
+use super::{
+    Decoded, HEADER, KIND_CONTROL, KIND_FINISHED, KIND_MESSAGES, KIND_REDELIVERED, KIND_REQUEUED,
+    KIND_WITH_HEADERS, PAD, REDELIVERY_LEN, Record, decode, decode_as, u32_at, u64_at,
+};
+
+/// A stamp in which up to so many bits differ is a damaged one. That of another segment differs in about 32.
+const FLIPPED_MAX: u32 = 8;
 
 /// What a [`Walk`] finds at one place of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,4 +106,43 @@ impl<'a> Iterator for Walk<'a> {
 pub fn stamp_of_first(segment: &[u8]) -> Option<u64> {
     let stamp = u64_at(segment, ALIGNMENT + 8).filter(|&stamp| stamp != 0)?;
     Walk::new(segment, stamp, ALIGNMENT).next().map(|_| stamp)
+}
+
+/// What is left of a record whose checksum is wrong. Any of it may be the damaged part.
+pub(crate) struct Remains {
+    kind: u8,
+    has_channel: bool,
+    /// Bytes in all, with padding.
+    len: usize,
+    has_length_of_redeliveries: bool,
+}
+
+impl Remains {
+    /// Read the header at `offset` of a segment. `None` if no record of this segment has begun there.
+    pub(crate) fn at(segment: &[u8], stamp: u64, offset: usize) -> Option<Self> {
+        let header = segment.get(offset..)?.first_chunk::<HEADER>()?;
+        let found = u64_at(header, 8)?;
+        if found == 0 || (found ^ stamp).count_ones() > FLIPPED_MAX {
+            return None;
+        }
+        let length = u32_at(header, 0)? as usize;
+        let names = usize::from(header[18]) + usize::from(header[19]);
+        let count = u32_at(header, 20)? as usize;
+        Some(Self {
+            kind: header[16],
+            has_channel: header[19] > 0,
+            len: (HEADER + length).next_multiple_of(PAD),
+            has_length_of_redeliveries: length == names + count * REDELIVERY_LEN,
+        })
+    }
+
+    /// Whether it has held messages, and accounts for all `len` damaged bytes.
+    pub(crate) const fn is_only_messages(&self, len: usize) -> bool {
+        matches!(self.kind, KIND_MESSAGES | KIND_WITH_HEADERS) && !self.has_channel && self.len == len
+    }
+
+    /// Whether it may have made messages unfinished.
+    pub(crate) const fn may_redeliver(&self) -> bool {
+        matches!(self.kind, KIND_REDELIVERED | KIND_CONTROL) || self.has_length_of_redeliveries
+    }
 }

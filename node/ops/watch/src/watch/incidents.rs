@@ -103,6 +103,9 @@ impl Watch {
 
     /// End the incidents of the node with this id or name. Return how many there were.
     pub fn dismiss(&self, node: &str) -> u64 {
+        if node == self.mesh.node_id().to_string() || node == self.events.name(None) {
+            self.broker.give_up_unreadable();
+        }
         self.end_incidents(|event| {
             let what = if event.finding == DAMAGED { "damage on" } else { "loss of" };
             let (name, _) = parts(event);

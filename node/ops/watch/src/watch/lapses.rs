@@ -41,6 +41,8 @@ impl Watch {
         let is_exempt = self.replication.is_standalone() || self.has_retired(&view);
         // The event about a lapse would keep it up.
         let at_risk = if is_exempt { 0 } else { copies.at_risk.saturating_sub(events) };
+        // A node that is meant to be alone has not even one copy of these.
+        let at_risk = at_risk.max(self.broker.unreadable_messages());
         let in_one_zone = if at_risk == 0 && is_in_one_zone(&view, copies) { copied } else { 0 };
 
         let is_orphan = |owner| !view.serves_itself(owner) && view.failover_nodes(owner).next().is_none();

@@ -15,13 +15,13 @@ use super::{choice::is_backlog, needs::Needs};
 use crate::{
     log::commits::{Move, Stored},
     registry::Broker,
-    tasks::logs::Log,
+    tasks::{damage, logs::Log},
 };
 
 /// Bytes copied forward in one commit.
 const MOVE_MAX: usize = 1024 * 1024;
-/// Neighbours are joined into records of up to so many bytes. Damage costs a record.
-const RECORD_MAX: u64 = 32 * 1024;
+/// Neighbours are joined into records of up to so many bytes. Damage costs a record, so that is about a block.
+const RECORD_MAX: u64 = 4 * 1024;
 /// The fewest and the most bytes that are sorted by topic at a time.
 const WINDOW_MIN: usize = 4 * 1024 * 1024;
 const WINDOW_MAX: usize = 64 * 1024 * 1024;
@@ -38,7 +38,8 @@ pub(super) enum Selection {
 
 /// One log's part of the segment.
 struct Source {
-    log: Arc<dyn Stored>,
+    log: Log,
+    stored: Arc<dyn Stored>,
     runs: Vec<Run>,
     read: Joined,
 }
@@ -48,7 +49,7 @@ pub(super) fn window(broker: &Broker) -> usize {
     broker.shared().journal.cache_bytes.clamp(WINDOW_MIN, WINDOW_MAX)
 }
 
-/// Copy messages of a segment forward. Return how many bytes that were, or `None` if the disk has failed.
+/// Copy messages of a segment forward. Return how many bytes that were, or `None` if they cannot be written.
 pub(super) async fn clean(broker: &Arc<Broker>, segment: u64, selection: Selection) -> Option<u64> {
     let mut sources = sources(broker, segment, selection).await;
     let stretches = sources.values().flat_map(|source| &source.runs).collect();
@@ -64,7 +65,13 @@ pub(super) async fn clean(broker: &Arc<Broker>, segment: u64, selection: Selecti
                 read.add(&record);
             }
         };
-        let is_done = scan.step_in_background(collect).await.ok()?.is_none();
+        let is_done = match scan.step_in_background(collect).await {
+            Ok(read) => read.is_none(),
+            Err(error) => {
+                tracing::warn!("cannot read segment {segment}: {error}; it stays until a later pass");
+                return Some(total);
+            }
+        };
 
         // A single log needs no sorting.
         if is_done || held >= if sources.len() > 1 { window(broker) } else { MOVE_MAX } {
@@ -72,6 +79,11 @@ pub(super) async fn clean(broker: &Arc<Broker>, segment: u64, selection: Selecti
             total += std::mem::take(&mut held) as u64;
         }
         if is_done {
+            if scan.has_found_damage() {
+                let logs = Vec::from_iter(sources.values().map(|source| (&source.log, source.runs.clone())));
+                // If this read fails, the messages stay in the index, and so does their segment.
+                drop(damage::forget_unread(broker, segment, &logs).await);
+            }
             match selection {
                 Selection::Needed => {
                     tracing::debug!("segment {segment} is cleaned: {total} bytes have moved")
@@ -109,11 +121,11 @@ async fn sources(broker: &Arc<Broker>, segment: u64, selection: Selection) -> BT
             Selection::AllRuns => {}
         }
 
-        let log: Arc<dyn Stored> = match log {
+        let stored: Arc<dyn Stored> = match log.clone() {
             Log::Own(topic) => topic,
             Log::Copy(name) => Arc::new(Replica { broker: Arc::clone(broker), name }),
         };
-        sources.insert(log.key().to_string(), Source { log, runs, read: Joined::new(record_max) });
+        sources.insert(log.key().to_string(), Source { log, stored, runs, read: Joined::new(record_max) });
     }
     sources
 }
@@ -125,7 +137,7 @@ async fn write(broker: &Broker, from: u64, sources: &mut BTreeMap<String, Source
     for source in sources.values_mut() {
         for ReadBack { span, due, frames } in source.read.take() {
             bytes += frames.len();
-            moves.push(Move { topic: Arc::clone(&source.log), from, span, due, frames });
+            moves.push(Move { topic: Arc::clone(&source.stored), from, span, due, frames });
             if bytes >= MOVE_MAX {
                 bytes = 0;
                 broker.settled(broker.commits().relocate(std::mem::take(&mut moves))).await.ok()?;
