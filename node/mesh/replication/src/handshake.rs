@@ -56,6 +56,11 @@ impl Replication {
         put_records(send, request, Some(0)).await?;
         if !missing.0.is_empty() {
             self.fetch(task, frames, &greeting).await?;
+            for (key, theirs) in &greeting.topics {
+                if let Some(topic) = self.broker.topic(key.as_str()) {
+                    self.broker.close_finished_gaps(&topic, theirs);
+                }
+            }
             self.reload_all(task).await;
             self.merge(&greeting).await?;
         }

@@ -38,6 +38,8 @@ impl Broker {
             return Ok(reopened);
         }
         self.follow_pauses(topic, theirs);
+        // First this: after a redelivery here, the replica's FINs count as outdated.
+        self.close_finished_gaps(topic, theirs);
 
         let mut stored = theirs.present.difference(&theirs.deleted_here);
         stored.remove(0, self.deleted_below(topic.name()));

@@ -61,21 +61,7 @@ impl Broker {
         // History that has given way for lack of space would only fill the disk again.
         let has_given_way = self.evictions.lock().has_hit_own;
         let worth_fetching = if has_given_way { theirs.backlog() } else { theirs.present.clone() };
-        let needed_there =
-            theirs.channels.values().flat_map(|channel| channel.dead.values().flat_map(RangeSet::iter));
-        let needed_there: RangeSet = needed_there.chain(worth_fetching.iter()).collect();
-        let mut finished = topic.close_gaps(theirs.change, |name| {
-            theirs
-                .channels
-                .get(name)
-                .map(|channel| channel.finished.difference(&needed_there))
-                .unwrap_or_default()
-        });
-        // A replica sends back nothing that it has finished, so the quarantine must not wait for that.
-        if topic.has_no_redeliveries_after(theirs.change) {
-            finished.extend(theirs.present.difference(&theirs.backlog()).iter());
-        }
-        self.quarantine.lock().note_finished(topic.key(), &finished);
+        self.close_gaps_except(topic, theirs, &worth_fetching);
 
         let mut useful = theirs.redeliveries();
         if !has_given_way && self.room_for_history().await > 0 {
@@ -97,6 +83,22 @@ impl Broker {
         }
         theirs.finished_here = gaps;
         missing
+    }
+
+    /// Stop looking for the messages that every channel has finished at a replica. It lists them until it reclaims them, but
+    /// sends them back only as history.
+    pub fn close_finished_gaps(&self, topic: &Topic, theirs: &Description) {
+        self.close_gaps_except(topic, theirs, &theirs.backlog());
+    }
+
+    fn close_gaps_except(&self, topic: &Topic, theirs: &Description, wanted: &RangeSet) {
+        let dead =
+            theirs.channels.values().flat_map(|channel| channel.dead.values().flat_map(RangeSet::iter));
+        let wanted: RangeSet = dead.chain(wanted.iter()).collect();
+        let finished = topic.close_gaps(theirs.change, |name| {
+            theirs.channels.get(name).map(|channel| channel.finished.difference(&wanted)).unwrap_or_default()
+        });
+        self.quarantine.lock().note_finished(topic.key(), &finished);
     }
 
     /// The numbers of the newest messages that one of this node's topics stores, as first and end.
