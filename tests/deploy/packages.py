@@ -112,6 +112,13 @@ class FromFiles(Project):
         self.assertIn("Provides-Extra: node", metadata)
         self.assertNotIn("Requires-Dist: bruit", metadata)
 
+    def test_the_client_installs_beside_any_vitest_and_brings_none(self) -> None:
+        (self.dir / "vitest").mkdir()
+        (self.dir / "vitest/package.json").write_text(json.dumps({"name": "vitest", "version": "2.1.9"}))
+        (self.dir / "package.json").write_text(json.dumps({"devDependencies": {"vitest": "file:vitest"}}))
+        self.call("npm", "install", "--offline", "--no-audit", "--omit=dev", f"./bruit-{VERSION}.tgz")
+        self.assertFalse((self.dir / "node_modules/vitest").exists())
+
     def test_python(self) -> None:
         self.pytest(commands("bruit_bin"))
 
