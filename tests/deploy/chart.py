@@ -65,6 +65,13 @@ def api(objects: Iterable[dict]) -> dict[str, dict]:
     return answers
 
 
+class Scaling(unittest.TestCase):
+    def test_the_number_of_application_pods_is_left_to_others_unless_it_is_set(self) -> None:
+        self.assertNotIn("replicas", render(SIDECAR)["Deployment/queue-app"]["spec"])
+        for count in [0, 2]:
+            self.assertEqual(render(SIDECAR, f"--set=app.replicas={count}")["Deployment/queue-app"]["spec"]["replicas"], count)
+
+
 class Reachable(unittest.TestCase):
     def test_consumers_reach_a_node_that_refuses_publishes(self) -> None:
         release = render(SIDECAR)

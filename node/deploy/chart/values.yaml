@@ -42,7 +42,8 @@ hostPath: /var/lib/bruit
 
 # For sidecar: the Deployment of your application, which finds its node at 127.0.0.1:4150.
 app:
-  replicas: 1
+  # Leave it unset if an autoscaler or `kubectl scale` decides. Kubernetes then begins with one pod.
+  replicas: null
   # A Secret whose key `token` is the application's token. With it the sidecar is `bruit sidecar`, and without it a member of the mesh.
   tokenSecretName: ""
   # For `bruit sidecar`: whether it uses TLS, with the authority in that Secret's key `ca.crt`, and more flags.

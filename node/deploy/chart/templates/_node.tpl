@@ -179,6 +179,7 @@ env:
 startupProbe:
   exec: {command: [bruit, health]}
   periodSeconds: 1
+  timeoutSeconds: 10
   failureThreshold: 600
 {{- /* It passes while the mesh is away, which a restart would not mend. */}}
 livenessProbe:

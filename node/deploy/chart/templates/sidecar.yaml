@@ -32,7 +32,10 @@ metadata:
   name: {{ .Release.Name }}-app
   labels: {{- include "bruit.labels" . | nindent 4 }}
 spec:
+  {{- /* 0 is a value too. */}}
+  {{- if not (kindIs "invalid" .Values.app.replicas) }}
   replicas: {{ .Values.app.replicas }}
+  {{- end }}
   selector:
     matchLabels: {{- include "bruit.labels" . | nindent 6 }}
       app.kubernetes.io/component: app
