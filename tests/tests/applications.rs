@@ -9,6 +9,7 @@ use crate::{
     headers::publish,
     pull::{answer, done, pull, pull_one},
     sidecars::beside,
+    teams::ask,
 };
 
 fn declare(node: &Node, policies: &str) -> Value {
@@ -86,6 +87,21 @@ fn a_batch_has_headers_times_and_keys_for_each_message() {
     assert_eq!((&first["id"], &first["headers"]["id"]), (&stored[0]["id"], &json!("1")));
     let later = &peek(&mesh[1], "channel=c&state=deferred")[0];
     assert_eq!((&later["id"], &later["body_base64"]), (&stored[1]["id"], &json!("/w==")));
+}
+
+#[test]
+fn a_batch_names_a_header_of_the_request_that_it_drops() {
+    let node = Node::start();
+    let hint = |name: &str, own: Value| {
+        let batch = json!({ "messages": [{ "body": "a", "headers": own }] }).to_string();
+        let reply = ask(node.http(), "", "POST /publish/batch?topic=t", &format!("{name}: x\r\n"), &batch);
+        assert_eq!(reply.status, 200);
+        reply.header("x-bruit-hint").unwrap_or_default().to_owned()
+    };
+    for name in ["idempotency-key", "bruit-header-tenant", "traceparent"] {
+        assert!(hint(name, json!({})).contains(&format!("{name} was ignored")), "{name}");
+    }
+    assert_eq!(hint("traceparent", json!({ "traceparent": "y" })), "");
 }
 
 #[test]

@@ -2,14 +2,20 @@
 
 use std::time::Duration;
 
-use bruit_access::message_headers::batch::{self, Entry};
+use bruit_access::message_headers::{
+    batch::{self, Entry},
+    is_deliberate,
+};
 use bruit_http::reply::{self, Answer, ApiError};
 use bruit_queues::PublishKind;
 use bruit_wire::TopicName;
+use http::HeaderName;
 use serde::Serialize;
 
 use super::publish::{Published, answer, key_hint, schedule, too_big, unforged};
 use crate::http::call::Call;
+
+const TRACE: &str = "traceparent";
 
 #[derive(Serialize)]
 struct Response {
@@ -34,7 +40,8 @@ pub(crate) async fn publish(call: Call) -> Answer {
         delays.push(admit(&call, entry, now_ms).map_err(numbered)?);
     }
     let count = entries.len();
-    let hint = entries.first().and_then(|first| key_hint(state, &topic, first.headers.headers()));
+    let hint = header_hint(&call).or_else(|| key_hint(state, &topic, entries.first()?.headers.headers()));
+    let hint = hint.or_else(|| trace_hint(&call, &entries));
     let durable =
         publisher.publish(&topic, PublishKind::Numbered, entries.iter().map(Entry::content).zip(delays));
     drop(entries);
@@ -48,6 +55,22 @@ pub(crate) async fn publish(call: Call) -> Answer {
         reply::json(&Response { messages: (0..count).map(|it| Published::of(&accepted, it)).collect() })
     };
     Ok(reply::hinted(answer(outcome, list), hint))
+}
+
+/// The request's headers belong to no message. As the key of each, its `Idempotency-Key` would make all but one a duplicate.
+fn header_hint(call: &Call) -> Option<String> {
+    call.request.headers.keys().map(HeaderName::as_str).find(|name| is_deliberate(name)).map(ignored)
+}
+
+/// Instrumented HTTP adds a trace to every request, which is no loss if the messages have their own.
+fn trace_hint(call: &Call, entries: &[Entry]) -> Option<String> {
+    let is_lost =
+        call.request.headers.contains_key(TRACE) && entries.first()?.headers.headers().get(TRACE).is_none();
+    is_lost.then(|| ignored(TRACE))
+}
+
+fn ignored(name: &str) -> String {
+    format!("the header {name} was ignored: in a batch, each message has its own in the field headers")
 }
 
 /// Check a message as `/publish` does, and return its delay.
