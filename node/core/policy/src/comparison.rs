@@ -4,7 +4,11 @@ use std::{cmp::Ordering, fmt};
 
 use bruit_wire::nsq::Content;
 
-use super::key::{Key, json_at};
+use super::{
+    date::{self, Date},
+    doubts,
+    key::{Key, json_at},
+};
 
 /// Each sign, the longer ones first, with the outcomes that it accepts. Patterns are no comparison, and have none.
 const SIGNS: [(&str, &[Ordering]); 8] = [
@@ -36,6 +40,8 @@ pub struct Comparison {
     accepts: &'static [Ordering],
     /// As it was typed, with any quotation marks.
     value: String,
+    /// The value, if it is a date.
+    date: Option<Date>,
 }
 
 impl Comparison {
@@ -48,7 +54,21 @@ impl Comparison {
         let key_text = if is_field { pointer(left.trim())? } else { left.trim().to_owned() };
         let value = Some(right.trim().to_owned()).filter(|value| !value.is_empty())?;
         let is_spaced = left.ends_with(' ') && right.starts_with(' ');
-        Some(Self { key: Key::parse(&key_text)?, key_text, is_field, is_spaced, sign, accepts, value })
+        let plain = Self {
+            key: Key::parse(&key_text)?,
+            key_text,
+            is_field,
+            is_spaced,
+            sign,
+            accepts,
+            value,
+            date: None,
+        };
+        Some(Self { date: Date::parse(plain.wanted()), ..plain })
+    }
+
+    fn is_ranking(&self) -> bool {
+        self.sign.starts_with(['<', '>'])
     }
 
     /// Whether policies and routes have its sign too.
@@ -64,16 +84,15 @@ impl Comparison {
         if let Some((foreign, own)) = FOREIGN_SIGNS.iter().find(|(foreign, _)| typed.starts_with(foreign)) {
             return Some(format!("write {own} for {foreign}"));
         }
-        if self.is_storable() || self.quoted().is_some() {
+        if self.is_storable() || self.quoted().is_some() || self.date.is_some() {
             return None;
         }
 
         let is_one = !value.contains(|c: char| c.is_whitespace() || ",;|&*<>=~\"'`“”‘’„«[({".contains(c));
-        let is_date =
-            value.split_once('-').is_some_and(|(year, _)| year.len() == 4 && year.parse::<u16>().is_ok());
+        let is_serial = date::begins_with_year(value) && !date::is_miswritten(value);
         let lower = value.to_lowercase();
         let advice = match lower.as_str() {
-            _ if *sign != "!=" && is_one && (is_date || Decimal::parse(value).is_some()) => return None,
+            _ if *sign != "!=" && is_one && (is_serial || Decimal::parse(value).is_some()) => return None,
             _ if *sign != "!=" => {
                 "write a number such as 1000 or a date such as 2026-05-01, and && between conditions"
             }
@@ -83,6 +102,21 @@ impl Comparison {
             _ => return None,
         };
         Some(format!("after {sign}, {advice}. Put {value} in quotation marks if you mean that text"))
+    }
+
+    /// What to write instead, if it is valid but probably matches nothing.
+    pub(super) fn hint(&self) -> Option<String> {
+        let wanted = self.wanted();
+        let has_year = wanted.split(|c: char| !c.is_ascii_digit()).any(|digits| digits.len() == 4);
+        if self.is_ranking() && has_year && self.date.is_none() && Decimal::parse(wanted).is_none() {
+            return Some(format!("{wanted} is compared as a text: write a date such as 2026-05-01T09:45"));
+        }
+        doubts::hint_on_key(&self.key)
+    }
+
+    /// The value without quotation marks.
+    fn wanted(&self) -> &str {
+        self.quoted().unwrap_or(self.value.trim_matches('"'))
     }
 
     fn quoted(&self) -> Option<&str> {
@@ -97,7 +131,7 @@ impl Comparison {
     }
 
     fn outcome(&self, content: Content<'_>) -> Option<Ordering> {
-        let wanted = self.quoted().unwrap_or(self.value.trim_matches('"'));
+        let wanted = self.wanted();
         let (found, is_text) = match &self.key {
             Key::Json(names) => match json_at(content.body, names)? {
                 raw if raw.starts_with('"') => (serde_json::from_str(raw).ok()?, true),
@@ -107,7 +141,7 @@ impl Comparison {
         };
 
         // The text "0123" is not 123, but "10" is more than 9.
-        let is_ranking = self.sign.starts_with(['<', '>']);
+        let is_ranking = self.is_ranking();
         let is_numeric = !is_text || (is_ranking && self.quoted().is_none());
         match (Decimal::parse(&found), Decimal::parse(wanted).filter(|_| is_numeric)) {
             (Some(found), Some(wanted)) => Some(found.cmp(&wanted)),
@@ -116,14 +150,34 @@ impl Comparison {
             // Nor may `tags != vip` select ["vip"], or `paid != 1` true.
             _ if !is_text && found.starts_with('[') && wanted != "null" && !wanted.starts_with('[') => None,
             (_, Some(_)) if ["true", "false"].contains(&&*found) => None,
+            _ if is_ranking => self.rank(&found),
+            _ if self.sign == "!=" && self.is_same_date(&found) => Some(Ordering::Equal),
             _ => Some(found.as_str().cmp(wanted)),
         }
+    }
+
+    /// Where a text stands to the value. A date is neither before nor after what is written otherwise, such as "n/a" or 1.5.2026.
+    fn rank(&self, found: &str) -> Option<Ordering> {
+        let wanted = self.date.as_ref().map_or(self.wanted(), |date| &date.padded);
+        let is_one_a_date = match (Date::parse(found), &self.date) {
+            (Some(found), Some(wanted)) => return Some(found.compare(wanted)),
+            (Some(found), None) => found.has_day() && wanted.contains(|c: char| c.is_ascii_digit()),
+            (None, date) => date.is_some() && self.quoted().is_none(),
+        };
+        (!is_one_a_date || date::are_written_alike(found, wanted)).then(|| found.cmp(wanted))
+    }
+
+    fn is_same_date(&self, found: &str) -> bool {
+        let Some(wanted) = self.date.as_ref().filter(|date| date.has_day()) else { return false };
+        Date::parse(found).is_some_and(|found| found.compare(wanted).is_eq())
     }
 }
 
 impl fmt::Display for Comparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {} {}", self.key_text, self.sign, self.value)
+        let date = self.date.as_ref().filter(|_| self.is_ranking());
+        let padded = date.map(|date| self.value.replace(self.wanted(), &date.padded));
+        write!(f, "{} {} {}", self.key_text, self.sign, padded.as_ref().unwrap_or(&self.value))
     }
 }
 

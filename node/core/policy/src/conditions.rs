@@ -7,7 +7,7 @@ use std::fmt;
 
 use bruit_wire::nsq::Content;
 
-use super::{AND, Comparison, Only, When, doubts, routes};
+use super::{AND, Comparison, Only, When, routes};
 
 /// Conditions that all have to hold, with [`AND`] between them.
 #[derive(Debug, PartialEq, Eq)]
@@ -70,7 +70,7 @@ impl Conditions {
 
     /// What to write instead, if they are valid but probably match nothing.
     pub fn hint(&self) -> Option<String> {
-        let of_comparisons = || self.comparisons.iter().find_map(|it| doubts::hint_on_key(&it.key));
+        let of_comparisons = || self.comparisons.iter().find_map(Comparison::hint);
         self.lists.iter().find_map(Only::hint).or_else(of_comparisons)
     }
 }
@@ -138,6 +138,44 @@ mod tests {
     }
 
     #[test]
+    fn a_date_is_read_as_it_was_typed() {
+        for (found, condition, fits) in [
+            ("2026-04-30", "< 2026-5-1", true),
+            ("2026-05-01", "< '2026-5-1'", false),
+            ("2026-06-01", "< 2026-May", false),
+            ("2026-05-01", ">= 2026.5.1", true),
+            ("2026/04/30", "> 2026-05-01", false),
+            ("2026-05-01T10:00:00Z", "< 2026-05-01T9:45", false),
+            ("2026-05-01T09:00:00Z", "< 2026-05-01 9:45", true),
+            ("2026-05-01 23:00:00", "< 2026-05-01T09:45", false),
+            ("2026-05-01T09:00:00Z", "< 2026-05-01T09:45+02:00", false),
+            ("2026-05-01T09:00:00Z", "<= 2026-05-01", false),
+            ("2026-05-01", "!= 2026-5-1", false),
+            ("2026-05-01", "> '01.06.2026'", false),
+            ("2026-05-01", "< 2026-Q1", false),
+            ("12/31/2026", "< 2026-05-01", false),
+            ("n/a", "> 2026-05-01", false),
+            ("", "< 2026-05-01", false),
+            // These are texts.
+            ("2026-05-01", "> '2026'", true),
+            ("2026-0043", "> 2026-0042", true),
+            ("2026-W19", "> 2026-W18", true),
+            ("2026-05-02_a.csv", "> 2026-05-01", true),
+            ("2026-05-01_b", "> 2026-05-01_a", true),
+        ] {
+            let body = format!(r#"{{"a":"{found}"}}"#);
+            let typed = Conditions::typed(&format!("a {condition}")).unwrap();
+            for wanted in [Conditions::typed(&typed.to_string()).unwrap(), typed] {
+                assert_eq!(wanted.fit(body.as_bytes().into()), fits, "{found} {condition}");
+            }
+        }
+        assert_eq!(
+            Conditions::typed("a < 2026-May-1t9:45").unwrap().to_string(),
+            "json:/a < 2026-05-01T09:45"
+        );
+    }
+
+    #[test]
     fn a_comma_drops_no_condition() {
         for first in ["header:a=1", "header:a = 1", "header:a ~ x*", "json:/a=1", "json:/a ~ x*"] {
             for second in
@@ -168,6 +206,11 @@ mod tests {
             "c != `de`",
             "due < now",
             "day > -1h",
+            "day < 2026-31-05",
+            "day < 2026-Mai-01",
+            "day < 2026-05-01T09:45pm",
+            "day < 2026-5-1st",
+            "day < 1.5.2026",
             "items > 1k",
             "json:/a = 1 && ",
             "json:/a = x*",

@@ -5,6 +5,7 @@
 
 use super::{
     comparison::{Comparison, pointer},
+    date::Date,
     key::Key,
 };
 
@@ -151,7 +152,10 @@ pub(super) fn hint(key: &Key, values: &[String], are_patterns: bool) -> Option<S
             Some("in a pattern, write * for any characters".to_owned())
         }
         _ if are_patterns && value.contains(" or ") => Some("write commas between patterns".to_owned()),
-        _ => None,
+        _ => {
+            let date = Date::parse(value).filter(|date| date.has_day() && date.padded != *value)?;
+            Some(format!("only the very text {value} matches, and not {}", date.padded))
+        }
     };
     hint_on_key(key).or_else(|| values.iter().find_map(of_value))
 }

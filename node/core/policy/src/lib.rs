@@ -9,6 +9,7 @@ mod carried;
 mod clearance;
 mod comparison;
 mod conditions;
+mod date;
 mod declared;
 mod doubts;
 mod home;
