@@ -1,6 +1,8 @@
 //! Conditions with `<`, `>` and `!=`: what they select in commands, searches and the live tail.
 
-use bruit_tests::Options;
+use std::io::{ErrorKind, Write as _};
+
+use bruit_tests::{Node, Options};
 
 use crate::{cli_mesh::asked, copies::copying, history::said};
 
@@ -21,4 +23,35 @@ fn a_date_drops_only_what_is_before_it_however_it_is_typed() {
     assert!(skip("2026-31-05", "--yes").stderr.contains("a date such as 2026-05-01"));
     assert_eq!(skip("2026-5-1", "--yes").code, Some(0));
     mesh[0].wait_for("t", "c", "depth", 8);
+}
+
+/// So many conditions for a URL, each with its number in the place of `N`.
+fn joined(count: usize, condition: &str) -> String {
+    Vec::from_iter((0..count).map(|number| condition.replace('N', &number.to_string()))).join("+%26%26+")
+}
+
+#[test]
+fn conditions_are_limited_but_one_key_may_differ_from_many_values() {
+    let node = Node::start();
+    node.client().publish_all("t", &[r#"{"id":999}"#, r#"{"id":1000}"#]);
+    let peek = |only: String| node.http().get(&format!("/messages?topic=t&only={only}"));
+    assert_eq!(peek(joined(1000, "id!%3DN")).json()["messages"][0]["body"], r#"{"id":1000}"#);
+    assert_eq!(peek(joined(256, "keyN!%3D1")).status, 200);
+    let refused = peek(joined(257, "keyN!%3D1"));
+    assert!(refused.status == 400 && refused.text().contains("at most 256"), "{}", refused.text());
+}
+
+#[test]
+fn metrics_are_answered_while_a_search_has_many_conditions() {
+    let node = Node::start();
+    node.http().post_ok("/mpub?topic=t", "{\"id\":1999}\n".repeat(50_000));
+    let only = joined(2000, "id!%3DN");
+    // This is far more work than all that follows, and ends when its client goes.
+    let mut search = node.http().connect();
+    write!(search, "GET /messages?topic=t&only={only} HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
+    for _ in 0..10 {
+        assert_eq!(node.http().get("/metrics").status, 200);
+    }
+    search.set_nonblocking(true).unwrap();
+    assert_eq!(search.peek(&mut [0]).map_err(|it| it.kind()), Err(ErrorKind::WouldBlock));
 }

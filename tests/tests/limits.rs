@@ -117,6 +117,10 @@ const TESTS: &[(&str, &str)] = &[
     ("responses to `/read` in the making", "memory::many_readers_at_once_take_turns"),
     ("leases of a channel at one node", "pull::pulls_wait_while_too_many"),
     ("channels that a node serves over HTTP", "pull::a_channel_too_many_is_refused"),
+    (
+        "conditions of a command or search; all `!=`, `<` and `>` of one key count as one",
+        "comparisons::conditions_are_limited",
+    ),
     ("levels of a field in the filter of a live tail", "requests::a_deep_body_is_searched"),
     ("series of topics and channels in `/metrics`", "statsd::metrics_have_the_names"),
     (

@@ -48,6 +48,10 @@ const FIXED: &[(&str, &str)] = &[
     ("messages in a pull, and receipts in a request", "leases::BATCH_MAX"),
     ("leases of a channel at one node", "consumer::LEASES_MAX"),
     ("channels that a node serves over HTTP", "lib::CONSUMERS_MAX"),
+    (
+        "conditions of a command or search; all `!=`, `<` and `>` of one key count as one",
+        "conditions::CONDITIONS_MAX",
+    ),
     ("levels of a field in the filter of a live tail", "filter::DEPTH_MAX"),
     ("histories for charts, each queue has up to two", "charts::SERIES_MAX"),
     ("responses to the web UI that are kept for 2 s", "data::KEPT_MAX"),

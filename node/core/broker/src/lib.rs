@@ -33,6 +33,7 @@ mod tasks;
 mod tests;
 mod timer;
 mod topic;
+mod turns;
 mod unclaimed;
 mod unheard;
 mod worklist;
@@ -103,4 +104,5 @@ pub use self::{
         unread::Stretch,
         usage::{Usage, Why},
     },
+    turns::Turns,
 };

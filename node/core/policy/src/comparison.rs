@@ -31,7 +31,7 @@ const FOREIGN_SIGNS: [(&str, &str); 5] =
 pub struct Comparison {
     pub key: Key,
     /// The key as a policy names it.
-    key_text: String,
+    pub(super) key_text: String,
     /// Whether it was typed as a field, without `json:`.
     pub is_field: bool,
     /// Whether the sign has spaces around it.
@@ -42,6 +42,14 @@ pub struct Comparison {
     value: String,
     /// The value, if it is a date.
     date: Option<Date>,
+}
+
+/// What a message has at a key.
+pub(super) struct Found {
+    value: String,
+    /// Otherwise the value is JSON.
+    is_text: bool,
+    number: Option<Decimal>,
 }
 
 impl Comparison {
@@ -127,31 +135,38 @@ impl Comparison {
 
     /// A message without the key meets no comparison.
     pub fn fits(&self, content: Content<'_>) -> bool {
-        self.outcome(content).is_some_and(|outcome| self.accepts.contains(&outcome))
+        self.read(content).is_some_and(|found| self.holds_for(&found))
     }
 
-    fn outcome(&self, content: Content<'_>) -> Option<Ordering> {
-        let wanted = self.wanted();
-        let (found, is_text) = match &self.key {
+    pub(super) fn holds_for(&self, found: &Found) -> bool {
+        self.outcome(found).is_some_and(|outcome| self.accepts.contains(&outcome))
+    }
+
+    pub(super) fn read(&self, content: Content<'_>) -> Option<Found> {
+        let (value, is_text) = match &self.key {
             Key::Json(names) => match json_at(content.body, names)? {
                 raw if raw.starts_with('"') => (serde_json::from_str(raw).ok()?, true),
                 raw => (raw.to_owned(), false),
             },
             key => (String::from_utf8_lossy(&key.read(content)?).into_owned(), true),
         };
+        Some(Found { number: Decimal::parse(&value), value, is_text })
+    }
 
+    fn outcome(&self, Found { value: found, is_text, number }: &Found) -> Option<Ordering> {
+        let wanted = self.wanted();
         // The text "0123" is not 123, but "10" is more than 9.
         let is_ranking = self.is_ranking();
         let is_numeric = !is_text || (is_ranking && self.quoted().is_none());
-        match (Decimal::parse(&found), Decimal::parse(wanted).filter(|_| is_numeric)) {
+        match (number, Decimal::parse(wanted).filter(|_| is_numeric)) {
             (Some(found), Some(wanted)) => Some(found.cmp(&wanted)),
             // Otherwise null and "n/a" would be more than any number.
             (_, number) if is_ranking && (number.is_some() || !is_text) => None,
             // Nor may `tags != vip` select ["vip"], or `paid != 1` true.
             _ if !is_text && found.starts_with('[') && wanted != "null" && !wanted.starts_with('[') => None,
-            (_, Some(_)) if ["true", "false"].contains(&&*found) => None,
-            _ if is_ranking => self.rank(&found),
-            _ if self.sign == "!=" && self.is_same_date(&found) => Some(Ordering::Equal),
+            (_, Some(_)) if ["true", "false"].contains(&found.as_str()) => None,
+            _ if is_ranking => self.rank(found),
+            _ if self.sign == "!=" && self.is_same_date(found) => Some(Ordering::Equal),
             _ => Some(found.as_str().cmp(wanted)),
         }
     }
@@ -222,10 +237,10 @@ impl Decimal {
     }
 
     fn cmp(&self, other: &Self) -> Ordering {
-        let size = |one: &Self| (one.exponent, one.digits.clone());
+        let by_size = (self.exponent, &self.digits).cmp(&(other.exponent, &other.digits));
         match (self.is_negative, other.is_negative) {
-            (false, false) => size(self).cmp(&size(other)),
-            (true, true) => size(other).cmp(&size(self)),
+            (false, false) => by_size,
+            (true, true) => by_size.reverse(),
             _ => other.is_negative.cmp(&self.is_negative),
         }
     }

@@ -9,12 +9,16 @@ use bruit_wire::nsq::Content;
 
 use super::{AND, Comparison, Only, When, routes};
 
+/// Most conditions, each of which reads the message anew. The comparisons of one key share a read, and count as one.
+const CONDITIONS_MAX: usize = 256;
+
 /// Conditions that all have to hold, with [`AND`] between them.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Conditions {
     /// Their usual spelling, which reads as the same conditions again.
     text: String,
     lists: Vec<Only>,
+    /// Sorted by their keys.
     comparisons: Vec<Comparison>,
 }
 
@@ -39,10 +43,18 @@ impl Conditions {
             }
         }
 
+        let written = Vec::from_iter(comparisons.iter().map(Comparison::to_string));
+        comparisons.sort_by(|one, other| one.key_text.cmp(&other.key_text));
+        let count = lists.len() + by_key(&comparisons).count();
+        if count > CONDITIONS_MAX {
+            return Err(format!(
+                "these are {count} conditions, and at most {CONDITIONS_MAX} may be joined: leave some out"
+            ));
+        }
+
         let stored = (!lists.is_empty()).then(|| storable(&lists.join(AND))).transpose()?;
         let lists = stored.as_deref().map(routes::conditions).unwrap_or_default();
-        let text =
-            Vec::from_iter(stored.into_iter().chain(comparisons.iter().map(Comparison::to_string))).join(AND);
+        let text = Vec::from_iter(stored.into_iter().chain(written)).join(AND);
         Ok(Self { text, lists, comparisons })
     }
 
@@ -61,7 +73,15 @@ impl Conditions {
     }
 
     pub fn fit(&self, content: Content<'_>) -> bool {
-        self.lists.iter().all(|one| one.fits(content)) && self.comparisons.iter().all(|one| one.fits(content))
+        let hold = |all: &[Comparison]| {
+            all[0].read(content).is_some_and(|found| all.iter().all(|one| one.holds_for(&found)))
+        };
+        self.lists.iter().all(|one| one.fits(content)) && by_key(&self.comparisons).all(hold)
+    }
+
+    /// About how often [`fit`](Self::fit) goes through a message at worst.
+    pub fn passes(&self) -> usize {
+        self.lists.iter().map(Only::passes).sum::<usize>() + self.comparisons.len()
     }
 
     pub const fn has_comparisons(&self) -> bool {
@@ -73,6 +93,10 @@ impl Conditions {
         let of_comparisons = || self.comparisons.iter().find_map(Comparison::hint);
         self.lists.iter().find_map(Only::hint).or_else(of_comparisons)
     }
+}
+
+fn by_key(sorted: &[Comparison]) -> impl Iterator<Item = &[Comparison]> {
+    sorted.chunk_by(|one, other| one.key_text == other.key_text)
 }
 
 /// Conditions in the words in which a route stores them.

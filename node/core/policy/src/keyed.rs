@@ -51,6 +51,11 @@ impl Only {
         self.values.iter().any(|value| *value.as_bytes() == *key)
     }
 
+    /// How often it may go through a message: once for each pattern or value.
+    pub(super) const fn passes(&self) -> usize {
+        self.values.len()
+    }
+
     pub(super) fn hint(&self) -> Option<String> {
         doubts::hint(&self.key, &self.values, self.are_patterns)
     }

@@ -6,6 +6,7 @@ use bruit_wire::nsq::MessageView;
 use tokio::time::Instant;
 
 use super::{Topic, history::Selector};
+use crate::turns::Turns;
 
 /// Most stretches that one sweep goes through. Each costs a read.
 const SPANS_MAX: usize = 16 * 1024;
@@ -46,6 +47,7 @@ impl Topic {
             return Ok(sweep);
         };
 
+        let mut turns = Turns::new(wanted.only.as_deref());
         let spans = self.with_tail(|tail| tail.spans_below(end, SPANS_MAX));
         for span in spans.iter().take_while(|span| span.end() > lowest) {
             if sweep.bytes >= bytes || began.elapsed() >= SWEEP_MAX {
@@ -66,6 +68,7 @@ impl Topic {
                     std::thread::yield_now();
                 }
                 sweep.bytes += frame.len();
+                turns.count(frame.len()).await;
                 if wanted.fits(&message) && !take(*sequence, &message) {
                     return Ok(sweep);
                 }

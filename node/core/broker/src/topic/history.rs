@@ -9,9 +9,12 @@ use bruit_wire::nsq::MessageView;
 use bytes::Bytes;
 
 use super::Topic;
-use crate::channel::{
-    Channel,
-    unfinished::{MessageState, Whereabouts},
+use crate::{
+    channel::{
+        Channel,
+        unfinished::{MessageState, Whereabouts},
+    },
+    turns::Turns,
 };
 
 /// Bytes that one search looks through. The answer says where to go on.
@@ -341,6 +344,7 @@ impl Topic {
     ) -> io::Result<Option<u64>> {
         let mut searched = 0;
         let mut next = 0;
+        let mut turns = Turns::new(wanted.only.as_deref());
         let first_from = |from| ranges.overlapping(from, u64::MAX).next().map(|(first, ..)| first);
         while let Some(at) = first_from(next) {
             // Retries and dead letters are a range each, and thousands of them lie in one run.
@@ -359,6 +363,7 @@ impl Topic {
                     return Ok(Some(published_ms(&message)));
                 }
                 searched += frame.len();
+                turns.count(frame.len()).await;
                 if wanted.fits(&message) && !take(*sequence, frame.clone()) {
                     return Ok(None);
                 }

@@ -63,6 +63,14 @@ impl Filter {
         }
     }
 
+    pub(super) const fn conditions(&self) -> Option<&Conditions> {
+        match self {
+            Self::All => None,
+            Self::Only(conditions) => Some(conditions),
+            Self::Contains(_, conditions) | Self::Field(_, conditions) => conditions.as_ref(),
+        }
+    }
+
     pub(super) fn accepts<'a>(&self, content: impl Into<Content<'a>>) -> bool {
         let content @ Content { body, .. } = content.into();
         match self {

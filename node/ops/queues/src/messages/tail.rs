@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bruit_access::http_client::escaped;
-use bruit_broker::Topic;
+use bruit_broker::{Topic, Turns};
 use bruit_cluster::ask::{Answers, At, INTERACTIVE, Missing, Request, Who};
 use bruit_gossip::NodeId;
 use bruit_parts::NodeParts;
@@ -162,8 +162,12 @@ async fn newest(
             return NodePage { next: from.max(1), ..NodePage::default() };
         }
     };
-    let read = browsed.messages.iter().filter_map(|(_, frame)| MessageView::parse_frame(frame));
-    let mut wanted: Vec<MessageView<'_>> = read.filter(|message| filter.accepts(message.content())).collect();
+    let mut wanted = Vec::new();
+    let mut turns = Turns::new(filter.conditions());
+    for (_, frame) in &browsed.messages {
+        turns.count(frame.len()).await;
+        wanted.extend(MessageView::parse_frame(frame).filter(|message| filter.accepts(message.content())));
+    }
     // Who names conditions does not miss the messages that fail them.
     let meant = if matches!(filter, Filter::Only(_)) { wanted.len() } else { browsed.messages.len() };
     wanted.drain(..wanted.len().saturating_sub(limit));
