@@ -4,7 +4,7 @@ use std::io::{ErrorKind, Write as _};
 
 use bruit_tests::{Node, Options};
 
-use crate::{cli_mesh::asked, copies::copying, history::said};
+use crate::{cli_mesh::asked, copies::copying, finding::bodies, history::said};
 
 #[test]
 fn a_date_drops_only_what_is_before_it_however_it_is_typed() {
@@ -54,4 +54,21 @@ fn metrics_are_answered_while_a_search_has_many_conditions() {
     }
     search.set_nonblocking(true).unwrap();
     assert_eq!(search.peek(&mut [0]).map_err(|it| it.kind()), Err(ErrorKind::WouldBlock));
+}
+
+#[test]
+fn the_live_tail_guesses_what_a_command_that_drops_must_not() {
+    let node = Node::start();
+    said(&node, &["channel", "create", "t/c"]);
+    let meant = r#"{"day":"2026-05-01","tags":["new"],"paid":false}"#;
+    let others =
+        [r#"{"day":"2025-05-01","tags":["new","vip"],"paid":true}"#, r#"{"day":null}"#, r#"{"day":"n/a"}"#];
+    node.client().publish_all("t", &[&others[..], &[meant]].concat());
+    for filter in ["day+%3E+2026", "tags+!%3D+vip", "paid+!%3D+1"] {
+        let shown = node.http().get(&format!("/mesh/messages?topic=t&last=9&filter={filter}")).json();
+        assert_eq!(bodies(&shown), [meant], "{filter}");
+        let dropped =
+            node.http().post(&format!("/messages/finish?topic=t&channel=c&only={filter}"), "").json();
+        assert_eq!(dropped["done"][0]["messages"], 0, "{filter}");
+    }
 }

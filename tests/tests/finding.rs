@@ -12,12 +12,12 @@ use crate::{
 
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 
-fn found(node: &Node, words: &[&str]) -> Value {
+pub(crate) fn found(node: &Node, words: &[&str]) -> Value {
     let ended = asked(node, &[&["find", "-o", "json"], words].concat());
     serde_json::from_str(&ended.stdout).unwrap_or_else(|error| panic!("{error}: {ended:?}"))
 }
 
-fn bodies(found: &Value) -> Vec<&str> {
+pub(crate) fn bodies(found: &Value) -> Vec<&str> {
     found["messages"]
         .as_array()
         .expect("a list")

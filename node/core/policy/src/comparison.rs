@@ -3,6 +3,7 @@
 use std::{cmp::Ordering, fmt};
 
 use bruit_wire::nsq::Content;
+use serde_json::value::RawValue;
 
 use super::{
     date::{self, Date},
@@ -136,6 +137,34 @@ impl Comparison {
     /// A message without the key meets no comparison.
     pub fn fits(&self, content: Content<'_>) -> bool {
         self.read(content).is_some_and(|found| self.holds_for(&found))
+    }
+
+    /// Like [`fits`](Self::fits), for what only shows messages. It also guesses what is meant by values of different kinds, as in
+    /// `day > 2026` or `tags != vip`.
+    pub fn fits_loosely(&self, content: Content<'_>) -> bool {
+        let outcome =
+            self.read(content).and_then(|found| self.outcome(&found).or_else(|| self.guess(&found)));
+        outcome.is_some_and(|outcome| self.accepts.contains(&outcome))
+    }
+
+    fn guess(&self, Found { value, is_text, .. }: &Found) -> Option<Ordering> {
+        let wanted = self.wanted();
+        let is_meant = match value.as_str() {
+            _ if *is_text => {
+                value.starts_with(|c: char| c.is_ascii_digit()) && Decimal::parse(wanted).is_some()
+            }
+            _ if self.sign != "!=" => false,
+            "true" => wanted != "1",
+            "false" => wanted != "0",
+            list => {
+                let items: Vec<&RawValue> = serde_json::from_str(list).ok()?;
+                let is_wanted = |raw: &str| {
+                    raw == wanted || serde_json::from_str::<String>(raw).is_ok_and(|it| it == wanted)
+                };
+                !items.iter().any(|item| is_wanted(item.get()))
+            }
+        };
+        is_meant.then(|| value.as_str().cmp(wanted))
     }
 
     pub(super) fn holds_for(&self, found: &Found) -> bool {

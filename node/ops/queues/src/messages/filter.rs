@@ -82,7 +82,7 @@ impl Filter {
                 true
             }
             Self::Contains(text, _) => String::from_utf8_lossy(body).to_lowercase().contains(text),
-            Self::Field(field, _) => field.fits(content),
+            Self::Field(field, _) => field.fits_loosely(content),
         }
     }
 }
