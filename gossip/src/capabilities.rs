@@ -43,6 +43,8 @@ pub enum Capability {
     Promotion = 16,
     /// It follows the policy `quota`.
     Quotas = 17,
+    /// It searches for a comparison and for its text in one pass.
+    Alternatives = 18,
 }
 
 /// A set of capabilities. It may contain some that this version does not know.
@@ -75,7 +77,8 @@ impl Capabilities {
         .with(Capability::Comparisons)
         .with(Capability::Defaults)
         .with(Capability::Promotion)
-        .with(Capability::Quotas);
+        .with(Capability::Quotas)
+        .with(Capability::Alternatives);
 
     /// What a node without a note can do at least. Its release may write none, or the note is still on its way.
     pub(crate) fn of_release(version: &str) -> Self {

@@ -4,7 +4,12 @@ use std::io::{ErrorKind, Write as _};
 
 use bruit_tests::{Node, Options};
 
-use crate::{cli_mesh::asked, copies::copying, finding::bodies, history::said};
+use crate::{
+    cli_mesh::asked,
+    copies::copying,
+    finding::{bodies, found},
+    history::said,
+};
 
 #[test]
 fn a_date_drops_only_what_is_before_it_however_it_is_typed() {
@@ -71,4 +76,24 @@ fn the_live_tail_guesses_what_a_command_that_drops_must_not() {
             node.http().post(&format!("/messages/finish?topic=t&channel=c&only={filter}"), "").json();
         assert_eq!(dropped["done"][0]["messages"], 0, "{filter}");
     }
+}
+
+#[test]
+fn a_search_finds_both_the_field_and_the_text_and_a_skip_takes_only_the_field() {
+    let mesh = copying(2, &Options::new());
+    said(&mesh[0], &["channel", "create", "t/c"]);
+    let all = [r#"{"a":4}"#, r#"{"a":5,"rule":"a > 3"}"#, r#"{"b":1,"rule":"a > 3"}"#, "a ~ f(x)"];
+    for body in all {
+        mesh[0].client().publish("t", body);
+    }
+    for node in mesh.iter() {
+        assert_eq!(bodies(&found(node, &["t", "a > 3"])), all[..3]);
+        assert_eq!(bodies(&node.http().get("/messages/find?pattern=t&q=a+%3E+3").json()), all[..3]);
+        assert_eq!(bodies(&found(node, &["t", "a > 3", "--only", "b = 1"])), [all[2]]);
+        assert_eq!(bodies(&found(node, &["t", "a ~ f(x)"])), [all[3]]);
+    }
+    assert_eq!(
+        said(&mesh[1], &["skip", "t/c", "--only", "a > 3", "--yes"]).trim(),
+        "skipped 2 messages of t/c"
+    );
 }

@@ -8,7 +8,7 @@ use std::{
 use bruit_access::http_client::escaped;
 use bruit_admin::{
     http::{ChannelStory, Found, Gone, State, Story},
-    selection::{Selection, may_be_in_body},
+    selection::{Selection, is_ambiguous, may_be_in_body},
 };
 use bruit_wire::human::{counted, grouped};
 use clap::Args;
@@ -64,12 +64,16 @@ pub(crate) async fn run(args: &FindArgs) -> anyhow::Result<ExitCode> {
     let selection =
         input.and_then(|input| input.read(wall_ms(), &TimeZone::system())).map_err(anyhow::Error::msg)?;
     let http = args.show.node.http();
-    let mut found = search(&http, args, &selection.query()).await?;
+    let text = args.sought.as_ref().filter(|sought| selection.contains.is_none() && may_be_in_body(sought));
+    let ambiguous = text.filter(|text| is_ambiguous(text));
+    let query = match ambiguous {
+        // The nodes look for both meanings in one pass.
+        Some(text) => format!("{}&q={}", args.selector.read()?.query(), escaped(text)),
+        None => selection.query(),
+    };
+    let mut found = search(&http, args, &query).await?;
 
-    let as_text = args
-        .sought
-        .as_ref()
-        .filter(|sought| found.messages.is_empty() && selection.contains.is_none() && may_be_in_body(sought));
+    let as_text = text.filter(|_| found.messages.is_empty() && ambiguous.is_none());
     if let Some(text) = as_text {
         let by_text = Selection { contains: Some(text.trim().to_owned()), ..args.selector.read()? };
         let before = std::mem::replace(&mut found, search(&http, args, &by_text.query()).await?);
@@ -80,7 +84,7 @@ pub(crate) async fn run(args: &FindArgs) -> anyhow::Result<ExitCode> {
     args.show.print(&serde_json::to_value(&found)?, |is_wide| {
         Vec::from_iter(found.messages.iter().map(|story| told(story, is_wide))).join("\n")
     })?;
-    tell_reach(&found, &selection, as_text.is_some());
+    tell_reach(&found, &selection, as_text.or(ambiguous).is_some());
     Ok(if found.messages.is_empty() && found.missing.is_empty() {
         NOT_FOUND.into()
     } else {
@@ -127,7 +131,7 @@ async fn search(http: &Http, args: &FindArgs, query: &str) -> anyhow::Result<Fou
 }
 
 /// Say on standard error what was looked for, and what could not be looked at.
-fn tell_reach(found: &Found, selection: &Selection, has_fallback: bool) {
+fn tell_reach(found: &Found, selection: &Selection, is_text_too: bool) {
     let Selection { ids, contains, only, .. } = selection;
     let sought = [
         ids.as_ref().map(|ids| {
@@ -137,7 +141,7 @@ fn tell_reach(found: &Found, selection: &Selection, has_fallback: bool) {
         only.as_ref().map(|only| format!(" for {only}")),
     ];
     let sought = Vec::from_iter(sought.into_iter().flatten()).join(" and")
-        + if has_fallback { ", and then for that text" } else { "" }
+        + if is_text_too { ", and for that text" } else { "" }
         + &selection.period(&TimeZone::system());
     let (count, searched) = (found.messages.len(), counted(found.searched, "message"));
     if found.more {

@@ -37,6 +37,20 @@ impl Topic {
     pub async fn search_back(
         &self,
         wanted: &Selector,
+        bounds: (u64, usize),
+        take: impl FnMut(u64, &MessageView<'_>) -> bool,
+    ) -> io::Result<Sweep> {
+        self.search_back_or(wanted, |_, _| false, bounds, take).await
+    }
+
+    /// Like [`search_back`](Self::search_back), but a message of the wanted time and number may have any content if it `is_also_meant`.
+    ///
+    /// # Errors
+    /// The disk cannot be read.
+    pub async fn search_back_or(
+        &self,
+        wanted: &Selector,
+        is_also_meant: impl Fn(u64, &MessageView<'_>) -> bool,
         (below, bytes): (u64, usize),
         mut take: impl FnMut(u64, &MessageView<'_>) -> bool,
     ) -> io::Result<Sweep> {
@@ -69,7 +83,8 @@ impl Topic {
                 }
                 sweep.bytes += frame.len();
                 turns.count(frame.len()).await;
-                if wanted.fits(&message) && !take(*sequence, &message) {
+                if (wanted.fits(&message) || is_also_meant(*sequence, &message)) && !take(*sequence, &message)
+                {
                     return Ok(sweep);
                 }
             }

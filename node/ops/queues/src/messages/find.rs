@@ -29,7 +29,7 @@ pub use self::{
 };
 use super::{
     reach::{MessagesError, Reach, here, name_earlier_releases},
-    selection::{Selection, capability_for},
+    selection::{Selection, capability_for, is_ambiguous},
     target::Gone,
 };
 use crate::{error::Error, queues::Queues};
@@ -76,10 +76,28 @@ pub struct Cursor {
 /// The next part of a search.
 pub struct Find {
     pub selection: Selection,
-    /// What to search for if that finds nothing.
+    /// What to search for if that finds nothing. The text of an [ambiguous](is_ambiguous) search is looked for in any case.
     pub fallback: Option<Selection>,
     pub count: usize,
     pub cursor: Cursor,
+}
+
+/// What has other nodes look for an ambiguous text too, and the conditions that go with it. Earlier releases ignore both.
+pub const OR_CONTAINS: &str = "or_contains";
+pub const OR_ONLY: &str = "or_only";
+
+impl Find {
+    /// What is looked for in the same pass as the selection.
+    fn alternative(&self) -> Option<&Selection> {
+        self.fallback.as_ref().filter(|it| it.contains.as_deref().is_some_and(is_ambiguous))
+    }
+
+    /// Whether a search that finds nothing has to begin again with the fallback.
+    fn has_second_pass(&self, node: &NodeParts) -> bool {
+        let view = node.mesh.view();
+        let has_earlier = || view.members().iter().any(|it| view.lacks(it.peer.id, Capability::Alternatives));
+        self.fallback.is_some() && (self.alternative().is_none() || has_earlier())
+    }
 }
 
 /// Has a node search these topics.
@@ -94,10 +112,12 @@ impl Request for SearchRequest<'_> {
     fn target(&self) -> (impl AsRef<str> + Send, String) {
         let Find { selection, count, cursor, .. } = self.find;
         let names = escaped(Vec::from_iter(self.topics.iter().map(TopicName::as_str)).join(","));
-        (
-            "/messages/find",
-            format!("topics={names}&n={count}&after={}{}", cursor.to_text(), selection.query()),
-        )
+        let mut query = format!("topics={names}&n={count}&after={}{}", cursor.to_text(), selection.query());
+        if let Some(Selection { contains, only, .. }) = self.find.alternative() {
+            query.extend(contains.as_ref().map(|it| format!("&{OR_CONTAINS}={}", escaped(it))));
+            query.extend(only.as_ref().map(|it| format!("&{OR_ONLY}={}", escaped(it.to_string()))));
+        }
+        ("/messages/find", query)
     }
 }
 
@@ -119,7 +139,8 @@ impl Queues {
         }
         let (topics, has_further) = topics_of(node, pattern, &find.cursor, grant).await?;
         let Answers { nodes, missing } = ask_all(node, reach, &topics, &find).await?;
-        let Find { count, cursor, fallback, .. } = find;
+        let has_second_pass = find.has_second_pass(node);
+        let Find { count, cursor, .. } = find;
         let is_unknown = !pattern.contains('*') && nodes.iter().all(|node| !node.value.has_topics);
         if is_unknown && missing.is_empty() && !node.mesh.view().knows(pattern) {
             return Err(Error::NoTopic.into());
@@ -147,7 +168,7 @@ impl Queues {
         next.has_found |= !found.messages.is_empty();
         if !found.more && (has_further || !next.nodes.is_empty()) {
             found.after = Some(next.to_text());
-        } else if fallback.is_some() && !next.has_found {
+        } else if has_second_pass && !next.has_found {
             found.after = Some(Cursor { is_fallback: true, ..Cursor::default() }.to_text());
         }
 
@@ -222,16 +243,13 @@ async fn ask_all(
 }
 
 /// This node's part.
-pub async fn search_here(
-    node: &NodeParts,
-    topics: &[TopicName],
-    Find { selection, count, cursor, .. }: &Find,
-) -> Result<Part, MessagesError> {
+pub async fn search_here(node: &NodeParts, topics: &[TopicName], find: &Find) -> Result<Part, MessagesError> {
+    let cursor = &find.cursor;
     let me = node.mesh.node_id();
     match cursor.nodes.iter().find(|(node, _)| *node == me) {
         None if !cursor.nodes.is_empty() => Ok(Part { has_topics: true, ..Part::default() }),
         // One more shows that there are more.
-        position => search::search(node, topics, selection, count + 1, position.map(|(_, it)| it)).await,
+        position => search::search(node, topics, find, find.count + 1, position.map(|(_, it)| it)).await,
     }
 }
 

@@ -149,8 +149,14 @@ pub(super) fn capability_for(only: &Conditions) -> Capability {
 pub fn may_be_in_body(sought: &str) -> bool {
     let sought = sought.trim();
     let is_id = [16, 32].contains(&sought.len()) && sought.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let compares = Comparison::parse(sought).is_some_and(|it| it.is_field && !it.sign.starts_with('='));
-    is_id || (compares && Conditions::are_meant(sought))
+    is_id || is_ambiguous(sought)
+}
+
+/// Whether a search means both a comparison and that very text.
+pub fn is_ambiguous(sought: &str) -> bool {
+    let sought = sought.trim();
+    let compares = |part| Comparison::parse(part).is_some_and(|it| it.is_field && !it.sign.starts_with('='));
+    !Conditions::begin_with_key(sought) && sought.split(AND).any(compares) && Conditions::are_meant(sought)
 }
 
 /// The conditions that a search stands for, unless it is for an id or a plain text.
@@ -159,6 +165,7 @@ fn as_conditions(text: &str) -> Option<String> {
         |part: &str, digits| part.len() == digits && part.bytes().all(|byte| byte.is_ascii_hexdigit());
     let parts = Vec::from_iter(text.trim_start_matches("Root=").split(['-', ';']));
     match parts[..] {
+        _ if is_ambiguous(text) && Conditions::typed(text).is_err() => None,
         _ if Conditions::are_meant(text) => Some(text.to_owned()),
         // W3C's trace id, alone or in a `traceparent`.
         [id] | [_, id, _, _] if is_hex(id, 32) => {

@@ -1,9 +1,12 @@
 //! `/messages/find`: where some messages are, and what has become of them in each channel.
 
+use std::sync::Arc;
+
+use bruit_broker::Conditions;
 use bruit_http::reply::{self, Answer, ApiError};
 use bruit_queues::messages::{
-    find::{Cursor, Find, Story, locate, search_here},
-    selection::{Selection, may_be_in_body},
+    find::{Cursor, Find, OR_CONTAINS, OR_ONLY, Story, locate, search_here},
+    selection::{Selection, is_ambiguous, may_be_in_body},
 };
 use bruit_wire::{
     TopicName,
@@ -28,10 +31,7 @@ pub(crate) async fn find(call: Call) -> Answer {
         selected(&call.query, now_ms, (call.is_from_peer(), true)).map_err(ApiError::invalid)?;
     let count = call.query.number("n").unwrap_or(SHOWN.0).clamp(1, SHOWN.1);
     let cursor = call.query.text("after").map(|after| Cursor::parse(&after).ok_or(NO_CURSOR));
-    let is_alone = ["id", "contains", "only"].iter().all(|part| call.query.text(part).is_none());
-    let text = call.query.text("q").filter(|sought| is_alone && may_be_in_body(sought));
-    let fallback =
-        text.map(|it| Selection { ids: None, only: None, contains: Some(it.trim().to_owned()), ..selection });
+    let fallback = fallback(&call, &selection).map_err(ApiError::invalid)?;
     let find = Find { selection, fallback, count, cursor: cursor.transpose()?.unwrap_or_default() };
     if call.is_from_peer() {
         let topics = call.query.required("topics")?;
@@ -46,6 +46,23 @@ pub(crate) async fn find(call: Call) -> Answer {
     let mut result = call.queues().find(call.reach(), &pattern, find, rights(&call)).await?;
     hide_channels(&call, &mut result.messages);
     Ok(reply::json(&Echoed { result, period }))
+}
+
+/// The search for `q` as a text, if `selection` has taken it for something else.
+fn fallback(call: &Call, selection: &Selection) -> Result<Option<Selection>, String> {
+    let names = if call.is_from_peer() { [OR_CONTAINS, OR_ONLY] } else { ["q", "only"] };
+    let [sought, only] = names.map(|name| call.query.text(name));
+    let Some(sought) = sought.filter(|it| selection.contains.is_none() && may_be_in_body(it)) else {
+        return Ok(None);
+    };
+    let as_text = Selection { contains: Some(sought.trim().to_owned()), ..selection.clone() };
+
+    if is_ambiguous(&sought) {
+        let only = only.as_deref().map(Conditions::typed).transpose()?.map(Arc::new);
+        return Ok(Some(Selection { only, ..as_text }));
+    }
+    let is_alone = only.is_none() && call.query.text("id").is_none();
+    Ok(is_alone.then_some(Selection { ids: None, only: None, ..as_text }))
 }
 
 /// What the client's token allows, if that limits it.

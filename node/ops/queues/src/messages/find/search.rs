@@ -4,10 +4,13 @@ use std::collections::BTreeMap;
 
 use bruit_broker::{Selector, Topic};
 use bruit_parts::NodeParts;
-use bruit_wire::TopicName;
+use bruit_wire::{TopicName, nsq::MessageView};
 use serde::{Deserialize, Serialize};
 
-use super::story::{Story, unwanted, with_channels};
+use super::{
+    Find,
+    story::{Story, unwanted, with_channels},
+};
 use crate::{
     messages::{
         reach::{MessagesError, unreadable},
@@ -49,10 +52,11 @@ pub struct Part {
 pub(super) async fn search(
     node: &NodeParts,
     topics: &[TopicName],
-    selection: &Selection,
+    find: &Find,
     count: usize,
     from: Option<&Position>,
 ) -> Result<Part, MessagesError> {
+    let selection = &find.selection;
     let name = |topic: &Topic| (topic.name().to_string(), topic.key().owner());
     let mut parts = Vec::from_iter(topics.iter().flat_map(|name| node.broker.topics_named(name.as_str())));
     parts.retain(|topic| node.replication.answers_for(topic));
@@ -71,23 +75,19 @@ pub(super) async fn search(
         }
 
         let (mut matches, wanted) = (Vec::new(), count - found.messages.len());
+        let alternative = find.alternative().map(|it| selector(node, topic, it));
         let selector = selector(node, topic, selection);
         let any_text = Selector { contains: Vec::new(), ..selector.clone() };
         let owner = topic.key().owner().unwrap_or(node.mesh.node_id().bits());
-        let sweep = topic.search_back(
-            if uuid.is_some() { &any_text } else { &selector },
-            (below, room),
-            |sequence, message| {
-                let is_other = |uuid: &SqsId| {
-                    !selector.fits(message) && !uuid.names(owner, topic.name().as_str(), sequence, message)
-                };
-                if uuid.as_ref().is_some_and(is_other) {
-                    return true;
-                }
-                matches.push((sequence, Story::new(node, topic, message), unwanted(node, topic, message)));
-                matches.len() < wanted
-            },
-        );
+        let is_also_meant = |sequence, message: &MessageView<'_>| {
+            let is_named =
+                uuid.as_ref().is_some_and(|it| it.names(owner, topic.name().as_str(), sequence, message));
+            (is_named && any_text.fits(message)) || alternative.as_ref().is_some_and(|it| it.fits(message))
+        };
+        let sweep = topic.search_back_or(&selector, is_also_meant, (below, room), |sequence, message| {
+            matches.push((sequence, Story::new(node, topic, message), unwanted(node, topic, message)));
+            matches.len() < wanted
+        });
         let sweep = sweep.await.map_err(|error| unreadable(topic, error))?;
         found.messages.extend(with_channels(node, topic, matches));
         found.searched += sweep.messages;
