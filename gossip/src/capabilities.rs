@@ -45,6 +45,8 @@ pub enum Capability {
     Quotas = 17,
     /// It searches for a comparison and for its text in one pass.
     Alternatives = 18,
+    /// It promotes retries without the scheduled messages, and counts the two apart.
+    RetryPromotion = 19,
 }
 
 /// A set of capabilities. It may contain some that this version does not know.
@@ -78,7 +80,8 @@ impl Capabilities {
         .with(Capability::Defaults)
         .with(Capability::Promotion)
         .with(Capability::Quotas)
-        .with(Capability::Alternatives);
+        .with(Capability::Alternatives)
+        .with(Capability::RetryPromotion);
 
     /// What a node without a note can do at least. Its release may write none, or the note is still on its way.
     pub(crate) fn of_release(version: &str) -> Self {

@@ -169,6 +169,34 @@ fn promoted_messages_stay_due_through_a_crash_a_restart_and_a_failover() {
 }
 
 #[test]
+fn retries_are_promoted_without_scheduled_messages_also_after_a_crash_and_in_a_failover() {
+    let events: [fn(&mut Node); 3] = [|_| {}, Node::crash, |node| _ = node.terminate()];
+    for event in events {
+        let mut mesh = copying(2, &Options::new());
+        declare(&mesh[0], "");
+        for (delay, body) in [("delay=200d", "before"), ("", "failed"), ("delay=200d", "behind")] {
+            publish(&mesh[0], delay, &[], body);
+        }
+        assert_eq!(answer(&mesh[0], "/nack?delay=2d", &[pull_one(&mesh[0], "")]), done(1));
+        // Its commit has the nack too.
+        publish(&mesh[0], "delay=200d", &[], "last");
+        wait_until_safe(&mesh[0]);
+        event(&mut mesh[0]);
+
+        let promote = |words: &[&str]| asked(&mesh[1], &[&["promote"], words].concat());
+        wait::until("all are served", || {
+            promote(&["t/c"])
+                .stderr
+                .contains("4 messages of t/c will be promoted: 1 waiting for a retry, 3 scheduled")
+        });
+        assert!(promote(&["t", "--retrying", "--dry-run"]).stdout.starts_with("would promote 1 message "));
+        wait::until("it is promoted", || promote(&["t/c", "--retrying", "--yes"]).code == Some(0));
+        assert_eq!(pull_one(&mesh[1], "lease=1h")["body"], "failed");
+        assert_eq!(peek(&mesh[1], "channel=c&state=deferred").len(), 3);
+    }
+}
+
+#[test]
 fn a_promoted_message_that_has_died_is_redriven_at_once() {
     let mut node = Node::start();
     declare(&node, "");

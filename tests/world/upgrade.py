@@ -46,6 +46,21 @@ class Upgrade(Case):
         there.post(f"/pub?topic={topic}", "after")
         there.post(f"/topic/pause?topic={topic}")
 
+    def test_no_release_promotes_a_scheduled_message_for_a_retry(self):
+        self.nodes = [self.run_node(at, binary) for at, binary in enumerate([OLD, BRUIT, BRUIT])]
+        self.wait_until_whole()
+        queue = "topic=orders&channel=billing"
+        for node in self.nodes:
+            node.post("/topic/create?topic=orders")
+            node.post(f"/channel/create?{queue}")
+            node.post("/pub?topic=orders&defer=3000000", "renew")
+        self.everywhere("all have the topic", "/lookup?topic=orders", lambda answer: len(answer["producers"]) == 3)
+
+        statuses = [request(node.address(), f"/messages/promote?{queue}&retrying=true", "POST")[0] for node in self.nodes]
+        self.assertEqual(statuses[1:], [200, 200])
+        self.everywhere("it is still scheduled", f"/stats?format=json&{queue}",
+                        lambda answer: answer["topics"][0]["channels"][0]["deferred_count"] == 1)
+
     def test_nothing_is_lost(self):
         steps = [(at, binary) for binary in (BRUIT, OLD) for at in random.sample(range(3), 3)]
         print("order:", [at for at, _ in steps])

@@ -138,6 +138,9 @@ pub(crate) struct PromoteArgs {
     queue: QueueName,
     #[command(flatten)]
     selector: SelectorArgs,
+    /// Only messages that wait for a retry: no scheduled ones, and no routed copies
+    #[arg(long)]
+    retrying: bool,
     /// Only count the messages
     #[arg(long)]
     dry_run: bool,
@@ -381,7 +384,7 @@ pub(crate) async fn cancel(args: &CancelArgs) -> anyhow::Result<ExitCode> {
         "say which messages to cancel: --id, --only, or `--to now` for all"
     );
     let careful = Confirmation { dry_run: args.dry_run, yes: args.yes };
-    match change_delayed(&http, &topic, &selection, ("cancel", "cancelled"), careful).await? {
+    match change_delayed(&http, &topic, &selection, Action::Cancel, careful).await? {
         (false, ExitCode::SUCCESS) => {
             Err(stop(NOT_FOUND, "no such message is scheduled: `bruit find` says where it is"))
         }
@@ -396,30 +399,51 @@ pub(crate) async fn cancel(args: &CancelArgs) -> anyhow::Result<ExitCode> {
 pub(crate) async fn promote(args: &PromoteArgs) -> anyhow::Result<ExitCode> {
     let careful = Confirmation { dry_run: args.dry_run, yes: args.yes };
     let selection = args.selector.read()?;
-    match change_delayed(&args.node.http(), &args.queue, &selection, ("promote", "promoted"), careful).await?
-    {
+    let action = if args.retrying { Action::PromoteRetries } else { Action::Promote };
+    match change_delayed(&args.node.http(), &args.queue, &selection, action, careful).await? {
         (false, ExitCode::SUCCESS) if selection.ids.is_some() => {
-            Err(stop(NOT_FOUND, "no such message is delayed: `bruit find` says where it is"))
+            let waits = if args.retrying { "waits for a retry" } else { "is delayed" };
+            Err(stop(NOT_FOUND, format!("no such message {waits}: `bruit find` says where it is")))
         }
         (_, code) => Ok(code),
     }
 }
 
-/// Count delayed messages, ask, and then do what `verb` says. Also return whether there were any.
+/// What to do with delayed messages.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Action {
+    Cancel,
+    Promote,
+    PromoteRetries,
+}
+
+/// Count delayed messages, ask, and then act. Also return whether there were any.
 async fn change_delayed(
     http: &Http,
     queue: &QueueName,
     selection: &Selection,
-    (verb, done): (&str, &str),
+    action: Action,
     Confirmation { dry_run, yes }: Confirmation,
 ) -> anyhow::Result<(bool, ExitCode)> {
-    let target = format!("/messages/{verb}?{}", queue.query());
+    let (verb, done, more) = match action {
+        Action::Cancel => ("cancel", "cancelled", ""),
+        Action::Promote => ("promote", "promoted", ""),
+        // A node of 0.4.0 refuses this parameter.
+        Action::PromoteRetries => ("promote", "promoted", "&retrying=true"),
+    };
+    let target = format!("/messages/{verb}?{}{more}", queue.query());
     let mut outcome = send(http, queue, &target, selection, true).await?;
-    let is_any = outcome.0.messages() + outcome.1.routed.values().sum::<u64>() > 0;
+    let total = outcome.0.messages() + outcome.1.routed.values().sum::<u64>();
+    let is_any = total > 0;
+
+    let delays = (is_any && action != Action::Cancel).then(|| outcome.1.delays(total));
     if is_any && !dry_run {
         let what = summary(&outcome.0, queue, selection) + &outcome.1.copies();
-        consent::obtain(&format!("{what} will be {done}"), yes)?;
+        let delays = delays.map(|it| format!(": {it}")).unwrap_or_default();
+        consent::obtain(&format!("{what} will be {done}{delays}"), yes)?;
         outcome = send(http, queue, &target, selection, false).await?;
+    } else if let Some(delays) = delays {
+        remark!("bruit: {delays}");
     }
 
     let did = if dry_run { &format!("would {verb}") } else { done };
@@ -493,7 +517,7 @@ async fn send(
         // finds out how far all of them get, and the request ends there.
         let trial = if rest.needs_content() { Some(post(&rest, true).await?) } else { None };
         let end = trial.as_ref().and_then(|trial| trial.next_ms).filter(|end| Some(*end) > rest.from_ms);
-        let Outcome { report, deferred, unreached, routed, next_ms, gone, .. } =
+        let Outcome { report, deferred, unreached, retries, scheduled, routed, next_ms, gone, .. } =
             match trial.filter(|_| is_dry && end.is_none()) {
                 Some(trial) => trial,
                 None => post(&Selection { to_ms: end.or(rest.to_ms), ..rest.clone() }, is_dry).await?,
@@ -501,6 +525,8 @@ async fn send(
         whole.done.extend(report.done);
         search.deferred += deferred;
         search.unreached += unreached;
+        search.retries += retries;
+        search.scheduled += scheduled;
         routed.into_iter().for_each(|(topic, count)| *search.routed.entry(topic).or_default() += count);
         if !search.goes_on(&mut rest, Part { missing: report.missing, next_ms: next_ms.or(end), gone }) {
             return Ok((whole, search));

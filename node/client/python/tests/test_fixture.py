@@ -1,7 +1,7 @@
 import threading
 
 import pytest
-from conftest import QUEUE, causes, received
+from conftest import QUEUE, causes, received, until
 
 import bruit
 from bruit.testing import Node
@@ -96,3 +96,22 @@ def test_a_node_that_cannot_start_says_why(monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setenv("BRUIT_BIN", "no-such-binary")
     with pytest.raises(bruit.UnavailableError, match="BRUIT_BIN"):
         Node()
+
+
+def test_retries_can_be_promoted_without_scheduled_messages(bruit_node: Node) -> None:
+    seen: list[str] = []
+
+    @bruit.worker(QUEUE, backoff="1h")
+    def fail_once(message: bruit.Message) -> None:
+        seen.append(message.text())
+        assert message.attempts > 1
+
+    def is_retried() -> bool:
+        bruit_node.promote(retrying=True)
+        return len(seen) > 1
+
+    bruit_node.client.publish("orders", "scheduled", delay=86400)
+    bruit_node.client.publish("orders", "failed")
+    with fail_once.running():
+        until(is_retried)
+    assert (seen, received(bruit_node)) == (["failed", "failed"], [])

@@ -2,7 +2,7 @@ import { Client, Reject, worker } from 'bruit'
 import { test } from 'bruit/vitest'
 import { afterEach, expect, vi } from 'vitest'
 
-import { folder, QUEUE, received, startNode } from './stage.mjs'
+import { folder, QUEUE, received, started, startNode } from './stage.mjs'
 
 afterEach(() => void vi.unstubAllEnvs())
 
@@ -82,4 +82,17 @@ test('a node that cannot start says why', async () => {
   await expect(startNode('--no-such-flag')).rejects.toThrow('--no-such-flag')
   vi.stubEnv('BRUIT_BIN', `${folder()}/bruit`)
   await expect(startNode()).rejects.toThrow('put bruit on the PATH')
+})
+
+test('retries can be promoted without scheduled messages', async ({ bruitNode }) => {
+  await bruitNode.client.publish('orders', 'scheduled', { delay: '1d' })
+  await bruitNode.client.publish('orders', 'failed')
+  const seen: string[] = []
+  const failOnce = worker(QUEUE, { backoff: '1h' }, (message) => {
+    if (seen.push(message.text()) === 1) throw new Error('the database is away')
+  })
+  await started(failOnce)
+  await expect.poll(() => bruitNode.promote(QUEUE, { retrying: true }).then(() => seen.length)).toBeGreaterThan(1)
+  await failOnce.stop()
+  expect([seen, await received(bruitNode)]).toEqual([['failed', 'failed'], []])
 })

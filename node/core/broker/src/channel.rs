@@ -37,7 +37,7 @@ mod failover;
 pub(crate) mod figures;
 mod gate;
 mod leases;
-mod picked;
+pub(crate) mod picked;
 mod reading;
 mod sorting;
 pub(crate) mod stay;

@@ -69,6 +69,7 @@ pub use self::{
         Channel, SubscribeError,
         allowance::{Limit, Need, Share},
         figures::ChannelStats,
+        picked::Delays,
         stay::{Place, Stay},
         unfinished::{MessageState, Whereabouts},
     },

@@ -199,7 +199,7 @@ fn messages() -> Vec<Route> {
             .or_own(Own::Channel)
             .takes(&QUEUE)
             .takes(&SELECTION)
-            .takes(&[flag("dry")]),
+            .takes(&[flag("retrying"), flag("dry")]),
         change(post("/messages/give", Admin, history::redeliver))
             .or_own(Own::Channel)
             .takes(&QUEUE)

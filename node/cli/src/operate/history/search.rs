@@ -8,6 +8,7 @@ use std::{
 
 use bruit_admin::{http::Gone, selection::Selection};
 use bruit_cluster::ask::Missing;
+use bruit_wire::human::grouped;
 use jiff::{Timestamp, tz::TimeZone};
 
 use crate::{
@@ -34,6 +35,9 @@ pub(super) struct Search {
     pub(super) deferred: u64,
     /// How many scheduled messages could not be cancelled.
     pub(super) unreached: u64,
+    /// How many of the promoted messages are of each kind.
+    pub(super) retries: u64,
+    pub(super) scheduled: u64,
     /// The cancelled copies in each topic to which routes lead.
     pub(super) routed: BTreeMap<String, u64>,
     /// Where it has got no further.
@@ -72,6 +76,19 @@ impl Search {
             parts.push(format!("{} elsewhere", rest.iter().map(|(_, count)| *count).sum::<u64>()));
         }
         if parts.is_empty() { String::new() } else { format!(" and routed copies ({})", parts.join(", ")) }
+    }
+
+    /// What `total` promoted messages have been waiting for.
+    pub(super) fn delays(&self, total: u64) -> String {
+        let unknown = total.saturating_sub(self.retries).saturating_sub(self.scheduled);
+        let shown = |count: u64| grouped(count as f64);
+        let mut text =
+            format!("{} waiting for a retry, {} scheduled", shown(self.retries), shown(self.scheduled));
+        text.extend(
+            (unknown > 0).then(|| format!(", {} of either kind where 0.4.0 has counted", shown(unknown))),
+        );
+        text.extend((self.scheduled > 0 && self.retries > 0).then_some(" (--retrying takes only retries)"));
+        text
     }
 
     /// A clause for each node that has not answered.

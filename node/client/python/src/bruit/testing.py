@@ -69,8 +69,11 @@ class Node:
         response = self.client._call(Request("/messages", {**query, "n": "1000"}, method="GET"))
         return [parse_message(fields) for fields in response["messages"]]
 
-    def promote(self, name: str | None = None) -> None:
-        """Make scheduled messages and waiting retries due now: all, or those of `TOPIC` or `TOPIC/CHANNEL`."""
+    def promote(self, name: str | None = None, *, retrying: bool = False) -> None:
+        """Make scheduled messages and waiting retries due now: all, or those of `TOPIC` or `TOPIC/CHANNEL`.
+
+        With `retrying`, scheduled messages stay.
+        """
         # A channel that `drain` creates later needs the same promotion, but not of later messages. The node tells
         # them apart by the millisecond, hence the gap on either side.
         until_ms = time.time_ns() // 10**6 + 2
@@ -78,7 +81,10 @@ class Node:
 
         for each in [name] if name else self.client._call(Request("/topics", {}, method="GET"))["topics"]:
             query = {**names(each), "to": str(until_ms)}
-            self._promotions.append(query)
+            if retrying:
+                query["retrying"] = "true"
+            else:
+                self._promotions.append(query)
             if _channels(self.client._call(_stats(names(each)))):
                 self.client._call(Request("/messages/promote", query))
 

@@ -123,16 +123,16 @@ export class TestNode {
     }
   }
 
-  /** Makes scheduled messages and waiting retries due now: of `TOPIC`, of `TOPIC/CHANNEL`, or all. */
-  async promote(name?: string): Promise<void> {
+  /** Makes scheduled messages and waiting retries due now: of `TOPIC`, of `TOPIC/CHANNEL`, or all. `retrying` takes only retries. */
+  async promote(name?: string, { retrying = false }: { retrying?: boolean } = {}): Promise<void> {
     // A channel that `drain` creates later needs this promotion too, but not of later messages. Times are whole milliseconds.
     const to = Date.now() + 2
     await sleep(4)
     for (const each of name ? [name] : (await this.topics()).map(({ topic }) => topic)) {
       const { topic, channel } = parseName(each)
-      this.promotions.push({ topic, channel, to })
+      if (!retrying) this.promotions.push({ topic, channel, to })
       const exists = (await this.channels(topic)).some((it) => it === (channel ?? it))
-      if (exists) await this.post('/messages/promote', { topic, channel })
+      if (exists) await this.post('/messages/promote', { topic, channel, retrying: retrying || undefined })
     }
   }
 

@@ -33,6 +33,21 @@ enum Schedules {
     Over,
 }
 
+/// Which delayed messages a promotion takes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Delays {
+    All,
+    Retries,
+}
+
+/// The messages that a channel has promoted.
+pub(crate) struct Promoted {
+    pub(crate) all: RangeSet,
+    /// Those that were no retries.
+    pub(crate) scheduled: RangeSet,
+}
+
 impl Channel {
     /// Finish all messages in `ranges` that have reached the channel, whoever has them, and return how many there were.
     /// A consumer that has one is refused when it answers. The journal is told with the next commit, as of any FIN.
@@ -95,19 +110,24 @@ impl Channel {
     }
 
     /// Make the delayed messages in `ranges` due now, and return them. With `dry`, only find them.
-    pub(crate) fn promote(self: &Arc<Self>, ranges: &RangeSet, dry: bool) -> RangeSet {
+    pub(crate) fn promote(self: &Arc<Self>, ranges: &RangeSet, delays: Delays, dry: bool) -> Promoted {
         let clock = &self.shared.clock;
         let mut state = self.change();
         let tail = self.tail.lock();
         let delayed = state.queue.delayed(ranges, clock.wall(), &tail);
+        let retries = state.queue.retries_among(&delayed);
+        let promoted = match delays {
+            Delays::All => Promoted { scheduled: delayed.difference(&retries), all: delayed },
+            Delays::Retries => Promoted { all: retries, scheduled: RangeSet::default() },
+        };
         if !dry {
-            state.queue.promote(&delayed, self.queued_now().encode(), &tail);
+            state.queue.promote(&promoted.all, self.queued_now().encode(), &tail);
         }
         drop(tail);
         self.dispatch_pending(&mut state);
         self.schedule(&mut state);
         state.waiters.wake_next();
-        delayed
+        promoted
     }
 
     /// Redeliver the messages in `ranges` that the channel has finished and the topic still has: `rate` per second, or

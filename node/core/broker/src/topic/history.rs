@@ -12,6 +12,7 @@ use super::Topic;
 use crate::{
     channel::{
         Channel,
+        picked::Delays,
         unfinished::{MessageState, Whereabouts},
     },
     turns::Turns,
@@ -42,7 +43,7 @@ pub struct Selector {
 pub struct Picked {
     /// Messages that were finished or redelivered, or would have been.
     pub messages: u64,
-    /// How many of the finished ones were not due yet.
+    /// How many of the finished ones were not due yet, or how many of the promoted ones were scheduled.
     pub deferred: u64,
     /// Where the search for a text goes on, if it has not come to the end: when the next message was published, in
     /// milliseconds since 1970.
@@ -127,16 +128,33 @@ impl Topic {
         wanted: &Selector,
         dry: bool,
     ) -> io::Result<Picked> {
+        self.promote_only(Delays::All, channel, wanted, dry).await
+    }
+
+    /// Like [`promote`](Self::promote), for some kinds of `delays`.
+    ///
+    /// # Errors
+    /// The disk cannot be read.
+    pub async fn promote_only(
+        &self,
+        delays: Delays,
+        channel: Option<&Arc<Channel>>,
+        wanted: &Selector,
+        dry: bool,
+    ) -> io::Result<Picked> {
         // A search does not find the scheduled messages of a topic in memory: only its channels have them.
         let is_by_number = !wanted.needs_content() && wanted.from_ms == 0 && wanted.to_ms.is_none();
         let (ranges, next_ms) =
             if is_by_number { (self.between(wanted).await, None) } else { self.select(wanted).await? };
-        let (_, unreached) = self.scheduled_among(&ranges);
-        let mut promoted = RangeSet::default();
+        let unreached = if delays == Delays::All { self.scheduled_among(&ranges).1 } else { 0 };
+
+        let (mut all, mut scheduled) = (RangeSet::default(), RangeSet::default());
         for channel in channel.map_or_else(|| self.channels(), |one| vec![Arc::clone(one)]) {
-            promoted.extend(channel.promote(&ranges, dry).iter());
+            let promoted = channel.promote(&ranges, delays, dry);
+            all.extend(promoted.all.iter());
+            scheduled.extend(promoted.scheduled.iter());
         }
-        Ok(Picked { messages: promoted.count(), next_ms, unreached, ..Picked::default() })
+        Ok(Picked { messages: all.count(), deferred: scheduled.count(), next_ms, unreached })
     }
 
     /// The messages in `ranges` that were published for a time to come, and how many of them no channel has received yet.

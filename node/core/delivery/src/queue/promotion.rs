@@ -20,6 +20,13 @@ impl Queue {
         delayed
     }
 
+    /// Those of the [delayed](Self::delayed) messages that wait because a delivery has failed.
+    pub fn retries_among(&self, delayed: &RangeSet) -> RangeSet {
+        let retries =
+            self.deferred.iter().filter(|(key, it)| it.attempts > 0 && delayed.contains(key.sequence));
+        retries.map(|(key, _)| key.sequence..key.sequence + 1).collect()
+    }
+
     /// Have [delayed](Self::delayed) messages delivered now. `since` is a due time that has just passed.
     pub fn promote(&mut self, delayed: &RangeSet, since: u64, tail: &Tail) {
         let mut replayed = delayed.clone();

@@ -5,7 +5,7 @@ mod routed;
 use std::collections::BTreeMap;
 
 use bruit_access::http_client::escaped;
-use bruit_broker::Picked;
+use bruit_broker::{Delays, Picked};
 use bruit_cluster::{
     Creation,
     ask::{Answers, Request},
@@ -16,8 +16,8 @@ use bruit_wire::ChannelName;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    reach::{MessagesError, Reach, add_earlier_releases, unreadable},
-    target::{Gone, Queue, Target, gone, selector},
+    reach::{MessagesError, Reach, add_earlier_releases, name_earlier_releases, unreadable},
+    target::{Gone, Queue, TOPIC_WITH_RETRIES, Target, gone, selector},
 };
 use crate::{change::Report, queues::Queues};
 
@@ -66,6 +66,19 @@ impl Request for Change {
     }
 }
 
+/// Has a node promote only retries.
+struct RetriesRequest<'a>(&'a Change);
+
+impl Request for RetriesRequest<'_> {
+    type Response = Outcome;
+    const METHOD: &'static str = "POST";
+
+    fn target(&self) -> (impl AsRef<str> + Send, String) {
+        let Change { target, dry, .. } = self.0;
+        ("/messages/promote", format!("{}&retrying=true&dry={dry}", target.query_with(TOPIC_WITH_RETRIES)))
+    }
+}
+
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Outcome {
     #[serde(flatten)]
@@ -76,6 +89,12 @@ pub struct Outcome {
     /// Scheduled messages that could not be cancelled, because no channel has received them yet.
     #[serde(default)]
     pub unreached: u64,
+    /// How many of the promoted messages and routed copies were retries. Nodes of 0.4.0 count neither these nor the next.
+    #[serde(default)]
+    pub retries: u64,
+    /// How many of them were scheduled, in any channel.
+    #[serde(default)]
+    pub scheduled: u64,
     /// The cancelled copies in each topic to which routes lead.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub routed: BTreeMap<String, u64>,
@@ -93,14 +112,28 @@ impl Queues {
     /// No node has the queue, or this one cannot read or store its part.
     pub async fn change_messages(&self, reach: Reach, change: &Change) -> Result<Outcome, MessagesError> {
         let outcome = match change.verb {
-            _ if reach == Reach::Peer => change_everywhere(self, reach, change).await?,
+            _ if reach == Reach::Peer => change_everywhere(self, reach, change, Delays::All).await?,
             Verb::Promote if change.target.channel.is_some() => {
-                change_everywhere(self, reach, change).await?
+                change_everywhere(self, reach, change, Delays::All).await?
             }
             Verb::Cancel | Verb::Promote => routed::change_with_copies(self, reach, change).await?,
             Verb::Skip | Verb::Redeliver => change_in_order(self, reach, change).await?,
         };
         Ok(Outcome { dry: change.dry, ..outcome })
+    }
+
+    /// Promote only the messages that wait for a retry. Routes are not followed: their targets have retries of their own.
+    ///
+    /// # Errors
+    /// As [`change_messages`](Self::change_messages).
+    pub async fn promote_retries(
+        &self,
+        reach: Reach,
+        target: Target,
+        dry: bool,
+    ) -> Result<Outcome, MessagesError> {
+        let change = Change { verb: Verb::Promote, target, out_of: None, rate: 0, create: false, dry };
+        Ok(Outcome { dry, ..change_everywhere(self, reach, &change, Delays::Retries).await? })
     }
 }
 
@@ -109,7 +142,7 @@ async fn change_in_order(queues: &Queues, reach: Reach, change: &Change) -> Resu
         Some(channel) => queues.node.homes.begin_replay(&change.target.topic, channel).await,
         None => None,
     };
-    let outcome = change_everywhere(queues, reach, change).await;
+    let outcome = change_everywhere(queues, reach, change, Delays::All).await;
     if let Some(replay) = replay {
         replay.queued().await;
     }
@@ -127,7 +160,12 @@ fn replayed_in_order<'a>(node: &NodeParts, change: &'a Change) -> Option<&'a Cha
     channel.as_ref().filter(|it| change.create || node.mesh.view().knows_channel(topic.as_str(), it.as_str()))
 }
 
-async fn change_everywhere(queues: &Queues, reach: Reach, change: &Change) -> Result<Outcome, MessagesError> {
+async fn change_everywhere(
+    queues: &Queues,
+    reach: Reach,
+    change: &Change,
+    delays: Delays,
+) -> Result<Outcome, MessagesError> {
     let node = &queues.node;
     if change.create && !change.dry && reach != Reach::Peer {
         let name = Name { topic: change.target.topic.clone(), channel: change.target.channel.clone() };
@@ -138,22 +176,35 @@ async fn change_everywhere(queues: &Queues, reach: Reach, change: &Change) -> Re
         }
     }
 
-    let mine = change_here(queues, change).await?;
-    let Answers { nodes, mut missing } = change.target.ask(node, reach, change.create, change, mine).await?;
+    let mine = change_here(queues, change, delays).await?;
+    let Answers { nodes, mut missing } = match delays {
+        Delays::Retries => change.target.ask(node, reach, false, &RetriesRequest(change), mine).await?,
+        _ => change.target.ask(node, reach, change.create, change, mine).await?,
+    };
     if change.verb == Verb::Promote && reach == Reach::Mesh {
         add_earlier_releases(node, Capability::Promotion, &mut missing);
     }
+    if delays == Delays::Retries {
+        name_earlier_releases(node, Capability::RetryPromotion, &mut missing);
+    }
+
+    let retries = nodes.iter().map(|node| node.value.retries).sum();
+    let scheduled = nodes.iter().map(|node| node.value.scheduled).sum();
     let next_ms = nodes.iter().filter_map(|node| node.value.next_ms).min();
     let deferred = nodes.iter().map(|node| node.value.deferred).sum();
     let unreached = nodes.iter().map(|node| node.value.unreached).sum();
     let gone = nodes.iter().filter_map(|node| node.value.gone.clone()).max();
     let report =
         Report { done: nodes.into_iter().flat_map(|node| node.value.report.done).collect(), missing };
-    Ok(Outcome { report, deferred, unreached, next_ms, gone, ..Outcome::default() })
+    Ok(Outcome { report, deferred, unreached, retries, scheduled, next_ms, gone, ..Outcome::default() })
 }
 
 /// This node's part. `None` if it does not have the queue.
-async fn change_here(queues: &Queues, change: &Change) -> Result<Option<Outcome>, MessagesError> {
+async fn change_here(
+    queues: &Queues,
+    change: &Change,
+    delays: Delays,
+) -> Result<Option<Outcome>, MessagesError> {
     let node = &queues.node;
     let parts = local_parts(node, change)?;
     let mut messages = 0;
@@ -163,11 +214,15 @@ async fn change_here(queues: &Queues, change: &Change) -> Result<Option<Outcome>
             sum.gone = sum.gone.max(gone(node, &part.0, &change.target.selection).await);
         }
         let counts = change.verb == Verb::Redeliver || node.replication.answers_for(&part.0);
-        let picked = change_part(node, change, part).await?;
+        let picked = change_part(node, change, delays, part).await?;
         if counts {
             messages += picked.messages;
             sum.deferred += if change.verb == Verb::Skip { picked.deferred } else { 0 };
             sum.unreached += picked.unreached;
+            if change.verb == Verb::Promote {
+                sum.retries += picked.messages - picked.deferred;
+                sum.scheduled += picked.deferred;
+            }
         }
         sum.next_ms = sum.next_ms.into_iter().chain(picked.next_ms).min();
     }
@@ -189,13 +244,14 @@ async fn change_here(queues: &Queues, change: &Change) -> Result<Option<Outcome>
 async fn change_part(
     node: &NodeParts,
     change: &Change,
+    delays: Delays,
     (topic, channel): &Queue,
 ) -> Result<Picked, MessagesError> {
     let Change { verb, rate, dry, .. } = *change;
     let selector = &selector(node, topic, &change.target.selection);
     let source = change.out_of.as_ref().map(|name| topic.channel(name.as_str()));
     let picked = match (source, channel) {
-        _ if verb == Verb::Promote => topic.promote(channel.as_ref(), selector, dry).await,
+        _ if verb == Verb::Promote => topic.promote_only(delays, channel.as_ref(), selector, dry).await,
         // This node does not have the source channel.
         (Some(None), _) => Ok(Picked::default()),
         // A dry run for a channel that does not exist yet.

@@ -22,6 +22,8 @@ use crate::error::Error;
 /// What names the topic for other nodes if there are conditions. An earlier release would ignore those, and take all messages.
 /// Now it misses the topic, and refuses.
 pub const TOPIC_WITH_CONDITIONS: &str = "only_in";
+/// The same if only retries are to be promoted. An earlier release would promote the scheduled messages too.
+pub const TOPIC_WITH_RETRIES: &str = "retries_in";
 
 /// A topic, or one of its channels.
 pub(super) type Queue = (Arc<Topic>, Option<Arc<Channel>>);
@@ -45,7 +47,11 @@ pub struct Gone {
 impl Target {
     /// Peers get absolute times, so that all nodes select the same period.
     pub(super) fn query(&self) -> String {
-        let key = if self.selection.only.is_some() { TOPIC_WITH_CONDITIONS } else { "topic" };
+        self.query_with(if self.selection.only.is_some() { TOPIC_WITH_CONDITIONS } else { "topic" })
+    }
+
+    /// The same, with the topic under this `key`.
+    pub(super) fn query_with(&self, key: &str) -> String {
         let mut query = format!("{key}={}{}", escaped(self.topic.as_str()), self.selection.query());
         query.extend(self.channel.as_ref().map(|it| format!("&channel={}", escaped(it.as_str()))));
         query

@@ -10,7 +10,7 @@ use bruit_queues::messages::{
     message::MESSAGES_MAX,
     peek::{Peek, STATES},
     selection::{Selection, SelectionInput},
-    target::{TOPIC_WITH_CONDITIONS, Target},
+    target::{TOPIC_WITH_CONDITIONS, TOPIC_WITH_RETRIES, Target},
     time,
 };
 use bruit_wire::{ChannelName, MessageId};
@@ -78,7 +78,7 @@ pub(crate) async fn cancel(call: Call) -> Answer {
     change(call, Verb::Cancel).await
 }
 
-/// `POST /messages/promote?topic=&channel=&from=&to=&zone=&id=&contains=&only=&dry=`
+/// `POST /messages/promote?topic=&channel=&from=&to=&zone=&id=&contains=&only=&retrying=&dry=`
 pub(crate) async fn promote(call: Call) -> Answer {
     change(call, Verb::Promote).await
 }
@@ -86,7 +86,13 @@ pub(crate) async fn promote(call: Call) -> Answer {
 async fn change(call: Call, verb: Verb) -> Answer {
     let (change, period) = parse_change(&call, verb)?;
     call.refuse_body().await?;
-    let mut result = call.queues().change_messages(call.reach(), &change).await?;
+    let mut which = which(&call, &change);
+    let mut result = if verb == Verb::Promote && call.query.flag("retrying", false) {
+        which.push_str(" waiting for a retry");
+        call.queues().promote_retries(call.reach(), change.target, change.dry).await?
+    } else {
+        call.queues().change_messages(call.reach(), &change).await?
+    };
 
     for (topic, count) in std::mem::take(&mut result.routed) {
         let is_shown = call.team().is_none_or(|team| team.manages_part_of(&topic));
@@ -94,7 +100,7 @@ async fn change(call: Call, verb: Verb) -> Answer {
     }
     let messages = result.report.messages() + result.routed.values().sum::<u64>();
     let mut response = reply::json(&Echoed { result, period });
-    response.extensions_mut().insert(Touched { messages, which: which(&call, &change) });
+    response.extensions_mut().insert(Touched { messages, which });
     Ok(response)
 }
 
@@ -129,8 +135,9 @@ fn parse_change(call: &Call, verb: Verb) -> Result<(Change, Period), ApiError> {
 
 fn target(call: &Call, is_peek: bool) -> Result<(Target, Period), ApiError> {
     let query = &call.query;
-    let topic = match query.text(TOPIC_WITH_CONDITIONS).filter(|_| call.is_from_peer()) {
-        Some(_) => query.name(TOPIC_WITH_CONDITIONS)?,
+    let key = [TOPIC_WITH_CONDITIONS, TOPIC_WITH_RETRIES].into_iter().find(|key| query.text(key).is_some());
+    let topic = match key.filter(|_| call.is_from_peer()) {
+        Some(key) => query.name(key)?,
         None => topic_name(query)?,
     };
     let channel = query.text("channel").map(|name| ChannelName::new(&name)).transpose();

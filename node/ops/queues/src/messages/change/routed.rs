@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use bruit_broker::{AND, Conditions};
+use bruit_broker::{AND, Conditions, Delays};
 use bruit_cluster::ask::{Missing, SCAN, Who};
 use bruit_parts::NodeParts;
 
@@ -45,7 +45,7 @@ pub(super) async fn change_with_copies(
         }
     }
 
-    let mut outcome = match change_everywhere(queues, reach, change).await {
+    let mut outcome = match change_everywhere(queues, reach, change, Delays::All).await {
         // A topic that only routes goes with the nodes that took its publishes.
         Err(MessagesError::Queue(Error::NoTopic)) if copies.routed.values().any(|it| *it > 0) => {
             Outcome::default()
@@ -54,6 +54,8 @@ pub(super) async fn change_with_copies(
     };
     outcome.routed = copies.routed;
     outcome.unreached += copies.unreached;
+    outcome.retries += copies.retries;
+    outcome.scheduled += copies.scheduled;
     outcome.next_ms = outcome.next_ms.into_iter().chain(copies.next_ms).min();
     add_missing(&mut outcome.report.missing, copies.report.missing);
     Ok(outcome)
@@ -126,12 +128,14 @@ async fn change_in(
 ) -> Result<u64, MessagesError> {
     let mut count = 0;
     loop {
-        let part = match change_everywhere(queues, reach, &rest).await {
+        let part = match change_everywhere(queues, reach, &rest, Delays::All).await {
             Err(MessagesError::Queue(Error::NoTopic)) => return Ok(count),
             part => part?,
         };
         count += part.report.messages();
         all.unreached += part.unreached;
+        all.retries += part.retries;
+        all.scheduled += part.scheduled;
         add_missing(&mut all.report.missing, part.report.missing);
 
         // Nodes look through a part of their messages at a time.

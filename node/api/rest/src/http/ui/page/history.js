@@ -41,7 +41,7 @@ async function pick(verb, wanted) {
 }
 
 /**
- * A dialog about messages. `wanted(form)` are the parameters of the request, `tells(number)` what will become of so many
+ * A dialog about messages. `wanted(form)` are the parameters of the request, `tells(number, report)` what will become of so many
  * messages, `told(number)` what became of them.
  */
 const picking = ({ verb, wanted, tells, told, doing, ...more }, ...fields) =>
@@ -55,7 +55,7 @@ const picking = ({ verb, wanted, tells, told, doing, ...more }, ...fields) =>
         // A search looks through a part of the messages at a time.
         const isPart = report.next_ms != null && total(report) > 0
         const gone = report.gone && ` Some from before ${new Date(report.gone.before_ms).toLocaleString('sv')} are gone: ${report.gone.why}.`
-        return [isPart && 'At least ', tells(total(report)), period(report), gone, away && ` Without those on ${away}, which does not respond.`]
+        return [isPart && 'At least ', tells(total(report), report), period(report), gone, away && ` Without those on ${away}, which does not respond.`]
       },
       doing: (_, report) => (report && total(report) > 0 ? `${doing} ${counted(total(report), 'message')}` : doing),
       act: async (form) => {
@@ -152,18 +152,29 @@ export const cancelling = (tools, topic, id) =>
     doing: 'Cancel',
   })
 
+/** What promoted messages have been waiting for. Nodes of 0.4.0 do not say. */
+const delays = (number, { retries = 0, scheduled = 0 }) =>
+  [
+    `${counted(retries, 'message')} waiting for a retry`,
+    counted(scheduled, 'scheduled message'),
+    number > retries + scheduled && `${counted(number - retries - scheduled, 'message')} of either kind`,
+  ]
+    .filter(Boolean)
+    .join(' and ')
+
 export const promoting = (tools, topic, channel) =>
   picking(
     {
       ...tools,
       title: `Deliver the deferred messages of ${channel} now`,
       verb: 'promote',
-      wanted: (form) => ({ topic, channel, ...form }),
-      tells: (number) => `${counted(number, 'message')} will no longer wait for a schedule or a retry. This cannot be undone.`,
+      wanted: ({ which, ...more }) => ({ topic, channel, retrying: which !== 'all', ...more }),
+      tells: (number, report) => `${delays(number, report)} will be due now. This cannot be undone.`,
       told: (number) => `${counted(number, 'message')} promoted.`,
-      command: (form) => `bruit promote ${topic}/${channel}${flags(form)}`,
+      command: ({ which, ...more }) => `bruit promote ${topic}/${channel}${which === 'all' ? '' : ' --retrying'}${flags(more)}`,
       doing: 'Promote',
     },
+    h('label', 'Which', h('select', { name: 'which' }, h('option', 'Only retries'), h('option', { value: 'all' }, 'Retries and scheduled messages'))),
     contains,
   )
 
