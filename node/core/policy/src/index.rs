@@ -1,10 +1,17 @@
 //! Finds the policies that may be about a topic, without looking at those that name other topics. Pure.
 
-use std::{collections::BTreeMap, iter, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    iter,
+    sync::Arc,
+};
 
 use bruit_wire::SharedMap;
 
 use super::{ARRANGEMENTS, COPIES_MAX, Policy, Value, is_route, routes::Table};
+
+/// Up to so many policies with a `*`, trying each is quicker than looking up which may match.
+const FEW: usize = 8;
 
 /// A policy and its parsed value.
 pub(super) type Entry = (Policy, Value);
@@ -16,6 +23,7 @@ pub(super) struct Index {
     named: SharedMap<Arc<str>, Arc<[Entry]>>,
     /// Those with a `*` in their topic.
     general: Arc<[Entry]>,
+    prefixes: Arc<Prefixes>,
     /// The [defaults](super::declared) by their topic, with plain keys.
     declared: SharedMap<Arc<str>, Arc<[Entry]>>,
     /// How many ask for each number of copies, and how many bound a channel. That would take a look at every policy.
@@ -25,6 +33,33 @@ pub(super) struct Index {
     pub(super) quotas: Arc<Vec<(String, u64)>>,
     /// Routes are kept apart: thousands may be about one topic, and none decides anything else.
     pub(super) routes: Table,
+}
+
+/// The places of policies in a list, by what their patterns have before the first `*`. Each of hundreds of teams may have its own.
+#[derive(Debug, Default)]
+struct Prefixes {
+    places: BTreeMap<String, Vec<usize>>,
+    lengths: BTreeSet<usize>,
+}
+
+impl Prefixes {
+    fn of(entries: &[Entry]) -> Self {
+        let mut prefixes = Self::default();
+        for (place, (policy, _)) in entries.iter().enumerate() {
+            let prefix = policy.pattern.split('*').next().unwrap_or_default();
+            prefixes.places.entry(prefix.to_owned()).or_default().push(place);
+            prefixes.lengths.insert(prefix.len());
+        }
+        prefixes
+    }
+
+    /// The places of those that begin as a topic does, in order.
+    fn places_for(&self, topic: &str) -> Vec<usize> {
+        let lists = self.lengths.iter().filter_map(|length| self.places.get(topic.get(..*length)?));
+        let mut places = Vec::from_iter(lists.flatten().copied());
+        places.sort_unstable();
+        places
+    }
 }
 
 impl Index {
@@ -38,7 +73,12 @@ impl Index {
         }
         let (routes, general) = general.into_iter().partition(|policy: &Policy| is_route(&policy.key));
         let general = ranked(general);
-        let mut index = Self { general: Arc::clone(&general), routes: Table::new(routes), ..Self::default() };
+        let mut index = Self {
+            general: Arc::clone(&general),
+            prefixes: Arc::new(Prefixes::of(&general)),
+            routes: Table::new(routes),
+            ..Self::default()
+        };
         index.count(&general, 1);
         named.into_iter().for_each(|(topic, policies)| index.replace(&topic, policies));
         index
@@ -115,9 +155,14 @@ impl Index {
             })
     }
 
-    /// Those that name a topic, and all with a `*` in their topic.
+    /// Those that name a topic, and those with a `*` that may match it.
     fn of_operators(&self, topic: &str) -> impl Iterator<Item = &Entry> + use<'_> {
-        let (mut named, mut general) = (self.naming(topic).iter().peekable(), self.general.iter().peekable());
+        let (few, places) = match &*self.general {
+            all if all.len() <= FEW => (all, Vec::new()),
+            _ => (&[][..], self.prefixes.places_for(topic)),
+        };
+        let mut general = few.iter().chain(places.into_iter().map(|place| &self.general[place])).peekable();
+        let mut named = self.naming(topic).iter().peekable();
         // `orders*/billing` comes before `orders/*`, so the two lists interleave.
         iter::from_fn(move || match (named.peek(), general.peek()) {
             (Some((one, _)), Some((many, _))) if many.rank() < one.rank() => general.next(),
@@ -145,9 +190,16 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn the_patterns_of_other_teams_are_not_tried() {
+        let quota =
+            |team| Policy { pattern: format!("team{team}.*"), key: "quota".into(), value: "1GiB".into() };
+        assert_eq!(Index::new((0..200).map(quota)).candidates("team17.orders").count(), 1);
+    }
+
     proptest! {
         #[test]
-        fn candidates_come_in_the_order_of_a_list_of_all(patterns in btree_set("[ab*]{1,3}/[c*]{1,2}", 0..12), topic in "[ab]{1,2}") {
+        fn candidates_come_in_the_order_of_a_list_of_all(patterns in btree_set("[ab*]{1,3}/[c*]{1,2}", 0..40), topic in "[ab]{1,2}") {
             let policy = |pattern: &String| Policy { pattern: pattern.clone(), key: "lease".into(), value: "1s".into() };
             let matching = |entries: &mut dyn Iterator<Item = &Entry>| {
                 Vec::from_iter(entries.filter(|(it, _)| it.matches_topic(&topic)).map(|(it, _)| it.pattern.clone()))
