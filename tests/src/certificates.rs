@@ -20,6 +20,7 @@ use crate::Options;
 #[derive(Debug)]
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
+    params: CertificateParams,
     certificate: CertificateDer<'static>,
     directory: tempfile::TempDir,
 }
@@ -78,7 +79,20 @@ impl Authority {
         let certificate = params.self_signed(&key).expect("an authority can be made");
         let directory = tempfile::tempdir().expect("a temporary directory");
         std::fs::write(directory.path().join("ca.pem"), certificate.pem()).expect("a file can be written");
-        Self { certificate: certificate.der().clone(), issuer: Issuer::new(params, key), directory }
+        Self {
+            certificate: certificate.der().clone(),
+            issuer: Issuer::new(params.clone(), key),
+            params,
+            directory,
+        }
+    }
+
+    /// Sign the name and key of another authority until a year begins. Return that intermediate certificate in PEM.
+    pub fn endorse(&self, other: &Self, until: i32, constraints: BasicConstraints) -> String {
+        let mut params = other.params.clone();
+        params.not_after = rcgen::date_time_ymd(until, 1, 1);
+        params.is_ca = IsCa::Ca(constraints);
+        params.signed_by(other.issuer.key(), &self.issuer).expect("a certificate can be made").pem()
     }
 
     /// File with the authority's own certificate in PEM.

@@ -9,6 +9,7 @@ use bruit_tests::{
     command::bruit,
     wait,
 };
+use rcgen::BasicConstraints::{Constrained, Unconstrained};
 
 use crate::{conditions::doctor_says, events::wait_for};
 
@@ -80,4 +81,31 @@ fn an_expired_certificate_is_reported_and_never_replaces_a_valid_one() {
     let mut client = node.client();
     client.negotiate(Some(&authority.client(None)), bruit_tests::Packing::None);
     assert_eq!(client.certificate().as_deref(), Some(&*valid.certificate));
+}
+
+#[test]
+fn a_chain_is_as_valid_as_the_intermediates_that_clients_need() {
+    let [older, root, issuing] = ["older", "root", "issuing"].map(Authority::new);
+    let [expired, valid] = [2001, 4000].map(|until| root.endorse(&issuing, until, Unconstrained));
+    let files = issuing.certify("node");
+    let own = fs::read_to_string(&files.cert_file).unwrap();
+    let check = |rest: &[&str]| {
+        fs::write(&files.cert_file, own.clone() + &rest.concat()).unwrap();
+        let [cert, key] = [&files.cert_file, &files.key_file].map(|path| path.to_str().unwrap());
+        bruit(&["config", "check", "--tls-cert", cert, "--tls-key", key])
+    };
+    assert!(
+        check(&[&valid, &older.endorse(&root, 2001, Constrained(1))]).stdout.contains("CN=root has expired")
+    );
+    assert!(check(&[&expired]).stdout.contains("its intermediate certificate CN=issuing has expired"));
+    let node = files.options().start();
+    doctor_says(&node, 5, "has a certificate that expired");
+
+    // Clients need neither what was renewed, nor another's signature of their root.
+    assert_eq!(check(&[&expired, &valid, &older.endorse(&root, 2001, Unconstrained)]).code, Some(0));
+    doctor_says(&node, 0, "");
+
+    assert_eq!(check(&[&expired]).code, Some(1));
+    doctor_says(&node, 5, "has rejected the new files for --tls-cert");
+    node.client().negotiate(Some(&root.client(None)), bruit_tests::Packing::None);
 }

@@ -16,6 +16,7 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject},
     time_provider::TimeProvider,
 };
+use x509_parser::{certificate::X509Certificate, time::ASN1Time};
 
 use crate::verifier::Verifier;
 
@@ -102,33 +103,81 @@ pub async fn private_key(
     Err(invalid_file(flag, path, problem.to_owned()))
 }
 
-/// From when to when the first certificate of a chain is valid, in seconds since 1970.
-pub fn validity(chain: &[CertificateDer<'_>]) -> Option<Range<i64>> {
-    let (_, certificate) = x509_parser::parse_x509_certificate(chain.first()?).ok()?;
-    Some(certificate.validity().not_before.timestamp()..certificate.validity().not_after.timestamp())
+/// When one link of a chain is valid.
+struct Link {
+    /// What an error calls it.
+    name: String,
+    from: ASN1Time,
+    to: ASN1Time,
 }
 
-/// Check that the first certificate of a chain is valid now.
+/// The first certificate of a chain, and the intermediate ones that every client needs for it.
+///
+/// Files often have more, which may expire without harm: a root, of which clients have their own copy, the same root signed by an
+/// older one, or an intermediate beside its renewal.
+fn links(chain: &[CertificateDer<'_>]) -> Vec<Link> {
+    let mut parsed = chain.iter().map(|it| x509_parser::parse_x509_certificate(it).ok().map(|(_, it)| it));
+    let Some(mut signed) = parsed.next().flatten() else { return Vec::new() };
+    let mut others = Vec::from_iter(parsed.flatten());
+    let mut links = vec![Link {
+        name: "it".to_owned(),
+        from: signed.validity().not_before,
+        to: signed.validity().not_after,
+    }];
+
+    loop {
+        let issuers = Vec::from_iter(others.extract_if(.., |it| has_signed(it, &signed)));
+        // A root that another has signed looks like an intermediate. But it signs no servers, and has no limit on the path.
+        let may_be_root = |it: &X509Certificate<'_>| {
+            it.issuer().as_raw() == it.subject().as_raw() || (links.len() > 1 && !limits_path(it))
+        };
+        if issuers.iter().any(may_be_root) {
+            return links;
+        }
+        let from = issuers.iter().map(|it| it.validity().not_before).min();
+        let latest = issuers.into_iter().max_by_key(|it| it.validity().not_after);
+        let Some((from, latest)) = from.zip(latest) else { return links };
+        let name = format!("its intermediate certificate {}", latest.subject());
+        links.push(Link { name, from, to: latest.validity().not_after });
+        signed = latest;
+    }
+}
+
+fn has_signed(authority: &X509Certificate<'_>, certificate: &X509Certificate<'_>) -> bool {
+    certificate.issuer().as_raw() == authority.subject().as_raw()
+        && certificate.verify_signature(Some(authority.public_key())).is_ok()
+}
+
+fn limits_path(authority: &X509Certificate<'_>) -> bool {
+    authority.basic_constraints().ok().flatten().is_some_and(|it| it.value.path_len_constraint.is_some())
+}
+
+/// From when to when the first certificate of a chain and its intermediates are all valid, in seconds since 1970.
+pub fn validity(chain: &[CertificateDer<'_>]) -> Option<Range<i64>> {
+    let links = links(chain);
+    Some(links.iter().map(|it| it.from).max()?.timestamp()..links.iter().map(|it| it.to).min()?.timestamp())
+}
+
+/// Check that the first certificate of a chain and its intermediates are valid now.
 ///
 /// # Errors
-/// It has expired, or is not valid yet.
+/// One has expired, or is not valid yet.
 pub fn check_validity(
     env: &Env,
     flag: &'static str,
     path: &Path,
     chain: &[CertificateDer<'_>],
 ) -> Result<(), TlsError> {
-    let parsed = chain.first().and_then(|first| x509_parser::parse_x509_certificate(first).ok());
-    let Some((_, certificate)) = parsed else { return Ok(()) };
-    let validity = certificate.validity();
     let now = (env.wall_ms() / 1000) as i64;
-    if validity.not_after.timestamp() < now {
-        Err(invalid_file(flag, path, format!("it has expired ({})", validity.not_after)))
-    } else if validity.not_before.timestamp() > now {
-        Err(invalid_file(flag, path, format!("it begins later ({})", validity.not_before)))
-    } else {
-        Ok(())
+    for Link { name, from, to } in links(chain) {
+        if to.timestamp() < now {
+            return Err(invalid_file(flag, path, format!("{name} has expired ({to})")));
+        }
+        if from.timestamp() > now {
+            return Err(invalid_file(flag, path, format!("{name} begins later ({from})")));
+        }
     }
+    Ok(())
 }
 
 /// Tells whether two nodes would accept each other's certificates, without a handshake. Both lists have digests of public keys.
@@ -146,12 +195,7 @@ impl TrustDigests {
         });
         // Whoever has signed an intermediate CA vouches for the certificate too.
         let mut others = trusted.clone();
-        while let Some(at) = others.iter().position(|ca| {
-            signers.iter().any(|it| {
-                it.issuer().as_raw() == ca.subject().as_raw()
-                    && it.verify_signature(Some(ca.public_key())).is_ok()
-            })
-        }) {
+        while let Some(at) = others.iter().position(|ca| signers.iter().any(|it| has_signed(ca, it))) {
             signers.push(others.swap_remove(at));
         }
         let [signers, trusted] = [signers, trusted].map(|all| {
