@@ -7,7 +7,6 @@ use serde_json::value::RawValue;
 
 use super::{
     date::{self, Date},
-    doubts,
     key::{Key, json_at},
 };
 
@@ -113,14 +112,13 @@ impl Comparison {
         Some(format!("after {sign}, {advice}. Put {value} in quotation marks if you mean that text"))
     }
 
-    /// What to write instead, if it is valid but probably matches nothing.
+    /// What to write instead, if the value may be meant as a date, and is not read as one.
     pub(super) fn hint(&self) -> Option<String> {
         let wanted = self.wanted();
         let has_year = wanted.split(|c: char| !c.is_ascii_digit()).any(|digits| digits.len() == 4);
-        if self.is_ranking() && has_year && self.date.is_none() && Decimal::parse(wanted).is_none() {
-            return Some(format!("{wanted} is compared as a text: write a date such as 2026-05-01T09:45"));
-        }
-        doubts::hint_on_key(&self.key)
+        let is_text = self.date.is_none() && Decimal::parse(wanted).is_none();
+        (self.is_ranking() && has_year && is_text)
+            .then(|| format!("{wanted} is compared as a text: write a date such as 2026-05-01T09:45"))
     }
 
     /// The value without quotation marks.
@@ -206,7 +204,8 @@ impl Comparison {
         let is_one_a_date = match (Date::parse(found), &self.date) {
             (Some(found), Some(wanted)) => return Some(found.compare(wanted)),
             (Some(found), None) => found.has_day() && wanted.contains(|c: char| c.is_ascii_digit()),
-            (None, date) => date.is_some() && self.quoted().is_none(),
+            (None, Some(_)) => self.quoted().is_none() || found.starts_with(|c: char| c.is_ascii_digit()),
+            (None, None) => false,
         };
         (!is_one_a_date || date::are_written_alike(found, wanted)).then(|| found.cmp(wanted))
     }

@@ -7,7 +7,7 @@ use std::fmt;
 
 use bruit_wire::nsq::Content;
 
-use super::{AND, Comparison, Only, When, routes};
+use super::{AND, Comparison, Only, When, doubts, routes};
 
 /// Most conditions, each of which reads the message anew. The comparisons of one key share a read, and count as one.
 const CONDITIONS_MAX: usize = 256;
@@ -90,7 +90,8 @@ impl Conditions {
 
     /// What to write instead, if they are valid but probably match nothing.
     pub fn hint(&self) -> Option<String> {
-        let of_comparisons = || self.comparisons.iter().find_map(Comparison::hint);
+        let of_comparisons =
+            || self.comparisons.iter().find_map(|it| it.hint().or_else(|| doubts::hint_on_key(&it.key)));
         self.lists.iter().find_map(Only::hint).or_else(of_comparisons)
     }
 }
@@ -178,6 +179,7 @@ mod tests {
             ("2026-05-01", "> '01.06.2026'", false),
             ("2026-05-01", "< 2026-Q1", false),
             ("12/31/2026", "< 2026-05-01", false),
+            ("12/31/2026", "< '2026-05-01'", false),
             ("n/a", "> 2026-05-01", false),
             ("", "< 2026-05-01", false),
             // These are texts.
