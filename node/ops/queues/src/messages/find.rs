@@ -82,7 +82,7 @@ pub struct Find {
     pub cursor: Cursor,
 }
 
-/// What has other nodes look for an ambiguous text too, and the conditions that go with it. Earlier releases ignore both.
+/// What has other nodes look for an ambiguous text too, and the conditions that go with it.
 pub const OR_CONTAINS: &str = "or_contains";
 pub const OR_ONLY: &str = "or_only";
 
@@ -92,11 +92,12 @@ impl Find {
         self.fallback.as_ref().filter(|it| it.contains.as_deref().is_some_and(is_ambiguous))
     }
 
-    /// Whether a search that finds nothing has to begin again with the fallback.
-    fn has_second_pass(&self, node: &NodeParts) -> bool {
+    /// Whether the fallback has to wait until a first pass has found nothing. If only some nodes looked for it at once, their matches
+    /// would keep the others from looking.
+    fn needs_second_pass(&self, node: &NodeParts) -> bool {
         let view = node.mesh.view();
         let has_earlier = || view.members().iter().any(|it| view.lacks(it.peer.id, Capability::Alternatives));
-        self.fallback.is_some() && (self.alternative().is_none() || has_earlier())
+        self.alternative().is_none() || has_earlier()
     }
 }
 
@@ -137,9 +138,9 @@ impl Queues {
         if let Some(fallback) = find.fallback.take_if(|_| find.cursor.is_fallback) {
             find.selection = fallback;
         }
+        let second_pass = if find.needs_second_pass(node) { find.fallback.take() } else { None };
         let (topics, has_further) = topics_of(node, pattern, &find.cursor, grant).await?;
         let Answers { nodes, missing } = ask_all(node, reach, &topics, &find).await?;
-        let has_second_pass = find.has_second_pass(node);
         let Find { count, cursor, .. } = find;
         let is_unknown = !pattern.contains('*') && nodes.iter().all(|node| !node.value.has_topics);
         if is_unknown && missing.is_empty() && !node.mesh.view().knows(pattern) {
@@ -168,7 +169,7 @@ impl Queues {
         next.has_found |= !found.messages.is_empty();
         if !found.more && (has_further || !next.nodes.is_empty()) {
             found.after = Some(next.to_text());
-        } else if has_second_pass && !next.has_found {
+        } else if second_pass.is_some() && !next.has_found {
             found.after = Some(Cursor { is_fallback: true, ..Cursor::default() }.to_text());
         }
 
