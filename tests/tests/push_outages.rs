@@ -241,7 +241,44 @@ fn a_probe_gets_past_urgent_messages_that_fail() {
 }
 
 #[test]
-fn errors_in_a_row_use_attempts_while_the_health_check_passes() {
+fn an_outage_uses_no_attempt_although_the_health_check_passes() {
+    at_node_and_sidecar(fails_if_bad, "health=/ready", &[], |node, _, app| {
+        asked(node, &["policy", "set", "t/c", "max-attempts=1"]);
+        node.client().publish_all("t", &[BAD; 20]);
+        // So many probes outlast several checks.
+        app.wait_for(28);
+        // On a busy machine, the first can look like a lone bad one.
+        assert!(node.channel_stats("t", "c.dead").is_none_or(|dead| dead["depth"].as_u64() <= Some(1)));
+    });
+}
+
+#[test]
+fn without_a_grace_period_all_errors_use_attempts_while_the_health_check_passes() {
+    at_node_and_sidecar(fails_if_bad, "health=/ready", &["--push-grace-period=0s"], |node, _, _| {
+        asked(node, &["policy", "set", "t/c", "max-attempts=1"]);
+        node.client().publish_all("t", &[BAD; 16]);
+        node.wait_for("t", "c.dead", "depth", 16);
+    });
+}
+
+#[test]
+fn a_health_check_passes_with_a_redirect_until_it_has_once_succeeded() {
+    let codes = Arc::new(Mutex::new(Vec::new()));
+    let told = Arc::clone(&codes);
+    let app = App::start(move |request| match &*request["path"] {
+        "/ready" => status(told.lock().unwrap().pop().unwrap_or(302)),
+        _ => status(200),
+    });
+    let node = Options::new().arg(format!("--push=t/c=http://{}/ health=/ready", app.address)).start();
+    node.client().publish("t", "x");
+    wait::until("it is posted", || requests(&node, "200") == 1);
+
+    codes.lock().unwrap().push(200);
+    wait::until("it holds back", || node.log().contains("its health check fails: 302"));
+}
+
+#[test]
+fn errors_that_block_a_key_use_attempts_while_the_health_check_passes() {
     at_node_and_sidecar(fails_if_bad, "health=/ready", &[], |node, _, app| {
         get_past(2, "order=all", node, app)
     });

@@ -233,6 +233,7 @@ impl Draft {
             // Otherwise nodes take minutes to tell a last bad message from an outage.
             if has_poison && protocol == "push" {
                 self.set(&format!("{key}.health"), true);
+                self.set("settings.push_grace_period", "0s");
             }
         }
 

@@ -6,7 +6,7 @@ use bruit_access::http_client::{Bounds, HttpClient, Url};
 use bruit_config::PushTarget;
 use bruit_env::LogThrottle;
 use bytes::Bytes;
-use http::Request;
+use http::{Request, StatusCode};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -66,9 +66,16 @@ impl Application {
     /// Check the application's health for good. Call `tell` whenever it begins or ceases to take messages.
     pub(crate) async fn check_health(&self, client: &HttpClient, tell: impl Fn()) {
         let Some(url) = &self.target.health else { return pending().await };
+        let mut has_succeeded = false;
         loop {
             let began = Instant::now();
-            let outcome = check(client, url).await;
+            let outcome = check(client, url).await.and_then(|status| {
+                // A path that always redirects passes, as for Kubernetes' probes. One that can respond with 2xx means "not now".
+                has_succeeded |= status.is_success();
+                let passes = status.is_success() || (status.is_redirection() && !has_succeeded);
+                if passes { Ok(()) } else { Err(verdict::named(status)) }
+            });
+            let outcome = outcome.map_err(|why| format!("its health check fails: {why}"));
             if self.note_health(outcome, began) {
                 tell();
             }
@@ -106,13 +113,10 @@ impl Health {
 }
 
 /// Ask over a new connection: a server that has closed its port still answers on old ones.
-async fn check(client: &HttpClient, url: &Url) -> Result<(), String> {
-    let failed = |why: String| format!("its health check fails: {why}");
+async fn check(client: &HttpClient, url: &Url) -> Result<StatusCode, String> {
     let bounds = Bounds { connect: CONNECT_TIMEOUT, answer: CHECK_TIMEOUT, body_max: ANSWER_MAX };
-    let request = Request::get(url.target()).body(Bytes::new()).map_err(|error| failed(error.to_string()))?;
+    let request = Request::get(url.target()).body(Bytes::new()).map_err(|error| error.to_string())?;
     let asking =
         async { client.connect(url.server(), bounds).await?.ask(url.server(), request, bounds).await };
-    let status = asking.await.map_err(|error| failed(error.to_string()))?.0.status();
-    // As for Kubernetes' probes, so that the same path serves both.
-    if status.is_success() || status.is_redirection() { Ok(()) } else { Err(failed(verdict::named(status))) }
+    Ok(asking.await.map_err(|error| error.to_string())?.0.status())
 }

@@ -61,7 +61,7 @@ use tokio::time::Instant;
 
 use self::{
     evidence::{Evidence, Failure, Isolation, Ruling},
-    grace::Grace,
+    grace::{Blame, Grace},
     limit::Limit,
     shelf::Shelf,
 };
@@ -541,12 +541,13 @@ impl Breaker {
     /// Put a failure down to an outage, as far as [`grace`] goes.
     fn spare(&mut self, doubt: Doubt, now: Instant) {
         let Doubt { delivery, failure, retry_after } = doubt;
-        if !self.is_withdrawn && failure.symptom == Symptom::Error && self.evidence.healthy_at.is_some() {
-            self.grace.unvouched.push(doubt);
-        } else if !self.is_withdrawn && self.grace.blames(&failure, self.is_ordered) {
-            self.actions.push(Action::Blame { delivery, waited: now - failure.at });
-        } else {
-            self.keep(delivery, failure.message, retry_after, now);
+        if self.is_withdrawn {
+            return self.keep(delivery, failure.message, retry_after, now);
+        }
+        match self.grace.blames(&failure, self.is_ordered, self.evidence.healthy_at.is_some()) {
+            Blame::No => self.keep(delivery, failure.message, retry_after, now),
+            Blame::IfHealthy => self.grace.unvouched.push(doubt),
+            Blame::Yes => self.actions.push(Action::Blame { delivery, waited: now - failure.at }),
         }
     }
 

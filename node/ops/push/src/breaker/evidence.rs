@@ -61,7 +61,7 @@ pub(super) struct Failure {
     successes: u64,
     had_company: bool,
     /// Whether the message has failed in this way before.
-    is_repeat: bool,
+    pub(super) is_repeat: bool,
     /// Whether the application was seen to work in between.
     pub(super) is_relapse: bool,
     /// Whether no other message had failed since the last success.

@@ -2,9 +2,12 @@
 //!
 //! Under `order`, the message that would succeed may wait behind those that fail. So something else has to end the doubt:
 //!
-//! - A health check that begins after an error, and passes, vouches for the application.
 //! - After the *grace period*, one message is the *suspect*, and uses attempts until it no longer comes. Then the next one does.
 //!   So a long outage costs messages slowly, and not all at once.
+//! - Under `order`, a health check that begins after an error, and passes, allows a suspect *early*. Many checks pass while the
+//!   application cannot work, so each such suspect doubles the wait for the next.
+//!
+//! Only a user who sets no grace period at all has a passing check blame every error.
 
 use std::time::Duration;
 
@@ -16,6 +19,15 @@ use super::{Doubt, STALE, Symptom, evidence::Failure};
 /// A suspect that is this late is taken to be dead, or at another node.
 const LATE: Duration = Duration::from_secs(5);
 
+/// Whether a failure that looks like part of an outage uses an attempt all the same.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Blame {
+    No,
+    /// If the next health check passes.
+    IfHealthy,
+    Yes,
+}
+
 #[derive(Debug)]
 pub(super) struct Grace {
     period: Duration,
@@ -23,6 +35,8 @@ pub(super) struct Grace {
     used: Duration,
     last_failure: Option<Instant>,
     suspect: Option<Suspect>,
+    /// How many early suspects have gone since the last success.
+    gone_early: u32,
     /// Errors that wait for the next health check.
     pub(super) unvouched: Vec<Doubt>,
 }
@@ -37,23 +51,36 @@ struct Suspect {
 
 impl Grace {
     pub(super) const fn new(period: Duration) -> Self {
-        Self { period, used: Duration::ZERO, last_failure: None, suspect: None, unvouched: Vec::new() }
+        Self {
+            period,
+            used: Duration::ZERO,
+            last_failure: None,
+            suspect: None,
+            gone_early: 0,
+            unvouched: Vec::new(),
+        }
     }
 
     pub(super) const fn succeeded(&mut self) {
         self.used = Duration::ZERO;
         self.last_failure = None;
         self.suspect = None;
+        self.gone_early = 0;
     }
 
-    /// Note a failure that looks like part of an outage, and return whether it uses an attempt all the same.
-    pub(super) fn blames(&mut self, failure: &Failure, is_ordered: bool) -> bool {
+    /// Note a failure that looks like part of an outage.
+    pub(super) fn blames(&mut self, failure: &Failure, is_ordered: bool, is_healthy: bool) -> Blame {
+        let is_own_error = is_healthy && failure.symptom == Symptom::Error;
+        if is_own_error && self.period.is_zero() {
+            return Blame::IfHealthy;
+        }
+
         // A proxy says the same of an application that is away, for as long as it is. Only under `order` can such a message keep
         // all others from showing which it is.
         let is_ambiguous =
             matches!(failure.symptom, Symptom::HangUp | Symptom::Unavailable) && !failure.is_relapse;
         if is_ambiguous && !is_ordered {
-            return false;
+            return Blame::No;
         }
 
         // Time without messages, or without an application, does not count.
@@ -61,16 +88,41 @@ impl Grace {
             self.used += failure.at.saturating_duration_since(last);
         }
         self.last_failure = self.last_failure.max(Some(failure.at));
-        if self.used < self.period {
-            return false;
+        let is_suspect = if self.used < self.period {
+            // A message is probed again only once the channel hands out no untried one.
+            is_own_error && is_ordered && failure.is_repeat && self.suspects_early(failure)
+        } else {
+            self.suspects_late(failure, is_ambiguous)
+        };
+        match (is_suspect, is_own_error) {
+            (false, _) => Blame::No,
+            (true, true) => Blame::IfHealthy,
+            (true, false) => Blame::Yes,
         }
+    }
 
-        let has_gone = self.suspect.take_if(|suspect| suspect.expected_at + LATE < failure.sent).is_some();
-        if has_gone && is_ambiguous {
+    fn suspects_early(&mut self, failure: &Failure) -> bool {
+        let wait = LATE * (1 << self.gone_early.min(16));
+        self.gone_early += u32::from(self.forget_suspect(wait, failure));
+        self.suspects(failure)
+    }
+
+    fn suspects_late(&mut self, failure: &Failure, is_ambiguous: bool) -> bool {
+        if self.forget_suspect(LATE, failure) && is_ambiguous {
             // So an application that is away costs one message in each period.
             self.used = Duration::ZERO;
             return false;
         }
+        self.suspects(failure)
+    }
+
+    /// Return whether there was a suspect, and it had been overdue by `wait` when this request was sent.
+    fn forget_suspect(&mut self, wait: Duration, failure: &Failure) -> bool {
+        self.suspect.take_if(|suspect| suspect.expected_at + wait < failure.sent).is_some()
+    }
+
+    /// Whether the message that has failed is the suspect. It becomes that if no other is.
+    fn suspects(&mut self, failure: &Failure) -> bool {
         let next = Suspect { message: failure.message, expected_at: failure.at, was_last_probe: true };
         self.suspect.get_or_insert(next).message == failure.message
     }

@@ -399,9 +399,34 @@ fn no_order_lets_an_outage_use_attempts_beyond_its_first_message() {
 }
 
 #[test]
-fn errors_use_attempts_while_the_health_check_passes() {
+fn a_passing_health_check_does_not_end_the_grace_period() {
+    for order in [Order::Plain, Order::Priority] {
+        let mut world = World::new(16, 20);
+        world.order = order;
+        world.is_healthy = Some(true);
+        world.run(GRACE_MS, |_, _| (TICK_MS, ERROR));
+        assert!(world.blamed.is_empty(), "{order:?}");
+        world.run(60_000, |_, _| (TICK_MS, ERROR));
+        assert!((1..=8).contains(&world.dead.len()), "{order:?} {:?}", world.dead);
+    }
+}
+
+#[test]
+fn under_order_a_passing_health_check_gets_past_bad_messages_and_an_outage_costs_few() {
+    for (bad, length, expected) in [(4, 60_000, (4, 96)), (100, GRACE_MS, (8, 0))] {
+        let mut world = World::new(16, 100);
+        world.order = Order::Strict;
+        world.is_healthy = Some(true);
+        world.run(length, |_, number| (TICK_MS, if number < bad { ERROR } else { OK }));
+        assert_eq!((world.dead.len(), world.finished), expected);
+    }
+}
+
+#[test]
+fn without_a_grace_period_errors_use_attempts_while_the_health_check_passes() {
     for (order, bad) in [(Order::Plain, 20), (Order::Priority, 15), (Order::Strict, 3)] {
         let mut world = World::new(16, 20);
+        world.breaker = Breaker::new(16, Duration::ZERO);
         world.order = order;
         world.is_healthy = Some(true);
         world.run(60_000, |_, number| (TICK_MS, if number < bad as u64 { ERROR } else { OK }));
@@ -413,6 +438,7 @@ fn errors_use_attempts_while_the_health_check_passes() {
 #[test]
 fn errors_use_no_attempt_if_the_next_health_check_fails() {
     let mut world = World::new(16, 100);
+    world.breaker = Breaker::new(16, Duration::ZERO);
     world.is_healthy = Some(true);
     world.run(900, |_, _| (TICK_MS, ERROR));
     world.is_healthy = Some(false);
