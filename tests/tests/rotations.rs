@@ -45,7 +45,7 @@ fn an_emptied_file_of_tokens_locks_nobody_out_and_nodes_compare_their_tokens() {
     first.wait_for_state(&second.id(), "alive");
     doctor_says(&first, 0, "");
 
-    fs::write(&paths[0], "# rendered\n").unwrap();
+    fs::write(&paths[0], "\n").unwrap();
     doctor_says(&second, 5, "has rejected the new files for --auth-tokens-file");
     assert!(admits(&first, "shop"));
     assert_eq!(second.http().get("/health/safe").status, 503);
@@ -57,6 +57,18 @@ fn an_emptied_file_of_tokens_locks_nobody_out_and_nodes_compare_their_tokens() {
 
     fs::write(&paths[0], "tokens = []").unwrap();
     wait::until("all are revoked", || !admits(&first, "shop"));
+    assert_eq!(bruit(&["config", "check", &flag(0)]).code, Some(0));
+}
+
+#[test]
+fn commenting_out_the_last_token_revokes_it() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, tokens(&["shop"])).unwrap();
+    let node = Options::new().arg(format!("--auth-tokens-file={}", file.path().display())).start();
+    assert!(admits(&node, "shop"));
+
+    fs::write(&file, format!("# {}", tokens(&["shop"]).replace('\n', "\n# "))).unwrap();
+    wait::until("it is revoked", || !admits(&node, "shop"));
 }
 
 #[test]

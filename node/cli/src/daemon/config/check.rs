@@ -1,6 +1,6 @@
 //! `bruit config check`: reads the files of tokens and certificates with the node's own code, and starts nothing.
 
-use std::{io::Write, process::ExitCode};
+use std::{fs, io::Write, path::Path, process::ExitCode};
 
 use bruit_access::auth::Auth;
 use bruit_env::{Env, exit, real};
@@ -9,15 +9,18 @@ use bruit_layers::{
     certificates::{CertificateStatus, FlagFile, verifier},
 };
 use bruit_node::Config;
-use bruit_wire::human::{counted, span};
+use bruit_wire::{
+    decode_text,
+    human::{counted, span},
+};
 use tokio::runtime::Handle;
 
 /// Print a line for each flag with a file.
 pub(super) async fn run(config: &Config) -> anyhow::Result<ExitCode> {
     let env = &real::env(Handle::current(), Handle::current());
     let mut verdicts = Vec::new();
-    if config.auth.tokens_file.is_some() {
-        verdicts.push(tokens(config, env).await);
+    if let Some(path) = &config.auth.tokens_file {
+        verdicts.push(tokens(path, config, env).await);
     }
     if let Some(acceptor) = TlsAcceptor::open(&config.tls, env).await.transpose() {
         let valid = acceptor.and_then(|acceptor| acceptor.check_validity().map(|()| acceptor.status()));
@@ -45,11 +48,19 @@ pub(super) async fn run(config: &Config) -> anyhow::Result<ExitCode> {
     Ok(if verdicts.iter().all(Result::is_ok) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-async fn tokens(config: &Config, env: &Env) -> anyhow::Result<String> {
+async fn tokens(path: &Path, config: &Config, env: &Env) -> anyhow::Result<String> {
     let (_exit, exiting) = exit::channel();
     let auth = Auth::open(&config.auth, config.tls.root_ca.as_deref(), env, exiting).await?;
     let count = auth.and_then(|auth| auth.tokens_status()).map_or(0, |tokens| tokens.count);
-    anyhow::ensure!(count > 0, "--auth-tokens-file: there is no token in it");
+    if count == 0 {
+        // A template that has failed leaves nothing, or only its opening comment.
+        let text = decode_text(&fs::read(path)?).unwrap_or_default();
+        let is_meant = text.lines().map(str::trim).any(|line| !line.is_empty() && !line.starts_with('#'));
+        anyhow::ensure!(
+            is_meant,
+            "--auth-tokens-file: there is no token in it; if that is meant, write `tokens = []`"
+        );
+    }
     Ok(format!("--auth-tokens-file: {}", counted(count as u64, "token")))
 }
 

@@ -143,9 +143,8 @@ impl Tokens {
     async fn replacement(&self, env: &Env) -> Result<Table, String> {
         let content = read(&*env.disk, &self.path).await.map_err(|error| format!(": {error}"))?;
         let table = table(&self.key, &content)?;
-        // A program that fails while it writes the file leaves nothing, or only its opening comment.
-        let is_blank =
-            |text: String| text.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#'));
+        // A program that fails to write the file leaves nothing. Comments are left by somebody who revokes the last token.
+        let is_blank = |text: String| text.trim().is_empty();
         if decode_text(&content).is_ok_and(is_blank) && !self.table.lock().grants.is_empty() {
             return Err(": it is empty; to revoke all tokens, write `tokens = []`".to_owned());
         }
