@@ -9,7 +9,7 @@
 //!   give way first. While as much again is delivered or deferred, publishes to ephemeral topics are refused.
 //! - **What is dropped:** older waiting messages. A channel whose own name is ephemeral is deleted with its last
 //!   consumer, and an ephemeral topic with its last channel, however that channel is deleted. A topic that has
-//!   no channel goes once it has been idle for a minute, unless it is paused. A restart drops all ephemeral topics and channels.
+//!   no channel and is idle goes when topics or memory run short, unless it is paused. A restart drops all ephemeral topics and channels.
 //! - **Which channels are created:** a new topic starts with the channels that the mesh knows, except those whose
 //!   own name is ephemeral. Gossip adds no ephemeral channel later. Only consumers do, whether connected here or
 //!   to another node. The link from another node creates a channel with an ordinary name only if the mesh knows

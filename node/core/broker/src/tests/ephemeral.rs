@@ -118,3 +118,24 @@ async fn the_fullest_topics_give_way_and_what_they_keep_is_delivered() {
         assert_eq!((reader.take(1), reader.channel.stats().depth), (vec![], 0));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn idle_topics_without_a_channel_go_only_when_room_is_short_and_the_oldest_first() {
+    let few_topics = Limits { max_topics: 3, ..Limits::default() };
+    let little_memory = Limits { mem_queue_bytes: 100_000, ..Limits::default() };
+    for (limits, gone) in [(Limits::default(), 0), (few_topics, 1), (little_memory, 1)] {
+        let node = Fixture::start(limits).await;
+        let mut topics = Vec::new();
+        for name in ["c#ephemeral", "b#ephemeral", "a#ephemeral"] {
+            let topic = node.topic(name);
+            node.publish(&topic, &[&"x".repeat(25_000)]).await;
+            topics.push(topic);
+            tokio::time::sleep(Duration::from_secs(80)).await;
+        }
+
+        for (age, topic) in topics.iter().enumerate() {
+            assert_eq!(topic.is_closed(), age < gone, "{}", topic.name());
+        }
+        node.consumer(&topics[gone], "late").consume(1).await;
+    }
+}
