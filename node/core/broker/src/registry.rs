@@ -25,6 +25,7 @@ use crate::{
     floors::{Floors, Reach},
     log::commits::{Commits, Ticket},
     quarantine::Quarantine,
+    quotas::Charge,
     shared::Shared,
     topic::{Topic, directory::Directory},
 };
@@ -238,6 +239,21 @@ impl Broker {
     /// The node is stopping, the journal cannot be written, or the limit on topics is reached.
     pub fn topic_or_create(&self, name: &TopicName) -> Result<Arc<Topic>, Refused> {
         self.topic_or_new(name, false)
+    }
+
+    /// The same for a publish, which creates no topic if a quota would refuse it.
+    ///
+    /// # Errors
+    /// As [`topic_or_create`](Self::topic_or_create), or the topic is missing and its quota is full.
+    pub fn topic_for_publish(&self, name: &TopicName, charge: Charge) -> Result<Arc<Topic>, Refused> {
+        if self.shared.quotas.may_refuse() && !name.is_ephemeral() && self.topic(name.as_str()).is_none() {
+            let policies = self.policies();
+            // Only a home knows whether it has room.
+            if !policies.has_home(name.as_str()) {
+                self.shared.quotas.check(&policies, name.as_str(), charge)?;
+            }
+        }
+        self.topic_or_create(name)
     }
 
     /// Find a topic, or create it. The new topic `is_restored` if it is made for messages that other nodes had.

@@ -173,7 +173,7 @@ impl PublishRouter {
         let timestamp = self.broker.clock().timestamp();
         let own = match kind {
             PublishKind::FifoQueue => Destination::Home(topic.clone()),
-            _ => self.destination(topic)?,
+            _ => self.destination(topic, charge)?,
         };
         let needs_plan = match &own {
             Destination::Here(topic) => topic.is_routed(),
@@ -222,8 +222,8 @@ impl PublishRouter {
         Ok(pending)
     }
 
-    fn destination(&self, name: &TopicName) -> Result<Destination, Refused> {
-        let topic = self.broker.topic_or_create(name)?;
+    fn destination(&self, name: &TopicName, charge: Charge) -> Result<Destination, Refused> {
+        let topic = self.broker.topic_for_publish(name, charge)?;
         Ok(if topic.has_home() { Destination::Home(name.clone()) } else { Destination::Here(topic) })
     }
 

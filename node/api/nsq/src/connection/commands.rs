@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{MESSAGE_OVERHEAD, NotYours, Refused, RequeueError, Topic};
+use bruit_broker::{Charge, MESSAGE_OVERHEAD, NotYours, Refused, RequeueError, Topic};
 use bruit_queues::{Message, Pipeline, PublishKind};
 use bruit_relay::{NotSubscribed, Reach, Subscription};
 use bruit_wire::{
@@ -295,7 +295,7 @@ impl Connection {
         self.count_published();
         self.client.forget_deleted_topics(|topic| self.broker.topic(topic.as_str()).is_some());
         let name = TopicName::new(name).map_err(|error| Refused::Failed(error.to_string().into()))?;
-        let topic = self.broker.topic_or_create(&name)?;
+        let topic = self.broker.topic_for_publish(&name, Charge::Publish)?;
         self.topic = Some(Arc::clone(&topic));
         Ok(topic)
     }

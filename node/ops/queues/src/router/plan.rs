@@ -129,7 +129,7 @@ impl PublishRouter {
         indexes: Vec<usize>,
         all: &[Message<'_>],
     ) -> Result<Part, Refused> {
-        let destination = self.destination(target).map_err(|why| in_target(target, why))?;
+        let destination = self.destination(target, Charge::Exempt).map_err(|why| in_target(target, why))?;
         Ok(Part::new(destination, Role::Target, indexes, all))
     }
 
