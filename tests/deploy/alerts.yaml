@@ -16,6 +16,7 @@ tests:
       - {series: 'bruit_journal_damaged_records{job="b",instance="a"}', values: 0x20 1x40}
       - {series: 'bruit_trouble{job="b",instance="a",topic="t",channel="c",trouble="behind"}', values: _x18 1x42}
       - {series: 'bruit_topic_channel_full{job="b",instance="a",topic="t",channel="c"}', values: 0x20 1x40}
+      - {series: 'bruit_quota_refusing{job="b",instance="a",quota="t.*"}', values: 0x20 1x40}
       - {series: 'nsq_topic_channel_depth{job="b",instance="a",topic="t",channel="c.dead"}', values: 0x20 1x40}
       - {series: 'nsq_topic_channel_depth{job="b",instance="a",topic="t",channel="c"}', values: 5x60}
       - {series: 'bruit_metrics_omitted_series{job="b",instance="a"}', values: 0x20 1x40}
@@ -74,6 +75,12 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: b, topic: t, channel: c}
             exp_annotations: {summary: "t/c is full, so publishes are refused."}
+      - {alertname: BruitQuotaFull, eval_time: 20m}
+      - alertname: BruitQuotaFull
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: b, quota: "t.*"}
+            exp_annotations: {summary: "The quota t.* is full, so publishes are refused. See `bruit usage`."}
       - {alertname: BruitDeadLetters, eval_time: 20m}
       - alertname: BruitDeadLetters
         eval_time: 50m

@@ -32,6 +32,10 @@ fn quota(node: &Node) -> Value {
     node.http().get("/usage?nodes=here").json()["quotas"][0].clone()
 }
 
+fn counted(node: &Node, figure: &str) -> u64 {
+    quota(node)[figure].as_u64().unwrap_or(0)
+}
+
 #[test]
 fn a_full_quota_refuses_its_topics_on_every_protocol_until_they_are_consumed() {
     let mut node = Node::start();
@@ -84,10 +88,97 @@ fn the_history_of_its_own_topics_gives_way_first() {
     };
     wait::until("history is deleted", || stored("data.a") < 2_000_000);
     wait::until("it fits", || (250_000..=300 * 1024).contains(&quota(&node)["bytes"].as_u64().unwrap_or(0)));
-    doctor_says(&node, 5, "At the limit history is deleted");
+    doctor_says(&node, 0, "");
     crate::events::wait_for(&node, "because+a+quota+is+reached");
     assert!(stored("shop") >= 400_000);
     assert_eq!(node.consumer("data.waits", "c", 1).message().text(), "unfinished");
+
+    node.client().publish_all("data.a", &[BODY; 26]);
+    doctor_says(&node, 5, "once unfinished messages fill it");
+}
+
+#[test]
+fn a_refused_publish_creates_no_topic() {
+    let node = Node::start();
+    run(&node, "policy set data.* quota=50KiB");
+    flood(&node, "data.a");
+
+    assert_eq!(flood(&node, "data.new"), 0);
+    let mut client = node.client();
+    client.send(command("PUB data.new", b"x"));
+    assert!(String::from_utf8_lossy(&client.frame().body).contains("quota data.* is full"));
+    assert!(!node.http().get("/stats?format=json").text().contains("data.new"));
+    assert!(takes(&node, "data.live%23ephemeral"));
+}
+
+#[test]
+fn dead_letters_count_by_their_own_size_and_not_by_that_of_their_neighbours() {
+    for (dying, expected) in [(BODY.len(), 100_000..110_000), (1, 1..10_000)] {
+        let mesh = crate::copies::copying(2, &Options::new());
+        run(&mesh[0], "policy set data.* quota=500KiB");
+        run(&mesh[0], "policy set data.a/c max-attempts=1");
+        let mut consumer = mesh[0].consumer("data.a", "c", 50);
+        mesh[0].client().publish_all("data.a", &[&BODY[..], b"s", b"s", b"s", b"s"].repeat(10));
+        for _ in 0..50 {
+            let message = consumer.message();
+            if message.text().len() == dying {
+                consumer.requeue(&message.id, 0);
+            } else {
+                consumer.finish(&message.id);
+            }
+        }
+        mesh[0].wait_until_done("data.a", "c");
+
+        // A count that has this message is no earlier one.
+        mesh[0].client().publish_all("data.mark", &[BODY; 20]);
+        wait::until("owner and replica count them", || {
+            mesh.iter().all(|node| expected.contains(&counted(node, "unfinished").saturating_sub(200_000)))
+        });
+    }
+}
+
+/// Publish so many messages to `data.a`, ten at a time, and finish them in the channel `c`.
+fn make_history(node: &Node, count: usize) {
+    let mut consumer = node.consumer("data.a", "c", 10);
+    for _ in 0..count / 10 {
+        node.client().publish_all("data.a", &[BODY; 10]);
+        consumer.finish_messages(10);
+        consumer.settle();
+    }
+}
+
+#[test]
+fn a_replay_of_the_history_that_fills_a_quota_stops_no_publisher() {
+    let mesh = crate::copies::copying(2, &Options::new());
+    run(&mesh[0], "policy set data.a keep=7d");
+    make_history(&mesh[0], 100);
+    run(&mesh[0], "policy set data.* quota=300KiB");
+    wait::until("history is cut", || (1..=300 * 1024).contains(&counted(&mesh[0], "bytes")));
+    let replayed = asked(&mesh[0], &["replay", "data.a/guest", "--create", "--from=first", "--rate=1/s"]);
+    assert!(replayed.stderr.contains("did not fit into a quota"), "{replayed:?}");
+
+    mesh[0].client().publish_all("data.b", &[BODY; 10]);
+    wait::until("the replay is stored beyond the quota", || {
+        mesh.iter().all(|node| counted(node, "bytes") > 380_000 && counted(node, "unfinished") < 110_000)
+    });
+    assert!(mesh.iter().all(|node| takes(node, "data.b")));
+}
+
+#[test]
+fn replays_that_hold_on_to_many_times_the_quota_fill_it() {
+    let mut node = Node::start();
+    run(&node, "policy set data.a keep=7d");
+    make_history(&node, 40);
+    run(&node, "replay data.a/guest --create --from=first");
+    run(&node, "policy set data.* quota=300KiB");
+    node.crash();
+    assert!(takes(&node, "data.b"), "it is still known to be a replay");
+
+    run(&node, "policy set data.* quota=100KiB");
+    wait::until("it is full", || quota(&node)["refusing"] == true);
+
+    node.consumer("data.a", "guest", 40).finish_messages(40);
+    wait::until("there is room again", || takes(&node, "data.a"));
 }
 
 #[test]

@@ -80,9 +80,9 @@ struct Account {
 }
 
 impl QuotaUsage {
-    /// Whether it is time to warn.
+    /// Whether it is time to warn. History fills a quota by design, and is no reason.
     pub const fn is_nearly_full(&self) -> bool {
-        self.bytes >= self.limit - self.limit / 5
+        self.refusing || self.unfinished >= self.limit - self.limit / 5
     }
 
     pub fn percent(&self) -> u64 {

@@ -72,6 +72,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.topic }}/{{ $labels.channel }} is full, so publishes are refused."
+      - alert: BruitQuotaFull
+        expr: max by (job, quota) (bruit_quota_refusing) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The quota {{ $labels.quota }} is full, so publishes are refused. See `bruit usage`."
       - alert: BruitDeadLetters
         expr: sum by (job, topic, channel) (nsq_topic_channel_depth{channel=~".*[.]dead"}) > 0
         for: 5m

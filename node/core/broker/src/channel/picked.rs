@@ -138,6 +138,12 @@ impl Channel {
         self.enqueue(ranges, rate, self.queued_now(), Schedules::Kept, dry)
     }
 
+    /// The unfinished messages that were queued by a replay, a redrive or a promotion. Dead letters are none of them.
+    pub(crate) fn replayed(&self) -> RangeSet {
+        let queue = &self.state.lock().queue;
+        if queue.follows() { queue.since().iter().collect() } else { RangeSet::default() }
+    }
+
     /// Like [`redeliver`](Self::redeliver), for messages that leave the channel `from`.
     pub(crate) fn take_over(self: &Arc<Self>, from: &Self, ranges: &RangeSet, rate: u64) {
         let schedules = if from.follows() { Schedules::Kept } else { Schedules::Over };

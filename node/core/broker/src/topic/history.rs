@@ -179,6 +179,7 @@ impl Topic {
         dry: bool,
     ) -> io::Result<Picked> {
         let (ranges, next_ms) = self.select(wanted).await?;
+        let ranges = ranges.difference(&self.cut_by_quota());
         let messages = channel.redeliver(&ranges, rate, dry);
         // Even if none was finished here: a replica may be about to report that they are.
         if !ranges.is_empty() && !dry {
@@ -193,11 +194,26 @@ impl Topic {
     /// The disk cannot be read.
     pub async fn count(&self, wanted: &Selector) -> io::Result<Picked> {
         let (ranges, next_ms) = self.select(wanted).await?;
+        let ranges = ranges.difference(&self.cut_by_quota());
         let messages = self.with_tail(|tail| {
             let existing = ranges.ranges().flat_map(|range| tail.existing(range));
             existing.map(|range| range.end - range.start).sum()
         });
         Ok(Picked { messages, next_ms, ..Picked::default() })
+    }
+
+    /// The history that a quota has given up. It stays on disk until its segment goes, but a replay of it could be many times the quota.
+    fn cut_by_quota(&self) -> RangeSet {
+        match self.shared().quotas.floor(self.key()) {
+            0 => RangeSet::default(),
+            floor => self.retention().backlog().missing(0, floor).collect(),
+        }
+    }
+
+    /// The time before which a replay misses messages for that reason, in milliseconds since 1970.
+    pub async fn cut_before_ms(&self) -> Option<u64> {
+        let (_, next) = self.cut_by_quota().iter().last()?;
+        Some(self.published_ms(next).await.unwrap_or_else(|| self.shared().clock.wall()))
     }
 
     /// Look at the first `count` selected messages, or about `bytes` of them: those of the topic, or those that are in
@@ -270,15 +286,25 @@ impl Topic {
         let shared = self.shared();
         let start = shared.policies().start(self.name().as_str(), channel.name().as_str());
         let Some(ago) = start.filter(|_| channel.follows() && self.is_journalled()) else { return };
-        self.give_past(channel, shared.clock.wall().saturating_sub(ago), end);
+        self.give_past_except(channel, shared.clock.wall().saturating_sub(ago), end, Self::cut_by_quota);
     }
 
     /// Have a new channel deliver what was published from `from_ms` on and before number `end`.
     pub(crate) fn give_past(self: &Arc<Self>, channel: &Arc<Channel>, from_ms: u64, end: u64) {
+        self.give_past_except(channel, from_ms, end, |_| RangeSet::default());
+    }
+
+    fn give_past_except(
+        self: &Arc<Self>,
+        channel: &Arc<Channel>,
+        from_ms: u64,
+        end: u64,
+        left_out: fn(&Self) -> RangeSet,
+    ) {
         let wanted = Selector { from_ms, ..Selector::default() };
         let (topic, channel) = (Arc::clone(self), Arc::clone(channel));
         self.shared().env.background.spawn(Box::pin(async move {
-            let mut past = topic.between(&wanted).await;
+            let mut past = topic.between(&wanted).await.difference(&left_out(&topic));
             past.remove(end, u64::MAX);
             channel.redeliver(&past, 0, false);
         }));

@@ -78,6 +78,9 @@ fn quotas(out: &mut Exposition, all: &[QuotaUsage]) {
     };
     gauge("quota_limit_bytes", "What the topics of a quota may store on this node.", |it| it.limit);
     gauge("quota_used_bytes", "What they store, with replicas and history.", |it| it.bytes);
+    gauge("quota_unfinished_bytes", "The same without history. At the limit, publishes are refused.", |it| {
+        it.unfinished
+    });
     gauge("quota_refusing", "1 while a quota refuses publishes, else 0.", |it| it.refusing.into());
 }
 

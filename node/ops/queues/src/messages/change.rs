@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     reach::{MessagesError, Reach, add_earlier_releases, name_earlier_releases, unreadable},
-    target::{Gone, Queue, TOPIC_WITH_RETRIES, Target, gone, selector},
+    target::{Gone, Queue, TOPIC_WITH_RETRIES, Target, gone_for_replay, selector},
 };
 use crate::{change::Report, queues::Queues};
 
@@ -211,7 +211,7 @@ async fn change_here(
     let mut sum = Outcome::default();
     for part in &parts {
         if change.verb == Verb::Redeliver && change.out_of.is_none() {
-            sum.gone = sum.gone.max(gone(node, &part.0, &change.target.selection).await);
+            sum.gone = sum.gone.max(gone_for_replay(node, &part.0, &change.target.selection).await);
         }
         let counts = change.verb == Verb::Redeliver || node.replication.answers_for(&part.0);
         let picked = change_part(node, change, delays, part).await?;

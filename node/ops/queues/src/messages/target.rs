@@ -89,7 +89,21 @@ impl Target {
 
 /// Whether `topic` may have had more of the selected messages than it has now.
 pub(super) async fn gone(node: &NodeParts, topic: &Topic, selection: &Selection) -> Option<Gone> {
-    let before_ms = topic.gone_before_ms().await.filter(|ms| selection.from_ms.unwrap_or(0) < *ms)?;
+    explain_gone(node, topic, selection, topic.gone_before_ms().await)
+}
+
+/// The same for a replay, which also leaves out what a quota has given up.
+pub(super) async fn gone_for_replay(node: &NodeParts, topic: &Topic, selection: &Selection) -> Option<Gone> {
+    explain_gone(node, topic, selection, topic.gone_before_ms().await.max(topic.cut_before_ms().await))
+}
+
+fn explain_gone(
+    node: &NodeParts,
+    topic: &Topic,
+    selection: &Selection,
+    before_ms: Option<u64>,
+) -> Option<Gone> {
+    let before_ms = before_ms.filter(|ms| selection.from_ms.unwrap_or(0) < *ms)?;
     let view = node.mesh.view();
     let policies = Policies::new(policies::of(&view, &node.config.policies));
     let why = match policies.about(topic.name().as_str(), None).into_iter().find(|policy| policy.key == "keep") {

@@ -19,7 +19,9 @@ pub(super) fn left(mesh: &Snapshot, outcome: &mut Outcome) {
         channels.extend(&node.figures.full_channels);
     }
 
-    quotas.sort_by_key(|(quota, _)| Reverse((quota.refusing, quota.bytes)));
+    // Nodes of 0.4.0 also report those that history fills.
+    quotas.retain(|(quota, _)| quota.is_nearly_full());
+    quotas.sort_by_key(|(quota, _)| Reverse((quota.refusing, quota.unfinished)));
     let mut named = BTreeSet::new();
     quotas.retain(|(quota, _)| named.insert(&quota.pattern));
     outcome.findings.extend(quotas.into_iter().filter_map(|(quota, host)| of_quota(quota, host)));
@@ -48,9 +50,7 @@ fn of_quota(quota: &QuotaUsage, host: &str) -> Option<Finding> {
             "quota_full",
             "Publishes are refused: consume or delete messages, or have it raised.",
         ),
-        false => {
-            (Severity::Warn, "quota_low", "At the limit history is deleted, and then publishes are refused.")
-        }
+        false => (Severity::Warn, "quota_low", "Publishes are refused once unfinished messages fill it."),
     };
     let pattern = &quota.pattern;
     let says =

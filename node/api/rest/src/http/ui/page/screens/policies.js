@@ -58,11 +58,12 @@ export function quotas({ nodes }, set, topic) {
   if (!aside(`../policies?${query({ topic })}`, set).said?.policies.some(({ key }) => key === 'quota')) return null
   const { said } = aside(`../usage?${query({ topic })}`, set)
   if (!said?.quotas) return null
-  const worstFirst = said.quotas.toSorted((one, other) => other.refusing - one.refusing || other.bytes / other.limit - one.bytes / one.limit)
+  const byShareOf = (figure, one, other) => other[figure] / other.limit - one[figure] / one.limit
+  const worstFirst = said.quotas.toSorted((one, other) => other.refusing - one.refusing || byShareOf('unfinished', one, other) || byShareOf('bytes', one, other))
   const away = said.missing.map(({ host }) => host).join(', ')
   const used = (row) => {
     const percent = Math.floor((100 * row.bytes) / row.limit)
-    return h('span.meter', { class: percent >= 80 && 'warn' }, h('i', { style: { width: `${Math.min(100, percent)}%` } }), `${percent} % of ${bytes(row.limit)}`)
+    return h('span.meter', { class: row.unfinished >= 0.8 * row.limit && 'warn' }, h('i', { style: { width: `${Math.min(100, percent)}%` } }), `${percent} % of ${bytes(row.limit)}`)
   }
   return listing({
     title: 'Quotas',
