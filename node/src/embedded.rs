@@ -10,7 +10,10 @@ use bruit_env::{
 };
 use tokio::{runtime::Handle, sync::oneshot};
 
-use crate::running::{Ready, RunError, run};
+use crate::{
+    error::RunError,
+    running::{Ready, run},
+};
 
 /// Every segment lies in memory.
 const SEGMENT_SIZE: u64 = 4 << 20;

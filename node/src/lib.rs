@@ -7,6 +7,7 @@
 
 mod data;
 mod embedded;
+mod error;
 mod leaving;
 mod nsqd_import;
 mod running;
@@ -14,7 +15,8 @@ mod running;
 pub use self::{
     data::DataError,
     embedded::Embedded,
-    running::{Ready, RunError, run},
+    error::RunError,
+    running::{Ready, run},
 };
 pub use bruit_access::auth::{AuthConfig, AuthError, AuthMethod, HttpGuard, Optional};
 pub use bruit_cluster::{KeysError, MeshError, MeshReady};

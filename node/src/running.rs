@@ -2,11 +2,11 @@
 
 use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
 
-use bruit_access::auth::{Auth, AuthError, HttpGuard};
+use bruit_access::auth::{Auth, HttpGuard};
 use bruit_admin::http::{self, HttpState};
 use bruit_broker::{Broker, Location, Opening, Tasks};
 use bruit_clients::{Parts, ServerFacts, serve_routed};
-use bruit_cluster::{MeshError, MeshHandle, MeshReady, policies};
+use bruit_cluster::{MeshHandle, MeshReady, policies};
 use bruit_config::{Config, NSQ_VERSION, Ports, Role, TlsRequired};
 use bruit_env::{
     BoxFut, Env, Listener,
@@ -14,9 +14,9 @@ use bruit_env::{
 };
 use bruit_gossip::NodeId;
 use bruit_homes::Homes;
-use bruit_http::listen::{Address, ListenError, listen, listen_in_background};
-use bruit_journal::{OpenError, RecoveryReport};
-use bruit_layers::{TlsAcceptor, certificates::TlsError, follow_certificate};
+use bruit_http::listen::{Address, listen, listen_in_background};
+use bruit_journal::RecoveryReport;
+use bruit_layers::{TlsAcceptor, follow_certificate};
 use bruit_lookupd::Registry;
 use bruit_monitor::{health, statsd, watch::Watch};
 use bruit_parts::NodeParts;
@@ -32,6 +32,7 @@ use tokio::{
 
 use crate::{
     data::{self, DataDirectory, DataError},
+    error::RunError,
     leaving::Deliveries,
     nsqd_import,
 };
@@ -64,35 +65,6 @@ pub struct Ready {
     pub mesh: Option<MeshReady>,
     /// Whether there may be other nodes, which keep copies.
     pub has_others: bool,
-}
-
-/// Why a node did not start.
-#[derive(Debug, thiserror::Error)]
-pub enum RunError {
-    /// The data directory cannot be used.
-    #[error(transparent)]
-    Data(#[from] DataError),
-    /// The journal cannot be used.
-    #[error(transparent)]
-    Journal(#[from] OpenError),
-    /// The certificates for clients cannot be used.
-    #[error(transparent)]
-    Tls(#[from] TlsError),
-    /// The settings of authorisation cannot be used.
-    #[error(transparent)]
-    Auth(#[from] AuthError),
-    /// The node cannot take part in the mesh.
-    #[error(transparent)]
-    Mesh(#[from] MeshError),
-    /// An address cannot be listened on.
-    #[error(transparent)]
-    Listen(#[from] ListenError),
-    /// The commit loop ended by itself, which only a bug causes. The node stops at once instead of running without
-    /// it; everything acknowledged is on disk.
-    #[error(
-        "the commit loop has ended unexpectedly; the log says why. Start the node again: nothing that was acknowledged is lost"
-    )]
-    CommitLoop,
 }
 
 /// Run a node until `shutdown` resolves, then stop gracefully: refuse new connections, close the open ones, and
