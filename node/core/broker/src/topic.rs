@@ -97,6 +97,8 @@ struct Core {
     /// Numbers of this start that are below those of a life which the disk has lost. A replica may call them finished
     /// although it has never seen them.
     reissued: RangeSet,
+    /// The messages that earlier lives had left here by then. That disk may be a clone's, which has never seen them either.
+    left_behind: RangeSet,
 }
 
 impl Core {

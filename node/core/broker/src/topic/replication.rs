@@ -95,7 +95,7 @@ impl Topic {
             // The other node takes for finished what a user wants to be delivered again.
             return;
         }
-        let finished = &finished.difference(&core.reissued);
+        let finished = &finished.difference(&core.reissued).difference(&core.left_behind);
         if let Some(channel) = core.channels.get(name) {
             let replayed = channel.exempt_from_merges();
             // A message can be in both channels there. It leaves this one only if it has left that one.
@@ -111,7 +111,7 @@ impl Topic {
     }
 
     /// Go on above the numbers that a replica knows, of which `next` is the first unused one. They are higher than this node's
-    /// only if its disk was set back.
+    /// only if its disk was set back, or a clone has run in its place.
     ///
     /// # Errors
     /// The journal cannot be written.
@@ -122,14 +122,15 @@ impl Topic {
         let (before, staged_to) = {
             let mut stage = self.stage.lock();
             let before = stage.next();
-            // Another replica may have a few more messages of the same life.
-            stage.skip_to(if next > before { next + LEFT_OUT } else { before });
+            // Another replica may have a few more messages of the same life. And a clone of this node may be told the same number.
+            stage.skip_to(if next > before { next + LEFT_OUT + before % LEFT_OUT } else { before });
             (before, stage.next())
         };
         if staged_to > before {
             let mut core = self.core.lock();
             let first = std::mem::replace(&mut core.first, staged_to);
             core.reissued.insert(first, before);
+            core.left_behind = self.stored(first);
             self.tail.lock().lost.insert(before, staged_to);
         }
 
