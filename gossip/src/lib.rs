@@ -18,6 +18,7 @@
 mod broadcast;
 mod capabilities;
 mod catalogue;
+mod clones;
 mod codec;
 mod config;
 mod digest;
@@ -51,6 +52,7 @@ pub use catalogue::{
     HomeChange, Lag, LogEnd, Merged, NEWS_MAX, NewsKey, PAUSES_MAX, POLICIES_MAX, POLICY_MAX, Policy,
     PolicyHistory, Removal, Seniority, Storage, Term, Unsaved, Verb, rank, saved_notes,
 };
+pub use clones::{Claim, CloneDatagram, Precedence};
 pub use digest::{Digest, Payload};
 pub use event::{
     ADDRESSES_MAX, About, Command, DATAGRAM_MAX, Event, Input, LEG_MAX, LocalChange, LocalWhat, Name, Now,

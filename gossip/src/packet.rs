@@ -7,6 +7,7 @@
 //! kind 2, look:   nonce, whether the peer is suspected and in which incarnation, the peer that is asked
 //! kind 3, looked: nonce, incarnation and identity of the node that answers
 //! kind 4, revive: the peer that is believed dead
+//! kinds 6 and 7:  see `clones`
 //! a piece of news: u16 length, tag, content
 //! ```
 //!
@@ -25,7 +26,7 @@ use crate::{
     event::DATAGRAM_MAX,
 };
 
-const VERSION: u8 = 1;
+pub(crate) const VERSION: u8 = 1;
 /// Longest piece of news, with its tag.
 pub(crate) const ITEM_MAX: usize = 420;
 /// First tag that the first release does not know.

@@ -203,6 +203,12 @@ impl Sealer {
         Some((sender, self.taken.later_life(sender, place)?))
     }
 
+    /// Return the sender that a packet names. That proves nothing unless its seal was good.
+    #[must_use]
+    pub fn sender_of(packet: &[u8]) -> Option<NodeId> {
+        Header::parse(packet).ok().map(|(header, _)| header.sender)
+    }
+
     /// Seal in `generation` from now on, unless that is no later than the present one.
     pub fn outlive(&mut self, generation: u64) {
         let (next, generation) = (self.session.next, generation.min(GENERATION_LAST));

@@ -6,8 +6,11 @@ use std::{
 };
 
 use bruit_env::{DirLock, Env};
-use bruit_gossip::{Identity, IdentityError};
-use bruit_journal::segment::{FileKind, kind_of};
+use bruit_gossip::{Identity, IdentityError, NodeId};
+use bruit_journal::{
+    numbering::forked_id,
+    segment::{FileKind, kind_of},
+};
 
 /// File that is locked while the directory is in use.
 const LOCK: &str = "lock";
@@ -64,6 +67,26 @@ pub enum DataError {
         /// What is wrong with it.
         reason: String,
     },
+}
+
+impl DataDirectory {
+    /// Take an identity that has nothing to do with the present one. The journal must have no message.
+    pub(crate) async fn become_new(&mut self, env: &Env, path: &Path) -> Result<(), DataError> {
+        self.rename(env, path, random_identity(env)).await
+    }
+
+    /// Leave the id to another copy of this directory, and take one that fits the stored messages.
+    pub(crate) async fn fork(&mut self, env: &Env, path: &Path) -> Result<(), DataError> {
+        let id = NodeId::new(forked_id(self.identity.id.bits(), u64::from_le_bytes(env.random())));
+        self.rename(env, path, Identity { id, ..self.identity }).await
+    }
+
+    async fn rename(&mut self, env: &Env, path: &Path, identity: Identity) -> Result<(), DataError> {
+        let written = env.disk.replace_small(path, IDENTITY, &identity.to_bytes()).await;
+        written.map_err(|error| DataError::Unusable { path: path.join(IDENTITY), error })?;
+        (self.identity, self.previous_generation) = (identity, None);
+        Ok(())
+    }
 }
 
 fn random_identity(env: &Env) -> Identity {

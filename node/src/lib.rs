@@ -10,7 +10,10 @@ mod embedded;
 mod error;
 mod leaving;
 mod nsqd_import;
+mod place;
 mod running;
+mod scope;
+mod storage;
 
 pub use self::{
     data::DataError,

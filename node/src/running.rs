@@ -4,9 +4,9 @@ use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
 
 use bruit_access::auth::{Auth, HttpGuard};
 use bruit_admin::http::{self, HttpState};
-use bruit_broker::{Broker, Location, Opening, Tasks};
+use bruit_broker::{Broker, Location, Tasks};
 use bruit_clients::{Parts, ServerFacts, serve_routed};
-use bruit_cluster::{MeshHandle, MeshReady, policies};
+use bruit_cluster::{MeshHandle, MeshReady, Namesake, policies};
 use bruit_config::{Config, NSQ_VERSION, Ports, Role, TlsRequired};
 use bruit_env::{
     BoxFut, Env, Listener,
@@ -35,6 +35,8 @@ use crate::{
     error::RunError,
     leaving::Deliveries,
     nsqd_import,
+    scope::Scope,
+    storage::Storage,
 };
 
 /// How long connections may take to close when the node stops.
@@ -55,7 +57,7 @@ pub struct Ready {
     pub lookup_http_address: Option<SocketAddr>,
     /// Where classic nsqds register, if at all.
     pub registry_address: Option<SocketAddr>,
-    /// The node's permanent id.
+    /// The node's id. It changes only if the node turns out to be a clone.
     pub node_id: NodeId,
     /// How long the start took.
     pub took: Duration,
@@ -68,7 +70,8 @@ pub struct Ready {
 }
 
 /// Run a node until `shutdown` resolves, then stop gracefully: refuse new connections, close the open ones, and
-/// write what was received. `ready` is called once, when the node serves.
+/// write what was received. `ready` is called once, when the node serves. One that turns out to be a clone stops, and starts
+/// again on the same ports under another id.
 ///
 /// Polled on the data plane's runtime. Simulation and production call only this function.
 ///
@@ -97,16 +100,57 @@ fn run_boxed<'a>(
             () = bruit_cluster::choose_address(&mut config, &env) => {}
             () = &mut shutdown => return Ok(()),
         }
-        let (mut node, says) = start(config, env).await?;
-        ready(&says);
-        let died = tokio::select! {
-            biased;
-            _ = &mut node.tasks.committed => true,
-            () = shutdown => false,
-            Ok(()) = &mut node.retired => false,
-        };
-        node.stop(died).await
+        let (mut ready, mut displaced_by) = (Some(ready), None);
+        loop {
+            let scope = Scope::default();
+            let (mut node, says) = start(config.clone(), scope.enclose(env.clone())).await?;
+            // Most clones find out while they start. Nobody has to hear of the id that they give up.
+            if let Some(ready) = ready.take_if(|_| node.queues.node().mesh.displaced_by().is_none()) {
+                ready(&says);
+            }
+            if let Some(winner) = displaced_by.take() {
+                node.queues.node().mesh.note_displacement(winner);
+            }
+
+            let died = tokio::select! {
+                biased;
+                _ = &mut node.tasks.committed => true,
+                () = &mut shutdown => false,
+                Ok(()) = &mut node.retired => false,
+                winner = node.queues.node().mesh.displaced() => {
+                    displaced_by = Some(winner);
+                    false
+                }
+            };
+            let mut data = node.stop(died).await?;
+            let Some(Namesake { node, host, address, .. }) = &displaced_by else { return Ok(()) };
+
+            scope.end().await;
+            data.fork(&env, &config.data_path).await?;
+            tracing::warn!(
+                "node {node} also runs on {host} at {address}, from a copy of the same data directory: starting again as \
+                 node {}, with all messages",
+                data.identity.id
+            );
+            keep_ports(&mut config, &says);
+        }
     })
+}
+
+/// Have the next start listen where clients were told, also if the system has chosen the ports.
+fn keep_ports(config: &mut Config, ready: &Ready) {
+    let listeners = [
+        (Some(&mut config.tcp_address), Some(ready.tcp_address)),
+        (config.http_address.as_mut(), ready.http_address),
+        (config.https_address.as_mut(), ready.https_address),
+        (config.mesh.lookupd_http_address.as_mut(), ready.lookup_http_address),
+        (config.classic.listen.as_mut(), ready.registry_address),
+        (config.mesh.gossip_address.as_mut(), ready.mesh.as_ref().map(|mesh| mesh.gossip)),
+        (Some(&mut config.mesh.mesh_address), ready.mesh.as_ref().map(|mesh| mesh.mesh)),
+    ];
+    for (wanted, bound) in listeners.into_iter().filter_map(|(wanted, bound)| wanted.zip(bound)) {
+        wanted.set_port(bound.port());
+    }
 }
 
 /// A running node, with what is needed to stop it.
@@ -132,8 +176,7 @@ struct Running {
 /// Assemble a node, starting with the parts that others depend on.
 async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunError> {
     let began = Instant::now();
-    let data = data::open(&env, &config.data_path).await?;
-    let node_id = data.identity.id;
+    let mut data = data::open(&env, &config.data_path).await?;
     let ((exit, exiting), (mesh_exit, mesh_exiting)) = (exit::channel(), exit::channel());
     let auth = Auth::open(&config.auth, config.tls.root_ca.as_deref(), &env, exiting.clone()).await?;
     let (tcp, tcp_address) = listen_to_clients(&config, &env).await?;
@@ -143,9 +186,8 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let lookup_http_address = http.lookup_http_address();
     let registry = listen_in_background(&env, config.classic.listen, "lookupd-listen-tcp").await?;
     let unreadable = |error| DataError::Unusable { path: config.data_path.clone(), error };
-    let opening = broker_opening(&config, &env, &data).await.map_err(unreadable)?;
-    let (commit_exit, commit_exiting) = exit::channel();
-    let (broker, tasks, recovery) = Broker::open(opening, commit_exiting).await?;
+    let Storage { broker, tasks, recovery, commit_exit } = Storage::open(&config, &env, &mut data).await?;
+    let node_id = data.identity.id;
     nsqd_import::run(&env, &config.data_path, &broker).await?;
     let joining = bruit_cluster::Opening {
         config: &config,
@@ -250,24 +292,10 @@ async fn serve_http(
     (peers, listeners.serve(&state, sqs.as_ref(), exiting))
 }
 
-/// What the broker needs to open the data directory.
-async fn broker_opening(config: &Config, env: &Env, data: &DataDirectory) -> std::io::Result<Opening> {
-    Ok(Opening {
-        env: env.clone(),
-        dir: config.data_path.clone(),
-        node: data.identity.id.tag(),
-        limits: config.limits.clone(),
-        journal: config.journal.clone(),
-        latency: config.latency.clone(),
-        copies: config.copies.clone(),
-        numbering: bruit_replication::numbering(config, env, data.identity).await?,
-    })
-}
-
 impl Running {
     /// Hand over what consumers have and stop whatever brings messages in, then the mesh, then the commit loop, so that everything received is written,
     /// copied and answered. `died` means that the commit loop has already ended because of a bug.
-    async fn stop(self, died: bool) -> Result<(), RunError> {
+    async fn stop(self, died: bool) -> Result<DataDirectory, RunError> {
         let Self {
             deliveries,
             queues,
@@ -322,8 +350,7 @@ impl Running {
             // A helper that panicked has ended as well.
             let _ = helper.await;
         }
-        drop(data);
-        ended.map_err(|_| RunError::CommitLoop)
+        ended.map(|()| data).map_err(|_| RunError::CommitLoop)
     }
 }
 

@@ -25,6 +25,7 @@ pub struct Options {
     args: Vec<String>,
     data_path: Option<PathBuf>,
     open_files_max: Option<u32>,
+    hostname: Option<String>,
     program: Option<String>,
     variables: Vec<(&'static str, String)>,
 }
@@ -84,6 +85,12 @@ impl Options {
     /// Limit the process to `count` open files and sockets.
     pub fn open_files_max(mut self, count: u32) -> Self {
         self.open_files_max = Some(count);
+        self
+    }
+
+    /// Run on a host of this name. That needs namespaces, and does not go with a limit on files.
+    pub fn hostname(mut self, name: &str) -> Self {
+        self.hostname = Some(name.to_owned());
         self
     }
 
@@ -357,13 +364,19 @@ impl Process {
             Some(name) => binary::linked(name, data_path.parent().expect("a directory in another")),
             None => binary::bruit().to_owned(),
         };
-        let mut command = match options.open_files_max {
-            Some(count) => {
+        let mut command = match (&options.hostname, options.open_files_max) {
+            (Some(name), _) => {
+                let mut shell = Command::new("unshare");
+                let script = "hostname \"$0\" && exec \"$@\"";
+                shell.args(["--map-root-user", "--uts", "sh", "-c", script, name]).arg(program);
+                shell
+            }
+            (None, Some(count)) => {
                 let mut shell = Command::new("sh");
                 shell.arg("-c").arg(format!("ulimit -n {count} && exec \"$0\" \"$@\"")).arg(program);
                 shell
             }
-            None => Command::new(program),
+            (None, None) => Command::new(program),
         };
         command.args(&args).env("NO_COLOR", "1").envs(options.variables.clone());
         binary::hide_own_variables(&mut command);

@@ -152,6 +152,8 @@ fn a_clone_of_a_running_node_is_refused_and_both_say_so() {
     let (status, said) = Options::new().data_path(clone.path()).join(&mesh[1]).start_refused();
     assert!(!status.success() && said.contains("is a copy of its data directory"), "{said}");
     wait::until("the original says so", || mesh[0].log().contains("runs under this node's id"));
+    assert!(mesh[0].dropped("same-node") > 0);
+    doctor_says(&mesh[1], 5, "has a clone that refuses to start");
     fill(&mesh[0], "t", 5);
     wait_until_safe(&mesh[0]);
 }

@@ -16,6 +16,7 @@ mod cli_mesh;
 mod cli_queues;
 mod client_matrix;
 mod clients;
+mod clones;
 mod comparisons;
 mod compression;
 mod conditions;

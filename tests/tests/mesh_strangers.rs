@@ -124,16 +124,13 @@ fn a_copied_data_directory_is_noticed_and_said() {
     mesh.wait_until_whole();
 
     let twin = Options::new().data_path(&twin_path).join(&mesh[0]).start();
-    introduce(&mesh[1], &twin);
     let says = |node: &Node| node.log().contains("is a copy of this one's");
     wait::until("one of the two says that it has a twin", || says(&mesh[1]) || says(&twin));
-    wait::until("the packets of the twin are counted", || {
-        mesh[1].dropped("same-node") + twin.dropped("same-node") > 0
-    });
+    wait::until("each has an id of its own", || mesh[0].alive().len() == 3);
     // The log says it, but not for every packet.
     for node in [&mesh[1], &twin] {
         let log = node.log();
-        assert!(log.lines().filter(|line| line.contains("is a copy of")).count() <= 2, "{log}");
+        assert!(log.lines().filter(|line| line.contains("is a copy of")).count() <= 3, "{log}");
     }
     drop(twin);
     let log = mesh[0].log();

@@ -3,7 +3,7 @@
 //! Others drop all datagrams of a life that is older than one they have heard. A node that was restored soon after some
 //! restarts, or whose clone has come and gone, would stay out of the mesh without knowing why. So they tell it.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
 
@@ -17,6 +17,9 @@ use crate::{
     digest::Digest,
     packet::{self, Datagram, Look},
 };
+
+/// For how long a life of this node that was marked down may be a clone that it has displaced.
+const DISPLACED_FOR: Duration = Duration::from_secs(10);
 
 impl Mesh {
     /// Answer a datagram that was dropped because `sender` has sealed others in the later generation `sealed`.
@@ -56,6 +59,36 @@ impl Mesh {
         if is_later && !has_clone && self.renewals.try_renew(now.elapsed) {
             self.outrank(now, &Peer { generation, ..self.me });
         }
+    }
+
+    /// Go on above a clone that is about to give way. Peers may have taken its seals and facts for this node's.
+    pub fn outrank_clone(&mut self, now: Now, generation: u64) {
+        if (self.me.generation..GENERATION_MAX).contains(&generation) {
+            self.least_seal = self.least_seal.max(generation + 1);
+            self.begin_generation(now, generation + 1);
+        }
+    }
+
+    /// Return this node's generation, unless it has left.
+    #[must_use]
+    pub fn generation_as_member(&self) -> Option<u64> {
+        (!self.left).then_some(self.me.generation)
+    }
+
+    /// Return a life of `node` that counts as running, at another address than this one.
+    #[must_use]
+    pub fn live_elsewhere(&self, node: NodeId, address: SocketAddr) -> Option<Peer> {
+        let mut lives = self.roster.of(node).filter(|entry| entry.is_active()).map(|entry| entry.peer);
+        lives.find(|peer| peer.gossip != plain(address))
+    }
+
+    /// Return the addresses at which another process may be running under this node's id.
+    #[must_use]
+    pub fn namesakes(&self, now: Now) -> Vec<SocketAddr> {
+        let lives =
+            self.roster.of(self.me.id).filter(|entry| entry.peer.gossip != self.me.gossip && !entry.left);
+        let recent = lives.filter(|entry| entry.is_active() || entry.age(now) < DISPLACED_FOR);
+        recent.map(|entry| entry.peer.gossip).collect()
     }
 
     /// Return the lowest generation whose seals the other nodes take: see [`Sealer::outlive`](crate::Sealer::outlive).

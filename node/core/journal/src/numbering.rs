@@ -22,6 +22,9 @@ const EPOCH_MS: u64 = 1_577_836_800_000;
 const CLOCK_MAX: u64 = 1 << 47;
 /// Each node adds a number below this one, which sets its ids apart from those of a node with the same 16 bits in front.
 const OFFSETS: u64 = 1 << 44;
+/// A copy that takes another id adds at least so much to that number, and up to so much more.
+const FORK_MIN: u64 = 1 << 36;
+const FORK_SPREAD: u64 = 1 << 40;
 /// Longest time for which numbers are left out at one start, ms: ten years.
 const AGE_MAX: u64 = 3650 * 86_400_000;
 /// How long the gap of a start stays unknown, ms: a week, as long as the mesh remembers deletions.
@@ -38,6 +41,8 @@ pub struct Numbering {
     since_last_start: u64,
     /// Comes on top, for the last batch before a crash.
     margin: u64,
+    /// How far earlier moves of the directory have put its numbers ahead of the clock.
+    shift: u64,
 }
 
 impl Numbering {
@@ -50,14 +55,25 @@ impl Numbering {
             by_clock: (node >> 16) % OFFSETS + clock,
             since_last_start: age_ms.min(AGE_MAX) * RATE,
             margin: (turn + 1) * LEFT_OUT,
+            shift: 0,
         }
+    }
+
+    /// The same for a directory that has left out numbers at `earlier` moves, and leaves out some more `now`. Its copies in other
+    /// places leave out other amounts.
+    #[must_use]
+    pub fn moved(self, earlier: u64, now: u64) -> Self {
+        if self == Self::default() {
+            return self;
+        }
+        Self { shift: earlier, margin: self.margin.saturating_add(now), ..self }
     }
 
     /// The first number of this start in a topic whose `next` number is known to the disk.
     #[must_use]
     pub const fn first_after(self, next: u64) -> u64 {
-        let unused =
-            if next < self.by_clock { self.by_clock } else { next.saturating_add(self.since_last_start) };
+        let by_clock = self.by_clock.saturating_add(self.shift);
+        let unused = if next < by_clock { by_clock } else { next.saturating_add(self.since_last_start) };
         unused.saturating_add(self.margin)
     }
 
@@ -93,6 +109,17 @@ impl Numbering {
     }
 }
 
+/// Another id for a copy of `node` that goes on beside it.
+///
+/// The low 16 bits stay, because stored messages have them in their ids. So the numbers have to differ: the bits that set them
+/// apart rise, by more than any move leaves out.
+#[must_use]
+pub const fn forked_id(node: u64, random: u64) -> u64 {
+    let offset = ((node >> 16) + FORK_MIN + random % FORK_SPREAD) % OFFSETS;
+    let top = (random >> 16) / OFFSETS * OFFSETS;
+    (top + offset) << 16 | (node & 0xffff)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -126,6 +153,16 @@ mod tests {
         let mut firsts: Vec<u64> = ids.map(|id| Numbering::new(id, 0, TODAY, 0).first_after(1)).collect();
         firsts.sort_unstable();
         assert!(firsts.windows(2).all(|pair| pair[1] - pair[0] > 10_000));
+    }
+
+    #[test]
+    fn a_fork_keeps_the_bits_of_its_message_ids_and_numbers_far_above() {
+        let node = 0x1234_5678_9abc_def0;
+        let first = |id| Numbering::new(id, 0, TODAY, 0).first_after(1);
+        for fork in [0, 77, u64::MAX].map(|random| forked_id(node, random)) {
+            assert_eq!(fork & 0xffff, node & 0xffff);
+            assert!(first(fork) >= first(node) + FORK_MIN);
+        }
     }
 
     #[test]

@@ -20,6 +20,7 @@
 mod dropped;
 mod late_work;
 mod lookups;
+mod namesakes;
 mod progress;
 mod routes;
 mod saves;
@@ -46,7 +47,8 @@ use tokio::{
     time::Instant,
 };
 
-pub(super) use self::{dropped::Dropped, routes::ROUTES_FILE, saves::SAVE_TIMEOUT};
+pub use self::namesakes::Namesake;
+pub(super) use self::{dropped::Dropped, namesakes::Clones, routes::ROUTES_FILE, saves::SAVE_TIMEOUT};
 use self::{progress::Progress, saves::Saves};
 use super::{
     agenda::Agenda,
@@ -110,6 +112,8 @@ pub(super) struct Core {
     pub(super) is_anybody_silent: AtomicBool,
     /// Told when the agenda has something [to spread](Agenda::to_spread).
     pub(super) has_news_to_spread: Notify,
+    /// Told when this node has left its id to a [clone](crate::clones).
+    pub(super) has_given_way: Notify,
     /// Peers that were late with an answer, and have given none since.
     pub(super) silent: Mutex<BTreeSet<NodeId>>,
     /// Held while the cluster's keys are changed, so that changes happen one at a time.
@@ -130,6 +134,7 @@ pub(super) struct Machine {
     pub(super) sealer: Sealer,
     pub(super) keyring: Keyring,
     pub(super) dropped: Dropped,
+    pub(super) clones: Clones,
 }
 
 impl Core {
@@ -165,6 +170,7 @@ impl Core {
             outlived: Mutex::default(),
             is_anybody_silent: AtomicBool::new(false),
             has_news_to_spread: Notify::new(),
+            has_given_way: Notify::new(),
             silent: Mutex::default(),
             changing_keys: tokio::sync::Mutex::default(),
             traffic: Mutex::default(),

@@ -16,6 +16,7 @@ use tokio::{
 };
 
 use super::{
+    clones::{self, Lookout},
     core::Core,
     socket::{Datagrams, Sender},
 };
@@ -55,8 +56,14 @@ impl Detector {
             note_pause(&core, alarm);
             // Handle waiting packets before time-outs expire: they may be the answers.
             open_all(&core, socket.as_mut());
+            clones::follow_verdict(&core);
             handle_timeout(&core);
 
+            // First, so that a clone hears of its original before it is welcomed.
+            let about_clones = std::mem::take(&mut core.state.lock().clones.outbox);
+            for (to, packet) in about_clones {
+                self.send_sealed(&core, to, &packet);
+            }
             let next_send = || core.state.lock().mesh.poll_send();
             while let Some(Output::Send { to, datagram }) = next_send() {
                 self.send(&core, to, &datagram);
@@ -76,7 +83,9 @@ impl Detector {
 
     /// Seal a datagram, and send it.
     pub(super) fn send(&self, core: &Core, to: SocketAddr, datagram: &[u8]) {
-        let Some(sender) = &self.sender else { return };
+        if self.sender.is_none() {
+            return;
+        }
         let mut sealed = Vec::new();
         let mut state = core.state.lock();
         state.sealer.seal(datagram, &mut sealed);
@@ -84,12 +93,16 @@ impl Detector {
         drop(state);
 
         for packet in std::iter::once(sealed).chain(again) {
-            if sender.send(to, &packet) {
-                core.traffic.lock().packets_out += 1;
-                core.traffic.lock().sealed_bytes_out += packet.len() as u64;
-            } else {
-                core.traffic.lock().packets_unsent += 1;
-            }
+            self.send_sealed(core, to, &packet);
+        }
+    }
+
+    fn send_sealed(&self, core: &Core, to: SocketAddr, packet: &[u8]) {
+        if self.sender.as_ref().is_some_and(|sender| sender.send(to, packet)) {
+            core.traffic.lock().packets_out += 1;
+            core.traffic.lock().sealed_bytes_out += packet.len() as u64;
+        } else {
+            core.traffic.lock().packets_unsent += 1;
         }
     }
 }
@@ -137,11 +150,15 @@ fn open_all(core: &Core, socket: Option<&mut Datagrams>) {
         match state.sealer.open(from, packet) {
             Ok(opened) => {
                 let (sender, bytes) = (opened.sender, opened.bytes);
+                if (Lookout { core, state, now }).takes(from, sender, bytes) {
+                    return;
+                }
                 state.mesh.handle(now, Input::Datagram { from, sender, bytes });
                 state.sealer.outlive(state.mesh.least_seal());
             }
             Err(why) => {
                 state.dropped.note(from, why);
+                Lookout { core, state, now }.dropped(from, why, packet);
                 if why == SealError::Replayed
                     && let Some((sender, sealed)) = state.sealer.later_life(packet)
                 {
@@ -150,4 +167,5 @@ fn open_all(core: &Core, socket: Option<&mut Datagrams>) {
             }
         }
     });
+    Lookout { core, state, now }.look_around();
 }

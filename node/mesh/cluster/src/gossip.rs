@@ -97,6 +97,7 @@ async fn follow(core: Arc<Core>, detector: &Detector, mut local: Local, exit: Ex
             core.progress.shown_changes.raise(told);
             // Only now: a new topic takes its channels from the view.
             if has_names && core.joining.lock().reach(Stage::Joined) {
+                core.state.lock().clones.member_since.get_or_insert(now.wall_ms);
                 core.saves.ask();
             }
         }
@@ -225,8 +226,8 @@ fn tell(core: &Core, event: Event) {
             );
         }
         Event::SameNode { address } => tracing::error!(
-            "{address} runs under this node's id: its data directory is a copy of this one's. Stop it and give \
-             it an empty --data-path"
+            "{address} runs under this node's id: its data directory is a copy of this one's. One of the two takes \
+             another id, unless that one runs 0.4.0 or older: then stop it"
         ),
         Event::Refused { sender, why } => tracing::warn!("rejected invalid gossip from {sender}: {why}"),
     }

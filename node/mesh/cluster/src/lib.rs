@@ -4,7 +4,8 @@
 //! it asks for; [`seeds`] joins missing nodes; [`exchange`] reconciles two nodes over [`quic`]; [`tombstone`] and the [`barrier`] tell
 //! nodes what cannot wait for gossip; [`local`] connects the machine to the broker, which has to [`follow`] what it has missed;
 //! [`joining`] says how far the node has got; [`subscriptions`] outlive deletions that come late; [`older`] adapts to earlier releases;
-//! a drain waits for [`unshared`] changes; [`saved`] keeps names and peers on disk; [`original`] refuses a clone; [`tls`]
+//! a drain waits for [`unshared`] changes; [`saved`] keeps names and peers on disk; [`original`] refuses a clone,
+//! and [`clones`] that run all the same find each other; [`tls`]
 //! and [`keys`] hold the cluster's secrets; [`bulk`] carries messages, mostly over a [`trunk`]; [`invitations`] ask for links;
 //! [`limits`] remembers what was refused.
 //! The rest of the node uses a [`MeshHandle`].
@@ -16,6 +17,7 @@ mod agenda;
 pub mod ask;
 mod barrier;
 mod bulk;
+mod clones;
 mod contact;
 mod core;
 mod deliveries;
@@ -76,8 +78,10 @@ use tokio::{sync::oneshot, time::Instant};
 pub use self::address::{address_change, choose_address, serves_own_host_only};
 pub use self::barrier::commands::{Creation, Removed};
 pub use self::bulk::{BulkStream, RecvHalf, SendHalf};
+pub use self::core::Namesake;
 pub use self::keys::KeysError;
 pub use self::late_routes::LateRoutes;
+pub use self::saved::has_had_no_peer;
 pub use self::seeds::GOSSIP_PORT;
 use self::{
     bulk::ServeStream,
@@ -248,9 +252,10 @@ pub async fn start_after(
         let (cluster, socket) = (config.mesh.cluster_name.clone(), Datagrams::new(Arc::clone(&bound.gossip)));
         let search =
             original::Search { env: env.clone(), cluster, keyring: keyring.clone(), identity, address };
-        if env.background.run(search.finds_original(socket)).await.unwrap_or(false) {
+        if env.background.run(search.finds_original(socket, config.hostname.clone())).await.unwrap_or(false) {
             return Err(MeshError::Clone { node: me, address, dir: dir.clone() });
         }
+        remembered.move_to(peer.gossip, env, dir).await;
     }
     if bound.is_some() && (config.mesh.has_seeds() || !remembered.awaited.is_empty()) {
         remembered.begin_to_look(env, dir).await;
@@ -291,6 +296,7 @@ pub async fn start_after(
         sealer: Sealer::new(&config.mesh.cluster_name, &keyring, me, identity.generation, salt),
         keyring,
         dropped: Dropped::default(),
+        clones: core::Clones::new(&config.hostname, remembered.member_since),
     };
     let joining = remembered.joining(&config.mesh, core::now(env, began));
     let start = Start { at: began, joining, previous_life: remembered.previous_life(previous_generation) };

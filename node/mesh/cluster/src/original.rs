@@ -6,7 +6,9 @@
 use std::{net::SocketAddr, time::Duration};
 
 use bruit_env::Env;
-use bruit_gossip::{Identity, Keyring, NodeId, Sealer, answered_identity, ask_identity};
+use bruit_gossip::{
+    Claim, CloneDatagram, Identity, Keyring, NodeId, Sealer, answered_identity, ask_identity,
+};
 use tokio::time::timeout;
 
 use super::socket::Datagrams;
@@ -27,8 +29,8 @@ pub(super) struct Search {
 }
 
 impl Search {
-    /// Whether a node with this one's id answers at the address.
-    pub(super) async fn finds_original(self, mut socket: Datagrams) -> bool {
+    /// Whether a node with this one's id answers at the address. If so, it is told of this `host`.
+    pub(super) async fn finds_original(self, mut socket: Datagrams, host: String) -> bool {
         let number = || u32::from_le_bytes(self.env.random());
         // Under its own id, the question would be dropped.
         let stranger = NodeId::new(u64::from_le_bytes(self.env.random()));
@@ -56,6 +58,16 @@ impl Search {
 
         let Identity { id, generation } = self.identity;
         if found == Some(id) {
+            let claim = Claim {
+                node: id,
+                token: stranger.bits(),
+                echo: 0,
+                member_since: None,
+                generation: None,
+                host,
+            };
+            sealer.seal(&CloneDatagram::Claim(claim).to_bytes(), &mut sealed);
+            socket.sender().send(self.address, &sealed);
             // A datagram under its own id makes the original log this too.
             Sealer::new(&self.cluster, &self.keyring, id, generation, number()).seal(&question, &mut sealed);
             socket.sender().send(self.address, &sealed);

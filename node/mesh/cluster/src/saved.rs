@@ -31,7 +31,7 @@ use super::{
 };
 
 /// Gossip addresses of members, one at the beginning of each line, and lines such as `join host:4160`,
-/// `self 10.0.0.1:4160`, `new 1800000000000` and `node 10.0.0.2:4160 0011223344556677`. The members to [`recall`] come last.
+/// `self 10.0.0.1:4160`, `since 1800000000000`, `new 1800000000000` and `node 10.0.0.2:4160 0011223344556677`. The members to [`recall`] come last.
 pub(super) const PEERS: &str = "peers";
 /// Maximum size of a saved catalogue, in bytes.
 pub(super) const CATALOGUE_MAX: usize = 256 * 1024 * 1024;
@@ -69,6 +69,8 @@ pub(super) struct Peers {
     pub(super) awaited: BTreeSet<Endpoint>,
     /// Where this node itself was.
     pub(super) own: Option<SocketAddr>,
+    /// When it first joined its mesh from there, in milliseconds since 1970.
+    pub(super) member_since: Option<u64>,
     /// When the node first looked for its mesh, in milliseconds since 1970, if it has never had names that an established
     /// node vouches for.
     pub(super) new_since: Option<u64>,
@@ -177,6 +179,7 @@ async fn save_peers(core: &Core, seeds: &Seeds, to_recall: &[Known], saved: &mut
         members: alive.map(|member| (member.peer.gossip, Some(member.peer.id))).take(REMEMBERED).collect(),
         awaited: seeds.awaited(),
         own: None,
+        member_since: None,
         known: known.take(REMEMBERED).collect(),
         new_since: saved.new_since.filter(|_| {
             !core.has_joined() || core.joining.lock().seniority(core.now()) != Seniority::Established
@@ -187,6 +190,7 @@ async fn save_peers(core: &Core, seeds: &Seeds, to_recall: &[Known], saved: &mut
         peers.members.clone_from(&saved.members);
     }
     peers.own = Some(core.me.gossip).filter(|_| !peers.members.is_empty());
+    peers.member_since = peers.own.and(core.state.lock().clones.member_since);
     if peers == *saved {
         return;
     }
@@ -196,6 +200,13 @@ async fn save_peers(core: &Core, seeds: &Seeds, to_recall: &[Known], saved: &mut
             tracing::warn!("cannot save the members' addresses in {}: {error}", core.dir.display());
         }
     }
+}
+
+/// Whether the node of this data directory is known never to have met another one.
+pub async fn has_had_no_peer(env: &Env, dir: &Path) -> bool {
+    let saved = env.disk.read_small(dir, PEERS, PEERS_MAX).await;
+    let peers = saved.map(|text| Peers::parse(&text.unwrap_or_default()));
+    peers.is_ok_and(|peers| peers.members.is_empty() && peers.known.is_empty())
 }
 
 impl Peers {
@@ -233,29 +244,42 @@ impl Peers {
         }
     }
 
+    /// Note that the node is at another address. That has to be on disk before the first `OK`: a directory with messages of its
+    /// own must not be refused as a mere copy of whoever is back at the old one.
+    pub(super) async fn move_to(&mut self, address: SocketAddr, env: &Env, dir: &Path) {
+        self.member_since = None;
+        let moved = Self { own: Some(address), ..self.clone() };
+        match env.disk.replace_small(dir, PEERS, moved.text().as_bytes()).await {
+            Ok(()) => *self = moved,
+            Err(error) => tracing::warn!("cannot note this node's address in {}: {error}", dir.display()),
+        }
+    }
+
     fn text(&self) -> String {
         let members = self.members.keys().map(|address| format!("{address}\n"));
         let own = self.own.iter().map(|address| format!("self {address}\n"));
+        let since = self.member_since.iter().map(|since| format!("since {since}\n"));
         let new = self.new_since.iter().map(|since| format!("new {since}\n"));
         let awaited = self.awaited.iter().map(|name| format!("join {name}\n"));
         // In lines of their own, since the first release takes only a line with nothing but an address.
         let ids =
             self.members.iter().filter_map(|(address, id)| Some(format!("node {address} {}\n", (*id)?)));
         let known = self.known.iter().map(|known| format!("{known}\n"));
-        members.chain(own).chain(new).chain(awaited).chain(ids).chain(known).collect()
+        members.chain(own).chain(since).chain(new).chain(awaited).chain(ids).chain(known).collect()
     }
 
     /// Read what an earlier start remembered. Skip what follows in a line, and lines that say something else: a newer version
     /// wrote them.
     pub(super) fn parse(text: &[u8]) -> Self {
         let mut peers = Self::default();
-        for line in text.split(|byte| *byte == b'\n').take(4 * REMEMBERED + 2) {
+        for line in text.split(|byte| *byte == b'\n').take(4 * REMEMBERED + 3) {
             let mut words = str::from_utf8(line).unwrap_or_default().split_whitespace();
             match words.next() {
                 Some("join") => {
                     peers.awaited.extend(words.next().and_then(|name| Endpoint::parse(name, None).ok()));
                 }
                 Some("self") => peers.own = words.next().and_then(|address| address.parse().ok()),
+                Some("since") => peers.member_since = words.next().and_then(|since| since.parse().ok()),
                 Some("new") => peers.new_since = words.next().and_then(|since| since.parse().ok()),
                 Some("member") => peers.known.extend(Known::parse(words)),
                 Some("node") => {

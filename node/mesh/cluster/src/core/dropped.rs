@@ -35,8 +35,8 @@ impl Dropped {
                  or secret. Give it this cluster's, or stop it from joining here"
             ),
             SealError::SameNode => tracing::error!(
-                "{from} runs under this node's id: its data directory is a copy of this one's. Stop it and \
-                 give it an empty --data-path"
+                "{from} runs under this node's id: its data directory is a copy of this one's. It refuses to \
+                 start, or one of the two takes another id. If it runs 0.4.0 or older, stop it"
             ),
             other => tracing::warn!("a packet from {from} was dropped ({count} so far): {}", other.as_str()),
         }

@@ -1,4 +1,4 @@
-//! Findings about the past: lost messages and damaged records. No measurement can end them, so they stay until somebody
+//! Findings about the past: lost messages, damaged records and clones. No measurement can end them, so they stay until somebody
 //! dismisses them.
 //!
 //! The events are the memory. A replica that serves the events of an absent node takes over its open losses.
@@ -21,15 +21,35 @@ const EVICTIONS_NAMED: usize = 5;
 pub(super) const LOST: &str = "lost";
 pub(super) const MISSING: &str = "missing";
 pub(super) const DAMAGED: &str = "damaged";
+/// A copy of a data directory was started beside another.
+pub(super) const CLONED: &str = "cloned";
 /// The event about a node that is back without some of its messages. Its being back does not end that incident.
 pub(super) const ROLLED_BACK: &str = "messages_rolled_back";
 /// Most incidents that are remembered, open or not. The oldest give way, dismissed ones first.
 const KEPT_MAX: usize = 200;
 
+/// A node has at most one incident of each class.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Class {
+    Loss,
+    Damage,
+    Clone,
+}
+
+impl Class {
+    pub(super) fn of(kind: &str) -> Self {
+        match kind {
+            DAMAGED => Self::Damage,
+            CLONED => Self::Clone,
+            _ => Self::Loss,
+        }
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Incidents {
-    /// The latest event about each node's loss and damage. One that is only informative has ended the incident.
-    latest: BTreeMap<(String, bool), Event>,
+    /// The latest event about each node's loss, damage and clones. One that is only informative has ended the incident.
+    latest: BTreeMap<(String, Class), Event>,
     /// The numbers of the topics whose events have been read.
     read: BTreeSet<u64>,
     /// The counts of damaged records and of messages fetched back that events have told.
@@ -39,7 +59,7 @@ pub(super) struct Incidents {
 }
 
 pub(super) fn is_incident(event: &Event) -> bool {
-    [LOST, MISSING, DAMAGED].contains(&&*event.finding)
+    [LOST, MISSING, DAMAGED, CLONED].contains(&&*event.finding)
 }
 
 /// The id of the node that an event is about.
@@ -54,7 +74,7 @@ fn parts(event: &Event) -> (&str, &str) {
 
 impl Incidents {
     fn note(&mut self, event: Event) {
-        let key = (subject(&event).to_owned(), event.finding == DAMAGED);
+        let key = (subject(&event).to_owned(), Class::of(&event.finding));
         if self.latest.get(&key).is_none_or(|known| known.at_ms <= event.at_ms) {
             self.latest.insert(key, event);
         }
@@ -73,7 +93,7 @@ impl Incidents {
 
     pub(super) fn findings(&self, now_ms: u64) -> Vec<Finding> {
         let finding = |event: &Event| Finding {
-            severity: if event.finding == DAMAGED { Severity::Warn } else { Severity::Bad },
+            severity: if Class::of(&event.finding) == Class::Loss { Severity::Bad } else { Severity::Warn },
             kind: event.finding.clone(),
             at: vec!["mesh".to_owned(), subject(event).to_owned()],
             what: parts(event).0.to_owned(),
@@ -107,7 +127,11 @@ impl Watch {
             self.broker.give_up_unreadable();
         }
         self.end_incidents(|event| {
-            let what = if event.finding == DAMAGED { "damage on" } else { "loss of" };
+            let what = match Class::of(&event.finding) {
+                Class::Loss => "loss of",
+                Class::Damage => "damage on",
+                Class::Clone => "cloning of",
+            };
             let (name, _) = parts(event);
             (subject(event) == node || name == node).then(|| format!("the {what} {name} was dismissed"))
         })
@@ -141,8 +165,10 @@ impl Watch {
             if self.incidents.lock().read.contains(&topic.number()) {
                 continue;
             }
-            // The damage on another node's disk has gone with it.
-            let wanted = |event: &Event| is_incident(event) && (event.finding != DAMAGED || event.node == me);
+            // The damage on another node's disk has gone with it, and so has a clone.
+            let wanted = |event: &Event| {
+                is_incident(event) && (Class::of(&event.finding) == Class::Loss || event.node == me)
+            };
             let Ok(events) = self.events.search_in(&topic, wanted, 2 * KEPT_MAX).await else { continue };
             let mut incidents = self.incidents.lock();
             incidents.read.insert(topic.number());

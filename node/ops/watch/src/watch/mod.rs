@@ -11,6 +11,7 @@
 mod active;
 pub mod callers;
 pub mod charts;
+mod clones;
 pub mod collect;
 mod conditions;
 pub mod findings;
@@ -155,7 +156,9 @@ impl Watch {
     async fn follow_queues(&self) {
         let mut problems = Problems::restore(self).await;
         let mut lone_oks = lone_oks::LoneOks::default();
+        let mut clones = clones::Clones::default();
         let mut record = || {
+            clones.update(self);
             self.update_incidents();
             self.record_token_changes();
             problems.update(self);

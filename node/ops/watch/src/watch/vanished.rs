@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     Watch,
     findings::Finding,
-    incidents::{DAMAGED, LOST, MISSING},
+    incidents::{Class, LOST, MISSING},
     report::{Holding, ReportQuery},
 };
 use crate::events::event::{Event, Level};
@@ -153,7 +153,9 @@ impl Watch {
         let lapses = || reports.iter().filter_map(|report| report.lapses.as_ref());
         let is_recorded = |owner: NodeId| {
             let mut incidents = lapses().flat_map(|lapses| &lapses.incidents);
-            incidents.any(|finding| finding.kind != DAMAGED && finding.at.last() == Some(&owner.to_string()))
+            incidents.any(|finding| {
+                Class::of(&finding.kind) == Class::Loss && finding.at.last() == Some(&owner.to_string())
+            })
         };
         let is_kept = |owner| {
             is_announced(owner)

@@ -7,27 +7,27 @@ use bruit_wire::human::counted;
 use super::Outcome;
 use crate::watch::{
     findings::{Finding, Severity},
-    incidents::DAMAGED,
+    incidents::Class,
     snapshot::{NodeRow, Snapshot},
 };
 
 pub(super) fn accounted(mesh: &Snapshot, outcome: &mut Outcome) {
-    outcome.findings.extend(incidents(mesh).filter(|finding| finding.kind != DAMAGED));
+    outcome.findings.extend(incidents(mesh, Class::Loss));
     let mut seen = BTreeSet::from_iter(outcome.findings.iter().map(|finding| finding.at.clone()));
     let sought = mesh.nodes.iter().filter_map(|node| node.lapses.as_ref()).flat_map(|it| &it.sought);
     outcome.pending.extend(sought.filter(|finding| seen.insert(finding.at.clone())).cloned());
 }
 
 pub(super) fn intact(mesh: &Snapshot, outcome: &mut Outcome) {
-    outcome.findings.extend(incidents(mesh).filter(|finding| finding.kind == DAMAGED));
+    outcome.findings.extend(incidents(mesh, Class::Damage));
     outcome.lacks(mesh, |node| node.lapses.is_none());
 }
 
 /// What has not been dismissed, each once. Several nodes may know of it.
-fn incidents(mesh: &Snapshot) -> impl Iterator<Item = Finding> {
+pub(super) fn incidents(mesh: &Snapshot, class: Class) -> impl Iterator<Item = Finding> {
     let mut seen = BTreeSet::new();
     let all = mesh.nodes.iter().filter_map(|node| node.lapses.as_ref()).flat_map(|it| &it.incidents);
-    all.filter(move |finding| seen.insert((finding.kind == DAMAGED, &finding.at))).cloned()
+    all.filter(move |finding| Class::of(&finding.kind) == class && seen.insert(&finding.at)).cloned()
 }
 
 pub(super) fn served(mesh: &Snapshot, outcome: &mut Outcome) {

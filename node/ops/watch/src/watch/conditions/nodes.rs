@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use bruit_wire::human::{bytes, count, span};
 
-use super::Outcome;
+use super::{Outcome, messages::incidents};
 use crate::watch::{
     findings::Severity,
+    incidents::Class,
     report::{Guards, LimitReached},
     snapshot::{NodeRow, Snapshot},
 };
@@ -52,6 +53,7 @@ pub(super) fn present(mesh: &Snapshot, outcome: &mut Outcome) {
                     they may have changed. If nodes are gone for good, run `bruit members --forget NODE`.";
         outcome.lapse(node.finding(Severity::Warn, "policies_held", says.to_owned(), node.figures.unsure_ms));
     }
+    outcome.findings.extend(incidents(mesh, Class::Clone));
 }
 
 /// The replica that serves an absent node, and how many messages it has. If there are several, the one with most.
