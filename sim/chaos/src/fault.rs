@@ -60,6 +60,7 @@ pub(crate) enum Beyond {
     Others,
     /// There are no others, so each node is alone.
     EachOther,
+    /// In an `add`, this is the node whose disk is copied.
     From(Side),
     /// Only the packets to this side are lost.
     To(Side),
@@ -179,6 +180,17 @@ impl Fault {
     /// The positions of the nodes that it hits.
     pub fn nodes(&self) -> &[usize] {
         if let Target::Nodes(nodes) = &self.target { nodes } else { &[] }
+    }
+
+    /// The node of which an `add` starts clones.
+    pub(crate) fn original(&self) -> Option<usize> {
+        let Beyond::From(side) = &self.beyond else { return None };
+        side.nodes.first().copied().filter(|_| self.kind == Kind::Add)
+    }
+
+    /// Whether a node starts on an earlier state of a disk.
+    pub(crate) fn sets_disk_back(&self) -> bool {
+        matches!(self.kind, Kind::Restore | Kind::Clone) || self.original().is_some()
     }
 
     /// The fault with its time, as a plan has it.

@@ -5,6 +5,7 @@ mod details;
 mod disks;
 mod drain;
 mod expire;
+mod images;
 mod outage;
 mod queues;
 mod safety;

@@ -9,7 +9,7 @@ use clap::ValueEnum;
 
 pub(crate) use crate::faults::Size;
 use crate::{
-    combined,
+    clones, combined, damaged,
     faults::{self, Focus, Targets},
     storage,
 };
@@ -50,7 +50,11 @@ pub(crate) fn plan(seed: u64, size: Size) -> Result<Plan> {
 /// The text of a seed's plan. Only real hosts can run the binary of an `older` release.
 pub(crate) fn draw(seed: u64, size: Size, hosts: Hosts, older: Option<&Path>) -> String {
     if size == Size::Storage {
-        return if seed % 2 == 0 { crate::damaged::draw(seed) } else { storage::draw(seed) };
+        return match seed % 4 {
+            0 => clones::draw(seed),
+            1 => storage::draw(seed),
+            _ => damaged::draw(seed),
+        };
     }
     let (dice, is_mixed) = (Dice::new(seed), older.is_some());
     if !is_mixed && seed.is_multiple_of(3) {

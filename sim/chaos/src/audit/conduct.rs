@@ -11,7 +11,7 @@ use super::{
 use crate::{
     evidence::{Refusal, Takeover, Unanswered, Verdict},
     excuse::{Excuse, first_excuse},
-    fault::Kind,
+    fault::{Fault, Kind},
     ledger::Outage,
     message::HOME_WAIT,
     operations::Verb,
@@ -75,7 +75,7 @@ fn false_alarms(schedule: &Schedule<'_>, found: &mut Violations) {
         let ever = 0..=at + MOMENT_MS;
         let lately = at.saturating_sub(PROTECT_MS)..=at + MOMENT_MS;
         let unrest = unrest(schedule, &lately);
-        let loses_disk = |kind| matches!(kind, Kind::Destroy | Kind::Restore | Kind::Clone);
+        let loses_disk = |fault: &Fault| fault.kind == Kind::Destroy || fault.sets_disk_back();
         // Replicas may have dropped what is replayed, and get it with the next comparison.
         let mut operations = schedule.ledger.operations.iter();
         let is_replaying = operations.any(|it| it.verb == Verb::Replay && lately.contains(&it.sent));
@@ -85,7 +85,7 @@ fn false_alarms(schedule: &Schedule<'_>, found: &mut Violations) {
             (
                 &["accounted"][..],
                 first_excuse! {
-                    schedule.any(&ever, |fault| loses_disk(fault.kind)) => DiskLost,
+                    schedule.any(&ever, loses_disk) => DiskLost,
                     schedule.has_unwitnessed_drain(*at) => Unwitnessed,
                 },
             ),

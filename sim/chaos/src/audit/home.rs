@@ -27,7 +27,7 @@ fn lapse(schedule: &Schedule<'_>, period: &Period) -> Option<Excuse> {
         |(fault, lasts): (&Fault, Period)| silences(fault) && lasts.end() - lasts.start() >= SILENT_MS;
     first_excuse! {
         schedule.during(&lately).any(is_split) => TwoHomes,
-        schedule.any(&lately, |fault| matches!(fault.kind, Kind::Restore | Kind::Clone)) => DiskSetBack,
+        schedule.any(&lately, Fault::sets_disk_back) => DiskSetBack,
         schedule.has_two_away(period) => TwoAway,
     }
 }

@@ -69,7 +69,7 @@ impl Comeback<'_> {
         let Publish { party, sent, answered, .. } = self.publish;
         let owners = self.schedule.possible_owners(topic_of(self.queue), &party.node, &(*sent..=*answered));
         let is_unreached = |owner: &usize| !self.has_followed(*owner) && !self.had_reachable_copy(*owner);
-        let sets_back = |fault: &Fault| matches!(fault.kind, Kind::Restore | Kind::Clone);
+        let sets_back = Fault::sets_disk_back;
         first_excuse! {
             self.is_replayed() => Replayed,
             self.was_in_no_channel() || self.was_held_back() => NoChannel,

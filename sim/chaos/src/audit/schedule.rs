@@ -242,7 +242,8 @@ impl<'a> Schedule<'a> {
     /// Whether everything up to `at` was something that an operator does on an ordinary day.
     pub(super) fn is_calm(&self, at: u64) -> bool {
         let is_orderly = |fault: &Fault| match fault.kind {
-            Kind::Restart | Kind::Drain | Kind::Add | Kind::Backup => true,
+            Kind::Restart | Kind::Drain | Kind::Backup => true,
+            Kind::Add => fault.original().is_none(),
             Kind::Kill => matches!(fault.target, Target::Consumers(_)),
             kind => kind.is_of_queues(),
         };

@@ -109,6 +109,11 @@ impl Fault {
                 }
                 self.beyond = if word == "to" { Beyond::To(side) } else { Beyond::From(side) };
             }
+            ("from", node) if self.kind == Kind::Add => {
+                let is_other = |side: &Side| matches!(side.nodes[..], [one] if !self.nodes().contains(&one));
+                let original = Some(scope.side(node)?).filter(is_other);
+                self.beyond = Beyond::From(original.ok_or("name one other node, whose disk is copied")?);
+            }
             ("after", age) if self.kind == Kind::Expire => self.after = time(age)?,
             ("losing", share) if self.kind == Kind::Delay && is_of_nodes => {
                 let percent = share.strip_suffix('%').and_then(|percent| percent.parse().ok());
@@ -227,6 +232,7 @@ mod tests {
             "1s empty t/c at n1 then redrive t/c at n2 then publish t",
             "1s delete t/sqs at n1 over sqs for 2s then create t/sqs over nsq",
             "1s expire t/c at n3 after 1h",
+            "1s add n2,n3 from n1",
             "1s delay all losing 5% for 3s",
         ] {
             assert_eq!(read(line).unwrap().faults[0].line(), line);
@@ -236,6 +242,7 @@ mod tests {
             ("expire t/c", "at what age"),
             ("empty t/c over sqs", "an SQS queue is"),
             ("empty t/c over nsq", "does not take"),
+            ("add n2 from n2", "one other node"),
             ("create t", "does not apply"),
             ("delay all losing 101%", "percentage"),
         ] {

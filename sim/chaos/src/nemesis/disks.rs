@@ -150,6 +150,12 @@ impl Nemesis {
         Ok(())
     }
 
+    /// A node's latest backup, or else its disk as it is.
+    pub(super) fn image_of(&self, node: usize) -> Result<Image> {
+        let backup = self.disks[node].backup.lock().clone();
+        backup.map_or_else(|| self.copy(node), Ok)
+    }
+
     /// What a crash would leave of a node's data directory now.
     fn copy(&self, node: usize) -> Result<Image> {
         let image = self.while_frozen(node, || snapshot(&*self.disks[node].drive));

@@ -96,7 +96,7 @@ impl Nemesis {
     }
 
     /// Start a node, again and again while its disk fails.
-    async fn bring_up(&self, node: &mut Node) -> Result<()> {
+    pub(super) async fn bring_up(&self, node: &mut Node) -> Result<()> {
         while !self.try_start(node).await? {
             sleep(RETRY).await;
         }
@@ -134,10 +134,14 @@ impl Nemesis {
 
     /// Start the nodes of an `add`.
     pub(super) async fn join(&self, strike: &Strike<'_>) -> Result<()> {
+        let image = strike.fault.original().map(|node| self.image_of(node)).transpose()?;
         let join = async |node: usize| {
             // The rest of its zone may be without power.
             self.board.until(|now| !now.is_dark(node)).await;
-            self.start_absent(strike.stage, node).await
+            match &image {
+                Some(image) => self.start_from(strike.stage, node, image).await,
+                None => self.start_absent(strike.stage, node).await,
+            }
         };
         try_join_all(strike.fault.nodes().iter().map(|node| join(*node))).await.map(drop)
     }

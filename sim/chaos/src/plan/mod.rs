@@ -188,7 +188,7 @@ impl Plan {
             kind.harms_disk()
                 || matches!(kind, Kind::Clone | Kind::Empty | Kind::Delete | Kind::Skip | Kind::Cancel)
         };
-        self.faults.iter().flat_map(Fault::steps).any(|fault| harms(fault.kind))
+        self.faults.iter().flat_map(Fault::steps).any(|fault| harms(fault.kind) || fault.original().is_some())
     }
 
     /// When a fault creates a `topic/channel` that does not exist until then. One that is deleted first is only made again.

@@ -33,6 +33,8 @@ struct Segment {
     /// How far it has been read, and the checksum of the bytes up to there.
     end: usize,
     checksum: u32,
+    /// The id that the node had then.
+    own: u64,
     messages: BTreeSet<(u64, Number)>,
     /// The bodies that it had before it was found damaged.
     damaged: BTreeSet<u64>,
@@ -72,6 +74,10 @@ impl Segment {
         // Damage, a power cut or a restore may have changed what was read before.
         let has_changed = bytes.get(..self.end).map(crc32c::crc32c) != Some(self.checksum);
         let before = if has_changed { std::mem::take(self) } else { Self::default() };
+        // A clone that takes another id has its messages under that one.
+        if std::mem::replace(&mut self.own, own) != own {
+            (self.end, self.checksum, self.messages) = Default::default();
+        }
         let stamp = match SegmentHeader::parse(bytes) {
             Front::Segment(header) => Some(header.stamp),
             // The records are still whole, and repeat the stamp.
