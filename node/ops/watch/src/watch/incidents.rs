@@ -123,10 +123,13 @@ impl Watch {
 
     /// End the incidents of the node with this id or name. Return how many there were.
     pub fn dismiss(&self, node: &str) -> u64 {
-        if node == self.mesh.node_id().to_string() || node == self.events.name(None) {
+        let is_this_node = node == self.mesh.node_id().to_string() || node == self.events.name(None);
+        // More messages can turn up in a bad block whose finding was dismissed before.
+        let gives_up = is_this_node && self.broker.unreadable_messages() > 0;
+        if is_this_node {
             self.broker.give_up_unreadable();
         }
-        self.end_incidents(|event| {
+        let ended = self.end_incidents(|event| {
             let what = match Class::of(&event.finding) {
                 Class::Loss => "loss of",
                 Class::Damage => "damage on",
@@ -134,7 +137,8 @@ impl Watch {
             };
             let (name, _) = parts(event);
             (subject(event) == node || name == node).then(|| format!("the {what} {name} was dismissed"))
-        })
+        });
+        ended.max(gives_up.into())
     }
 
     /// End the losses whose messages `have_turned_up`.
