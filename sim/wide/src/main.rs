@@ -42,7 +42,7 @@ struct Cli {
     /// Draw plans of half a minute, which are dense in requests about queues. A seed's short plan is not a part of its long one.
     #[arg(long, conflicts_with = "file")]
     short: bool,
-    /// Draw plans that crash nodes while they regroup and clean segments.
+    /// Draw plans about disks: damage, clones, and crashes while segments are regrouped and cleaned.
     #[arg(long, conflicts_with_all = ["file", "short"])]
     storage: bool,
     /// Shrink the failure of this check, instead of the first one.

@@ -45,14 +45,15 @@ mod tests {
     use crate::{faults::Size, mesh, paths};
 
     #[test]
-    fn crashes_of_the_cleaner_lose_nothing() {
+    fn damage_clones_and_crashes_of_the_cleaner_lose_nothing() {
         let mut reached = paths::Paths::new();
-        for seed in 1..=6 {
+        for seed in 1..=10 {
             let (report, paths) =
                 paths::simulate(&mesh::plan(seed, Size::Storage).unwrap(), seed, false).unwrap();
             assert!(report.published > 0 && report.findings.is_empty(), "{}", report.to_text());
             reached.extend(paths);
         }
         assert!(reached.contains("a backlog is regrouped") && reached.contains("a segment is cleaned"));
+        assert!(reached.contains("damage is noticed"));
     }
 }
