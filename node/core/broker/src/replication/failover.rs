@@ -6,7 +6,11 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use bruit_delivery::dead_letters::is_dead_letter_channel;
-use bruit_wire::{ChannelName, TopicName};
+use bruit_journal::{
+    checkpoint::{HeldRange, TopicState},
+    ranges::RangeSet,
+};
+use bruit_wire::{ChannelName, TopicKey, TopicName};
 
 use crate::{registry::Broker, topic::Topic};
 
@@ -48,6 +52,7 @@ impl Broker {
                 let has_dead_letters = is_dead_letter_channel(&channel.name) && !channel.held.is_empty();
                 has_dead_letters || !is_gone(bare.as_str(), Some(&channel.name))
             });
+            self.forget_guessed_attempts(&name, &mut recovered.state);
             let topic = Topic::recovered(name, self.shared(), recovered);
             if topic.is_reserved() {
                 topic.make_history();
@@ -70,6 +75,25 @@ impl Broker {
             served += 1;
         }
         served
+    }
+
+    /// Recovery takes all messages before a finished one for delivered once. Under `priority` or `fair` that one may have passed
+    /// a whole backlog, so only the attempts count that a record names.
+    fn forget_guessed_attempts(&self, key: &TopicKey, recovered: &mut TopicState) {
+        let policies = self.policies();
+        let is_sorted = |channel: &str| policies.sort(key.name().as_str(), channel).is_some();
+        let mut recorded = None;
+        for channel in recovered.channels.iter_mut().filter(|channel| is_sorted(&channel.name)) {
+            let recorded = recorded.get_or_insert_with(|| self.replica_state(key).unwrap_or_default());
+            let named = recorded.channels.iter().filter(|it| it.name == channel.name).flat_map(|it| &it.held);
+            let named: RangeSet = named.map(|held| held.first..held.first + held.count).collect();
+            for held in std::mem::take(&mut channel.held) {
+                for (first, end, is_named) in named.each_part(held.first, held.first + held.count) {
+                    let attempts = if is_named.is_some() { held.attempts } else { 0 };
+                    channel.held.push(HeldRange { first, count: end - first, attempts, ..held });
+                }
+            }
+        }
     }
 
     /// Give this node's topics the served channels that the mesh has never heard of, since their owner died too soon.

@@ -10,7 +10,10 @@ use bruit_journal::{
 };
 use bruit_wire::TopicKey;
 
-use super::{Fixture, failover::store};
+use super::{
+    Fixture,
+    failover::{store, take_over},
+};
 use crate::{Chunk, Limits, ReplicaRecords, Signal};
 
 /// Describe a replica with these channels, of which each begins with the message of this number.
@@ -75,4 +78,22 @@ async fn a_number_from_another_node_does_not_decide_how_much_is_written() {
     let theirs = Chunk { stamp: 1, records: records.freeze() };
     let news = node.broker.replica_news(&theirs, |_, _, _| true).unwrap();
     assert!(news.records.len() < 1 << 17, "{} bytes", news.records.len());
+}
+
+#[tokio::test]
+async fn a_failover_uses_no_attempt_of_a_backlog_that_an_urgent_message_has_passed() {
+    let (owner, replica) = (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
+    for node in [&owner, &replica] {
+        node.follow("t/c", "priority", "by upto:|");
+    }
+    let topic = owner.topic("t");
+    let consumer = owner.consumer(&topic, "c");
+    owner.publish(&topic, &["1|waits", "9|fails"]).await;
+    let failed = consumer.hold(1).await[0].0;
+    consumer.channel.requeue(&consumer.client, failed, 600_000).unwrap();
+
+    let served = take_over(&owner, &topic, &replica).await;
+    let holding = served.channel("c").unwrap().holding();
+    assert_eq!([1, 2].map(|number| holding.find(number).1), [0, 1]);
+    assert_eq!(replica.consumer(&served, "c").consume(1).await, ["1|waits"]);
 }
