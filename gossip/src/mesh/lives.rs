@@ -64,7 +64,8 @@ impl Mesh {
     /// Go on above a clone that is about to give way. Peers may have taken its seals and facts for this node's.
     pub fn outrank_clone(&mut self, now: Now, generation: u64) {
         if (self.me.generation..GENERATION_MAX).contains(&generation) {
-            self.least_seal = self.least_seal.max(generation + 1);
+            // Seals only draw level. Peers of earlier releases would drop further clones of that generation without a word.
+            self.least_seal = self.least_seal.max(generation);
             self.begin_generation(now, generation + 1);
         }
     }
