@@ -82,7 +82,7 @@ impl DataDirectory {
     }
 
     async fn rename(&mut self, env: &Env, path: &Path, identity: Identity) -> Result<(), DataError> {
-        let written = env.disk.replace_small(path, IDENTITY, &identity.to_bytes()).await;
+        let written = write_identity(env, path, identity).await;
         written.map_err(|error| DataError::Unusable { path: path.join(IDENTITY), error })?;
         (self.identity, self.previous_generation) = (identity, None);
         Ok(())

@@ -84,6 +84,11 @@ impl Arrival {
         self.before.is_some_and(|before| before.host != self.now.host)
     }
 
+    /// Whether it is known to come from another host, address or path.
+    pub(crate) fn has_moved(&self) -> bool {
+        self.before.is_some_and(|before| before.address != self.now.address)
+    }
+
     pub(crate) fn shift(&self, numbering: Numbering) -> Numbering {
         let earlier = self.before.map_or(0, |before| before.shift);
         numbering.moved(earlier, self.now.shift - earlier)
