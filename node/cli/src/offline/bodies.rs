@@ -3,6 +3,8 @@
 //! The cleaner writes messages again, so neither holds for the records as they lie. A first pass notes only where they are,
 //! since a journal may be larger than the memory.
 
+#![expect(clippy::disallowed_types, reason = "a command that reads record by record, and is never simulated")]
+
 use std::{
     collections::BTreeMap,
     fs::File,
