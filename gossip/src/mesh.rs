@@ -299,6 +299,12 @@ impl Mesh {
         self.catalogue.has_room_to_pause(name)
     }
 
+    /// Whether a user has paused a topic or channel on all nodes.
+    #[must_use]
+    pub fn is_paused(&self, name: &Name) -> bool {
+        self.catalogue.is_paused(name)
+    }
+
     /// The same for setting a policy.
     #[must_use]
     pub fn has_room_for_policy(&self, pattern: &str, key: &str) -> bool {

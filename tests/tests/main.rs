@@ -69,6 +69,7 @@ mod mesh_strangers;
 mod migration;
 mod openapi;
 mod parity;
+mod pauses;
 mod policies;
 mod positions;
 mod protocol_errors;

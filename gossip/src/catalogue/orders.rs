@@ -50,9 +50,11 @@ impl Catalogue {
 
     /// Whether a user may pause this name without exceeding [`PAUSES_MAX`].
     pub(crate) fn has_room_to_pause(&self, name: &Name) -> bool {
-        self.notes.pauses < PAUSES_MAX
-            || name.is_ephemeral()
-            || self.order_of(PAUSE, name) == Some(Order::Pause)
+        self.notes.pauses < PAUSES_MAX || name.is_ephemeral() || self.is_paused(name)
+    }
+
+    pub(crate) fn is_paused(&self, name: &Name) -> bool {
+        self.order_of(PAUSE, name) == Some(Order::Pause)
     }
 
     fn note_order(&mut self, now: Now, name: &Name, order: Order) {

@@ -38,6 +38,11 @@ pub trait Beginnings: Send + Sync {
     /// The channels that the mesh knows of the topic, without ephemeral ones.
     fn channels(&self, topic: &TopicName) -> Vec<ChannelName>;
 
+    /// Those of them that the mesh has paused, and `None` if it has paused the topic.
+    fn pauses(&self, _topic: &TopicName) -> Vec<Option<ChannelName>> {
+        Vec::new()
+    }
+
     /// Whether others must be asked for more channels. The topic then hides its messages from its channels until
     /// [`Topic::release`].
     fn must_ask(&self, topic: &Arc<Topic>) -> bool;
@@ -261,6 +266,8 @@ impl Broker {
         if let Some(topic) = self.topic(name.as_str()) {
             return Ok(topic);
         }
+        let beginnings = self.beginnings.get();
+        let pauses = beginnings.map(|beginnings| beginnings.pauses(name)).unwrap_or_default();
         let floors = self.floors.lock();
         if let Some(topic) = self.topic(name.as_str()) {
             return Ok(topic);
@@ -275,7 +282,6 @@ impl Broker {
         // Hold back messages before the topic can be found. Otherwise a message could miss a channel that is still
         // to be created. Wait before asking, because the answer may come before `must_ask` returns.
         topic.wait();
-        let beginnings = self.beginnings.get();
         for channel in beginnings.map_or_else(Vec::new, |beginnings| beginnings.channels(name)) {
             // Other nodes must keep the channels that exceed this node's limits.
             match topic.channel_or_create(&channel) {
@@ -285,6 +291,7 @@ impl Broker {
                 }
             }
         }
+        topic.begin_paused(pauses);
         if !beginnings.is_some_and(|beginnings| beginnings.must_ask(&topic)) {
             topic.release();
         }

@@ -78,6 +78,8 @@ pub struct Topic {
 struct Core {
     channels: BTreeMap<ChannelName, Arc<Channel>>,
     paused: bool,
+    /// See [`Topic::take_initial_pauses`].
+    initial_pauses: Vec<Option<ChannelName>>,
     /// Whether others are still being asked which channels the topic begins with.
     waits: bool,
     deleted: bool,
@@ -291,6 +293,22 @@ impl Topic {
         let ticket = self.change(&mut core, None, Op::TopicPaused { mark, paused });
         self.advance(&core);
         ticket
+    }
+
+    /// Pause these channels of a new topic, and for `None` the topic, before its first message.
+    pub(super) fn begin_paused(self: &Arc<Self>, queues: Vec<Option<ChannelName>>) {
+        if queues.contains(&None) {
+            self.set_paused(true);
+        }
+        for channel in queues.iter().flatten().filter_map(|name| self.channel(name.as_str())) {
+            self.set_channel_paused(&channel, true);
+        }
+        self.core.lock().initial_pauses = queues;
+    }
+
+    /// Take the list of the queues that [began paused](Self::begin_paused).
+    pub fn take_initial_pauses(&self) -> Vec<Option<ChannelName>> {
+        std::mem::take(&mut self.core.lock().initial_pauses)
     }
 
     /// Hide messages from all channels until [`release`](Self::release) or a restart.

@@ -77,7 +77,10 @@ impl Local {
                 Some((topic, told)) if (topic.number(), topic.renewals()) == (told.number, told.renewals) => {
                     channels.iter().for_each(|channel| told.compare_channel(core, &topic, channel));
                 }
-                _ => self.compare(core, &name, LocalWhat::Created),
+                _ => {
+                    self.compare(core, &name, LocalWhat::Created);
+                    end_outdated_pauses(core, &name);
+                }
             }
         }
         core.progress.own_changes.raise(core.progress.own_changes.now() + 1);
@@ -152,6 +155,16 @@ impl Local {
             Some(held) => self.told.insert(topic.clone(), held),
             None => self.told.remove(topic),
         };
+    }
+}
+
+/// A new topic begins with the mesh's pauses. An order to resume has passed it by if it came before the topic was reported.
+fn end_outdated_pauses(core: &Core, topic: &TopicName) {
+    for channel in core.broker.topic(topic.as_str()).iter().flat_map(|topic| topic.take_initial_pauses()) {
+        let name = Name { topic: topic.clone(), channel };
+        if !core.state.lock().mesh.is_paused(&name) {
+            set_paused(core, &name, Order::Resume);
+        }
     }
 }
 

@@ -15,6 +15,12 @@ impl MeshHandle {
         self.core.state.lock().mesh.has_room_to_pause(name)
     }
 
+    /// A test of whether a user has paused a name on all nodes. The broker can keep it without keeping the mesh alive.
+    pub fn pause_test(&self) -> Box<dyn Fn(&Name) -> bool + Send + Sync> {
+        let core = std::sync::Arc::downgrade(&self.core);
+        Box::new(move |name| core.upgrade().is_some_and(|core| core.state.lock().mesh.is_paused(name)))
+    }
+
     /// When a name, or its topic, was last deleted, in milliseconds since 1970; 0 if nobody remembers.
     pub fn deleted_ms(&self, name: &Name) -> u64 {
         self.core.state.lock().mesh.deleted_ms(name)

@@ -17,7 +17,7 @@ use bruit_broker::{Beginnings, Broker, Topic};
 use bruit_cluster::MeshHandle;
 use bruit_config::{Config, NSQ_VERSION, Ports};
 use bruit_env::{Env, exit::Exiting};
-use bruit_gossip::View;
+use bruit_gossip::{Name, View};
 use bruit_wire::{ChannelName, TopicName, registration::Description};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -53,7 +53,11 @@ pub fn start(
     let (asking, asked) = mpsc::unbounded_channel();
     // Set only once per `Lookups`, so this cannot fail.
     let _ = lookups.asking.set(asking);
-    broker.begin_topics_by(Box::new(KnownChannels { mesh: mesh.views(), lookups: Arc::clone(&lookups) }));
+    broker.begin_topics_by(Box::new(KnownChannels {
+        mesh: mesh.views(),
+        is_paused: mesh.pause_test(),
+        lookups: Arc::clone(&lookups),
+    }));
     env.spawn_until(exit, ask::run(env.clone(), Arc::clone(&lookups), mesh.clone(), asked, exit.clone()));
     let registrar = Registrar {
         lookups: Arc::clone(&lookups),
@@ -69,12 +73,24 @@ pub fn start(
 /// Tells the broker which channels of a new topic are known elsewhere.
 struct KnownChannels {
     mesh: watch::Receiver<Arc<View>>,
+    is_paused: Box<dyn Fn(&Name) -> bool + Send + Sync>,
     lookups: Arc<Lookups>,
 }
 
 impl Beginnings for KnownChannels {
     fn channels(&self, topic: &TopicName) -> Vec<ChannelName> {
         self.mesh.borrow().lasting_channels(topic.as_str())
+    }
+
+    fn pauses(&self, topic: &TopicName) -> Vec<Option<ChannelName>> {
+        // The test takes gossip's lock, which a topic that is new to the whole mesh can do without.
+        if topic.is_ephemeral() || !self.mesh.borrow().knows(topic.as_str()) {
+            return Vec::new();
+        }
+        let queues = self.channels(topic).into_iter().map(Some).chain([None]);
+        queues
+            .filter(|channel| (self.is_paused)(&Name { topic: topic.clone(), channel: channel.clone() }))
+            .collect()
     }
 
     fn must_ask(&self, topic: &Arc<Topic>) -> bool {
