@@ -106,11 +106,15 @@ fn a_bad_block_of_a_replica_is_repaired_before_anybody_needs_it() {
 #[test]
 fn without_another_copy_a_bad_block_is_unsafe_until_it_works_again() {
     let disk = BadDisk::new();
-    let node = disk.options().start();
+    let mut node = disk.options().start();
     fill(&node);
     disk.spoil(&node);
     expect(&node, "c", &["before", "after"]);
     wait::until("the node is not safe", || !is_safe(&node));
+    crate::conditions::doctor_says(&node, 5, "Dismissing this gives them up");
+
+    node.restart();
+    wait::until("it finds the block again", || node.log().contains("are left out") && !is_safe(&node));
     disk.heal();
     expect(&node, "c", &["spoilt"]);
     wait::until("the node is safe again", || is_safe(&node));
@@ -153,7 +157,7 @@ fn commands_and_a_start_go_on_past_a_bad_block_and_name_it() {
     expect(&Options::new().data_path(restored).start(), "c", &["before", "after"]);
 
     node.start_again();
-    assert!(node.log().contains(named), "{}", node.log());
+    assert!(node.log().contains(named) && !is_safe(&node), "{}", node.log());
     expect(&node, "c", &["before", "after"]);
 }
 

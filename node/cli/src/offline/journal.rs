@@ -286,7 +286,10 @@ fn read<'file>(
             FileKind::Segment(number) => {
                 visit(name, Content::Segment)?;
                 // The checkpoint knows where these segments end, which tells a lost end from a torn one.
-                let sealed = newest.segments.iter().find(|sealed| sealed.number == *number);
+                let sealed = newest
+                    .segments
+                    .iter()
+                    .find(|sealed| sealed.number == *number && !sealed.has_unknown_end());
                 let end = sealed.and_then(|sealed| usize::try_from(sealed.end).ok()).unwrap_or(0);
                 read_segment(file, *number, &bytes, end, &mut visit)?;
             }

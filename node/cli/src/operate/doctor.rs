@@ -49,7 +49,8 @@ pub(crate) struct DoctorArgs {
     /// Also list every condition, and whether it passes
     #[arg(short, long)]
     verbose: bool,
-    /// End the finding about lost messages or damaged records of this node, by name or id
+    /// End the finding about lost messages or damaged records of this node, by name or id. That gives up its messages in
+    /// unreadable blocks
     #[arg(long, value_name = "NODE", conflicts_with_all = ["verbose", "output"])]
     dismiss: Option<String>,
     #[command(flatten)]

@@ -97,6 +97,8 @@ impl Broker {
             replay_from,
             fallback_from,
         } = opened;
+        let numbering =
+            if store.segments_with_bad_blocks().is_empty() { numbering } else { numbering.with_gap() };
         recovered.topics.iter_mut().for_each(|topic| numbering.apply(topic));
         let mut secret = [0; 16];
         env.entropy.fill(&mut secret);

@@ -14,6 +14,8 @@ pub(crate) struct Quarantine {
     pub(crate) entries: Vec<Quarantined>,
     /// The segments in which the start has met bad blocks. Only a later start could tell what is in those.
     pub(crate) unread_segments: BTreeSet<u64>,
+    /// Whether an earlier process may have had entries. They are not stored, so only a scrub finds them again.
+    pub(crate) has_open_damage: bool,
 }
 
 #[derive(Debug, Clone)]

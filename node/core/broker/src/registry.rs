@@ -136,7 +136,7 @@ impl Broker {
         let unread_segments = shared.store.segments_with_bad_blocks();
         Self {
             shared,
-            quarantine: Mutex::new(Quarantine { entries: Vec::new(), unread_segments }),
+            quarantine: Mutex::new(Quarantine { unread_segments, ..Quarantine::default() }),
             quarantined: Notify::new(),
             topics: Directory::default(),
             ephemeral: Directory::default(),

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     beginnings::Beginnings,
-    record::OPTIONAL,
+    record::{OPTIONAL, PAD},
     segment::{FORMAT, FORMATS, LATER},
 };
 
@@ -99,6 +99,14 @@ pub struct SealedSegment {
     /// Whether it may hold messages with headers.
     #[serde(skip)]
     pub has_headers: bool,
+}
+
+impl SealedSegment {
+    /// Whether a start could not read the block in which its records end. `end` is then a byte more than the file has, where no
+    /// record can end.
+    pub const fn has_unknown_end(&self) -> bool {
+        !self.end.is_multiple_of(PAD as u64)
+    }
 }
 
 /// The state of a topic.

@@ -69,6 +69,12 @@ impl Numbering {
         Self { shift: earlier, margin: self.margin.saturating_add(now), ..self }
     }
 
+    /// The same with a gap in any case, for a disk that has messages which it cannot read.
+    #[must_use]
+    pub fn with_gap(self) -> Self {
+        Self { margin: self.margin.max(LEFT_OUT), ..self }
+    }
+
     /// The first number of this start in a topic whose `next` number is known to the disk.
     #[must_use]
     pub const fn first_after(self, next: u64) -> u64 {

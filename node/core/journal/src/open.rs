@@ -338,7 +338,7 @@ impl Opening {
         // acknowledged.
         let reached = walk.offset();
         let lost = usize::try_from(sealed.end).unwrap_or(usize::MAX).saturating_sub(reached);
-        if lost > 0 {
+        if lost > 0 && !sealed.has_unknown_end() {
             self.note(lost, format!("{name} at {reached}: {lost} bytes unreadable, to its end"));
         }
         Ok(())
@@ -397,6 +397,7 @@ impl Opening {
                 }
                 Found::Damage { offset, len } => {
                     replay.follows_damage = true;
+                    self.store.remember_damage(number, offset as u64);
                     self.note(len, format!("{name} at {offset}: {len} bytes unreadable"));
                     if !Remains::at(&bytes, stamp, offset).is_some_and(|it| it.is_only_messages(len)) {
                         self.doubts.note_gap();
@@ -411,6 +412,9 @@ impl Opening {
         }
 
         let end = walk.offset() as u64;
+        // A later start may be able to read further.
+        let hides_end = bad_blocks.last().is_some_and(|block| block + ALIGNMENT as u64 > end);
+        let end = if hides_end { bytes.len() as u64 + 1 } else { end };
         let sealed = SealedSegment { number, stamp, end, index: 0, has_headers };
         self.store.add(sealed, true, bytes.len() as u64);
         // What was read may not be durable yet, but deliveries will rely on it.

@@ -326,14 +326,19 @@ impl Store {
     }
 
     fn note_unreadable(&self, segment: u64, at: u64, len: usize) {
-        let mut known = self.damaged_places.lock();
-        if !known.insert((segment, at)) {
-            return;
+        if self.remember_damage(segment, at) {
+            self.note_damage(&format!("segment {segment} at {at}: {len} bytes are unreadable"));
         }
+    }
+
+    /// Keep readers from reporting this place again. Return whether it is new.
+    pub(crate) fn remember_damage(&self, segment: u64, at: u64) -> bool {
+        let mut known = self.damaged_places.lock();
+        let is_new = known.insert((segment, at));
         if known.len() > DAMAGED_PLACES_MAX {
             known.pop_first();
         }
-        self.note_damage(&format!("segment {segment} at {at}: {len} bytes are unreadable"));
+        is_new
     }
 
     /// Take a segment that is no longer needed off the list.

@@ -79,7 +79,8 @@ pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
 pub(crate) async fn pass(broker: &Broker, part: Part) -> u64 {
     // A node without replicas could mend nothing. Any other has to know of damage when its replica is back.
     let has_replicas = broker.commits().outbox.is_on() || broker.has_holders();
-    let own = own_logs(broker).filter(|_| has_replicas);
+    let is_worth_it = has_replicas || broker.quarantine.lock().has_open_damage;
+    let own = own_logs(broker).filter(|_| is_worth_it);
     let logs = Vec::from_iter(own.chain(broker.replica_keys().map(Log::Copy)));
     let mut reader = Reader::new(broker, part, RATE);
     reader.read_all(&logs).await;

@@ -150,3 +150,19 @@ async fn the_only_copy_of_an_absent_owners_message_comes_once_it_can_be_read() {
     expect(&consumer, &[HIT]).await;
     assert_eq!(replica.broker.unreadable_messages(), 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_last_record_before_a_crash_comes_once_a_start_can_read_it() {
+    let (node, disk) = Fixture::simulated(MIB / 4, None).await;
+    node.interleave(&node.topics(1), 0..HIT + 1, SIZE).await.unwrap();
+    let (path, offset) = spoil(&disk);
+    let node = node.after_power_cut(&disk).await;
+    node.interleave(&node.topics(1), HIT + 1..COUNT, SIZE).await.unwrap();
+    expect(&node.consumer(&node.topic("t0"), "c"), &[0, 1, 3, 4]).await;
+    assert_eq!(node.broker.unreadable_messages(), 1);
+
+    disk.set_bad_block(&path, offset, false);
+    let node = node.restarted().await;
+    expect(&node.consumer(&node.topic("t0"), "c"), &[HIT]).await;
+    assert_eq!((node.broker.unreadable_messages(), node.broker.journal_stats().damaged_records), (0, 0));
+}

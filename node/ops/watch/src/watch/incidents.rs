@@ -209,6 +209,8 @@ impl Watch {
                 ..Event::new("messages_fetched", Level::Info, text)
             });
         }
+        let is_damaged = self.incidents.lock().open().any(|event| event.finding == DAMAGED);
+        self.broker.note_open_damage(is_damaged);
         self.record_evictions(&host);
     }
 

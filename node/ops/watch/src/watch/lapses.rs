@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::{
     Watch,
+    incidents::DAMAGED,
     members::keeps_copies,
     report::{Lapse, Lapses, Unserved},
 };
@@ -42,7 +43,8 @@ impl Watch {
         // The event about a lapse would keep it up.
         let at_risk = if is_exempt { 0 } else { copies.at_risk.saturating_sub(events) };
         // A node that is meant to be alone has not even one copy of these.
-        let at_risk = at_risk.max(self.broker.unreadable_messages());
+        let unreadable = self.broker.unreadable_messages();
+        let at_risk = at_risk.max(unreadable);
         let in_one_zone = if at_risk == 0 && is_in_one_zone(&view, copies) { copied } else { 0 };
 
         let is_orphan = |owner| !view.serves_itself(owner) && view.failover_nodes(owner).next().is_none();
@@ -53,11 +55,17 @@ impl Watch {
         });
         let unserved = unserved.collect();
         let owners = self.broker.replica_owners().into_iter().map(NodeId::new);
+
+        let mut incidents = self.incidents.lock().findings(self.now_ms());
+        for damage in incidents.iter_mut().filter(|it| it.kind == DAMAGED && unreadable > 0) {
+            damage.says += " Some are in blocks that fail with I/O errors, and no copy has come yet. Dismissing this \
+                            gives them up.";
+        }
         Lapses {
             at_risk: lapse(Kind::AtRisk, at_risk),
             one_zone: lapse(Kind::OneZone, in_one_zone),
             unserved,
-            incidents: self.incidents.lock().findings(self.now_ms()),
+            incidents,
             sought: self.vanished.lock().findings(),
             doubted: self.doubted(),
             kept: owners.filter(|owner| !view.serves_itself(*owner)).collect(),
