@@ -47,6 +47,8 @@ pub enum Capability {
     Alternatives = 18,
     /// It promotes retries without the scheduled messages, and counts the two apart.
     RetryPromotion = 19,
+    /// As a replica, it reads its copies back when their server retires.
+    ReadBack = 20,
 }
 
 /// A set of capabilities. It may contain some that this version does not know.
@@ -81,7 +83,8 @@ impl Capabilities {
         .with(Capability::Promotion)
         .with(Capability::Quotas)
         .with(Capability::Alternatives)
-        .with(Capability::RetryPromotion);
+        .with(Capability::RetryPromotion)
+        .with(Capability::ReadBack);
 
     /// What a node without a note can do at least. Its release may write none, or the note is still on its way.
     pub(crate) fn of_release(version: &str) -> Self {

@@ -104,6 +104,17 @@ fn a_bad_block_of_a_replica_is_repaired_before_anybody_needs_it() {
 }
 
 #[test]
+fn a_drain_leaves_no_bad_block_in_the_last_copy() {
+    let disk = BadDisk::new();
+    let mut mesh = Mesh::start_with(2, &disk.options());
+    fill(&mesh[0]);
+    disk.spoil(&mesh[1]);
+    mesh[0].signal("USR2");
+    assert!(mesh[0].wait_for_exit().success());
+    expect(&mesh[1], "c", &NAMES);
+}
+
+#[test]
 fn without_another_copy_a_bad_block_is_unsafe_until_it_works_again() {
     let disk = BadDisk::new();
     let mut node = disk.options().start();

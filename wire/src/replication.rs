@@ -20,8 +20,8 @@
 //! 11        ask        a topic's key: the next audit is to list its messages
 //! 12        listed     the records before this frame answer the asks
 //! 13        holders    a u64 each: all replicas that the server has for the stream's owner
-//! 14        leaving    the replica retires and no node takes its place: the server is to read its backlog back
-//! 15        intact     the server has done that, and lacks nothing
+//! 14        leaving    this end retires and no node takes its place: the other is to read the backlog back
+//! 15        intact     this end has done that, and lacks nothing
 //! ```
 //!
 //! A replica that retains history sends `room` before its first mark. It answers `audit` with index records, which list
@@ -74,9 +74,9 @@ pub enum Frame {
     Listed,
     /// The nodes to which the server copies the stream's owner.
     Holders(Vec<u64>),
-    /// The replica retires, and the server's messages will have no other copy.
+    /// The sender retires, and the receiver will have the only copy.
     Leaving,
-    /// The server has read its backlog back since, and found no damage.
+    /// The sender has read the backlog back since, and found no damage.
     Intact,
     /// Journal records follow, `len` bytes long.
     Records {

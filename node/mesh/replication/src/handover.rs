@@ -6,17 +6,20 @@
 use std::{
     fmt::{self, Display},
     sync::{Arc, atomic::Ordering},
+    time::Duration,
 };
 
 use bruit_broker::Topic;
-use bruit_control::Safety;
+use bruit_control::{Safety, Share};
 use bruit_env::BoxFut;
-use bruit_gossip::NodeId;
+use bruit_gossip::{Capability, NodeId};
 use serde::Serialize;
-use tokio::sync::MutexGuard;
+use tokio::{sync::MutexGuard, time::sleep};
 
 use super::Replication;
 
+/// How long to wait before a backlog is read back again that was not found intact.
+const READ_AGAIN: Duration = Duration::from_secs(1);
 /// How many of the topics that a drain waits for it names.
 const NAMED_MAX: usize = 3;
 
@@ -132,6 +135,7 @@ impl Replication {
 
         let mut awaited = Awaited::default();
         self.await_own(&own, &mut awaited).await;
+        self.await_last_copy(self.mesh.node_id(), &own, || self.broker.unfinished_replicated(), &mut awaited);
         if owed > 0 {
             awaited.backlog = awaited.backlog.max(owed);
             awaited.reason = Some("the channels of its mesh, which this new node has yet to hear of");
@@ -224,11 +228,49 @@ impl Replication {
         topic.name().is_ephemeral() && !is_consumed()
     }
 
+    /// Read the backlog of these owners back, because the other end of a stream retires. Damage ends that stream.
+    pub(super) async fn read_back(self: &Arc<Self>, owners: &[NodeId]) {
+        for owner in owners {
+            while !self.broker.read_back((*owner != self.mesh.node_id()).then_some(owner.bits())).await {
+                // After damage, the step ends the stream, and the next one brings what is missing.
+                self.step();
+                sleep(READ_AGAIN).await;
+            }
+        }
+        // Somebody else may have come across damage, which then is no longer part of the backlog.
+        self.step();
+    }
+
+    /// If only one replica will have an owner's `unfinished` messages, await them until it has found them intact.
+    fn await_last_copy(
+        &self,
+        owner: NodeId,
+        safety: &Safety,
+        unfinished: impl FnOnce() -> u64,
+        awaited: &mut Awaited,
+    ) {
+        let is_last = self.is_draining() && safety.has_backlog() && safety.complete == 1;
+        let Some(unfinished) = is_last.then(unfinished).filter(|count| *count > 0) else { return };
+
+        let (view, state) = (self.mesh.view(), self.state.lock());
+        let mut replicas = state.outbound.values().map(|(task, _)| task).filter(|task| {
+            task.route.shares.get(&owner) == Some(&Share::Full)
+                && !view.lacks(task.route.peer.id, Capability::ReadBack)
+        });
+        if !replicas.all(|task| task.has_read_back()) {
+            awaited.backlog += unfinished;
+            awaited.reason.get_or_insert("their only replica to read its copies back");
+        }
+    }
+
+    fn unfinished_copies(&self, owner: NodeId) -> u64 {
+        self.broker.replicas_of(owner.bits()).map(|key| self.broker.replica_unfinished(&key)).sum()
+    }
+
     /// Await the unfinished copies of an owner until its server has found its own intact.
     fn await_read_back(&self, owner: NodeId, awaited: &mut Awaited) {
         self.leaving.notify_waiters();
-        let keys = self.broker.replicas_of(owner.bits());
-        let unfinished: u64 = keys.map(|key| self.broker.replica_unfinished(&key)).sum();
+        let unfinished = self.unfinished_copies(owner);
         if unfinished > 0 {
             awaited.backlog += unfinished;
             awaited.reason.get_or_insert("their owner to read its own copies back");
@@ -251,6 +293,7 @@ impl Replication {
         }
         // An earlier release that has copies may ignore what this node sends. The two have to merge first.
         let safety = served.clone().filter(|safety| !safety.has_rivals).unwrap_or_default();
+        self.await_last_copy(owner, &safety, || self.unfinished_copies(owner), awaited);
 
         for key in self.broker.replicas_of(owner.bits()) {
             let (unfinished, messages) =

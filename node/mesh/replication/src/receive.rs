@@ -20,6 +20,7 @@ use bruit_wire::{TopicKey, replication::Frame};
 use parking_lot::Mutex;
 use tokio::{
     select,
+    sync::Notify,
     time::{sleep, timeout},
 };
 
@@ -59,6 +60,8 @@ struct Receiver {
     send: tokio::sync::Mutex<SendHalf>,
     owed: Mutex<Owed>,
     signal: Arc<Signal>,
+    /// Woken by [`Frame::Leaving`].
+    server_leaves: Notify,
     stop: Exiting,
 }
 
@@ -111,6 +114,7 @@ pub(super) async fn serve(
         send: send.into(),
         owed: Mutex::default(),
         signal: Arc::default(),
+        server_leaves: Notify::new(),
         stop: stop.clone(),
     });
     let mut has_greeted = false;
@@ -239,6 +243,17 @@ impl Receiver {
             biased;
             outcome = replication.env.spawn.run(following) => outcome?,
             outcome = self.announce_leaving() => outcome,
+            outcome = self.read_back_on_request() => outcome,
+        }
+    }
+
+    /// Before the server retires, make sure that the backlog can be read here.
+    async fn read_back_on_request(&self) -> io::Result<()> {
+        loop {
+            self.server_leaves.notified().await;
+            self.replication.read_back(&self.owners).await;
+            self.check_current()?;
+            put(&mut *self.send.lock().await, &[Frame::Intact]).await?;
         }
     }
 
@@ -300,6 +315,7 @@ impl Receiver {
                 Received::Frame(Frame::Holders(nodes)) => {
                     replication.state.lock().control.note_peers(self.id, nodes.into_iter().map(NodeId::new));
                 }
+                Received::Frame(Frame::Leaving) => self.server_leaves.notify_one(),
                 Received::Frame(Frame::Intact) => replication.state.lock().control.found_intact(self.id),
                 Received::Frame(Frame::Release(released)) if owners.contains(&NodeId::new(released)) => {
                     background.run(Arc::clone(self).release(released)).await??;

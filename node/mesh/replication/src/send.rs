@@ -6,7 +6,7 @@
 mod compare;
 mod window;
 
-use std::{collections::VecDeque, future::pending, io, sync::Arc, time::Duration};
+use std::{collections::VecDeque, future::pending, io, sync::Arc};
 
 use bruit_broker::{Cargo, Chunk, Parcel, Topic};
 use bruit_cluster::{BulkStream, SendHalf};
@@ -18,7 +18,6 @@ use parking_lot::Mutex;
 use tokio::{
     select,
     sync::{MutexGuard, Notify, mpsc},
-    time::sleep,
 };
 
 use self::compare::Answer;
@@ -27,11 +26,8 @@ use super::{
     extra_time::yield_after,
     frames::{Ended, Frames, Pieces, Received, STATE_PIECE, put, put_records},
     handshake::Greeting,
-    task::{Orders, Task, generation},
+    task::{Orders, ReadBack, Task, generation},
 };
-
-/// How long to wait before a backlog is read back again that was not found intact.
-const READ_AGAIN: Duration = Duration::from_secs(1);
 
 /// What the confirmation of a mark means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -124,6 +120,7 @@ impl Sender {
                 Received::Frame(Frame::Listed) => answer.synced = std::mem::take(&mut answer.history),
                 Received::Frame(Frame::Room(room)) => answer.room = room,
                 Received::Frame(Frame::Leaving) => self.leaving.notify_one(),
+                Received::Frame(Frame::Intact) => *self.task.read_back.lock() = ReadBack::Intact,
                 Received::Frame(Frame::Mark(confirmed)) => {
                     let mut marks = self.marks.lock();
                     let until = marks.open.partition_point(|(number, _)| *number <= confirmed);
@@ -161,23 +158,24 @@ impl Sender {
             ended = self.replication.env.spawn.run(Arc::clone(self).send_commits(woken)) => ended?,
             ended = self.keep_comparing(greeting, answers) => ended,
             ended = self.read_back_on_request() => ended,
+            ended = self.announce_leaving() => ended,
+        }
+    }
+
+    /// Have the replica read its copies back whenever a drain of this node waits for that.
+    async fn announce_leaving(&self) -> io::Result<()> {
+        loop {
+            self.task.ask_read_back.notified().await;
+            put(&mut *self.flush().await?, &[Frame::Leaving]).await?;
         }
     }
 
     /// Before the last replica retires, make sure that the backlog can be read here.
     async fn read_back_on_request(&self) -> io::Result<()> {
-        let (replication, me) = (&self.replication, self.replication.mesh.node_id());
+        let replication = &self.replication;
         loop {
             self.leaving.notified().await;
-            for owner in &self.task.route.owners {
-                while !replication.broker.read_back((*owner != me).then_some(owner.bits())).await {
-                    // After damage, the step ends this stream, and the next one fetches what is missing.
-                    replication.step();
-                    sleep(READ_AGAIN).await;
-                }
-            }
-            // Somebody else may have come across damage, which then is no longer part of the backlog.
-            replication.step();
+            replication.read_back(&self.task.route.owners).await;
             if replication.state.lock().control.streams().contains_key(&self.task.id) {
                 put(&mut *self.stream.lock().await, &[Frame::Intact]).await?;
             }

@@ -18,7 +18,7 @@ use super::{
     extra_time::ExtraTime,
     frames::Ended,
     send,
-    task::{Orders, Route, Task, generation},
+    task::{Orders, ReadBack, Route, Task, generation},
 };
 
 /// How often to step while something is about to become due, and to look for late replicas.
@@ -250,6 +250,9 @@ impl Replication {
             let orders = Orders { holders, is_released: stream.standing == ReleaseState::Released };
             if std::mem::replace(&mut *task.orders.lock(), orders.clone()) != orders {
                 outbox.wake(id.0);
+            }
+            if !self.broker.is_draining() {
+                *task.read_back.lock() = ReadBack::Unasked;
             }
             if control.wants_comparison(stream) {
                 task.compare.notify_waiters();

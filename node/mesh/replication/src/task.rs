@@ -17,6 +17,18 @@ pub(super) struct Task {
     pub(super) compare: Notify,
     /// Bytes left of what the last comparison found lacking.
     pub(super) bytes_left: AtomicU64,
+    pub(super) read_back: Mutex<ReadBack>,
+    /// Has the replica asked to read its copies back.
+    pub(super) ask_read_back: Notify,
+}
+
+/// How far the replica is with reading its copies back, in this node's current drain.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReadBack {
+    #[default]
+    Unasked,
+    Asked,
+    Intact,
 }
 
 /// Where a stream goes, and what it carries.
@@ -37,8 +49,18 @@ pub(super) struct Orders {
 
 impl Task {
     pub(super) fn new(id: StreamId, route: Route) -> Self {
-        let (orders, compare, bytes_left) = Default::default();
-        Self { id, route, orders, compare, bytes_left }
+        let (orders, compare, bytes_left, read_back, ask_read_back) = Default::default();
+        Self { id, route, orders, compare, bytes_left, read_back, ask_read_back }
+    }
+
+    /// Whether the replica has found its copies intact. The first call asks it to look.
+    pub(super) fn has_read_back(&self) -> bool {
+        let mut read_back = self.read_back.lock();
+        if *read_back == ReadBack::Unasked {
+            *read_back = ReadBack::Asked;
+            self.ask_read_back.notify_one();
+        }
+        *read_back == ReadBack::Intact
     }
 }
 
