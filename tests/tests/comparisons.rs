@@ -26,6 +26,8 @@ fn a_date_drops_only_what_is_before_it_however_it_is_typed() {
         assert!(counted.stdout.starts_with("4 messages"), "{date}: {counted:?}");
     }
     assert!(skip("2026-31-05", "--yes").stderr.contains("a date such as 2026-05-01"));
+    let refused = skip("2026-05-01 11:00 Europe/Berlin", "--yes").stderr;
+    assert!(refused.contains("+02:00") && !refused.contains("quotation marks"), "{refused}");
     assert_eq!(skip("2026-5-1", "--yes").code, Some(0));
     mesh[0].wait_for("t", "c", "depth", 8);
 }

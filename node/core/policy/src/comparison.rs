@@ -101,6 +101,12 @@ impl Comparison {
         let lower = value.to_lowercase();
         let advice = match lower.as_str() {
             _ if *sign != "!=" && is_one && (is_serial || Decimal::parse(value).is_some()) => return None,
+            // As a text it would be compared without its zone, or not at all.
+            _ if *sign != "!=" && value.get(..10).is_some_and(|day| Date::parse(day).is_some()) => {
+                return Some(format!(
+                    "after {sign}, write a date such as 2026-05-01T09:45+02:00, and && between conditions"
+                ));
+            }
             _ if *sign != "!=" => {
                 "write a number such as 1000 or a date such as 2026-05-01, and && between conditions"
             }
