@@ -74,6 +74,10 @@ const TESTS: &[(&str, &str)] = &[
     ("messages in line in all `#ephemeral` topics", "memory::ephemeral_topics_keep_the_newest"),
     ("their messages in flight, requeued or delayed", "memory::publishes_are_refused_while_consumers_hold"),
     ("free disk space", "data_directory::a_full_disk_refuses_publishes_and_recovers"),
+    (
+        "idle `#ephemeral` topics without a channel",
+        "node/core/broker/src/tests/ephemeral.rs::idle_topics_without_a_channel",
+    ),
     ("memory for recent messages, all topics", "delivery::a_backlog_larger_than_memory"),
     (
         "memory for retries, replays and waiting keys that were read from disk, all channels",

@@ -64,12 +64,28 @@ impl User {
 
 /// Run a story of at most 90 seconds.
 pub(crate) fn story(name: &str, nodes: usize, faults: &[&str], tell: impl AsyncFn(&User) + Copy + 'static) {
+    story_with("", name, nodes, faults, tell);
+}
+
+/// The same with `settings` for the nodes.
+pub(crate) fn story_with(
+    settings: &str,
+    name: &str,
+    nodes: usize,
+    faults: &[&str],
+    tell: impl AsyncFn(&User) + Copy + 'static,
+) {
     let path = format!("{}/doubts-{name}.toml", env!("CARGO_TARGET_TMPDIR"));
     let nodes = &["n1", "n2", "n3", "n4", "n5"][..nodes];
     // A run has to publish something that its report can follow.
     let load = "topics.other = {}\nproducers.other = { topic = 'other', rate = '1/s' }";
-    std::fs::write(&path, format!("length = '90s'\nfaults = {faults:?}\nnodes.all = {nodes:?}\n{load}"))
-        .unwrap();
+    std::fs::write(
+        &path,
+        format!(
+            "length = '90s'\nfaults = {faults:?}\nnodes.all = {nodes:?}\nsettings = {{ {settings} }}\n{load}"
+        ),
+    )
+    .unwrap();
 
     simulate(path, 1, move |mesh: Mesh| async move {
         let has_ended = Rc::new(Cell::new(false));

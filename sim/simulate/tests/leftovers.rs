@@ -1,10 +1,11 @@
 //! What has gone stops counting.
 
-use crate::doubts::story;
+use crate::doubts::{story, story_with};
 
 #[test]
 fn an_ephemeral_topic_goes_only_if_it_is_idle_and_nothing_is_to_come_of_it() {
-    story("idle", 1, &[], async |user| {
+    // With so little memory, even one idle topic is too many.
+    story_with("mem_queue_bytes = '4KiB'", "idle", 1, &[], async |user| {
         for name in ["busy", "idle", "paused", "read"] {
             user.ask("n1", &format!("POST /pub?topic={name}%23ephemeral"), "x").await;
         }
