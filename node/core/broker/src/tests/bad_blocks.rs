@@ -166,3 +166,14 @@ async fn the_last_record_before_a_crash_comes_once_a_start_can_read_it() {
     expect(&node.consumer(&node.topic("t0"), "c"), &[HIT]).await;
     assert_eq!((node.broker.unreadable_messages(), node.broker.journal_stats().damaged_records), (0, 0));
 }
+
+#[tokio::test(start_paused = true)]
+async fn browsing_ends_although_the_last_message_of_a_run_is_damaged() {
+    let (node, disk) = Fixture::simulated(MIB / 4, None).await;
+    let topics = node.topics(1);
+    node.interleave(&topics, 0..HIT + 1, SIZE).await.unwrap();
+    topics[0].with_tail(|tail| while tail.evict_oldest() > 0 {});
+    spoil(&disk);
+    let browsed = timeout(Duration::from_secs(10), topics[0].browse(0, COUNT, usize::MAX)).await;
+    assert_eq!(browsed.expect("it reads the run again and again").unwrap().messages.len(), HIT);
+}

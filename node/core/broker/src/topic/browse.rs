@@ -111,11 +111,14 @@ impl Topic {
         self.read_runs(std::slice::from_ref(run)).await
     }
 
-    /// If all of them are damaged, each comes without frames.
+    /// Damaged messages at the end come without frames, so that a reader gets past them.
     async fn read_runs(&self, runs: &[Run]) -> io::Result<Vec<(Span, Bytes)>> {
         let records = self.store().read_runs(self.key(), runs).await?;
-        let found: Vec<_> = records.into_iter().map(|record| (record.span, record.frames)).collect();
-        Ok(if found.is_empty() { runs.iter().map(|run| (run.span, Bytes::new())).collect() } else { found })
+        let mut found = Vec::from_iter(records.into_iter().map(|record| (record.span, record.frames)));
+        let reached = found.last().map_or(0, |(span, _)| span.end());
+        let damaged = runs.iter().filter(|run| run.span.end() > reached);
+        found.extend(damaged.map(|run| (run.part(reached, u64::MAX).span, Bytes::new())));
+        Ok(found)
     }
 
     /// When the message `sequence`, or one shortly before it, was published, in milliseconds since 1970. `None` if it is
