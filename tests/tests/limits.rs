@@ -168,7 +168,7 @@ const TESTS: &[(&str, &str)] = &[
         "pauses, policies, past changes and the last week's retirements that the mesh remembers for absent nodes",
         "gossip/src/catalogue/notes.rs::a_flood_drops_the_same_notes",
     ),
-    ("`--broadcast-address`", "node/cli/settings/src/check.rs::what_is_told_to_others"),
+    ("`--broadcast-address`", "node/settings/src/check.rs::what_is_told_to_others"),
     ("nodes to join", "node/mesh/cluster/src/seeds.rs::a_node_too_many_is_joined"),
     ("secrets that a node has", "gossip/src/keyring.rs::a_full_keyring"),
     ("a gossip datagram", "gossip/src/seal/tests.rs::the_largest_datagram_fits"),
@@ -179,7 +179,7 @@ const TESTS: &[(&str, &str)] = &[
     ("names that they register", "registration::an_nsqd_registers_as_many_names"),
     (
         "nsqlookupds to register at (`--lookupd-tcp-address`)",
-        "node/cli/settings/src/check.rs::what_is_told_to_others",
+        "node/settings/src/check.rs::what_is_told_to_others",
     ),
 ];
 

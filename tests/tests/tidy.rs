@@ -182,7 +182,7 @@ const ORDERED: [&str; 10] = [
 fn modules_do_not_import_in_circles() {
     for folder in crates().iter().filter(|it| {
         (it.starts_with("node") || *it == "sim/chaos")
-            && !["node/cli/bench", "node/cli/settings"].contains(&it.as_str())
+            && !["node/cli/bench", "node/settings"].contains(&it.as_str())
     }) {
         let imports = Modules::of(&format!("{folder}/src")).imports();
         let found = circles(&imports);
@@ -219,7 +219,8 @@ fn only_the_real_environment_and_the_clients_of_the_command_line_open_sockets_an
     ];
     let outside = |path: &str| {
         let tests = path.ends_with("/tests.rs") || path.contains("/tests/");
-        ["node/base/env/", "node/cli/"].iter().any(|folder| path.starts_with(folder)) || tests
+        ["node/base/env/", "node/cli/", "node/settings/"].iter().any(|folder| path.starts_with(folder))
+            || tests
     };
     let found = mentions(&["node/"], &words, outside);
     assert_none(&found, "use Env, or the simulation cannot see it");
