@@ -3,6 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    path::Path,
     process::Command,
 };
 
@@ -92,14 +93,15 @@ fn crates() -> Vec<String> {
 fn dependencies(folder: &str) -> BTreeSet<String> {
     let manifest = tree::text(&format!("{folder}/Cargo.toml"));
     assert!(
-        folder == "sim/turmoil" || !manifest.contains("turmoil"),
+        ["sim", "sim/turmoil"].contains(&folder) || !manifest.contains("turmoil"),
         "only the simulation names turmoil, not {folder}"
     );
     // What only a crate's tests use is no part of the architecture. The black-box tests are nothing but tests.
     let counts = |table: &&str| folder == "tests" || !table.starts_with("dev-dependencies]");
     let lines = manifest.split("\n[").filter(counts).flat_map(str::lines);
-    let names = lines.filter_map(|line| line.strip_prefix("bruit-")?.split(['.', ' ']).next());
-    names.map(str::to_owned).collect()
+    let names =
+        lines.filter_map(|line| line.split(['.', ' ']).next()).filter(|name| name.starts_with("bruit"));
+    names.map(|name| name.trim_start_matches("bruit-").to_owned()).collect()
 }
 
 /// The name of the package in `folder`, without its prefix.
@@ -119,8 +121,8 @@ fn below<'a>(name: &str, graph: &'a BTreeMap<String, BTreeSet<String>>) -> BTree
     graph[name].iter().flat_map(|next| below(next, graph).into_iter().chain([next])).collect()
 }
 
-/// The folders of each layer, from the bottom up. A crate belongs to the first that contains it.
-const LAYERS: [&[&str]; 8] = [
+/// The folders of each layer, from the bottom up. A crate belongs to the innermost folder that contains it.
+const LAYERS: [&[&str]; 11] = [
     &["wire", "gossip"],
     &["node/base"],
     &["node/client"],
@@ -128,19 +130,28 @@ const LAYERS: [&[&str]; 8] = [
     &["node/mesh"],
     &["node/ops"],
     &["node/api"],
-    &["node", "sim"],
+    &["node"],
+    &["node/settings"],
+    &["sim"],
+    &["node/cli", "node/manual", "benches"],
 ];
+
+/// The position in [`LAYERS`] of the crate in `folder`.
+fn layer(folder: &str) -> usize {
+    let position =
+        |folder: &Path| LAYERS.iter().position(|layer| layer.iter().any(|it| folder == Path::new(it)));
+    Path::new(folder).ancestors().find_map(position).unwrap_or_else(|| panic!("{folder} is in no layer"))
+}
 
 #[test]
 fn imports_go_only_downwards() {
-    let layer = |folder: &String| {
-        LAYERS.iter().position(|layer| layer.iter().any(|it| std::path::Path::new(folder).starts_with(it)))
-    };
-    let layers = BTreeMap::from_iter(crates().iter().map(|folder| (package(folder), layer(folder))));
+    let mut folders = crates();
+    folders.extend(TESTING.into_iter().filter(|folder| *folder != "tests").map(str::to_owned));
+    let layers = BTreeMap::from_iter(folders.iter().map(|folder| (package(folder), layer(folder))));
     let mut findings = Vec::new();
-    for (name, imported) in graph() {
-        let above = imported.iter().filter(|other| layers[*other] > layers[&name]);
-        findings.extend(above.map(|other| format!("{name} depends on {other}")));
+    for folder in &folders {
+        let above = dependencies(folder).into_iter().filter(|other| layers[other] > layer(folder));
+        findings.extend(above.map(|other| format!("{folder} depends on {other}")));
     }
     assert_none(&findings, "move what it needs to its own layer or below");
     assert!(dependencies("tests").is_empty(), "black-box tests share no code with bruit");
