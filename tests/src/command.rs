@@ -14,7 +14,7 @@ use std::{
     },
 };
 
-use crate::{binary, wait};
+use crate::{Node, binary, wait};
 
 /// Exit code and output of a command.
 #[derive(Debug, Clone)]
@@ -137,4 +137,23 @@ fn read_all(mut pipe: impl std::io::Read, has_read: &AtomicBool) -> String {
         has_read.store(true, Ordering::Relaxed);
     }
     String::from_utf8_lossy(&bytes).into_owned()
+}
+
+/// Run a command against a node.
+pub fn asked(node: &Node, words: &[&str]) -> Ended {
+    let address = node.http_address().to_string();
+    bruit(&[words, &["--http-address", &address]].concat())
+}
+
+/// Run a command that must succeed, and return what it says.
+pub fn said(node: &Node, words: &[&str]) -> String {
+    let ended = asked(node, words);
+    assert_eq!(ended.code, Some(0), "{words:?}: {ended:?}");
+    ended.stdout
+}
+
+/// Start the binary with both lists of arguments, and no input.
+pub fn started(args: &[&str], more: &[String]) -> Running {
+    let args: Vec<&str> = args.iter().copied().chain(more.iter().map(String::as_str)).collect();
+    bruit_started(&args, b"")
 }

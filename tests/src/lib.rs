@@ -18,26 +18,43 @@
 //! - [`imports`]: which modules import which.
 //! - [`tree`]: the repository as files, for the tests that guard its structure.
 //!
+//! The other modules hold the steps that tests of one feature share, such as [`copies`] and [`pull`].
+//!
 //! Everything here panics on failure: a panic is how a test fails.
 
 pub mod auth_server;
+pub mod backup;
 pub mod binary;
 pub mod certificates;
 pub mod classic;
 mod client;
 pub mod command;
+pub mod copies;
+pub mod data_directory;
 pub mod datagrams;
+pub mod events;
+pub mod find;
 mod halves;
+pub mod health;
+pub mod homes;
 mod http;
 pub mod imports;
 mod layers;
 mod libraries;
 pub mod load;
 pub mod mesh;
+pub mod messages;
+pub mod metrics;
 pub mod needs;
 mod node;
+pub mod pull;
+pub mod push;
+pub mod sidecars;
+pub mod sqs;
+pub mod teams;
 pub mod tree;
 pub mod wait;
+pub mod worker;
 
 pub use auth_server::{Answer, AuthServer, allowing};
 pub use client::{Client, Frame, FrameKind, Message, command, frame_bytes, multi_publish, texts};

@@ -2,7 +2,9 @@
 
 #![expect(clippy::disallowed_methods, reason = "the tests live in real time, outside of the node")]
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use crate::Node;
 
 /// Time limit for anything that should happen. Generous, because the machine may be busy.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
@@ -39,4 +41,14 @@ impl Stopwatch {
     pub fn elapsed(self) -> Duration {
         self.0.elapsed()
     }
+}
+
+/// The wall clock, in milliseconds since 1970.
+pub fn now_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970").as_millis() as u64
+}
+
+/// Wait until a node's log contains `text`.
+pub fn wait_for_log(node: &Node, text: &str) {
+    until(text, || node.log().contains(text));
 }

@@ -1,16 +1,16 @@
 //! What client libraries need of a node: declaring, batches, promoting, and the errors of retries.
 
-use bruit_tests::{Node, Options, wait};
-use serde_json::{Value, json};
-
-use crate::{
-    cli_mesh::asked,
+use bruit_tests::{
+    Node, Options,
+    command::asked,
     copies::{copying, wait_until_safe},
-    headers::publish,
+    messages::publish,
     pull::{answer, done, pull, pull_one},
     sidecars::beside,
     teams::ask,
+    wait,
 };
+use serde_json::{Value, json};
 
 fn declare(node: &Node, policies: &str) -> Value {
     node.http().post(&format!("/declare?topic=t&channel=c&{policies}"), "").json()

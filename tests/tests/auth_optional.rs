@@ -14,10 +14,12 @@ use std::{
     time::Duration,
 };
 
-use bruit_tests::{Answer, AuthServer, Mesh, Node, Options, command, command::bruit_with, wait};
+use bruit_tests::{
+    Answer, AuthServer, Mesh, Node, Options, command,
+    command::{asked, bruit_with},
+    wait,
+};
 use serde_json::{Value, json};
-
-use crate::cli_mesh::asked;
 
 const TOKENS: &str = r#"
 [[tokens]]

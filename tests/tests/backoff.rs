@@ -1,17 +1,12 @@
 //! The policy `backoff`, as NSQ clients meet it.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
-use bruit_tests::{Mesh, Node, Options, wait};
-
-use crate::history::said;
+use bruit_tests::{
+    Mesh, Node, Options,
+    command::said,
+    wait::{self, now_ms},
+};
 
 const MINUTE: u64 = 60_000;
-
-#[expect(clippy::disallowed_methods, reason = "due times are compared with the clock of a real node")]
-pub(crate) fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970").as_millis() as u64
-}
 
 /// When the only message of `t/c` is due, once it is deferred.
 fn due_ms(node: &Node) -> u64 {

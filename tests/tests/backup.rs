@@ -2,20 +2,11 @@
 
 use std::{
     fs,
-    path::Path,
     sync::atomic::{AtomicUsize, Ordering::SeqCst},
     thread,
 };
 
-use bruit_tests::{
-    Node, Options,
-    command::{Ended, bruit},
-    wait,
-};
-
-pub(crate) fn run(command: &str, backup: &Path, data: &Path) -> Ended {
-    bruit(&[command, backup.to_str().unwrap(), "--data-path", data.to_str().unwrap()])
-}
+use bruit_tests::{Node, Options, backup::run, command::Ended, wait};
 
 fn assert_fails(ended: &Ended, why: &str) {
     assert!(ended.code == Some(1) && ended.stderr.contains(why), "{ended:?}");

@@ -5,6 +5,8 @@ use std::{collections::BTreeSet, fs, os::unix::fs::MetadataExt, process::Command
 use bruit_tests::{
     Mesh, Node, Options,
     command::{self, Ended, bruit_with},
+    data_directory::flip,
+    health::doctor_says,
     wait,
 };
 
@@ -122,7 +124,7 @@ fn without_another_copy_a_bad_block_is_unsafe_until_it_works_again() {
     disk.spoil(&node);
     expect(&node, "c", &["before", "after"]);
     wait::until("the node is not safe", || !is_safe(&node));
-    crate::conditions::doctor_says(&node, 5, "Dismissing this gives them up");
+    doctor_says(&node, 5, "Dismissing this gives them up");
 
     node.restart();
     wait::until("it finds the block again", || node.log().contains("are left out") && !is_safe(&node));
@@ -199,7 +201,7 @@ fn dead_letters_outlive_a_flipped_bit_in_the_record_of_their_move() {
     let dump = command::bruit(&["journal", "dump", data.to_str().unwrap(), "--topic", "t"]).stdout;
     let (place, _) = dump.lines().find_map(|line| line.split_once(" given ")).expect("the move is recorded");
     let (file, offset) = place.split_once(':').unwrap();
-    crate::data_directory::flip(&data.join(file), offset.parse::<u64>().unwrap() + 40);
+    flip(&data.join(file), offset.parse::<u64>().unwrap() + 40);
     mesh[0].start_again();
     mesh[0].wait_for("t", "c.dead", "depth", 3);
     expect(&mesh[0], "c.dead", &NAMES);

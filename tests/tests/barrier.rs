@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use bruit_tests::{Mesh, Node, Options, texts, wait};
-
-use crate::{
-    cli_mesh::asked,
-    copies::{bring_back, copies, copying, fill, finish_all, wait_until_safe},
+use bruit_tests::{
+    Mesh, Node, Options,
+    command::asked,
+    copies::{bring_back, copies, copying, wait_until_safe},
+    messages::{fill, finish_all},
+    texts, wait,
 };
 
 const EMPTY: &str = "/channel/empty?topic=t&channel=c";

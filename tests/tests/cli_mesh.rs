@@ -5,17 +5,11 @@ use std::process::Command;
 
 use bruit_tests::{
     Mesh, Node, Options, binary,
-    command::{Ended, bruit, bruit_started, bruit_with, run},
+    command::{Ended, asked, bruit, bruit_started, bruit_with, run},
     mesh::secret_file,
     wait,
 };
 use serde_json::Value;
-
-/// Run a command against a node.
-pub(crate) fn asked(node: &Node, words: &[&str]) -> Ended {
-    let address = node.http_address().to_string();
-    bruit(&[words, &["--http-address", &address]].concat())
-}
 
 fn json(ended: &Ended) -> Value {
     assert_eq!(ended.code, Some(0), "{ended:?}");

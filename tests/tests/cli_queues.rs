@@ -1,9 +1,11 @@
 //! `bruit topics`, `channels`, `topic` and `channel`: see what waits in a mesh and act on it, from any node.
 
-use bruit_tests::{Mesh, Node, Options, command::Ended, wait};
+use bruit_tests::{
+    Mesh, Node, Options,
+    command::{Ended, asked},
+    wait,
+};
 use serde_json::{Value, json};
-
-use crate::cli_mesh::asked;
 
 /// The rows of a table, each as its words, without the heading.
 fn rows(ended: &Ended) -> Vec<Vec<&str>> {

@@ -4,16 +4,15 @@ use std::{collections::BTreeSet, fs, thread};
 
 use bruit_tests::{
     Mesh, Node, Options,
+    command::asked,
+    copies::{copies, copying, wait_until_safe},
+    data_directory::copy_files,
+    health::doctor_says,
+    messages::{fill, finish_all},
     needs::{Need, lacks},
     wait,
 };
 use tempfile::TempDir;
-
-use crate::{
-    cli_mesh::asked,
-    conditions::doctor_says,
-    copies::{copies, copy_files, copying, fill, finish_all, wait_until_safe},
-};
 
 /// Copies of the directory of a stopped node.
 fn copies_of<const N: usize>(node: &Node) -> [TempDir; N] {

@@ -2,13 +2,11 @@
 
 use std::io::{ErrorKind, Write as _};
 
-use bruit_tests::{Node, Options};
-
-use crate::{
-    cli_mesh::asked,
+use bruit_tests::{
+    Node, Options,
+    command::{asked, said},
     copies::copying,
-    finding::{bodies, found},
-    history::said,
+    find::{bodies, found},
 };
 
 #[test]

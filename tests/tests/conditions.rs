@@ -4,31 +4,19 @@ use std::{fs, time::Duration};
 
 use bruit_tests::{
     Mesh, Node, Options,
-    command::{Ended, bruit},
-    load, wait,
+    command::{self, asked, bruit},
+    copies::{copies, copying, destroy, wait_until_safe},
+    data_directory::damage,
+    events::{events, wait_for, wait_until_written},
+    health::{self, doctor_says, stop_once_known},
+    load,
+    messages::{fill, finish_all},
+    wait,
 };
 use serde_json::{Value, json};
 
-use crate::{
-    cli_mesh::asked,
-    copies::{copies, copying, destroy, fill, wait_until_safe},
-    data_directory::damage,
-    events::{events, wait_for, wait_until_written},
-    health,
-};
-
 fn impatient() -> Options {
     Options::new().arg("--warn-after=0s")
-}
-
-/// Wait until `bruit doctor` ends with `code` and says `text`.
-pub(crate) fn doctor_says(node: &Node, code: i32, text: &str) -> Ended {
-    let mut last = None;
-    wait::until(&format!("doctor exits with {code} and says {text:?}"), || {
-        let ended = last.insert(asked(node, &["doctor", "-o", "table"]));
-        ended.code == Some(code) && ended.stdout.contains(text)
-    });
-    last.expect("it was asked")
 }
 
 fn wait_for_metric(node: &Node, condition: &str, fails: u8) {
@@ -48,21 +36,6 @@ fn replace(mesh: &mut Mesh, place: usize, seed: usize) {
     mesh[place].start_again_with(format!("--gossip-address={address}"));
     mesh[place].http().post_ok(&format!("/mesh/join?peer={}", mesh[seed].gossip_address()), "");
     mesh.wait_until_whole();
-}
-
-/// Pause a node at a moment at which its `neighbour` knows enough of its backlog to say `text`.
-pub(crate) fn stop_once_known(node: &Node, neighbour: &Node, text: &str) {
-    let id = node.id();
-    wait::until(text, || {
-        wait::pause(Duration::from_secs(3));
-        node.signal("STOP");
-        let is_known = doctor_says(neighbour, 5, "is down").stdout.contains(text);
-        if !is_known {
-            node.signal("CONT");
-            neighbour.wait_for_state(&id, "alive");
-        }
-        is_known
-    });
 }
 
 #[test]
@@ -218,7 +191,7 @@ fn a_rollout_that_waits_replaces_every_disk_without_a_loss_or_an_alarm() {
     for kind in ["messages_lost", "node_retired"] {
         assert_eq!(events(&mesh[0], kind), [] as [Value; 0]);
     }
-    crate::copies::finish_all(&mut mesh[0].consumer("t", "c", 100), bodies);
+    finish_all(&mut mesh[0].consumer("t", "c", 100), bodies);
 }
 
 #[test]
@@ -371,7 +344,7 @@ fn dead_letters_keep_their_number_and_age_when_their_node_retires() {
 #[test]
 fn messages_beside_an_idle_consumer_have_their_reason_named_while_one_is_in_flight() {
     let mesh = Mesh::start(2);
-    let said = |words: &[&str]| crate::history::said(&mesh[0], words);
+    let said = |words: &[&str]| command::said(&mesh[0], words);
     said(&["policy", "set", "t/c", "order=all"]);
     let mut consumer = mesh[0].consumer("t", "c", 5);
     mesh[1].client().publish_all("t", &["running", "next"]);

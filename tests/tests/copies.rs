@@ -1,64 +1,16 @@
 //! Each message lies on two nodes: one may be lost with its disk, and consumers elsewhere miss nothing.
 
-use std::{collections::BTreeSet, fs, path::Path, sync::atomic::AtomicBool, thread};
+use std::{fs, sync::atomic::AtomicBool, thread};
 
-use bruit_tests::{Client, Mesh, Node, Options, command, load, texts, wait};
-use serde_json::Value;
-
-use crate::{cli_mesh::asked, data_directory::damage};
-
-/// What `/stats` says of copies.
-pub(crate) fn copies(node: &Node) -> Value {
-    node.http().get("/stats?format=json&include_clients=false").json()["copies"].clone()
-}
-
-/// Start nodes of which each has another one that keeps its messages.
-pub(crate) fn copying(count: usize, options: &Options) -> Mesh {
-    let mesh = Mesh::start_with(count, options);
-    for node in mesh.iter() {
-        wait::until("another node keeps copies", || copies(node)["holders"][0]["complete"] == true);
-        wait::until("it could choose any node", || {
-            node.member_rows().iter().all(|row| row["tcp_port"].as_u64() > Some(0))
-        });
-    }
-    mesh
-}
-
-/// Publish messages that wait in the channel `c` of a topic, and return their bodies.
-pub(crate) fn fill(node: &Node, topic: &str, count: usize) -> BTreeSet<String> {
-    node.http().post_ok(&format!("/topic/create?topic={topic}"), "");
-    node.http().post_ok(&format!("/channel/create?topic={topic}&channel=c"), "");
-    let bodies: BTreeSet<String> = (0..count).map(|number| format!("{topic} {number}")).collect();
-    node.client().publish_all(topic, &bodies.iter().collect::<Vec<_>>());
-    bodies
-}
-
-/// Wait until another node has everything, also where it was too slow for `OK` to wait for it.
-pub(crate) fn wait_until_safe(node: &Node) {
-    wait::until("nothing is at risk", || copies(node)["at_risk"] == 0);
-}
-
-/// Finish messages until all of `bodies` have come. When the node that serves them changes, some come twice and FINs fail.
-pub(crate) fn finish_all(consumer: &mut Client, mut bodies: BTreeSet<String>) {
-    while !bodies.is_empty() {
-        let message = consumer.message_despite_late_fins();
-        consumer.finish(&message.id);
-        bodies.remove(&message.text());
-    }
-}
-
-/// Kill a node, and throw its disk away.
-pub(crate) fn destroy(node: &mut Node) {
-    node.kill();
-    fs::remove_dir_all(node.data_path()).expect("the directory can be deleted");
-}
-
-/// Start the first node again.
-pub(crate) fn bring_back(mesh: &mut Mesh) {
-    mesh[0].start_again();
-    // It has a new address, and may have been killed before it had written down whom it knows.
-    mesh[1].http().post_ok(&format!("/mesh/join?peer={}", mesh[0].gossip_address()), "");
-}
+use bruit_tests::{
+    Client, Mesh, Node, Options, command,
+    command::asked,
+    copies::{bring_back, copies, copying, destroy, wait_until_safe},
+    data_directory::{copy_files, damage},
+    load,
+    messages::{fill, finish_all},
+    texts, wait,
+};
 
 #[test]
 fn a_node_is_lost_with_its_disk_and_no_message_is_missing() {
@@ -378,11 +330,4 @@ fn a_message_that_fails_while_its_node_is_away_is_a_dead_letter_and_still_one_wh
     assert_eq!(texts(&consumer.finish_messages(1)), ["new"]);
     assert_eq!(texts(&mesh[1].consumer("t", LETTERS, 5).finish_messages(1)), ["bad and new"]);
     mesh[0].wait_for("t", LETTERS, "depth", 0);
-}
-
-pub(crate) fn copy_files(from: &Path, to: &Path) {
-    fs::create_dir_all(to).expect("the directory can be made");
-    for entry in fs::read_dir(from).expect("the directory can be read").flatten() {
-        fs::copy(entry.path(), to.join(entry.file_name())).expect("the file can be copied");
-    }
 }

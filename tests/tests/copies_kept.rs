@@ -9,12 +9,13 @@ use std::{
     time::Duration,
 };
 
-use bruit_tests::{Node, Options, wait};
-
-use crate::{
-    cli_mesh::asked,
-    copies::{copies, copying, destroy, fill, finish_all, wait_until_safe},
+use bruit_tests::{
+    Node, Options,
+    command::asked,
+    copies::{copies, copying, destroy, kept, wait_until_safe},
     events,
+    messages::{fill, finish_all},
+    wait,
 };
 
 /// Wait until `replica` has everything of `node`, and is its only replica.
@@ -24,12 +25,6 @@ fn wait_for_replica(node: &Node, replica: &Node) {
         let holders = &copies(node)["holders"];
         holders[0]["node"] == id && holders[0]["complete"] == true && holders[1].is_null()
     });
-}
-
-/// How many unfinished messages of `owner` a node keeps.
-pub(crate) fn kept(node: &Node, owner: &str) -> u64 {
-    let owners = copies(node)["owners"].as_array().cloned().unwrap_or_default();
-    owners.iter().filter(|one| one["node"] == owner).filter_map(|one| one["messages"].as_u64()).sum()
 }
 
 /// The segment that has a message with this body, and where.

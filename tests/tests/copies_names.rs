@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use bruit_tests::{Client, Mesh, Node, Options, texts, wait};
-
-use crate::{
-    cli_mesh::asked,
-    copies::{bring_back, copies, copying, fill, finish_all, wait_until_safe},
-    copies_kept::kept,
+use bruit_tests::{
+    Client, Mesh, Node, Options,
+    command::asked,
+    copies::{bring_back, copies, copying, kept, wait_until_safe},
+    messages::{fill, finish_all},
+    texts, wait,
 };
 
 fn make_channel(node: &Node, channel: &str) {

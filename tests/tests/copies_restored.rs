@@ -2,13 +2,16 @@
 
 use std::{collections::BTreeSet, path::PathBuf};
 
-use bruit_tests::{Mesh, Node, Options, command::bruit, wait};
-use tempfile::TempDir;
-
-use crate::{
-    conditions::{doctor_says, stop_once_known},
-    copies::{bring_back, copies, copying, destroy, fill, finish_all, wait_until_safe},
+use bruit_tests::{
+    Mesh, Node, Options,
+    command::bruit,
+    copies::{bring_back, copies, copying, destroy, wait_until_safe},
+    events::events,
+    health::{doctor_says, stop_once_known},
+    messages::{fill, finish_all},
+    wait,
 };
+use tempfile::TempDir;
 
 struct Backup(TempDir);
 
@@ -77,7 +80,7 @@ fn doctor_misses_what_a_backup_lacks_until_a_replica_has_brought_it_back() {
     bring_back_replica(&mut mesh);
     // The finding about the stopped replica may end first.
     wait::until("the finding ends", || {
-        let ended = crate::events::events(&witness, "finding_ended");
+        let ended = events(&witness, "finding_ended");
         ended.iter().any(|event| event["text"].as_str().unwrap().ends_with("have turned up"))
     });
 }

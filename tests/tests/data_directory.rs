@@ -10,7 +10,14 @@ use std::{
     time::Duration,
 };
 
-use bruit_tests::{FrameKind, Node, Options, command, command::bruit, load, needs::skip, texts, tree, wait};
+use bruit_tests::{
+    FrameKind, Node, Options, command,
+    command::{asked, bruit},
+    data_directory::{damage, data_files, flip, segments, written_offset},
+    events, load,
+    needs::skip,
+    texts, tree, wait,
+};
 
 /// A separate file system in memory, unmounted when dropped.
 struct Mount {
@@ -48,54 +55,6 @@ impl Drop for Mount {
         let status = Command::new("umount").arg("--lazy").arg(self.path()).status();
         assert!(status.is_ok_and(|status| status.success()), "cannot unmount {}", self.path().display());
     }
-}
-
-/// The node's files that are not empty, sorted by name.
-fn data_files(node: &Node) -> Vec<PathBuf> {
-    let entries = fs::read_dir(node.data_path()).expect("the data directory can be listed");
-    let filled = entries.flatten().filter(|entry| entry.metadata().is_ok_and(|metadata| metadata.len() > 0));
-    let mut files: Vec<PathBuf> = filled.map(|entry| entry.path()).collect();
-    files.sort();
-    files
-}
-
-/// Segments that are not empty, oldest first.
-fn segments(node: &Node) -> Vec<PathBuf> {
-    let mut files = data_files(node);
-    files.retain(|path| path.extension().is_some_and(|extension| extension == "segment"));
-    files
-}
-
-/// Offset of a non-zero byte about `part` sixteenths into the records of a segment, or `None` if it has no
-/// records.
-fn written_offset(path: &Path, part: usize) -> Option<u64> {
-    let bytes = fs::read(path).expect("readable");
-    let last = bytes.iter().rposition(|&byte| byte != 0).filter(|&last| last >= FIRST_RECORD)?;
-    let from = FIRST_RECORD + (last - FIRST_RECORD) * (part % 16) / 16;
-    (from..=last).find(|&at| bytes[at] != 0).map(|at| at as u64)
-}
-
-/// Offset of the first record in a segment.
-const FIRST_RECORD: usize = 4096;
-
-pub(crate) fn flip(path: &Path, offset: u64) {
-    let file = OpenOptions::new().read(true).write(true).open(path).expect("the file can be opened");
-    let mut byte = [0];
-    file.read_exact_at(&mut byte, offset).expect("the offset is inside of the file");
-    file.write_all_at(&[byte[0] ^ 0x10], offset).expect("the file can be written");
-}
-
-/// Flip a bit in each segment of a dead node, and return how many these are.
-pub(crate) fn damage(node: &Node) -> u64 {
-    let mut flips = 0;
-    for (part, path) in segments(node).iter().enumerate() {
-        if let Some(offset) = written_offset(path, part) {
-            flip(path, offset);
-            flips += 1;
-        }
-    }
-    assert!(flips >= 2, "too few segments to damage");
-    flips
 }
 
 #[test]
@@ -201,11 +160,11 @@ fn a_policy_applies_on_a_completely_full_disk_and_is_saved_later() {
     // The node may free some space after the disk was filled.
     wait::until("the command warns", || {
         while file.write_all(&[1; 4096]).is_ok() {}
-        let set = crate::cli_mesh::asked(&node, &["policy", "set", "t", "keep=1h"]);
+        let set = asked(&node, &["policy", "set", "t", "keep=1h"]);
         assert_eq!(set.code, Some(0), "{set:?}");
         set.stderr.contains("not saved on this node yet")
     });
-    crate::events::wait_for(&node, "keep");
+    events::wait_for(&node, "keep");
     file.set_len(0).expect("the file can be emptied");
     wait::until("it is saved", || {
         fs::read(node.data_path().join("notes")).is_ok_and(|notes| !notes.is_empty())

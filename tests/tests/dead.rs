@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use bruit_tests::{Mesh, Node, wait};
+use bruit_tests::{
+    Mesh, Node,
+    command::{asked, said},
+    wait,
+};
 use serde_json::{Value, json};
-
-use crate::{cli_mesh::asked, history::said};
 
 /// Have a consumer give back everything it gets, until `count` messages are dead letters of `t/c` at `node`.
 fn fail_all(consumers: &Node, node: &Node, count: u64) {

@@ -1,13 +1,12 @@
 //! The application's error beside each dead letter.
 
-use bruit_tests::{Mesh, Node, Options, wait};
-
-use crate::{
-    cli_mesh::asked,
-    copies::{copying, destroy, wait_until_safe},
-    history::said,
+use bruit_tests::{
+    Mesh, Node, Options,
+    command::{asked, said},
+    copies::{bring_back, copies, copying, destroy, wait_until_safe},
     pull::{answer, done, pull_one},
     push::App,
+    wait,
 };
 
 fn wait_for_groups(node: &Node, expected: &str) {
@@ -94,11 +93,11 @@ fn texts_survive_a_crash_and_the_loss_of_their_node() {
     let groups = "1  no such user\n1  (no error text)\n";
     wait_for_groups(&mesh[0], groups);
     mesh[0].kill();
-    crate::copies::bring_back(&mut mesh);
+    bring_back(&mut mesh);
     wait_for_groups(&mesh[0], groups);
     assert_eq!(mesh[0].topic_stats("bruit.errors").expect("it is there")["depth"], 0, "texts are no backlog");
 
-    wait::until("it has a replica", || crate::copies::copies(&mesh[0])["holders"][0]["complete"] == true);
+    wait::until("it has a replica", || copies(&mesh[0])["holders"][0]["complete"] == true);
     wait_until_safe(&mesh[0]);
     destroy(&mut mesh[0]);
     wait_for_groups(&mesh[1], groups);

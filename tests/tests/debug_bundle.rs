@@ -2,10 +2,8 @@
 
 use std::fs;
 
-use bruit_tests::{Node, Options, mesh::secret_file, wait};
+use bruit_tests::{Node, Options, command::asked, mesh::secret_file, wait};
 use serde_json::Value;
-
-use crate::cli_mesh::asked;
 
 #[test]
 fn a_bundle_describes_the_node_without_bodies_or_secrets() {

@@ -2,11 +2,9 @@
 
 use bruit_tests::{
     Node,
-    command::{Ended, bruit, bruit_with},
+    command::{Ended, asked, bruit, bruit_with},
     wait,
 };
-
-use crate::cli_mesh::asked;
 
 /// A script finds the binary as `$BRUIT`, since that is its parent.
 fn dev(flags: &[&str], script: &str) -> Ended {

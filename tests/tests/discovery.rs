@@ -9,17 +9,16 @@ use std::{
     path::Path,
 };
 
-use bruit_tests::{Node, Options, command::bruit, wait};
+use bruit_tests::{
+    Node, Options,
+    command::bruit,
+    health,
+    wait::{self, wait_for_log},
+};
 use simple_dns::{
     CLASS, Name, Packet, PacketFlag, ResourceRecord,
     rdata::{RData, SRV},
 };
-
-use crate::health;
-
-fn wait_for_log(node: &Node, text: &str) {
-    wait::until(text, || node.log().contains(text));
-}
 
 #[test]
 fn a_file_of_seeds_is_watched() {

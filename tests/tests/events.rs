@@ -3,36 +3,13 @@
 use bruit_tests::{
     Mesh, Node, Options,
     command::{Ended, bruit},
+    copies::{copies, copying, wait_until_safe},
+    events::{events, wait_for, wait_until_written},
     wait,
 };
-use serde_json::Value;
-
-use crate::copies::{copies, copying, wait_until_safe};
 
 fn run(node: &Node, args: &[&str]) -> Ended {
     bruit(&[args, &["--node", &node.http_address().to_string()]].concat())
-}
-
-/// The events of a kind, or with a text.
-pub(crate) fn events(node: &Node, contains: &str) -> Vec<Value> {
-    node.http().get(&format!("/events?contains={contains}")).json()["events"]
-        .as_array()
-        .expect("a list")
-        .clone()
-}
-
-pub(crate) fn wait_for(node: &Node, contains: &str) -> Value {
-    let mut found = None;
-    wait::until(contains, || {
-        found = events(node, contains).pop();
-        found.is_some()
-    });
-    found.expect("it was waited for")
-}
-
-/// Wait until an event is a message, and no longer only in memory.
-pub(crate) fn wait_until_written(node: &Node, text: &str) {
-    wait::until(text, || node.http().get("/messages?topic=bruit.events&n=1000").text().contains(text));
 }
 
 #[test]

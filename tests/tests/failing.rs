@@ -5,9 +5,8 @@ use std::path::Path;
 use bruit_tests::{
     Mesh, Node, libraries,
     needs::{Need, lacks},
+    worker::Worker,
 };
-
-use crate::story::Worker;
 
 fn bodies(count: usize) -> Vec<String> {
     (0..count).map(|number| if number == 0 { "bad".into() } else { format!("good {number}") }).collect()

@@ -3,13 +3,15 @@
 
 use std::collections::BTreeSet;
 
-use bruit_tests::{Client, Mesh, Node, Options, texts, wait};
-use serde_json::Value;
-
-use crate::{
-    cli_mesh::asked,
-    copies::{bring_back, copies, copy_files, copying, destroy, fill, finish_all, wait_until_safe},
+use bruit_tests::{
+    Client, Mesh, Node, Options,
+    command::asked,
+    copies::{bring_back, copies, copying, destroy, wait_until_safe},
+    data_directory::copy_files,
+    messages::{fill, finish_all},
+    texts, wait,
 };
+use serde_json::Value;
 
 /// Small segments, so that what is not retained is soon gone from the disk.
 fn options() -> Options {

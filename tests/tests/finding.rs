@@ -1,30 +1,16 @@
 //! `bruit find`, `--only` in every command that selects messages, and cancelling scheduled ones.
 
-use bruit_tests::{Mesh, Node, Options, wait};
+use bruit_tests::{
+    Mesh, Node, Options,
+    command::{asked, said},
+    copies::{copying, destroy, wait_until_safe},
+    find::{bodies, found},
+    teams::{ask, guarded},
+    wait,
+};
 use serde_json::{Value, json};
 
-use crate::{
-    cli_mesh::asked,
-    copies::{copying, destroy, wait_until_safe},
-    history::said,
-    teams::{ask, guarded},
-};
-
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
-
-pub(crate) fn found(node: &Node, words: &[&str]) -> Value {
-    let ended = asked(node, &[&["find", "-o", "json"], words].concat());
-    serde_json::from_str(&ended.stdout).unwrap_or_else(|error| panic!("{error}: {ended:?}"))
-}
-
-pub(crate) fn bodies(found: &Value) -> Vec<&str> {
-    found["messages"]
-        .as_array()
-        .expect("a list")
-        .iter()
-        .map(|it| it["body"].as_str().expect("a text"))
-        .collect()
-}
 
 /// What a channel says of the first message that was found.
 fn in_channel(found: &Value, channel: &str) -> Value {

@@ -5,11 +5,10 @@ use std::collections::BTreeSet;
 use bruit_tests::{
     Mesh, Node, Options,
     command::{Ended, bruit},
+    events::{events, wait_for, wait_until_written},
     wait,
 };
 use serde_json::Value;
-
-use crate::events::{events, wait_for, wait_until_written};
 
 fn run(node: &Node, command: &str, output: &str) -> Ended {
     bruit(&[command, "-o", output, "--node", &node.http_address().to_string()])

@@ -1,24 +1,15 @@
 //! Messages with headers: `/publish`, the extension of NSQ's protocol, and everything that has to keep them.
 
-use bruit_tests::{Client, Mesh, Node, Options, Reply, command, command::bruit, multi_publish, wait};
-use serde_json::{Value, json};
-
-use crate::{
-    cli_mesh::asked,
-    copies::{copying, destroy, wait_until_safe},
-    history::said,
+use bruit_tests::{
+    Client, Mesh, Node, Options, command,
+    command::{asked, bruit, said},
+    copies::{copies, copying, destroy, wait_until_safe},
+    messages::publish,
+    multi_publish,
     pull::{answer, done, pull, pull_one},
+    wait::{self, now_ms},
 };
-
-/// Publish to `t`. `headers` are lines of the request.
-pub(crate) fn publish(node: &Node, parameters: &str, headers: &[&str], body: &str) -> Reply {
-    let lines = String::from_iter(headers.iter().map(|line| format!("{line}\r\n")));
-    let head = format!(
-        "POST /publish?topic=t&{parameters} HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n",
-        body.len()
-    );
-    node.http().exchange(format!("{head}{lines}\r\n{body}").as_bytes())
-}
+use serde_json::{Value, json};
 
 /// Publish `a` and `c` with a header, and `b` between them without.
 fn publish_mixed(node: &Node) {
@@ -124,7 +115,7 @@ fn a_replica_has_the_headers_from_commits_and_from_catching_up() {
     pull(&owner, "wait=0");
     publish_mixed(&owner);
     let replica = Options::new().join(&owner).start();
-    wait::until("it has caught up", || crate::copies::copies(&owner)["holders"][0]["complete"] == true);
+    wait::until("it has caught up", || copies(&owner)["holders"][0]["complete"] == true);
     wait_until_safe(&owner);
     destroy(&mut owner);
     pull_mixed(&replica);
@@ -275,7 +266,7 @@ fn bad_headers_are_refused_with_what_to_write_and_store_nothing() {
 fn a_job_for_next_week_needs_no_setting_and_survives_a_lower_limit() {
     let mut node = Node::start();
     pull(&node, "wait=0");
-    let next_week = crate::backoff::now_ms() / 1000 + 7 * 86_400;
+    let next_week = now_ms() / 1000 + 7 * 86_400;
     assert_eq!(publish(&node, &format!("at={next_week}"), &[], "later").status, 200);
     for at in
         ["2020-01-04T09:00Z", "2020-01-04T09:00:00+01:00", "2020-01-04T09:00:00.5%2B01:00", "2020-01-04"]

@@ -8,21 +8,7 @@ use std::{
     },
 };
 
-use bruit_tests::{Node, Options, wait};
-
-use crate::cli_mesh::asked;
-
-/// Wait until a probe gives these reasons.
-pub(crate) fn wait_for(node: &Node, probe: &str, codes: &[&str]) {
-    wait::until(&format!("/health/{probe} gives {codes:?}"), || {
-        let reply = node.http().get(&format!("/health/{probe}"));
-        let verdict = reply.json();
-        let reasons = verdict["reasons"].as_array().expect("a list of reasons");
-        assert_eq!(reply.status, if reasons.is_empty() { 200 } else { 503 });
-        assert_eq!(verdict["ok"], reasons.is_empty());
-        reasons.iter().map(|reason| &reason["code"]).eq(codes)
-    });
-}
+use bruit_tests::{Node, Options, command::asked, health::wait_for, wait};
 
 #[test]
 fn a_node_is_ready_once_it_has_joined_and_until_it_is_drained() {

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use bruit_tests::{Mesh, Node, Options, wait};
+use bruit_tests::{
+    Mesh, Node, Options,
+    command::{asked, said},
+    wait,
+};
 use serde_json::Value;
-
-use crate::cli_mesh::asked;
 
 /// Give two nodes a channel of which each holds three messages: `a1` to `a3` and `b1` to `b3`.
 fn filled(mesh: Mesh) -> Mesh {
@@ -30,13 +32,6 @@ fn peeked(node: &Node, words: &[&str]) -> Vec<Value> {
 
 fn bodies(messages: &[Value]) -> BTreeSet<&str> {
     messages.iter().filter_map(|message| message["body"].as_str()).collect()
-}
-
-/// Run a command that must succeed, and return what it says.
-pub(crate) fn said(node: &Node, words: &[&str]) -> String {
-    let ended = asked(node, words);
-    assert_eq!(ended.code, Some(0), "{words:?}: {ended:?}");
-    ended.stdout
 }
 
 #[test]

@@ -2,87 +2,17 @@
 
 use std::{fs, time::Duration};
 
-use bruit_tests::{Client, FrameKind, Mesh, Node, Options, command, texts, wait};
-use serde_json::{Value, json};
-
-use crate::{
-    cli_mesh::asked,
-    conditions::doctor_says,
-    copies::{copying, destroy, wait_until_safe},
-    history::said,
+use bruit_tests::{
+    FrameKind, Mesh, Node, Options, command,
+    command::{asked, said},
+    copies::{copying, destroy, start_again, wait_until_safe},
+    health::doctor_says,
+    homes::{home, home_row, homed, ids},
+    messages::{first_deliveries, numbers, publish_once},
+    sqs::sqs,
+    texts, wait,
 };
-
-/// A mesh with the channel `t/c`, whose topic has a home and these policies.
-pub(crate) fn homed(mesh: Mesh, policies: &[(&str, &str)]) -> Mesh {
-    said(&mesh[0], &["channel", "create", "t", "c"]);
-    for (pattern, policy) in [("t", "home=one")].iter().chain(policies) {
-        said(&mesh[0], &["policy", "set", pattern, policy]);
-    }
-    mesh
-}
-
-pub(crate) fn home_row(node: &Node, topic: &str) -> Value {
-    node.http().get(&format!("/policies?topic={topic}")).json()["home"].clone()
-}
-
-/// The place in the mesh of the home, as the node at `asked` sees it. `ids` are those of the nodes.
-pub(crate) fn home(mesh: &Mesh, ids: &[String], asked: usize, topic: &str) -> usize {
-    let row = home_row(&mesh[asked], topic);
-    ids.iter().position(|id| row["node"] == **id).unwrap_or_else(|| panic!("no home: {row}"))
-}
-
-pub(crate) fn ids(mesh: &Mesh) -> Vec<String> {
-    mesh.iter().map(Node::id).collect()
-}
-
-pub(crate) fn numbers(range: std::ops::Range<usize>) -> Vec<String> {
-    range.map(|number| number.to_string()).collect()
-}
-
-/// Finish messages until `count` different ones have come, and return those in the order of their first deliveries.
-pub(crate) fn first_deliveries(consumer: &mut Client, count: usize) -> Vec<String> {
-    let mut seen = Vec::new();
-    while seen.len() < count {
-        let message = consumer.message_despite_late_fins();
-        consumer.finish(&message.id);
-        if !seen.contains(&message.text()) {
-            seen.push(message.text());
-        }
-    }
-    seen
-}
-
-pub(crate) fn publish_once(node: &Node, key: &str) -> Value {
-    let request = format!(
-        "POST /publish?topic=t HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nIdempotency-Key: {key}\r\n\
-         Content-Length: {}\r\n\r\n{key}",
-        key.len()
-    );
-    let reply = node.http().exchange(request.as_bytes());
-    assert_eq!(reply.status, 200, "{reply:?}");
-    reply.json()
-}
-
-/// Start a node again. It has a new address, and may have been killed before it had written down whom it knows.
-pub(crate) fn start_again(mesh: &mut Mesh, place: usize) {
-    mesh[place].start_again();
-    let other = &mesh[(place + 1) % mesh.iter().count()];
-    other.http().post_ok(&format!("/mesh/join?peer={}", mesh[place].gossip_address()), "");
-    mesh.wait_until_whole();
-    mesh.iter().for_each(wait_until_safe);
-}
-
-pub(crate) fn sqs(node: &Node, action: &str, body: &Value) -> Value {
-    let body = body.to_string();
-    let request = format!(
-        "POST / HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nX-Amz-Target: AmazonSQS.{action}\r\n\
-         Content-Type: application/x-amz-json-1.0\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    let reply = node.http().exchange(request.as_bytes());
-    assert_eq!(reply.status, 200, "{reply:?}");
-    reply.json()
-}
+use serde_json::{Value, json};
 
 #[test]
 fn publishes_of_every_protocol_at_every_node_come_in_one_order() {

@@ -2,14 +2,15 @@
 
 use std::time::{Duration, Instant};
 
-use bruit_tests::{Mesh, Node, Options, texts, wait};
-use serde_json::json;
-
-use crate::{
-    copies::{copying, wait_until_safe},
-    history::said,
-    homes::{first_deliveries, home, home_row, homed, ids, numbers, publish_once, start_again},
+use bruit_tests::{
+    Mesh, Node, Options,
+    command::said,
+    copies::{copying, start_again, wait_until_safe},
+    homes::{home, home_row, homed, ids},
+    messages::{first_deliveries, numbers, publish_once},
+    texts, wait,
 };
+use serde_json::json;
 
 const DEDUPE: &str = "dedupe=1h by header:Idempotency-Key";
 

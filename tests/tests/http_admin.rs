@@ -2,10 +2,9 @@
 
 use bruit_tests::{
     Node, Options, Reply,
+    push::http_server,
     wait::{Stopwatch, TIMEOUT},
 };
-
-use crate::tools::http_server;
 
 fn error(code: &str) -> String {
     format!(r#"{{"message":"{code}"}}"#)

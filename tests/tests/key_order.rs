@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use bruit_tests::{Client, Message, Node, Options, wait};
-use serde_json::{Value, json};
-
-use crate::{
+use bruit_tests::{
+    Client, Message, Node, Options,
+    command::said,
     copies::{copying, destroy, wait_until_safe},
-    history::said,
-    reading_back::bytes_read,
+    metrics::bytes_read,
+    sqs::sqs,
+    wait,
 };
+use serde_json::json;
 
 /// Make the channel `t/c`, which delivers the messages of a key one after the other.
 fn order_by_key(node: &Node) {
@@ -100,19 +101,6 @@ fn an_ephemeral_topic_looks_less_far_for_a_free_key() {
     consumer.expect_silence();
     consumer.finish(&first.id);
     assert_eq!(as_they_came(&[consumer.message(), consumer.message()]), [hot(1), "quiet|".to_owned()]);
-}
-
-/// Call an action of the SQS API that has to succeed.
-fn sqs(node: &Node, action: &str, parameters: &Value) -> Value {
-    let body = parameters.to_string();
-    let request = format!(
-        "POST / HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nX-Amz-Target: AmazonSQS.{action}\r\n\
-         Content-Type: application/x-amz-json-1.0\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    let reply = node.http().exchange(request.as_bytes());
-    assert_eq!(reply.status, 200, "{action}: {}", reply.text());
-    reply.json()
 }
 
 #[test]

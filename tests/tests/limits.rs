@@ -3,7 +3,7 @@
 
 use std::{io::Read, time::Duration};
 
-use bruit_tests::{Client, Mesh, Node, Options, command, multi_publish, tree, wait};
+use bruit_tests::{Client, Mesh, Options, command, metrics::figure, multi_publish, tree, wait};
 
 const SIZES: &str = "limits::what_is_refused_for_its_size_is_taken_when_it_is_smaller";
 const NUMBERS: &str =
@@ -195,13 +195,6 @@ fn each_limit_of_the_manual_has_a_test() {
         let file = if place.contains('/') { place.to_owned() } else { format!("tests/tests/{place}.rs") };
         assert!(tree::text(&file).contains(&format!("fn {name}")), "the test of {what:?} is not in {file}");
     }
-}
-
-/// A metric without labels from `/metrics`.
-pub(crate) fn figure(node: &Node, name: &str) -> u64 {
-    let text = node.http().get("/metrics").text();
-    let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    line.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {name} in {text}"))
 }
 
 #[test]

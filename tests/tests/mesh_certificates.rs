@@ -6,6 +6,7 @@ use std::{collections::BTreeSet, path::Path};
 use bruit_tests::{
     Node, Options,
     certificates::{Authority, Certified},
+    health::doctor_says,
     wait,
 };
 
@@ -112,14 +113,14 @@ fn a_running_node_moves_to_another_authority() {
     let renewed = new.certify("first");
     std::fs::copy(&renewed.cert_file, &files.cert_file).unwrap();
     std::fs::copy(&renewed.key_file, &files.key_file).unwrap();
-    crate::conditions::doctor_says(&first, 5, "has rejected the new files for --mesh-cert-file");
+    doctor_says(&first, 5, "has rejected the new files for --mesh-cert-file");
     std::fs::copy(new.file(), old.file()).unwrap();
     wait::until("it has read them", || first.log().contains("read the mesh certificate again"));
 
     let second = certified(&new, "second").join(&first).start();
     wait::until("an exchange is counted", || count(&first, "exchanges") + count(&second, "exchanges") > 0);
     assert_eq!(count(&second, "handshakes_failed"), 0);
-    crate::conditions::doctor_says(&second, 0, "");
+    doctor_says(&second, 0, "");
 
     // The other node has not been given this CA.
     let third = Authority::new("third");

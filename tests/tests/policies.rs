@@ -1,15 +1,11 @@
 //! How old messages may be and how many may wait, from the command line and over crashes; and policies of one node.
 
-use bruit_tests::{Mesh, Node, Options, command::bruit_with, wait};
+use bruit_tests::{
+    Mesh, Node, Options,
+    command::{asked, bruit_with, said},
+    wait,
+};
 use serde_json::{Value, json};
-
-use crate::cli_mesh::asked;
-
-fn said(node: &Node, words: &[&str]) -> String {
-    let ended = asked(node, words);
-    assert_eq!(ended.code, Some(0), "{words:?}: {ended:?}");
-    ended.stdout
-}
 
 fn count(node: &Node, channel: &str, key: &str) -> u64 {
     node.channel_stats("t", channel).and_then(|stats| stats[key].as_u64()).unwrap_or(0)

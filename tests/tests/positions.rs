@@ -2,16 +2,15 @@
 
 use std::fs;
 
-use bruit_tests::{Mesh, Node, Options, wait};
-use serde_json::Value;
-
-use crate::{
-    backup,
-    cli_mesh::asked,
-    copies::{copy_files, copying, destroy, wait_until_safe},
-    history::said,
-    homes::{numbers, start_again},
+use bruit_tests::{
+    Mesh, Node, Options, backup,
+    command::{asked, said},
+    copies::{copying, destroy, start_again, wait_until_safe},
+    data_directory::copy_files,
+    messages::numbers,
+    wait,
 };
+use serde_json::Value;
 
 /// A reader of the topic `t`, and all that it has got.
 struct Reader {

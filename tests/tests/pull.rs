@@ -1,64 +1,14 @@
 //! Consuming over HTTP: `/pull`, `/ack`, `/nack` and `/extend`.
 
-#![expect(clippy::disallowed_types, reason = "a worker hangs up on a real node")]
+use std::{collections::BTreeSet, io::Write, thread};
 
-use std::{collections::BTreeSet, io::Write, net::TcpStream, thread};
-
-use bruit_tests::{Mesh, Node, Options, read_reply, wait};
+use bruit_tests::{
+    Mesh, Node, Options,
+    copies::{copying, wait_until_safe},
+    pull::{answer, done, expired, pull, pull_one, receipt, wait_for_ready, waiting_pull},
+    read_reply, wait,
+};
 use serde_json::{Value, json};
-
-use crate::copies::{copying, wait_until_safe};
-
-/// Pull from `t/c`.
-pub(crate) fn pull(node: &Node, parameters: &str) -> Vec<Value> {
-    let reply = node.http().post(&format!("/pull?topic=t&channel=c&{parameters}"), "");
-    assert_eq!(reply.status, 200, "{}", reply.text());
-    reply.json()["messages"].as_array().expect("there are messages").clone()
-}
-
-/// Pull until there is a message.
-pub(crate) fn pull_one(node: &Node, parameters: &str) -> Value {
-    let mut found = None;
-    wait::until("a message comes", || {
-        found = pull(node, &format!("wait=1s&{parameters}")).pop();
-        found.is_some()
-    });
-    found.expect("there is one")
-}
-
-/// Answer for messages of `t/c`. `verb` is the path, and may have parameters.
-pub(crate) fn answer(node: &Node, verb: &str, messages: &[Value]) -> Value {
-    let (path, parameters) = verb.split_once('?').unwrap_or((verb, ""));
-    let receipts = Vec::from_iter(messages.iter().map(receipt)).join(",");
-    node.http().post(&format!("{path}?topic=t&channel=c&receipt={receipts}&{parameters}"), "").json()
-}
-
-fn receipt(message: &Value) -> &str {
-    message["receipt"].as_str().expect("it has a receipt")
-}
-
-pub(crate) fn done(count: usize) -> Value {
-    json!({ "done": count, "expired": [] })
-}
-
-pub(crate) fn expired(message: &Value) -> Value {
-    json!({ "done": 0, "expired": [receipt(message)] })
-}
-
-/// Send a pull, and return once the node has it in line.
-pub(crate) fn waiting_pull(node: &Node, ready: u64) -> TcpStream {
-    let mut stream = node.http().connect();
-    stream
-        .write_all(b"POST /pull?topic=t&channel=c&wait=60s HTTP/1.1\r\nHost: x\r\n\r\n")
-        .expect("it is sent");
-    wait_for_ready(node, ready);
-    stream
-}
-
-fn wait_for_ready(node: &Node, count: u64) {
-    let ready = || node.channel_stats("t", "c")?["clients"][0]["ready_count"].as_u64();
-    wait::until("the consumer wants as many", || ready() == Some(count));
-}
 
 #[test]
 fn a_pulled_message_is_leased_until_it_is_acknowledged() {

@@ -4,97 +4,17 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io::{BufRead, BufReader, Read, Write},
-    net::{SocketAddr, TcpListener, TcpStream},
-    sync::{Arc, Mutex},
+    net::TcpListener,
 };
 
-use bruit_tests::{Node, Options, wait};
-
-use crate::{
-    cli_mesh::asked,
-    copies::{copying, destroy, fill, wait_until_safe},
-    headers::publish,
+use bruit_tests::{
+    Node, Options,
+    command::asked,
+    copies::{copying, destroy, wait_until_safe},
+    messages::{fill, publish},
+    push::{App, accepts, status},
+    wait,
 };
-
-/// A request's headers, with names in lower case, and its `path`, `body` and the `peer` that has sent it.
-pub(crate) type Request = BTreeMap<String, String>;
-/// The status, further headers and the body of an answer.
-pub(crate) type Answer = (u16, &'static str, String);
-/// In the place of a status: close the connection without an answer.
-pub(crate) const HANG_UP: u16 = 0;
-
-type Handler = dyn Fn(&Request) -> Answer + Send + Sync;
-
-pub(crate) struct App {
-    pub(crate) address: SocketAddr,
-    requests: Arc<Mutex<Vec<Request>>>,
-}
-
-impl App {
-    pub(crate) fn start(handler: impl Fn(&Request) -> Answer + Send + Sync + 'static) -> Self {
-        Self::start_at("127.0.0.1:0", handler)
-    }
-
-    #[expect(clippy::disallowed_methods, reason = "a server beside the node")]
-    fn start_at(address: &str, handler: impl Fn(&Request) -> Answer + Send + Sync + 'static) -> Self {
-        let handler: Arc<Handler> = Arc::new(handler);
-        let listener = TcpListener::bind(address).unwrap();
-        let app = Self { address: listener.local_addr().unwrap(), requests: Arc::default() };
-        let requests = Arc::clone(&app.requests);
-        std::thread::spawn(move || {
-            for stream in listener.incoming().flatten() {
-                let (requests, handler) = (Arc::clone(&requests), Arc::clone(&handler));
-                std::thread::spawn(move || serve(&stream, &*handler, &requests));
-            }
-        });
-        app
-    }
-
-    /// The options of a node that pushes `queue` to this application.
-    pub(crate) fn options(&self, queue: &str) -> Options {
-        Options::new().arg(format!("--push={queue}=http://{}/hook?a=1,2", self.address))
-    }
-
-    pub(crate) fn all(&self, key: &str) -> Vec<String> {
-        self.requests.lock().unwrap().iter().map(|request| request[key].clone()).collect()
-    }
-
-    pub(crate) fn wait_for(&self, count: usize) -> Vec<Request> {
-        wait::until("the requests have come", || self.all("body").len() >= count);
-        self.requests.lock().unwrap().clone()
-    }
-}
-
-fn serve(mut stream: &TcpStream, handler: &Handler, requests: &Mutex<Vec<Request>>) -> Option<()> {
-    let mut reader = BufReader::new(stream);
-    loop {
-        let head =
-            Vec::from_iter(reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()));
-        let headers = head.iter().filter_map(|line| line.split_once(": "));
-        let mut request =
-            Request::from_iter(headers.map(|(name, value)| (name.to_lowercase(), value.to_owned())));
-        let mut body = vec![0; request.get("content-length").map_or(Ok(0), |it| it.parse()).ok()?];
-        reader.read_exact(&mut body).ok()?;
-        request.insert("path".into(), head.first()?.split(' ').nth(1)?.into());
-        request.insert("body".into(), String::from_utf8(body).ok()?);
-        request.insert("peer".into(), stream.peer_addr().ok()?.to_string());
-        if head[0].starts_with("POST") {
-            requests.lock().unwrap().push(request.clone());
-        }
-        let (status, headers, body) = Some(handler(&request)).filter(|answer| answer.0 != HANG_UP)?;
-        let answer = format!("HTTP/1.1 {status} X\r\n{headers}Content-Length: {}\r\n\r\n{body}", body.len());
-        stream.write_all(answer.as_bytes()).ok()?;
-    }
-}
-
-pub(crate) const fn status(status: u16) -> Answer {
-    (status, "", String::new())
-}
-
-pub(crate) fn accepts(_: &Request) -> Answer {
-    status(200)
-}
 
 #[test]
 fn a_message_of_another_node_arrives_with_its_headers_and_forges_none() {

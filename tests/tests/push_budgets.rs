@@ -11,12 +11,12 @@ use std::{
     },
 };
 
-use bruit_tests::{Node, Options, read_reply, wait};
-
-use crate::{
-    limits::figure,
+use bruit_tests::{
+    Node, Options,
+    metrics::figure,
     pull::waiting_pull,
     push::{App, accepts},
+    read_reply, wait,
 };
 
 const MIB: u64 = 1 << 20;

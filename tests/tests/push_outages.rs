@@ -9,13 +9,14 @@ use std::{
     time::Duration,
 };
 
-use bruit_tests::{Node, Options, certificates::Authority, wait};
-
-use crate::{
-    cli_mesh::asked,
-    limits::figure,
+use bruit_tests::{
+    Node, Options,
+    certificates::Authority,
+    command::asked,
+    metrics::figure,
     push::{Answer, App, HANG_UP, Request, accepts, status},
     sidecars::beside,
+    wait,
 };
 
 const BAD: &str = r#"{"bad":1}"#;

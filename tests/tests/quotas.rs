@@ -1,9 +1,9 @@
 //! The policy `quota`: what counts, what gives way, who is refused, and who never is.
 
-use bruit_tests::{Node, Options, command, wait};
+use bruit_tests::{
+    Node, Options, command, command::asked, copies::copying, events, health::doctor_says, sqs::sqs_as, wait,
+};
 use serde_json::{Value, json};
-
-use crate::{cli_mesh::asked, conditions::doctor_says, teams::sqs};
 
 const BODY: [u8; 10_000] = [b'x'; 10_000];
 
@@ -54,7 +54,7 @@ fn a_full_quota_refuses_its_topics_on_every_protocol_until_they_are_consumed() {
             .starts_with("E_PUB_FAILED PUB failed quota data.* is full")
     );
     let send = json!({ "QueueUrl": "http://localhost/000000000000/data.a/c", "MessageBody": "x" });
-    assert!(sqs(node.http(), "", "SendMessage", &send).text().contains("quota data.* is full"));
+    assert!(sqs_as(node.http(), "", "SendMessage", &send).text().contains("quota data.* is full"));
 
     doctor_says(&node, 5, "takes most of the quota data.*");
     assert!(run(&node, "usage -o table").contains("refuses publishes"));
@@ -89,7 +89,7 @@ fn the_history_of_its_own_topics_gives_way_first() {
     wait::until("history is deleted", || stored("data.a") < 2_000_000);
     wait::until("it fits", || (250_000..=300 * 1024).contains(&quota(&node)["bytes"].as_u64().unwrap_or(0)));
     doctor_says(&node, 0, "");
-    crate::events::wait_for(&node, "because+a+quota+is+reached");
+    events::wait_for(&node, "because+a+quota+is+reached");
     assert!(stored("shop") >= 400_000);
     assert_eq!(node.consumer("data.waits", "c", 1).message().text(), "unfinished");
 
@@ -114,7 +114,7 @@ fn a_refused_publish_creates_no_topic() {
 #[test]
 fn dead_letters_count_by_their_own_size_and_not_by_that_of_their_neighbours() {
     for (dying, expected) in [(BODY.len(), 100_000..110_000), (1, 1..10_000)] {
-        let mesh = crate::copies::copying(2, &Options::new());
+        let mesh = copying(2, &Options::new());
         run(&mesh[0], "policy set data.* quota=500KiB");
         run(&mesh[0], "policy set data.a/c max-attempts=1");
         let mut consumer = mesh[0].consumer("data.a", "c", 50);
@@ -149,7 +149,7 @@ fn make_history(node: &Node, count: usize) {
 
 #[test]
 fn a_replay_of_the_history_that_fills_a_quota_stops_no_publisher() {
-    let mesh = crate::copies::copying(2, &Options::new());
+    let mesh = copying(2, &Options::new());
     run(&mesh[0], "policy set data.a keep=7d");
     make_history(&mesh[0], 100);
     run(&mesh[0], "policy set data.* quota=300KiB");
@@ -183,7 +183,7 @@ fn replays_that_hold_on_to_many_times_the_quota_fill_it() {
 
 #[test]
 fn replicas_and_routed_copies_count_and_are_never_refused() {
-    let mesh = crate::copies::copying(2, &Options::new());
+    let mesh = copying(2, &Options::new());
     for line in [
         "channel create data.a c",
         "channel create data.homed c",

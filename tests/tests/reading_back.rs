@@ -2,14 +2,7 @@
 
 use std::time::Duration;
 
-use bruit_tests::{Node, wait};
-
-/// Bytes that the node has read since it started.
-pub(crate) fn bytes_read(node: &Node) -> usize {
-    let figures = std::fs::read_to_string(format!("/proc/{}/io", node.pid())).expect("the node runs");
-    let read = figures.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok());
-    read.expect("Linux has the figure")
-}
+use bruit_tests::{Node, metrics::bytes_read, wait};
 
 #[test]
 fn what_a_skip_by_content_has_left_is_read_once() {

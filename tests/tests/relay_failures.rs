@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use bruit_tests::{Client, Mesh, Node, texts, wait};
+use bruit_tests::{Client, Mesh, Node, messages::finish_all, texts, wait};
 
 /// Give all nodes the topic and its channel, and start a consumer on the first, linked to all others.
 fn linked(mesh: Mesh, ready: u64) -> (Mesh, Client) {
@@ -55,7 +55,7 @@ fn what_was_finished_stays_finished_when_the_owner_is_killed() {
     consumer.collect(["next"]);
     mesh[1].crash();
     mesh[1].client().publish("t", "last");
-    crate::copies::finish_all(&mut consumer, ["last".to_owned()].into());
+    finish_all(&mut consumer, ["last".to_owned()].into());
     mesh[1].wait_until_done("t", "c");
 }
 

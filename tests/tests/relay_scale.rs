@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use bruit_tests::{Client, Mesh, Node, Options, wait};
-
-use crate::{conditions::doctor_says, copies::wait_until_safe};
+use bruit_tests::{
+    Client, Mesh, Node, Options, copies::wait_until_safe, health::doctor_says, messages::finish_all, wait,
+};
 
 /// How many links a channel keeps while nothing flows.
 const KEPT: usize = 8;
@@ -25,7 +25,7 @@ fn a_node_that_only_consumes_has_no_guests_until_it_has_a_message_for_them() {
     }
     for body in ["first", "after a crash"] {
         mesh[0].client().publish("t", body);
-        crate::copies::finish_all(&mut worker, [body.to_owned()].into());
+        finish_all(&mut worker, [body.to_owned()].into());
         mesh[0].crash();
     }
 }

@@ -18,13 +18,14 @@ use std::{
 
 use bruit_tests::{
     Node, Options, binary,
-    command::{bruit, bruit_started, bruit_with, run},
+    command::{asked, bruit, bruit_started, bruit_with, run},
+    messages::publish,
+    pull::pull_one,
+    push::http_server,
     read_reply, tree, wait,
 };
 use flate2::read::GzDecoder;
 use serde_json::Value;
-
-use crate::{cli_mesh::asked, tools::http_server};
 
 const RELEASES: [&str; 7] = ["3d1ae9f", "b85ef82", "3795c73", "5d12dc6", "8e7a05d", "2e00695", "40b4e93"];
 /// What a node has before each command.
@@ -387,6 +388,6 @@ fn http_clients_get_the_descriptors_that_other_clients_do_not_use() {
 fn a_publisher_may_name_the_encoding_a_second_time_to_have_it_kept() {
     let node = Node::start();
     let headers = ["Content-Encoding: gzip", "Bruit-Header-Content-Encoding: gzip"];
-    assert_eq!(crate::headers::publish(&node, "", &headers, "x").status, 200);
-    assert_eq!(crate::pull::pull_one(&node, "n=1")["headers"]["content-encoding"], "gzip");
+    assert_eq!(publish(&node, "", &headers, "x").status, 200);
+    assert_eq!(pull_one(&node, "n=1")["headers"]["content-encoding"], "gzip");
 }

@@ -1,11 +1,12 @@
 //! A node that has retired stays away, even if a supervisor starts it again.
 
-use bruit_tests::{Mesh, Node, Options, command::bruit_with, wait};
-
-use crate::{
-    cli_mesh::asked,
+use bruit_tests::{
+    Mesh, Node, Options,
+    command::{asked, bruit_with},
     copies::copying,
+    health,
     push::{App, accepts},
+    wait,
 };
 
 fn assert_retired(node: &Node) {
@@ -83,7 +84,7 @@ fn with_drain_on_stop_sigterm_waits_until_another_node_has_the_messages() {
     let mut sidecar = Options::new().arg("--drain-on-stop").start();
     sidecar.client().publish("t", "only here");
     sidecar.signal("TERM");
-    crate::health::wait_for(&sidecar, "ready", &["draining"]);
+    health::wait_for(&sidecar, "ready", &["draining"]);
     let other = Options::new().join(&sidecar).start();
     assert_eq!(sidecar.wait_for_exit().code(), Some(0));
     other.consumer("t", "c", 1).collect(["only here"]);

@@ -11,15 +11,15 @@ use std::{
     time::Duration,
 };
 
-use bruit_tests::{Mesh, Node, Options, wait};
-use serde_json::{Value, json};
-
-use crate::{
-    cli_mesh::asked,
+use bruit_tests::{
+    Mesh, Node, Options,
+    command::asked,
     copies::{copying, wait_until_safe},
     pull::{answer, done, expired, pull, pull_one, waiting_pull},
     push::{App, status},
+    wait,
 };
+use serde_json::{Value, json};
 
 /// With one attempt, a lease that ends early makes a dead letter.
 fn one_attempt() -> Options {

@@ -7,11 +7,11 @@ use bruit_tests::{
     certificates::{Authority, Certified},
     command,
     command::bruit,
+    events::wait_for,
+    health::doctor_says,
     wait,
 };
 use rcgen::BasicConstraints::{Constrained, Unconstrained};
-
-use crate::{conditions::doctor_says, events::wait_for};
 
 fn tokens(names: &[&str]) -> String {
     let entry = |name| {

@@ -1,14 +1,14 @@
 //! Routes, topics that only route, and dead letters that move on.
 
-use bruit_tests::{FrameKind, Mesh, Node, Options, command, command::bruit_with, texts, wait};
-use serde_json::{Value, json};
-
-use crate::{
-    cli_mesh::asked,
+use bruit_tests::{
+    FrameKind, Mesh, Node, Options, command,
+    command::{asked, bruit_with, said},
     copies::{copying, destroy},
-    history::said,
-    homes::{numbers, sqs},
+    messages::numbers,
+    sqs::sqs,
+    texts, wait,
 };
+use serde_json::{Value, json};
 
 /// The messages that a topic stores in the whole mesh.
 fn stored(node: &Node, topic: &str) -> Vec<Value> {

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use bruit_tests::{Mesh, Node, Options, texts, wait};
-
-use crate::{copies::copying, history::said};
+use bruit_tests::{Mesh, Node, Options, command::said, copies::copying, texts, wait};
 
 /// Set a policy at one node, and wait until the others know it.
 fn set(mesh: &Mesh, pattern: &str, policy: &str) {

@@ -5,14 +5,16 @@ use std::{
     sync::atomic::{AtomicBool, Ordering::SeqCst},
 };
 
-use bruit_tests::{Node, Options, certificates::Authority, wait};
-use tempfile::TempDir;
-
-use crate::{
+use bruit_tests::{
+    Node, Options,
+    certificates::Authority,
     push::{App, status},
     sidecars::{ready, sidecar_of, token_file},
-    teams::{TOKENS, ask, guarded, sqs},
+    sqs::sqs_as,
+    teams::{TOKENS, ask, guarded},
+    wait::{self, wait_for_log},
 };
+use tempfile::TempDir;
 
 /// Give the team `shop` the token `renewed` in place of its old one.
 fn replace_token(node: &Node, folder: &TempDir) {
@@ -20,10 +22,6 @@ fn replace_token(node: &Node, folder: &TempDir) {
     fs::write(folder.path().join("tokens.toml"), tokens).expect("a temporary file can be written");
     node.signal("HUP");
     wait::until("the old one is revoked", || ask(node.http(), "shop", "GET /info", "", "").status == 401);
-}
-
-fn wait_for_log(sidecar: &Node, text: &str) {
-    wait::until(text, || sidecar.log().contains(text));
 }
 
 #[test]
@@ -68,7 +66,7 @@ fn receive_through_a_rotation() -> String {
         let http = sidecar.http();
         let receive =
             serde_json::json!({ "QueueUrl": "http://localhost/000000000000/shop-q", "WaitTimeSeconds": 20 });
-        let received = scope.spawn(move || sqs(http, "", "ReceiveMessage", &receive).text());
+        let received = scope.spawn(move || sqs_as(http, "", "ReceiveMessage", &receive).text());
         wait::until("it waits", is_waiting);
         replace_token(&node, &folder);
         wait::until("the node has ended it", || !is_waiting());

@@ -6,33 +6,20 @@ use std::{
     time::Duration,
 };
 
-use bruit_tests::{Mesh, Node, Options, certificates::Authority, command::bruit, wait};
-use serde_json::{Value, json};
-
-use crate::{
-    copies::{copies, copying, fill, finish_all},
-    headers::publish,
+use bruit_tests::{
+    Mesh, Node, Options,
+    certificates::Authority,
+    command::bruit,
+    copies::{copies, copying},
+    messages::{fill, finish_all, publish},
     pull::{answer, done, pull, pull_one},
     push::{App, accepts, status},
-    teams::{ask, guarded, sqs},
+    sidecars::{beside, ready, sidecar_of, token_file},
+    sqs::sqs_as,
+    teams::{ask, guarded},
+    wait,
 };
-
-pub(crate) fn sidecar_of(address: &str) -> Options {
-    let options =
-        Options::new().program("bruit").arg("sidecar").arg(format!("--node={address}")).arg("--name=pod-7");
-    options.arg("--tcp-address=127.0.0.1:0").arg("--http-address=127.0.0.1:0")
-}
-
-/// A sidecar that prefers this node.
-pub(crate) fn beside(node: &Node) -> Options {
-    sidecar_of(&node.http_address().to_string()).arg("--spread=false")
-}
-
-pub(crate) fn ready(options: Options) -> Node {
-    let sidecar = options.start();
-    wait::until("the sidecar is ready", || sidecar.http().get("/health/ready").status == 200);
-    sidecar
-}
+use serde_json::{Value, json};
 
 /// Wait until `/health/ready` and the log name this reason.
 fn wait_for_trouble(sidecar: &Node, code: &str) {
@@ -41,12 +28,6 @@ fn wait_for_trouble(sidecar: &Node, code: &str) {
         reason()["code"] == code && sidecar.log().contains("not ready: ")
     });
     assert_eq!(sidecar.http().get("/health/live").status, 200);
-}
-
-pub(crate) fn token_file(folder: &tempfile::TempDir, token: &str) -> String {
-    let path = folder.path().join("token");
-    std::fs::write(&path, format!("{token}\n")).expect("a temporary file can be written");
-    format!("--token-file={}", path.display())
 }
 
 #[test]
@@ -69,11 +50,12 @@ fn it_adds_token_and_tls_to_every_protocol_and_the_node_checks_the_rights() {
     consumer.collect(["by NSQ", "by HTTP"]);
 
     let url =
-        sqs(sidecar.http(), "ignored", "CreateQueue", &json!({ "QueueName": "shop-q" })).json()["QueueUrl"]
+        sqs_as(sidecar.http(), "ignored", "CreateQueue", &json!({ "QueueName": "shop-q" })).json()["QueueUrl"]
             .clone();
     assert_eq!(url, "http://localhost/000000000000/shop-q");
     assert_eq!(
-        sqs(sidecar.http(), "", "SendMessage", &json!({ "QueueUrl": url, "MessageBody": "by SQS" })).status,
+        sqs_as(sidecar.http(), "", "SendMessage", &json!({ "QueueUrl": url, "MessageBody": "by SQS" }))
+            .status,
         200
     );
     assert_eq!(

@@ -1,12 +1,11 @@
 //! The policies `priority` and `fair`: one pool of consumers, and a backlog that is not served in the order of its arrival.
 
-use bruit_tests::{Client, Mesh, Node, Options, command::bruit_with, texts, wait};
-
-use crate::{
-    cli_mesh::asked,
+use bruit_tests::{
+    Client, Mesh, Node, Options,
+    command::{asked, bruit_with, said},
     copies::{copying, destroy, wait_until_safe},
-    history::said,
     pull::{answer, pull},
+    texts, wait,
 };
 
 fn with_policy(node: &Node, policy: &str) {

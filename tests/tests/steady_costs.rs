@@ -8,7 +8,11 @@ use std::{
     os::unix::fs::MetadataExt,
 };
 
-use bruit_tests::{Node, Options, wait};
+use bruit_tests::{
+    Node, Options,
+    pull::{answer, pull_one},
+    wait,
+};
 
 #[test]
 fn a_new_queue_is_appended_to_the_saved_names() {
@@ -65,7 +69,7 @@ fn workers_leave_the_background_thread_alone() {
     node.client().publish_all("t", &["x"; MESSAGES as usize]);
     let before = ["bruit-back", "bruit-requests"].map(|name| turns(&node, name));
     for _ in 0..MESSAGES {
-        crate::pull::answer(&node, "/ack", &[crate::pull::pull_one(&node, "n=1")]);
+        answer(&node, "/ack", &[pull_one(&node, "n=1")]);
     }
     let (background, requests) = (turns(&node, "bruit-back"), turns(&node, "bruit-requests"));
     assert!(

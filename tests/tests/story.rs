@@ -1,54 +1,21 @@
 //! The story that `bruit help dead-letters` tells: a consumer with a bug, its dead letters, and what helps, with clients that know
 //! nothing of it.
 
-use std::{
-    fs,
-    path::Path,
-    process::{Child, Command},
-};
+use std::path::Path;
 
 use bruit_tests::{
-    Mesh, Node, libraries,
+    Mesh, Node,
+    command::said,
+    libraries,
     needs::{Need, lacks},
-    tree, wait,
+    wait,
+    worker::Worker,
 };
 use serde_json::Value;
 
-use crate::history::said;
-
-/// A consumer that prints each message which it finishes. It ends with the test.
-pub(crate) struct Worker {
-    process: Child,
-    printed: tempfile::NamedTempFile,
-}
-
-impl Worker {
-    pub(crate) fn start(interpreter: &Path, script: &str, node: &Node, words: &[&str]) -> Self {
-        let printed = tempfile::NamedTempFile::new().expect("a file");
-        let mut command = Command::new(interpreter);
-        command.arg(tree::root().join("tests/clients").join(script)).arg(node.tcp_address().to_string());
-        command.args(words).env("NODE_PATH", libraries().join("js/node_modules"));
-        command.stdout(printed.reopen().expect("the file is there"));
-        Self { process: command.spawn().expect("the interpreter runs"), printed }
-    }
-
-    fn billing(node: &Node, words: &[&str]) -> Self {
-        let python = libraries().join("py/bin/python");
-        Self::start(&python, "pynsq_worker.py", node, &[&["orders", "billing"], words].concat())
-    }
-
-    pub(crate) fn wait_for(&self, what: &str, count: usize) {
-        let lines = || fs::read_to_string(&self.printed).expect("it can be read").lines().count();
-        wait::until(what, || lines() >= count);
-    }
-}
-
-impl Drop for Worker {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
+fn billing_worker(node: &Node, words: &[&str]) -> Worker {
+    let python = libraries().join("py/bin/python");
+    Worker::start(&python, "pynsq_worker.py", node, &[&["orders", "billing"], words].concat())
 }
 
 #[test]
@@ -62,7 +29,7 @@ fn a_consumer_is_mended_and_gets_what_it_failed_on_and_the_last_hour_once_more()
     wait::until("all nodes know the policies", || {
         mesh.iter().all(|node| said(node, &["policy", "ls"]).contains("max-attempts"))
     });
-    let broken = Worker::billing(&mesh[1], &[r#""country":"XI""#]);
+    let broken = billing_worker(&mesh[1], &[r#""country":"XI""#]);
     let mail = Worker::start(Path::new("node"), "nsqjs_worker.js", &mesh[2], &["orders", "mail"]);
     mesh.iter().for_each(|node| {
         node.client().publish("orders", r#"{"id":0,"country":"DE"}"#);
@@ -90,7 +57,7 @@ fn a_consumer_is_mended_and_gets_what_it_failed_on_and_the_last_hour_once_more()
 
     // The bug is mended.
     drop(broken);
-    let mended = Worker::billing(&mesh[1], &[]);
+    let mended = billing_worker(&mesh[1], &[]);
     said(&mesh[0], &["dead", "redrive", "orders/billing"]);
     mended.wait_for("billing has done the rest", 6);
     wait::until("no dead letters are left", || dead().get("orders/billing.dead").is_none());

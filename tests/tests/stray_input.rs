@@ -7,14 +7,14 @@ use std::{
     process::{Command, Stdio},
 };
 
-use bruit_tests::{Node, Options, binary, read_reply};
-use serde_json::{Value, json};
-
-use crate::{
-    homes::sqs,
+use bruit_tests::{
+    Node, Options, binary,
     pull::{done, pull_one},
+    read_reply,
+    sqs::{sqs, sqs_as},
     teams::ask,
 };
+use serde_json::{Value, json};
 
 #[test]
 fn a_parameter_that_is_not_read_stops_a_destructive_request() {
@@ -169,12 +169,7 @@ fn what_sqs_accepts_reads_back_as_it_was_set() {
         "RedriveAllowPolicy": r#"{"redrivePermission":"allowAll"}"#,
         "RedrivePolicy": r#"{"deadLetterTargetArn":"arn:aws:sqs:eu-west-1:123456789012:dead","maxReceiveCount":4}"#,
     });
-    let made = crate::teams::sqs(
-        node.http(),
-        "",
-        "CreateQueue",
-        &json!({ "QueueName": "q", "Attributes": attributes }),
-    );
+    let made = sqs_as(node.http(), "", "CreateQueue", &json!({ "QueueName": "q", "Attributes": attributes }));
     assert!(made.header("x-bruit-hint").is_some_and(|hint| hint.contains("encrypts nothing")), "{made:?}");
     let url = &made.json()["QueueUrl"];
     let names = Vec::from_iter(attributes.as_object().expect("an object").keys());
@@ -194,7 +189,7 @@ fn what_sqs_accepts_reads_back_as_it_was_set() {
     assert_eq!(read(), json!({ "SqsManagedSseEnabled": "false", "KmsDataKeyReusePeriodSeconds": "600" }));
     let denying = json!({ "QueueUrl": url, "Attributes": { "RedriveAllowPolicy": r#"{"redrivePermission":"denyAll"}"# } });
     assert_eq!(
-        crate::teams::sqs(node.http(), "", "SetQueueAttributes", &denying).status,
+        sqs_as(node.http(), "", "SetQueueAttributes", &denying).status,
         400,
         "it would not be enforced"
     );

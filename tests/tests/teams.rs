@@ -2,38 +2,15 @@
 
 use std::io::Write;
 
-use bruit_tests::{Http, Node, Options, Reply, command::bruit_with, read_reply, wait};
+use bruit_tests::{
+    Node, Options, Reply,
+    command::bruit_with,
+    read_reply,
+    sqs::sqs_as,
+    teams::{TOKENS, ask, guarded},
+    wait,
+};
 use serde_json::{Value, json};
-
-pub(crate) const TOKENS: &str = r#"tokens = [
-{ token = "shop", identity = "shop", authorizations = [{ topic = '^shop[.-]', permissions = ["publish", "subscribe", "manage"] }] },
-{ token = "pay", identity = "pay", authorizations = [{ topic = '^pay[.-]', permissions = ["publish", "subscribe", "manage"] }] },
-{ token = "mail", authorizations = [{ topic = '.*', channels = ["^mail$"], permissions = ["subscribe", "manage"] }] },
-{ token = "user", authorizations = [{ topic = '^shop[.-]', permissions = ["publish", "subscribe"] }] },
-{ token = "nosy", scopes = ["admin"], authorizations = [{ topic = '^shop[.-]', permissions = ["subscribe"] }] },
-{ token = "root", scopes = ["admin"], authorizations = [{ topic = '.*', permissions = ["publish", "subscribe"] }] },
-]"#;
-
-/// The flags of a node that asks for these tokens everywhere, and the folder with their file.
-pub(crate) fn guarded(options: Options) -> (Options, tempfile::TempDir) {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let path = folder.path().join("tokens.toml");
-    std::fs::write(&path, TOKENS).expect("a temporary file can be written");
-    (options.arg(format!("--auth-tokens-file={}", path.display())).arg("--http-auth=all"), folder)
-}
-
-/// `request` is a method and a target.
-pub(crate) fn ask(http: Http, token: &str, request: &str, headers: &str, body: &str) -> Reply {
-    let head = format!(
-        "Host: localhost\r\nAuthorization: Bearer {token}\r\n{headers}Connection: close\r\nContent-Length: {}",
-        body.len()
-    );
-    http.exchange(format!("{request} HTTP/1.1\r\n{head}\r\n\r\n{body}").as_bytes())
-}
-
-pub(crate) fn sqs(http: Http, token: &str, action: &str, parameters: &Value) -> Reply {
-    ask(http, token, "POST /", &format!("X-Amz-Target: AmazonSQS.{action}\r\n"), &parameters.to_string())
-}
 
 struct Teams {
     node: Node,
@@ -70,7 +47,7 @@ impl Teams {
     }
 
     fn sqs(&self, token: &str, action: &str, parameters: &Value) -> Reply {
-        sqs(self.node.http(), token, action, parameters)
+        sqs_as(self.node.http(), token, action, parameters)
     }
 
     /// Make the first message of a team's channel `work` a dead letter.

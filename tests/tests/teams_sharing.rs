@@ -2,9 +2,11 @@
 
 use std::io::{Read, Write};
 
-use bruit_tests::{Client, Node, Options, command, read_reply, wait};
-
-use crate::teams::{ask, guarded};
+use bruit_tests::{
+    Client, Node, Options, command, read_reply,
+    teams::{ask, guarded},
+    wait,
+};
 
 /// Send a request on a connection that stays open.
 fn begin(node: &Node, token: &str, request: &str) -> impl Read + use<> {

@@ -1,9 +1,12 @@
 //! A team watches its own queues with its own token, and findings name its workers.
 
-use bruit_tests::{Node, Options, command::bruit_with, wait};
+use bruit_tests::{
+    Node, Options,
+    command::bruit_with,
+    teams::{ask, guarded},
+    wait,
+};
 use serde_json::{Value, json};
-
-use crate::teams::{ask, guarded};
 
 const OVERVIEW: &str = "/ui/data?rows=1&sort=both&clients=1&activity=1&events=1&fresh=1&again=1";
 

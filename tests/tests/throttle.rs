@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use bruit_tests::{Client, Mesh, Message, Node, Options, wait};
-
-use crate::{
-    cli_mesh::asked,
-    conditions::doctor_says,
+use bruit_tests::{
+    Client, Mesh, Message, Node, Options,
+    command::{asked, said},
     copies::{copying, wait_until_safe},
-    history::said,
+    health::doctor_says,
     pull::{answer, pull, pull_one},
+    wait,
 };
 
 /// Give every node a backlog in `t/c`, and set a policy for that channel.

@@ -93,7 +93,7 @@ fn crates() -> Vec<String> {
 fn dependencies(folder: &str) -> BTreeSet<String> {
     let manifest = tree::text(&format!("{folder}/Cargo.toml"));
     assert!(
-        ["sim", "sim/turmoil"].contains(&folder) || !manifest.contains("turmoil"),
+        folder == "sim/turmoil" || !manifest.contains("turmoil"),
         "only the simulation names turmoil, not {folder}"
     );
     // What only a crate's tests use is no part of the architecture. The black-box tests are nothing but tests.
@@ -155,6 +155,12 @@ fn imports_go_only_downwards() {
     }
     assert_none(&findings, "move what it needs to its own layer or below");
     assert!(dependencies("tests").is_empty(), "black-box tests share no code with bruit");
+}
+
+#[test]
+fn no_test_file_imports_from_another() {
+    let words = [concat!("crate", "::"), concat!("super", "::")];
+    assert_none(&mentions(&["tests/tests/"], &words, |_| false), "move what they share to tests/src");
 }
 
 #[test]

@@ -1,25 +1,14 @@
 //! The counterparts of NSQ's tools, with their flags: to-file, to-http, to-mesh, stat and tail.
 
-#![expect(clippy::disallowed_types, reason = "servers beside the node, and not within it")]
-
-use std::{
-    collections::BTreeSet,
-    io::{BufRead, BufReader, Read, Write},
-    net::{SocketAddr, TcpListener},
-    path::Path,
-};
+use std::{collections::BTreeSet, path::Path};
 
 use bruit_tests::{
     Node,
     classic::Lookupd,
-    command::{Running, bruit, bruit_started},
+    command::{bruit, started},
+    push::http_server,
     texts, wait,
 };
-
-fn started(args: &[&str], more: &[String]) -> Running {
-    let args: Vec<&str> = args.iter().copied().chain(more.iter().map(String::as_str)).collect();
-    bruit_started(&args, b"")
-}
 
 /// Names and contents of the files in `dir` whose names begin with `prefix`, sorted by name.
 fn contents(dir: &Path, prefix: &str) -> Vec<(String, Vec<u8>)> {
@@ -200,42 +189,6 @@ fn to_file_finds_topics_by_a_pattern_and_says_what_cannot_be() {
     let to = format!("--output-dir={}/x", file.path().display());
     let ended = bruit(&["to-file", "--topic=t", &to, &format!("--nsqd-tcp-address={}", node.tcp_address())]);
     assert_eq!(ended.code, Some(1), "what cannot be written ends it: {ended:?}");
-}
-
-/// Start a server that answers with `statuses`, then always with 200. The receiver gets its requests.
-pub(crate) fn http_server(statuses: &'static [u16]) -> (SocketAddr, std::sync::mpsc::Receiver<String>) {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap();
-    let (asked, requests) = std::sync::mpsc::channel();
-    #[expect(clippy::disallowed_methods, reason = "a server beside the node")]
-    std::thread::spawn(move || {
-        let mut statuses = statuses.iter().copied();
-        for stream in listener.incoming() {
-            let mut stream = stream.unwrap();
-            let mut reader = BufReader::new(stream.try_clone().unwrap());
-            let (mut request, mut length) = (String::new(), 0);
-            loop {
-                let mut line = String::new();
-                reader.read_line(&mut line).unwrap();
-                if let Some(value) = line.to_ascii_lowercase().strip_prefix("content-length:") {
-                    length = value.trim().parse().unwrap();
-                }
-                if line == "\r\n" {
-                    break;
-                }
-                request.push_str(&line);
-            }
-            let mut body = vec![0; length];
-            reader.read_exact(&mut body).unwrap();
-            request.push_str(&String::from_utf8(body).unwrap());
-            let status = statuses.next().unwrap_or(200);
-            let _ = write!(stream, "HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n");
-            if asked.send(request).is_err() {
-                return;
-            }
-        }
-    });
-    (address, requests)
 }
 
 #[test]

@@ -4,14 +4,9 @@ use std::path::Path;
 
 use bruit_tests::{
     Mesh, Node,
-    command::{Running, bruit, bruit_started},
+    command::{bruit, started},
     wait,
 };
-
-fn started(args: &[&str], more: &[String]) -> Running {
-    let args: Vec<&str> = args.iter().copied().chain(more.iter().map(String::as_str)).collect();
-    bruit_started(&args, b"")
-}
 
 /// How many messages the topic has had on this node.
 fn count(node: &Node, topic: &str) -> u64 {

@@ -1,10 +1,11 @@
 //! Copies and links use the TCP port for clients where they can, and QUIC where they cannot.
 
-use bruit_tests::{Mesh, Node, Options, command, wait};
-
-use crate::{
-    copies::{copies, copying, fill, finish_all, wait_until_safe},
+use bruit_tests::{
+    Mesh, Node, Options, command,
+    copies::{copies, copying, wait_until_safe},
+    messages::{fill, finish_all},
     teams::guarded,
+    wait,
 };
 
 fn trunks(node: &Node) -> u64 {
