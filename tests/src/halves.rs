@@ -10,10 +10,13 @@ pub(crate) enum Half {
 }
 
 impl Half {
-    /// Whether the running test is in this half. Its name decides, so a failure can be repeated.
+    /// Whether the running test is in this half. The name of its function decides, so a failure can be repeated,
+    /// and moving a test changes nothing.
     pub(crate) fn has_this_test(self) -> bool {
+        let test = thread::current();
+        let function = test.name().and_then(|path| path.rsplit("::").next()).unwrap_or_default();
         let mut hash = flate2::Crc::new();
-        hash.update(thread::current().name().unwrap_or_default().as_bytes());
+        hash.update(function.as_bytes());
         (hash.sum() >> self as u32) & 1 == 1
     }
 }
