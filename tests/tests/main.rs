@@ -1,116 +1,168 @@
-//! Everything that can be tested from outside, as one program: each module is one subject.
+//! Everything that can be tested from outside, as one program with a folder for each subject.
 
-mod app_clients;
-mod applications;
-mod auth;
-mod auth_optional;
-mod auth_tokens;
-mod backoff;
-mod backup;
-mod bad_blocks;
-mod barrier;
-mod classic_lookupd;
-mod classic_names;
-mod cli;
-mod cli_mesh;
-mod cli_queues;
-mod client_matrix;
-mod clients;
-mod clones;
-mod comparisons;
-mod compression;
-mod conditions;
-mod copies;
-mod copies_kept;
-mod copies_names;
-mod copies_restored;
-mod data_directory;
-mod dead;
-mod dead_errors;
-mod debug_bundle;
-mod delivery;
-mod deploy;
-mod dev_command;
-mod discovery;
-mod durability;
-mod events;
-mod examples;
-mod failing;
-mod failover;
-mod finding;
-mod findings;
-mod headers;
-mod health;
-mod history;
-mod homes;
-mod homes_moving;
-mod hostile;
-mod http_admin;
-mod http_guard;
-mod http_publish;
-mod http_shortcut;
-mod http_stats;
-mod https;
-mod identify;
-mod key_order;
-mod lifecycle;
-mod limits;
-mod log;
-mod lookup;
 mod manual;
-mod memory;
-mod mesh;
-mod mesh_certificates;
-mod mesh_ipv6;
-mod mesh_keys;
-mod mesh_names;
-mod mesh_nsqadmin;
-mod mesh_strangers;
-mod migration;
-mod openapi;
-mod parity;
-mod pauses;
-mod policies;
-mod positions;
-mod protocol_errors;
-mod pull;
-mod push;
-mod push_budgets;
-mod push_outages;
-mod quotas;
-mod reading_back;
-mod registration;
-mod relay;
-mod relay_failures;
-mod relay_names;
-mod relay_scale;
-mod relay_sharing;
-mod relay_shown;
-mod releases;
-mod requests;
-mod retirement;
-mod rollout;
-mod rotations;
-mod routes;
-mod routing;
-mod sidecar_rotation;
-mod sidecars;
-mod sorting;
-mod statsd;
-mod steady_costs;
-mod story;
-mod stray_input;
-mod teams;
-mod teams_sharing;
-mod teams_watching;
-mod throttle;
 mod tidy;
-mod tls;
-mod tools;
-mod tools_access;
-mod tools_mesh;
-mod traps;
-mod trunks;
-mod ui;
-mod unix_sockets;
 mod world;
+
+/// Tokens, TLS and teams.
+mod access {
+    mod auth_servers;
+    mod http_guard;
+    mod https;
+    mod optional_tokens;
+    mod rotations;
+    mod teams;
+    mod teams_sharing;
+    mod teams_watching;
+    mod tls;
+    mod token_file;
+}
+
+/// The commands, and the plans that `bruit dev` and `bruit simulate` run.
+mod cli {
+    mod basics;
+    mod comparisons;
+    mod dev;
+    mod find;
+    mod history;
+    mod mesh;
+    mod queues;
+}
+
+/// Client libraries, bruit's own and those of others, and sidecars.
+mod clients {
+    mod library_endpoints;
+    mod matrix;
+    mod nsq_libraries;
+    mod own_libraries;
+    mod sidecar_rotation;
+    mod sidecars;
+}
+
+/// Replicas, failover and retirement.
+mod copies {
+    mod clones;
+    mod failover;
+    mod lost_nodes;
+    mod removals;
+    mod replica_changes;
+    mod restores;
+    mod retirement;
+}
+
+/// Packages, pods, rollouts and earlier releases.
+mod deploy {
+    mod packaging;
+    mod releases;
+    mod rollout;
+}
+
+/// The examples, recipes and tutorial, run as printed.
+mod docs {
+    mod dead_letters;
+    mod examples;
+}
+
+/// The HTTP API, with pull and push.
+mod http {
+    mod admin;
+    mod headers;
+    mod openapi;
+    mod publish;
+    mod pull;
+    mod push;
+    mod push_budgets;
+    mod push_outages;
+    mod read;
+    mod shortcut;
+    mod stray_input;
+}
+
+/// Bounds on memory, disk and work.
+mod limits {
+    mod documented;
+    mod expensive_requests;
+    mod hostile_clients;
+    mod memory;
+    mod quotas;
+    mod steady_costs;
+}
+
+/// Membership, shared names, homes and relays.
+mod mesh {
+    mod barrier;
+    mod certificates;
+    mod discovery;
+    mod homes;
+    mod homes_moving;
+    mod ipv6;
+    mod keys;
+    mod membership;
+    mod names;
+    mod pauses;
+    mod relay;
+    mod relay_failures;
+    mod relay_names;
+    mod relay_scale;
+    mod relay_sharing;
+    mod relay_stats;
+    mod strangers;
+    mod trunks;
+}
+
+/// Stats, events, probes, `bruit doctor` and the web UI.
+mod monitoring {
+    mod debug_bundle;
+    mod doctor;
+    mod doctor_agreement;
+    mod events;
+    mod health;
+    mod log;
+    mod stats;
+    mod statsd;
+    mod ui;
+}
+
+/// NSQ's protocols, daemons and tools.
+mod nsq {
+    mod classic_lookupd;
+    mod client_quirks;
+    mod compression;
+    mod daemon_names;
+    mod delivery;
+    mod identify;
+    mod lookup;
+    mod migration;
+    mod nsqadmin;
+    mod protocol_errors;
+    mod protocol_rules;
+    mod queue_lifecycle;
+    mod registration;
+    mod tools;
+    mod tools_access;
+    mod tools_mesh;
+    mod unix_sockets;
+}
+
+/// What policies and routes do to messages.
+mod policies {
+    mod age_and_depth;
+    mod backoff;
+    mod dead_letter_errors;
+    mod dead_letters;
+    mod failing_messages;
+    mod filter_and_order;
+    mod key_order;
+    mod priority_and_fair;
+    mod rate_and_concurrency;
+    mod routes;
+}
+
+/// The data directory through crashes, damage and backups.
+mod storage {
+    mod backup;
+    mod bad_blocks;
+    mod data_directory;
+    mod durability;
+    mod reading_back;
+}
