@@ -51,9 +51,9 @@ def lanes(programs: list[Program]) -> list[list[Program]]:
     # Most black-box tests wait, so more of them run at once than there are cores.
     threads = int(os.environ.get("RUST_TEST_THREADS", "7"))
     return [
-        [replace(black_box, threads=threads, filters=("--skip", "world::"))],
+        [replace(black_box, threads=threads, filters=("--skip", "::scripts::"))],
         # These are the longest, and would begin last.
-        [replace(black_box, filters=("world::",))],
+        [replace(black_box, filters=("::scripts::",))],
         # These compute, and give way to nodes that have deadlines.
         [replace(it, niceness=10) for it in sorted(programs, key=lambda it: it.name) if it is not black_box],
     ]

@@ -15,6 +15,7 @@
 //! - [`classic`]: stand-ins for NSQ's nsqd and nsqlookupd.
 //! - [`mod@libraries`]: third-party client libraries.
 //! - [`needs`]: skipping a test for lack of a program or a right.
+//! - [`script`]: runs a test that is written in Python.
 //! - [`imports`]: which modules import which.
 //! - [`tree`]: the repository as files, for the tests that guard its structure.
 //!
@@ -49,6 +50,7 @@ pub mod needs;
 mod node;
 pub mod pull;
 pub mod push;
+pub mod script;
 pub mod sidecars;
 pub mod sqs;
 pub mod teams;

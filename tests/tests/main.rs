@@ -2,7 +2,6 @@
 
 mod manual;
 mod tidy;
-mod world;
 
 /// Tokens, TLS and teams.
 mod access {
@@ -11,6 +10,7 @@ mod access {
     mod https;
     mod optional_tokens;
     mod rotations;
+    mod scripts;
     mod teams;
     mod teams_sharing;
     mod teams_watching;
@@ -27,6 +27,7 @@ mod cli {
     mod history;
     mod mesh;
     mod queues;
+    mod scripts;
 }
 
 /// Client libraries, bruit's own and those of others, and sidecars.
@@ -55,12 +56,14 @@ mod deploy {
     mod packaging;
     mod releases;
     mod rollout;
+    mod scripts;
 }
 
 /// The examples, recipes and tutorial, run as printed.
 mod docs {
     mod dead_letters;
     mod examples;
+    mod scripts;
 }
 
 /// The HTTP API, with pull and push.
@@ -74,6 +77,7 @@ mod http {
     mod push_budgets;
     mod push_outages;
     mod read;
+    mod scripts;
     mod shortcut;
     mod stray_input;
 }
@@ -106,6 +110,7 @@ mod mesh {
     mod relay_scale;
     mod relay_sharing;
     mod relay_stats;
+    mod scripts;
     mod strangers;
     mod trunks;
 }
@@ -138,6 +143,7 @@ mod nsq {
     mod protocol_rules;
     mod queue_lifecycle;
     mod registration;
+    mod scripts;
     mod tools;
     mod tools_access;
     mod tools_mesh;
@@ -156,6 +162,11 @@ mod policies {
     mod priority_and_fair;
     mod rate_and_concurrency;
     mod routes;
+}
+
+/// The SQS API, through Amazon's SDKs.
+mod sqs {
+    mod scripts;
 }
 
 /// The data directory through crashes, damage and backups.

@@ -29,7 +29,7 @@ SYMPTOMS = {
 
 
 def worker(kind, heartbeat=2):
-    return ["--", sys.executable, "-B", ROOT / "tests/world/worker.py", kind, str(heartbeat)]
+    return ["--", sys.executable, "-B", ROOT / "tests/tests/cli/worker.py", kind, str(heartbeat)]
 
 
 def orders(length, *faults, more='settle = "60s"'):
@@ -159,7 +159,7 @@ class OverHttp(Chaos):
             port = reserved.getsockname()[1]
             pushed = f'{plan}[settings]\npush = "orders/billing=http://127.0.0.1:{port}/"\n'
             for way, text in [("pull", plan), (str(port), pushed)]:
-                program = [sys.executable, "-B", ROOT / "tests/world/http_worker.py", way, kind]
+                program = [sys.executable, "-B", ROOT / "tests/tests/cli/http_worker.py", way, kind]
                 yield self.play(text, "--", *program, code=code)
 
     def test_a_worker_that_pulls_or_is_pushed_to_is_followed(self):
@@ -172,7 +172,7 @@ class OverHttp(Chaos):
             self.assertNotIn("not checked", said)
 
     def test_an_sqs_worker_is_followed(self):
-        program = [sys.executable, "-B", ROOT / "tests/world/http_worker.py", "sqs", "correct"]
+        program = [sys.executable, "-B", ROOT / "tests/tests/cli/http_worker.py", "sqs", "correct"]
         said = self.play(orders("3s", "1s disconnect billing", "2s delay n1 by 5ms"), "--", *program)
         billing = self.report()["channels"]["orders/billing"]
         self.assertEqual((billing["lost"], billing["finished"]), (0, billing["published"]))

@@ -5,7 +5,7 @@ use std::{io::Read, time::Duration};
 
 use bruit_tests::{Client, Mesh, Options, command, metrics::figure, multi_publish, tree, wait};
 
-const SIZES: &str = "limits::what_is_refused_for_its_size_is_taken_when_it_is_smaller";
+const SIZES: &str = "limits::documented::what_is_refused_for_its_size_is_taken_when_it_is_smaller";
 const NUMBERS: &str =
     "node/core/broker/src/tests/limits.rs::topics_channels_and_consumers_beyond_the_limit_find_room";
 
@@ -13,20 +13,20 @@ const NUMBERS: &str =
 const TESTS: &[(&str, &str)] = &[
     ("message size", SIZES),
     ("body of MPUB, IDENTIFY and `/mpub`", SIZES),
-    ("headers of a message", "headers::bad_headers_are_refused"),
-    ("their names and values, and 6 bytes for each", "headers::bad_headers_are_refused"),
-    ("a header's name", "headers::bad_headers_are_refused"),
+    ("headers of a message", "http::headers::bad_headers_are_refused"),
+    ("their names and values, and 6 bytes for each", "http::headers::bad_headers_are_refused"),
+    ("a header's name", "http::headers::bad_headers_are_refused"),
     ("topic or channel name", SIZES),
-    ("each name in IDENTIFY, such as `user_agent`", "memory::overlong_names_are_cut"),
+    ("each name in IDENTIFY, such as `user_agent`", "limits::memory::overlong_names_are_cut"),
     ("RDY", SIZES),
-    ("time for a message", "delivery::an_unanswered_message_times_out"),
+    ("time for a message", "nsq::delivery::an_unanswered_message_times_out"),
     (
         "timeout that a client may ask for, and the furthest that TOUCH extends one",
-        "delivery::touch_does_not_extend_beyond",
+        "nsq::delivery::touch_does_not_extend_beyond",
     ),
-    ("delay of REQ", "delivery::a_requeue_delay_beyond_the_limit"),
+    ("delay of REQ", "nsq::delivery::a_requeue_delay_beyond_the_limit"),
     ("delay of DPUB and `defer`", SIZES),
-    ("how far `at` and `delay` reach in `/publish` and `/nack`", "headers::bad_headers_are_refused"),
+    ("how far `at` and `delay` reach in `/publish` and `/nack`", "http::headers::bad_headers_are_refused"),
     (
         "delayed messages of a channel, for REQ",
         "node/core/broker/src/tests/limits.rs::a_message_is_not_put_back_for_later",
@@ -35,25 +35,28 @@ const TESTS: &[(&str, &str)] = &[
         "delayed messages of a channel, for publishes",
         "node/core/broker/src/tests/limits.rs::deferred_publishes_are_refused",
     ),
-    ("client connections", "hostile::connections_beyond_the_limit"),
-    ("silence of a client", "hostile::a_client_that_leaves_heartbeats_unanswered"),
-    ("silence before the first bytes of the protocol", "limits::a_connection_that_says_nothing"),
-    ("a command that has begun, without heartbeats", "limits::a_client_without_heartbeats"),
-    ("a command that has begun, with heartbeats", "hostile::half_a_body_and_silence"),
-    ("commands received in part, all clients", "limits::unfinished_commands_share_a_budget"),
-    ("output waiting for all clients", "limits::slow_consumers_share_a_budget"),
-    ("messages waiting for one client to read them", "hostile::a_consumer_that_never_reads"),
-    ("responses owed to a client", "hostile::a_publisher_that_does_not_read"),
+    ("client connections", "limits::hostile_clients::connections_beyond_the_limit"),
+    ("silence of a client", "limits::hostile_clients::a_client_that_leaves_heartbeats_unanswered"),
+    ("silence before the first bytes of the protocol", "limits::documented::a_connection_that_says_nothing"),
+    ("a command that has begun, without heartbeats", "limits::documented::a_client_without_heartbeats"),
+    ("a command that has begun, with heartbeats", "limits::hostile_clients::half_a_body_and_silence"),
+    ("commands received in part, all clients", "limits::documented::unfinished_commands_share_a_budget"),
+    ("output waiting for all clients", "limits::documented::slow_consumers_share_a_budget"),
+    ("messages waiting for one client to read them", "limits::hostile_clients::a_consumer_that_never_reads"),
+    ("responses owed to a client", "limits::hostile_clients::a_publisher_that_does_not_read"),
     (
         "a publish's wait for the [home](ordering.md#a-topics-home) of its topic",
-        "homes::without_a_replica_publishes_are_refused",
+        "mesh::homes::without_a_replica_publishes_are_refused",
     ),
     (
         "topics that the [routes](routes.md) of a message reach",
         "node/core/policy/src/routes/table.rs::a_message_reaches_a_limited",
     ),
-    ("all copies that routes make of one publish", "tests/tests/routes.rs::a_publish_that_would_be_copied"),
-    ("publishes on their way to homes", "homes::publishes_that_wait_for_a_home_are_bounded"),
+    (
+        "all copies that routes make of one publish",
+        "tests/tests/policies/routes.rs::a_publish_that_would_be_copied",
+    ),
+    ("publishes on their way to homes", "mesh::homes::publishes_that_wait_for_a_home_are_bounded"),
     ("topics", NUMBERS),
     ("channels of a topic", NUMBERS),
     (
@@ -69,16 +72,22 @@ const TESTS: &[(&str, &str)] = &[
         "messages of a channel that wait behind others of their key",
         "node/core/delivery/src/queue/key_order.rs::one_key_that_is_never_done",
     ),
-    ("those of a channel of an `#ephemeral` topic", "key_order::an_ephemeral_topic_looks_less_far"),
-    ("messages in line in an `#ephemeral` topic or channel", "lifecycle::an_ephemeral_topic_forgets"),
-    ("messages in line in all `#ephemeral` topics", "memory::ephemeral_topics_keep_the_newest"),
-    ("their messages in flight, requeued or delayed", "memory::publishes_are_refused_while_consumers_hold"),
-    ("free disk space", "data_directory::a_full_disk_refuses_publishes_and_recovers"),
+    ("those of a channel of an `#ephemeral` topic", "policies::key_order::an_ephemeral_topic_looks_less_far"),
+    (
+        "messages in line in an `#ephemeral` topic or channel",
+        "nsq::queue_lifecycle::an_ephemeral_topic_forgets",
+    ),
+    ("messages in line in all `#ephemeral` topics", "limits::memory::ephemeral_topics_keep_the_newest"),
+    (
+        "their messages in flight, requeued or delayed",
+        "limits::memory::publishes_are_refused_while_consumers_hold",
+    ),
+    ("free disk space", "storage::data_directory::a_full_disk_refuses_publishes_and_recovers"),
     (
         "idle `#ephemeral` topics without a channel",
         "node/core/broker/src/tests/ephemeral.rs::idle_topics_without_a_channel",
     ),
-    ("memory for recent messages, all topics", "delivery::a_backlog_larger_than_memory"),
+    ("memory for recent messages, all topics", "nsq::delivery::a_backlog_larger_than_memory"),
     (
         "memory for retries, replays and waiting keys that were read from disk, all channels",
         "node/core/delivery/src/queue/tests/reads.rs::more_keys_than_runs_fit",
@@ -91,42 +100,42 @@ const TESTS: &[(&str, &str)] = &[
         "seconds over which a replay with a rate is spread",
         "node/core/broker/src/channel/picked.rs::what_would_take_longer",
     ),
-    ("a journal file", "durability::a_restart_with_many_segments"),
-    ("a TLS handshake", "tls::a_client_that_stops_in_the_middle"),
-    ("decompressed bytes waiting, each connection", "compression::a_bomb_costs_no_more"),
+    ("a journal file", "storage::durability::a_restart_with_many_segments"),
+    ("a TLS handshake", "access::tls::a_client_that_stops_in_the_middle"),
+    ("decompressed bytes waiting, each connection", "nsq::compression::a_bomb_costs_no_more"),
     ("a chunk of snappy, uncompressed", "wire/src/compress/tests.rs::what_is_no_snappy_is_refused"),
-    ("a body from a client that must AUTH first", "auth::strangers_may_not_fill"),
-    ("a secret in AUTH", "auth::strangers_may_not_fill"),
-    ("the file of tokens", "auth_tokens::a_node_does_not_start_with_a_mistake"),
+    ("a body from a client that must AUTH first", "access::auth_servers::strangers_may_not_fill"),
+    ("a secret in AUTH", "access::auth_servers::strangers_may_not_fill"),
+    ("the file of tokens", "access::token_file::a_node_does_not_start_with_a_mistake"),
     (
         "callers that a node lists with `--auth-optional`",
         "node/core/access/src/auth/tolerated.rs::a_full_list_says_so",
     ),
-    ("an authorisation server's response", "auth::an_answer_of_a_megabyte"),
-    ("connecting to an authorisation server", "auth::of_several_servers"),
-    ("waiting for its response", "auth::a_server_that_hangs"),
-    ("requests to authorisation servers at once", "auth::who_hangs_up_leaves_its_place"),
-    ("HTTP connections", "limits::one_http_connection_too_many"),
-    ("connections of all ports together", "hostile::clients_of_all_listeners_together"),
+    ("an authorisation server's response", "access::auth_servers::an_answer_of_a_megabyte"),
+    ("connecting to an authorisation server", "access::auth_servers::of_several_servers"),
+    ("waiting for its response", "access::auth_servers::a_server_that_hangs"),
+    ("requests to authorisation servers at once", "access::auth_servers::who_hangs_up_leaves_its_place"),
+    ("HTTP connections", "limits::documented::one_http_connection_too_many"),
+    ("connections of all ports together", "limits::hostile_clients::clients_of_all_listeners_together"),
     ("bodies in memory, all requests", "node/api/http/src/body.rs::the_budget_is_shared_and_given_back"),
     ("responses in memory, all requests", "node/api/http/src/expensive.rs::large_answers_are_refused"),
     ("the head of a request", "node/api/http/src/serve.rs::a_head_that_has_begun"),
     ("a pause in a body", "node/api/http/src/body.rs::a_body_that_stalls"),
     ("a whole body", "node/api/http/src/body.rs::a_body_that_only_trickles"),
     ("a pause in reading the reply", "node/api/http/src/serve.rs::a_reply_that_nobody_reads"),
-    ("pulls that wait", "pull::waiting_pulls_leave_connections"),
-    ("the wait of a pull", "pull::bad_requests_say_what_to_write"),
-    ("messages in a pull, and receipts in a request", "pull::bad_requests_say_what_to_write"),
-    ("a lease", "pull::bad_requests_say_what_to_write"),
-    ("responses to `/read` in the making", "memory::many_readers_at_once_take_turns"),
-    ("leases of a channel at one node", "pull::pulls_wait_while_too_many"),
-    ("channels that a node serves over HTTP", "pull::a_channel_too_many_is_refused"),
+    ("pulls that wait", "http::pull::waiting_pulls_leave_connections"),
+    ("the wait of a pull", "http::pull::bad_requests_say_what_to_write"),
+    ("messages in a pull, and receipts in a request", "http::pull::bad_requests_say_what_to_write"),
+    ("a lease", "http::pull::bad_requests_say_what_to_write"),
+    ("responses to `/read` in the making", "limits::memory::many_readers_at_once_take_turns"),
+    ("leases of a channel at one node", "http::pull::pulls_wait_while_too_many"),
+    ("channels that a node serves over HTTP", "http::pull::a_channel_too_many_is_refused"),
     (
         "conditions of a command or search; all `!=`, `<` and `>` of one key count as one",
-        "comparisons::conditions_are_limited",
+        "cli::comparisons::conditions_are_limited",
     ),
-    ("levels of a field in the filter of a live tail", "requests::a_deep_body_is_searched"),
-    ("series of topics and channels in `/metrics`", "statsd::metrics_have_the_names"),
+    ("levels of a field in the filter of a live tail", "limits::expensive_requests::a_deep_body_is_searched"),
+    ("series of topics and channels in `/metrics`", "monitoring::statsd::metrics_have_the_names"),
     (
         "histories for charts, each queue has up to two",
         "node/ops/watch/src/watch/charts.rs::the_number_of_series",
@@ -135,11 +144,11 @@ const TESTS: &[(&str, &str)] = &[
         "responses to the web UI that are kept for 2 s",
         "node/api/rest/src/http/ui/data.rs::those_who_ask_the_same",
     ),
-    ("events that wait to be written", "tests/tests/events.rs::events_that_are_not_written"),
-    ("open pushes", "push_budgets::a_pattern_leaves_descriptors"),
-    ("bodies that applications have yet to read", "push_budgets::an_application_that_reads_nothing"),
-    ("a request to the SQS API", "world::sqs_requests_that_no_sdk_sends"),
-    ("policies of the mesh, when a queue needs one more", "world::sqs_leaves_room_for_other_policies"),
+    ("events that wait to be written", "tests/tests/monitoring/events.rs::events_that_are_not_written"),
+    ("open pushes", "http::push_budgets::a_pattern_leaves_descriptors"),
+    ("bodies that applications have yet to read", "http::push_budgets::an_application_that_reads_nothing"),
+    ("a request to the SQS API", "sqs::scripts::sqs_requests_that_no_sdk_sends"),
+    ("policies of the mesh, when a queue needs one more", "sqs::scripts::sqs_leaves_room_for_other_policies"),
     ("move tasks of a node", "node/api/sqs/src/task_list.rs::only_tasks_that_are_over_make_room"),
     (
         "responses kept for ReceiveRequestAttemptId",
@@ -158,7 +167,7 @@ const TESTS: &[(&str, &str)] = &[
         "new messages waiting for one node that keeps copies",
         "node/core/broker/src/log/outbox/tests.rs::a_replica_that_does_not_keep_up",
     ),
-    ("new messages whose copies are not confirmed", "memory::publishers_are_slowed_down"),
+    ("new messages whose copies are not confirmed", "limits::memory::publishers_are_slowed_down"),
     ("nodes whose topics are known", "gossip/src/catalogue/tests/size.rs::a_node_too_many"),
     ("topics and channels that one node announces", "gossip/src/catalogue/tests/size.rs::a_name_too_many"),
     ("names that the mesh knows", "gossip/src/catalogue/tests/size.rs::a_million_names_fit"),
@@ -174,9 +183,9 @@ const TESTS: &[(&str, &str)] = &[
     ("a gossip datagram", "gossip/src/seal/tests.rs::the_largest_datagram_fits"),
     ("links to other nodes", "node/cli/src/daemon/dev/nodes.rs::limits_on_links_are_named"),
     ("links from other nodes", "node/cli/src/daemon/dev/nodes.rs::limits_on_links_are_named"),
-    ("TCP connections with other nodes", "trunks::a_node_that_takes_no_tcp"),
-    ("old nsqds that register at a node", "registration::noise_ends_its_own_connection"),
-    ("names that they register", "registration::an_nsqd_registers_as_many_names"),
+    ("TCP connections with other nodes", "mesh::trunks::a_node_that_takes_no_tcp"),
+    ("old nsqds that register at a node", "nsq::registration::noise_ends_its_own_connection"),
+    ("names that they register", "nsq::registration::an_nsqd_registers_as_many_names"),
     (
         "nsqlookupds to register at (`--lookupd-tcp-address`)",
         "node/settings/src/check.rs::what_is_told_to_others",
@@ -191,8 +200,12 @@ fn each_limit_of_the_manual_has_a_test() {
     let tested: Vec<&str> = TESTS.iter().map(|(what, _)| *what).collect();
     assert_eq!(named, tested);
     for (what, test) in TESTS {
-        let (place, name) = test.split_once("::").expect("a place and a name");
-        let file = if place.contains('/') { place.to_owned() } else { format!("tests/tests/{place}.rs") };
+        let (place, name) = test.rsplit_once("::").expect("a place and a name");
+        let file = if place.contains('/') {
+            place.to_owned()
+        } else {
+            format!("tests/tests/{}.rs", place.replace("::", "/"))
+        };
         assert!(tree::text(&file).contains(&format!("fn {name}")), "the test of {what:?} is not in {file}");
     }
 }

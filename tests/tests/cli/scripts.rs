@@ -1,0 +1,63 @@
+//! Plans on real and simulated nodes: runs the Python tests of this folder.
+
+use std::process::Command;
+
+use bruit_tests::{
+    needs::Need,
+    script::{python, run},
+};
+
+const CHAOS: &[Need] = &[Need::Python, Need::JavaScript];
+
+/// Simulations take all the CPU that they get and have no deadlines, so they give way to the other tests. A short run has
+/// only the cases that match one of `few`.
+fn simulations(args: &[&str], few: &[&str]) {
+    let few =
+        few.iter().filter(|_| std::env::var_os("SHORT_SWEEPS").is_some()).flat_map(|pattern| ["-k", pattern]);
+    let mut command = Command::new("nice");
+    command.args(["-n", "10", "python3"]);
+    run(command, &Vec::from_iter(args.iter().copied().chain(few)));
+}
+
+#[test]
+fn chaos_passes_correct_consumers() {
+    python(&["cli/chaos.py", "Correct"], CHAOS);
+}
+
+#[test]
+fn chaos_catches_broken_consumers_and_plans() {
+    python(&["cli/chaos.py", "Broken"], CHAOS);
+}
+
+#[test]
+fn chaos_names_what_a_consumer_does_wrong() {
+    python(&["cli/chaos.py", "Conduct"], CHAOS);
+}
+
+#[test]
+fn chaos_follows_workers_over_http() {
+    python(&["cli/chaos.py", "OverHttp"], CHAOS);
+}
+
+#[test]
+fn chaos_raises_no_false_alarm() {
+    python(&["cli/chaos.py", "Allowed"], CHAOS);
+}
+
+#[test]
+fn plans_are_exported_simulated_and_shrunk() {
+    simulations(&["cli/simulate.py"], &["shrunk", "a_loss_is_found", "refused", "exported"]);
+}
+
+#[test]
+fn each_fault_has_its_effect_in_a_simulation() {
+    simulations(
+        &["cli/faults.py", "Operators", "Hosts", "Waiting"],
+        &["a_drained_node", "a_failing_disk", "queues_up"],
+    );
+}
+
+#[test]
+fn real_nodes_suffer_the_same_faults() {
+    python(&["cli/faults.py", "Real"], &[]);
+}

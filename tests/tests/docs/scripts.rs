@@ -1,0 +1,30 @@
+//! The tutorial, and the recipe for live updates: runs the Python tests of this folder.
+
+use bruit_tests::{
+    needs::{Need, lacks},
+    script::python,
+};
+
+const TUTORIAL: &[Need] = &[Need::Python, Need::JavaScript, Need::Namespaces];
+
+#[test]
+fn the_recipe_for_live_updates_in_a_browser() {
+    python(&["docs/live_updates.py"], &[Need::Browser, Need::Namespaces]);
+}
+
+#[test]
+fn the_whole_tutorial_in_python() {
+    python(&["docs/tutorial.py", "Python"], TUTORIAL);
+}
+
+#[test]
+fn the_tutorial_in_typescript_and_rust() {
+    python(&["docs/tutorial.py", "TypeScript", "Rust"], TUTORIAL);
+}
+
+#[test]
+fn the_tutorial_in_go() {
+    if !lacks(&[Need::Python, Need::Program("go")]) {
+        python(&["docs/tutorial.py", "Go"], TUTORIAL);
+    }
+}
