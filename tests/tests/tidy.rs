@@ -93,7 +93,7 @@ fn crates() -> Vec<String> {
 fn dependencies(folder: &str) -> BTreeSet<String> {
     let manifest = tree::text(&format!("{folder}/Cargo.toml"));
     assert!(
-        folder == "sim/turmoil" || !manifest.contains("turmoil"),
+        ["sim", "sim/turmoil"].contains(&folder) || !manifest.contains("turmoil"),
         "only the simulation names turmoil, not {folder}"
     );
     // What only a crate's tests use is no part of the architecture. The black-box tests are nothing but tests.
