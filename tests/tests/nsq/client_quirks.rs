@@ -61,18 +61,24 @@ fn gnsq_asks_http_with_a_malformed_accept_header() {
 fn pipelined_publishes_are_answered_in_order() {
     let node = Node::start();
     let mut client = node.client();
+    client.subscribe("idle", "c");
     let mut bytes = Vec::new();
     for round in 0..50 {
         bytes.extend(command(&format!("PUB a{}", round % 3), b"x"));
         bytes.extend(multi_publish("b", &["x", "y"]));
         bytes.extend(command("DPUB a0 10", b"x"));
         bytes.extend(b"NOP\n");
+        // All OKs look alike. This error names its round, and needs no sync, so it could overtake them.
+        bytes.extend(format!("FIN {round:016x}\n").as_bytes());
     }
     // The error for the last command must come after all answers.
     bytes.extend(command("PUB bad$", b"x"));
     client.send(bytes);
-    for _ in 0..150 {
-        client.expect_ok();
+    for round in 0..50 {
+        for _ in 0..3 {
+            client.expect_ok();
+        }
+        client.expect_error(&format!("E_FIN_FAILED FIN {round:016x} failed ID not in flight"));
     }
     client.expect_fatal(r#"E_BAD_TOPIC PUB topic name "bad$" is not valid"#);
 }
