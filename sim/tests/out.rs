@@ -1,12 +1,9 @@
 //! `bruit-sim run --out`.
 
-use std::{
-    path::Path,
-    process::{Command, Output},
-};
+use std::{path::Path, process::Output};
 
 fn run_into(folder: &Path) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_bruit-sim"));
+    let mut command = bruit_sweep::own_binary("bruit-sim");
     command.args(["run", "--seed", "1", "--scenario", "power", "--out"]).arg(folder).output().unwrap()
 }
 

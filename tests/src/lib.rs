@@ -17,6 +17,7 @@
 //! - [`needs`]: skipping a test for lack of a program or a right.
 //! - [`script`]: runs a test that is written in Python.
 //! - [`imports`]: which modules import which.
+//! - [`target`]: cargo, and what the processes of one run share.
 //! - [`tree`]: the repository as files, for the tests that guard its structure.
 //!
 //! The other modules hold the steps that tests of one feature share, such as [`copies`] and [`pull`].
@@ -53,6 +54,7 @@ pub mod push;
 pub mod script;
 pub mod sidecars;
 pub mod sqs;
+pub mod target;
 pub mod teams;
 pub mod tree;
 pub mod wait;
@@ -62,6 +64,6 @@ pub use auth_server::{Answer, AuthServer, allowing};
 pub use client::{Client, Frame, FrameKind, Message, command, frame_bytes, multi_publish, texts};
 pub use http::{Http, Reply, read_reply};
 pub use layers::{Packing, SNAPPY_IDENTIFIER};
-pub use libraries::libraries;
+pub use libraries::{deploy_tools, libraries};
 pub use mesh::Mesh;
 pub use node::{Node, Options};

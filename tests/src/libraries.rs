@@ -1,28 +1,33 @@
-//! Third-party client libraries, at pinned versions.
+//! Third-party libraries and tools, at pinned versions.
 
 use std::{
     path::{Path, PathBuf},
     process::Command,
-    sync::OnceLock,
+    sync::LazyLock,
 };
 
-use crate::{command::run, needs::is_own_tests_only, tree};
+use crate::{needs::runs_all_tests, target, tree};
 
-/// Install the libraries below the target directory if they are missing, and return their path. A test asks
-/// [`lacks`](crate::needs::lacks) first, for they may need packages that only root can install.
+/// The directory of the client libraries. A test asks [`lacks`](crate::needs::lacks) first.
 pub fn libraries() -> &'static Path {
-    static PATH: OnceLock<PathBuf> = OnceLock::new();
-    PATH.get_or_init(|| {
-        let test = std::env::current_exe().expect("the running test has a path");
-        let target = test.ancestors().nth(3).expect("a test lies in <target>/<profile>/deps");
-        let path = target.join("clients");
-        if is_own_tests_only() {
-            return path;
-        }
-        let mut install = Command::new(tree::root().join("tests/clients/install"));
-        install.arg(&path);
-        let ended = run(install, b"");
-        assert_eq!(ended.code, Some(0), "the client libraries cannot be installed: {}", ended.stderr);
-        path
-    })
+    static PATH: LazyLock<PathBuf> = LazyLock::new(|| installed("clients"));
+    &PATH
+}
+
+/// The directory of the programs that check units, alerts and the chart.
+pub fn deploy_tools() -> &'static Path {
+    static PATH: LazyLock<PathBuf> = LazyLock::new(|| installed("deploy"));
+    &PATH
+}
+
+/// The only place where a test installs anything, and only in a run of all tests.
+fn installed(name: &str) -> PathBuf {
+    let path = target::root().join(name);
+    if runs_all_tests() {
+        target::prepare_once(
+            name,
+            Command::new(tree::root().join(format!("tests/{name}/install"))).arg(&path),
+        );
+    }
+    path
 }

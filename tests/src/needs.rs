@@ -8,7 +8,7 @@ use std::{
     thread,
 };
 
-use crate::libraries;
+use crate::{libraries, target};
 
 /// Something that only root can install or allow.
 #[derive(Debug, Clone, Copy)]
@@ -62,21 +62,24 @@ fn may_unshare() -> bool {
 
 /// Whether the running test has to return at once. It has been [skipped](skip) then.
 pub fn lacks(needs: &[Need]) -> bool {
-    if needs.iter().any(|need| need.is_third_party()) && leaves_out_third_parties() {
+    if needs.iter().any(|need| need.is_third_party()) && is_left_to_all() {
         return true;
     }
     let missing = needs.iter().find_map(|need| need.missing());
     missing.inspect(|what| skip(&format!("it needs {what}"))).is_some()
 }
 
-/// Whether this run is of the project's own tests only, and installs nothing.
-pub(crate) fn is_own_tests_only() -> bool {
-    env::var_os("OWN_TESTS_ONLY").is_some()
+/// Whether `ALL_TESTS` is set, as by `tests/run all`. Otherwise nothing is installed, and long tests run in a short form.
+pub fn runs_all_tests() -> bool {
+    env::var_os("ALL_TESTS").is_some()
 }
 
-/// Whether the running test, which needs something that has to be downloaded, has to return at once.
-pub fn leaves_out_third_parties() -> bool {
-    is_own_tests_only().then(|| say_skipped("it is left to tests/run all")).is_some()
+/// Whether the running test, which needs a download or much CPU time, has to return at once.
+pub fn is_left_to_all() -> bool {
+    if !runs_all_tests() {
+        say_skipped("it is left to tests/run all");
+    }
+    !runs_all_tests()
 }
 
 /// Say that the running test, or a part of it, is left out. `tests/run` lists these lines at its end.
@@ -90,4 +93,10 @@ fn say_skipped(why: &str) {
     // The test harness would capture the output of `eprintln!`. One write keeps other tests out of the line.
     let line = format!("SKIPPED {}: {why}\n", test.name().unwrap_or("a test"));
     let _ = io::stderr().write_all(line.as_bytes());
+    // nextest shows nothing of a test that passes, so `tests/run` reads this.
+    target::update("skipped", |lines| {
+        if !lines.contains(&line) {
+            lines.push_str(&line);
+        }
+    });
 }

@@ -11,7 +11,6 @@ use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
-    sync::atomic::{AtomicU32, Ordering},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -33,17 +32,20 @@ pub struct Options {
 /// A free UDP port that no node of this run has had. The kernel would reuse that of a node which another test has
 /// killed. Its peers still send to it, and the two meshes would merge.
 fn gossip_port() -> u32 {
-    static GIVEN: AtomicU32 = AtomicU32::new(0);
+    /// Below the kernel's own range.
+    const PORTS: std::ops::Range<u32> = 12_000..32_000;
+
     let bound = ["/proc/net/udp", "/proc/net/udp6"]
         .map(|table| std::fs::read_to_string(table).unwrap_or_default())
         .concat();
-    loop {
-        // Below the kernel's own range, and at another place for each process.
-        let port = 12_000 + (std::process::id() * 97 + GIVEN.fetch_add(1, Ordering::Relaxed)) % 20_000;
-        if !bound.contains(&format!(":{port:04X} ")) {
-            return port;
-        }
-    }
+    crate::target::update("gossip-port", |last| {
+        // Each checkout begins at another place.
+        let after = last.parse().unwrap_or(PORTS.start + std::process::id() * 97 % (PORTS.end - PORTS.start));
+        let mut ports = (after + 1..PORTS.end).chain(PORTS);
+        let port = ports.find(|port| !bound.contains(&format!(":{port:04X} "))).expect("a port is free");
+        *last = port.to_string();
+        port
+    })
 }
 
 impl Options {

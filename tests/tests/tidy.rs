@@ -4,11 +4,12 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
-    process::Command,
 };
 
 use bruit_tests::{
     imports::{Modules, circles},
+    needs::is_left_to_all,
+    target,
     tree::{self, code},
 };
 
@@ -43,25 +44,57 @@ fn occurs(line: &str, word: &str) -> bool {
     })
 }
 
+/// The output of `cargo tree`: a line for each package, with its features.
+fn cargo_tree(arguments: &[&str]) -> String {
+    let mut command = target::cargo();
+    command.args(["tree", "--locked", "--prefix=none", "--format={p} [{f}]"]).args(arguments);
+    let output = command.output().expect("cargo can be started");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).replace(" (*)", "")
+}
+
+#[test]
+fn every_crate_is_tested_with_the_same_features() {
+    // It asks cargo once for each crate.
+    if is_left_to_all() {
+        return;
+    }
+    let whole = cargo_tree(&["--workspace"]);
+    let members = cargo_tree(&["--workspace", "--depth=0"]);
+    let members = members.lines().filter_map(|line| Some(format!("--package={}", line.split_once(' ')?.0)));
+
+    let mut findings = Vec::new();
+    // The last is what `cargo build` and `cargo run` see.
+    for selection in members.chain(["--edges=no-dev".to_owned()]) {
+        let part = cargo_tree(&[&selection]);
+        for line in BTreeSet::from_iter(part.lines().filter(|line| !whole.contains(line))) {
+            let (package, _) = line.rsplit_once('[').expect("a line ends with features");
+            let wanted = whole.lines().find(|it| it.starts_with(package)).unwrap_or_default();
+            findings.push(format!("{selection} has {line}, the workspace {wanted}"));
+        }
+    }
+    assert_none(
+        &findings,
+        "add the features to tests/features/Cargo.toml, and that crate to the dev-dependencies",
+    );
+}
+
+#[test]
+fn users_do_not_get_the_features_of_the_tests() {
+    let binary = cargo_tree(&["--package=bruit", "--package=bruit-turmoil", "--edges=no-dev"]);
+    assert!(!binary.contains("bruit-features"), "it may only be a dev-dependency");
+
+    let client = cargo_tree(&["--package=bruit-client", "--edges=no-dev"]);
+    let tokio = client.lines().find(|line| line.starts_with("tokio v")).expect("the client uses tokio");
+    assert!(
+        !tokio.contains("test-util") && !tokio.contains("signal") && !client.contains("clap"),
+        "{client}"
+    );
+}
+
 #[test]
 fn wire_and_gossip_depend_on_nothing_that_does_io() {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let mut command = Command::new(cargo);
-    command.args([
-        "tree",
-        "--locked",
-        "-p",
-        "bruit-wire",
-        "-p",
-        "bruit-gossip",
-        "-e",
-        "normal",
-        "--prefix",
-        "none",
-    ]);
-    let output = command.current_dir(tree::root()).output().expect("cargo can be started");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    let text = cargo_tree(&["--package=bruit-wire", "--package=bruit-gossip", "--edges=normal"]);
     assert!(text.contains("bruit-wire v"), "cargo tree shows something else: {text}");
     let io = ["tokio", "mio", "socket2", "quinn", "hyper", "async-std", "smol", "rustix", "turmoil"];
     let found = text.lines().filter_map(|line| line.split(' ').next()).filter(|name| io.contains(name));
@@ -154,7 +187,7 @@ fn imports_go_only_downwards() {
         findings.extend(above.map(|other| format!("{folder} depends on {other}")));
     }
     assert_none(&findings, "move what it needs to its own layer or below");
-    assert!(dependencies("tests").is_empty(), "black-box tests share no code with bruit");
+    assert!(dependencies("tests").iter().eq(["features"]), "black-box tests share no code with bruit");
 }
 
 #[test]

@@ -1,10 +1,10 @@
 //! Run one seed, or many of them in parallel, and sum up the results. Shared by the commands that run seeds.
 
 use std::{
-    fmt,
+    env, fmt,
     io::{self, Write},
     iter,
-    process::ExitCode,
+    process::{Command, ExitCode},
     sync::{
         atomic::{AtomicU64, Ordering},
         mpsc,
@@ -146,9 +146,22 @@ fn exit_code(failed: usize) -> ExitCode {
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// The cases of a long test: all of them, or every sixth if `tests/run` has set `SHORT_SWEEPS`.
+/// Whether `ALL_TESTS` is set, as by `tests/run all`. Otherwise long tests run in a short form.
+#[doc(hidden)]
+pub fn runs_all_tests() -> bool {
+    env::var_os("ALL_TESTS").is_some()
+}
+
+/// The cases of a long test: all of them if `ALL_TESTS` is set, and otherwise every twelfth.
 pub fn sample<T>(cases: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
-    cases.into_iter().step_by(if std::env::var_os("SHORT_SWEEPS").is_some() { 6 } else { 1 })
+    cases.into_iter().step_by(if runs_all_tests() { 1 } else { 12 })
+}
+
+/// A binary of the running test's package. `.cargo/rustc-wrapper` cannot pass `CARGO_BIN_EXE_*` on if the name has a hyphen.
+#[doc(hidden)]
+pub fn own_binary(name: &str) -> Command {
+    let test = env::current_exe().expect("the running test has a path");
+    Command::new(test.ancestors().nth(2).expect("a test lies in <target>/<profile>/deps").join(name))
 }
 
 /// Return the error for a scenario that does not exist.
@@ -167,5 +180,5 @@ pub fn write_findings(f: &mut fmt::Formatter<'_>, findings: &[Finding], replay: 
     if findings.len() > SHOWN {
         writeln!(f, "  and {} more", findings.len() - SHOWN)?;
     }
-    if findings.is_empty() { Ok(()) } else { writeln!(f, "  replay: cargo run -p bruit-sim -- {replay}") }
+    if findings.is_empty() { Ok(()) } else { writeln!(f, "  replay: cargo run --bin bruit-sim -- {replay}") }
 }

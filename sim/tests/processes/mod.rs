@@ -1,12 +1,10 @@
 //! Runs `bruit-sim` in separate processes.
 
-use std::process::Command;
-
 /// Assert that `seed` gives the same trace in two processes, and that another seed gives another trace. `args` say
 /// what to run.
 pub(super) fn assert_same(args: &[&str], [seed, other]: [&str; 2]) {
     let trace = |seed: &str| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_bruit-sim"));
+        let mut command = bruit_sweep::own_binary("bruit-sim");
         let output = command.args(args).args(["--trace", "--seed", seed]).output().unwrap();
         String::from_utf8(output.stdout).unwrap()
     };

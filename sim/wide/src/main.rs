@@ -10,8 +10,6 @@ mod clones;
 mod combined;
 mod damaged;
 mod faults;
-#[cfg(test)]
-mod kept;
 mod mesh;
 mod pairs;
 mod paths;

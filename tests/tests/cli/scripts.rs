@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use bruit_tests::{
-    needs::Need,
+    needs::{Need, runs_all_tests},
     script::{python, run},
 };
 
@@ -12,8 +12,7 @@ const CHAOS: &[Need] = &[Need::Python, Need::JavaScript];
 /// Simulations take all the CPU that they get and have no deadlines, so they give way to the other tests. A short run has
 /// only the cases that match one of `few`.
 fn simulations(args: &[&str], few: &[&str]) {
-    let few =
-        few.iter().filter(|_| std::env::var_os("SHORT_SWEEPS").is_some()).flat_map(|pattern| ["-k", pattern]);
+    let few = few.iter().filter(|_| !runs_all_tests()).flat_map(|pattern| ["-k", pattern]);
     let mut command = Command::new("nice");
     command.args(["-n", "10", "python3"]);
     run(command, &Vec::from_iter(args.iter().copied().chain(few)));

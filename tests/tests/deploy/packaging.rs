@@ -1,11 +1,12 @@
 //! The files in `node/deploy`, checked by the programs that read them. `tests/deploy/run` installs and runs a release.
 
-use std::{env, fs, path::PathBuf, process::Command, sync::LazyLock};
+use std::{env, fs, process::Command, sync::LazyLock};
 
 use bruit_tests::{
     Node, binary,
     command::{Ended, bruit, run},
-    needs::{leaves_out_third_parties, skip},
+    deploy_tools,
+    needs::{is_left_to_all, skip},
     tree,
 };
 use serde_json::{Value, json};
@@ -14,17 +15,8 @@ const UNIT: &str = "node/deploy/systemd/bruit.service";
 const ALERTS: &str = "node/deploy/chart/monitoring/alerts.yaml";
 const DASHBOARD: &str = "node/deploy/chart/monitoring/dashboard.json";
 
-/// The directory with the checkers, which are installed if they are missing.
-static TOOLS: LazyLock<PathBuf> = LazyLock::new(|| {
-    let test = env::current_exe().expect("the running test has a path");
-    let tools = test.ancestors().nth(3).expect("a test lies in <target>/<profile>/deps").join("deploy");
-    let installed = Command::new(tree::root().join("tests/deploy/install")).arg(&tools).output().unwrap();
-    assert!(installed.status.success(), "{}", String::from_utf8_lossy(&installed.stderr));
-    tools
-});
-
 static PATH: LazyLock<String> =
-    LazyLock::new(|| format!("{}/bin:{}", TOOLS.display(), env::var("PATH").unwrap()));
+    LazyLock::new(|| format!("{}/bin:{}", deploy_tools().display(), env::var("PATH").unwrap()));
 
 /// Run a shell command, in which `$1` is a file with this name and content.
 fn shell(line: &str, name: &str, content: &str) -> Ended {
@@ -46,13 +38,13 @@ fn check(line: &str, name: &str, content: &str) -> String {
 /// Whether the running test is skipped for lack of one of these programs.
 fn lacks(programs: &[&str]) -> bool {
     let is_missing = |program: &&&str| shell(&format!("command -v {program}"), "unused", "").code != Some(0);
-    leaves_out_third_parties()
+    is_left_to_all()
         || programs.iter().find(is_missing).inspect(|program| skip(&format!("it needs {program}"))).is_some()
 }
 
 /// Run a file of tests in `tests/deploy`, with the Python that can read YAML.
 fn python(file: &str) {
-    let mut command = Command::new(TOOLS.join("py/bin/python"));
+    let mut command = Command::new(deploy_tools().join("py/bin/python"));
     command.arg("-B").arg(format!("tests/deploy/{file}")).env("PATH", &*PATH).current_dir(tree::root());
     let Ended { code, stdout, stderr } = run(command, b"");
     assert_eq!(code, Some(0), "{stdout}{stderr}");
