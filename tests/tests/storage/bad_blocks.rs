@@ -206,3 +206,40 @@ fn dead_letters_outlive_a_flipped_bit_in_the_record_of_their_move() {
     mesh[0].wait_for("t", "c.dead", "depth", 3);
     expect(&mesh[0], "c.dead", &NAMES);
 }
+
+/// Two nodes with nothing but history.
+fn with_history(disk: &BadDisk) -> Mesh {
+    let mesh = Mesh::start_with(2, &disk.options());
+    mesh[0].http().post_ok("/policies/set?pattern=t&key=keep&value=1d", "");
+    fill(&mesh[0]);
+    mesh[0].http().post_ok("/channel/empty?topic=t&channel=c", "");
+    mesh[0].client().publish("other", "synced on both nodes");
+    mesh[0].http().post_ok("/topic/delete?topic=other", "");
+    mesh
+}
+
+fn wait_for_history(node: &Node, count: usize) {
+    wait::until("the history can be read", || {
+        let read = node.http().post("/read?topic=t&from=first&wait=0s", "").json();
+        read["messages"].as_array().is_some_and(|messages| messages.len() == count)
+    });
+}
+
+fn drain_beside_spoilt_history(leaves: usize, stays: usize) {
+    let disk = BadDisk::new();
+    let mut mesh = with_history(&disk);
+    disk.spoil(&mesh[stays]);
+    mesh[leaves].signal("USR2");
+    assert!(mesh[leaves].wait_for_exit().success());
+    wait_for_history(&mesh[stays], NAMES.len());
+}
+
+#[test]
+fn a_drain_leaves_no_bad_block_in_the_history_of_the_last_replica() {
+    drain_beside_spoilt_history(0, 1);
+}
+
+#[test]
+fn a_drain_of_the_last_replica_leaves_no_bad_block_in_the_history_of_the_owner() {
+    drain_beside_spoilt_history(1, 0);
+}

@@ -18,7 +18,7 @@ use tokio::{sync::MutexGuard, time::sleep};
 
 use super::Replication;
 
-/// How long to wait before a backlog is read back again that was not found intact.
+/// How long to wait before messages are read back again that were not found intact.
 const READ_AGAIN: Duration = Duration::from_secs(1);
 /// How many of the topics that a drain waits for it names.
 const NAMED_MAX: usize = 3;
@@ -94,6 +94,30 @@ struct Awaited {
     topics: Vec<(String, u64)>,
 }
 
+impl Awaited {
+    /// Wait until another node has read these back.
+    fn add_unread(&mut self, messages: Needed, reason: &'static str) {
+        if !messages.is_empty() {
+            self.backlog += messages.unfinished;
+            self.history += messages.history;
+            self.reason.get_or_insert(reason);
+        }
+    }
+}
+
+/// How many of an owner's replicated messages have to outlast a drain. Events do not count.
+#[derive(Clone, Copy, Default)]
+struct Needed {
+    unfinished: u64,
+    history: u64,
+}
+
+impl Needed {
+    const fn is_empty(self) -> bool {
+        self.unfinished == 0 && self.history == 0
+    }
+}
+
 impl Replication {
     /// Whether this node is being drained.
     pub(super) fn is_draining(&self) -> bool {
@@ -135,7 +159,9 @@ impl Replication {
 
         let mut awaited = Awaited::default();
         self.await_own(&own, &mut awaited).await;
-        self.await_last_copy(self.mesh.node_id(), &own, || self.broker.unfinished_replicated(), &mut awaited);
+        if self.leaves_one_copy(&own) {
+            self.await_last_copy(self.mesh.node_id(), &own, self.needed_of_own().await, &mut awaited);
+        }
         if owed > 0 {
             awaited.backlog = awaited.backlog.max(owed);
             awaited.reason = Some("the channels of its mesh, which this new node has yet to hear of");
@@ -228,7 +254,7 @@ impl Replication {
         topic.name().is_ephemeral() && !is_consumed()
     }
 
-    /// Read the backlog of these owners back, because the other end of a stream retires. Damage ends that stream.
+    /// Read the messages of these owners back, because the other end of a stream retires. Damage ends that stream.
     pub(super) async fn read_back(self: &Arc<Self>, owners: &[NodeId]) {
         for owner in owners {
             while !self.broker.read_back((*owner != self.mesh.node_id()).then_some(owner.bits())).await {
@@ -241,16 +267,22 @@ impl Replication {
         self.step();
     }
 
-    /// If only one replica will have an owner's `unfinished` messages, await them until it has found them intact.
-    fn await_last_copy(
-        &self,
-        owner: NodeId,
-        safety: &Safety,
-        unfinished: impl FnOnce() -> u64,
-        awaited: &mut Awaited,
-    ) {
-        let is_last = self.is_draining() && safety.has_backlog() && safety.complete == 1;
-        let Some(unfinished) = is_last.then(unfinished).filter(|count| *count > 0) else { return };
+    /// Whether a single replica will have an owner's messages after this node's drain.
+    fn leaves_one_copy(&self, safety: &Safety) -> bool {
+        self.is_draining() && safety.has_backlog() && safety.complete == 1
+    }
+
+    /// Await an owner's messages until that replica has found them intact.
+    fn await_last_copy(&self, owner: NodeId, safety: &Safety, needed: Needed, awaited: &mut Awaited) {
+        if needed.is_empty() {
+            return;
+        }
+        // The replica is asked only once, so it has to have all history by then.
+        if needed.history > 0 && !safety.has_everything() {
+            // That is counted elsewhere, unless it has only just been finished.
+            awaited.history = awaited.history.max(needed.history);
+            return;
+        }
 
         let (view, state) = (self.mesh.view(), self.state.lock());
         let mut replicas = state.outbound.values().map(|(task, _)| task).filter(|task| {
@@ -258,23 +290,41 @@ impl Replication {
                 && !view.lacks(task.route.peer.id, Capability::ReadBack)
         });
         if !replicas.all(|task| task.has_read_back()) {
-            awaited.backlog += unfinished;
-            awaited.reason.get_or_insert("their only replica to read its copies back");
+            awaited.add_unread(needed, "their only replica to read its copies back");
         }
     }
 
-    fn unfinished_copies(&self, owner: NodeId) -> u64 {
-        self.broker.replicas_of(owner.bits()).map(|key| self.broker.replica_unfinished(&key)).sum()
+    async fn needed_of_own(&self) -> Needed {
+        // First the backlog: a message that is finished in between then counts twice, instead of not at all.
+        let mut needed = Needed { unfinished: self.broker.unfinished_replicated(), history: 0 };
+        for topic in self.broker.topics() {
+            if topic.is_replicated() && !topic.is_reserved() {
+                needed.history += topic.history().await.count();
+            }
+        }
+        needed
     }
 
-    /// Await the unfinished copies of an owner until its server has found its own intact.
+    fn needed_of_copies(&self, owner: NodeId) -> Needed {
+        let mut needed = Needed::default();
+        for key in self.broker.replicas_of(owner.bits()) {
+            let unfinished = self.broker.replica_unfinished(&key);
+            needed.unfinished += unfinished;
+            if self.has_users_history(key.name().as_str()) {
+                needed.history += self.broker.replica_messages(&key).saturating_sub(unfinished);
+            }
+        }
+        needed
+    }
+
+    fn has_users_history(&self, topic: &str) -> bool {
+        !self.broker.is_reserved(topic) && self.broker.policies().history(topic).is_some()
+    }
+
+    /// Await the copies of an owner until its server has found its own intact.
     fn await_read_back(&self, owner: NodeId, awaited: &mut Awaited) {
         self.leaving.notify_waiters();
-        let unfinished = self.unfinished_copies(owner);
-        if unfinished > 0 {
-            awaited.backlog += unfinished;
-            awaited.reason.get_or_insert("their owner to read its own copies back");
-        }
+        awaited.add_unread(self.needed_of_copies(owner), "their owner to read its own copies back");
     }
 
     /// Copies that this node follows are awaited until their server releases them. Those that it serves, until its replicas
@@ -293,7 +343,6 @@ impl Replication {
         }
         // An earlier release that has copies may ignore what this node sends. The two have to merge first.
         let safety = served.clone().filter(|safety| !safety.has_rivals).unwrap_or_default();
-        self.await_last_copy(owner, &safety, || self.unfinished_copies(owner), awaited);
 
         for key in self.broker.replicas_of(owner.bits()) {
             let (unfinished, messages) =
@@ -302,8 +351,7 @@ impl Replication {
                 awaited.backlog += unfinished;
             }
             // Finished messages that are kept for unheard-of channels are awaited as events are.
-            let name = key.name().as_str();
-            if self.broker.is_reserved(name) || self.broker.policies().history(name).is_none() {
+            if !self.has_users_history(key.name().as_str()) {
                 let is_on_its_way =
                     served.is_some() && takes_copies && (safety.complete == 0 || safety.is_sending_history());
                 awaited.events += if is_on_its_way && self.broker.topic_here(key.as_str()).is_some() {
@@ -314,6 +362,9 @@ impl Replication {
             } else if !safety.has_everything() {
                 awaited.history += messages.saturating_sub(unfinished);
             }
+        }
+        if self.leaves_one_copy(&safety) {
+            self.await_last_copy(owner, &safety, self.needed_of_copies(owner), awaited);
         }
     }
 }

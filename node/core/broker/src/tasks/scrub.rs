@@ -102,17 +102,21 @@ impl Broker {
         self.shared().has_holders.load(Ordering::Relaxed)
     }
 
-    /// Read an owner's unfinished messages back now; `None` is this node. Return whether all of them are intact.
+    /// Read an owner's history and unfinished messages back now; `None` is this node. Return whether all of them are intact.
     pub async fn read_back(&self, owner: Option<u64>) -> bool {
         let logs = match owner {
             None => Vec::from_iter(own_logs(self)),
             Some(owner) => self.replicas_of(owner).map(Log::Copy).collect(),
         };
-        let mut reader = Reader::new(self, Part::Backlog, AWAITED_RATE);
+        // This can take hours, in which the disk would fill if the cleaner had to wait. What that moves, it has just read.
+        let mut history = Reader::new(self, Part::History, AWAITED_RATE);
+        history.read_all(&logs).await;
+
+        let mut backlog = Reader::new(self, Part::Backlog, AWAITED_RATE);
         // What the cleaner moved meanwhile would not be read.
         let _still = self.cleaning.lock().await;
-        reader.read_all(&logs).await;
-        reader.is_intact
+        backlog.read_all(&logs).await;
+        history.is_intact && backlog.is_intact
     }
 }
 
@@ -140,12 +144,17 @@ impl<'a> Reader<'a> {
             self.pay(LOOK).await;
         }
 
+        let store = &self.broker.shared().store;
         for (segment, stretches) in segments {
-            let mut scan = self.broker.shared().store.scan(segment, stretches);
+            let is_reclaimed =
+                |error: &io::Error| error.kind() == io::ErrorKind::NotFound && store.size_of(segment) == 0;
+            let mut scan = store.scan(segment, stretches);
             loop {
                 match scan.step_in_background(|_| {}).await {
                     Ok(Some(bytes)) => self.pay(bytes.max(READ_MIN)).await,
                     Ok(None) => break,
+                    // History keeps expiring, so a pass that began again for that might never end.
+                    Err(error) if self.part == Part::History && is_reclaimed(&error) => break,
                     // That says nothing about the messages: the segment may have been cleaned, or the disk may come back.
                     Err(error) => {
                         if std::mem::take(&mut self.is_intact) && error.kind() != io::ErrorKind::NotFound {
