@@ -243,3 +243,101 @@ fn a_drain_leaves_no_bad_block_in_the_history_of_the_last_replica() {
 fn a_drain_of_the_last_replica_leaves_no_bad_block_in_the_history_of_the_owner() {
     drain_beside_spoilt_history(1, 0);
 }
+
+#[test]
+fn the_history_of_an_absent_owner_comes_back_with_its_block() {
+    let disk = BadDisk::new();
+    let mut mesh = with_history(&disk);
+    mesh[0].kill();
+    wait_for_history(&mesh[1], NAMES.len());
+    disk.spoil(&mesh[1]);
+    wait::until("the scrub finds it", || mesh[1].log().contains("are left out"));
+    wait_for_history(&mesh[1], NAMES.len() - 1);
+    disk.heal();
+    wait_for_history(&mesh[1], NAMES.len());
+}
+
+/// The files that have a text.
+fn files_with(node: &Node, text: &str) -> usize {
+    let paths = fs::read_dir(node.data_path()).unwrap().map(|entry| entry.unwrap().path());
+    let segments = paths.filter(|path| path.extension().is_some_and(|it| it == "segment"));
+    segments
+        .filter_map(|path| fs::read(path).ok())
+        .filter(|it| String::from_utf8_lossy(it).contains(text))
+        .count()
+}
+
+fn copies(node: &Node) -> serde_json::Value {
+    node.http().get("/mesh/copies?nodes=here").json()
+}
+
+/// Start one of two nodes with a bad block, and have it reclaim later segments. Return whether it has messages at risk then.
+fn start_and_reclaim(disk: &BadDisk, mesh: &mut Mesh, hit: usize) -> bool {
+    let join = format!("--join={}", mesh[1 - hit].gossip_address());
+    let node = &mut mesh[hit];
+    disk.spoil(node);
+    node.start_again_with(join);
+    expect(node, "c", &["before", "after"]);
+    wait::until("its replica is heard", || copies(node)["have"] == 2);
+
+    node.client().publish("busy", "soon reclaimed");
+    wait::until("a later segment is reclaimed", || {
+        node.client().publish("busy", "x".repeat(60_000));
+        node.http().post_ok("/topic/empty?topic=busy", "");
+        files_with(node, "soon reclaimed") == 0
+    });
+    copies(node)["at_risk"] != 0
+}
+
+fn expect_after_healing(disk: &BadDisk, node: &mut Node) {
+    assert!(files_with(node, "spoilt.") > 0, "the segment is gone");
+    disk.heal();
+    node.restart();
+    expect(node, "c", &["spoilt"]);
+}
+
+#[test]
+fn a_start_keeps_a_bad_block_of_an_unreplicated_topic_although_its_replica_is_heard() {
+    let disk = BadDisk::new();
+    let mut mesh = Mesh::start_with(2, &disk.options().arg("--segment-size=64KiB"));
+    mesh[0].http().post_ok("/policies/set?pattern=t&key=copies&value=1", "");
+    fill(&mesh[0]);
+    mesh[0].kill();
+    let was_at_risk = start_and_reclaim(&disk, &mut mesh, 0);
+    expect_after_healing(&disk, &mut mesh[0]);
+    assert!(was_at_risk);
+}
+
+#[test]
+fn a_start_keeps_a_bad_block_with_the_only_copy_of_an_absent_owner() {
+    let disk = BadDisk::new();
+    let options = disk.options().arg("--segment-size=64KiB");
+    let mut mesh = Mesh::start_with(2, &options);
+    // These two are each other's replicas, so neither waits for the owner at a start.
+    mesh.iter().for_each(|node| wait::until("it has a replica", || copies(node)["have"] == 2));
+    let mut owner = options.join(&mesh[0]).start();
+    wait::until("the owner has a replica", || copies(&owner)["have"] == 2);
+    fill(&owner);
+    let replica = usize::from(files_with(&mesh[1], "spoilt.") > 0);
+    // Otherwise the survivor would copy the messages to the third node.
+    owner.signal("STOP");
+    mesh[replica].kill();
+    owner.kill();
+    let was_at_risk = start_and_reclaim(&disk, &mut mesh, replica);
+    expect_after_healing(&disk, &mut mesh[replica]);
+    assert!(was_at_risk);
+}
+
+#[test]
+fn a_start_with_a_bad_block_is_safe_again_once_the_other_node_has_sent_its_copies() {
+    for hit in [0, 1] {
+        let disk = BadDisk::new();
+        let mut mesh = Mesh::start_with(2, &disk.options());
+        fill(&mesh[0]);
+        mesh[hit].kill();
+        disk.spoil(&mesh[hit]);
+        mesh[hit].start_again();
+        wait::until("the mesh is safe again", || is_safe(&mesh[hit]));
+        expect(&mesh[hit], "c", &NAMES);
+    }
+}

@@ -6,16 +6,37 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bruit_journal::{Run, ranges::RangeSet};
+use bruit_journal::{Run, ranges::RangeSet, replicas::Replicas};
 use bruit_wire::{ChannelName, TopicKey};
 
 #[derive(Debug, Default)]
 pub(crate) struct Quarantine {
     pub(crate) entries: Vec<Quarantined>,
-    /// The segments in which the start has met bad blocks. Only a later start could tell what is in those.
-    pub(crate) unread_segments: BTreeSet<u64>,
+    pub(crate) unread: Unread,
     /// Whether an earlier process may have had entries. They are not stored, so only a scrub finds them again.
     pub(crate) has_open_damage: bool,
+}
+
+/// The bad blocks that the start has met. Only a later start could tell what is in those.
+///
+/// Other nodes can send what they have, but that never proves that there was no more: a block may hold a whole topic, or what
+/// was accepted while the node was alone. So the segments stay until an operator gives them up. They count as at risk for as
+/// long as the node knows of a log that no other node has made up for.
+#[derive(Debug, Default)]
+pub(crate) struct Unread {
+    pub(crate) segments: BTreeSet<u64>,
+    /// Whether all of the node's own topics are replicated, and the replicas have been heard.
+    pub(crate) are_own_repaired: bool,
+    /// The copies that the start has found, until another node that serves their owner has been heard.
+    pub(crate) unrepaired_copies: Vec<TopicKey>,
+}
+
+impl Unread {
+    pub(crate) fn new(segments: BTreeSet<u64>, replicas: &Replicas) -> Self {
+        let unrepaired_copies =
+            if segments.is_empty() { Vec::new() } else { replicas.keys_after("", usize::MAX) };
+        Self { segments, are_own_repaired: false, unrepaired_copies }
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -42,7 +63,7 @@ impl Quarantine {
         self.entries
             .iter()
             .map(|entry| entry.run.segment)
-            .chain(self.unread_segments.iter().copied())
+            .chain(self.unread.segments.iter().copied())
             .collect()
     }
 

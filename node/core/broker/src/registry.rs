@@ -24,7 +24,7 @@ use crate::{
     evictions::Evictions,
     floors::{Floors, Reach},
     log::commits::{Commits, Ticket},
-    quarantine::Quarantine,
+    quarantine::{Quarantine, Unread},
     quotas::Charge,
     shared::Shared,
     topic::{Topic, directory::Directory},
@@ -133,10 +133,10 @@ impl Broker {
         checkpoints: Checkpoints,
         replicas: Replicas,
     ) -> Self {
-        let unread_segments = shared.store.segments_with_bad_blocks();
+        let unread = Unread::new(shared.store.segments_with_bad_blocks(), &replicas);
         Self {
             shared,
-            quarantine: Mutex::new(Quarantine { unread_segments, ..Quarantine::default() }),
+            quarantine: Mutex::new(Quarantine { unread, ..Quarantine::default() }),
             quarantined: Notify::new(),
             topics: Directory::default(),
             ephemeral: Directory::default(),

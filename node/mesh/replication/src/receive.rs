@@ -247,7 +247,7 @@ impl Receiver {
         }
     }
 
-    /// Before the server retires, make sure that the backlog can be read here.
+    /// Before the server retires, make sure that its messages can be read here.
     async fn read_back_on_request(&self) -> io::Result<()> {
         loop {
             self.server_leaves.notified().await;
@@ -257,7 +257,7 @@ impl Receiver {
         }
     }
 
-    /// Have the server read its backlog back whenever a drain of this node waits for that.
+    /// Have the server read its messages back whenever a drain of this node waits for that.
     async fn announce_leaving(&self) -> io::Result<()> {
         loop {
             self.replication.leaving.notified().await;
@@ -276,6 +276,7 @@ impl Receiver {
             let received = frames.next().await?;
             if std::mem::take(&mut is_first) {
                 replication.state.lock().control.merged(self.id);
+                owners.iter().for_each(|owner| replication.broker.note_server_heard(owner.bits()));
             }
             match received {
                 Received::Records(chunk) => {

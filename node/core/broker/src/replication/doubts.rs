@@ -21,9 +21,16 @@ impl Broker {
     /// there is none, so that nothing has been repaired.
     pub fn end_doubts(&self, has_replicas: bool) {
         self.shared().store.doubts().clear_own();
-        if has_replicas {
-            self.quarantine.lock().unread_segments.clear();
-        }
+        let is_only_here =
+            |topic: Arc<Topic>| topic.is_journalled() && !topic.is_hidden() && !topic.is_replicated();
+        let are_repaired = has_replicas && !self.topics().any(is_only_here);
+        self.quarantine.lock().unread.are_own_repaired = are_repaired;
+    }
+
+    /// Note that another node serves an owner, and has compared its messages with the copies here.
+    #[doc(hidden)]
+    pub fn note_server_heard(&self, owner: u64) {
+        self.quarantine.lock().unread.unrepaired_copies.retain(|key| key.owner() != Some(owner));
     }
 
     /// Make messages unfinished again by the word of a replica. Return the channels that have got any.

@@ -195,10 +195,14 @@ impl Stored for Returning {
 
 impl Broker {
     /// How many unfinished messages lie in bad blocks, and have yet to come back from there or from another node.
-    /// A segment that the start could not read whole counts for one.
+    /// A segment that the start could not read whole counts for one, while it may have the only copy of any.
     pub fn unreadable_messages(&self) -> u64 {
         let known: u64 = self.still_quarantined().iter().map(|entry| self.unfinished_of(entry).count()).sum();
-        known + self.quarantine.lock().unread_segments.len() as u64
+        let unread = &self.quarantine.lock().unread;
+        // Each node that has ever retired leaves events, and will not be heard again.
+        let is_repaired = unread.are_own_repaired
+            && unread.unrepaired_copies.iter().all(|key| self.is_reserved(key.name().as_str()));
+        known + if is_repaired { 0 } else { unread.segments.len() as u64 }
     }
 
     /// Note whether damage has been found, perhaps before this start, and not dismissed. Even a lone node then scrubs.
@@ -214,12 +218,16 @@ impl Broker {
     /// End the quarantine of what is back or no longer needed, and return the rest.
     pub(super) fn still_quarantined(&self) -> Vec<Quarantined> {
         let entries = &mut self.quarantine.lock().entries;
-        entries.retain(|entry| {
-            let is_history =
-                entry.owed.is_some() && self.policies().history(entry.key.name().as_str()).is_some();
-            !(if is_history { self.absent_of(entry) } else { self.unfinished_of(entry) }).is_empty()
-        });
+        entries.retain(|entry| self.is_missing_from_history(entry) || !self.unfinished_of(entry).is_empty());
         entries.clone()
+    }
+
+    /// Whether a topic that this node serves retains history, and still lacks some of the messages.
+    fn is_missing_from_history(&self, entry: &Quarantined) -> bool {
+        let is_served = entry.owed.is_some() || self.served.get(entry.key.as_str()).is_some();
+        is_served
+            && self.policies().history(entry.key.name().as_str()).is_some()
+            && !self.absent_of(entry).is_empty()
     }
 
     /// Those of the messages that their log still lacks. One that is gone lacks none.
