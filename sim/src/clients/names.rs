@@ -54,7 +54,7 @@ impl Answer {
     fn parse(body: &[u8]) -> Self {
         let json: Value = serde_json::from_slice(body).unwrap_or_default();
         let text = |node: &Value, key: &str| node[key].as_str().unwrap_or_default().to_owned();
-        let keeps = list(&json["missing"]).any(|node| text(node, "why").contains("no copy in reach"));
+        let keeps = json["messages_may_stay"] == true;
         Self {
             promise: if keeps { Deleted::InReach } else { Deleted::ForGood },
             missing: list(&json["missing"]).map(|node| text(node, "host")).collect(),

@@ -141,6 +141,7 @@ fn a_node_that_hangs_is_named_and_fails_no_creation() {
     assert!(created.code == Some(0) && created.stdout.contains(&id), "{created:?}");
     let emptied = mesh[0].http().post(EMPTY, "");
     assert!(emptied.outcome().1.contains("keeps what has no copy in reach"), "{:?}", emptied.outcome());
+    assert_eq!(mesh[0].http().post(&format!("{EMPTY}&format=json"), "").json()["messages_may_stay"], true);
 
     // Nothing says that its messages came before these commands.
     mesh[1].signal("CONT");

@@ -2,7 +2,7 @@
 
 use std::{fmt::Display, process::ExitCode};
 
-use bruit_admin::http::Report;
+use bruit_admin::http::{Changed, Report};
 use bruit_cluster::ask::{At, Missing, NodeName};
 use bruit_wire::{ChannelName, TopicName, human::counted};
 use clap::{Args, ValueEnum};
@@ -161,13 +161,13 @@ async fn change(queue: &QueueName, action: Action, how: &HowArgs) -> anyhow::Res
         document = http.post(&target, b"").await?.json_if_known()?;
     }
     let document = queues::known(&http, queue, document).await?;
-    let report: Report = http::read(&document, "did it, but reports it")?;
+    let changed: Changed = http::read(&document, "did it, but reports it")?;
     table::print(&match how.output {
         Some(Output::Json) => format!("{document:#}\n"),
-        _ => format!("{}\n", describe(&report, queue, action)),
+        _ => format!("{}\n", describe(&changed, queue, action)),
     })?;
     // A node that hears of a channel late gives it all that it has missed, so nothing is left undone.
-    Ok(if matches!(action, Action::Create) { ExitCode::SUCCESS } else { exit_code(&report.missing) })
+    Ok(if matches!(action, Action::Create) { ExitCode::SUCCESS } else { exit_code(&changed.report.missing) })
 }
 
 impl Action {
@@ -189,8 +189,8 @@ impl Action {
 }
 
 /// Say what was done where, and which nodes will do it later.
-fn describe(report: &Report, queue: &QueueName, action: Action) -> String {
-    let may_stay = report.missing.iter().any(Missing::may_keep_messages);
+fn describe(changed: &Changed, queue: &QueueName, action: Action) -> String {
+    let (report, may_stay) = (&changed.report, changed.messages_may_stay());
     let rest =
         if may_stay { ", except for messages that have no copy in reach: repeat this then" } else { "" };
     format!("{}{}{rest}", work(report, queue, action), later(&report.missing))
@@ -282,8 +282,9 @@ mod tests {
                 "no node that responded has orders; h4 and 000000000000000e did not respond and will do it when they are back",
             ),
         ] {
-            let report: Report = serde_json::from_value(json!({ "done": done, "missing": missing })).unwrap();
-            assert_eq!(describe(&report, queue, action), sentence);
+            let changed: Changed =
+                serde_json::from_value(json!({ "done": done, "missing": missing })).unwrap();
+            assert_eq!(describe(&changed, queue, action), sentence);
         }
     }
 

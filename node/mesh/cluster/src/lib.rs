@@ -76,7 +76,7 @@ use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::Instant};
 
 pub use self::address::{address_change, choose_address, serves_own_host_only};
-pub use self::barrier::commands::{Creation, Removed};
+pub use self::barrier::commands::{Creation, Removal, Removed};
 pub use self::bulk::{BulkStream, RecvHalf, SendHalf};
 pub use self::core::Namesake;
 pub use self::keys::KeysError;

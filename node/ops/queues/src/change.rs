@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bruit_access::http_client::escaped;
 use bruit_broker::Topic;
 use bruit_cluster::{
-    MeshHandle, Removed,
+    MeshHandle, Removal, Removed,
     ask::{Answers, At, Missing, NORMAL, Request, Who},
 };
 use bruit_gossip::{Member, Name, Order, Verb, View};
@@ -121,6 +121,28 @@ pub struct Report {
     pub missing: Vec<Missing>,
 }
 
+/// All that the answer to a change says.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct Changed {
+    #[serde(flatten)]
+    pub report: Report,
+    /// Only for a removal that has passed the barrier without some nodes. 0.4.0 never sends it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    messages_may_stay: Option<bool>,
+}
+
+impl Changed {
+    /// Whether a removal has to be repeated when the missing nodes are back.
+    pub fn messages_may_stay(&self) -> bool {
+        self.messages_may_stay.unwrap_or_else(|| self.report.missing.iter().any(Missing::may_keep_messages))
+    }
+
+    const fn of(report: Report) -> Self {
+        Self { report, messages_may_stay: None }
+    }
+}
+
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Affected {
     pub messages: u64,
@@ -132,12 +154,19 @@ impl Queues {
     /// # Errors
     /// The name is unknown, or this node cannot store the change.
     pub async fn change(&self, name: &Name, action: Action, asker: &Asker) -> Result<Report, Error> {
-        let report = apply_everywhere(self, name, action, asker).await?;
+        Ok(self.run_change(name, action, asker).await?.report)
+    }
+
+    /// Make a [change](Self::change), and also say whether messages may stay.
+    #[doc(hidden)]
+    pub async fn run_change(&self, name: &Name, action: Action, asker: &Asker) -> Result<Changed, Error> {
+        let changed = apply_everywhere(self, name, action, asker).await?;
         if let Some(author) = &asker.author {
+            let report = &changed.report;
             let messages = (action.drops_messages() && !report.is_empty()).then(|| report.messages());
             self.audit.record_name(author, action.verb(), name, messages);
         }
-        Ok(report)
+        Ok(changed)
     }
 
     /// Delete some channels of a topic in this order, and the topic if it has no others. In doubt it stays: a node that does not
@@ -199,7 +228,7 @@ async fn apply_everywhere(
     name: &Name,
     action: Action,
     asker: &Asker,
-) -> Result<Report, Error> {
+) -> Result<Changed, Error> {
     let node = &queues.node;
 
     // Decide how far the request reaches, and whether it may.
@@ -214,10 +243,12 @@ async fn apply_everywhere(
     }
 
     let is_by_barrier = reach == Reach::AllNodes && !node.mesh.has_older_members();
-    let report = match action {
+    let changed = match action {
         Action::Empty if is_by_barrier => remove(&node.mesh, name, Verb::Empty, asker).await?,
         Action::Delete if is_by_barrier => remove(&node.mesh, name, Verb::Delete, asker).await?,
-        Action::Delete if reach != Reach::ThisNode => older::delete(node, name, asker, reach).await?,
+        Action::Delete if reach != Reach::ThisNode => {
+            Changed::of(older::delete(node, name, asker, reach).await?)
+        }
         _ => {
             let mut report = if reach == Reach::AllNodes {
                 forward(node, name, action, asker).await
@@ -225,18 +256,18 @@ async fn apply_everywhere(
                 Report::default()
             };
             report.add_own(node, name, action, asker, here(queues, name, action).await?);
-            report
+            Changed::of(report)
         }
     };
 
     // The first node that such a client asked has deleted it everywhere.
-    if report.done.is_empty() && action == Action::Delete && origin == Origin::RepeatingClient {
-        return Ok(Report::default());
+    if changed.report.done.is_empty() && action == Action::Delete && origin == Origin::RepeatingClient {
+        return Ok(Changed::default());
     }
-    if report.is_empty() {
-        return answer_without_queue(&view, name, reach);
+    if changed.report.is_empty() {
+        return answer_without_queue(&view, name, reach).map(Changed::of);
     }
-    Ok(report)
+    Ok(changed)
 }
 
 /// The request for other nodes, with who has asked, and when.
@@ -249,18 +280,20 @@ fn query_for_peers(name: &Name, asker: &Asker, asked_ms: u64) -> String {
 }
 
 /// Empty or delete a queue at the positions that the nodes have now.
-async fn remove(mesh: &MeshHandle, name: &Name, verb: Verb, asker: &Asker) -> Result<Report, Error> {
-    let Removed { mut done, missing } = match mesh.remove(name, verb, &asker.shown()).await? {
-        Some(removed) => removed,
-        None if verb == Verb::Delete && was_deleted(&mesh.view(), name) => Removed::default(),
-        None => return Ok(Report::default()),
+async fn remove(mesh: &MeshHandle, name: &Name, verb: Verb, asker: &Asker) -> Result<Changed, Error> {
+    let Removal { removed, messages_may_stay } = match mesh.run_removal(name, verb, &asker.shown()).await? {
+        Some(removal) => removal,
+        None if verb == Verb::Delete && was_deleted(&mesh.view(), name) => Removal::default(),
+        None => return Ok(Changed::default()),
     };
+    let Removed { mut done, missing } = removed;
     // This node has deleted the name, even if it had no such queue.
     if verb == Verb::Delete && done.first().is_none_or(|first| first.at.node != mesh.node_id()) {
         done.insert(0, At { at: mesh.name(), value: 0 });
     }
     let done = done.into_iter().map(|At { at, value }| At { at, value: Affected { messages: value } });
-    Ok(Report { done: done.collect(), missing })
+    let messages_may_stay = (!missing.is_empty()).then_some(messages_may_stay);
+    Ok(Changed { report: Report { done: done.collect(), missing }, messages_may_stay })
 }
 
 /// Whether a deletion is a repeated one, as by a client that goes from node to node.
@@ -464,5 +497,23 @@ impl Report {
             );
         }
         self.done.insert(0, At { at: node.mesh.name(), value: Affected { messages } });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_answer_of_an_earlier_release_is_judged_by_its_words() {
+        let may_stay = |why: &str, said: &str| {
+            let text =
+                format!(r#"{{"done":[],"missing":[{{"node":"000000000000000d","why":"{why}"}}]{said}}}"#);
+            serde_json::from_str::<Changed>(&text).unwrap().messages_may_stay()
+        };
+        let keeps = "down for 2 s, keeps what has no copy in reach";
+        assert!(may_stay("other words", r#","messages_may_stay":true"#));
+        assert!(!may_stay(keeps, r#","messages_may_stay":false"#));
+        assert!(may_stay(keeps, "") && !may_stay("is not running", ""));
     }
 }

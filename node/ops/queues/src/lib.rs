@@ -38,7 +38,7 @@ pub use bruit_watch::watch::callers::Caller;
 pub use self::{
     answers::Answers,
     audit::{AuditLog, Author, VALUE_MAX},
-    change::{Action, Affected, Asker, Report},
+    change::{Action, Affected, Asker, Changed, Report},
     count::Counts,
     create::{establish_pulled, subscribing},
     dead_to::DeadTo,

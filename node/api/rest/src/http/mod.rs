@@ -69,6 +69,8 @@ pub use bruit_queues::{
         target::Gone,
     },
 };
+#[doc(hidden)]
+pub use bruit_queues::Changed;
 // The answers that commands read.
 pub use self::handlers::{
     dismiss::Dismissed,

@@ -27,7 +27,7 @@ use crate::{
 const STARTING: Duration = Duration::from_secs(3);
 const JOINED_BY: Duration = Duration::from_millis(750);
 const STEP: Duration = Duration::from_millis(10);
-/// What the answer to a removal says of a node that may still be accepting messages.
+/// What the answer to a removal says of a node that may still be accepting messages. The commands of 0.4.0 look for these words.
 const KEEPS: &str = "keeps what has no copy in reach";
 
 /// Why a name is wanted, which decides what this node makes of it.
@@ -50,8 +50,18 @@ pub struct Removed {
     pub missing: Vec<Missing>,
 }
 
+/// What a removal has done, and what it could not.
+#[derive(Debug, Default)]
+#[doc(hidden)]
+pub struct Removal {
+    pub removed: Removed,
+    /// Whether a missing node may keep messages that were meant to go, because they have no copy in reach.
+    pub messages_may_stay: bool,
+}
+
 impl Missing {
-    /// Whether the node may keep messages that a removal was meant to take.
+    /// Whether the node may keep messages that a removal was meant to take. This is for the answers of 0.4.0 and earlier, which
+    /// say that only in words. Later ones have `messages_may_stay`.
     pub fn may_keep_messages(&self) -> bool {
         self.why.ends_with(KEEPS)
     }
@@ -82,6 +92,17 @@ impl MeshHandle {
     /// # Errors
     /// This node cannot store the change.
     pub async fn remove(&self, name: &Name, verb: Verb, asked_by: &str) -> Result<Option<Removed>, Refused> {
+        Ok(self.run_removal(name, verb, asked_by).await?.map(|it| it.removed))
+    }
+
+    /// [Remove](Self::remove), and also say whether messages may stay.
+    #[doc(hidden)]
+    pub async fn run_removal(
+        &self,
+        name: &Name,
+        verb: Verb,
+        asked_by: &str,
+    ) -> Result<Option<Removal>, Refused> {
         debug_assert!(verb.removes());
         let (mesh, name, asked_by) = (self.clone(), name.clone(), asked_by.to_owned());
         self.detached(async move {
@@ -108,7 +129,7 @@ impl MeshHandle {
             if !command.all_channels().is_some_and(|all| all.iter().all(|it| channels.contains(it))) {
                 return Ok(None);
             }
-            mesh.remove_everywhere(command, Verb::Delete, asked_by).await
+            Ok(mesh.remove_everywhere(command, Verb::Delete, asked_by).await?.map(|it| it.removed))
         })
         .await
     }
@@ -209,7 +230,7 @@ impl MeshHandle {
         mut command: Command,
         verb: Verb,
         asked_by: String,
-    ) -> Result<Option<Removed>, Refused> {
+    ) -> Result<Option<Removal>, Refused> {
         let name = command.name.clone();
         let holders = command.attendance.prepared.iter().filter(|(_, it)| it.is_held);
         let holders = BTreeSet::from_iter(holders.map(|(node, _)| *node));
@@ -231,7 +252,9 @@ impl MeshHandle {
         let absent = command.attendance.absent.clone();
         let Outcome { followed, mut missing } =
             command.close(id, verb == Verb::Delete && !name.is_ephemeral()).await?;
-        for node in missing.iter_mut().filter(|it| absent.get(&it.at.node) == Some(&None)) {
+        let may_be_running = |it: &Missing| absent.get(&it.at.node) == Some(&None);
+        let messages_may_stay = !had_settled || missing.iter().any(may_be_running);
+        for node in missing.iter_mut().filter(|it| may_be_running(it)) {
             node.why = format!("{}, {KEEPS}", node.why);
         }
         if !had_settled {
@@ -241,7 +264,7 @@ impl MeshHandle {
         }
         let others = followed.into_iter().map(|(at, followed)| At { at, value: followed.messages });
         let done = [own].into_iter().chain(others).filter(|it| holders.contains(&it.at.node)).collect();
-        Ok(Some(Removed { done, missing }))
+        Ok(Some(Removal { removed: Removed { done, missing }, messages_may_stay }))
     }
 }
 

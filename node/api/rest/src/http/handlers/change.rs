@@ -7,7 +7,7 @@ use bruit_broker::DECLARABLE;
 use bruit_cluster::ask::At;
 use bruit_gossip::Name;
 use bruit_http::reply::{self, Answer, TOPIC_NOT_FOUND, late_nodes};
-use bruit_queues::{Action, Asker, Report};
+use bruit_queues::{Action, Asker, Changed, Report};
 use bruit_wire::TopicName;
 
 use super::{names, publish::topic_name};
@@ -71,17 +71,18 @@ pub(crate) async fn apply(call: Call, action: Action) -> Answer {
         asked_by: call.query.first("asked_by"),
         asked_ms: call.query.number("asked_ms"),
     };
-    let report = call.queues().change(&name, action, &asker).await?;
+    let changed = call.queues().run_change(&name, action, &asker).await?;
     // It cannot be refused: scripts for nsqd send the same query to the endpoints of topics and of channels.
     let is_ignored = name.channel.is_none() && call.query.text("channel").is_some();
     let hint = is_ignored.then(|| "channel was ignored: this endpoint is about the whole topic".to_owned());
-    Ok(reply::hinted(answer(&call, &report, action), hint))
+    Ok(reply::hinted(answer(&call, &changed, action), hint))
 }
 
-fn answer(call: &Call, report: &Report, action: Action) -> Response {
+fn answer(call: &Call, changed: &Changed, action: Action) -> Response {
+    let report = &changed.report;
     let me = call.state.mesh.node_id();
     if call.query.is("format", "json") && !report.is_empty() {
-        reply::json(report)
+        reply::json(changed)
     } else if report.done.iter().any(|part| part.at.node != me) || !report.missing.is_empty() {
         reply::text(sentence(report, action))
     } else {

@@ -17,8 +17,7 @@ function told(name, state, report) {
   const messages = dropped > 0 ? ` ${count(dropped)} ${dropped === 1 ? 'message is' : 'messages are'} gone.` : ''
   const late = missing.map((place) => place.host).join(', ')
   const follows = late && ` ${late} ${missing.length === 1 ? 'follows when it is' : 'follow when they are'} back.`
-  const mayStay = missing.some(({ why }) => why.endsWith('no copy in reach'))
-  const stay = mayStay ? ' Messages that have no copy in reach stay: repeat this then.' : ''
+  const stay = report?.messages_may_stay ? ' Messages that have no copy in reach stay: repeat this then.' : ''
   return `${name} is ${state}${done.length > 0 ? ` on ${nodes(done)}` : ''}.${messages}${follows}${stay}`
 }
 
