@@ -28,6 +28,8 @@ impl Watch {
             };
             Some(NodeRow {
                 why: why.to_owned(),
+                // The first release, which is the one without SQS, may refuse a question.
+                is_silent: self.mesh.is_silent(id) && !view.lacks(id, Capability::Sqs),
                 is_unserved,
                 keeps_copies: keeps_copies(view, member),
                 drops_headers: view.lacks(id, Capability::Headers),

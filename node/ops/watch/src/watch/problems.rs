@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use bruit_broker::{Refused, dead_letter_channel};
+use bruit_broker::dead_letter_channel;
 use bruit_wire::{ChannelName, human::span};
 use tokio::time::Instant;
 
@@ -101,7 +101,7 @@ impl Watch {
             if id == view.me() {
                 node.figures = HostFigures { now_ms, ..self.host() };
                 // A drain refuses publishes on purpose, and must not page anybody.
-                node.figures.refusing.take_if(|why| *why == Refused::Draining.to_string());
+                node.figures.refusing.take_if(|_| self.broker.is_draining());
                 (node.copies, node.lapses) = (active.copies.clone(), Some(active.lapses.clone()));
             } else if node.is_absent() {
                 node.lost = stranded.iter().find(|(gone, ..)| *gone == id).map_or(0, |(.., held)| *held);

@@ -124,6 +124,9 @@ pub struct NodeRow {
     pub(crate) rtt_us: Option<u64>,
     /// Why there are no figures; empty if there are.
     pub why: String,
+    /// Whether the last question got no response, although its release takes questions.
+    #[serde(skip)]
+    pub(crate) is_silent: bool,
     pub sums: Sums,
     #[serde(skip)]
     pub(crate) backlog: Option<Backlog>,

@@ -23,8 +23,7 @@ pub(super) fn unanswered(mesh: &Snapshot) -> Vec<String> {
     let sentence = |node: &NodeRow| {
         let NodeRow { host, why, quic, .. } = node;
         // Gossip and questions take different ports, and a firewall may know only the first.
-        // The first release answers that it does not know the question.
-        match node.state == "alive" && why.starts_with("did not respond") && !why.contains("does not know") {
+        match node.state == "alive" && node.is_silent {
             true => format!("{host} {why}. If it runs, check that UDP {quic} (--mesh-address) is open."),
             false => format!("{host} {why}."),
         }

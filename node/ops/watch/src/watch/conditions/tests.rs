@@ -49,7 +49,12 @@ fn every_condition_holds_in_a_mesh_that_is_well() {
 #[test]
 fn nothing_is_said_to_hold_while_a_node_has_not_answered() {
     let mesh = checked(|mesh| {
-        mesh.nodes.push(NodeRow { why: "did not respond".into(), quic: "10.0.0.3:4161".into(), ..node(3) })
+        mesh.nodes.push(NodeRow {
+            why: "did not respond".into(),
+            is_silent: true,
+            quic: "10.0.0.3:4161".into(),
+            ..node(3)
+        })
     });
     assert!(mesh.conditions.iter().all(|condition| condition.state == State::Unknown));
     assert!(mesh.unanswered[0].contains("UDP 10.0.0.3:4161"));
