@@ -205,3 +205,29 @@ fn a_file_takes_the_values_that_the_command_takes_and_sets_them_once() {
     let refused = import("[policies]\nb = { keep = '1d' }\n'b/*' = { only = 'json:/n != 5' }");
     assert!(refused.code == Some(1) && refused.stdout.is_empty(), "{refused:?}");
 }
+
+#[test]
+fn the_policies_that_come_and_go_with_an_sqs_queue_are_audited_without_its_tags() {
+    let node = Node::start();
+    let http = node.http();
+    http.post_ok("/", "Action=CreateQueue&QueueName=q&Tag.1.Key=owner&Tag.1.Value=private");
+    http.post_ok("/", "Action=DeleteQueue&QueueUrl=q");
+    for did in ["set the policies of the queue q: expire=4d", "unset the policies of the queue q"] {
+        wait::until(did, || http.get("/events").text().contains(did));
+    }
+    assert!(!http.get("/events").text().contains("private"));
+}
+
+#[test]
+fn sqs_takes_its_extreme_attributes_and_a_fifo_queue_whatever_operators_have_set() {
+    let node = Node::start();
+    said(&node, &["policy", "set", "*/*", "priority=by header:p"]);
+    for (name, lease, retention) in [("least", 1, 60), ("most", 43_200, 1_209_600)] {
+        let request = format!(
+            "Action=CreateQueue&QueueName={name}.fifo&Attribute.1.Name=FifoQueue&Attribute.1.Value=true\
+             &Attribute.2.Name=VisibilityTimeout&Attribute.2.Value={lease}\
+             &Attribute.3.Name=MessageRetentionPeriod&Attribute.3.Value={retention}"
+        );
+        node.http().post_ok("/", request);
+    }
+}

@@ -99,10 +99,8 @@ pub(crate) async fn write(mut call: Call) -> Answer {
     }
 
     let policies = after.policies(&before, &name);
-    let listed = Vec::from_iter(policies.iter().map(|it| format!("{}={}", it.key, it.value))).join(", ");
-    let missing =
-        catalogue::change(&call, &name, policies, &format!("set the policies of the queue {name}: {listed}"))
-            .await?;
+    let did = catalogue::listing(&name, &policies);
+    let missing = catalogue::change(&call, &name, policies, &did).await?;
     Ok(hinted(call.reply_naming(missing, &Nothing {})?, crate::settings::hint(&attributes)))
 }
 

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use bruit_broker::{Policy, named_topic};
-use bruit_cluster::ask::Missing;
-use bruit_gossip::POLICIES_MAX;
-use bruit_queues::Existence;
+use bruit_cluster::{ask::Missing, policies::Setting};
+use bruit_queues::{Existence, QUEUE_POLICIES_MAX, Source, queue_policies_max};
 use bruit_wire::human::grouped;
 
 use crate::{
@@ -14,15 +13,9 @@ use crate::{
     call::Call,
     error::{Error, Kind, Result},
     name::QueueName,
-    peers,
     sees::{PATIENCE, announce, is_seen_elsewhere},
     settings::REDRIVE,
 };
-
-/// Most policies that the mesh may have when this API adds one. The rest is left to operators.
-pub(crate) const QUEUE_POLICIES_MAX: usize = POLICIES_MAX / 4 * 3;
-/// The same beside a node of 0.1.0, which drops the oldest of 16,384.
-const OLDER_POLICIES_MAX: usize = 12_288;
 
 /// The queue that a request names, if the client has the right and the queue exists.
 pub(crate) async fn named(
@@ -85,29 +78,19 @@ pub(crate) async fn exists(api: &Api, name: &QueueName) -> Result<bool> {
     Err(Kind::ServiceUnavailable.because(why))
 }
 
-/// Set a queue's policies in the client's name, and wait until they are on disk. An empty value unsets one.
-pub(crate) async fn set_policies(call: &Call, name: &QueueName, policies: &[Policy]) -> Result<Vec<Missing>> {
-    let mesh = &call.api.node().mesh;
-    let view = mesh.view();
-    let is_new = |policy: &&Policy| {
-        !policy.value.is_empty()
-            && !view
-                .policies_naming(name.topic())
-                .any(|it| it.pattern == policy.pattern && it.key == policy.key)
+/// Set a queue's policies, and wait until they are on disk. An empty value unsets one. The audit log says what the client `did`.
+pub(crate) async fn set_policies(
+    call: &Call,
+    name: &QueueName,
+    policies: &[Policy],
+    did: &str,
+) -> Result<Vec<Missing>> {
+    let settings = Vec::from_iter(policies.iter().map(Setting::of));
+    let source = Source::Attributes { queue: &name.queue, did };
+    let change = match call.api.queues().change_policies(&settings, source, &call.author()).await {
+        Err(bruit_queues::Error::TooManyPolicies) => return Err(no_room(&call.api)),
+        other => other?,
     };
-    let added = policies.iter().filter(is_new).count();
-    let has_older = view.members().iter().any(|member| peers::is_older(&view, member));
-    let (most, advice) =
-        if has_older { (OLDER_POLICIES_MAX, ", or upgrade all nodes") } else { (QUEUE_POLICIES_MAX, "") };
-    if added > 0 && view.policies().len() + added > most {
-        let why = format!(
-            "The mesh has room for {} policies of queues. Delete some queues or tags{advice}.",
-            grouped(most as f64)
-        );
-        return Err(Kind::OverLimit.because(why));
-    }
-
-    let change = call.api.queues().set_policies(policies, &call.author()).await?;
     match change.is_saved {
         true => Ok(change.missing),
         false => Err(Kind::ServiceUnavailable
@@ -115,7 +98,22 @@ pub(crate) async fn set_policies(call: &Call, name: &QueueName, policies: &[Poli
     }
 }
 
-/// Change the policies of a queue that exists, and audit that as what the client `did`.
+fn no_room(api: &Api) -> Error {
+    let most = queue_policies_max(&api.node().mesh.view());
+    let advice = if most < QUEUE_POLICIES_MAX { ", or upgrade all nodes" } else { "" };
+    let most = grouped(most as f64);
+    Kind::OverLimit.because(format!(
+        "The mesh has room for {most} policies of queues. Delete some queues or tags{advice}."
+    ))
+}
+
+/// What a client did that has set these policies.
+pub(crate) fn listing(name: &QueueName, policies: &[Policy]) -> String {
+    let listed = Vec::from_iter(policies.iter().map(|it| format!("{}={}", it.key, it.value))).join(", ");
+    format!("set the policies of the queue {name}: {listed}")
+}
+
+/// Change the policies of a queue that exists.
 pub(crate) async fn change(
     call: &Call,
     name: &QueueName,
@@ -125,8 +123,7 @@ pub(crate) async fn change(
     if policies.is_empty() {
         return Ok(Vec::new());
     }
-    let missing = set_policies(call, name, &policies).await?;
-    call.record(name, "policies set", did);
+    let missing = set_policies(call, name, &policies, did).await?;
     announce(&call.api, name, true, policies).await;
     Ok(missing)
 }

@@ -71,10 +71,16 @@ pub(crate) async fn create(mut call: Call) -> Answer {
     // Without it, an abandoned queue would fill the disk.
     after.retention.get_or_insert(USUAL_RETENTION);
     policies.extend(after.policies(&before, &name));
+    // What tags say stays out of the audit log.
+    let did = if policies.is_empty() {
+        format!("tagged the queue {name}")
+    } else {
+        catalogue::listing(&name, &policies)
+    };
     policies.extend(tags::policies_to_add(&followed, &name, request.tags)?);
 
     // The policies come first, so that they hold for the first message.
-    let mut missing = catalogue::set_policies(&call, &name, &policies).await?;
+    let mut missing = catalogue::set_policies(&call, &name, &policies, &did).await?;
     for part in [Name::topic(name.queue.topic.clone()), name.in_mesh()] {
         missing.extend(call.api.queues().create(&part, &call.author()).await?);
     }
@@ -185,7 +191,8 @@ pub(crate) async fn delete(mut call: Call) -> Answer {
         value: String::new(),
     };
     let policies = Vec::from_iter(view.policies_naming(name.topic()).filter(is_its).map(unset));
-    missing.extend(catalogue::set_policies(&call, &name, &policies).await?);
+    let did = format!("unset the policies of the queue {name}");
+    missing.extend(catalogue::set_policies(&call, &name, &policies, &did).await?);
     announce(&call.api, &name, false, policies).await;
     call.reply_naming(missing, &Nothing {})
 }

@@ -23,6 +23,46 @@ use crate::{
 /// How long a node that starts keeps clients waiting for the policies of its mesh.
 const FIRST_NEWS: Duration = Duration::from_secs(1);
 
+/// A policy to set, or to unset if it has no value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct Setting {
+    pub pattern: String,
+    pub key: String,
+    pub value: Option<String>,
+}
+
+impl Setting {
+    pub fn new(pattern: &str, key: &str, value: Option<&str>) -> Self {
+        Self { pattern: pattern.to_owned(), key: key.to_owned(), value: value.map(str::to_owned) }
+    }
+
+    /// An empty value unsets the policy.
+    pub fn of(Policy { pattern, key, value }: &Policy) -> Self {
+        Self::new(pattern, key, Some(value.as_str()).filter(|it| !it.is_empty()))
+    }
+
+    /// The policy that it sets.
+    pub fn policy(&self) -> Option<Policy> {
+        let Self { pattern, key, value } = self.clone();
+        Some(Policy { pattern, key, value: value? })
+    }
+
+    /// Its bytes in the catalogue, without the author's name.
+    pub fn size(&self) -> usize {
+        self.pattern.len() + self.key.len() + self.value.as_ref().map_or(0, String::len)
+    }
+}
+
+/// What the catalogue keeps of a policy that is unset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum Unset {
+    Remembered,
+    /// Nothing after a week, so that queues that come and go use up no room.
+    Forgotten,
+}
+
 /// Have the broker follow the policies as they are now: those of the mesh, and those `configured` for this node. Return the
 /// view that shows them.
 pub fn apply(mesh: &MeshHandle, broker: &Broker, configured: &[Policy]) -> Arc<View> {
@@ -194,27 +234,34 @@ impl MeshHandle {
 
     /// Set a policy in the whole mesh, or unset it. It applies in any case; return whether it is on disk here too.
     pub async fn set_policy(&self, pattern: String, key: String, value: Option<String>, by: String) -> bool {
-        self.core.input(Input::Policy { pattern: pattern.clone(), key: key.clone(), value, by });
-        self.core.show();
-        if let Some(policy) = self.view().policy(&pattern, &key) {
-            self.core.route_changes.lock().narrow(policy, None);
-        }
-        self.core.saves.settled_at_first_try().await
+        self.store_policies(&[Setting { pattern, key, value }], &by, Unset::Remembered).await
     }
 
     /// Like [`set_policy`](Self::set_policy), for several that belong to one queue. An empty value unsets a policy, and the mesh
     /// forgets that after a week.
     pub async fn set_policies(&self, policies: Vec<Policy>, by: &str) -> bool {
-        if policies.is_empty() {
+        self.store_policies(&Vec::from_iter(policies.iter().map(Setting::of)), by, Unset::Forgotten).await
+    }
+
+    /// Write settings into the catalogue, unchecked. They apply in any case; return whether they are on disk here too.
+    #[doc(hidden)]
+    pub async fn store_policies(&self, settings: &[Setting], by: &str, unset: Unset) -> bool {
+        if settings.is_empty() {
             return true;
         }
-        for Policy { pattern, key, value } in policies {
-            self.core.input(match value.is_empty() {
-                true => Input::ForgetPolicy { pattern, key },
-                false => Input::Policy { pattern, key, value: Some(value), by: by.to_owned() },
+        for Setting { pattern, key, value } in settings.iter().cloned() {
+            self.core.input(match (value, unset) {
+                (None, Unset::Forgotten) => Input::ForgetPolicy { pattern, key },
+                (value, _) => Input::Policy { pattern, key, value, by: by.to_owned() },
             });
         }
         self.core.show();
+
+        // This node has not heard of its own routes late.
+        let view = self.view();
+        for policy in settings.iter().filter_map(|it| view.policy(&it.pattern, &it.key)) {
+            self.core.route_changes.lock().narrow(policy, None);
+        }
         self.core.saves.settled_at_first_try().await
     }
 }

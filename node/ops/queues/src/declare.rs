@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use bruit_broker::{ARRANGEMENTS, Policy, default_key};
-use bruit_cluster::{Creation, ask::Missing};
-use bruit_gossip::{Name, POLICY_MAX};
+use bruit_broker::{ARRANGEMENTS, default_key, plain_key};
+use bruit_cluster::{Creation, ask::Missing, policies::Setting};
+use bruit_gossip::Name;
 use serde::Serialize;
 
-use crate::{audit::Author, error::Error, policies::BY_MAX, queues::Queues};
+use crate::{audit::Author, error::Error, policies::source::Source, queues::Queues};
 
 #[derive(Debug, Default, Serialize)]
 pub struct Declared {
@@ -21,14 +21,14 @@ pub struct Declared {
 }
 
 /// By policy: its default, or `None` to remove that.
-type Defaults<'a> = BTreeMap<&'a str, Option<String>>;
+type Defaults<'a> = BTreeMap<&'a str, Option<&'a str>>;
 
 impl Queues {
     /// Create a topic, or a topic and a channel, and store default policies for it. An empty value removes one, and those that are
     /// not named stay. Only what differs is changed and audited.
     ///
     /// # Errors
-    /// A policy is invalid, and nothing was done. Or there is no room for a policy or a name.
+    /// A policy is refused, and nothing was done. Or there is no room for a name.
     pub async fn declare(
         &self,
         name: &Name,
@@ -38,60 +38,48 @@ impl Queues {
         let mesh = &self.node.mesh;
         let pattern =
             name.channel.as_ref().map_or_else(|| name.topic.to_string(), |it| format!("{}/{it}", name.topic));
-        let mut wanted = parse(name, &pattern, typed)?;
+        let mut wanted = defaults(name, typed)?;
         replace_other_arrangements(&mut wanted)?;
+        let settings = Vec::from_iter(
+            wanted.iter().map(|(key, value)| Setting::new(&pattern, &default_key(key), *value)),
+        );
 
         // Policies first: `start` and `only` have to apply from the channel's first message on.
-        let mut declared = Declared::default();
-        for (key, value) in &wanted {
-            let key = default_key(key);
-            if mesh.current_view().await.policy(&pattern, &key).map(|it| &it.value) != value.as_ref() {
-                declared.missing =
-                    self.set_policy(&pattern, &key, value.as_deref(), true, author).await?.missing;
-                declared.changed = true;
-            }
-        }
+        let applied = self.change_policies(&settings, Source::Declaration, author).await?;
+        let mut declared =
+            Declared { changed: applied.has_changed, missing: applied.missing, ..Declared::default() };
         if !mesh.is_established(name) {
             mesh.establish(&Name::topic(name.topic.clone()), Creation::Queue).await?;
             declared.missing = self.create(name, author).await?;
             declared.changed = true;
         }
-        Ok(Declared { overridden: self.overriding(name, &wanted), ..declared })
+        Ok(Declared { overridden: self.overriding(name, &settings), ..declared })
     }
 
-    fn overriding(&self, name: &Name, wanted: &Defaults<'_>) -> BTreeMap<String, String> {
-        let policies = self.node.broker.policies();
+    fn overriding(&self, name: &Name, settings: &[Setting]) -> BTreeMap<String, String> {
+        let (view, policies) = (self.node.mesh.view(), self.node.broker.policies());
         let topic = name.topic.as_str();
         let about = policies.about(topic, name.channel.as_ref().map(|it| it.as_str()));
-        let instead = |(key, value): (&&str, &Option<String>)| {
+        let instead = |setting: &Setting| {
+            let (key, default) = (plain_key(&setting.key), view.policy(&setting.pattern, &setting.key)?);
             let competes =
-                |other: &str| other == *key || [other, key].iter().all(|it| ARRANGEMENTS.contains(it));
+                |other: &str| other == key || [other, key].iter().all(|it| ARRANGEMENTS.contains(it));
             let policy = about.iter().find(|it| competes(&it.key) && !policies.is_declared(topic, it))?;
-            (policy.value != *value.as_ref()? || policy.key != *key)
+            (policy.value != default.value || policy.key != key)
                 .then(|| (policy.key.clone(), policy.value.clone()))
         };
-        wanted.iter().filter_map(instead).collect()
+        settings.iter().filter_map(instead).collect()
     }
 }
 
-fn parse<'a>(name: &Name, pattern: &str, typed: &[(&'a str, String)]) -> Result<Defaults<'a>, Error> {
+fn defaults<'a>(name: &Name, typed: &'a [(&str, String)]) -> Result<Defaults<'a>, Error> {
     // Such names come and go, and their policies would stay.
     if name.is_ephemeral() && !typed.is_empty() {
         return Err(Error::InvalidPolicy(
             "an #ephemeral name has no defaults: match it with `bruit policy set`".to_owned(),
         ));
     }
-    let mut defaults = Defaults::new();
-    for (key, value) in typed {
-        let policy = Policy { pattern: pattern.to_owned(), key: default_key(key), value: value.clone() };
-        let policy = (!value.is_empty()).then(|| policy.typed()).transpose().map_err(Error::InvalidPolicy)?;
-        let size = policy.as_ref().map_or(0, |it| pattern.len() + it.key.len() + it.value.len() + BY_MAX);
-        if size > POLICY_MAX {
-            return Err(Error::PolicyTooLong(size));
-        }
-        defaults.insert(key, policy.map(|it| it.value));
-    }
-    Ok(defaults)
+    Ok(typed.iter().map(|(key, value)| (*key, Some(value.as_str()).filter(|it| !it.is_empty()))).collect())
 }
 
 /// A channel follows one of the [`ARRANGEMENTS`], so declaring one removes the others.

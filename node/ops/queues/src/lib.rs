@@ -47,7 +47,12 @@ pub use self::{
     exists::Existence,
     messages::errors::LastErrors,
     moving::{Destination, MOVED_MAX},
-    policies::PolicyChange,
+    policies::{
+        Applied,
+        checks::{QUEUE_POLICIES_MAX, queue_policies_max},
+        released::PolicyChange,
+        source::Source,
+    },
     publish::Publisher,
     queues::Queues,
     released::{MESSAGE_OVERHEAD, Published, ROUTED_GROUP_MAX, Routed, Router, Taken},

@@ -1,0 +1,136 @@
+//! Whether policies that can be read can also hold in this mesh, and whether it has room for them.
+
+use bruit_broker::{ARRANGEMENTS, Policy, SQS_HOME, STORE, is_route};
+use bruit_cluster::{
+    ask::NodeName,
+    policies::{Setting, capability_for},
+};
+use bruit_gossip::{Capability, POLICIES_MAX, View};
+use bruit_homes::is_home_text;
+
+use super::source::Source;
+use crate::{error::Error, queues::Queues};
+
+/// Most policies that the mesh may have when a queue's attributes add one. The rest is left to operators.
+#[doc(hidden)]
+pub const QUEUE_POLICIES_MAX: usize = POLICIES_MAX / 4 * 3;
+/// The same beside a node of 0.1.0, which drops the oldest of 16,384.
+const OLDER_POLICIES_MAX: usize = 12_288;
+
+/// Which of those two limits applies.
+#[doc(hidden)]
+pub fn queue_policies_max(view: &View) -> usize {
+    let has_older = view.members().iter().any(|member| view.lacks(member.peer.id, Capability::Sqs));
+    if has_older { OLDER_POLICIES_MAX } else { QUEUE_POLICIES_MAX }
+}
+
+pub(super) fn check_room(view: &View, settings: &[Setting], source: Source<'_>) -> Result<(), Error> {
+    let exists = |it: &Setting| view.policy(&it.pattern, &it.key).is_some();
+    let added = settings.iter().filter(|it| it.value.is_some() && !exists(it)).count();
+    let removed = settings.iter().filter(|it| it.value.is_none() && exists(it)).count();
+    let most =
+        if matches!(source, Source::Attributes { .. }) { queue_policies_max(view) } else { POLICIES_MAX };
+    if added > 0 && view.policies().len() + added > most + removed {
+        return Err(Error::TooManyPolicies);
+    }
+    Ok(())
+}
+
+/// Whether a setting that has been read is to be stored.
+pub(super) fn has_effect(view: &View, setting: &Setting, source: Source<'_>) -> Result<bool, Error> {
+    let stored = view.policy(&setting.pattern, &setting.key).map(|it| &it.value);
+    match (source, &setting.value) {
+        (Source::Declaration, value) => Ok(stored != value.as_ref()),
+        (Source::Operator { .. }, None) if stored.is_none() => Err(Error::NoPolicy),
+        // The exports of 0.2.0 have it, and have to be imported as before.
+        (Source::Operator { .. }, Some(value)) if setting.key == SQS_HOME => match is_home_text(value) {
+            true => Ok(false),
+            false => Err(Error::InvalidPolicy(format!(
+                "{SQS_HOME} is kept by the nodes: to move a home, drain or restart its node"
+            ))),
+        },
+        _ => Ok(true),
+    }
+}
+
+impl Queues {
+    /// Check a setting against the nodes, queues and policies that there are now.
+    pub(super) fn check_setting(&self, setting: &Setting, source: Source<'_>) -> Result<(), Error> {
+        match (setting.policy(), source) {
+            // Such a client knows nothing of policies, and must get its FIFO queue even if `*/*` has a priority.
+            (None, _) | (_, Source::Attributes { .. }) => Ok(()),
+            (Some(policy), _) => self.check_policy(&policy),
+        }
+    }
+
+    /// Whether a policy that can be read can also hold in this mesh.
+    ///
+    /// # Errors
+    /// The error says what to do first.
+    pub fn check_policy(&self, policy: &Policy) -> Result<(), Error> {
+        self.check_capabilities(&policy.key, &policy.value)?;
+        self.check_store(policy)?;
+        self.check_arrangement(policy)
+    }
+
+    /// Refuse `store=off` for a topic with channels, where it would change nothing.
+    fn check_store(&self, policy: &Policy) -> Result<(), Error> {
+        if (policy.key.as_str(), policy.value.as_str()) != (STORE, "off") {
+            return Ok(());
+        }
+        let view = self.node.mesh.view();
+        let mut topics = view.topics().into_iter().filter(|topic| policy.matches_topic(topic.as_str()));
+        let found = topics.find_map(|topic| Some((view.channels(topic.as_str()).into_iter().next()?, topic)));
+        let Some((channel, topic)) = found else { return Ok(()) };
+        Err(Error::InvalidPolicy(format!(
+            "{topic} has to store its messages for the channel {channel}: move its consumers to the target of a route, and run bruit \
+             channel delete {topic} {channel}"
+        )))
+    }
+
+    /// Refuse to give a channel a second one of `order`, `priority` and `fair`.
+    fn check_arrangement(&self, policy: &Policy) -> Result<(), Error> {
+        if !ARRANGEMENTS.contains(&policy.key.as_str()) {
+            return Ok(());
+        }
+        let (view, followed) = (self.node.mesh.view(), self.node.broker.policies());
+        let rival_in = |topic: &str, channel: &str| {
+            let is_rival = |it: &&Policy| {
+                it.key != policy.key
+                    && ARRANGEMENTS.contains(&it.key.as_str())
+                    && !followed.is_declared(topic, it)
+            };
+            let rival = followed.about(topic, Some(channel)).into_iter().find(is_rival);
+            rival
+                .filter(|_| policy.is_about(topic, Some(channel)))
+                .map(|it| (format!("{topic}/{channel}"), it))
+        };
+        // The pattern stands for the channels that are yet to come.
+        let own = policy.pattern.split_once('/').and_then(|(topic, channel)| rival_in(topic, channel));
+        let existing = || {
+            let mut topics = view.topics().into_iter().filter(|topic| policy.matches_topic(topic.as_str()));
+            topics.find_map(|topic| {
+                view.channels(topic.as_str()).iter().find_map(|it| rival_in(topic.as_str(), it.as_str()))
+            })
+        };
+        let Some((channel, Policy { pattern, key, .. })) = own.or_else(existing) else { return Ok(()) };
+        Err(Error::InvalidPolicy(format!(
+            "{channel} has the policy {key}, and can have only one of order, priority and fair: choose another pattern, or \
+             first run bruit policy unset '{pattern}' {key}"
+        )))
+    }
+
+    /// Refuse a policy that holds only if all nodes follow it, while one cannot. One that is away may come back as it was.
+    fn check_capabilities(&self, key: &str, value: &str) -> Result<(), Error> {
+        let view = self.node.mesh.view();
+        let Some(needed) = capability_for(key, value) else { return Ok(()) };
+        let Some(older) = view.members().iter().find(|member| view.lacks(member.peer.id, needed)) else {
+            return Ok(());
+        };
+        let NodeName { node, host } = NodeName::of(older);
+        let key = if is_route(key) { "routes" } else { key };
+        Err(Error::InvalidPolicy(format!(
+            "{host} ({node}) runs a release that does not know {key}: upgrade it first, or have it forgotten if it is gone"
+        )))
+    }
+}
