@@ -62,3 +62,10 @@ pub use self::{
     sums::Sums,
     survey::{Absent, Survey},
 };
+
+#[doc(hidden)]
+pub use self::policies::{
+    preview::{Losses, Viewer},
+    route_effects::{bypassed_quota, refusing_behind, topics_behind},
+    sifting::Lost,
+};

@@ -1,9 +1,14 @@
 //! The one entrance for changes of policies, whichever protocol asks. That has checked the client's rights.
 //!
 //! A change is read as its [`source`] writes it, and passes the [`checks`]. Only then is any of it stored, audited and spread.
+//! A [`preview`] reads and checks in the same way, and says what a change would cost.
 
 pub(crate) mod checks;
+mod notes;
+pub(crate) mod preview;
 pub(crate) mod released;
+pub(crate) mod route_effects;
+pub(crate) mod sifting;
 pub(crate) mod source;
 
 use bruit_broker::{HOME, plain_key};

@@ -56,6 +56,8 @@ pub use bruit_http::{
     reply,
     serve::{Prelude, Service, TakeShortcut, has_tls, scheme, serve_with},
 };
+#[doc(hidden)]
+pub use bruit_queues::Changed;
 pub use bruit_queues::{
     Affected, Report,
     messages::{
@@ -69,15 +71,13 @@ pub use bruit_queues::{
         target::Gone,
     },
 };
-#[doc(hidden)]
-pub use bruit_queues::Changed;
+pub use bruit_queues::{Losses, Lost};
 // The answers that commands read.
 pub use self::handlers::{
     dismiss::Dismissed,
     events::Events,
-    policies::{HomeRow, Losses, PolicyRow},
+    policies::{HomeRow, PolicyRow},
     routes::{Explained, ReachedRow, RouteRow, Routes},
-    sifting::Lost,
     unauthorized::{Checking, Unauthorized},
     usage::{DiskUsage, UsageRow},
 };

@@ -26,7 +26,6 @@ pub(super) mod queues;
 pub(super) mod read;
 mod refusing;
 pub(super) mod routes;
-pub(super) mod sifting;
 pub(super) mod stats;
 pub(super) mod tail;
 pub(super) mod unauthorized;

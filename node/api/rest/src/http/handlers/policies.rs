@@ -1,30 +1,20 @@
 //! `/policies`: mesh-wide settings for the topics and channels that match a pattern.
 
-use bruit_access::{auth::lacks, http_client::escaped};
-use bruit_broker::{
-    Broker, DEAD_TO, HOME, KEYS, Loss, Policies, Policy, QUOTA, SQS_HOME, STORE, Sifted, Trial,
-    dead_letter_channel, default_key, glob_for, is_route, is_source, plain_key,
-};
+use bruit_access::auth::lacks;
+use bruit_broker::{DEAD_TO, KEYS, Policies, Policy, QUOTA, default_key, is_route, plain_key};
 use bruit_cluster::{
-    ask::{At, INTERACTIVE, Missing, NodeName, Request, SCAN, Who},
-    policies,
+    ask::NodeName,
+    policies::{self, Setting},
 };
 use bruit_gossip::{Term, View};
 use bruit_http::reply::{self, Answer, ApiError};
-use bruit_queues::PolicyChange;
-use bruit_wire::{
-    ChannelName,
-    auth::{Grant, Scope},
-    human::{counted, grouped},
-};
+use bruit_queues::{Applied, Source, Viewer};
+use bruit_wire::{ChannelName, auth::Scope};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{
-    refusing,
-    sifting::{self, Lost},
-};
+use super::refusing;
 use crate::http::call::Call;
 
 /// The policy that stands for SQS's RedrivePolicy.
@@ -46,33 +36,6 @@ pub struct PolicyRow {
     /// Whether it decides for the queue that was asked about; a more specific one may cover it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub holds: Option<bool>,
-}
-
-/// What a change would cost.
-#[derive(Default, Serialize, Deserialize)]
-pub struct Losses {
-    pub losses: Vec<At<Lost>>,
-    #[serde(default)]
-    pub missing: Vec<Missing>,
-    /// The value as the mesh will have it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub value: Option<String>,
-    /// How many of the latest messages the policy `only` would let through.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub only: Option<Sifted>,
-    /// Waiting messages that the policy `only` would finish unseen. They are apart from `losses`, for which scripts have to say
-    /// yes.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub filtered: Vec<At<Lost>>,
-    /// Whether more messages wait than were looked at for that.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub filtered_more: bool,
-    /// How many of the latest messages have the key of the policy `order` or `dedupe`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    keyed: Option<Sifted>,
-    /// Warnings for the user, as sentences without a full stop.
-    #[serde(default)]
-    pub notes: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -148,238 +111,23 @@ pub(crate) async fn list(call: Call) -> Answer {
 
 /// `GET /policies/losses?pattern=&key=&value=`: how many messages would go at once, on all nodes, if this policy were set, or
 /// unset if there is no value.
-pub(crate) async fn losses(mut call: Call) -> Answer {
+pub(crate) async fn losses(call: Call) -> Answer {
     let query = &call.query;
-    let pattern = query.required("pattern")?;
-    let key = query.required("key")?;
-    // A peer has judged what its client typed.
-    let read =
-        if call.is_from_peer() || query.flag("force", false) { Policy::written } else { Policy::typed };
-    let changed =
-        query.first("value").map(|value| read(Policy { pattern: pattern.clone(), key: key.clone(), value }));
-    let changed = changed.transpose().map_err(ApiError::invalid)?;
-    if let Some(policy) = &changed {
-        // In the words that every version reads.
-        call.peer_query = TrialRequest(policy).target().1;
-    }
-    if let Some(policy) = changed.as_ref().filter(|_| !call.is_from_peer()) {
-        call.queues().check_policy(policy)?;
-    }
-    if let Some(route) = changed.as_ref().filter(|_| is_route(&key) && call.is_from_peer()) {
-        // A route drops nothing, and there may be many thousands to compare.
-        return Ok(reply::json(&Losses { keyed: try_here(&call, route).await, ..Losses::default() }));
-    }
-    let trial = changed.as_ref().filter(|_| !is_route(&key)).and_then(Trial::of);
-    let state = &call.state;
-    let view = &state.mesh.current_view().await;
-    let others = policies::of(view, &state.config.policies);
-    let others = others.filter(|policy| policy.pattern != pattern || policy.key != key);
-    let topics: Vec<_> = state.broker.topics().chain(state.watch.taken_over()).collect();
-    let (before, after) = (
-        Policies::new(policies::of(view, &state.config.policies)),
-        Policies::new(others.chain(changed.clone())),
-    );
-    let mut found = state.broker.losses(&topics, &after).await;
-    // A node that has just started retains all history for a while. That it ceases to is not this change's doing.
-    let retention = |policies: &Policies, topic: &str| (policies.keep(topic), policies.history(topic));
-    found.retain(|it| {
-        it.channel.is_some() || retention(&before, it.topic.as_str()) != retention(&after, it.topic.as_str())
-    });
-    let (filtered, filtered_more) = sifting::filtered(&topics, &before, &after).await;
-    let filtered = filtered.into_iter().map(|lost| call.here(lost)).collect();
-    let mut report = Losses { filtered, filtered_more, ..Losses::default() };
-    if let Some(policy) = changed {
-        report.only = Broker::sift(&topics, &policy).await;
-        report.keyed = sifting::keyed(&topics, &policy).await;
-        report.notes = notes(&policy, view, call.grant());
-        report.notes.extend(note_on_home(&policy, view, &after));
-        report.notes.extend(note_on_routing(&policy, view, &after));
-        report.notes.extend(note_on_backoff(&policy, &after));
-        report.notes.extend(refusing::notes_on_quota(&policy, view, &after));
-        report.value = Some(policy.value);
-    }
-    let lost = |Loss { topic, channel, messages, dead }| call.here(Lost { topic, channel, messages, dead });
-    report.losses.extend(found.into_iter().map(lost));
-    let answers = call.ask::<Losses>(Who::All, SCAN, None).await;
-    for At { value: theirs, .. } in answers.nodes {
-        for (all, theirs) in [(&mut report.only, theirs.only), (&mut report.keyed, theirs.keyed)] {
-            if let (Some(all), Some(theirs)) = (all, theirs) {
-                all.messages += theirs.messages;
-                all.fit += theirs.fit;
-            }
-        }
-        report.losses.extend(theirs.losses);
-        report.filtered.extend(theirs.filtered);
-        report.filtered_more |= theirs.filtered_more;
-    }
-    withhold_bodies(&call, &pattern, &mut report);
-    report.notes.extend(trial.map(|trial| notes_on_trial(&key, &trial, &report)).unwrap_or_default());
-    report.missing = answers.missing;
-    Ok(reply::json(&report))
-}
-
-fn notes_on_trial(key: &str, trial: &Trial, report: &Losses) -> Vec<String> {
-    let found = report.keyed.filter(|keyed| keyed.messages > 0).map(|Sifted { messages, fit }| {
-        let fit = if fit == 0 { "none".to_owned() } else { grouped(fit as f64) };
-        let sought = if matches!(trial, Trial::Priority(_)) { "a number" } else { "its key" };
-        format!("{key} finds {sought} in {fit} of the last {}", counted(messages, "message"))
-    });
-    let fits_none = report.keyed.or(report.only).is_none_or(|it| it.fit == 0);
-    found.into_iter().chain(trial.hint().filter(|_| fits_none)).collect()
-}
-
-/// Has a node try a policy on its latest messages.
-struct TrialRequest<'a>(&'a Policy);
-
-impl Request for TrialRequest<'_> {
-    type Response = Losses;
-
-    fn target(&self) -> (impl AsRef<str> + Send, String) {
-        let Policy { pattern, key, value } = self.0;
-        (
-            "/policies/losses",
-            format!("pattern={}&key={}&value={}", escaped(pattern), escaped(key), escaped(value)),
-        )
-    }
-}
-
-async fn try_here(call: &Call, route: &Policy) -> Option<Sifted> {
-    let topics = call.state.broker.topics().chain(call.state.watch.taken_over());
-    let sources = Vec::from_iter(topics.filter(|topic| is_source(&route.pattern, topic.name().as_str())));
-    sifting::keyed(&sources, route).await
-}
-
-/// The warning for a route whose conditions none of the latest messages meets.
-async fn idle_route_warning(call: &Call, policy: &Policy) -> Option<String> {
-    let route = Some(policy).filter(|it| is_route(&it.key))?.clone().written().ok()?;
-    let mut messages = try_here(call, &route).await.filter(|mine| mine.fit == 0)?.messages;
-    let others = call.state.mesh.request(Who::All, &TrialRequest(&route), INTERACTIVE).await;
-    for theirs in others.nodes.iter().filter_map(|node| node.value.keyed) {
-        messages += (theirs.fit == 0).then_some(theirs.messages)?;
-    }
-
-    let none = (messages > 0)
-        .then(|| format!("none of the last {} would take this route", counted(messages, "message")));
-    let parts = Vec::from_iter(none.into_iter().chain(Trial::of(&route)?.hint()));
-    (!parts.is_empty()).then(|| format!("{}. ", parts.join(": ")))
-}
-
-/// Take out what would confirm guesses about bodies that the caller may not read. An administrator has to see what a filter
-/// does, and can count messages by their text anyway.
-fn withhold_bodies(call: &Call, pattern: &str, report: &mut Losses) {
-    let grant = call.grant();
-    if call.state.is_open() || call.is_from_peer() || grant.is_some_and(|grant| grant.may(Scope::Admin)) {
-        return;
-    }
-    // Nodes sum over all topics that match, so it has to have the right to all of them.
-    let topic = topics_of(pattern);
-    if let Some(grant) = grant.filter(|grant| grant.may_consume(topic)) {
-        report
-            .filtered
-            .retain(|lost| lost.value.channel.as_ref().is_some_and(|it| grant.may_subscribe(topic, it)));
-        return;
-    }
-    if ["only", "order", "dedupe", "priority", "fair"]
-        .contains(&plain_key(&call.query.first("key").unwrap_or_default()))
-    {
-        let note = "the policy was not tried on messages: that takes the scope admin, or topics that the token may consume";
-        report.notes.push(note.to_owned());
-    }
-    (report.only, report.keyed, report.filtered, report.filtered_more) = (None, None, Vec::new(), false);
-}
-
-/// Warnings to show before a policy is set.
-fn notes(policy: &Policy, view: &View, grant: Option<&Grant>) -> Vec<String> {
-    let (mut is_about_any, mut without) = (false, Vec::new());
-    for topic in view.topics().iter().filter(|topic| policy.matches_topic(topic.as_str())) {
-        if !policy.pattern.contains('/') {
-            is_about_any = true;
-            break;
-        }
-        let channels = view.channels(topic.as_str()).into_iter();
-        for channel in channels.filter(|channel| policy.is_about(topic.as_str(), Some(channel.as_str()))) {
-            is_about_any = true;
-            if dead_letter_channel(topic, &channel).is_none() {
-                without.push(format!("{topic}/{channel}"));
-            }
-        }
-    }
-    let mut notes = Vec::new();
-    if !is_about_any {
-        // `data.*` is as likely to be meant as it is written, and `data*` may be beyond a team's permissions.
-        let is_allowed = |glob: &String| {
-            grant.is_none_or(|it| it.may(Scope::Admin) || it.manages_part_of(topics_of(glob)))
-        };
-        let meant = glob_for(&policy.pattern)
-            .filter(|glob| policy.key != QUOTA && is_allowed(glob))
-            .map(|glob| format!("; for any characters write * alone: {glob}"));
-        notes.push(format!(
-            "there is nothing yet that matches {}{}",
-            policy.pattern,
-            meant.unwrap_or_default()
-        ));
-    }
-    // Only `keep` takes both times and sizes.
-    if let Some(minutes) =
-        policy.value.strip_suffix('m').filter(|number| policy.key == "keep" && !number.contains(' '))
-    {
-        notes.push(format!("{minutes}m means {minutes} minutes; a size is written as {minutes}MiB"));
-    }
-    if let Some(first) = without.first().filter(|_| policy.makes_dead_letters()) {
-        let more = if without.len() > 1 { format!(" and {} more", without.len() - 1) } else { String::new() };
-        notes.push(format!("{first}{more} cannot have dead letters: the messages are dropped there"));
-    }
-    notes
-}
-
-/// What a policy means for a topic with a home, or without one.
-fn note_on_home(policy: &Policy, view: &View, after: &Policies) -> Option<String> {
-    let topics = policy.pattern.split('/').next()?;
-    let without_home = || {
-        let known = view
-            .topics()
-            .into_iter()
-            .map(|topic| topic.to_string())
-            .filter(|topic| policy.matches_topic(topic));
-        // A pattern stands for the topics that are yet to come.
-        known.chain([topics.to_owned()]).any(|topic| !after.has_home(&topic))
+    let setting = Setting {
+        pattern: query.required("pattern")?,
+        key: query.required("key")?,
+        value: query.first("value"),
     };
-    let meaning = match policy.key.as_str() {
-        SQS_HOME => return Some(format!("{SQS_HOME} is kept by the nodes, and this changes nothing")),
-        HOME if policy.value == "one" && !after.has_home(topics) => {
-            return Some("#ephemeral topics and the nodes' own events have no home".to_owned());
-        }
-        HOME if policy.value == "any" && after.has_home(topics) => {
-            return Some("a FIFO queue keeps its home".to_owned());
-        }
-        "order" => "messages that are published at different nodes have no order",
-        "dedupe" => "a repeat that is published at another node is stored again",
-        _ => return None,
-    };
-    without_home()
-        .then(|| format!("{meaning}, unless the topic has a home: bruit policy set '{topics}' home=one"))
+    let losses = call.queues().preview_policy(&setting, source(&call), &viewer(&call), call.reach()).await?;
+    Ok(reply::json(&losses))
 }
 
-/// Without a backoff, a short outage uses up all attempts of every message.
-fn note_on_backoff(Policy { pattern, key, value }: &Policy, after: &Policies) -> Option<String> {
-    let (topic, channel) = pattern.split_once('/')?;
-    let retries = key == "max-attempts" && value.split(' ').next() != Some("1");
-    (retries && after.backoff(topic, channel).is_none()).then(|| {
-        format!("unless consumers ask for a delay, a short outage uses up all attempts: bruit policy set '{pattern}' 'backoff=1s 10m'")
-    })
+fn source(call: &Call) -> Source<'static> {
+    Source::Operator { is_forced: call.query.flag("force", false) }
 }
 
-/// What becomes of messages that have nowhere to go.
-fn note_on_routing(Policy { pattern, key, value }: &Policy, view: &View, after: &Policies) -> Option<String> {
-    match key.as_str() {
-        STORE if value == "off" => Some(format!(
-            "messages that take no route are dropped; to keep them: bruit route add '{pattern}' TOPIC --otherwise"
-        )),
-        DEAD_TO if !view.knows(value) && !after.is_routed(value) => {
-            Some(format!("dead letters stay where they are until {value} exists: bruit topic create {value}"))
-        }
-        _ => None,
-    }
+fn viewer(call: &Call) -> Viewer<'_> {
+    Viewer { grant: call.grant(), is_open: call.state.is_open(), is_team: call.team().is_some() }
 }
 
 /// `POST /policies/set?pattern=&key=&value=&by=`
@@ -411,28 +159,16 @@ pub(super) async fn apply(call: &Call, (pattern, key): (&str, &str), value: Opti
     for value in value.map(str::to_owned).into_iter().chain(before) {
         check_may_pass_on(call, &Policy { pattern: pattern.to_owned(), key: key.to_owned(), value })?;
     }
-    let is_forced = call.query.flag("force", false);
-    let PolicyChange { is_saved, missing } =
-        call.queues().set_policy(pattern, key, value, is_forced, &call.author()).await?;
 
-    let policy = value.map(|value| Policy {
-        pattern: pattern.to_owned(),
-        key: key.to_owned(),
-        value: value.to_owned(),
-    });
+    let setting = Setting::new(pattern, key, value);
+    let policy = setting.policy();
+    let Applied { is_saved, missing, .. } =
+        call.queues().change_policies(&[setting], source(call), &call.author()).await?;
+
     let mut warning = String::new();
     if let Some(policy) = &policy {
-        warning.extend(ring_warning(call, policy));
-        let bypassed = refusing::bypassed_quota(&call.state.broker.policies(), policy);
-        warning.extend(
-            bypassed.map(|quota| {
-                format!("the quota {quota} counts what this route brings, and never refuses it. ")
-            }),
-        );
-        if !call.state.is_open() && refusing::refusing_behind(call, policy).is_some() {
-            warning.push_str("a channel behind this route has max-depth with refuse: while it is full, publishes to the source fail. ");
-        }
-        warning.extend(idle_route_warning(call, policy).await);
+        let warnings = call.queues().policy_warnings(policy, &viewer(call)).await;
+        warning.extend(warnings.into_iter().map(|it| it + ". "));
     }
     if !is_saved {
         warning.push_str(UNSAVED);
@@ -445,20 +181,6 @@ pub(super) async fn apply(call: &Call, (pattern, key): (&str, &str), value: Opti
         }
         Some(late) => reply::text(format!("{warning}{late}\n")),
     })
-}
-
-/// The warning for a route or `dead-to` that closes a ring. A retry topic is one, so that is not refused.
-fn ring_warning(call: &Call, policy: &Policy) -> Option<String> {
-    let ring = call.state.broker.policies().ring_of(policy)?;
-    // Where another team's topic leads is that team's business.
-    let team = call.team();
-    let is_shown = |topic: &str| team.as_ref().is_none_or(|team| team.manages_part_of(topic));
-    let names =
-        ring.iter().chain(ring.first()).map(|it| if is_shown(it.as_str()) { it.as_str() } else { "..." });
-    Some(format!(
-        "this closes a ring ({}): all channels on it get a message that keeps failing again, until it has been moved ten times. ",
-        Vec::from_iter(names).join(" -> ")
-    ))
 }
 
 /// The part of a pattern that is about topics.

@@ -1,0 +1,242 @@
+//! What a change of a policy would cost, and what to warn of once it is made. Every node tries it on the messages that it serves.
+
+use std::sync::Arc;
+
+use bruit_access::http_client::escaped;
+use bruit_broker::{Broker, Loss, Policies, Policy, Sifted, Topic, Trial, is_route, is_source, plain_key};
+use bruit_cluster::{
+    ask::{At, INTERACTIVE, Missing, Request, SCAN, Who},
+    policies::{self, Setting},
+};
+use bruit_wire::{
+    auth::{Grant, Scope},
+    human::{counted, grouped},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    notes::{self, topics_of},
+    route_effects::{bypassed_quota, refusing_behind},
+    sifting::{self, Lost},
+    source::Source,
+};
+use crate::{error::Error, messages::Reach, queues::Queues};
+
+/// What a change would cost.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Losses {
+    pub losses: Vec<At<Lost>>,
+    #[serde(default)]
+    pub missing: Vec<Missing>,
+    /// The value as the mesh will have it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub value: Option<String>,
+    /// How many of the latest messages the policy `only` would let through.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub only: Option<Sifted>,
+    /// Waiting messages that the policy `only` would finish unseen. They are apart from `losses`, for which scripts have to say
+    /// yes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub filtered: Vec<At<Lost>>,
+    /// Whether more messages wait than were looked at for that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub filtered_more: bool,
+    /// How many of the latest messages have the key of the policy `order` or `dedupe`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    keyed: Option<Sifted>,
+    /// Warnings for the user, as sentences without a full stop.
+    #[serde(default)]
+    pub notes: Vec<String>,
+}
+
+/// Who gets to see a preview or a warning.
+#[doc(hidden)]
+pub struct Viewer<'a> {
+    /// What the client's token allows, if it showed one.
+    pub grant: Option<&'a Grant>,
+    /// Whether the node lets everybody do everything.
+    pub is_open: bool,
+    /// Whether the client may see only the topics that it manages.
+    pub is_team: bool,
+}
+
+impl Queues {
+    /// Say what a setting would cost at once, and change nothing.
+    ///
+    /// # Errors
+    /// The policy is invalid, or cannot hold in this mesh.
+    #[doc(hidden)]
+    pub async fn preview_policy(
+        &self,
+        typed: &Setting,
+        source: Source<'_>,
+        viewer: &Viewer<'_>,
+        reach: Reach,
+    ) -> Result<Losses, Error> {
+        if reach == Reach::Peer {
+            return self.preview_for_peer(typed).await;
+        }
+        let setting = source.read(typed)?;
+        self.check_setting(&setting, source)?;
+
+        let mut report = self.preview_here(&setting, viewer.grant).await;
+        if reach == Reach::Mesh {
+            let answers = self.node.mesh.request(Who::All, &PreviewRequest(&setting), SCAN).await;
+            answers.nodes.into_iter().for_each(|theirs| report.add(theirs.value));
+            report.missing = answers.missing;
+        }
+        withhold_bodies(viewer, &setting, &mut report);
+        if let Some(trial) = setting.policy().filter(|it| !is_route(&it.key)).as_ref().and_then(Trial::of) {
+            report.notes.extend(notes_on_trial(&setting.key, &trial, &report));
+        }
+        Ok(report)
+    }
+
+    /// What to warn of when a policy has been set, as sentences without a full stop.
+    #[doc(hidden)]
+    pub async fn policy_warnings(&self, policy: &Policy, viewer: &Viewer<'_>) -> Vec<String> {
+        let followed = self.node.broker.policies();
+        let team = viewer.grant.filter(|_| viewer.is_team);
+        let mut warnings = Vec::from_iter(notes::ring_warning(&followed, policy, team));
+        if let Some(quota) = bypassed_quota(&followed, policy) {
+            warnings.push(format!("the quota {quota} counts what this route brings, and never refuses it"));
+        }
+        if !viewer.is_open && refusing_behind(&followed, policy).is_some() {
+            let full = "a channel behind this route has max-depth with refuse: while it is full, publishes to the source fail";
+            warnings.push(full.to_owned());
+        }
+        warnings.extend(self.idle_route_warning(policy).await);
+        warnings
+    }
+
+    async fn preview_for_peer(&self, typed: &Setting) -> Result<Losses, Error> {
+        // The peer has judged what its client typed.
+        let setting = Source::Operator { is_forced: true }.read(typed)?;
+        Ok(match setting.policy().filter(|it| is_route(&it.key)) {
+            // A route drops nothing, and there may be many thousands to compare.
+            Some(route) => Losses { keyed: self.try_route_here(&route).await, ..Losses::default() },
+            None => self.preview_here(&setting, None).await,
+        })
+    }
+
+    async fn preview_here(&self, setting: &Setting, grant: Option<&Grant>) -> Losses {
+        let node = &self.node;
+        let view = node.mesh.current_view().await;
+        let in_force = || policies::of(&view, &node.config.policies);
+        let others = in_force().filter(|it| it.pattern != setting.pattern || it.key != setting.key);
+        let (before, after) = (Policies::new(in_force()), Policies::new(others.chain(setting.policy())));
+        let topics = self.topics_to_try();
+
+        let mut found = node.broker.losses(&topics, &after).await;
+        // A node that has just started retains all history for a while. That it ceases to is not this change's doing.
+        let retention = |policies: &Policies, topic: &str| (policies.keep(topic), policies.history(topic));
+        found.retain(|it| {
+            it.channel.is_some()
+                || retention(&before, it.topic.as_str()) != retention(&after, it.topic.as_str())
+        });
+        let (filtered, filtered_more) = sifting::filtered(&topics, &before, &after).await;
+
+        let here = |value| At { at: node.mesh.name(), value };
+        let lost = |Loss { topic, channel, messages, dead }| here(Lost { topic, channel, messages, dead });
+        let mut report = Losses {
+            losses: found.into_iter().map(lost).collect(),
+            filtered: filtered.into_iter().map(here).collect(),
+            filtered_more,
+            ..Losses::default()
+        };
+        if let Some(policy) = setting.policy() {
+            report.only = Broker::sift(&topics, &policy).await;
+            report.keyed = sifting::keyed(&topics, &policy).await;
+            report.notes = notes::before_setting(&policy, &view, &after, grant);
+            report.value = Some(policy.value);
+        }
+        report
+    }
+
+    fn topics_to_try(&self) -> Vec<Arc<Topic>> {
+        self.node.broker.topics().chain(self.node.watch.taken_over()).collect()
+    }
+
+    async fn try_route_here(&self, route: &Policy) -> Option<Sifted> {
+        let mut sources = self.topics_to_try();
+        sources.retain(|topic| is_source(&route.pattern, topic.name().as_str()));
+        sifting::keyed(&sources, route).await
+    }
+
+    /// The warning for a route whose conditions none of the latest messages meets.
+    async fn idle_route_warning(&self, policy: &Policy) -> Option<String> {
+        let route = Some(policy).filter(|it| is_route(&it.key))?.clone().written().ok()?;
+        let mut messages = self.try_route_here(&route).await.filter(|mine| mine.fit == 0)?.messages;
+        let others =
+            self.node.mesh.request(Who::All, &PreviewRequest(&Setting::of(&route)), INTERACTIVE).await;
+        for theirs in others.nodes.iter().filter_map(|node| node.value.keyed) {
+            messages += (theirs.fit == 0).then_some(theirs.messages)?;
+        }
+
+        let none = (messages > 0)
+            .then(|| format!("none of the last {} would take this route", counted(messages, "message")));
+        let parts = Vec::from_iter(none.into_iter().chain(Trial::of(&route)?.hint()));
+        (!parts.is_empty()).then(|| parts.join(": "))
+    }
+}
+
+impl Losses {
+    /// Add the part of another node.
+    fn add(&mut self, theirs: Self) {
+        for (all, theirs) in [(&mut self.only, theirs.only), (&mut self.keyed, theirs.keyed)] {
+            if let (Some(all), Some(theirs)) = (all, theirs) {
+                all.messages += theirs.messages;
+                all.fit += theirs.fit;
+            }
+        }
+        self.losses.extend(theirs.losses);
+        self.filtered.extend(theirs.filtered);
+        self.filtered_more |= theirs.filtered_more;
+    }
+}
+
+/// Asks a node for its part. The setting has been read, so it is in the words that every release knows.
+struct PreviewRequest<'a>(&'a Setting);
+
+impl Request for PreviewRequest<'_> {
+    type Response = Losses;
+
+    fn target(&self) -> (impl AsRef<str> + Send, String) {
+        let Setting { pattern, key, value } = self.0;
+        let mut query = format!("pattern={}&key={}", escaped(pattern), escaped(key));
+        query.extend(value.iter().map(|value| format!("&value={}", escaped(value))));
+        ("/policies/losses", query)
+    }
+}
+
+fn notes_on_trial(key: &str, trial: &Trial, report: &Losses) -> Vec<String> {
+    let found = report.keyed.filter(|keyed| keyed.messages > 0).map(|Sifted { messages, fit }| {
+        let fit = if fit == 0 { "none".to_owned() } else { grouped(fit as f64) };
+        let sought = if matches!(trial, Trial::Priority(_)) { "a number" } else { "its key" };
+        format!("{key} finds {sought} in {fit} of the last {}", counted(messages, "message"))
+    });
+    let fits_none = report.keyed.or(report.only).is_none_or(|it| it.fit == 0);
+    found.into_iter().chain(trial.hint().filter(|_| fits_none)).collect()
+}
+
+/// Take out what would confirm guesses about bodies that the caller may not read. An administrator has to see what a filter
+/// does, and can count messages by their text anyway.
+fn withhold_bodies(viewer: &Viewer<'_>, Setting { pattern, key, .. }: &Setting, report: &mut Losses) {
+    let grant = viewer.grant;
+    if viewer.is_open || grant.is_some_and(|grant| grant.may(Scope::Admin)) {
+        return;
+    }
+    // Nodes sum over all topics that match, so it has to have the right to all of them.
+    let topic = topics_of(pattern);
+    if let Some(grant) = grant.filter(|grant| grant.may_consume(topic)) {
+        report
+            .filtered
+            .retain(|lost| lost.value.channel.as_ref().is_some_and(|it| grant.may_subscribe(topic, it)));
+        return;
+    }
+    if ["only", "order", "dedupe", "priority", "fair"].contains(&plain_key(key)) {
+        let note = "the policy was not tried on messages: that takes the scope admin, or topics that the token may consume";
+        report.notes.push(note.to_owned());
+    }
+    (report.only, report.keyed, report.filtered, report.filtered_more) = (None, None, Vec::new(), false);
+}
