@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use bruit_config::Config;
+use bruit_config::{Config, Options};
 use bruit_env::{
     exit::{self, Exit},
     memory::MemoryDisk,
@@ -12,7 +12,7 @@ use tokio::{runtime::Handle, sync::oneshot};
 
 use crate::{
     error::RunError,
-    running::{Ready, run},
+    running::{Ready, run_with},
 };
 
 /// Every segment lies in memory.
@@ -46,7 +46,15 @@ impl Embedded {
     ///
     /// # Errors
     /// Also if a file that the settings name is unusable.
-    pub async fn start_with(mut config: Config) -> Result<Self, RunError> {
+    pub async fn start_with(config: Config) -> Result<Self, RunError> {
+        Self::start_with_options(config, Options::default()).await
+    }
+
+    /// Start a node with `config` and `options`, which together are all settings.
+    ///
+    /// # Errors
+    /// Those of [`start_with`](Self::start_with).
+    pub async fn start_with_options(mut config: Config, options: Options) -> Result<Self, RunError> {
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
         (config.tcp_address, config.http_address, config.https_address) = (any, Some(any), Some(any));
         config.mesh.gossip_address = None;
@@ -59,7 +67,7 @@ impl Embedded {
             (exit::channel(), oneshot::channel(), oneshot::channel());
         env.spawn.clone().spawn(Box::pin(async move {
             let ready = |ready: &Ready| drop(serve.send(ready.clone()));
-            drop(fail.send(run(config, env, exiting.told(), ready).await));
+            drop(fail.send(run_with(config, options, env, exiting.told(), ready).await));
         }));
         let Ok(Ready { tcp_address, http_address, .. }) = serving.await else {
             return Err(failed.await.ok().and_then(Result::err).unwrap_or(RunError::CommitLoop));

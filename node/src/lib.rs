@@ -19,13 +19,14 @@ pub use self::{
     data::DataError,
     embedded::Embedded,
     error::RunError,
-    running::{Ready, run},
+    running::{Ready, run, run_with},
 };
 pub use bruit_access::auth::{AuthConfig, AuthError, AuthMethod, HttpGuard, Optional};
 pub use bruit_cluster::{KeysError, MeshError, MeshReady};
 pub use bruit_config::{
     Alarms, ClassicConfig, ClientAuth, Config, Durability, DurabilityRule, JournalConfig, LatencyConfig,
-    Limits, LogControl, LogFormat, MeshConfig, Pki, Policy, PushTarget, Relay, Reload, ReplicationConfig,
-    Role, SeedSource, Sockets, StatsdConfig, Supervisor, TlsConfig, TlsRequired, TlsVersion, WhenAlone,
+    Limits, LogControl, LogFormat, MeshConfig, Options, Pki, Policy, PushTarget, Relay, Reload,
+    ReplicationConfig, Role, SeedSource, Sockets, StatsdConfig, Supervisor, TlsConfig, TlsRequired,
+    TlsVersion, WhenAlone,
 };
 pub use bruit_http::listen::ListenError;

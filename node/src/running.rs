@@ -7,7 +7,7 @@ use bruit_admin::http::{self, HttpState};
 use bruit_broker::{Broker, Location, Tasks};
 use bruit_clients::{Parts, ServerFacts, serve_routed};
 use bruit_cluster::{MeshHandle, MeshReady, Namesake, policies};
-use bruit_config::{Config, NSQ_VERSION, Ports, Role, TlsRequired};
+use bruit_config::{Config, NSQ_VERSION, Options, Ports, Role, TlsRequired};
 use bruit_env::{
     BoxFut, Env, Listener,
     exit::{self, Exit, Exiting},
@@ -73,7 +73,7 @@ pub struct Ready {
 /// write what was received. `ready` is called once, when the node serves. One that turns out to be a clone stops, and starts
 /// again on the same ports under another id.
 ///
-/// Polled on the data plane's runtime. Simulation and production call only this function.
+/// Polled on the data plane's runtime.
 ///
 /// # Errors
 /// The data directory or an address cannot be used, or a bug ended the commit loop.
@@ -83,13 +83,28 @@ pub fn run<'a>(
     shutdown: impl Future<Output = ()> + Send + 'a,
     ready: impl FnOnce(&Ready) + Send + 'a,
 ) -> BoxFut<'a, Result<(), RunError>> {
-    run_boxed(config, env, Box::pin(shutdown), Box::new(ready))
+    run_with(config, Options::default(), env, shutdown, ready)
+}
+
+/// [`run`] a node with `options` too. Simulation and production both come through here.
+///
+/// # Errors
+/// Those of [`run`].
+pub fn run_with<'a>(
+    config: Config,
+    options: Options,
+    env: Env,
+    shutdown: impl Future<Output = ()> + Send + 'a,
+    ready: impl FnOnce(&Ready) + Send + 'a,
+) -> BoxFut<'a, Result<(), RunError>> {
+    run_boxed(config, options, env, Box::pin(shutdown), Box::new(ready))
 }
 
 /// Neither generic nor `async`, or the node's tasks would be compiled again in every crate that runs one.
 #[inline(never)]
 fn run_boxed<'a>(
     mut config: Config,
+    options: Options,
     env: Env,
     mut shutdown: BoxFut<'a, ()>,
     ready: Box<dyn FnOnce(&Ready) + Send + 'a>,
@@ -103,7 +118,7 @@ fn run_boxed<'a>(
         let (mut ready, mut displaced_by) = (Some(ready), None);
         loop {
             let scope = Scope::default();
-            let (mut node, says) = start(config.clone(), scope.enclose(env.clone())).await?;
+            let (mut node, says) = start(config.clone(), &options, scope.enclose(env.clone())).await?;
             // Most clones find out while they start. Nobody has to hear of the id that they give up.
             if let Some(ready) = ready.take_if(|_| node.queues.node().mesh.displaced_by().is_none()) {
                 ready(&says);
@@ -174,7 +189,7 @@ struct Running {
 }
 
 /// Assemble a node, starting with the parts that others depend on.
-async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunError> {
+async fn start(mut config: Config, options: &Options, env: Env) -> Result<(Running, Ready), RunError> {
     let began = Instant::now();
     let mut data = data::open(&env, &config.data_path).await?;
     let ((exit, exiting), (mesh_exit, mesh_exiting)) = (exit::channel(), exit::channel());
@@ -186,7 +201,8 @@ async fn start(mut config: Config, env: Env) -> Result<(Running, Ready), RunErro
     let lookup_http_address = http.lookup_http_address();
     let registry = listen_in_background(&env, config.classic.listen, "lookupd-listen-tcp").await?;
     let unreadable = |error| DataError::Unusable { path: config.data_path.clone(), error };
-    let Storage { broker, tasks, recovery, commit_exit } = Storage::open(&config, &env, &mut data).await?;
+    let Storage { broker, tasks, recovery, commit_exit } =
+        Storage::open(&config, options, &env, &mut data).await?;
     let node_id = data.identity.id;
     nsqd_import::run(&env, &config.data_path, &broker).await?;
     let joining = bruit_cluster::Opening {

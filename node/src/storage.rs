@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bruit_broker::{Broker, Opening, Tasks, Topic};
-use bruit_config::Config;
+use bruit_config::{Config, Options};
 use bruit_env::{
     Env,
     exit::{self, Exit},
@@ -20,9 +20,6 @@ use crate::{
     place::Arrival,
 };
 
-/// With this file, a directory takes another id in each new place. It is no flag, because it has to travel with every copy. It is
-/// not the default, because a node that is moved keeps its id.
-const NEW_ID_WHEN_MOVED: &str = "new-id-when-moved";
 /// How many events are read at a time, and how many bytes.
 const PAGE: (usize, usize) = (1000, 1 << 20);
 
@@ -36,14 +33,17 @@ pub(crate) struct Storage {
 
 impl Storage {
     /// Open the journal. That may change the identity in `data`.
-    pub(crate) async fn open(config: &Config, env: &Env, data: &mut DataDirectory) -> Result<Self, RunError> {
+    pub(crate) async fn open(
+        config: &Config,
+        options: &Options,
+        env: &Env,
+        data: &mut DataDirectory,
+    ) -> Result<Self, RunError> {
         let arrival = Arrival::read(config, env, data.previous_generation.is_none()).await;
         let old = data.identity.id;
-        if arrival.has_moved() && wants_new_id(config, env).await? {
+        if arrival.has_moved() && options.new_id_when_moved {
             data.fork(env, &config.data_path).await?;
-            tracing::info!(
-                "this copy of node {old} has the file {NEW_ID_WHEN_MOVED}, and so takes another id"
-            );
+            tracing::info!("this copy of node {old} runs with --new-id-when-moved, and so takes another id");
         }
 
         let mut storage = Self::open_as_is(config, env, data, &arrival).await?;
@@ -129,11 +129,6 @@ impl Storage {
         }
         ended.map_err(|_| RunError::CommitLoop)
     }
-}
-
-async fn wants_new_id(config: &Config, env: &Env) -> Result<bool, DataError> {
-    let file = env.disk.read_small(&config.data_path, NEW_ID_WHEN_MOVED, 1).await;
-    Ok(file.map_err(|error| DataError::Unusable { path: config.data_path.clone(), error })?.is_some())
 }
 
 fn is_event_of(node: NodeId, frame: &[u8]) -> bool {

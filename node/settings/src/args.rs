@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-use bruit_node::Config;
+use bruit_node::{Config, Options};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, error::Error, value_parser};
 
 use super::{
@@ -108,15 +108,14 @@ fn arg(setting: &'static Setting, defaults: &Config) -> Arg {
             arg.overrides_with(setting.name).num_args(0..=1).default_missing_value("true")
         }
     };
-    match setting.effect {
-        Effect::Applied { show, .. } => {
-            let default = show(defaults);
-            let default = if default.is_empty() { String::new() } else { format!(" [default: {default}]") };
-            arg.help(format!("{}{default}", setting.help))
-        }
-        Effect::Secret { .. } => arg.help(setting.help),
-        Effect::Ignored(_) => arg.hide(true),
-    }
+    let default = match setting.effect {
+        Effect::Applied { show, .. } => show(defaults),
+        Effect::Option { show, .. } => show(&Options::default()),
+        Effect::Secret { .. } => String::new(),
+        Effect::Ignored(_) => return arg.hide(true),
+    };
+    let default = if default.is_empty() { default } else { format!(" [default: {default}]") };
+    arg.help(format!("{}{default}", setting.help))
 }
 
 #[cfg(test)]

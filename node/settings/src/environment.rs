@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use bruit_node::Config;
+use bruit_node::{Config, Options};
 
 use super::{
     Given, Origin, SettingsError, Texts,
@@ -64,11 +64,14 @@ pub(super) fn read(
 /// Whether an empty text turns off what is on by default. Otherwise, an empty variable is one that is not set.
 fn turns_off(setting: &Setting, defaults: &Config) -> bool {
     match setting.effect {
+        _ if setting.shape == Shape::Switch => false,
         Effect::Applied { apply, show } => {
             let mut changed = defaults.clone();
-            setting.shape != Shape::Switch
-                && apply(&mut changed, "").is_ok()
-                && show(&changed) != show(defaults)
+            apply(&mut changed, "").is_ok() && show(&changed) != show(defaults)
+        }
+        Effect::Option { apply, show } => {
+            let mut changed = Options::default();
+            apply(&mut changed, "").is_ok() && show(&changed) != show(&Options::default())
         }
         Effect::Secret { .. } | Effect::Ignored(_) => false,
     }

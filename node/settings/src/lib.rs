@@ -27,7 +27,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use bruit_node::{Config, LogFormat};
+use bruit_node::{Config, LogFormat, Options};
 
 use self::table::{Effect, SETTINGS, Setting, Shape};
 
@@ -43,6 +43,15 @@ pub use self::{
 const FILE_MAX: u64 = 16 << 20;
 /// Settings whose text no error repeats. A URL may hold a secret, and under a service manager errors go to the log.
 const WITH_URLS: [&str; 3] = ["push", "auth-http-address", "notification-http-endpoint"];
+
+/// All that a node is started with.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Resolved {
+    pub settings: Settings,
+    /// These are apart because [`Settings`] is released, and cannot get a field. Its rows and warnings cover them.
+    pub options: Options,
+}
 
 /// The node's settings, resolved and checked.
 #[derive(Debug)]
@@ -122,22 +131,7 @@ impl Settings {
         flags: &Flags,
         environment: impl Iterator<Item = (OsString, OsString)>,
     ) -> Result<Self, SettingsError> {
-        let mut warnings = Vec::new();
-        let defaults = persona.defaults(defaults());
-        let (variables, file) = environment::read(environment, &defaults, &mut warnings)?;
-        let mut texts = match flags.file().or(file) {
-            Some(path) => read_file(persona, &path, &mut warnings)?,
-            None => Texts::new(),
-        };
-        texts.extend(variables);
-        for (name, text) in flags.texts() {
-            let meant = environment::meant(name, text)
-                .map_err(|problem| SettingsError(vec![format!("--{name}: {text:?} {problem}")]))?;
-            texts.insert(name, Given { text: meant.to_owned(), origin: Origin::Flag });
-        }
-
-        persona.translate(&mut texts);
-        Self::from_texts(defaults, &texts, warnings)
+        Ok(Resolved::from_flags(persona, flags, environment)?.settings)
     }
 
     /// Resolve the contents of settings `files`, each with a name for messages, on top of `defaults`. A later file beats
@@ -146,11 +140,7 @@ impl Settings {
     /// # Errors
     /// As [`resolve`](Self::resolve).
     pub fn from_files(defaults: Config, files: &[(&str, &str)]) -> Result<Self, SettingsError> {
-        let (mut texts, mut warnings) = (Texts::new(), Vec::new());
-        for (name, content) in files {
-            texts.extend(parse_file(Persona::Bruit, Path::new(name), content, &mut warnings)?);
-        }
-        Self::from_texts(defaults, &texts, warnings)
+        Ok(Resolved::from_files(defaults, files)?.settings)
     }
 
     /// Fit the buffers to the `limit` of the node's cgroup, in bytes, unless `--max-memory` is given. Return whether they shrank.
@@ -169,15 +159,56 @@ impl Settings {
         }
         true
     }
+}
+
+impl Resolved {
+    /// What [`Settings::resolve_as`] returns, and the options.
+    ///
+    /// # Errors
+    /// All problems of the first step that finds any.
+    pub fn from_flags(
+        persona: Persona,
+        flags: &Flags,
+        environment: impl Iterator<Item = (OsString, OsString)>,
+    ) -> Result<Self, SettingsError> {
+        let mut warnings = Vec::new();
+        let defaults = persona.defaults(defaults());
+        let (variables, file) = environment::read(environment, &defaults, &mut warnings)?;
+        let mut texts = match flags.file().or(file) {
+            Some(path) => read_file(persona, &path, &mut warnings)?,
+            None => Texts::new(),
+        };
+        texts.extend(variables);
+        for (name, text) in flags.texts() {
+            let meant = environment::meant(name, text)
+                .map_err(|problem| SettingsError(vec![format!("--{name}: {text:?} {problem}")]))?;
+            texts.insert(name, Given { text: meant.to_owned(), origin: Origin::Flag });
+        }
+
+        persona.translate(&mut texts);
+        Self::from_texts(defaults, &texts, warnings)
+    }
+
+    /// What [`Settings::from_files`] returns, and the options.
+    ///
+    /// # Errors
+    /// All problems of the first step that finds any.
+    pub fn from_files(defaults: Config, files: &[(&str, &str)]) -> Result<Self, SettingsError> {
+        let (mut texts, mut warnings) = (Texts::new(), Vec::new());
+        for (name, content) in files {
+            texts.extend(parse_file(Persona::Bruit, Path::new(name), content, &mut warnings)?);
+        }
+        Self::from_texts(defaults, &texts, warnings)
+    }
 
     fn from_texts(defaults: Config, texts: &Texts, mut warnings: Vec<String>) -> Result<Self, SettingsError> {
-        let config = apply(defaults, texts, &mut warnings)?;
+        let (config, options) = apply(defaults, texts, &mut warnings)?;
         let problems = check::check(&config);
         if !problems.is_empty() {
             return Err(SettingsError(problems));
         }
-        let rows = rows(&config, texts);
-        Ok(Self { config, warnings, rows })
+        let rows = rows(&config, &options, texts);
+        Ok(Self { settings: Settings { config, warnings, rows }, options })
     }
 }
 
@@ -206,23 +237,34 @@ fn parse_file(
     Ok(file.texts)
 }
 
-fn apply(mut config: Config, texts: &Texts, warnings: &mut Vec<String>) -> Result<Config, SettingsError> {
+fn apply(
+    mut config: Config,
+    texts: &Texts,
+    warnings: &mut Vec<String>,
+) -> Result<(Config, Options), SettingsError> {
+    let mut options = Options::default();
     let (mut problems, mut secrets) = (Vec::new(), Vec::new());
     for (setting, given) in SETTINGS.iter().filter_map(|setting| Some((setting, texts.get(setting.name)?))) {
         let name = given.name_of(setting);
+        let refusal = |problem: String| {
+            if WITH_URLS.contains(&setting.name) {
+                format!("{name}: {problem}")
+            } else {
+                format!("{name}: {:?} {problem}", given.text)
+            }
+        };
         match &setting.effect {
             Effect::Secret { .. } if given.text.is_empty() => {}
             Effect::Secret { read, .. } => match read(&given.text) {
                 Ok(secret) => secrets.push((secret, name, &given.origin)),
                 Err(problem) => problems.push(format!("{name}: {problem}")),
             },
-            Effect::Applied { apply, .. } => match apply(&mut config, &given.text) {
-                Ok(()) => {}
-                Err(problem) if WITH_URLS.contains(&setting.name) => {
-                    problems.push(format!("{name}: {problem}"))
-                }
-                Err(problem) => problems.push(format!("{name}: {:?} {problem}", given.text)),
-            },
+            Effect::Applied { apply, .. } => {
+                problems.extend(apply(&mut config, &given.text).err().map(refusal))
+            }
+            Effect::Option { apply, .. } => {
+                problems.extend(apply(&mut options, &given.text).err().map(refusal))
+            }
             Effect::Ignored(_) if setting.shape == Shape::Switch && !given.is_switch() => {
                 problems.push(format!("{name}: {:?} is neither true nor false", given.text));
             }
@@ -241,7 +283,7 @@ fn apply(mut config: Config, texts: &Texts, warnings: &mut Vec<String>) -> Resul
     mesh::warn(&config.mesh, secret_file, warnings);
     // A port that the user names is the only one to use.
     config.mesh.any_port &= !texts.contains_key("gossip-address") && !texts.contains_key("mesh-address");
-    Ok(config)
+    Ok((config, options))
 }
 
 /// Apply the settings that follow from others.
@@ -291,12 +333,13 @@ fn settle(config: &mut Config, texts: &Texts, warnings: &mut Vec<String>) {
     }
 }
 
-fn rows(config: &Config, texts: &Texts) -> Vec<Row> {
+fn rows(config: &Config, options: &Options, texts: &Texts) -> Vec<Row> {
     let mut rows = Vec::new();
     for setting in SETTINGS {
         let given = texts.get(setting.name);
         let value = match setting.effect {
             Effect::Applied { show, .. } => show(config),
+            Effect::Option { show, .. } => show(options),
             // A setting that cannot be a flag has a row only if it is given: `--help` does not list it either.
             Effect::Secret { .. } if given.is_none() && setting.shape == Shape::Hidden => continue,
             Effect::Secret { show, .. } => given.map(|given| show(&given.text)).unwrap_or_default(),
@@ -425,6 +468,16 @@ mod tests {
         let error = resolve(&[&config], &[]).unwrap_err();
         let place = format!("max_rdy_count ({}:2): \"many\" is not a whole number", kept.path().display());
         assert!(error.starts_with(&place), "{error}");
+    }
+
+    #[test]
+    fn an_option_is_read_shown_and_refused_like_any_setting() {
+        let read = |file| Resolved::from_files(Config::default(), &[("f", file)]).unwrap();
+        assert!(!read("").options.new_id_when_moved);
+        let Resolved { settings, options } = read("new_id_when_moved = true");
+        assert!(options.new_id_when_moved);
+        assert_eq!(row(&settings, "new-id-when-moved").value, "true");
+        refusal(&["--new-id-when-moved=maybe"], "--new-id-when-moved: \"maybe\"");
     }
 
     #[test]

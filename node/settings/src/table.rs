@@ -4,7 +4,7 @@
 
 use bruit_access::auth::auth_server;
 use bruit_gossip::Secret;
-use bruit_node::{Config, Pki};
+use bruit_node::{Config, Options, Pki};
 
 use super::{
     choice::Word,
@@ -58,6 +58,13 @@ pub(super) enum Effect {
         /// Show the current value.
         show: fn(&Config) -> String,
     },
+    /// The setting changes the options, as every new one does.
+    Option {
+        /// Parse the text and set the value.
+        apply: fn(&mut Options, &str) -> Result<(), String>,
+        /// Show the current value.
+        show: fn(&Options) -> String,
+    },
     /// The setting gives the cluster's secret, which is never shown.
     Secret {
         /// Get the secret from the text. Errors never contain the secret.
@@ -86,15 +93,25 @@ impl Setting {
     }
 }
 
+/// A field of [`Config`].
 macro_rules! applied {
-    ($name:literal, $value_name:literal, $form:expr, $shape:ident, $($field:ident).+, $help:literal) => {
+    ($($row:tt)+) => { field!(Applied, $($row)+) };
+}
+
+/// A field of [`Options`].
+macro_rules! option {
+    ($($row:tt)+) => { field!(Option, $($row)+) };
+}
+
+macro_rules! field {
+    ($effect:ident, $name:literal, $value_name:literal, $form:expr, $shape:ident, $($field:ident).+, $help:literal) => {
         Setting {
             name: $name,
             value_name: $value_name,
             help: $help,
             file_key: None,
             shape: Shape::$shape,
-            effect: Effect::Applied {
+            effect: Effect::$effect {
                 apply: |config, text| {
                     config.$($field).+ = $form.parse(text)?;
                     Ok(())
@@ -202,6 +219,8 @@ pub(super) static SETTINGS: &[Setting] = &[
     applied!("remember-drain", "BOOL", Word, Switch, remember_drain,
         "Stay drained after a restart; false where a node is only started if it is wanted, as in a StatefulSet. \
          False by default with --drain-on-stop"),
+    option!("new-id-when-moved", "BOOL", Word, Switch, new_id_when_moved,
+        "Take a new id if the data directory was last used at another host name, address or path: for machine images"),
     applied!("cluster-name", "NAME", cluster_name, One, mesh.cluster_name,
         "Nodes talk only to nodes with the same cluster name"),
     Setting { name: "cluster-secret-file", value_name: "FILE", file_key: None, shape: Shape::One,

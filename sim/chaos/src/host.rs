@@ -7,7 +7,7 @@ use bruit_env::{
     BoxFut, Env,
     exit::{self, Exit, Exiting},
 };
-use bruit_node::{Config, RunError};
+use bruit_node::{Config, Options, RunError};
 use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
@@ -49,6 +49,7 @@ pub(crate) struct Node {
     /// The index of the node in the plan, or the position of a clone.
     pub(crate) position: usize,
     config: Config,
+    options: Options,
     board: Arc<Board>,
     host: Box<dyn Host>,
     process: Option<Process>,
@@ -63,7 +64,8 @@ impl Node {
     pub(crate) fn new(position: usize, config: Config, host: Box<dyn Host>, board: Arc<Board>) -> Self {
         board.now.lock().tcp_ports.insert(config.tcp_address.port(), position);
         board.now.lock().http_ports.extend(config.http_address.map(|address| (address.port(), position)));
-        Self { position, config, board, host, process: None }
+        let options = board.plan.options_of(position).clone();
+        Self { position, config, options, board, host, process: None }
     }
 
     pub(crate) fn drive(&self) -> Box<dyn Drive> {
@@ -74,7 +76,8 @@ impl Node {
     pub(crate) fn clone_elsewhere(&self) -> io::Result<Self> {
         let mut config = self.config.clone();
         let host = self.host.another(&mut config)?;
-        Ok(Self::new(self.board.clone_of(self.position), config, host, Arc::clone(&self.board)))
+        let clone = Self::new(self.board.clone_of(self.position), config, host, Arc::clone(&self.board));
+        Ok(Self { options: self.options.clone(), ..clone })
     }
 
     /// The nodes that are running, or else those that are down. Without any seed, the node would begin a mesh of its own.
@@ -89,6 +92,7 @@ impl Node {
     /// Start the node, and have it join the others. Return false if a failing disk has prevented that.
     pub(crate) async fn start(&mut self) -> Result<bool> {
         let (mut config, board, position) = (self.config.clone(), Arc::clone(&self.board), self.position);
+        let options = self.options.clone();
         config.push.extend(board.plan.push_targets());
         config.mesh.join = self.seeds().into_iter().map(Into::into).collect();
         let (terminate, terminating) = exit::channel();
@@ -98,7 +102,7 @@ impl Node {
                 let ready = |http, gossip| ready_tx.send((http, gossip)).unwrap_or_default();
                 let ended = match board.plan.binary_of(position) {
                     Some(other) => binary::run((other, &config), &board, position, &terminating, ready).await,
-                    None => run(config, env, (&board, position), &terminating, ready).await,
+                    None => run(config, options, env, (&board, position), &terminating, ready).await,
                 };
                 drop(ended_tx.send(ended));
             })
@@ -142,6 +146,7 @@ impl Node {
 /// HTTP and for gossip.
 async fn run(
     config: Config,
+    options: Options,
     env: Env,
     (board, position): (&Arc<Board>, usize),
     terminating: &Exiting,
@@ -149,7 +154,7 @@ async fn run(
 ) -> Result<()> {
     ensure!(config.http_address.is_some() && config.mesh.gossip_address.is_some(), "it has no addresses");
     let env = process::env(faulty::env(env, position, Arc::clone(board)), position, board);
-    let node = bruit_node::run(config, env, terminating.told(), |says| {
+    let node = bruit_node::run_with(config, options, env, terminating.told(), |says| {
         if let Some((http, mesh)) = says.http_address.zip(says.mesh.as_ref()) {
             ready(http, mesh.gossip);
         }

@@ -5,4 +5,5 @@ mod late_routes;
 mod leftovers;
 mod library;
 mod moving;
+mod options;
 mod sqs;

@@ -17,8 +17,8 @@ use bruit_machine::{
     disk::SimDisk,
     trace::Trace,
 };
-use bruit_node::Config;
-use bruit_settings::Settings;
+use bruit_node::{Config, Options};
+use bruit_settings::Resolved;
 use bruit_wire::Endpoint;
 use tokio::{sync::oneshot, time::sleep};
 use turmoil::Sim;
@@ -88,10 +88,10 @@ impl Mesh {
     pub fn add_to(self, sim: &mut Sim<'_>) -> turmoil::Result<Nodes> {
         self.check_names(sim)?;
         let configs = self.names.iter().map(|name| self.config(name));
-        let configs = configs.collect::<turmoil::Result<Vec<Config>>>()?;
+        let configs = configs.collect::<turmoil::Result<Vec<_>>>()?;
 
         let (ether, mut nodes) = (Ether::new(Trace::off()), BTreeMap::new());
-        for (name, config) in self.names.into_iter().zip(configs) {
+        for (name, (config, options)) in self.names.into_iter().zip(configs) {
             let address = sim.lookup(name.as_str());
             // By address, so that the nodes of two meshes in one simulation differ.
             let dice = Dice::new(self.seed).fork(digest(address.to_string().as_bytes()));
@@ -101,7 +101,7 @@ impl Mesh {
 
             let (host, starts) = (node.clone(), Cell::new(0));
             sim.host(name.as_str(), move || {
-                host.clone().run(config.clone(), starts.replace(starts.get() + 1))
+                host.clone().run(config.clone(), options.clone(), starts.replace(starts.get() + 1))
             });
             nodes.insert(name, node);
         }
@@ -124,7 +124,7 @@ impl Mesh {
         }
     }
 
-    fn config(&self, name: &str) -> turmoil::Result<Config> {
+    fn config(&self, name: &str) -> turmoil::Result<(Config, Options)> {
         let mut defaults = placed(name, Config::default());
         defaults.journal.segment_size = SEGMENT_SIZE;
         // Settings are checked as those of a node without a secret, which listens on loopback.
@@ -132,7 +132,8 @@ impl Mesh {
 
         let own = self.settings.iter().filter(|(node, _)| node.as_ref().is_none_or(|node| node == name));
         let files = Vec::from_iter(own.map(|(_, toml)| ("settings", toml.as_str())));
-        let settings = Settings::from_files(defaults, &files).map_err(|error| format!("{name}: {error}"))?;
+        let Resolved { settings, options } =
+            Resolved::from_files(defaults, &files).map_err(|error| format!("{name}: {error}"))?;
 
         let mut config = placed(name, settings.config);
         for other in &self.names {
@@ -142,7 +143,7 @@ impl Mesh {
                 .join
                 .push(peer.ok_or_else(|| format!("{other:?} cannot name a node: use a host name"))?);
         }
-        Ok(config)
+        Ok((config, options))
     }
 }
 
@@ -174,7 +175,7 @@ impl Nodes {
 
 impl Node {
     /// The software of its host: one process of the node.
-    async fn run(self, config: Config, incarnation: u32) -> turmoil::Result {
+    async fn run(self, config: Config, options: Options, incarnation: u32) -> turmoil::Result {
         let (env, name) = (self.machine.env(incarnation), config.hostname.clone());
         let (end, ended) = oneshot::channel();
         self.machine.ether().add_host(self.address);
@@ -189,7 +190,7 @@ impl Node {
         let is_serving = Arc::clone(&self.is_serving);
         env.spawn.clone().spawn(Box::pin(async move {
             let serves = |_: &_| is_serving.store(true, Ordering::Relaxed);
-            drop(end.send(bruit_node::run(config, env, pending::<()>(), serves).await));
+            drop(end.send(bruit_node::run_with(config, options, env, pending::<()>(), serves).await));
         }));
 
         let outcome = ended.await.map_err(|_| format!("node {name} has panicked"))?;

@@ -178,11 +178,10 @@ fn an_original_that_comes_back_keeps_its_id_and_its_copy_takes_another() {
 #[test]
 fn copies_that_are_told_to_take_new_ids_do_so_before_they_reach_anybody() {
     let (mut mesh, mut bodies) = used_image();
-    fs::write(mesh[1].data_path().join("new-id-when-moved"), "").unwrap();
     let address = mesh[0].gossip_address();
     mesh[0].terminate();
     let dirs = copies_of::<2>(&mesh[1]);
-    let mut clones = start_together(&dirs, &Options::new());
+    let mut clones = start_together(&dirs, &Options::new().arg("--new-id-when-moved"));
     let (id, place) = (clones[0].id(), clones[0].gossip_address());
     assert_ne!(id, clones[1].id());
     bodies.extend(clones.iter().flat_map(|clone| publish(clone, "cut off")));

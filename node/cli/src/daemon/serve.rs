@@ -28,7 +28,7 @@ use tokio::{
 use super::{config, descriptors, parent, systemd};
 use crate::{
     classic, log,
-    settings::{Flags, Persona, Settings},
+    settings::{Flags, Persona, Resolved},
     system::{StopSignals, listen_for},
     version,
 };
@@ -64,7 +64,7 @@ pub(crate) struct ServeArgs {
 /// Invalid settings, or an error that stops the node.
 pub(crate) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode> {
     let parent = args.exit_with_parent.then(parent::id);
-    let mut settings = Settings::resolve_as(persona, &args.flags, std::env::vars_os())?;
+    let Resolved { mut settings, options } = Resolved::from_flags(persona, &args.flags, std::env::vars_os())?;
     settings.config.log.set = log::start(&settings.config.log)?;
     settings.config.log.latest = Arc::new(log::latest);
     if let Some(limit) = real::memory_limit()
@@ -153,7 +153,7 @@ pub(crate) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode
             let _ = announced.send(mesh.gossip.ip());
         }
     };
-    let outcome = data_plane.block_on(bruit_node::run(settings.config, env, shutdown, greet));
+    let outcome = data_plane.block_on(bruit_node::run_with(settings.config, options, env, shutdown, greet));
     queries.shutdown_background();
     requests.shutdown_background();
     gossip.shutdown_background();

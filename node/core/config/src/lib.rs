@@ -1,5 +1,6 @@
 //! The settings of a node. Values here are already checked; `bruit_settings` reads flags, environment and file.
 
+mod options;
 mod seed_source;
 mod version;
 
@@ -18,6 +19,7 @@ pub use bruit_journal::{Durability, DurabilityRule, JournalConfig};
 pub use bruit_layers::{ClientAuth, TlsConfig, TlsRequired, TlsVersion};
 use bruit_wire::{ChannelName, Endpoint};
 
+pub use self::options::Options;
 pub use self::seed_source::SeedSource;
 pub use self::version::{BRUIT_VERSION, NSQ_VERSION};
 
@@ -30,7 +32,7 @@ pub enum Role {
     Lookup,
 }
 
-/// All settings of a node.
+/// The settings of a node. Those that came after 0.4.0 are in [`Options`].
 #[derive(Debug, Clone)]
 pub struct Config {
     /// The purpose of the node.

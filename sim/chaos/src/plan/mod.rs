@@ -12,7 +12,7 @@ mod settings;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bruit_access::http_client::escaped;
-use bruit_node::Config;
+use bruit_node::{Config, Options};
 use bruit_policy::{Policies, Policy};
 use bruit_wire::show_duration;
 
@@ -45,6 +45,7 @@ pub struct Plan {
     pub nodes: Vec<(String, String)>,
     /// The settings that all nodes share.
     pub config: Config,
+    options: Options,
     /// The size of each simulated disk.
     pub disk: Option<u64>,
     /// What differs on some nodes, by position.

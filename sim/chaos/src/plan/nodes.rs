@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use bruit_node::Config;
+use bruit_node::{Config, Options};
 
 use super::Plan;
 use crate::fault::{Fault, Kind, Target};
@@ -12,6 +12,7 @@ use crate::fault::{Fault, Kind, Target};
 pub(super) struct Own {
     /// All its settings, if any of them differs.
     pub(super) config: Option<Config>,
+    pub(super) options: Option<Options>,
     pub(super) disk: Option<u64>,
     pub(super) binary: Option<Binary>,
 }
@@ -37,6 +38,11 @@ impl Plan {
     /// The settings of the node at a position, without its name and zone.
     pub(crate) fn config_of(&self, node: usize) -> &Config {
         self.own.get(&node).and_then(|own| own.config.as_ref()).unwrap_or(&self.config)
+    }
+
+    /// The rest of those settings.
+    pub(crate) fn options_of(&self, node: usize) -> &Options {
+        self.own.get(&node).and_then(|own| own.options.as_ref()).unwrap_or(&self.options)
     }
 
     /// The size of the simulated disk of the node at a position.

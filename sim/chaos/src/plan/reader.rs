@@ -264,9 +264,10 @@ impl<'a> Reader<'a> {
         let settings = self.shared(table, "");
         let texts = settings.iter().map(|(name, value)| (name.replace('-', "_"), self.text_of(value)));
         let problems = match settings::resolve(&texts.collect(), self.plan.is_simulated()) {
-            Ok(config) => {
+            Ok((config, options)) => {
                 self.plan.policies.extend(config.policies.iter().cloned());
-                return self.plan.config = config;
+                (self.plan.config, self.plan.options) = (config, options);
+                return;
             }
             Err(problems) => problems,
         };

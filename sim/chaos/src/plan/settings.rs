@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use bruit_node::Config;
-use bruit_settings::{Flags, Settings};
+use bruit_node::{Config, Options};
+use bruit_settings::{Flags, Persona, Resolved};
 
 /// Words in the names of settings that would tie a plan to a machine, or hide the traffic from the report.
 const FORBIDDEN: [&str; 13] = [
@@ -36,7 +36,10 @@ pub(super) fn environment(settings: &BTreeMap<String, &str>) -> Vec<(String, Str
 }
 
 /// Read the settings as a node reads its environment. Return them, or all their problems.
-pub(super) fn resolve(settings: &BTreeMap<String, &str>, is_simulated: bool) -> Result<Config, Vec<String>> {
+pub(super) fn resolve(
+    settings: &BTreeMap<String, &str>,
+    is_simulated: bool,
+) -> Result<(Config, Options), Vec<String>> {
     let mut all = defaults(is_simulated);
     let mut problems = Vec::new();
     for (name, value) in settings {
@@ -47,9 +50,11 @@ pub(super) fn resolve(settings: &BTreeMap<String, &str>, is_simulated: bool) -> 
         }
     }
     let variables = all.into_iter().map(variable).map(|(name, value)| (name.into(), value.into()));
-    match Settings::resolve(&Flags::default(), variables) {
-        Ok(resolved) if problems.is_empty() && resolved.warnings.is_empty() => return Ok(resolved.config),
-        Ok(resolved) => problems.extend(resolved.warnings),
+    match Resolved::from_flags(Persona::Bruit, &Flags::default(), variables) {
+        Ok(Resolved { settings, options }) if problems.is_empty() && settings.warnings.is_empty() => {
+            return Ok((settings.config, options));
+        }
+        Ok(resolved) => problems.extend(resolved.settings.warnings),
         Err(error) => problems.extend(error.0),
     }
     Err(problems)

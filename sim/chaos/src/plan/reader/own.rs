@@ -74,9 +74,10 @@ impl<'a> Reader<'a> {
 
         for (node, (texts, value)) in all {
             match settings::resolve(&texts, is_simulated) {
-                Ok(config) => {
+                Ok((config, options)) => {
                     self.plan.policies.extend(config.policies.iter().cloned());
-                    self.plan.own.entry(node).or_default().config = Some(config);
+                    let own = self.plan.own.entry(node).or_default();
+                    (own.config, own.options) = (Some(config), Some(options));
                 }
                 Err(problems) => {
                     let problems = problems.into_iter().map(|problem| (value.span().start, problem));

@@ -1,0 +1,13 @@
+//! The place for new settings.
+
+/// The settings that a node has gained since 0.4.0.
+///
+/// Programs build [`Config`](crate::Config) and its parts field by field, so those cannot get new ones. This type can: begin
+/// with [`Options::default`], and assign to its fields.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Options {
+    /// Whether the node takes a new id when its data directory was last used at another host name, address or path. That is
+    /// for copies of a machine image. A node that is really moved has to keep its id.
+    pub new_id_when_moved: bool,
+}
