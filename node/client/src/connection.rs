@@ -106,6 +106,7 @@ impl Connection {
     ///
     /// # Errors
     /// Nothing answers there, the answer is not NSQ's protocol, or the node refuses.
+    #[bruit_env::compiled_once]
     pub async fn open(dialer: &Dialer, address: &Endpoint, introduction: &Introduction) -> Result<Self> {
         let (conn, granted) = introduction::introduce(dialer, address, introduction).await?;
         Ok(Self { token: Token(introduction.token.clone()), ..Self::over(conn, address, granted) })

@@ -156,6 +156,7 @@ impl Nodes {
     }
 
     /// Wait until the mesh was asked for the first time. Only the caller that has asked gets the outcome.
+    #[bruit_env::compiled_once]
     async fn discover_once(&self) -> Option<Result<()>> {
         let mut outcome = None;
         let asking = async { outcome = Some(Box::pin(discovery::refresh(&self.shared)).await) };
@@ -316,6 +317,7 @@ impl Nodes {
         .await
     }
 
+    #[bruit_env::compiled_once]
     async fn open(&self, node: &Arc<Node>, mut introduction: Introduction) -> Result<Connection> {
         let (address, server) = (discovery::tcp_address(&self.shared, node).await?, node.server());
         introduction.token = self.token();
@@ -456,6 +458,7 @@ impl Shared {
     }
 
     /// Ask a node whether it is ready, and note that.
+    #[bruit_env::compiled_once]
     async fn check(&self, node: &Node) -> bool {
         let mut answer = self.send(node, get("/health/ready"), PROBE).await;
         if !node.is_seed && answer.as_ref().is_err_and(|why| why.kind() == ErrorKind::Certificate) {

@@ -98,6 +98,7 @@ impl Nemesis {
     ///
     /// # Errors
     /// It does not start.
+    #[bruit_env::compiled_once(local)]
     pub async fn add(&mut self, config: Config, host: Box<dyn Host>) -> Result<()> {
         let (plan, position) = (&self.board.plan, self.nodes.len());
         let mut node = Node::new(position, config, host, Arc::clone(&self.board));
@@ -118,6 +119,7 @@ impl Nemesis {
     ///
     /// # Errors
     /// That does not happen within a minute.
+    #[bruit_env::compiled_once(local)]
     pub async fn prepare(&self) -> Result<()> {
         Observer::new(&self.board).prepare().await?;
         sqs_client::prepare(&self.board).await
@@ -137,6 +139,7 @@ impl Nemesis {
     ///
     /// # Errors
     /// A node or the program does not start again.
+    #[bruit_env::compiled_once(local)]
     pub async fn run(&self, program: Option<&Program>, cut_short: &Exiting, tell: fn(&str)) -> Result<()> {
         let (board, plan, began) = (&self.board, &self.board.plan, Instant::now());
         board.ledger.lock().began = Some(board.env.wall_ms());
@@ -196,6 +199,7 @@ impl Nemesis {
     ///
     /// # Errors
     /// The nodes do not find each other again.
+    #[bruit_env::compiled_once(local)]
     pub async fn settle(&self, cut_short: &Exiting) -> Result<()> {
         let now = self.board.clock();
         self.board.ledger.lock().ended = Some(now);
@@ -240,6 +244,7 @@ impl Nemesis {
     ///
     /// # Errors
     /// A node had failed.
+    #[bruit_env::compiled_once(local)]
     pub async fn stop(mut self) -> Result<()> {
         try_join_all(self.nodes.iter_mut().map(|node| node.get_mut().stop(Kind::Restart))).await.map(drop)
     }
@@ -251,6 +256,7 @@ impl Nemesis {
     ///
     /// # Errors
     /// The topic or the body is invalid.
+    #[bruit_env::compiled_once(local)]
     pub async fn publish(&self, topic: &str, body: Vec<u8>) -> Result<()> {
         let idle = self.publishers.lock().pop();
         let mut publisher = idle.unwrap_or_else(|| Publisher::new(&self.board, "the test", 0));

@@ -40,6 +40,7 @@ pub async fn serve(
 }
 
 /// Accept connections until the node exits. Those beyond the limit are closed, unless their token has less than its share.
+#[bruit_env::compiled_once]
 pub async fn serve_routed(
     mut listener: Box<dyn Listener>,
     parts: Parts,

@@ -80,6 +80,7 @@ pub async fn serve(
 }
 
 impl Server {
+    #[bruit_env::compiled_once]
     async fn answer(&self, request: Request) -> Response {
         if let Some(refusal) = self.origins.refusal(&request) {
             return refusal;

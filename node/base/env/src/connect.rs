@@ -23,6 +23,7 @@ impl Env {
     ///
     /// # Errors
     /// As [`connect`](Self::connect).
+    #[crate::compiled_once]
     pub async fn connect_to_any(&self, addresses: Vec<SocketAddr>) -> io::Result<Conn> {
         let mut untried = alternate_families(addresses).into_iter();
         let mut attempts = FuturesUnordered::new();

@@ -11,6 +11,7 @@ impl dyn Disk {
     ///
     /// # Errors
     /// Disk errors.
+    #[crate::compiled_once]
     pub async fn read_small(&self, dir: &Path, name: &str, max: usize) -> io::Result<Option<Bytes>> {
         let listed = self.list(dir).await?;
         if !listed.iter().any(|entry| entry.name == name) {
@@ -24,6 +25,7 @@ impl dyn Disk {
     ///
     /// # Errors
     /// Other disk errors.
+    #[crate::compiled_once]
     pub async fn salvage_small(&self, dir: &Path, name: &str, max: usize) -> io::Result<Option<Bytes>> {
         match self.read_small(dir, name, max).await {
             Err(error) if salvage::may_be_bad_block(&error) => {}
@@ -41,6 +43,7 @@ impl dyn Disk {
     ///
     /// # Errors
     /// Disk errors.
+    #[crate::compiled_once]
     pub async fn replace_small(&self, dir: &Path, name: &str, content: &[u8]) -> io::Result<()> {
         let unfinished = dir.join(format!("{name}.unfinished"));
         let file = self.open(&unfinished, Open::Write).await?;

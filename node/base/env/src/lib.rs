@@ -35,6 +35,9 @@ use std::{
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+#[doc(hidden)]
+pub use bruit_macros::compiled_once;
+
 pub use self::buffer::{ALIGNMENT, AlignedBuf};
 pub use self::{
     backoff::Backoff,

@@ -66,6 +66,7 @@ pub async fn read(disk: &dyn Disk, path: &Path, how: Open, bytes: Range<u64>) ->
 ///
 /// # Errors
 /// As for [`read`].
+#[crate::compiled_once]
 pub async fn read_around(
     disk: &dyn Disk,
     path: &Path,

@@ -59,6 +59,7 @@ impl Dialer {
     ///
     /// # Errors
     /// The host has no address, or does not accept the connection.
+    #[bruit_env::compiled_once]
     pub async fn open(&self, endpoint: &Endpoint) -> io::Result<Conn> {
         match (&self.dial, endpoint.path()) {
             (Some(dial), _) => dial(endpoint.clone()).await,
@@ -74,6 +75,7 @@ impl Dialer {
     ///
     /// # Errors
     /// A file is unusable, or the host cannot be a name in a certificate.
+    #[bruit_env::compiled_once]
     pub async fn encrypt(&self, conn: Conn, host: &str) -> Result<(Conn, Layered), TlsError> {
         let reloaded = self.reloaded_tls.lock().clone();
         let config = match reloaded {

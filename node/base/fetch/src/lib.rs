@@ -242,6 +242,7 @@ impl HttpClient {
     ///
     /// # Errors
     /// There is no answer, or it is too long.
+    #[bruit_env::compiled_once]
     pub async fn ask(
         &self,
         server: &HttpServer,
@@ -293,6 +294,7 @@ impl HttpClient {
     ///
     /// # Errors
     /// The server cannot be reached, or TLS cannot be set up.
+    #[bruit_env::compiled_once]
     pub async fn connect(&self, server: &HttpServer, bounds: Bounds) -> Result<Connection, RequestError> {
         let connecting = timeout(bounds.connect, self.dialer.open(&server.endpoint)).await;
         let conn = connecting.map_err(|_| RequestError::ConnectTimeout(bounds.connect))?;

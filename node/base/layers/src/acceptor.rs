@@ -46,6 +46,7 @@ impl TlsAcceptor {
     ///
     /// # Errors
     /// A file is missing or invalid.
+    #[bruit_env::compiled_once]
     pub async fn open(config: &TlsConfig, env: &Env) -> Result<Option<Arc<Self>>, TlsError> {
         if !config.is_on() {
             return Ok(None);
@@ -114,6 +115,7 @@ impl TlsAcceptor {
 
 /// Read the files again on each request and whenever they change, until the node exits. Kubernetes renews a mounted
 /// certificate without a signal.
+#[bruit_env::compiled_once]
 pub async fn follow_certificate(acceptor: Arc<TlsAcceptor>, asked: Reload, exit: Exiting) {
     let load = || async {
         let loaded = acceptor.replacement().await;

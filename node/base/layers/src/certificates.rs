@@ -67,6 +67,7 @@ pub enum TlsError {
 ///
 /// # Errors
 /// The file cannot be read, or contains something else.
+#[bruit_env::compiled_once]
 pub async fn certificates(
     env: &Env,
     flag: &'static str,
@@ -242,6 +243,7 @@ pub struct Trust {
 ///
 /// # Errors
 /// A file cannot be read, or contains something else.
+#[bruit_env::compiled_once]
 pub async fn client_config(trust: &Trust, env: &Env) -> Result<Arc<ClientConfig>, TlsError> {
     let setup_failed = |error: rustls::Error| TlsError::Setup { reason: error.to_string() };
     let builder = ClientConfig::builder_with_details(Arc::clone(&env.crypto), Arc::new(Wall::of(env)));

@@ -81,6 +81,7 @@ fn watched(spawn: &Arc<dyn Spawn>, task: impl Future<Output = ()> + Send + 'stat
 impl Broker {
     /// Open the journal and start committing. When `exit` is told, write what is staged and a last checkpoint,
     /// then end the tasks.
+    #[bruit_env::compiled_once]
     pub async fn open(
         opening: Opening,
         exit: Exiting,

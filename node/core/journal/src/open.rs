@@ -103,6 +103,7 @@ pub async fn open(config: &JournalConfig, dir: PathBuf, env: Env) -> Result<Open
 ///
 /// # Errors
 /// As for [`open`].
+#[bruit_env::compiled_once]
 pub async fn open_with_beginnings(
     config: &JournalConfig,
     dir: PathBuf,

@@ -242,6 +242,7 @@ impl Store {
     }
 
     /// Read bytes of a segment, and return them with its stamp.
+    #[bruit_env::compiled_once]
     async fn read_at(&self, segment: u64, offset: u32, len: usize) -> io::Result<(Bytes, u64)> {
         let _turn = self.reads.acquire().await;
         let (file, stamp) = self.reader(segment).await?;

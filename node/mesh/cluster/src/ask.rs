@@ -56,7 +56,16 @@ pub trait Request: Sync {
 
     /// The path, and the query as in a [`Question`].
     fn target(&self) -> (impl AsRef<str> + Send, String);
+
+    /// Read a response. As it stands, this is compiled in every crate that asks. A request with a large response repeats it
+    /// with `#[inline(never)]`, so that it is compiled once.
+    #[doc(hidden)]
+    fn read_response(json: &[u8]) -> serde_json::Result<Option<Self::Response>> {
+        serde_json::from_slice(json)
+    }
 }
+
+type ReadResponse<T> = fn(&[u8]) -> serde_json::Result<Option<T>>;
 
 /// An HTTP request that each node answers for itself, in JSON.
 #[derive(Debug, Clone, Copy)]
@@ -194,11 +203,21 @@ impl MeshHandle {
         timeout: Duration,
     ) -> Answers<R::Response> {
         let (path, query) = request.target();
-        self.ask(who, Question { method: R::METHOD, path: path.as_ref(), query: &query, timeout }).await
+        let question = Question { method: R::METHOD, path: path.as_ref(), query: &query, timeout };
+        self.ask_and_read(who, question, R::read_response).await
     }
 
     /// Like [`request`](Self::request), for a client's HTTP request that is passed on as it is.
     pub async fn ask<T: DeserializeOwned>(&self, who: Who<'_>, question: Question<'_>) -> Answers<T> {
+        self.ask_and_read(who, question, |json| serde_json::from_slice(json)).await
+    }
+
+    async fn ask_and_read<T>(
+        &self,
+        who: Who<'_>,
+        question: Question<'_>,
+        read: ReadResponse<T>,
+    ) -> Answers<T> {
         let view = self.view();
         let (mut asked, away) = who.members(&view, |topic| self.core.broker.replicates(topic));
         asked.retain(|member| member.peer.id != view.me());
@@ -206,7 +225,7 @@ impl MeshHandle {
         let missing = away.into_iter().map(|member| Missing::away(member, self.core.env.wall_ms()));
         let mut answers = Answers { nodes: Vec::new(), missing: missing.collect() };
         for at in asked.into_iter().map(NodeName::of) {
-            match raw.remove(&at.node).and_then(|answer| answer.and_then(decode).transpose()) {
+            match raw.remove(&at.node).and_then(|answer| answer.and_then(|it| decode(it, read)).transpose()) {
                 Some(Ok(value)) => answers.nodes.push(At { at, value }),
                 Some(Err(why)) => answers.missing.push(Missing { at, why }),
                 None => {}
@@ -257,6 +276,7 @@ impl MeshHandle {
             .await
     }
 
+    #[bruit_env::compiled_once]
     async fn ask_each(
         &self,
         peers: Vec<Peer>,
@@ -289,10 +309,9 @@ impl MeshHandle {
 }
 
 /// Decode the answer of a node that may run another version. `None` if it does not have the queue.
-fn decode<T: DeserializeOwned>((status, body): Answer) -> Result<Option<T>, String> {
+fn decode<T>((status, body): Answer, read: ReadResponse<T>) -> Result<Option<T>, String> {
     match status {
-        200 => serde_json::from_slice(&body)
-            .map_err(|_| "gave a response that this version cannot read".to_owned()),
+        200 => read(&body).map_err(|_| "gave a response that this version cannot read".to_owned()),
         404 if body == r#"{"message":"NOT_FOUND"}"# => Err(NO_PAGE.to_owned()),
         404 => Ok(None),
         _ => Err(format!("responded with {status}")),
@@ -329,7 +348,9 @@ mod tests {
 
     #[test]
     fn a_node_of_another_version_is_named_if_it_cannot_answer() {
-        let read = |status, body: &'static str| decode::<u64>((status, Bytes::from_static(body.as_bytes())));
+        let read = |status, body: &'static str| {
+            decode::<u64>((status, Bytes::from_static(body.as_bytes())), |json| serde_json::from_slice(json))
+        };
         assert_eq!((read(200, "5"), read(404, r#"{"message":"TOPIC_NOT_FOUND"}"#)), (Ok(Some(5)), Ok(None)));
         assert!(read(200, r#"{"sums":7}"#).unwrap_err().contains("this version cannot read"));
         assert!(read(404, r#"{"message":"NOT_FOUND"}"#).unwrap_err().contains("without this page"));

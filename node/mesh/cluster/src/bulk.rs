@@ -133,6 +133,7 @@ impl MeshHandle {
     /// # Errors
     /// The mesh is off, or the peer cannot be reached, refuses, or takes longer than a few seconds.
     /// [`io::ErrorKind::Unsupported`] means that the peer does not know the purpose.
+    #[bruit_env::compiled_once]
     pub async fn open_bulk(&self, peer: &Peer, purpose: Purpose) -> io::Result<BulkStream> {
         // Boxed, or every link would keep the memory of a handshake.
         match Box::pin(trunk::open(self, peer, purpose)).await? {

@@ -225,6 +225,7 @@ pub async fn start(opening: Opening<'_>, exit: &Exiting) -> Result<Started, Mesh
 ///
 /// # Errors
 /// The same.
+#[bruit_env::compiled_once]
 pub async fn start_after(
     opening: Opening<'_>,
     previous_generation: Option<u64>,

@@ -22,6 +22,7 @@ impl MeshHandle {
     }
 
     /// Note the ends of those `topics` that keep history, and wait until the live nodes have heard of new ones.
+    #[bruit_env::compiled_once]
     pub async fn note_log_ends(&self, topics: Vec<Arc<Topic>>) {
         let policies = self.core.broker.policies();
         let mut ends = Vec::new();

@@ -201,6 +201,7 @@ impl Pool {
     ///
     /// # Errors
     /// The peer cannot be reached, refuses, or takes longer than a few seconds.
+    #[bruit_env::compiled_once]
     pub(crate) async fn request(
         &self,
         peer: &Peer,
@@ -222,6 +223,7 @@ impl Pool {
     }
 
     /// The same, and send a `first` blob along, which saves a round trip. The peer may get it twice.
+    #[bruit_env::compiled_once]
     pub(crate) async fn open_with(
         &self,
         peer: &Peer,

@@ -84,6 +84,7 @@ impl Registry {
     }
 
     /// Accept connections, and serve them until the node exits. Those beyond the limit are closed at once.
+    #[bruit_env::compiled_once]
     pub async fn serve(self: Arc<Self>, mut listener: Box<dyn Listener>, exit: Exiting) {
         let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {

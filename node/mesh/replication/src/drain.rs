@@ -102,6 +102,7 @@ pub struct Retiring {
 impl Retiring {
     /// Once asked to, drain the node, wait until nothing would be lost with its disk, and leave the mesh. `done` tells
     /// that the node can stop.
+    #[bruit_env::compiled_once]
     pub async fn run(self, dir: Arc<Path>, asked: Reload, exit: Exiting, done: oneshot::Sender<()>) {
         tokio::select! {
             biased;

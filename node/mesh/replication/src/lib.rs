@@ -85,6 +85,7 @@ impl Replication {
     ///
     /// # Errors
     /// The data directory cannot be read.
+    #[bruit_env::compiled_once]
     pub async fn start(
         config: &Config,
         env: &Env,

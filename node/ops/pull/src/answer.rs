@@ -205,10 +205,11 @@ impl Pulls {
         if here.iter().all(|fate| *fate == Fate::Done) {
             return Answered { fates: vec![Fate::Done; receipts.len()], unreached: None };
         }
-        Box::pin(self.answer_elsewhere(answer, receipts, Round::new(&distinct, here), until)).await
+        self.answer_elsewhere(answer, receipts, Round::new(&distinct, here), until).await
     }
 
     /// Go on with a first `round` that this node could not complete alone.
+    #[bruit_env::compiled_once]
     async fn answer_elsewhere(
         &self,
         answer: Answer<'_>,

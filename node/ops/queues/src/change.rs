@@ -153,6 +153,7 @@ impl Queues {
     ///
     /// # Errors
     /// The name is unknown, or this node cannot store the change.
+    #[bruit_env::compiled_once]
     pub async fn change(&self, name: &Name, action: Action, asker: &Asker) -> Result<Report, Error> {
         Ok(self.run_change(name, action, asker).await?.report)
     }
@@ -174,6 +175,7 @@ impl Queues {
     ///
     /// # Errors
     /// A name is unknown, or this node cannot store the change.
+    #[bruit_env::compiled_once]
     pub async fn delete_channels(
         &self,
         topic: &TopicName,
@@ -212,6 +214,7 @@ impl Queues {
     ///
     /// # Errors
     /// The channel is unknown, or this node cannot store the change.
+    #[bruit_env::compiled_once]
     pub async fn delete_name(&self, name: &Name, author: &Author) -> Result<(), Error> {
         match apply_everywhere(self, name, Action::Delete, &Asker::client(author.clone())).await {
             Err(Error::NoTopic) if name.channel.is_some() => return Err(Error::NoChannel),

@@ -43,6 +43,7 @@ impl Queues {
     ///
     /// # Errors
     /// The topic is unknown, the node is stopping, or the only messages are those of a node that is away.
+    #[bruit_env::compiled_once]
     pub async fn count(self: &Arc<Self>, queue: Queue) -> Result<Counts, Error> {
         let Some(thread) = &self.node.env.queries else { return self.add_up(&queue).await };
 

@@ -45,6 +45,7 @@ impl Queues {
     ///
     /// # Errors
     /// The channel's topic is unknown, or this node cannot store the change.
+    #[bruit_env::compiled_once]
     pub async fn create(&self, name: &Name, author: &Author) -> Result<Vec<Missing>, Error> {
         let NodeParts { broker, mesh, .. } = &self.node;
         let topic = name.topic.as_str();
@@ -65,6 +66,7 @@ impl Queues {
 
     /// A client has asked to create a name that this node may know. That wins over a deletion which has not arrived yet. It is
     /// not audited, since some clients do it at every start.
+    #[bruit_env::compiled_once]
     pub async fn confirm(&self, name: &Name) -> Vec<Missing> {
         let lasting = if name.is_ephemeral() { Name::topic(name.topic.clone()) } else { name.clone() };
         // A disk that fails is reported elsewhere, and the other nodes have the name.

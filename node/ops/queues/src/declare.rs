@@ -29,6 +29,7 @@ impl Queues {
     ///
     /// # Errors
     /// A policy is refused, and nothing was done. Or there is no room for a name.
+    #[bruit_env::compiled_once]
     pub async fn declare(
         &self,
         name: &Name,

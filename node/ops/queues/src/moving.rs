@@ -49,6 +49,7 @@ pub trait Destination: Send + Sync {
 
 impl Queues {
     /// Move dead letters for as long as this is polled.
+    #[bruit_env::compiled_once]
     pub async fn move_dead_letters(self: Arc<Self>, destination: Arc<dyn Destination>) {
         let failures = LogThrottle::default();
         loop {
@@ -155,6 +156,7 @@ impl Queues {
     }
 
     /// Answer for messages that were [taken to move](Self::take_to_move), also if another node has their leases by now.
+    #[bruit_env::compiled_once]
     pub async fn answer_moved(&self, queue: &Queue, leased: &[Leased], outcome: Outcome) {
         let receipts = Vec::from_iter(leased.iter().map(|it| it.receipt));
         // A lease that cannot be reached runs out.

@@ -77,6 +77,7 @@ impl Queues {
     ///
     /// # Errors
     /// The topic is unknown.
+    #[bruit_env::compiled_once]
     pub async fn survey(&self, topic: Option<String>) -> Result<Survey, Error> {
         let NodeParts { mesh, watch, .. } = &self.node;
         let view = mesh.current_view().await;

@@ -119,6 +119,7 @@ impl Auth {
     ///
     /// # Errors
     /// A file cannot be read, or contains a mistake.
+    #[bruit_env::compiled_once]
     pub async fn open(
         config: &AuthConfig,
         authorities: Option<&Path>,

@@ -64,6 +64,7 @@ impl Servers {
     ///
     /// # Errors
     /// No server gave a valid answer.
+    #[bruit_env::compiled_once]
     pub(super) async fn ask(&self, asker: &Asker, secret: &[u8]) -> Result<Grant, Undecided> {
         let room = timeout(self.config.request_timeout, self.room.acquire()).await;
         let Ok(Ok(_room)) = room else {

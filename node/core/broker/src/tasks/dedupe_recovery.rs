@@ -55,6 +55,7 @@ impl Broker {
 
     /// Learn from the journal what was published before this start, so that repeats of it are found. Call this before publishes
     /// are taken.
+    #[bruit_env::compiled_once]
     pub async fn recover_dedupe(&self) {
         let _still = self.cleaning.lock().await;
         let mut topics = BTreeMap::new();

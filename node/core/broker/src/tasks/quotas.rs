@@ -91,6 +91,7 @@ pub(crate) async fn run(broker: Arc<Broker>) {
 }
 
 /// Return how many entries it has walked over.
+#[bruit_env::compiled_once]
 async fn count(broker: &Broker, memory: &mut Memory) -> usize {
     let quotas = &broker.shared().quotas;
     let policies = broker.policies();

@@ -137,6 +137,7 @@ impl<'a> Reader<'a> {
         Self { broker, part, rate, is_intact: true, bytes: 0, unpaid: 0 }
     }
 
+    #[bruit_env::compiled_once]
     async fn read_all(&mut self, logs: &[Log]) {
         let mut segments = BTreeMap::<u64, Stretches>::new();
         for log in logs {

@@ -48,6 +48,7 @@ impl Topic {
     ///
     /// # Errors
     /// The disk cannot be read.
+    #[bruit_env::compiled_once]
     pub async fn browse(&self, from: u64, count: usize, bytes: usize) -> io::Result<Browsed> {
         let mut browsed = Browsed { messages: Vec::new(), next: from };
         let mut size = 0;
@@ -107,6 +108,7 @@ impl Topic {
         runs
     }
 
+    #[bruit_env::compiled_once]
     pub(crate) async fn read_run(&self, run: &Run) -> io::Result<Vec<(Span, Bytes)>> {
         self.read_runs(std::slice::from_ref(run)).await
     }

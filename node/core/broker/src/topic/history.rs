@@ -311,6 +311,7 @@ impl Topic {
     }
 
     /// The lowest number that is kept although everybody is done with it.
+    #[bruit_env::compiled_once]
     pub(crate) async fn kept_from(&self, keep: Keep) -> u64 {
         let young = match keep.age {
             Some(age) => self.sequence_at(self.shared().stamp_before(self.key(), age)).await,
@@ -326,6 +327,7 @@ impl Topic {
     }
 
     /// The messages on disk that the policy `keep` retains, finished or not.
+    #[bruit_env::compiled_once]
     pub async fn retained(&self) -> RangeSet {
         let Some(keep) = self.shared().policies().history(self.name().as_str()) else {
             return RangeSet::default();
@@ -335,6 +337,7 @@ impl Topic {
     }
 
     /// The retained messages that every channel has finished.
+    #[bruit_env::compiled_once]
     pub async fn history(&self) -> RangeSet {
         let retained = self.retained().await;
         if retained.is_empty() { retained } else { retained.difference(&self.retention().backlog()) }

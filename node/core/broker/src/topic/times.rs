@@ -82,6 +82,7 @@ impl Topic {
     /// The number behind the messages on disk that came before `time_ms`, of those from `first` on.
     ///
     /// A stamp in the future is wrong: such a message came before the next one with another stamp.
+    #[bruit_env::compiled_once]
     pub(crate) async fn came_before(&self, first: u64, time_ms: u64) -> u64 {
         let now = self.shared().clock.wall();
         // Mostly the answer is close to `first`, so the looks are densest there.
@@ -169,6 +170,7 @@ impl Topic {
     }
 
     /// When the first message of `run` was published, in ms since 1970.
+    #[bruit_env::compiled_once]
     async fn stamp(&self, run: &Run) -> u64 {
         let Ok((number, published)) = self.store().published(run).await else { return UNREADABLE };
         if number == run.span.first {

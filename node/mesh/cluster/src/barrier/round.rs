@@ -184,6 +184,7 @@ impl Round {
     }
 
     /// Take reports until every node has made its next step. Those that have not by `limit` have failed.
+    #[bruit_env::compiled_once]
     async fn gather(&mut self, limit: Duration) {
         let usual = self.began + limit;
         let brief = usual.min(Instant::now() + BRIEFLY);
@@ -217,6 +218,7 @@ struct Conversation {
 }
 
 impl Conversation {
+    #[bruit_env::compiled_once]
     async fn run(self, request: Bytes, decided: Option<oneshot::Receiver<Bytes>>) {
         if decided.is_none() && !self.member.is_live() {
             // Only positions depend on why it is away.

@@ -38,6 +38,7 @@ impl MeshHandle {
     ///
     /// # Errors
     /// The request is refused: see [`Refusal`].
+    #[bruit_env::compiled_once]
     pub async fn keys_request(&self, request: &[u8]) -> Result<SealedAnswer, Refusal> {
         let core = Arc::clone(&self.core);
         let keyring = core.state.lock().keyring.clone();

@@ -110,6 +110,7 @@ pub struct Outcome {
 impl Queues {
     /// # Errors
     /// No node has the queue, or this one cannot read or store its part.
+    #[bruit_env::compiled_once]
     pub async fn change_messages(&self, reach: Reach, change: &Change) -> Result<Outcome, MessagesError> {
         let outcome = match change.verb {
             _ if reach == Reach::Peer => change_everywhere(self, reach, change, Delays::All).await?,
@@ -126,6 +127,7 @@ impl Queues {
     ///
     /// # Errors
     /// As [`change_messages`](Self::change_messages).
+    #[bruit_env::compiled_once]
     pub async fn promote_retries(
         &self,
         reach: Reach,

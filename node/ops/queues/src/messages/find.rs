@@ -127,6 +127,7 @@ impl Queues {
     ///
     /// # Errors
     /// There is no such topic, or this node cannot read its disk.
+    #[bruit_env::compiled_once]
     pub async fn find(
         &self,
         reach: Reach,
@@ -244,6 +245,7 @@ async fn ask_all(
 }
 
 /// This node's part.
+#[bruit_env::compiled_once]
 pub async fn search_here(node: &NodeParts, topics: &[TopicName], find: &Find) -> Result<Part, MessagesError> {
     let cursor = &find.cursor;
     let me = node.mesh.node_id();

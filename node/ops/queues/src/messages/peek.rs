@@ -55,6 +55,7 @@ pub struct Messages {
 impl Queues {
     /// # Errors
     /// No node has the queue, or this one cannot read its disk.
+    #[bruit_env::compiled_once]
     pub async fn peek(&self, reach: Reach, peek: &Peek) -> Result<Messages, MessagesError> {
         let mut found = self.peek_everywhere(reach, peek).await?;
         if let Some(channel) = peek.target.channel.clone().filter(|_| reach != Reach::Peer) {
@@ -76,6 +77,7 @@ impl Queues {
     ///
     /// # Errors
     /// As [`peek`](Self::peek).
+    #[bruit_env::compiled_once]
     pub async fn retry_groups(
         &self,
         reach: Reach,

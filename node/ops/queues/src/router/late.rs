@@ -136,6 +136,7 @@ impl PublishRouter {
     }
 
     /// Make up for late routes for as long as this is polled. `configured` are the policies in this node's settings.
+    #[bruit_env::compiled_once]
     pub async fn route_late(self: Arc<Self>, configured: Vec<Policy>) {
         // The node may have stopped before its kept messages became history.
         let with_backlog = self.broker.topics().filter(|it| it.is_routed() && it.awaits_first_channel());

@@ -151,6 +151,7 @@ impl EventLog {
     }
 
     /// The latest changes, or the latest other events, oldest first.
+    #[bruit_env::compiled_once]
     pub(crate) async fn latest(&self, changes: bool) -> Vec<Event> {
         let trim = |events: Vec<Event>| {
             let (changes, others) = events.into_iter().partition(|event| event.change.is_some());

@@ -30,11 +30,13 @@ const SLOWEST: usize = 3;
 
 impl Watch {
     /// This node's part of a screen.
+    #[bruit_env::compiled_once]
     pub async fn report(&self, wanted: &ReportQuery) -> NodeReport {
         self.report_for(wanted, None).await
     }
 
     /// The same with the sums, topics and clients of a team. It still has to be [restricted](NodeReport::restrict).
+    #[bruit_env::compiled_once]
     pub async fn report_for(&self, wanted: &ReportQuery, team: Option<&Team>) -> NodeReport {
         let mut report = NodeReport { host: self.host(), lost: self.stranded(), ..NodeReport::default() };
         report.is_for_team = team.is_some();

@@ -16,6 +16,7 @@ type Noted = Vec<(u64, Measure, f64)>;
 
 impl Watch {
     /// Update the rates, the ages of the oldest messages and the charts. Unchanged topics are skipped.
+    #[bruit_env::compiled_once]
     pub async fn measure(&self) {
         let old = Arc::clone(&self.rates.lock());
         let is_full_scan = self.charts.lock().begin(self.now_ms());

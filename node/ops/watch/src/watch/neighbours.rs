@@ -49,6 +49,11 @@ impl Request for QueuesRequest<'_> {
         };
         ("/mesh/queues", query)
     }
+
+    #[inline(never)]
+    fn read_response(json: &[u8]) -> serde_json::Result<Option<QueueReport>> {
+        serde_json::from_slice(json)
+    }
 }
 
 /// One node's response to that.

@@ -37,6 +37,7 @@ impl OwnRows {
         self.topics.front().map(|topic| topic.name().as_str())
     }
 
+    #[bruit_env::compiled_once]
     pub async fn next(&mut self, watch: &Watch) -> Option<TopicRow> {
         let mut sum = TopicRow::default();
         loop {

@@ -55,6 +55,11 @@ impl Request for ReportQuery {
     fn target(&self) -> (impl AsRef<str> + Send, String) {
         ("/ui/data", format!("wish={}", escaped(serde_json::to_string(self).unwrap_or_default())))
     }
+
+    #[inline(never)]
+    fn read_response(json: &[u8]) -> serde_json::Result<Option<NodeReport>> {
+        serde_json::from_slice(json)
+    }
 }
 
 /// What a node answers.

@@ -203,6 +203,10 @@ impl Request for ReportRequest<'_> {
         let (path, query) = self.0.target();
         (path, query + &self.1.map(Team::query).unwrap_or_default())
     }
+
+    fn read_response(json: &[u8]) -> serde_json::Result<Option<NodeReport>> {
+        ReportQuery::read_response(json)
+    }
 }
 
 /// The one or two questions behind a screen. A node that misses the first is not asked the second.
