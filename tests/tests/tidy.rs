@@ -278,7 +278,7 @@ fn only_the_real_environment_and_the_clients_of_the_command_line_open_sockets_an
 
 #[test]
 fn only_the_command_line_reads_environment_variables() {
-    let programs = ["node/cli/src/", "node/cli/commit/", "node/cli/log/", "node/manual/examples/"];
+    let programs = ["node/cli/commands/src/", "node/cli/commit/", "node/cli/log/", "node/manual/examples/"];
     let found = mentions(
         &["wire/", "gossip/", "node/", "sim/chaos/"],
         &["std::env::var", "env::var(", "env::vars"],

@@ -1,7 +1,7 @@
 //! The pages of the manual, and their index.
 
 /// It says in which group each page is, and what it is about.
-const INDEX: &str = include_str!("../../../manual/README.md");
+const INDEX: &str = include_str!("../../../../manual/README.md");
 
 pub(super) struct Page {
     pub(super) name: &'static str,
@@ -10,7 +10,7 @@ pub(super) struct Page {
 
 macro_rules! pages {
     ($($name:literal),* $(,)?) => {
-        &[$(Page { name: $name, text: include_str!(concat!("../../../manual/", $name, ".md")) }),*]
+        &[$(Page { name: $name, text: include_str!(concat!("../../../../manual/", $name, ".md")) }),*]
     };
 }
 

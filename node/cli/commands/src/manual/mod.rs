@@ -116,7 +116,7 @@ mod tests {
     use super::{pages::PAGES, *};
     use crate::{Cli, argv};
 
-    const README: &str = include_str!("../../../../README.md");
+    const README: &str = include_str!("../../../../../README.md");
 
     /// The lines of the shell code blocks.
     fn shell_lines(markdown: &str) -> impl Iterator<Item = &str> {
@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn every_page_is_in_the_binary_and_hides_no_command() {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../manual");
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../manual");
         let files = fs::read_dir(folder).unwrap().map(|file| file.unwrap().file_name());
         let files = files.map(|name| name.into_string().unwrap());
         let files: BTreeSet<String> =
