@@ -44,10 +44,13 @@ pub enum Capability {
     /// It follows the policy `quota`.
     Quotas = 17,
     /// It searches for a comparison and for its text in one pass.
+    #[doc(hidden)]
     Alternatives = 18,
     /// It promotes retries without the scheduled messages, and counts the two apart.
+    #[doc(hidden)]
     RetryPromotion = 19,
     /// As a replica, it reads its copies back when their server retires.
+    #[doc(hidden)]
     ReadBack = 20,
 }
 

@@ -301,6 +301,7 @@ impl Mesh {
 
     /// Whether a user has paused a topic or channel on all nodes.
     #[must_use]
+    #[doc(hidden)]
     pub fn is_paused(&self, name: &Name) -> bool {
         self.catalogue.is_paused(name)
     }

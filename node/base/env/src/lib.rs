@@ -17,6 +17,7 @@ mod quic;
 pub mod real;
 mod reload;
 mod rising;
+#[doc(hidden)]
 pub mod salvage;
 mod spawn;
 mod throttle;

@@ -39,6 +39,7 @@ pub trait Beginnings: Send + Sync {
     fn channels(&self, topic: &TopicName) -> Vec<ChannelName>;
 
     /// Those of them that the mesh has paused, and `None` if it has paused the topic.
+    #[doc(hidden)]
     fn pauses(&self, _topic: &TopicName) -> Vec<Option<ChannelName>> {
         Vec::new()
     }
@@ -250,6 +251,7 @@ impl Broker {
     ///
     /// # Errors
     /// As [`topic_or_create`](Self::topic_or_create), or the topic is missing and its quota is full.
+    #[doc(hidden)]
     pub fn topic_for_publish(&self, name: &TopicName, charge: Charge) -> Result<Arc<Topic>, Refused> {
         if self.shared.quotas.may_refuse() && !name.is_ephemeral() && self.topic(name.as_str()).is_none() {
             let policies = self.policies();

@@ -68,6 +68,7 @@ impl EncodedTopics {
     }
 
     /// Say which topics are [in doubt](crate::doubts).
+    #[doc(hidden)]
     pub fn set_doubts(&mut self, keys: BTreeSet<String>) {
         self.doubts = keys;
     }
@@ -104,6 +105,7 @@ pub struct SealedSegment {
 impl SealedSegment {
     /// Whether a start could not read the block in which its records end. `end` is then a byte more than the file has, where no
     /// record can end.
+    #[doc(hidden)]
     pub const fn has_unknown_end(&self) -> bool {
         !self.end.is_multiple_of(PAD as u64)
     }

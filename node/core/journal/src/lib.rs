@@ -12,6 +12,7 @@ pub mod beginnings;
 pub mod checkpoint;
 mod config;
 pub mod dense_map;
+#[doc(hidden)]
 pub mod doubts;
 pub(crate) mod index;
 pub mod numbering;

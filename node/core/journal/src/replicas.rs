@@ -268,6 +268,7 @@ impl Replicas {
     }
 
     /// Add messages that were [forgotten](Self::forget_damaged), and have been written anew.
+    #[doc(hidden)]
     pub fn restore(&mut self, name: &TopicKey, run: Run) {
         if let Some(topic) = self.unpack(name.as_str()) {
             topic.runs.push(run);

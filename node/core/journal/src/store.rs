@@ -213,6 +213,7 @@ impl Store {
     }
 
     /// The topics whose state may lack what a damaged record said.
+    #[doc(hidden)]
     pub const fn doubts(&self) -> &Doubts {
         &self.doubts
     }

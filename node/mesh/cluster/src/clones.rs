@@ -150,6 +150,7 @@ pub(super) fn follow_verdict(core: &Core) {
 impl MeshHandle {
     /// Wait until another process has proved a better claim to this node's id. The node has then left the mesh, and has to start
     /// again under another id.
+    #[doc(hidden)]
     pub async fn displaced(&self) -> Namesake {
         loop {
             if let Some(winner) = self.displaced_by() {
@@ -160,16 +161,19 @@ impl MeshHandle {
     }
 
     /// The same without waiting.
+    #[doc(hidden)]
     pub fn displaced_by(&self) -> Option<Namesake> {
         self.core.state.lock().clones.winner.clone()
     }
 
     /// Have it reported that this node has left its former id to `winner`.
+    #[doc(hidden)]
     pub fn note_displacement(&self, winner: Namesake) {
         self.core.state.lock().clones.report(winner);
     }
 
     /// Take what is to be reported: copies of this node that have refused to start, and whoever has its former id.
+    #[doc(hidden)]
     pub fn take_namesakes(&self) -> Vec<Namesake> {
         std::mem::take(&mut self.core.state.lock().clones.unreported)
     }

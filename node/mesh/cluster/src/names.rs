@@ -16,6 +16,7 @@ impl MeshHandle {
     }
 
     /// A test of whether a user has paused a name on all nodes. The broker can keep it without keeping the mesh alive.
+    #[doc(hidden)]
     pub fn pause_test(&self) -> Box<dyn Fn(&Name) -> bool + Send + Sync> {
         let core = std::sync::Arc::downgrade(&self.core);
         Box::new(move |name| core.upgrade().is_some_and(|core| core.state.lock().mesh.is_paused(name)))

@@ -203,6 +203,7 @@ async fn save_peers(core: &Core, seeds: &Seeds, to_recall: &[Known], saved: &mut
 }
 
 /// Whether the node of this data directory is known never to have met another one.
+#[doc(hidden)]
 pub async fn has_had_no_peer(env: &Env, dir: &Path) -> bool {
     let saved = env.disk.read_small(dir, PEERS, PEERS_MAX).await;
     let peers = saved.map(|text| Peers::parse(&text.unwrap_or_default()));

@@ -36,6 +36,7 @@ enum Schedules {
 /// Which delayed messages a promotion takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum Delays {
     All,
     Retries,

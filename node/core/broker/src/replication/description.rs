@@ -98,6 +98,7 @@ impl Description {
     }
 
     /// Note the messages that users have deleted with an earlier topic of this name.
+    #[doc(hidden)]
     pub fn note_deleted(&mut self, deleted: RangeSet) {
         self.deleted_here = deleted;
     }

@@ -47,6 +47,7 @@ impl Topic {
     ///
     /// # Errors
     /// The disk cannot be read.
+    #[doc(hidden)]
     pub async fn search_back_or(
         &self,
         wanted: &Selector,

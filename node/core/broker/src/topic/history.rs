@@ -135,6 +135,7 @@ impl Topic {
     ///
     /// # Errors
     /// The disk cannot be read.
+    #[doc(hidden)]
     pub async fn promote_only(
         &self,
         delays: Delays,
@@ -211,6 +212,7 @@ impl Topic {
     }
 
     /// The time before which a replay misses messages for that reason, in milliseconds since 1970.
+    #[doc(hidden)]
     pub async fn cut_before_ms(&self) -> Option<u64> {
         let (_, next) = self.cut_by_quota().iter().last()?;
         Some(self.published_ms(next).await.unwrap_or_else(|| self.shared().clock.wall()))

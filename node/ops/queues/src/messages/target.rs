@@ -23,6 +23,7 @@ use crate::error::Error;
 /// Now it misses the topic, and refuses.
 pub const TOPIC_WITH_CONDITIONS: &str = "only_in";
 /// The same if only retries are to be promoted. An earlier release would promote the scheduled messages too.
+#[doc(hidden)]
 pub const TOPIC_WITH_RETRIES: &str = "retries_in";
 
 /// A topic, or one of its channels.
