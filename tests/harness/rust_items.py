@@ -1,133 +1,132 @@
-"""Checks that the Rust items which releases have offered can still be reached by the same paths.
+"""Checks that programs written against the released Rust items still compile, and that new items of inner crates are marked.
 
-Usage: rust_items.py check|record FOLDER, where FOLDER has rustdoc's JSON of all crates. `record` adds its items to the list.
+Usage: python3 -m tests.harness.rust_items check|record FOLDER, where FOLDER has rustdoc's JSON of all crates.
+`record` checks, and then adds what is new in the public crates to the list. tests/releases/rust-items.md has the rules.
 
-It compares paths, fields, variants, methods and their numbers of parameters, but no types. cargo-semver-checks and cargo-public-api
-read one crate at a time, so to them an item is gone that has moved to another crate and is re-exported.
-
-A type that users can build or match in full has the member `exhaustive=N`, which counts its fields and variants. It must not grow.
+cargo-semver-checks cannot do this alone: it compares no types, and does not follow a re-export into another crate.
 """
 
 from __future__ import annotations
 
-import json
+import gc
 import sys
 from collections.abc import Iterator
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+
+from .rust_api.facts import DEMAND, SAME_AS, Entry, Key, describe, mentions
+from .rust_api.workspace import PUBLIC, Workspace
 
 LIST = Path(__file__).parent.parent / "releases" / "rust-items.txt"
-HEADER = "# The public Rust items of the releases since 0.3.0, each with its members. Written by tests/harness/rust_items.py.\n"
-# These only test bruit.
-TESTING = {"bruit_model", "bruit_sim", "bruit_swarm", "bruit_sweep", "bruit_tests", "bruit_wide"}
+HEADER = "# The Rust items of the releases since 0.3.0. Written by tests/harness/rust_items.py, and explained in rust-items.md.\n"
 
-Json = dict[str, Any]
-Items = dict[str, set[str]]
+Released = dict[Key, set[str]]
+Present = dict[Key, Entry]
 
 
-@dataclass(frozen=True)
-class Item:
-    crate: Json
-    name: str
-    kind: str
-    inner: Any
-    is_public: bool
-    may_grow: bool
+def parse(text: str) -> Released:
+    released, key = {}, Key("")
+    for line in text.splitlines():
+        if not line.startswith("#"):
+            name, *facts = line.split(" | ")
+            key = Key(key.path, name.strip()) if name.startswith(" ") else Key(name)
+            released[key] = set(facts)
+    return released
 
 
-class Workspace:
-    def __init__(self, folder: Path) -> None:
-        self.crates: dict[str, Json] = {path.stem: json.loads(path.read_text()) for path in folder.glob("bruit*.json")}
-        self.definitions = {
-            (summary["kind"], *summary["path"]): (crate, key)
-            for crate in self.crates.values()
-            for key, summary in crate["paths"].items()
-            if summary["crate_id"] == 0
-        }
-
-    def find(self, crate: Json, keys: list[Any]) -> Iterator[Item]:
-        """Look items up in the crates that define them. Those of other projects are left out."""
-        for key in map(str, keys):
-            home = crate
-            if key not in crate["index"] and (summary := crate["paths"].get(key)):
-                home, key = self.definitions.get((summary["kind"], *summary["path"]), (crate, key))
-            if item := home["index"].get(key):
-                [(kind, inner)] = item["inner"].items()
-                is_public = item["visibility"] in ("public", "default")
-                yield Item(home, item["name"], kind, inner, is_public, "non_exhaustive" in item["attrs"])
-
-    def public(self, parent: Item, keys: list[Any]) -> list[Item]:
-        return [item for item in self.find(parent.crate, keys) if item.is_public]
-
-    def size(self, item: Item) -> int | None:
-        """How many fields and variants a program may have to name. None if it cannot name all."""
-        if item.may_grow or item.kind == "trait":
-            return None
-        if item.kind == "enum":
-            return sum(1 + (self.size(variant) or 0) for variant in self.find(item.crate, item.inner["variants"]))
-        return len(fields(item)) if len(self.public(item, fields(item))) == len(fields(item)) else None
-
-    def members(self, item: Item) -> set[str]:
-        if item.kind == "type_alias":
-            aliased = self.find(item.crate, [item.inner["type"].get("resolved_path", {}).get("id")])
-            return {member for it in aliased for member in self.members(it)}
-        if item.kind not in ("struct", "enum", "trait"):
-            return set()
-
-        keys = item.inner.get("variants", []) + item.inner.get("items", []) + fields(item)
-        for block in self.find(item.crate, item.inner.get("impls", [])):
-            keys += [] if block.inner["trait"] else block.inner["items"]
-        names = {member.name + parameters(member) for member in self.public(item, keys)}
-        return names if (size := self.size(item)) is None else names | {f"exhaustive={size}"}
-
-    def walk(self, path: str, item: Item) -> Iterator[tuple[str, set[str]]]:
-        yield path + parameters(item), self.members(item)
-        for child in self.public(item, item.inner["items"]) if item.kind == "module" else []:
-            if child.kind == "use":
-                name = path if child.inner["is_glob"] else f"{path}::{child.inner['name']}"
-                for target in self.find(child.crate, [child.inner["id"]]):
-                    yield from self.walk(name, target)
-            elif child.name:
-                yield from self.walk(f"{path}::{child.name}", child)
-
-    def add_to(self, items: Items) -> Items:
-        for name in self.crates.keys() - TESTING:
-            [root] = self.find(self.crates[name], [self.crates[name]["root"]])
-            for path, members in self.walk(name, root):
-                items.setdefault(path, set()).update(members)
-        return items
+def show(released: Released) -> str:
+    lines = (" | ".join([f"  {key.member}" if key.member else key.path, *sorted(released[key])]) for key in sorted(released))
+    return HEADER + "".join(f"{line}\n" for line in lines)
 
 
-def fields(item: Item) -> list[Any]:
-    if not isinstance(shape := item.inner.get("kind"), dict):
-        return []
-    [(kind, inner)] = shape.items()
-    return list(inner if kind == "tuple" else inner["fields"])
+def read(folder: Path, released: Released) -> Present:
+    names = {key.path for key, facts in released.items() if not any(it.startswith(SAME_AS) for it in facts)}
+    return describe(Workspace(folder, names))
 
 
-def parameters(item: Item) -> str:
-    return f"({len(item.inner['sig']['inputs'])})" if item.kind == "function" else ""
+def breaks(released: Released, present: Present) -> Iterator[str]:
+    for key, facts in released.items():
+        if not (entry := present.get(key)):
+            if not key.member or Key(key.path) in present:
+                yield f"{key} was released and is gone: keep it, or re-export it there"
+            continue
+
+        gained = sorted(entry.facts - facts)
+        for fact in sorted(it for it in facts - entry.facts if not it.startswith(DEMAND)):
+            if fact.startswith(("exhaustive", "unit")):
+                advice = "keep its fields and variants as they were. New settings of a node go into bruit_node::Options"
+                yield f"{key} ({entry.place}) was released so that programs can build or match it in full: {advice}"
+            else:
+                instead = f", and now has `{' | '.join(gained)}`" if gained else ""
+                yield f"{key} ({entry.place}) was released with `{fact}`{instead}: keep what was released"
+        for fact in gained:
+            if fact.startswith(DEMAND):
+                yield f"{key} ({entry.place}) now {fact}: ask no more of programs than the release did"
 
 
-def main(command: str, folder: str) -> int:
-    lines = [line.split() for line in LIST.read_text().splitlines() if not line.startswith("#")]
-    released = {path: set(members) for path, *members in lines}
-    workspace = Workspace(Path(folder))
-    if command == "record":
-        both = workspace.add_to(released)
-        LIST.write_text(HEADER + "".join(" ".join([path, *sorted(both[path])]) + "\n" for path in sorted(both)))
-        return 0
+def additions(released: Released, present: Present) -> Present:
+    """What is neither released nor marked. A crate's root alone offers nothing."""
+    return {key: entry for key, entry in present.items() if key not in released and not entry.is_marked and "::" in key.path}
 
-    present = workspace.add_to({})
-    gone = [path for path in released if path not in present]
-    gone += [f"{path}::{it}" for path in released.keys() & present.keys() for it in released[path] - present[path]]
-    for path in sorted(gone):
-        advice = "add no field or variant to it" if "exhaustive=" in path else "keep it, or re-export it there"
-        print(f"{path} was released: {advice}")
-    print(f"{len(gone)} of {sum(1 + len(members) for members in released.values())} released Rust items are gone")
-    return 1 if gone else 0
+
+def internal_types(fact: str, released: Released, present: Present) -> list[Key]:
+    return [key for key in mentions(fact) if key not in released and not present[key].is_public]
+
+
+def unmarked(released: Released, present: Present) -> Iterator[str]:
+    added = additions(released, present)
+    for key, entry in added.items():
+        if entry.is_public:
+            # Without the internal type, a program has no use for an `impl` that names it.
+            for it in {it for fact in entry.facts if not is_impl(fact) for it in internal_types(fact, released, present)}:
+                yield f"{key} ({entry.place}) exposes the internal {it}: mark it #[doc(hidden)], or export that from a public crate"
+        elif Key(key.path if key.member else key.path.rpartition("::")[0]) not in added:
+            yield f"{key} ({entry.place}) is new in an inner crate: put #[doc(hidden)] on it or on its `pub use`, or make it pub(crate)"
+
+
+def is_impl(fact: str) -> bool:
+    return fact.startswith("impl ")
+
+
+def problems(released: Released, present: Present) -> list[str]:
+    return sorted([*breaks(released, present), *unmarked(released, present)])
+
+
+def record(released: Released, present: Present) -> Released:
+    """Add what the public crates offer, and bring the types that they expose up to date."""
+    recorded = dict(released)
+    seen: set[str] = set()
+    paths = {key.path for key in present if key.path.split("::")[0] in PUBLIC}
+    while paths:
+        seen |= paths
+        keys = [key for key, entry in present.items() if key.path in paths and not entry.is_marked]
+        for key in keys:
+            facts = present[key].facts - (present[key].marked_facts - released.get(key, set()))
+            recorded[key] = {it for it in facts if not internal_types(it, released, present)}
+        paths = {it.path for key in keys for fact in recorded[key] for it in mentions(fact)} - seen
+    return recorded
+
+
+def main(arguments: list[str], listed: Path = LIST) -> int:
+    if len(arguments) != 2 or arguments[0] not in ("check", "record"):
+        print(__doc__, file=sys.stderr)
+        return 2
+
+    released = parse(listed.read_text())
+    present = read(Path(arguments[1]), released)
+    found = problems(released, present)
+    print(*found, f"{len(found)} problems beside {len(released)} released Rust items", sep="\n")
+    if found:
+        return 1
+
+    recorded = record(released, present)
+    for key in sorted(recorded.keys() - released.keys()):
+        print(f"public from the next release on: {key}")
+    if arguments[0] == "record":
+        listed.write_text(show(recorded))
+    return 0
 
 
 if __name__ == "__main__":
-    sys.exit(main(*sys.argv[1:]))
+    # Looking for cycles in all that JSON would take most of the time.
+    gc.disable()
+    sys.exit(main(sys.argv[1:]))
