@@ -42,6 +42,7 @@ fn a_seed_is_the_same_run_in_two_processes() {
 }
 
 #[test]
+#[ignore = "long: tests/run all runs it"]
 fn a_seed_is_the_same_mesh_in_two_processes() {
     processes::assert_same(&["run", "--scenario", "mesh-all"], ["1", "6"]);
 }
@@ -84,7 +85,7 @@ fn policies_for_other_names_change_nothing() {
 
 #[test]
 fn what_was_once_broken_stays_fixed() {
-    for scenario in REGRESSIONS {
+    for scenario in sample(REGRESSIONS) {
         for seed in sample(1..=3) {
             let verdict = run(seed, &scenario, false);
             assert!(verdict.is_good(), "{}: {verdict}", scenario.about);

@@ -125,7 +125,7 @@ fn scenario(name: &str) -> Scenario {
 
 #[test]
 fn a_seed_is_the_same_run_twice() {
-    for (seed, scenario) in (1..).zip(SCENARIOS) {
+    for (seed, scenario) in bruit_sweep::sample((1..).zip(SCENARIOS)) {
         let once = || {
             let verdict = run(seed, &scenario, 8, false);
             (verdict.trace_hash, verdict.events, verdict.datagrams)
@@ -137,13 +137,14 @@ fn a_seed_is_the_same_run_twice() {
 }
 
 #[test]
+#[ignore = "long: tests/run all runs it"]
 fn a_seed_is_the_same_run_in_two_processes() {
     processes::assert_same(&["swarm", "--nodes", "12"], ["7", "8"]);
 }
 
 #[test]
 fn what_was_once_broken_stays_mended() {
-    for regression in REGRESSIONS {
+    for regression in bruit_sweep::sample(REGRESSIONS) {
         let verdict = run(regression.seed, &scenario(regression.scenario), regression.nodes, false);
         assert!(verdict.is_good(), "{}: {verdict}", regression.was);
     }

@@ -74,7 +74,7 @@ pub fn runs_all_tests() -> bool {
     env::var_os("ALL_TESTS").is_some()
 }
 
-/// Whether the running test, which needs a download or much CPU time, has to return at once.
+/// Whether the running test, which needs a download, has to return at once.
 pub fn is_left_to_all() -> bool {
     if !runs_all_tests() {
         say_skipped("it is left to tests/run all");

@@ -17,7 +17,8 @@ pub fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let started = Stopwatch::start();
     while !condition() {
         assert!(started.elapsed() < TIMEOUT, "waited {TIMEOUT:?} in vain until {what}");
-        pause(Duration::from_millis(10));
+        // Asking often starts a process, so a long wait asks less often.
+        pause((started.elapsed() / 6).clamp(Duration::from_millis(10), Duration::from_millis(200)));
     }
 }
 

@@ -8,7 +8,6 @@ use std::{
 
 use bruit_tests::{
     imports::{Modules, circles},
-    needs::is_left_to_all,
     target,
     tree::{self, code},
 };
@@ -54,11 +53,8 @@ fn cargo_tree(arguments: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "long: tests/run all runs it"]
 fn every_crate_is_tested_with_the_same_features() {
-    // It asks cargo once for each crate.
-    if is_left_to_all() {
-        return;
-    }
     let whole = cargo_tree(&["--workspace"]);
     let members = cargo_tree(&["--workspace", "--depth=0"]);
     let members = members.lines().filter_map(|line| Some(format!("--package={}", line.split_once(' ')?.0)));

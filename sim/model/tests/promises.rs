@@ -2,7 +2,7 @@
 
 /// Assert that the model succeeds with the `long` arguments if `ALL_TESTS` is set, and otherwise with the `short` ones.
 fn succeeds(short: &str, long: &str) {
-    let arguments = if bruit_sweep::runs_all_tests() { long } else { short };
+    let arguments = bruit_sweep::short_or_long(short, long);
     let ended = bruit_sweep::own_binary("bruit-model").args(arguments.split(' ')).output().unwrap();
     assert!(ended.status.success(), "{}", String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()));
 }

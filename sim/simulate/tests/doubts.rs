@@ -146,6 +146,7 @@ fn a_node_beyond_a_partition_drops_nothing_and_says_so() {
 }
 
 #[test]
+#[ignore = "long: tests/run all runs it"]
 fn what_a_node_drops_before_it_knows_that_it_is_cut_off_comes_back_if_the_policy_was_relaxed() {
     const UNSET: &str = "POST /policies/unset?pattern=t/c&key=";
     for partition in ["10s partition n1 from n2,n3 for 6s", "10s partition n1 from n2,n3 for 50s"] {

@@ -51,6 +51,7 @@ fn assert_fails(test: impl FnOnce(), phrases: &[&str]) {
 }
 
 #[test]
+#[ignore = "long: tests/run all runs it"]
 fn a_race_between_two_consumers_is_found_and_explained() {
     let test = || simulate("tests/rough.toml", 200, |mesh| shop(mesh, bill));
     assert_fails(test, &["charged twice", "BRUIT_SEED=", "faults = [\"", "is still at work"]);
@@ -58,12 +59,13 @@ fn a_race_between_two_consumers_is_found_and_explained() {
 
 #[test]
 fn workers_over_http_finish_every_message_and_see_its_header_whichever_node_fails() {
-    simulate("tests/http.toml", 6, async |mesh: Mesh| mesh.settled().await);
+    simulate("tests/http.toml", bruit_sweep::short_or_long(1, 6), async |mesh: Mesh| mesh.settled().await);
 }
 
 #[test]
 fn with_a_lock_around_each_order_it_is_charged_once() {
-    let seeds = std::env::var("SEEDS").map_or(3, |seeds| seeds.parse().unwrap());
+    let seeds =
+        std::env::var("SEEDS").map_or(bruit_sweep::short_or_long(1, 3), |seeds| seeds.parse().unwrap());
     simulate("tests/rough.toml", seeds, |mesh| {
         let locks = RefCell::new(BTreeMap::<String, Rc<Mutex<()>>>::new());
         shop(mesh, move |charges, order| {

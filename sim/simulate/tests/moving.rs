@@ -4,7 +4,7 @@ use crate::doubts::story;
 
 #[test]
 fn a_node_that_retires_while_it_moves_letters_leaves_none_leased() {
-    for at_ms in [10_500, 11_300, 12_200, 13_100] {
+    for at_ms in bruit_sweep::sample([10_500, 11_300, 12_200, 13_100]) {
         let drain = format!("{at_ms}ms drain n1 for 60s");
         // A move asks all nodes for the letters' errors, so a slow one makes it last.
         for slow in ["10s delay n2 by 400ms for 12s", "10s delay n3 by 400ms for 12s"] {

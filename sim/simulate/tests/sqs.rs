@@ -138,7 +138,7 @@ async fn exercise(mesh: Mesh, queue: &'static str) -> Rc<History> {
 }
 
 fn seeds() -> u64 {
-    std::env::var("SEEDS").map_or(3, |seeds| seeds.parse().unwrap())
+    std::env::var("SEEDS").map_or(bruit_sweep::short_or_long(1, 3), |seeds| seeds.parse().unwrap())
 }
 
 #[test]
@@ -150,6 +150,7 @@ fn a_standard_queue_loses_nothing_in_crashes_and_partitions() {
 }
 
 #[test]
+#[ignore = "long: tests/run all runs it"]
 fn a_fifo_queue_loses_nothing_and_stays_alive_in_partitions() {
     simulate("tests/rough.toml", seeds(), async |mesh: Mesh| {
         mesh.publish("orders", "for the report").await;
@@ -159,7 +160,7 @@ fn a_fifo_queue_loses_nothing_and_stays_alive_in_partitions() {
 
 #[test]
 fn a_fifo_queue_keeps_its_order_and_recognises_repeats_when_nodes_fail() {
-    simulate("tests/sqs.toml", 2 * seeds(), async |mesh: Mesh| {
+    simulate("tests/sqs.toml", bruit_sweep::short_or_long(1, 2) * seeds(), async |mesh: Mesh| {
         let history = exercise(mesh, "jobs.fifo").await;
         let sent = history.sent.borrow();
         for (key, answers) in sent.iter() {

@@ -146,15 +146,15 @@ fn exit_code(failed: usize) -> ExitCode {
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Whether `ALL_TESTS` is set, as by `tests/run all`. Otherwise long tests run in a short form.
+/// How much of a long test to run: `long` if `ALL_TESTS` is set, as by `tests/run all`.
 #[doc(hidden)]
-pub fn runs_all_tests() -> bool {
-    env::var_os("ALL_TESTS").is_some()
+pub fn short_or_long<T>(short: T, long: T) -> T {
+    if env::var_os("ALL_TESTS").is_some() { long } else { short }
 }
 
 /// The cases of a long test: all of them if `ALL_TESTS` is set, and otherwise every twelfth.
 pub fn sample<T>(cases: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
-    cases.into_iter().step_by(if runs_all_tests() { 1 } else { 12 })
+    cases.into_iter().step_by(short_or_long(12, 1))
 }
 
 /// A binary of the running test's package. `.cargo/rustc-wrapper` cannot pass `CARGO_BIN_EXE_*` on if the name has a hyphen.

@@ -38,7 +38,7 @@ type Place = (String, String);
 
 #[test]
 fn a_correct_node_passes_as_long_as_its_process_lives() {
-    for seed in 1..=10 {
+    for seed in bruit_sweep::sample(1..=10) {
         let verdict = judge(seed, "calm");
         assert!(verdict.is_good(), "{verdict}");
         assert!(verdict.tally.acked > 50, "{verdict}");
@@ -47,7 +47,8 @@ fn a_correct_node_passes_as_long_as_its_process_lives() {
 
 #[test]
 fn a_node_that_forgets_is_caught_when_its_process_is_killed() {
-    let verdicts: Vec<Verdict> = (1..=10).map(|seed| judge(seed, "crash")).collect();
+    let verdicts: Vec<Verdict> =
+        (1..=bruit_sweep::short_or_long(2, 10)).map(|seed| judge(seed, "crash")).collect();
     let caught = verdicts.iter().flat_map(|verdict| &verdict.findings);
     assert!(caught.filter(|finding| finding.invariant == "I1").count() > 0);
 

@@ -48,7 +48,8 @@ fn draw(seed: u64) -> String {
 /// `ROLLOUT_SEEDS=1000` runs more.
 #[test]
 fn a_rollout_repeats_no_job() {
-    let seeds = std::env::var("ROLLOUT_SEEDS").map_or(4, |count| count.parse().unwrap());
+    let seeds = std::env::var("ROLLOUT_SEEDS")
+        .map_or(bruit_sweep::short_or_long(1, 4), |count| count.parse().unwrap());
     let mut failures = Vec::new();
     for seed in 1..=seeds {
         let text = draw(seed);

@@ -110,7 +110,7 @@ mod tests {
             producers.web = { topic = "orders", rate = "5/s", size = "2000", at = "n2" }
         "#;
         let plan = Plan::parse(text, "plan".as_ref(), Mode::Simulation).unwrap();
-        for seed in 1..=3 {
+        for seed in bruit_sweep::sample(1..=3) {
             let (report, _) = paths::simulate(&plan, seed, false).unwrap();
             assert!(report.published > 0 && report.findings.is_empty(), "{}", report.to_text());
         }
@@ -167,7 +167,7 @@ mod tests {
             producers.web = { topic = "orders", rate = "5/s", at = "n3" }
         "#;
         let plan = Plan::parse(text, "plan".as_ref(), Mode::Simulation).unwrap();
-        for seed in 1..=6 {
+        for seed in bruit_sweep::sample(1..=6) {
             let (report, _) = paths::simulate(&plan, seed, false).unwrap();
             assert!(
                 report.published > 0 && report.repeated == 0 && report.findings.is_empty(),

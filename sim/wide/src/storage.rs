@@ -45,6 +45,7 @@ mod tests {
     use crate::{faults::Size, mesh, paths};
 
     #[test]
+    #[ignore = "long: tests/run all runs it"]
     fn damage_clones_and_crashes_of_the_cleaner_lose_nothing() {
         let mut reached = paths::Paths::new();
         for seed in 1..=10 {

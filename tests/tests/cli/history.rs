@@ -151,6 +151,7 @@ fn commands_create_what_is_missing_defer_and_take_a_needless_yes() {
 }
 
 #[test]
+#[ignore = "long: tests/run all runs it"]
 fn a_search_goes_on_past_what_a_node_reads_at_a_time_and_takes_each_message_once() {
     let options = Options::new().arg("--copies=1").arg("--durability=os").arg("--segment-size=16MiB");
     let mesh = filled(Mesh::start_with(2, &options));

@@ -9,13 +9,10 @@ use bruit_tests::{
 
 const CHAOS: &[Need] = &[Need::Python, Need::JavaScript];
 
-/// Simulations take all the CPU that they get and have no deadlines, so they give way to the other tests. A short run has
-/// only the cases that match one of `few`.
+/// A short run has only the cases that match one of `few`.
 fn simulations(args: &[&str], few: &[&str]) {
     let few = few.iter().filter(|_| !runs_all_tests()).flat_map(|pattern| ["-k", pattern]);
-    let mut command = Command::new("nice");
-    command.args(["-n", "10", "python3"]);
-    run(command, &Vec::from_iter(args.iter().copied().chain(few)));
+    run(Command::new("python3"), &Vec::from_iter(args.iter().copied().chain(few)));
 }
 
 #[test]
@@ -45,18 +42,16 @@ fn chaos_raises_no_false_alarm() {
 
 #[test]
 fn plans_are_exported_simulated_and_shrunk() {
-    simulations(&["cli/simulate.py"], &["shrunk", "a_loss_is_found", "refused", "exported"]);
+    simulations(&["cli/simulate.py"], &["shrunk", "refused"]);
 }
 
 #[test]
 fn each_fault_has_its_effect_in_a_simulation() {
-    simulations(
-        &["cli/faults.py", "Operators", "Hosts", "Waiting"],
-        &["a_drained_node", "a_failing_disk", "queues_up"],
-    );
+    simulations(&["cli/faults.py", "Operators", "Hosts", "Waiting"], &["a_failing_disk"]);
 }
 
 #[test]
+#[ignore = "long: tests/run all runs it"]
 fn real_nodes_suffer_the_same_faults() {
     python(&["cli/faults.py", "Real"], &[]);
 }

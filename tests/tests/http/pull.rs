@@ -259,6 +259,7 @@ fn pulls_wait_while_too_many_leases_are_open() {
 }
 
 #[test]
+#[ignore = "long: tests/run all runs it"]
 fn a_channel_too_many_is_refused_until_another_is_gone() {
     let node = Options::new().arg("--events=false").start();
     thread::scope(|scope| {

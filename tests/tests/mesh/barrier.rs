@@ -41,6 +41,7 @@ fn with_dead_letters() -> (Mesh, BTreeSet<String>) {
 }
 
 #[test]
+#[ignore = "long: tests/run all runs it"]
 fn on_ten_nodes_a_channel_gets_what_is_published_after_its_sub_or_its_emptying_was_answered() {
     let mesh = Mesh::start(10);
     drop(mesh[0].consumer("t", "first", 0));

@@ -21,6 +21,7 @@ fn at_most(times: f64, bytes: u64) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "long: tests/run all runs it"]
 async fn a_backlog_of_many_topics_is_rewritten_once_and_not_read_once_for_each() {
     for count in [100, 1_000] {
         let (node, disk) = Fixture::simulated(16 * MIB, None).await;
@@ -90,6 +91,7 @@ async fn work(consumer: &Consumer, owed: &mut BTreeSet<String>, left: u64) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "long: tests/run all runs it"]
 async fn delivery_by_key_does_not_read_a_run_for_each_message() {
     for (policy, keys, burst, times) in
         [("order", 600, 40, 10.0), ("priority", 100, 1, 15.0), ("fair", 100, 240, 20.0)]
@@ -123,7 +125,7 @@ async fn a_part_of_a_record_is_checked_although_the_rest_is_not_read() {
 
 #[tokio::test(start_paused = true)]
 async fn a_power_cut_at_any_step_of_regrouping_loses_nothing() {
-    for operations in 1.. {
+    for operations in bruit_sweep::sample(1..) {
         let (node, disk) = Fixture::simulated(MIB, None).await;
         node.interleave(&node.topics(20), 0..120, SIZE).await.unwrap();
         disk.take_traffic();

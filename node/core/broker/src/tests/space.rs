@@ -7,6 +7,7 @@ use super::{simulated::MIB, *};
 const SIZE: usize = 20_000;
 
 #[tokio::test(start_paused = true)]
+#[ignore = "long: tests/run all runs it"]
 async fn deleting_a_third_of_a_full_disk_lets_publishes_go_on() {
     for (segment_size, restarts) in [(MIB, false), (MIB, true), (64 * MIB, false), (64 * MIB, true)] {
         let (mut node, _) = Fixture::simulated(segment_size, Some(32 * MIB)).await;

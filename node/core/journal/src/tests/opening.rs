@@ -261,12 +261,12 @@ async fn a_whole_log_is_read_whole() {
 
 #[tokio::test]
 async fn a_flipped_bit_in_any_byte_costs_its_record_only_when_the_node_died() {
-    flip_every_byte(&write_log(false).await, true, 1).await;
+    flip_every_byte(&write_log(false).await, true, bruit_sweep::short_or_long(23, 1)).await;
 }
 
 #[tokio::test]
 async fn a_flipped_bit_in_any_byte_costs_its_record_only_when_the_node_stopped() {
-    flip_every_byte(&write_log(true).await, false, 7).await;
+    flip_every_byte(&write_log(true).await, false, bruit_sweep::short_or_long(29, 7)).await;
 }
 
 #[tokio::test]
@@ -277,7 +277,7 @@ async fn a_file_that_is_cut_keeps_what_is_left_of_it() {
         let places = places(bytes);
         // Every length within the first records and around each sector boundary, and a seventh of the others.
         let telling = |len: &usize| len.is_multiple_of(7) || len % 512 < 2 || *len < ALIGNMENT + 200;
-        for len in (0..bytes.len()).filter(telling) {
+        for len in bruit_sweep::sample((0..bytes.len()).filter(telling)) {
             let mut cut = files.clone();
             cut.get_mut(name).unwrap().truncate(len);
             let opened = opened(&MemoryDisk::of(&cut)).await.unwrap();
