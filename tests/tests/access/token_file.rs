@@ -102,7 +102,16 @@ fn a_subscription_ends_with_the_token_that_it_came_by() {
         client
     });
     write(&path, &other);
-    consumers[0].expect_fatal(r#"E_UNAUTHORIZED AUTH failed for SUB on "orders" "c""#);
+    let [revoked, valid] = &mut consumers;
+    std::thread::scope(|scope| {
+        let ending =
+            scope.spawn(|| revoked.expect_fatal(r#"E_UNAUTHORIZED AUTH failed for SUB on "orders" "c""#));
+        // That can take two heartbeats, after which a silent client is closed too.
+        wait::until("the subscription has ended", || {
+            valid.send("NOP\n");
+            ending.is_finished()
+        });
+    });
     consumers[1].send(command("PUB orders", b"x"));
     consumers[1].expect_ok();
     assert_eq!(consumers[1].message().text(), "x");
