@@ -231,3 +231,22 @@ fn sqs_takes_its_extreme_attributes_and_a_fifo_queue_whatever_operators_have_set
         node.http().post_ok("/", request);
     }
 }
+
+#[test]
+fn a_preview_names_a_stopped_node_whose_messages_it_cannot_count() {
+    let mut mesh = Mesh::without_failover(2);
+    mesh[1].http().post_ok("/topic/create?topic=t", "");
+    mesh[1].http().post_ok("/channel/create?topic=t&channel=c", "");
+    mesh[1].client().publish_all("t", &["1", "2", "3"]);
+    mesh[0].wait_for_channel_name("t", "c");
+    let id = mesh[1].id();
+    mesh[1].terminate();
+    mesh[0].wait_for_state(&id, "left");
+
+    let preview = |pattern| asked(&mesh[0], &["policy", "set", pattern, "expire=1s", "--dry-run"]);
+    for pattern in ["t/c", "*/*"] {
+        let ended = preview(pattern);
+        assert!(ended.code == Some(4) && ended.stdout.matches("did not respond").count() == 1, "{ended:?}");
+    }
+    assert_eq!(preview("other/c").code, Some(0));
+}

@@ -1,6 +1,6 @@
 //! What a change of a policy would cost, and what to warn of once it is made. Every node tries it on the messages that it serves.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bruit_access::http_client::escaped;
 use bruit_broker::{Broker, Loss, Policies, Policy, Sifted, Topic, Trial, is_route, is_source, plain_key};
@@ -83,7 +83,8 @@ impl Queues {
         if reach == Reach::Mesh {
             let answers = self.node.mesh.request(Who::All, &PreviewRequest(&setting), SCAN).await;
             answers.nodes.into_iter().for_each(|theirs| report.add(theirs.value));
-            report.missing = answers.missing;
+            let missing = self.away_with_topics_of(&setting).into_iter().chain(answers.missing);
+            report.missing = BTreeMap::from_iter(missing.map(|it| (it.at.node, it))).into_values().collect();
         }
         withhold_bodies(viewer, &setting, &mut report);
         if let Some(trial) = setting.policy().filter(|it| !is_route(&it.key)).as_ref().and_then(Trial::of) {
@@ -107,6 +108,20 @@ impl Queues {
         }
         warnings.extend(self.idle_route_warning(policy).await);
         warnings
+    }
+
+    /// The nodes that cannot be asked although the setting will apply to their messages, once for each topic.
+    fn away_with_topics_of(&self, Setting { pattern, key, .. }: &Setting) -> Vec<Missing> {
+        let mesh = &self.node.mesh;
+        let view = mesh.view();
+        // A route drops nothing.
+        if is_route(key) || view.members().iter().all(|member| member.is_live()) {
+            return Vec::new();
+        }
+        let policy = Policy { pattern: pattern.clone(), key: key.clone(), value: String::new() };
+        let topics = view.topics();
+        let matching = topics.iter().filter(|topic| policy.matches_topic(topic.as_str()));
+        matching.flat_map(|topic| mesh.away(Who::Messages(topic.as_str(), None))).collect()
     }
 
     async fn preview_for_peer(&self, typed: &Setting) -> Result<Losses, Error> {
