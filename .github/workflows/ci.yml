@@ -19,5 +19,6 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - uses: mamba-org/setup-micromamba@v2
+      - uses: taiki-e/install-action@nextest
       - run: git config --global --add safe.directory "$PWD"
       - run: .ci/run
