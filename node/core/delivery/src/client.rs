@@ -284,6 +284,12 @@ impl Client {
     /// Take `count` unanswered messages off the client's in-flight count, as after a timeout, and wake it: it may have
     /// room again.
     pub fn lost(&self, count: u64) {
+        if self.gives_receipts.load(Ordering::Relaxed) {
+            // Only requests make room for workers. Otherwise a link would fetch the message again for nobody, and a late ack
+            // would find it taken.
+            let lowered = |ready: u64| Some(ready.saturating_sub(count));
+            let _ = self.ready.fetch_update(Ordering::Relaxed, Ordering::Relaxed, lowered);
+        }
         self.in_flight.fetch_sub(count, Ordering::Relaxed);
         self.signal.wake();
     }

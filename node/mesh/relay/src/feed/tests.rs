@@ -168,6 +168,25 @@ fn a_busy_channel_here_and_busy_owners_elsewhere_take_turns_with_one_slow_consum
 }
 
 #[test]
+fn a_timeout_makes_room_at_a_subscriber_but_not_where_workers_pull() {
+    for (is_pulled, sent) in [(false, 2), (true, 1)] {
+        let (feed, client) = (feed(1), client(1, 1));
+        client.gives_receipts.store(is_pulled, Ordering::Relaxed);
+        feed.join(&client);
+        let mut owner = Model { backlog: 2, ..Model::default() };
+        while take(&feed, &client).1.is_empty() {
+            owner.turn(&feed, 1);
+            owner.arrive(&feed, 1);
+        }
+
+        feed.take_asks(61_000, id(1));
+        assert_eq!(client.in_flight.load(Ordering::Relaxed), 0);
+        owner.turn(&feed, 1);
+        assert_eq!(owner.sent, sent);
+    }
+}
+
+#[test]
 fn a_link_that_is_lost_takes_its_messages_along() {
     let (feed, client) = (feed(1), client(1, 10));
     feed.join(&client);
