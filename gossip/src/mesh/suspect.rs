@@ -7,7 +7,7 @@
 //! has answered in the meantime. A node whose timers are served late adds the lost time to those by which it
 //! judges others: it must not count time in which it did not run.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use foca::{Incarnation, Member, Message, State, Timer, TimerToken};
 use rand::RngExt as _;
@@ -48,6 +48,10 @@ pub(super) struct Probe {
     answered: bool,
     /// How many probes in a row have failed.
     failed: u32,
+    /// The members whose last probe was answered only through others.
+    relayed: BTreeSet<SocketAddr>,
+    /// Those for which that has happened twice in a row, until the shell takes them.
+    relayed_twice: BTreeSet<SocketAddr>,
 }
 
 impl Probe {
@@ -138,6 +142,7 @@ impl Mesh {
             self.probe.answered = true;
             self.probe.failed = 0;
             self.health.improve();
+            self.note_path(who.gossip, direct);
             if let Some(sent) = self.probe.sent.take().filter(|_| direct) {
                 self.note_rtt(now, who.gossip, now.elapsed.saturating_sub(sent));
             }
@@ -149,6 +154,25 @@ impl Mesh {
         if let Some(suspect) = entry.filter(|entry| entry.state == State::Suspect) {
             self.look_at(now, &suspect.peer);
         }
+    }
+
+    fn note_path(&mut self, member: SocketAddr, is_direct: bool) {
+        let Probe { relayed, relayed_twice, .. } = &mut self.probe;
+        if is_direct {
+            relayed.remove(&member);
+        } else if !relayed.insert(member) {
+            relayed_twice.insert(member);
+        }
+        relayed.retain(|address| self.roster.at(*address).is_some());
+        relayed_twice.retain(|address| relayed.contains(address));
+    }
+
+    /// The members that have responded only through others since the last call, and did so at their probe before too. They are
+    /// alive, but the network between them and this node may be broken.
+    #[doc(hidden)]
+    pub fn take_reached_indirectly(&mut self) -> Vec<Peer> {
+        let addresses = std::mem::take(&mut self.probe.relayed_twice);
+        addresses.into_iter().filter_map(|address| Some(self.roster.at(address)?.peer)).collect()
     }
 
     /// Ask a member outside foca's probes.

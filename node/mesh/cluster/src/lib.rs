@@ -57,6 +57,7 @@ mod subscriptions;
 mod tls;
 mod tombstone;
 mod trunk;
+mod unreachable;
 mod unshared;
 
 use std::{
@@ -349,6 +350,7 @@ fn spawn(
     if let Some(pool) = &core.pool {
         let (pool, mesh) = (Arc::clone(pool), handle.clone());
         let serve: quic::Serve = Arc::new(move |incoming| Box::pin(serve(mesh.clone(), incoming)));
+        core.env.spawn_until(exit, unreachable::run(Arc::clone(core), Arc::clone(&pool)));
         core.env.background.spawn(Box::pin(pool.accept(serve)));
     }
     core.env.spawn_until(exit, barrier::commands::spread_news(Arc::clone(core)));

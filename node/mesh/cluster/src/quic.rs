@@ -34,7 +34,10 @@ use quinn::{
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::{select, sync::mpsc, time::timeout};
 
-use super::tls::{self, Certificates, TcpTls};
+use super::{
+    tls::{self, Certificates, TcpTls},
+    unreachable::Unanswered,
+};
 
 /// Close a connection after this long without use. Opening it again costs a handshake.
 pub(super) const IDLE: Duration = Duration::from_secs(10 * 60);
@@ -64,6 +67,7 @@ pub(crate) struct Pool {
     connections: Mutex<BTreeMap<SocketAddr, Vec<Connection>>>,
     /// Peers that have restarted since the last connection was made.
     doubted: Mutex<BTreeSet<SocketAddr>>,
+    pub(super) unanswered: Mutex<Unanswered>,
     /// Dialled connections on their way to the task that serves streams.
     dialled: mpsc::Sender<Dialled>,
     to_serve: Mutex<Option<mpsc::Receiver<Dialled>>>,
@@ -134,6 +138,7 @@ impl Pool {
             ids,
             connections: Mutex::default(),
             doubted: Mutex::default(),
+            unanswered: Mutex::default(),
             dialled,
             to_serve: Mutex::new(Some(to_serve)),
             trust: AtomicU64::new(0),
@@ -177,11 +182,13 @@ impl Pool {
     /// Dial anew for the next stream to a peer that has restarted. A connection to its last process would only time out.
     pub(super) fn doubt(&self, peer: &Peer) {
         self.doubted.lock().insert(peer.mesh());
+        self.unanswered.lock().clear(peer.mesh());
     }
 
     /// Close the connections to a node that is gone.
     pub(super) fn close(&self, peer: &Peer) {
         self.doubted.lock().remove(&peer.mesh());
+        self.unanswered.lock().clear(peer.mesh());
         for connection in self.connections.lock().remove(&peer.mesh()).into_iter().flatten() {
             connection.close(VarInt::from_u32(0), b"gone");
         }
@@ -230,6 +237,7 @@ impl Pool {
         purpose: Purpose,
         first: Option<&[u8]>,
     ) -> io::Result<PeerStream> {
+        self.unanswered.lock().expect(peer);
         let is_trusted = !self.doubted.lock().contains(&peer.mesh());
         let known =
             self.connections.lock().get(&peer.mesh()).filter(|_| is_trusted).cloned().unwrap_or_default();
@@ -294,6 +302,7 @@ impl Pool {
             send.write_all(&opening).await.map_err(lost)?;
             let mut answer = [0];
             recv.read_exact(&mut answer).await.map_err(lost)?;
+            self.unanswered.lock().clear(connection.remote_address());
             match Answer::of(answer[0]) {
                 Answer::Welcome => Ok(PeerStream { connection: connection.clone(), send, recv, tally: None }),
                 Answer::OtherCluster => Err(io::Error::other("it belongs to another cluster")),

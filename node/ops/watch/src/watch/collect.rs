@@ -88,6 +88,7 @@ impl Watch {
                 .filter(|_| has_policy(&["expire", "keep", "max-depth", "max-attempts", "only"])),
             held_by_clock_ms: standing.clock_ahead.filter(|_| has_policy(&["expire", "keep"])),
             stuck_routes: self.mesh.stuck_routes().map(|(waited, why)| (waited.as_millis() as u64, why)),
+            unreachable: self.unreachable(),
             uptime_s: self.started.elapsed().as_secs(),
             charted_ms,
             lacks_rates: !rates.are_known(),

@@ -2,11 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use bruit_cluster::policies::{self, capability_for};
+use bruit_broker::millis;
+use bruit_cluster::{
+    ask::NodeName,
+    policies::{self, capability_for},
+};
 use bruit_gossip::{Capabilities, Capability, Member, MemberState, NodeId, View};
 use bruit_wire::TopicName;
 
-use super::{Watch, snapshot::NodeRow};
+use super::{Watch, report::Unreachable, snapshot::NodeRow};
 
 impl Watch {
     /// All members that have not retired, without figures.
@@ -39,6 +43,20 @@ impl Watch {
             })
         });
         rows.collect()
+    }
+
+    /// The live members that this node cannot reach, if there are any.
+    pub(super) fn unreachable(&self) -> Option<Unreachable> {
+        let view = self.mesh.view();
+        let all = view.members().iter().filter_map(|it| Some((it, self.mesh.unreachable_for(it.peer.id)?)));
+        let all = Vec::from_iter(all);
+        let (member, lasted) = all.iter().max_by_key(|(_, lasted)| *lasted)?;
+        Some(Unreachable {
+            host: NodeName::of(member).to_string(),
+            quic: member.peer.mesh().to_string(),
+            for_ms: millis(*lasted),
+            others: all.len() - 1,
+        })
     }
 
     /// The policies that need a capability which a member lacks.

@@ -202,6 +202,9 @@ pub struct HostFigures {
     /// For how many ms messages have waited for a route that they missed, and why.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) stuck_routes: Option<(u64, String)>,
+    /// The live members that it cannot reach.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) unreachable: Option<Unreachable>,
     /// Whether it stores messages with headers.
     pub(crate) has_headers: bool,
     /// The channels that it pushes, and that wait for their application.
@@ -222,6 +225,16 @@ pub struct HostFigures {
     pub(crate) full_channels: Vec<(String, String, u64)>,
     /// The node's clock, in milliseconds since 1970.
     pub(crate) now_ms: u64,
+}
+
+/// The member that a node has not reached for the longest time, and how many more it does not reach.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Unreachable {
+    pub(crate) host: String,
+    pub(crate) quic: String,
+    pub(crate) for_ms: u64,
+    pub(crate) others: usize,
 }
 
 /// A node's tokens and certificates. Files are named by their flags.

@@ -8,7 +8,7 @@ use super::{Outcome, messages::incidents};
 use crate::watch::{
     findings::Severity,
     incidents::Class,
-    report::{Guards, LimitReached},
+    report::{Guards, LimitReached, Unreachable},
     snapshot::{NodeRow, Snapshot},
 };
 
@@ -46,6 +46,15 @@ pub(super) fn present(mesh: &Snapshot, outcome: &mut Outcome) {
     for node in mesh.answering().filter(|node| node.figures.is_seeking) {
         let says = "reaches none of the nodes that it is to join. Its log names them.".to_owned();
         outcome.lapse(node.finding(Severity::Bad, "no_seed", says, Some(node.figures.uptime_s * 1000)));
+    }
+    for node in mesh.answering() {
+        let Some(Unreachable { host, quic, for_ms, others }) = &node.figures.unreachable else { continue };
+        let which =
+            if *others == 0 { ", which is".to_owned() } else { format!(" and {others} more, which are") };
+        let says = format!(
+            "cannot reach {host}{which} alive. No messages pass between them. Check the network, and that UDP {quic} is open."
+        );
+        outcome.lapse(node.finding(Severity::Bad, "unreachable", says, Some(*for_ms)));
     }
     for node in mesh.answering().filter(|node| node.figures.unsure_ms.is_some()) {
         let says = "suspends expiry and other policies that drop messages: it is out of touch with half of the mesh or more, where \
