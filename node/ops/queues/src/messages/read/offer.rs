@@ -163,7 +163,17 @@ impl Reader<'_> {
             Vec::from_iter(messages.iter().filter_map(|(sequence, frame)| self.message(*sequence, frame)));
         let more = messages.last().map(|(_, turn, _)| *turn).filter(|_| has_more);
         Ok(Some((
-            Part { owner, first, messages: messages.into(), end, more, open, gone_at, is_set_back },
+            Part {
+                owner,
+                first,
+                messages: messages.into(),
+                end,
+                more,
+                open,
+                gone_at,
+                is_set_back,
+                may_fill: false,
+            },
             size,
         )))
     }

@@ -4,13 +4,14 @@
 //! clients, but they store it, so every later release has to read it:
 //!
 //! ```text
-//! p1. | base64url( postcard(Position) | 4 bytes of its hash )
+//! p1. | base64url( postcard(Position) | postcard(its `uncopied`), if it has any | 4 bytes of their hash )
 //! ```
 
 use std::collections::{BTreeMap, VecDeque};
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use bruit_gossip::{LogEnd, NodeId};
+use bruit_journal::LEFT_OUT;
 use bruit_wire::TopicName;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
@@ -31,6 +32,9 @@ pub(super) struct Position {
     /// The latest term of a topic with a home that it has read in.
     term: u64,
     owners: BTreeMap<NodeId, Owner>,
+    /// The owners whose replica has lacked messages, each with the first such number. Whether they are gone is not known yet.
+    #[serde(skip)]
+    uncopied: BTreeMap<NodeId, u64>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,6 +68,9 @@ pub(super) struct Part<M> {
     /// Whether the owner's next message will get a number that the position calls read.
     #[serde(default)]
     pub(super) is_set_back: bool,
+    /// Whether this is a replica's part, and the owner may yet bring what it lacks. The node that asks decides that.
+    #[serde(skip)]
+    pub(super) may_fill: bool,
 }
 
 /// What a reader gets.
@@ -72,6 +79,16 @@ pub(super) struct Taken<M> {
     pub(super) messages: Vec<M>,
     /// The owners of which it has passed messages that are gone.
     pub(super) gone: Vec<NodeId>,
+    /// The absent owners of which it has passed messages that their replica lacks.
+    pub(super) uncopied: Vec<NodeId>,
+}
+
+/// What a reader has passed of one owner without reading it.
+enum Passed {
+    Nothing,
+    Gone,
+    /// Messages from this number on, which only the owner can have.
+    Uncopied(u64),
 }
 
 fn hash(bytes: &[u8]) -> [u8; 4] {
@@ -87,6 +104,7 @@ impl Position {
             expects_ms: from_ms,
             term: 1,
             owners: BTreeMap::new(),
+            uncopied: BTreeMap::new(),
         }
     }
 
@@ -98,9 +116,11 @@ impl Position {
         let read = |text: &str| {
             let bytes = BASE64.decode(text.strip_prefix(PREFIX)?).ok()?;
             let (content, check) = bytes.split_last_chunk()?;
-            postcard::from_bytes(content)
-                .ok()
-                .filter(|it: &Self| hash(content) == *check && it.owners.values().all(Owner::is_sound))
+            let (mut position, rest) = postcard::take_from_bytes::<Self>(content).ok()?;
+            if !rest.is_empty() {
+                position.uncopied = postcard::from_bytes(rest).ok()?;
+            }
+            (hash(content) == *check && position.owners.values().all(Owner::is_sound)).then_some(position)
         };
         text.starts_with('p').then(|| match read(text.trim_end()) {
             Some(position) if position.topic == hash(topic.as_str().as_bytes()) => Ok(position),
@@ -117,7 +137,10 @@ impl Position {
     }
 
     pub(super) fn to_text(&self) -> String {
-        let content = postcard::to_allocvec(self).unwrap_or_default();
+        let mut content = postcard::to_allocvec(self).unwrap_or_default();
+        if !self.uncopied.is_empty() {
+            content.extend(postcard::to_allocvec(&self.uncopied).unwrap_or_default());
+        }
         format!("{PREFIX}{}", BASE64.encode([&content[..], &hash(&content)].concat()))
     }
 
@@ -146,6 +169,7 @@ impl Position {
             open,
             gone_at: Some(next),
             is_set_back: false,
+            may_fill: false,
         })
     }
 
@@ -166,7 +190,7 @@ impl Position {
     ///
     /// A later term begins only up to `open_term`: the parts have all that the homes before it have stored.
     pub(super) fn take<M>(&mut self, mut parts: Vec<Part<M>>, count: usize, open_term: u64) -> Taken<M> {
-        let mut taken = Taken { messages: Vec::new(), gone: Vec::new() };
+        let mut taken = Taken { messages: Vec::new(), gone: Vec::new(), uncopied: Vec::new() };
         while taken.messages.len() < count {
             // A part that has run out stands for its next message, and with equal turns comes last.
             let turn = |part: &Part<M>| {
@@ -193,9 +217,23 @@ impl Position {
                 *owner = Owner::default();
             }
             owner.pass(done, &part.open);
-            taken.gone.extend(part.gone_at.filter(|at| *at < done).map(|_| part.owner));
+            match owner.passed(&part, done, self.uncopied.remove(&part.owner)) {
+                Passed::Nothing => {}
+                Passed::Gone => taken.gone.push(part.owner),
+                Passed::Uncopied(first) => {
+                    self.uncopied.insert(part.owner, first);
+                    taken.uncopied.extend(part.may_fill.then_some(part.owner));
+                }
+            }
         }
         taken
+    }
+
+    /// Stop waiting for the uncopied messages of the owners of which nothing is left, and return those.
+    pub(super) fn give_up_uncopied(&mut self, is_absent: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
+        let absent = Vec::from_iter(self.uncopied.keys().copied().filter(|owner| is_absent(*owner)));
+        self.uncopied.retain(|owner, _| !absent.contains(owner));
+        absent
     }
 
     /// Forget the owners that have been absent for long, so that a position does not grow with every node that has ever published.
@@ -231,6 +269,25 @@ impl Owner {
     fn is_sound(&self) -> bool {
         self.gaps.len() <= 2 * GAPS_MAX
             && self.unread().iter().flat_map(|(first, end)| [first, end]).is_sorted()
+    }
+
+    /// Judge the gaps after a part was read up to `done`. `uncopied` is the verdict of the round before.
+    ///
+    /// A gap in a copy proves no loss: the owner may have been cut off before its replica had caught up.
+    fn passed<M>(&self, part: &Part<M>, done: u64, uncopied: Option<u64>) -> Passed {
+        let new_gap = part.gone_at.filter(|at| *at < done);
+        let Some(from) = uncopied.into_iter().chain(new_gap).min() else { return Passed::Nothing };
+        // The wide gap that a start leaves never fills, but a known gap may have grown into it.
+        let had_messages = |&&(first, end): &&(u64, u64)| {
+            Some(first) == uncopied || (first >= from.max(1) && end.saturating_sub(first) < LEFT_OUT)
+        };
+        let asked_for = Vec::from_iter(self.gaps.iter().filter(had_messages).map(|(first, _)| *first));
+        let lacking = part.open.iter().filter(had_messages).map(|(first, _)| *first).filter(|at| *at < done);
+
+        if lacking.chain(new_gap).any(|first| !(part.may_fill && asked_for.contains(&first))) {
+            return Passed::Gone;
+        }
+        asked_for.first().map_or(Passed::Nothing, |first| Passed::Uncopied(*first))
     }
 
     /// Everything below `done` is read, except what is `open`.
@@ -272,6 +329,7 @@ mod tests {
             open: Vec::new(),
             gone_at: None,
             is_set_back: false,
+            may_fill: false,
         }
     }
 
@@ -320,6 +378,39 @@ mod tests {
         assert_eq!(position.unread(A).unwrap(), [(3, 100), (101, u64::MAX)]);
         let taken = position.take(vec![Part { end: 101, gone_at: Some(4), ..part(A, 1, &[3]) }], 1, 2);
         assert_eq!((position.unread(A).unwrap(), taken.gone), (vec![(101, u64::MAX)], vec![A]));
+    }
+
+    /// A position that has passed 2 and 3, which the replica of an absent owner lacks.
+    fn past_a_gap_in_a_copy() -> Position {
+        let mut position = Position::at(&topic("t"), 0);
+        let copy = Part { open: vec![(2, 4)], gone_at: Some(2), may_fill: true, ..part(A, 1, &[1, 4]) };
+        let taken = position.take(vec![copy], 9, 2);
+        assert_eq!((taken.gone, taken.uncopied), (vec![], vec![A]));
+        Position::parse(&position.to_text(), &topic("t")).unwrap().unwrap()
+    }
+
+    #[test]
+    fn a_gap_in_a_copy_is_no_loss_if_the_owner_fills_it() {
+        let mut position = past_a_gap_in_a_copy();
+        for numbers in [&[2, 3][..], &[3]] {
+            let taken = position.take(vec![Part { end: 5, ..part(A, 1, numbers) }], 1, 2);
+            assert_eq!((taken.messages[0], taken.gone, taken.uncopied), (numbers[0], vec![], vec![]));
+        }
+        assert_eq!(position.give_up_uncopied(|_| true), []);
+    }
+
+    #[test]
+    fn a_gap_in_a_copy_is_reported_once_when_it_cannot_fill_any_more() {
+        let last_copy = || Part { open: vec![(2, 4)], end: 5, ..part(A, 1, &[]) };
+        let expired_at_owner = Part { gone_at: Some(2), end: 5, ..part(A, 1, &[]) };
+        let open = vec![(2, 4), (5, 6), (7, 8), (9, 10), (11, 12)];
+        let too_many = Part { open, gone_at: Some(5), may_fill: true, ..part(A, 1, &[6, 8, 10, 12]) };
+        for part in [last_copy(), expired_at_owner, too_many] {
+            let mut position = past_a_gap_in_a_copy();
+            assert_eq!(position.take(vec![part], 9, 2).gone, [A]);
+            assert_eq!(position.take(vec![last_copy()], 9, 2).gone, []);
+        }
+        assert_eq!(past_a_gap_in_a_copy().give_up_uncopied(|_| true), [A]);
     }
 
     #[test]

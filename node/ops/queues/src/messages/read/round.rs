@@ -24,6 +24,8 @@ use crate::{
 pub const POSITION_IN_URL_MAX: usize = 65_000;
 
 const GONE: &str = "had messages that went unread: they were emptied or deleted, are beyond the policy keep, or are not at its replica";
+const UNCOPIED: &str =
+    "is away, and its replica lacks some unread messages: they come late, or are reported as gone";
 const SET_BACK: &str = "was set back to before this position, so what it has taken since was passed: read that again from a time";
 
 #[derive(Default, Serialize, Deserialize)]
@@ -100,11 +102,12 @@ pub(super) async fn round(queues: &Queues, reach: Reach, wanted: &mut Read) -> R
         }
     }
 
-    let Found { parts, missing } = found;
+    let Found { parts, mut missing } = found;
     let view = mesh.view();
     let is_absent = |owner| {
         knows_mesh && missing.is_empty() && !parts.contains_key(&owner) && view.member(owner).is_none()
     };
+    let given_up = wanted.position.give_up_uncopied(is_absent);
     wanted.position.forget(is_absent, &log_ends, node.env.wall_ms());
     wanted.position.expect_from(node.broker.clock().wall());
 
@@ -112,7 +115,12 @@ pub(super) async fn round(queues: &Queues, reach: Reach, wanted: &mut Read) -> R
         parts.values().filter(|part| part.is_set_back).map(|part| named(&view, part.owner, SET_BACK)),
     );
     let taken = wanted.position.take(parts.into_values().collect(), wanted.count, open_term);
-    gone.extend(taken.gone.into_iter().map(|owner| named(&view, owner, GONE)));
+    gone.extend(taken.gone.into_iter().chain(given_up).map(|owner| named(&view, owner, GONE)));
+    for owner in taken.uncopied {
+        if missing.iter().all(|it| it.at.node != owner) {
+            missing.push(named(&view, owner, UNCOPIED));
+        }
+    }
     Ok(Reading { messages: taken.messages, position: wanted.position.to_text(), missing, gone })
 }
 
@@ -135,11 +143,16 @@ async fn ask(queues: &Queues, reach: Reach, wanted: &Read, search: Search) -> Fo
         }
     };
 
+    // Without `keep`, the gaps of a copy are finished messages, which the owner need not have either.
+    let has_history = node.broker.policies().keep(topic).is_some();
+    let may_return = |owner| view.member(owner).is_some() && !node.mesh.was_written_off(owner);
+
     let mut parts = BTreeMap::new();
     let mut copied = BTreeSet::new();
     let mut accounted_for = BTreeSet::from_iter(missing.iter().map(|it| it.at.node));
     for At { at, value: offer } in nodes {
-        for part in offer.parts {
+        for mut part in offer.parts {
+            part.may_fill = has_history && part.owner != at.node && may_return(part.owner);
             // An owner that is just back knows best.
             if part.owner == at.node || !parts.contains_key(&part.owner) {
                 parts.insert(part.owner, part);
