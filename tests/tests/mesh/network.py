@@ -73,6 +73,22 @@ class Addresses(Network):
         self.wait_for_copies(fixed, moving)
         self.assertIn("before", self.call(*fixed, BRUIT, "peek", "orders"))
 
+    def test_limits_go_on_and_the_doctor_says_why_if_only_gossip_gets_through(self):
+        hosts = [self.host("left"), self.host("right")]
+        for at, host in enumerate(hosts):
+            self.plug(host, f"10.77.0.{at + 1}/24")
+            self.member(host, f"data{at}", "--join=10.77.0.1", "--policy=*/c: rate=100/s").address()
+        self.wait_for_copies(*hosts)
+        for host in hosts:
+            self.sh("ip rule add ipproto udp dport 4161 blackhole; ip rule add ipproto tcp dport 4150 blackhole", host)
+
+        # One of the two is not the coordinator.
+        for host, link in zip(hosts, ["left cannot reach right", "right cannot reach left"], strict=True):
+            self.sh("curl -sfd job '127.0.0.1:4151/pub?topic=t'", host)
+            pull = "curl -sd '' '127.0.0.1:4151/pull?topic=t&channel=c&wait=2s'"
+            until("it delivers", lambda host=host, pull=pull: '"job"' in self.sh(pull, host))
+            until("it says why", lambda host=host, link=link: link in self.sh(f"{BRUIT} doctor -o table || true", host))
+
     def test_the_defaults_work_with_ipv6_only(self):
         one, two = self.host("one"), self.host("two", "fd77::1 one")
         self.plug(one, "fd77::1/64")

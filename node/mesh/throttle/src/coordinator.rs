@@ -17,7 +17,7 @@ use bruit_cluster::{
 };
 use bruit_env::{Env, exit::Exiting};
 use bruit_gossip::{Capability, NodeId, View};
-use bruit_wire::{ChannelName, TopicName};
+use bruit_wire::{ChannelName, TopicName, peer::Purpose};
 use parking_lot::Mutex;
 use tokio::{
     select,
@@ -27,7 +27,7 @@ use tokio::{
 
 use crate::{
     ledger::{HANDOVER, Ledger, ParticipantId, is_slow},
-    messages::{Demand, Grant, HEARTBEAT, Hello, SILENCE},
+    messages::{Demand, FRAME_MAX, Grant, HEARTBEAT, Hello, SILENCE},
 };
 
 /// How long a new ledger waits for somebody to serve the messages of an owner that has gone, in ms. A replica needs up to 7 s.
@@ -35,7 +35,7 @@ const TAKEOVER: u64 = 8_000;
 /// Events that may wait for a ledger, and grants for a link. A keeper that does not read so many is dropped.
 const QUEUED_MAX: usize = 1024;
 
-type Queue = (TopicName, ChannelName);
+pub(crate) type Queue = (TopicName, ChannelName);
 
 pub(crate) struct Coordinator {
     env: Env,
@@ -61,8 +61,8 @@ fn candidates(view: &View) -> impl Iterator<Item = NodeId> {
     live.filter(|node| view.can(*node, Capability::Throttles))
 }
 
-fn chosen(view: &View, (topic, channel): &Queue) -> NodeId {
-    view.chosen_for(&format!("{topic}/{channel}"), candidates(view)).unwrap_or(view.me())
+fn chosen(view: &View, (topic, channel): &Queue, among: impl Iterator<Item = NodeId>) -> NodeId {
+    view.chosen_for(&format!("{topic}/{channel}"), among).unwrap_or(view.me())
 }
 
 impl Coordinator {
@@ -93,7 +93,38 @@ impl Coordinator {
         if self.mesh.has_left() {
             return Some(self.mesh.node_id());
         }
-        self.mesh.has_started().then(|| chosen(&self.mesh.view(), queue))
+        let view = self.mesh.view();
+        self.mesh.has_started().then(|| chosen(&view, queue, candidates(&view)))
+    }
+
+    pub(crate) fn reaches(&self, node: NodeId) -> bool {
+        self.mesh.unreachable_for(node).is_none()
+    }
+
+    /// The candidates that this node reaches.
+    pub(crate) fn within_reach(&self) -> Vec<NodeId> {
+        candidates(&self.mesh.view()).filter(|node| self.reaches(*node)).collect()
+    }
+
+    /// The node that would be a channel's coordinator if those out of reach were down.
+    pub(crate) fn substitute(&self, queue: &Queue) -> NodeId {
+        chosen(&self.mesh.view(), queue, self.within_reach().into_iter())
+    }
+
+    pub(crate) fn changed_at(&self) -> u64 {
+        self.changed_at.load(Relaxed)
+    }
+
+    /// Open a link to a node, which may be this one.
+    pub(crate) async fn open(self: &Arc<Self>, node: NodeId) -> io::Result<Framed> {
+        if node == self.mesh.node_id() {
+            let (ours, theirs) = Framed::pair();
+            self.serve(theirs);
+            return Ok(ours);
+        }
+        let peer = self.mesh.view().member(node).ok_or(io::ErrorKind::NotFound)?.peer;
+        let stream = timeout(SILENCE, self.mesh.open_bulk(&peer, Purpose::Throttle)).await??;
+        Ok(Framed::over(stream, FRAME_MAX))
     }
 
     /// Keep [`Self::changed_at`] up to date.
@@ -118,7 +149,7 @@ impl Coordinator {
 
     /// From when on a new ledger may grant anything.
     fn opens(&self) -> u64 {
-        match self.changed_at.load(Relaxed) {
+        match self.changed_at() {
             0 if self.mesh.view().members().len() <= 1 => 0,
             // The change has not been noted yet.
             0 => self.now() + HANDOVER,
@@ -145,7 +176,11 @@ impl Coordinator {
     }
 
     async fn talk(self: &Arc<Self>, link: &mut Framed) -> io::Result<()> {
-        let Hello { topic, channel, owner } = timeout(SILENCE, link.input.message()).await??;
+        let mut hello: Hello = timeout(SILENCE, link.input.message()).await??;
+        if let Some(coordinator) = hello.forward_to.take() {
+            return self.forward(link, &hello, coordinator).await;
+        }
+        let Hello { topic, channel, owner, .. } = hello;
         let demand = timeout(SILENCE, link.input.message()).await??;
         let (participant, (grants, mut granted)) =
             (self.next_participant.fetch_add(1, Relaxed), mpsc::channel(QUEUED_MAX));
@@ -174,6 +209,23 @@ impl Coordinator {
         outcome
     }
 
+    /// Pass frames between a keeper and a coordinator that do not reach each other, until either ends the link.
+    async fn forward(self: &Arc<Self>, keeper: &mut Framed, hello: &Hello, to: NodeId) -> io::Result<()> {
+        if !self.reaches(to) {
+            return Err(io::ErrorKind::HostUnreachable.into());
+        }
+        let mut coordinator = self.open(to).await?;
+        timeout(SILENCE, coordinator.output.send(vec![frame_of(hello)])).await??;
+        loop {
+            let (frame, output) = select! {
+                biased;
+                grant = coordinator.input.frame() => (grant?, &mut keeper.output),
+                demand = timeout(SILENCE + HEARTBEAT, keeper.input.frame()) => (demand??, &mut coordinator.output),
+            };
+            timeout(SILENCE, output.send(vec![frame])).await??;
+        }
+    }
+
     fn ledger(self: &Arc<Self>, queue: Queue) -> mpsc::Sender<Event> {
         let mut ledgers = self.ledgers.lock();
         let ledger = ledgers.entry(queue.clone()).or_insert_with(|| {
@@ -199,7 +251,7 @@ impl Coordinator {
         }
         // After a start, the mesh's word of the last delivery may still be on its way until the ledger opens.
         let mut recalls = is_slow(ledger.throttle());
-        let (mut links, mut checked) = (BTreeMap::new(), None);
+        let (mut links, mut checked, mut chosen) = (BTreeMap::new(), None, None);
         loop {
             // Without keepers there is only the bucket to fill.
             let pause = if links.is_empty() {
@@ -224,10 +276,12 @@ impl Coordinator {
             }
 
             // Choosing takes a hash for each member.
-            let shown = Some(self.mesh.views_shown());
-            let is_replaced = std::mem::replace(&mut checked, shown) != shown
-                && self.of(queue) != Some(self.mesh.node_id());
-            if is_replaced || throttle() != Some(ledger.throttle()) {
+            let (shown, me) = (Some(self.mesh.views_shown()), self.mesh.node_id());
+            if std::mem::replace(&mut checked, shown) != shown {
+                chosen = self.of(queue);
+            }
+            let is_in_charge = chosen.is_some_and(|chosen| chosen == me || self.substitute(queue) == me);
+            if !is_in_charge || throttle() != Some(ledger.throttle()) {
                 return;
             }
             if ledger.is_unsure(now) && self.awaits_owner(queue) {

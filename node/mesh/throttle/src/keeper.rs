@@ -5,16 +5,16 @@ use std::{collections::VecDeque, future::poll_fn, io, sync::Arc, task::Poll, tim
 use bruit_broker::{Channel, Limit, Need, Share, Signal, Throttle};
 use bruit_cluster::framed::{Framed, frame_of};
 use bruit_gossip::NodeId;
-use bruit_wire::peer::Purpose;
 use tokio::{
     select,
     time::{Instant, sleep, timeout},
 };
 
 use crate::{
-    coordinator::Coordinator,
+    coordinator::{Coordinator, Queue},
     ledger::is_slow,
-    messages::{Demand, FRAME_MAX, Grant, HEARTBEAT, Hello, SILENCE},
+    messages::{Demand, Grant, HEARTBEAT, Hello, SILENCE},
+    route::{Route, Situation, Tries},
 };
 
 /// How often a keeper looks at its channel unless it is called, and the pause before it opens another link.
@@ -32,6 +32,9 @@ struct Keeper {
     signal: Arc<Signal>,
     /// When the channel last had messages to deliver or in flight.
     needed: Instant,
+    /// When the last grant came, or else the keeper began.
+    granted: Instant,
+    tries: Tries,
 }
 
 /// What has passed on one link.
@@ -54,7 +57,8 @@ struct Account {
 }
 
 pub(crate) async fn keep(coordinator: Arc<Coordinator>, channel: Arc<Channel>) {
-    let mut keeper = Keeper { coordinator, channel, signal: Arc::default(), needed: Instant::now() };
+    let (now, (signal, tries)) = (Instant::now(), Default::default());
+    let mut keeper = Keeper { coordinator, channel, signal, needed: now, granted: now, tries };
     while let Some(need) = keeper.need() {
         if let Err(error) = keeper.use_link(need).await {
             tracing::debug!(
@@ -91,19 +95,40 @@ impl Keeper {
 
     /// Return once the keeper is to end, or needs another link.
     async fn use_link(&mut self, need: Need) -> io::Result<()> {
-        let (key, mesh) = (self.channel.topic_key(), self.coordinator.mesh.clone());
-        let queue = (key.name().clone(), self.channel.name().clone());
-        let hello = Hello {
-            topic: queue.0.clone(),
-            channel: queue.1.clone(),
-            owner: key.owner().map_or(mesh.node_id(), NodeId::new),
-        };
-        let mut shown = mesh.views_shown();
+        let queue = (self.channel.topic_key().name().clone(), self.channel.name().clone());
         let chosen = self
             .coordinator
             .of(&queue)
             .ok_or_else(|| io::Error::other("the node has not reached its mesh"))?;
-        let mut link = timeout(SILENCE, self.open(chosen)).await??;
+        let me = self.coordinator.mesh.node_id();
+        let mut others = self.coordinator.within_reach();
+        others.retain(|node| ![chosen, me].contains(node));
+        let route = self.tries.next_route(&Situation {
+            coordinator: chosen,
+            is_unreachable: !self.coordinator.reaches(chosen),
+            others: &others,
+            without_grant: self.granted.elapsed(),
+        });
+
+        let outcome = self.talk(&queue, (chosen, route), need).await;
+        let has_timed_out = outcome.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::TimedOut);
+        if has_timed_out && route == Route::Direct && chosen != me {
+            self.tries.silent = Some(chosen);
+        }
+        outcome
+    }
+
+    async fn talk(&mut self, queue: &Queue, (chosen, route): (NodeId, Route), need: Need) -> io::Result<()> {
+        let mesh = self.coordinator.mesh.clone();
+        let (next, forward_to) = match route {
+            Route::Direct => (chosen, None),
+            Route::Via(other) => (other, Some(chosen)),
+            Route::Substitute => (self.coordinator.substitute(queue), None),
+        };
+        let owner = self.channel.topic_key().owner().map_or(mesh.node_id(), NodeId::new);
+        let hello = Hello { topic: queue.0.clone(), channel: queue.1.clone(), owner, forward_to };
+        let (mut shown, changed_at) = (None, self.coordinator.changed_at());
+        let mut link = self.coordinator.open(next).await?;
 
         let mut account = Account::new(need.throttle);
         account.update(&need);
@@ -113,8 +138,14 @@ impl Keeper {
             if account.heard.elapsed() >= SILENCE {
                 return Err(io::ErrorKind::TimedOut.into());
             }
-            let has_new_view = std::mem::replace(&mut shown, mesh.views_shown()) != shown;
-            if has_new_view && self.coordinator.of(&queue) != Some(chosen) {
+            let has_new_view = shown.replace(mesh.views_shown()) != shown;
+            if has_new_view && self.coordinator.of(queue) != Some(chosen) {
+                return Ok(());
+            }
+            // A node that has come may offer a detour.
+            if route == Route::Substitute
+                && (self.coordinator.reaches(chosen) || self.coordinator.changed_at() != changed_at)
+            {
                 return Ok(());
             }
 
@@ -136,19 +167,8 @@ impl Keeper {
         }
     }
 
-    async fn open(&self, chosen: NodeId) -> io::Result<Framed> {
-        let mesh = &self.coordinator.mesh;
-        if chosen == mesh.node_id() {
-            let (ours, theirs) = Framed::pair();
-            self.coordinator.serve(theirs);
-            return Ok(ours);
-        }
-        let peer = mesh.view().member(chosen).ok_or(io::ErrorKind::NotFound)?.peer;
-        Ok(Framed::over(mesh.open_bulk(&peer, Purpose::Throttle).await?, FRAME_MAX))
-    }
-
     /// Wait for a grant and follow it, or for the channel's call, or until it is time to look.
-    async fn wait(&self, link: &mut Framed, account: &mut Account) -> io::Result<()> {
+    async fn wait(&mut self, link: &mut Framed, account: &mut Account) -> io::Result<()> {
         // Any wake of the task may be the channel's.
         let mut is_first = true;
         let woken = poll_fn(|cx| {
@@ -168,6 +188,7 @@ impl Keeper {
             let Grant { tokens, permits, floor, .. } = grant;
             self.channel.grant(Share { tokens, places: permits, floor, held_by });
             account.follow(grant);
+            (self.granted, self.tries) = (account.heard, Tries::default());
         }
         Ok(())
     }

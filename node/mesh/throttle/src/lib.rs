@@ -2,7 +2,7 @@
 //!
 //! The limits apply where messages leave their owners. For each channel one node, chosen by hash, is the [`coordinator`]. It has
 //! the only token bucket and the only count of permits, in a pure [`ledger`]. Each part of the channel that has messages to deliver
-//! has a [`keeper`], which tells the coordinator what it needs.
+//! has a [`keeper`], which tells the coordinator what it needs, by a [`route`] that works.
 //!
 //! ```text
 //!  owner A: channel <- keeper --- Demand --->
@@ -20,6 +20,7 @@ mod coordinator;
 mod keeper;
 mod ledger;
 mod messages;
+mod route;
 
 use std::sync::Arc;
 

@@ -21,6 +21,9 @@ pub(crate) struct Hello {
     pub(crate) channel: ChannelName,
     /// Whose messages the keeper's part has. In a failover that is another node.
     pub(crate) owner: NodeId,
+    /// The coordinator, if the receiver is only to pass the frames on. 0.4.0 closes such a link.
+    #[serde(deserialize_with = "appended")]
+    pub(crate) forward_to: Option<NodeId>,
 }
 
 /// Tokens are counted since the link was opened, so that a demand and a grant that cross do no harm.
@@ -46,7 +49,7 @@ pub(crate) struct Demand {
 }
 
 /// Read a field before which the frames of earlier releases end.
-fn appended<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
+fn appended<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Option<T>, D::Error> {
     Ok(Option::deserialize(from).unwrap_or(None))
 }
 
