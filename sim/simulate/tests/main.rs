@@ -1,9 +1,11 @@
 //! Uses the library as users do, in one program: each would link the whole node.
 
+mod broken_links;
 mod doubts;
 mod late_routes;
 mod leftovers;
 mod library;
 mod moving;
 mod options;
+mod readers;
 mod sqs;
