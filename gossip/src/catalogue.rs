@@ -28,7 +28,7 @@ use bruit_wire::{ChannelName, TopicName};
 use bytes::Bytes;
 
 use crate::{
-    About, Command, LocalChange, LocalWhat, Member, Name, NodeId, Now, View,
+    About, Command, LocalChange, LocalWhat, Member, MeshTime, Name, NodeId, Now, View,
     fact::{Fact, Items},
     names::{Handle, Mark, Names},
     stamp::{Clock, Stamp},
@@ -52,6 +52,7 @@ mod policies;
 mod policy_history;
 mod registrants;
 mod removals;
+mod restamp;
 mod save;
 mod storage;
 #[cfg(test)]
@@ -67,6 +68,7 @@ pub use homes::{Home, HomeChange, Term};
 use instances::Instance;
 pub use lags::Lag;
 pub use log_ends::LogEnd;
+pub(crate) use news::FROM_THE_FUTURE;
 use news::Outbox;
 pub use news::{Heard, NEWS_MAX, NewsKey};
 use notes::Notes;
@@ -310,6 +312,14 @@ impl Catalogue {
         self.changed += 1;
     }
 
+    /// Stamp changes by this time from now on, and judge those of others by it.
+    pub(crate) fn set_mesh_time(&mut self, now: Now, time: MeshTime) {
+        self.clock.set_mesh_time(now, time);
+        if let Some(lead_ms) = self.clock.reset_if_run_away(now) {
+            self.restamp(now, lead_ms);
+        }
+    }
+
     /// Run timeouts. Most other calls do this as well.
     pub fn tick(&mut self, now: Now) {
         self.started.get_or_insert(now);
@@ -326,8 +336,8 @@ impl Catalogue {
             self.doomed.remove(&name);
             self.name_changed(&name);
         }
-        if self.clock.reset_if_run_away(now) {
-            self.calm(now);
+        if let Some(lead_ms) = self.clock.reset_if_run_away(now) {
+            self.restamp(now, lead_ms);
         }
         self.unhide(now);
         self.forget_orphans(now);
@@ -439,7 +449,9 @@ impl Catalogue {
     fn ago(&self, now: Now, ms: u64) -> Stamp {
         let started = self.started.unwrap_or(now);
         let passed = now.elapsed.saturating_sub(started.elapsed).as_millis() as u64;
-        Stamp::at(started.wall_ms.saturating_add(passed).saturating_sub(ms))
+        // The wall clock may have been ahead at the start.
+        let mesh_ms = self.clock.mesh_time().at(now).unwrap_or(u64::MAX);
+        Stamp::at(started.wall_ms.saturating_add(passed).min(mesh_ms).saturating_sub(ms))
     }
 
     fn intern(&mut self, name: &Name) -> Option<Handle> {

@@ -66,6 +66,6 @@ pub use peer::Peer;
 pub use profile::Profile;
 pub use seal::{Opened, SEAL_OVERHEAD, SEALED_MAX, SealError, Sealer};
 pub use secret::{InvalidSecret, Secret};
-pub use stamp::Deletion;
+pub use stamp::{Deletion, MeshTime};
 pub use stats::MeshStats;
 pub use view::{Holding, Member, MemberState, Producer, View};

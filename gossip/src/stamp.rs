@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Now;
 
-/// How far ahead of this node's wall clock a stamp may be. Beyond that the peer's clock is wrong. If its stamp
+/// How far ahead of this node's time a stamp may be. Beyond that the peer's clock is wrong. If its stamp
 /// were believed, no node with a right clock could change that name again.
 const AHEAD_MAX_MS: u64 = 48 * 60 * 60 * 1000;
 
@@ -47,6 +47,11 @@ impl Stamp {
         self.0 & POSITIONED == POSITIONED
     }
 
+    /// Return the first stamp from this one on that [is positioned](Self::is_positioned).
+    pub(crate) const fn positioned(self) -> Self {
+        Self(self.0 | POSITIONED)
+    }
+
     pub(crate) const fn from_bits(bits: u64) -> Self {
         Self(bits)
     }
@@ -66,17 +71,57 @@ impl fmt::Display for Deletion {
     }
 }
 
+/// What a node has found by comparing its clock with its peers'.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct MeshTime {
+    /// The mesh's time when the node started, in ms since 1970. `None` if the clocks have no majority.
+    pub start_ms: Option<u64>,
+    /// Whether this node's time may be wrong by days: it has yet to compare, or no majority settles such a difference.
+    pub is_doubted: bool,
+}
+
+impl MeshTime {
+    /// Clocks that are this far apart still agree, ms.
+    pub const TOLERANCE_MS: u64 = 2_000;
+    /// Of two nodes whose times are further apart, the slower refuses the other's changes, ms.
+    pub const APART_MAX_MS: u64 = AHEAD_MAX_MS;
+
+    /// Return the time in ms since 1970. That is the wall clock's as long as the two agree.
+    pub(crate) fn at(self, now: Now) -> Option<u64> {
+        let mesh_ms = self.start_ms?.saturating_add(now.elapsed.as_millis() as u64);
+        Some(if mesh_ms.abs_diff(now.wall_ms) > Self::TOLERANCE_MS { mesh_ms } else { now.wall_ms })
+    }
+}
+
 /// Issues stamps, each greater than the last one and than every stamp seen, however the wall clock jumps.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Clock {
     latest: Stamp,
-    /// When a peer's stamp last agreed with the time as this node knew it.
+    /// The latest of the stamps that [do not advance](Self::next_apart) this clock.
+    latest_apart: Stamp,
+    /// When a peer last agreed with the time as this node knew it.
     agreed: Option<Now>,
+    mesh: MeshTime,
+    /// When the node started, by the fastest time that it has stamped with, in ms since 1970.
+    fastest_start_ms: u64,
 }
 
 impl Clock {
+    pub(crate) const fn mesh_time(&self) -> MeshTime {
+        self.mesh
+    }
+
+    pub(crate) fn set_mesh_time(&mut self, now: Now, mesh: MeshTime) {
+        self.mesh = mesh;
+        if !mesh.is_doubted {
+            self.agreed = Some(Now { wall_ms: mesh.at(now).unwrap_or(now.wall_ms), ..now });
+        }
+    }
+
     /// Return a stamp for what happens now.
     pub(crate) fn next(&mut self, now: Now) -> Stamp {
+        self.fastest_start_ms = self.fastest_start_ms.max(self.start_ms(now));
         self.latest = Stamp::at(self.wall_ms(now)).max(Stamp(self.latest.0.saturating_add(1)));
         if self.latest.is_positioned() {
             self.latest.0 = self.latest.0.saturating_add(1);
@@ -86,14 +131,31 @@ impl Clock {
 
     /// The same for a command that takes effect at positions.
     pub(crate) fn next_positioned(&mut self, now: Now) -> Stamp {
-        self.latest = Stamp(self.next(now).0 | POSITIONED);
+        self.latest = self.next(now).positioned();
         self.latest
     }
 
-    /// Return the time, as far as it can be known. If a wall clock that others agreed with goes back by days, it
+    /// Return a stamp that wins over the `replaced` one, and that later stamps need not exceed.
+    pub(crate) fn next_apart(mut self, now: Now, replaced: Stamp) -> Stamp {
+        self.observe(replaced);
+        self.next(now)
+    }
+
+    pub(crate) fn observe_apart(&mut self, stamp: Stamp) {
+        self.latest_apart = self.latest_apart.max(stamp);
+    }
+
+    fn start_ms(&self, now: Now) -> u64 {
+        self.wall_ms(now).saturating_sub(now.elapsed.as_millis() as u64)
+    }
+
+    /// Return the mesh's time, or else the wall clock's. If a wall clock that others agreed with goes back by days, it
     /// is wrong, and so would be every stamp made by it: the agreed time is continued instead. A wall clock that
     /// no peer agreed with may just have been set right, and is followed.
     pub(crate) fn wall_ms(&self, now: Now) -> u64 {
+        if let Some(mesh_ms) = self.mesh.at(now) {
+            return mesh_ms;
+        }
         let Some(agreed) = self.agreed else { return now.wall_ms };
         let passed = now.elapsed.saturating_sub(agreed.elapsed).as_millis() as u64;
         let without_step = agreed.wall_ms.saturating_add(passed);
@@ -119,14 +181,18 @@ impl Clock {
         self.latest = self.latest.max(stamp);
     }
 
-    /// Whether the latest stamp is beyond what others believe, because the wall clock was set back by days. If so,
-    /// start again from the wall clock; the caller must replace the stamps that were issued.
-    pub(crate) fn reset_if_run_away(&mut self, now: Now) -> bool {
-        let away = self.latest > self.limit(now);
-        if away {
-            self.latest = Stamp::at(self.wall_ms(now));
+    /// If some stamp is beyond what others believe, start again from the present, and return by how many ms the stamps were
+    /// ahead. The caller must replace them. A time that is in doubt proves nothing: the stamps may be right, and the clock slow.
+    pub(crate) fn reset_if_run_away(&mut self, now: Now) -> Option<u64> {
+        if self.mesh.is_doubted || self.latest.max(self.latest_apart) <= self.limit(now) {
+            return None;
         }
-        away
+        let set_back_ms = std::mem::take(&mut self.fastest_start_ms).saturating_sub(self.start_ms(now));
+        // After a restart, only the stamps themselves tell.
+        let lead_ms = set_back_ms.max(self.latest.ms().saturating_sub(self.wall_ms(now)));
+        self.latest = Stamp::at(self.wall_ms(now));
+        self.latest_apart = Stamp::NEVER;
+        Some(lead_ms)
     }
 }
 
@@ -158,8 +224,8 @@ mod tests {
     fn a_clock_that_was_days_ahead_starts_again() {
         let mut clock = Clock::default();
         clock.observe(Stamp::at(10 * DAY));
-        assert!(!clock.reset_if_run_away(at(0, 8 * DAY)));
-        assert!(clock.reset_if_run_away(at(0, 7 * DAY)));
+        assert_eq!(clock.reset_if_run_away(at(0, 8 * DAY)), None);
+        assert_eq!(clock.reset_if_run_away(at(0, 7 * DAY)), Some(3 * DAY));
         assert!(clock.next(at(0, 7 * DAY)) <= Stamp::limit(7 * DAY));
     }
 
@@ -171,7 +237,7 @@ mod tests {
         clock.compare(at(1_000, 20 * DAY), Stamp::at(19 * DAY));
         clock.observe(Stamp::at(21 * DAY));
         assert_eq!(clock.wall_ms(at(5_000, 5 * DAY)), 20 * DAY + 4_000);
-        assert!(!clock.reset_if_run_away(at(5_000, 5 * DAY)));
+        assert_eq!(clock.reset_if_run_away(at(5_000, 5 * DAY)), None);
         assert_eq!(clock.limit(at(5_000, 5 * DAY)), Stamp::limit(20 * DAY + 4_000));
         // Stamps of others confirm the time, but do not advance it.
         clock.compare(at(5_000, 5 * DAY), Stamp::at(21 * DAY));
@@ -179,6 +245,15 @@ mod tests {
         assert_eq!(clock.wall_ms(at(5_000, 19 * DAY)), 19 * DAY, "what is near enough is followed");
         assert_eq!(clock.wall_ms(at(5_000, 30 * DAY)), 30 * DAY);
         assert!(clock.next(at(6_000, 5 * DAY)) > Stamp::at(21 * DAY));
+    }
+
+    #[test]
+    fn a_time_that_is_in_doubt_replaces_no_stamp() {
+        let mut clock = Clock::default();
+        clock.observe(Stamp::at(10 * DAY));
+        clock.set_mesh_time(at(0, DAY), MeshTime { start_ms: None, is_doubted: true });
+        assert_eq!(clock.reset_if_run_away(at(0, DAY)), None);
+        assert!(clock.next(at(0, DAY)) > Stamp::at(10 * DAY));
     }
 
     const DAY: u64 = 24 * 60 * 60 * 1000;

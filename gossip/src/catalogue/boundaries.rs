@@ -100,6 +100,11 @@ pub(super) fn parse(note: &Note<'_>) -> Option<Keyed> {
     Some((name, BoundaryId { stamp: note.stamp, ..id }, entry))
 }
 
+/// The note of an entry whose command gets another stamp.
+pub(super) fn restamped((name, id, entry): &Keyed, stamp: Stamp) -> Option<Vec<u8>> {
+    to_note(name, BoundaryId { stamp, ..*id }, *entry, None)
+}
+
 /// Notes that have the same `slot` in place of their command's stamp replace each other.
 fn to_note(name: &Name, id: BoundaryId, entry: Entry, slot: Option<Stamp>) -> Option<Vec<u8>> {
     let in_key = BoundaryId { stamp: slot.unwrap_or(id.stamp), ..id };

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use super::{Catalogue, NewsKey, notes::Note};
 use crate::{Member, NodeId, Now, names::mix};
 
-const FAILOVER: u8 = 5;
+pub(super) const FAILOVER: u8 = 5;
 /// Owners in one note: as many as fit into a piece of news.
 const PAGE: usize = 45;
 /// Most owners that one node names.
@@ -74,7 +74,7 @@ impl Catalogue {
         let words = [generation].into_iter().chain(ids(true)).chain([0]).chain(ids(false));
         let value: Vec<u8> =
             if owners.is_empty() { Vec::new() } else { words.flat_map(u64::to_le_bytes).collect() };
-        let bytes = Note { stamp: self.clock.next(now), key: &key, value: &value }.to_bytes();
+        let bytes = Note { stamp: self.stamp_for_status(now, &key), key: &key, value: &value }.to_bytes();
         self.keep_note(&bytes)?;
         Some((NewsKey::of_note(&key), bytes.into()))
     }

@@ -284,26 +284,4 @@ impl Catalogue {
             self.outbox.push_mark(&name, mark);
         }
     }
-
-    /// Replace the stamps that were made while the wall clock was days ahead, now that it is right again.
-    pub(super) fn calm(&mut self, now: Now) {
-        let limit = self.clock.limit(now);
-        let wild: Vec<(Handle, Name, Mark)> = self
-            .names
-            .iter()
-            .filter(|(_, _, mark)| mark.latest() > limit)
-            .map(|(handle, name, mark)| (handle, name.clone(), mark))
-            .collect();
-        for (handle, name, mark) in wild {
-            let gone = if mark.gone > limit { self.clock.next_positioned(now) } else { mark.gone };
-            let made = if mark.is_live() { self.clock.next(now) } else { Stamp::NEVER };
-            self.names.write(handle, &name, Mark { made, gone });
-        }
-        let since = self.clock.next(now);
-        for instance in self.local.values_mut().filter(|instance| instance.since > limit) {
-            instance.since = since;
-        }
-        self.notes.forget_beyond(limit);
-        self.names_changed();
-    }
 }

@@ -50,7 +50,7 @@ impl Catalogue {
         now: Now,
         ends: &[(TopicName, NodeId, LogEnd)],
     ) -> Vec<(NewsKey, Bytes)> {
-        let expired = self.log_ends.iter().filter(|(_, end)| end.until_ms < now.wall_ms);
+        let expired = self.log_ends.iter().filter(|(_, end)| end.until_ms < self.clock.wall_ms(now));
         let expired = Vec::from_iter(expired.map(|((topic, owner), _)| key(topic, *owner)));
         let mut notes = Vec::from_iter(expired.iter().filter_map(|key| self.write_note(now, key, &[])));
 

@@ -17,6 +17,8 @@ use crate::{
 
 /// Maximum size of a piece of news, in bytes.
 pub const NEWS_MAX: usize = 400;
+/// Why a change is refused whose stamp is days ahead of this node's time.
+pub(crate) const FROM_THE_FUTURE: &str = "a stamp is from the future";
 
 /// How many of its own changes a node broadcasts one by one. If more are waiting, it only says how many it has
 /// made, and other nodes fetch them.
@@ -312,7 +314,7 @@ impl Catalogue {
     /// Refuse a mark that is days in the future.
     pub(super) fn check_mark(&mut self, now: Now, mark: Mark) -> Result<(), &'static str> {
         if mark.latest() > self.clock.limit(now) {
-            return Err("a stamp is from the future");
+            return Err(FROM_THE_FUTURE);
         }
         self.clock.compare(now, mark.latest());
         Ok(())

@@ -30,9 +30,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::{Catalogue, Heard, Merged, boundaries, news::NEWS_MAX};
+use super::{Catalogue, Heard, Merged, boundaries, failovers::FAILOVER, news::NEWS_MAX, storage::STORAGE};
 use crate::{
-    Name, Now,
+    Name, NodeId, Now,
     codec::{take, take_byte, take_slice},
     names::{Mark, bytes_hash},
     packet::Items,
@@ -77,6 +77,15 @@ impl<'a> Note<'a> {
         let len = take_byte(&mut rest)?;
         let key = take_slice(&mut rest, len.into()).filter(|key| !key.is_empty())?;
         Some(Self { stamp, key, value: rest })
+    }
+
+    /// The node whose running process the note describes, if it is such a *status*.
+    ///
+    /// A node writes its status as it starts, before it knows the mesh's time. If that stamp advanced the hybrid clocks, each
+    /// start with a fast clock would push the stamps of the whole mesh ahead. It only has to win over the status before.
+    pub(super) fn status_of(&self) -> Option<NodeId> {
+        let [STORAGE | FAILOVER, rest @ ..] = self.key else { return None };
+        Some(NodeId::new(u64::from_le_bytes(*rest.first_chunk()?)))
     }
 
     fn worth(&self) -> Worth {
@@ -178,12 +187,8 @@ impl Notes {
         }
     }
 
-    /// Forget notes written by a clock that was days ahead. Nodes that understand them write them again.
-    pub(super) fn forget_beyond(&mut self, limit: Stamp) {
-        let wild = self.ranks.iter().filter(|(_, stamp, _)| *stamp > limit).map(|(.., place)| place.clone());
-        for place in wild.collect::<Vec<_>>() {
-            self.discard(&place);
-        }
+    pub(super) fn all(&self) -> impl Iterator<Item = Note<'_>> {
+        self.notes.values().filter_map(|bytes| Note::parse(bytes))
     }
 
     fn discard(&mut self, place: &NotePlace) {
@@ -242,7 +247,10 @@ impl Catalogue {
     /// Keep a note that this node wrote or saved. `None` if it is known.
     pub(super) fn keep_note(&mut self, bytes: &[u8]) -> Option<()> {
         let note = Note::parse(bytes)?;
-        self.clock.observe(note.stamp);
+        match note.status_of() {
+            Some(_) => self.clock.observe_apart(note.stamp),
+            None => self.clock.observe(note.stamp),
+        }
         if !self.notes.take(note, bytes) {
             return None;
         }
@@ -256,6 +264,12 @@ impl Catalogue {
         self.note_log_end(&note);
         self.note_home(&note);
         Some(())
+    }
+
+    /// The stamp for a new [status](Note::status_of).
+    pub(super) fn stamp_for_status(&self, now: Now, key: &[u8]) -> Stamp {
+        let replaced = self.notes.get(key).and_then(|bytes| Some(Note::parse(&bytes)?.stamp));
+        self.clock.next_apart(now, replaced.unwrap_or(Stamp::NEVER))
     }
 
     /// Write a note, and return it to be broadcast. `None` if there is no room for it.
@@ -274,7 +288,9 @@ impl Catalogue {
     /// Process a note that a peer passed on.
     pub(crate) fn hear_note(&mut self, now: Now, bytes: &[u8]) -> Heard {
         let Some(note) = Note::parse(bytes) else { return Heard::Refused("malformed note") };
-        if let Err(why) = self.check_mark(now, Mark { made: note.stamp, gone: Stamp::NEVER }) {
+        // Nodes that cannot tell whose clock is wrong still have to keep each other's copies.
+        let is_exempt = note.status_of().is_some() && self.clock.mesh_time().is_doubted;
+        if !is_exempt && let Err(why) = self.check_mark(now, Mark { made: note.stamp, gone: Stamp::NEVER }) {
             return Heard::Refused(why);
         }
         let is_forgotten = note.worth() == Worth::Expiring && note.stamp <= self.ago(now, super::WEEK_MS);

@@ -121,6 +121,11 @@ impl Note<'_> {
         matches!((self.key, self.value), ([NAME, PAUSE, ..], [1]))
     }
 
+    /// Whether the note is an order that names a time of day.
+    pub(super) const fn is_order_by_time(&self) -> bool {
+        matches!(self.key, [NAME, EMPTY | BACKDATE, ..])
+    }
+
     /// Whether the note is an order that leaves nothing to uphold once it is obeyed.
     pub(super) const fn is_past_order(&self) -> bool {
         matches!((self.key, self.value), ([NAME, PAUSE, ..], [0]) | ([NAME, EMPTY | BACKDATE, ..], _))

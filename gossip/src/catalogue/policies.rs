@@ -184,6 +184,12 @@ impl Note<'_> {
     }
 }
 
+/// The note of a policy with another stamp, and with the times of its changes corrected. `None` for a note of another kind.
+pub(super) fn restamped(note: Note<'_>, stamp: Stamp, correct: impl Fn(u64) -> u64) -> Option<Vec<u8>> {
+    let setting = Setting::parse(note)?;
+    Some(Setting { stamp, history: setting.history.map(correct), ..setting }.to_note(note.key))
+}
+
 fn note_key(pattern: &str, key: &str) -> Vec<u8> {
     [&[POLICY][..], pattern.as_bytes(), &[0xff], key.as_bytes()].concat()
 }

@@ -43,6 +43,10 @@ impl PolicyHistory {
         self
     }
 
+    pub(super) fn map(&self, change: impl Fn(u64) -> u64) -> Self {
+        Self(self.0.iter().copied().map(change).collect())
+    }
+
     /// Split the end of a note into who set it, and the list if it has one.
     pub(super) fn split_off(text: &str) -> (&str, Option<Self>) {
         let time = |digits: &str| digits.parse().ok().filter(|_| digits.len() == DIGITS);

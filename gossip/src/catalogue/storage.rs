@@ -17,7 +17,7 @@ use bytes::Bytes;
 use super::{Catalogue, NewsKey, notes::Note};
 use crate::{Capabilities, Interest, Member, NodeId, Now};
 
-const STORAGE: u8 = 1;
+pub(super) const STORAGE: u8 = 1;
 const HOLDS_COPIES: u8 = 1;
 const HAS_FAILED: u8 = 2;
 const IS_NEW: u8 = 4;
@@ -115,7 +115,7 @@ impl Catalogue {
 
     fn write_storage(&mut self, now: Now, node: NodeId, value: &[u8]) -> Option<(NewsKey, Bytes)> {
         let key = [&[STORAGE][..], &node.bits().to_le_bytes()].concat();
-        let bytes = Note { stamp: self.clock.next(now), key: &key, value }.to_bytes();
+        let bytes = Note { stamp: self.stamp_for_status(now, &key), key: &key, value }.to_bytes();
         self.keep_note(&bytes)?;
         Some((NewsKey::of_note(&key), bytes.into()))
     }

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::{Mesh, spread::NewsId};
 use crate::{
     Boundary, BoundaryId, Deletion, Entry, Heard, HomeChange, Name, NodeId, Now, Policy, Verb,
-    catalogue::policy_in, packet::Item,
+    catalogue::{FROM_THE_FUTURE, policy_in},
+    packet::Item,
 };
 
 /// A part of the catalogue that another node takes in at once.
@@ -86,14 +87,22 @@ impl Mesh {
 
     /// Take in what a member has brought. It tells the others itself, and exchanges reach the rest.
     pub fn hear_excerpt(&mut self, now: Now, sender: NodeId, excerpt: &Excerpt) {
+        self.accept_excerpt(now, sender, excerpt);
+    }
+
+    /// The same, but return `false` if a part was refused because its stamp is days ahead.
+    #[doc(hidden)]
+    pub fn accept_excerpt(&mut self, now: Now, sender: NodeId, excerpt: &Excerpt) -> bool {
         let mut heard = Vec::from_iter(excerpt.notes.iter().map(|note| self.catalogue.hear_note(now, note)));
         heard.extend(excerpt.marks.iter().map(|mark| self.catalogue.hear(now, sender, mark)));
+        let is_accepted = !heard.contains(&Heard::Refused(FROM_THE_FUTURE));
         for heard in heard {
             if let Heard::Refused(why) = heard {
                 self.refuse_from(now, sender, why);
             }
         }
         self.follow_catalogue(now);
+        is_accepted
     }
 
     /// Return the commands for this very name that still count, as they concern one owner, oldest first.

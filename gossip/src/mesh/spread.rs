@@ -176,6 +176,13 @@ impl Mesh {
         }
     }
 
+    /// Stamp changes by this time from now on, and judge those of others by it.
+    #[doc(hidden)]
+    pub fn set_time(&mut self, now: Now, time: crate::MeshTime) {
+        self.catalogue.set_mesh_time(now, time);
+        self.follow_catalogue(now);
+    }
+
     /// Return the nodes whose clocks were behind.
     #[must_use]
     pub const fn lags(&self) -> &std::collections::BTreeMap<NodeId, crate::Lag> {
