@@ -440,7 +440,7 @@ impl Channel {
     }
 
     fn now(&self) -> Moment {
-        Moment { node: self.shared.clock.now(), wall: self.shared.clock.mesh_wall() }
+        Moment { node: self.shared.clock.now(), wall: self.shared.clock.wall_without_lead() }
     }
 
     fn dispatch_pending(self: &Arc<Self>, state: &mut ChannelCore) {

@@ -1,4 +1,4 @@
-//! The node's clocks: monotonic milliseconds since the start, and the wall clock.
+//! The node's clocks: monotonic milliseconds since the start, the wall clock, and the mesh's time.
 
 use std::{
     sync::{
@@ -14,8 +14,6 @@ use tokio::time::Instant;
 
 /// How far the clocks must drift apart to count as a step of the wall clock, ms.
 const STEP: u64 = 100;
-/// For how long one peer is enough to put a step in doubt, ms. After that the majority decides.
-const STEP_DOUBTED_FOR: u64 = 60_000;
 /// Clocks that are this far apart still agree, ms.
 const TOLERANCE: u64 = bruit_policy::Dedupe::CLOCK_TOLERANCE;
 /// Most steps to remember.
@@ -32,6 +30,8 @@ pub struct Clock {
     steps: Arc<Mutex<Vec<Step>>>,
     /// The peers' time at node time 0, while the wall clock is ahead of theirs. Otherwise `u64::MAX`.
     peers_start: Arc<AtomicU64>,
+    /// The mesh's time at node time 0, or `u64::MAX`.
+    mesh_start: Arc<AtomicU64>,
     /// The slowest peer's time at node time 0, or `u64::MAX`.
     slowest_start: Arc<AtomicU64>,
     is_compared: Arc<AtomicBool>,
@@ -58,6 +58,7 @@ impl Clock {
             wall,
             steps,
             peers_start: Arc::new(u64::MAX.into()),
+            mesh_start: Arc::new(u64::MAX.into()),
             slowest_start: Arc::new(u64::MAX.into()),
             is_compared: Arc::default(),
         }
@@ -97,16 +98,25 @@ impl Clock {
         if lead > TOLERANCE { lead } else { 0 }
     }
 
-    /// The time against which one that a client names is measured. A message that comes early also expires early, so a recent
-    /// step forward does not count while any peer has stayed behind.
-    pub fn wall_for_schedules(&self) -> u64 {
-        match self.greatest_lead() {
-            0 => self.mesh_wall(),
-            lead => {
-                let doubted = lead.min(self.set_forward_within(STEP_DOUBTED_FOR));
-                self.mesh_wall().min(self.wall().saturating_sub(doubted))
-            }
+    /// Say what the mesh's time is now, in ms since the epoch, if it has one.
+    #[doc(hidden)]
+    pub fn set_mesh_wall(&self, time_ms: Option<u64>) {
+        self.mesh_start.store(time_ms.map_or(u64::MAX, |time| time.saturating_sub(self.now())), Relaxed);
+    }
+
+    /// The mesh's time: the wall clock, unless that is ahead of most others or behind them.
+    pub fn mesh_wall(&self) -> u64 {
+        let wall = self.wall();
+        match self.mesh_start.load(Relaxed).saturating_add(self.now()) {
+            u64::MAX => self.wall_without_lead(),
+            mesh if mesh.abs_diff(wall) > TOLERANCE => mesh,
+            _ => wall,
         }
+    }
+
+    /// The time against which one that a client names is measured: [the mesh's](Self::mesh_wall).
+    pub fn wall_for_schedules(&self) -> u64 {
+        self.mesh_wall()
     }
 
     /// How old a message must seem to be certainly `age` ms old. Only wall clocks measure the time before the start, and most
@@ -125,8 +135,9 @@ impl Clock {
         self.is_compared.load(Relaxed)
     }
 
-    /// The wall clock without its lead. Retries and redeliveries are stored by this time, since another clock may read them.
-    pub fn mesh_wall(&self) -> u64 {
+    /// Retries and redeliveries are stored by this time, since another clock may read them. A slow clock is not corrected
+    /// here: after a restart it reads them itself, before it knows the mesh's time, and would find them in its future.
+    pub(crate) fn wall_without_lead(&self) -> u64 {
         match self.peers_start.load(Relaxed) {
             u64::MAX => self.wall(),
             start => self.wall().min(start.saturating_add(self.now())),

@@ -26,7 +26,7 @@ mod routes;
 mod saves;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     path::PathBuf,
     sync::{
         Arc, OnceLock,
@@ -116,6 +116,8 @@ pub(super) struct Core {
     pub(super) has_given_way: Notify,
     /// Peers that were late with an answer, and have given none since.
     pub(super) silent: Mutex<BTreeSet<NodeId>>,
+    /// Peers whose clocks are days from this node's while no majority says which is right, each with words like `5d behind`.
+    pub(super) far_clocks: Mutex<BTreeMap<NodeId, String>>,
     /// Held while the cluster's keys are changed, so that changes happen one at a time.
     pub(super) changing_keys: tokio::sync::Mutex<()>,
     /// Counters of the gossip socket. A report adds the other figures.
@@ -172,6 +174,7 @@ impl Core {
             has_news_to_spread: Notify::new(),
             has_given_way: Notify::new(),
             silent: Mutex::default(),
+            far_clocks: Mutex::default(),
             changing_keys: tokio::sync::Mutex::default(),
             traffic: Mutex::default(),
             refusals: Mutex::default(),

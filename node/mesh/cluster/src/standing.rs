@@ -7,16 +7,19 @@
 mod clocks;
 mod lease;
 
-use std::{io, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
-use bruit_broker::PolicyTrust;
+use bruit_broker::{PolicyTrust, millis};
 use bruit_env::exit::Exiting;
-use bruit_gossip::{Capability, MemberState, NodeId, Peer, REMEMBERED, View};
+use bruit_gossip::{Capability, MemberState, MeshTime, NodeId, Peer, REMEMBERED, View};
 use bruit_wire::peer::Purpose;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use self::{clocks::Reading, lease::Lease};
+use self::{
+    clocks::{Agreement, Reading},
+    lease::Lease,
+};
 use super::{
     MeshHandle, ask, core::Core, exchange, fan_out::FanOut, outlived::Outlived, quic::PeerStream, recall,
     saved::Peers,
@@ -34,8 +37,6 @@ const ASKED: usize = 2;
 const ASKED_MAX: usize = 6;
 /// Longest answer, in bytes.
 const ANSWER_MAX: usize = 1024;
-/// Gossip refuses changes from two days ahead. A node whose clock is behind by this much may so lack policies, ms.
-const DEAF_BEHIND: i64 = 86_400_000;
 
 /// What a peer has answered.
 struct Answer {
@@ -68,6 +69,9 @@ struct Inquiry {
     witnesses: Vec<Reading>,
     /// See [`clocks::slowest`].
     slowest: Option<Reading>,
+    agreement: Option<Agreement>,
+    /// Whether the log has last said that this node's clock disagrees.
+    has_warned: bool,
 }
 
 /// Keep the broker told until `exit`. A node that knows of others begins unsure.
@@ -82,10 +86,13 @@ pub(super) fn start(mesh: &MeshHandle, saved: &Peers, exit: &Exiting) {
         readings: Vec::new(),
         witnesses: Vec::new(),
         slowest: None,
+        agreement: None,
+        has_warned: false,
     };
     if core.pool.is_none() {
         return;
     }
+    core.with_mesh(|mesh, now| mesh.set_time(now, MeshTime { start_ms: None, is_doubted: true }));
     inquiry.tell_broker();
     core.env.spawn_until(exit, beat(mesh.clone(), Arc::clone(&inquiry.lease)));
     core.env.spawn_until(exit, outlive(mesh.clone()));
@@ -176,12 +183,14 @@ impl Inquiry {
         self.slowest = clocks::slowest(&self.readings, earlier, self.mesh.core.now());
 
         let ahead = clocks::disagreement(&self.readings, self.mesh.core.now());
+        self.revise_time(!answers.is_empty());
+        self.log_clock(ahead);
+        // It refuses the changes of peers that are days ahead, and so may lack policies.
+        let is_deaf = ahead.is_some_and(i64::is_negative) && !self.mesh.core.far_clocks.lock().is_empty();
         match self.company() {
             Company::Alone => self.lease.lock().until = None,
             Company::CutOff => self.lease.lock().end_by(self.now()),
-            Company::Majority if ahead.is_some_and(|ahead| ahead < -DEAF_BEHIND) => {
-                self.lease.lock().end_by(self.now())
-            }
+            Company::Majority if is_deaf => self.lease.lock().end_by(self.now()),
             Company::Majority if answers.is_empty() => self.lease.lock().end_by(began + SURE_FOR),
             Company::Majority => {
                 if self.unsure_for().is_none() || self.catch_up(&answers).await {
@@ -190,6 +199,42 @@ impl Inquiry {
             }
         }
         self.revise_lags();
+    }
+
+    /// Find the mesh's time, and have gossip and the broker go by it.
+    fn revise_time(&mut self, is_answered: bool) {
+        let core = &self.mesh.core;
+        let now = core.now();
+        let majority_ms = clocks::majority_ms(&self.witnesses, now);
+        let peers = Vec::from_iter(self.witnesses.iter().copied().chain(self.slowest));
+        self.agreement = Agreement::revised(self.agreement, majority_ms, &peers, now);
+        let time_ms = self.agreement.map(|it| it.time_ms(now));
+        core.broker.clock().set_mesh_wall(time_ms);
+
+        // Where there is a majority, a peer corrects its clock by that.
+        let is_far =
+            |it: &&Reading| majority_ms.is_none() && it.ahead(now).unsigned_abs() > MeshTime::APART_MAX_MS;
+        let far = self.readings.iter().filter(is_far);
+        let far =
+            BTreeMap::from_iter(far.map(|it| (it.node, clocks::described(it.ahead(now).saturating_neg()))));
+        let time = MeshTime {
+            start_ms: time_ms.map(|time| time.saturating_sub(millis(now.elapsed))),
+            is_doubted: !far.is_empty() || !(is_answered || self.company() == Company::Alone),
+        };
+        *core.far_clocks.lock() = far;
+        core.with_mesh(|mesh, now| mesh.set_time(now, time));
+    }
+
+    fn log_clock(&mut self, ahead: Option<i64>) {
+        if std::mem::replace(&mut self.has_warned, ahead.is_some()) == ahead.is_some() {
+            return;
+        }
+        match ahead.map(clocks::described) {
+            Some(how_far) => tracing::warn!(
+                "this node's clock is {how_far} its peers': nothing expires here meanwhile. Synchronise the clocks"
+            ),
+            None => tracing::info!("this node's clock no longer disagrees with its peers'"),
+        }
     }
 
     fn revise_outlived(&self, answers: &[Answer]) {

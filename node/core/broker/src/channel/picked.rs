@@ -157,7 +157,7 @@ impl Channel {
     }
 
     fn queued_now(&self) -> QueuedAt {
-        QueuedAt::before(self.shared.clock.mesh_wall(), None, self.topic.is_replica())
+        QueuedAt::before(self.shared.clock.wall_without_lead(), None, self.topic.is_replica())
     }
 
     /// Add messages that have failed in `source` to this dead-letter channel.

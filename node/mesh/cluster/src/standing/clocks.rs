@@ -1,10 +1,15 @@
 //! Judges this node's clock by those of some peers. Pure.
 
+use std::time::Duration;
+
 use bruit_broker::{SlowStamps, millis};
-use bruit_gossip::{Lag, NodeId, Now};
+use bruit_gossip::{Lag, MeshTime, NodeId, Now};
+use bruit_wire::human::span;
 
 /// Clocks that are this far apart still agree, ms. `bruit doctor` warns beyond the same.
-const TOLERANCE: u64 = 2_000;
+const TOLERANCE: u64 = MeshTime::TOLERANCE_MS;
+/// For how long one clock is enough to put a step of the others in doubt.
+const STEP_DOUBTED_FOR: Duration = Duration::from_secs(60);
 /// How often a node whose clock stays behind says so again, ms. Each time, every node saves its catalogue.
 const LAG_RENEWED: u64 = 5 * 60_000;
 /// How long the mesh remembers that, ms.
@@ -42,11 +47,62 @@ pub(super) fn disagreement(readings: &[Reading], now: Now) -> Option<i64> {
     against.get(against.len() / 2).copied().filter(|_| is_outvoted)
 }
 
-/// By how much this node's clock is ahead of more than half of all clocks, if it disagrees with those. One peer is never enough.
-pub(super) fn lead(readings: &[Reading], now: Now) -> Option<u64> {
+/// By how much this node's clock is ahead of more than half of all clocks, if it disagrees with those. Negative if it is behind
+/// that many. One peer is never enough.
+pub(super) fn error(readings: &[Reading], now: Now) -> Option<i64> {
     let mut aheads = Vec::from_iter(readings.iter().map(|reading| reading.ahead(now)).chain([0]));
     aheads.sort_unstable();
-    u64::try_from(*aheads.get(readings.len() / 2)?).ok().filter(|lead| *lead > TOLERANCE)
+    // An even number of clocks has two medians. The one that is nearer to this clock counts.
+    let (lower, upper) = (*aheads.get(readings.len() / 2)?, *aheads.get(aheads.len() / 2)?);
+    Some(0_i64.clamp(lower, upper)).filter(|error| error.unsigned_abs() > TOLERANCE)
+}
+
+/// The [`error`] of a clock that is ahead.
+pub(super) fn lead(readings: &[Reading], now: Now) -> Option<u64> {
+    u64::try_from(error(readings, now)?).ok()
+}
+
+/// The time of most clocks, in ms since 1970. `None` without peers, or without a majority.
+pub(super) fn majority_ms(readings: &[Reading], now: Now) -> Option<u64> {
+    match error(readings, now) {
+        Some(error) => Some(now.wall_ms.saturating_add_signed(error.saturating_neg())),
+        None => (!readings.is_empty() && disagreement(readings, now).is_none()).then_some(now.wall_ms),
+    }
+}
+
+/// The mesh's time, as this node has last found it. It runs on by the monotonic clock, so a step of the wall clock changes
+/// nothing until the peers have been asked.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Agreement(Now);
+
+impl Agreement {
+    pub(super) fn time_ms(self, now: Now) -> u64 {
+        self.0.wall_ms.saturating_add(millis(now.elapsed.saturating_sub(self.0.elapsed)))
+    }
+
+    /// Follow the majority. But a clock that has jumped is more suspect than one that has not, so the `earlier` time stands
+    /// for [a while](STEP_DOUBTED_FOR) if this node's clock or that of any of the `peers` still shows it.
+    pub(super) fn revised(
+        earlier: Option<Self>,
+        majority_ms: Option<u64>,
+        peers: &[Reading],
+        now: Now,
+    ) -> Option<Self> {
+        let stands = |earlier: &Self| {
+            let wall_ms = earlier.time_ms(now);
+            let is_near = |time_ms: u64| time_ms.abs_diff(wall_ms) <= TOLERANCE;
+            let is_shown = is_near(now.wall_ms) || peers.iter().any(|it| it.agrees(Now { wall_ms, ..now }));
+            is_shown
+                && !majority_ms.is_some_and(is_near)
+                && now.elapsed < earlier.0.elapsed + STEP_DOUBTED_FOR
+        };
+        earlier.filter(stands).or(majority_ms.map(|wall_ms| Self(Now { wall_ms, ..now })))
+    }
+}
+
+/// `5d ahead of`, or `5d behind`.
+pub(super) fn described(ahead: i64) -> String {
+    format!("{} {}", span(ahead.unsigned_abs()), if ahead > 0 { "ahead of" } else { "behind" })
 }
 
 /// The reading of the clock that is furthest behind this node's. The `earlier` one stands until that peer answers again.
@@ -55,7 +111,7 @@ pub(super) fn slowest(latest: &[Reading], earlier: Option<Reading>, now: Now) ->
     latest.iter().copied().chain(silent).max_by_key(|reading| reading.ahead(now))
 }
 
-/// The readings that decide the [`lead`], the latest first. While any peer disagrees, those that have fallen silent keep their
+/// The readings that decide the [`error`], the latest first. While any peer disagrees, those that have fallen silent keep their
 /// say: two fast clocks do not become right because a third node restarts.
 pub(super) fn witnesses(latest: &[Reading], earlier: &[Reading], now: Now) -> Vec<Reading> {
     let is_disputed = latest.iter().any(|reading| !reading.agrees(now));
@@ -94,8 +150,6 @@ pub(super) fn slow_stamps(lag: Lag, wall_ms: u64) -> Option<SlowStamps> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     const HOUR: i64 = 3_600_000;
@@ -125,6 +179,30 @@ mod tests {
         let judged = |aheads| lead(&readings(aheads), NOW);
         assert_eq!([&[][..], &[HOUR], &[0, HOUR], &[-HOUR, -HOUR], &[0, HOUR, HOUR]].map(judged), [None; 5]);
         assert_eq!(judged(&[HOUR, 9 * HOUR]), Some(HOUR as u64));
+    }
+
+    #[test]
+    fn a_majority_corrects_both_ways_and_one_peer_never() {
+        for off in [HOUR, -HOUR] {
+            let judged = |aheads: &[i64]| majority_ms(&readings(aheads), NOW);
+            assert_eq!([judged(&[]), judged(&[off]), judged(&[0, off, off])], [None; 3]);
+            assert_eq!([judged(&[0]), judged(&[0, off])], [Some(NOW.wall_ms); 2]);
+            assert_eq!(judged(&[off, 9 * off]), NOW.wall_ms.checked_add_signed(-off));
+        }
+    }
+
+    #[test]
+    fn a_step_of_most_clocks_counts_after_a_minute_and_one_of_all_at_once() {
+        let peers = readings(&[-HOUR, -HOUR]);
+        let step_after = |seconds: u64, own_step: u64| {
+            let steady_ms = NOW.wall_ms + seconds * 1000;
+            let now =
+                Now { elapsed: NOW.elapsed + Duration::from_secs(seconds), wall_ms: steady_ms + own_step };
+            let revised = Agreement::revised(Some(Agreement(NOW)), majority_ms(&peers, now), &peers, now);
+            revised.unwrap().time_ms(now) - steady_ms
+        };
+        let hour = HOUR.unsigned_abs();
+        assert_eq!([step_after(59, 0), step_after(60, 0), step_after(1, hour)], [0, hour, hour]);
     }
 
     #[test]
