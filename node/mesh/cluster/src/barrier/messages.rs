@@ -11,7 +11,7 @@ use crate::quic::PeerStream;
 pub(super) enum Request {
     /// Answered by [`Prepared`]. A [`Decision`] follows.
     Prepare { name: Name, verb: Verb },
-    /// A change that needs no positions, such as a policy. Answered by [`Followed`].
+    /// A change that needs no positions, such as a policy. Answered by a [`Reply`].
     News(Excerpt),
 }
 
@@ -59,4 +59,29 @@ pub(super) fn encode(message: &impl Serialize) -> Vec<u8> {
 
 pub(super) async fn receive<T: DeserializeOwned>(stream: &mut PeerStream) -> io::Result<T> {
     postcard::from_bytes(&stream.recv(LEG_MAX).await?).map_err(io::Error::other)
+}
+
+/// A participant's last word.
+#[derive(Debug)]
+pub(super) enum Reply {
+    Followed(Followed),
+    /// The change is stamped days ahead of its time. This is sent as an empty message, which releases up to 0.4.0 cannot
+    /// parse, so that they too report the node as missing.
+    Refused,
+}
+
+impl Reply {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        match self {
+            Self::Followed(followed) => encode(followed),
+            Self::Refused => Vec::new(),
+        }
+    }
+
+    pub(super) async fn receive(stream: &mut PeerStream) -> io::Result<Self> {
+        match &stream.recv(LEG_MAX).await?[..] {
+            [] => Ok(Self::Refused),
+            bytes => postcard::from_bytes(bytes).map(Self::Followed).map_err(io::Error::other),
+        }
+    }
 }

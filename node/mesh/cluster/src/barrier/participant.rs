@@ -8,7 +8,7 @@ use bruit_wire::TopicKey;
 use tokio::time::timeout;
 
 use super::{
-    messages::{Decision, Followed, Log, Prepared, Request, encode, receive},
+    messages::{Decision, Followed, Log, Prepared, Reply, Request, encode, receive},
     round::PREPARED_BY,
 };
 use crate::{
@@ -134,16 +134,16 @@ fn expected_members(core: &Core) -> usize {
 /// # Errors
 /// The stream broke, or the journal cannot be written.
 pub(crate) async fn serve(core: &Arc<Core>, sender: NodeId, mut stream: PeerStream) -> io::Result<()> {
-    let followed = match receive(&mut stream).await? {
+    let reply = match receive(&mut stream).await? {
         Request::Prepare { name, verb } => take_part(core, sender, &mut stream, &name, verb).await?,
         Request::News(news) => {
-            core.with_mesh(|mesh, now| mesh.hear_excerpt(now, sender, &news));
+            let is_accepted = core.with_mesh(|mesh, now| mesh.accept_excerpt(now, sender, &news));
             timeout(STEP, core.follow_policies()).await?;
             core.note_routes_of_command(&news);
-            Followed::default()
+            if is_accepted { Reply::Followed(Followed::default()) } else { Reply::Refused }
         }
     };
-    stream.send(&encode(&followed)).await?;
+    stream.send(&reply.encode()).await?;
     stream.finish().await;
     Ok(())
 }
@@ -154,7 +154,7 @@ async fn take_part(
     stream: &mut PeerStream,
     name: &Name,
     verb: Verb,
-) -> io::Result<Followed> {
+) -> io::Result<Reply> {
     // The catalogue has to know the queues that the broker has just made, or they would count as newer than the command.
     core.follow_news().await;
     let preparation = Preparation::new(core, name, verb);
@@ -174,7 +174,7 @@ async fn take_part(
         }
     }
 
-    core.with_mesh(|mesh, now| mesh.hear_excerpt(now, sender, &news));
+    let is_accepted = core.with_mesh(|mesh, now| mesh.accept_excerpt(now, sender, &news));
     core.follow_news().await;
     if id.is_some_and(|id| id.verb == Verb::Create) {
         preparation.begin();
@@ -182,5 +182,5 @@ async fn take_part(
     if !preparation.positions.is_empty() {
         core.broker.settled(core.broker.barrier()).await.map_err(|why| io::Error::other(why.to_string()))?;
     }
-    Ok(followed)
+    Ok(if is_accepted { Reply::Followed(followed) } else { Reply::Refused })
 }

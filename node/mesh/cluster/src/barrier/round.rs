@@ -17,7 +17,7 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-use super::messages::{Decision, Followed, Prepared, Request, encode, receive};
+use super::messages::{Decision, Followed, Prepared, Reply, Request, encode, receive};
 use crate::{
     ask::{Missing, NodeName},
     core::Core,
@@ -236,13 +236,25 @@ impl Conversation {
             () = ended => return self.report(Progress::Ended),
         };
         self.report(match outcome {
-            Ok(followed) => Progress::Followed(followed),
+            Ok(Reply::Followed(followed)) => self.unless_days_apart(followed),
+            Ok(Reply::Refused) => Progress::Failed(
+                "refuses the change until the clocks agree: it is dated days ahead".to_owned(),
+            ),
             Err(_) if self.has_ended().await => Progress::Ended,
             Err(error) => Progress::Failed(format!("did not respond: {error}")),
         });
     }
 
-    async fn talk(&self, request: &[u8], decided: Option<oneshot::Receiver<Bytes>>) -> io::Result<Followed> {
+    /// A peer that is days ahead takes a change for outdated if it has made one itself, and older releases confirm what they
+    /// have refused.
+    fn unless_days_apart(&self, followed: Followed) -> Progress {
+        match self.core.far_clocks.lock().get(&self.member.peer.id) {
+            Some(how_far) => Progress::Failed(format!("may not follow: its clock is {how_far} this node's")),
+            None => Progress::Followed(followed),
+        }
+    }
+
+    async fn talk(&self, request: &[u8], decided: Option<oneshot::Receiver<Bytes>>) -> io::Result<Reply> {
         if !self.member.is_live() {
             return Err(io::ErrorKind::NotConnected.into());
         }
@@ -252,10 +264,10 @@ impl Conversation {
         if let Some(decided) = decided {
             self.report(Progress::Prepared(receive(&mut stream).await?));
             // The command has been refused here. The end of the stream tells the other node.
-            let Ok(decision) = decided.await else { return Ok(Followed::default()) };
+            let Ok(decision) = decided.await else { return Ok(Reply::Followed(Followed::default())) };
             stream.send(&decision).await?;
         }
-        receive(&mut stream).await
+        Reply::receive(&mut stream).await
     }
 
     async fn has_ended(&self) -> bool {
