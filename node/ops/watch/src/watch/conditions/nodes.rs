@@ -117,15 +117,26 @@ pub(super) fn limits(mesh: &Snapshot, outcome: &mut Outcome) {
     }
 }
 
+/// The time by which clocks are judged, and whose it is. The node that was asked may be the wrong one itself.
+fn reference_time(mesh: &Snapshot) -> (u64, &'static str) {
+    let mut times = Vec::from_iter(mesh.answering().map(|node| node.figures.now_ms).filter(|time| *time > 0));
+    times.sort_unstable();
+    let has_majority =
+        |time: u64| 2 * times.iter().filter(|it| it.abs_diff(time) <= SKEW_MS).count() > times.len();
+    match times.get(times.len() / 2) {
+        Some(&median) if has_majority(median) && !has_majority(mesh.now_ms) => (median, "most nodes'"),
+        _ => (mesh.now_ms, "this node's"),
+    }
+}
+
 pub(super) fn clocks(mesh: &Snapshot, outcome: &mut Outcome) {
+    let (reference_ms, whose) = reference_time(mesh);
     for node in mesh.answering() {
-        let apart = mesh.now_ms.abs_diff(node.figures.now_ms);
+        let apart = reference_ms.abs_diff(node.figures.now_ms);
         if node.figures.now_ms > 0 && apart > SKEW_MS {
-            let way = if node.figures.now_ms > mesh.now_ms { "ahead of" } else { "behind" };
-            let says = format!(
-                "has a clock {} {way} this node's. Delayed messages come early or late.",
-                span(apart)
-            );
+            let way = if node.figures.now_ms > reference_ms { "ahead of" } else { "behind" };
+            let says =
+                format!("has a clock {} {way} {whose}. Delayed messages come early or late.", span(apart));
             outcome.findings.push(node.finding(Severity::Warn, "clock", says, None));
         }
         if let Some(ahead) = node.figures.held_by_clock_ms {
