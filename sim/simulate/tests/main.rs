@@ -1,6 +1,7 @@
 //! Uses the library as users do, in one program: each would link the whole node.
 
 mod broken_links;
+mod clocks;
 mod doubts;
 mod late_routes;
 mod leftovers;
