@@ -38,10 +38,17 @@ pub(crate) struct Published {
     /// In halves, which need no padding.
     hash: [u64; 2],
     sequence: u64,
-    /// When it is forgotten, node time in ms.
-    until: u64,
+    /// When it was published, node time in ms. Negative if that was before the start.
+    at: i64,
     /// The batch that took it; 0 if it was on disk when the node started.
     pub(crate) batch: u64,
+}
+
+impl Published {
+    /// When it is forgotten under a window of `within` ms.
+    const fn until(&self, within: u64) -> u64 {
+        within.saturating_add_signed(self.at)
+    }
 }
 
 /// A message in the table. The part of the hash saves a look at the message.
@@ -57,6 +64,12 @@ impl DedupeWindow {
         Self { policy, secret, seen, first: 0, places, found: 0 }
     }
 
+    /// Go on with another length of the window. It applies to the messages that are remembered too.
+    pub(crate) fn resize(&mut self, policy: Arc<Dedupe>) {
+        debug_assert_eq!(policy.key, self.policy.key, "the hashes would mean nothing");
+        self.policy = policy;
+    }
+
     /// The hash of a message's key; `None` if it has no key, and repeats nothing.
     pub(crate) fn hash<'a>(&self, content: impl Into<Content<'a>>) -> Option<u128> {
         let key = self.policy.key_of(content)?;
@@ -67,7 +80,7 @@ impl DedupeWindow {
     /// forgotten `doubt` ms early.
     pub(crate) fn find(&self, now: u64, hash: u128, doubt: impl FnOnce() -> u64) -> Option<u64> {
         let seen = self.latest(hash)?;
-        let until = if seen.batch == 0 { seen.until.saturating_sub(doubt()) } else { seen.until };
+        let until = seen.until(self.policy.within).saturating_sub(if seen.batch == 0 { doubt() } else { 0 });
         (until > now).then_some(seen.batch)
     }
 
@@ -85,25 +98,30 @@ impl DedupeWindow {
 
     /// Remember a message that is published now. Return false if the same batch has one with this hash already.
     pub(crate) fn add(&mut self, now: u64, hash: u128, batch: u64, sequence: u64) -> bool {
-        self.remember(now, Published { hash: halves(hash), sequence, until: now + self.policy.within, batch })
+        self.remember(now, Published { hash: halves(hash), sequence, at: now.cast_signed(), batch })
     }
 
     /// Remember a message that was published `ago` ms ago, before the node started. The earliest comes first.
     pub(crate) fn add_earlier(&mut self, now: u64, hash: u128, ago: u64, sequence: u64) {
-        let until = (now + self.policy.within).saturating_sub(ago);
-        if until > now {
-            self.remember(now, Published { hash: halves(hash), sequence, until, batch: 0 });
+        if ago < self.policy.within {
+            let at = now.cast_signed() - ago.cast_signed();
+            self.remember(now, Published { hash: halves(hash), sequence, at, batch: 0 });
         }
     }
 
     /// Forget messages that were deleted with their topic. A log outlives that if it has later ones.
     pub(crate) fn forget(&mut self, numbers: &RangeSet) {
-        self.seen.iter_mut().filter(|seen| numbers.contains(seen.sequence)).for_each(|seen| seen.until = 0);
+        self.seen
+            .iter_mut()
+            .filter(|seen| numbers.contains(seen.sequence))
+            .for_each(|seen| seen.at = i64::MIN);
     }
 
     fn remember(&mut self, now: u64, message: Published) -> bool {
         let Published { hash, batch, .. } = message;
-        if self.seen.len() >= REMEMBERED_MAX || self.seen.front().is_some_and(|seen| seen.until <= now) {
+        if self.seen.len() >= REMEMBERED_MAX
+            || self.seen.front().is_some_and(|seen| seen.until(self.policy.within) <= now)
+        {
             self.forget_oldest(now);
         }
         let (seen, first, tag) = (&self.seen, self.first, tag(hash));
@@ -130,7 +148,8 @@ impl DedupeWindow {
     fn forget_oldest(&mut self, now: u64) {
         let surplus = if self.seen.len() >= REMEMBERED_MAX { FORGOTTEN.0 } else { 0 };
         let oldest = self.seen.iter().take(FORGOTTEN.1).enumerate();
-        let count = oldest.take_while(|(at, seen)| *at < surplus || seen.until <= now).count();
+        let count =
+            oldest.take_while(|(at, seen)| *at < surplus || seen.until(self.policy.within) <= now).count();
         for oldest in self.seen.drain(..count) {
             let number = self.first;
             // A later message with the same key may have taken the place.
@@ -196,6 +215,16 @@ mod tests {
             }
             dedupe.add(now + 200, 1, 1, 0);
             prop_assert_eq!((dedupe.seen.len(), dedupe.places.len()), (1, 1));
+        }
+    }
+
+    #[test]
+    fn a_new_window_counts_from_each_publish() {
+        let mut window = dedupe(1_000);
+        window.add(5, 100, 1, 1);
+        for within in [2_000, 500] {
+            window.resize(dedupe(within).policy);
+            assert_eq!([4, 5].map(|ms| window.find(within + ms, 100, || 0)), [Some(1), None]);
         }
     }
 

@@ -81,9 +81,9 @@ impl Stage {
 
     /// Leave out publishes that repeat an earlier one, or no longer.
     pub(crate) fn follow(&mut self, policy: Option<Arc<Dedupe>>, secret: &[u8; 16]) {
-        let is_known = self.dedupe.as_ref().map(|dedupe| &dedupe.policy) == policy.as_ref();
-        if !is_known {
-            self.dedupe = policy.map(|policy| Box::new(DedupeWindow::new(policy, *secret)));
+        match (&mut self.dedupe, policy) {
+            (Some(window), Some(policy)) if window.policy.key == policy.key => window.resize(policy),
+            (window, policy) => *window = policy.map(|policy| Box::new(DedupeWindow::new(policy, *secret))),
         }
     }
 
