@@ -142,6 +142,18 @@ await step('looks', 'every colour of a text or a badge can be read on every back
   await page.close()
 })
 
+await step('acts', 'a channel shows what its filter has dropped', async () => {
+  await put('declare?topic=sieve&channel=c&only=body+%3D+a')
+  await put('mpub?topic=sieve', 'b\nb\na')
+  await put('pull?topic=sieve&channel=c')
+  for (const place of ['topics/sieve', 'topics/sieve/c']) {
+    const page = await open(place)
+    await page.getByText('2 dropped by policy “only”').waitFor()
+    await page.close()
+  }
+  await put('topic/delete?topic=sieve')
+})
+
 await step('acts', 'what is done on the page is done on every node', async () => {
   const page = await open('topics')
   const press = (name) => page.getByRole('button', { name, exact: true }).click()

@@ -150,6 +150,11 @@ pub struct Queue {
     pub done_count: u64,
     pub expired_count: u64,
     pub dropped_count: u64,
+    /// Those of `dropped_count` that had used up their attempts.
+    #[doc(hidden)]
+    pub exhausted_count: u64,
+    #[doc(hidden)]
+    pub filtered_count: u64,
     pub dead_count: u64,
     /// The fan-out mark minus the messages that have reached the channel.
     count_base: u64,

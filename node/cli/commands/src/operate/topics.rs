@@ -23,7 +23,8 @@ use crate::{
 
 const COLUMNS: &str = "INFLT counts messages that consumers are working on, DEF those that are delayed. IN/S and \
     OUT/S are messages per second, OLDEST is the age of the oldest unread message. The last column ends with the \
-    reason why messages wait, if it is known.\nNodes that do not respond are listed below the table, with the messages \
+    reason why messages wait, if it is known, and with what the policies of a channel have dropped since \
+    the nodes started.\nNodes that do not respond are listed below the table, with the messages \
     that they were last known to have; the exit code is then 4.";
 
 /// Arguments of `bruit topics`.
@@ -207,6 +208,11 @@ impl Row {
         reasons.extend(wait(topic, channel, &[Reason::Rate, Reason::Concurrency, Reason::OwnKey]));
         reasons.extend(channel.is_full.then(|| "full: refuses publishes".to_owned()));
         reasons.extend(channel.is_beyond_sorting.then(|| "too scattered to sort".to_owned()));
+        reasons.extend(
+            channel
+                .dropped_by()
+                .map(|(key, count)| format!("{} dropped by policy {key}", grouped(*count as f64))),
+        );
         reasons.extend(trouble(channel));
         reasons.extend(pause(&topic.outside_channels()).map(|pause| format!("topic {pause}")));
         Self {

@@ -102,6 +102,18 @@ impl Channel {
         }
     }
 
+    /// How many messages each policy has dropped since the start.
+    #[doc(hidden)]
+    pub fn drop_counts(&self) -> [(&'static str, u64); 4] {
+        let queue = &self.state.lock().queue;
+        [
+            ("expire", queue.expired_count),
+            ("max-attempts", queue.exhausted_count),
+            ("max-depth", queue.dropped_count.saturating_sub(queue.exhausted_count)),
+            ("only", queue.filtered_count),
+        ]
+    }
+
     /// Messages that the channel is not done with.
     pub fn unfinished(&self) -> u64 {
         let state = self.state.lock();

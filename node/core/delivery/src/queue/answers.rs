@@ -196,6 +196,7 @@ impl Queue {
             self.complete(sequence);
             self.note_dropped(DropPolicy::MaxAttempts, sequence..sequence + 1);
             self.dropped_count += 1;
+            self.exhausted_count += 1;
         } else {
             self.fail(sequence, attempts, cause);
         }

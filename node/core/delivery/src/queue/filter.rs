@@ -331,6 +331,7 @@ impl Queue {
     fn apply_rules(&mut self, sequence: u64, frame: &[u8], has_passed: bool) -> Fate {
         let fate =
             self.rules.as_mut().map_or(Fate::Deliver, |rules| rules.decide(sequence, frame, has_passed));
+        self.filtered_count += u64::from(fate == Fate::Finish);
         if fate == Fate::Finish {
             self.note_dropped(DropPolicy::Only, sequence..sequence + 1);
         }

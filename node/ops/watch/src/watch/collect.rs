@@ -15,7 +15,7 @@ use super::{
     charts::{Measure, STEP_MS},
     queues::WINDOW,
     report::{Activity, Guards, HostFigures, LimitReached, NodeReport, ReportQuery},
-    rows::{ChannelDetail, ChannelRow, ClientRow, TopicRow},
+    rows::{ChannelRow, ChannelScreen, ClientRow, TopicRow},
     rules::trouble,
     team::Team,
 };
@@ -201,7 +201,8 @@ impl Watch {
                 figures.consumers += workers.len().saturating_sub(1) as u64;
             }
             clients.extend(workers);
-            figures.detail = Some(self.detail(channel.number(), figures, clients, wanted));
+            let screen = self.detail(channel.number(), figures, clients, wanted);
+            figures.detail.get_or_insert_default().screen = Some(screen);
         }
         row
     }
@@ -212,7 +213,7 @@ impl Watch {
         row: &ChannelRow,
         mut clients: Vec<ClientRow>,
         wanted: &ReportQuery,
-    ) -> ChannelDetail {
+    ) -> ChannelScreen {
         clients.sort_by_key(|it| Reverse((!it.is_for_workers(), it.fails, it.takes_ms.unwrap_or(u64::MAX))));
         let failing = clients.iter().filter(|client| client.fails && !client.is_for_workers()).count() as u64;
         clients.truncate(if wanted.channel.is_some() { CLIENTS_MAX } else { SLOWEST });
@@ -231,7 +232,7 @@ impl Watch {
         let before =
             charts.at(number, Measure::Waiting, self.now_ms().saturating_sub(millis(WINDOW)) / STEP_MS);
         let waited_before = before.map(|waited| waited as u64);
-        ChannelDetail { finished, waited, failures, deaths, failing, waited_before, clients }
+        ChannelScreen { finished, waited, failures, deaths, failing, waited_before, clients }
     }
 
     fn consumers(&self, topic: &str, channel: &Channel) -> Vec<ClientRow> {

@@ -1,6 +1,10 @@
 //! The one place that turns the topics and channels of this node into rows.
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
 
 use bruit_broker::{Channel, Limit, Topic, is_dead_letter_channel, millis};
 
@@ -8,7 +12,7 @@ use super::{
     Watch,
     charts::{Charts, Measure, STEP_MS},
     rates::Rates,
-    rows::{ChannelRow, LocalChannel, LocalTopic, TopicRow},
+    rows::{ChannelDetail, ChannelRow, LocalChannel, LocalTopic, TopicRow},
 };
 
 /// How far back growth and failures are judged.
@@ -168,9 +172,19 @@ impl Watch {
             failed_lately,
             died: died.into_iter().map(|cause| cause.name().to_owned()).collect(),
             dead_ms: since.map(|since| self.age(since)),
+            detail: self.drops(channel),
             local: LocalChannel { stats, ..LocalChannel::default() },
             ..ChannelRow::default()
         }
+    }
+
+    /// What the channel's policies have dropped, if anything.
+    fn drops(&self, channel: &Channel) -> Option<ChannelDetail> {
+        let (topic, name) = (channel.topic_key().name().as_str(), channel.name().as_str());
+        let applies = |key: &str| self.broker.policies().text(topic, name, key).is_some();
+        let counts = channel.drop_counts().into_iter().filter(|(key, count)| *count > 0 && applies(key));
+        let dropped_by = BTreeMap::from_iter(counts.map(|(key, count)| (key.to_owned(), count)));
+        (!dropped_by.is_empty()).then_some(ChannelDetail { dropped_by, screen: None })
     }
 
     fn policy_text(&self, channel: &Channel, limit: Limit) -> String {

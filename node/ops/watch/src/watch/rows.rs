@@ -157,9 +157,19 @@ pub struct Latency {
     pub quantiles: Vec<(f64, u64)>,
 }
 
-/// A channel's charts and consumers, which only `/ui/data` has.
+/// What only some rows of channels have.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct ChannelDetail {
+    /// How many messages each policy that still applies has dropped since the node's start.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) dropped_by: BTreeMap<String, u64>,
+    #[serde(flatten)]
+    pub(crate) screen: Option<ChannelScreen>,
+}
+
+/// A channel's charts and consumers, which only `/ui/data` has.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct ChannelScreen {
     #[serde(serialize_with = "brief")]
     pub(crate) finished: Vec<f32>,
     #[serde(serialize_with = "brief")]
@@ -395,7 +405,12 @@ impl ChannelRow {
         self.died.extend(other.died);
         self.dead_ms = self.dead_ms.max(other.dead_ms);
         self.nodes.extend(other.nodes);
-        if let (Some(sum), Some(other)) = (&mut self.detail, other.detail) {
+
+        let ChannelDetail { dropped_by, screen } = other.detail.unwrap_or_default();
+        for (policy, count) in dropped_by {
+            *self.detail.get_or_insert_default().dropped_by.entry(policy).or_default() += count;
+        }
+        if let (Some(sum), Some(other)) = (self.screen_mut(), screen) {
             add_series(&mut sum.finished, &other.finished);
             add_series(&mut sum.waited, &other.waited);
             add_series(&mut sum.failures, &other.failures);
@@ -418,7 +433,7 @@ impl ChannelRow {
 
     /// List and count each worker once. One that has moved, or goes through a balancer, is known to several nodes.
     pub(crate) fn merge_workers(&mut self) {
-        let Some(detail) = &mut self.detail else { return };
+        let Some(ChannelDetail { screen: Some(detail), .. }) = &mut self.detail else { return };
         let mut workers: BTreeMap<[String; 3], ClientRow> = BTreeMap::new();
         for row in detail.clients.extract_if(.., |client| client.timed_out.is_some()) {
             match workers.entry([&row.id, &row.identity, &row.address].map(String::clone)) {
@@ -433,8 +448,22 @@ impl ChannelRow {
         detail.clients.extend(workers.into_values());
     }
 
+    /// The policies that drop its messages, each with how many it has.
+    #[doc(hidden)]
+    pub fn dropped_by(&self) -> impl Iterator<Item = (&String, &u64)> {
+        self.detail.iter().flat_map(|detail| &detail.dropped_by)
+    }
+
+    pub(crate) fn screen(&self) -> Option<&ChannelScreen> {
+        self.detail.as_ref()?.screen.as_ref()
+    }
+
+    pub(crate) fn screen_mut(&mut self) -> Option<&mut ChannelScreen> {
+        self.detail.as_mut()?.screen.as_mut()
+    }
+
     pub(crate) fn clients(&self) -> &[ClientRow] {
-        self.detail.as_ref().map_or(&[], |detail| &detail.clients)
+        self.screen().map_or(&[], |detail| &detail.clients)
     }
 
     /// Messages that no consumer has finished.

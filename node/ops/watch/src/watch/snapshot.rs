@@ -317,8 +317,8 @@ impl Snapshot {
             }
             report.topics.iter_mut().flat_map(|topic| &mut topic.channels).for_each(|channel| {
                 channel
-                    .detail
-                    .iter_mut()
+                    .screen_mut()
+                    .into_iter()
                     .flat_map(|detail| &mut detail.clients)
                     .for_each(|client| client.connected_to(node));
             });

@@ -108,7 +108,7 @@ fn gated(row: &ChannelRow) -> String {
 fn failing(row: &ChannelRow) -> String {
     let named = Vec::from_iter(suspects(row.clients()).filter(|client| client.fails).map(ClientRow::name));
     // Earlier releases only list some.
-    let failing = row.detail.as_ref().map_or(0, |detail| detail.failing).max(named.len() as u64);
+    let failing = row.screen().map_or(0, |detail| detail.failing).max(named.len() as u64);
     // To name one of several would send people after the wrong cause.
     let culprits = match &named[..] {
         [name] if failing == 1 => name.clone(),
@@ -205,7 +205,10 @@ fn waiting(messages: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::watch::{rows::ChannelDetail, snapshot::NodeRow};
+    use crate::watch::{
+        rows::{ChannelDetail, ChannelScreen},
+        snapshot::NodeRow,
+    };
 
     fn told(snapshot: &Snapshot) -> Vec<String> {
         let mut snapshot = snapshot.clone();
@@ -229,7 +232,8 @@ mod tests {
     }
 
     fn read_by(row: ChannelRow, clients: Vec<ClientRow>) -> ChannelRow {
-        ChannelRow { detail: Some(ChannelDetail { clients, ..ChannelDetail::default() }), ..row }
+        let screen = Some(ChannelScreen { clients, ..ChannelScreen::default() });
+        ChannelRow { detail: Some(ChannelDetail { screen, ..ChannelDetail::default() }), ..row }
     }
 
     fn with(channel: ChannelRow) -> Snapshot {

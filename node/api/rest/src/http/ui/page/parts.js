@@ -1,7 +1,7 @@
 // What screens are made of.
 
 import { h } from './dom.js'
-import { span } from './format.js'
+import { count, span } from './format.js'
 
 const icons = {
   overview: 'M1.5 8.5h3l2-5.5 3 10 2-4.5h3',
@@ -165,6 +165,11 @@ export const trouble = (data, ...place) =>
 export function ailment(data, ...place) {
   const found = trouble(data, 'topics', ...place)
   return found && badge('warn', { unread: 'Not read', failing: 'Fails', full: 'Full', quota_full: 'Quota full', quota_low: 'Quota nearly full' }[found.trouble ?? found.kind] ?? 'Falls behind')
+}
+
+/** What a channel's policies have dropped since the nodes started. */
+export function drops({ dropped_by = {} }) {
+  return Object.entries(dropped_by).map(([policy, messages]) => badge('', `${count(messages)} dropped by policy “${policy}”`))
 }
 
 /** Why a channel's messages wait. A paused one has its badge in any case. */

@@ -5,7 +5,7 @@ import { count, countSum, counted, dated, rateSum, span, trend } from '../format
 import { promoting, replaying, skipping } from '../history.js'
 import { aside, query } from '../live.js'
 import { brief, read } from '../messages.js'
-import { badge, button, choice, crumbs, figures, findings, heading, isForWorkers, link, listing, may, panel, ranges, waitReason, wire } from '../parts.js'
+import { badge, button, choice, crumbs, drops, figures, findings, heading, isForWorkers, link, listing, may, panel, ranges, waitReason, wire } from '../parts.js'
 import { holding } from './policies.js'
 import { absent } from './topic.js'
 
@@ -28,6 +28,7 @@ export const channel = {
         name,
         channel.paused && badge('', 'Paused'),
         waitReason(channel),
+        ...drops(channel),
         channel.is_beyond_sorting && badge('warn', 'Too scattered to sort'),
         dead?.depth > 0 && link(['letters', topicName, name], badge('warn', `${count(dead.depth)} dead`)),
         ranges(state, set),

@@ -3,7 +3,7 @@ import { creating, hiding, publishing, ruling } from '../dialogs.js'
 import { h } from '../dom.js'
 import { bytes, count, countSum, counted, rate, rateSum } from '../format.js'
 import { replaying, skipping } from '../history.js'
-import { ailment, backlogOf, badge, button, copies, crumbs, figures, finder, findings, heading, link, listing, may, mayAdminister, panel, ranges, waitReason } from '../parts.js'
+import { ailment, backlogOf, badge, button, copies, crumbs, drops, figures, finder, findings, heading, link, listing, may, mayAdminister, panel, ranges, waitReason } from '../parts.js'
 import { liveTail } from '../tail.js'
 import { holding, quotas } from './policies.js'
 import { routing } from './routes.js'
@@ -66,6 +66,7 @@ function numbers(topic, data, state, set, tools) {
             link(['topics', name, row.channel], row.channel),
             row.paused && badge('', 'Paused'),
             waitReason(row),
+            ...drops(row),
             ailment(data, name, row.channel),
           ],
         },
