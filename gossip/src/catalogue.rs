@@ -36,6 +36,7 @@ use crate::{
 };
 
 mod boundaries;
+mod defaults;
 mod deliveries;
 mod departures;
 mod exchange;
@@ -49,6 +50,7 @@ mod news;
 mod notes;
 mod orders;
 mod policies;
+mod policy_edits;
 mod policy_history;
 mod registrants;
 mod removals;
@@ -59,6 +61,7 @@ mod storage;
 mod tests;
 
 pub use boundaries::{Absence, Boundary, BoundaryId, Entry, Verb};
+pub use defaults::Step;
 pub use exchange::Merged;
 pub(crate) use failovers::FailoverNodes;
 pub use failovers::{FAILOVER_OWNERS_MAX, rank};
@@ -76,6 +79,7 @@ pub use orders::PAUSES_MAX;
 pub(crate) use policies::{Histories, Policies};
 pub use policies::{POLICIES_MAX, POLICY_MAX, Policy};
 pub(crate) use policies::{differing, history_at, naming, policy_at, policy_in};
+pub use policy_edits::PolicyEdit;
 pub use policy_history::PolicyHistory;
 use registrants::Registrants;
 pub use removals::Removal;
@@ -133,6 +137,7 @@ pub struct Catalogue {
     hidden: Arc<Hidden>,
     registrants: Registrants,
     notes: Notes,
+    defaults: defaults::Defaults,
     policies: Arc<Policies>,
     policy_histories: Arc<Histories>,
     homes: Arc<Homes>,
@@ -176,6 +181,7 @@ impl Catalogue {
             hidden: Arc::default(),
             registrants: Registrants::default(),
             notes: Notes::default(),
+            defaults: defaults::Defaults::default(),
             policies: Arc::default(),
             policy_histories: Arc::default(),
             homes: Arc::default(),

@@ -52,6 +52,8 @@ pub use catalogue::{
     HomeChange, Lag, LogEnd, Merged, NEWS_MAX, NewsKey, PAUSES_MAX, POLICIES_MAX, POLICY_MAX, Policy,
     PolicyHistory, Removal, Seniority, Storage, Term, Unsaved, Verb, rank, saved_notes,
 };
+#[doc(hidden)]
+pub use catalogue::{PolicyEdit, Step};
 pub use clones::{Claim, CloneDatagram, Precedence};
 pub use digest::{Digest, Payload};
 pub use event::{

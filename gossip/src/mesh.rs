@@ -11,6 +11,7 @@ mod down;
 mod exchange;
 mod join;
 mod lives;
+mod policies;
 mod spread;
 mod suspect;
 mod swim;
@@ -213,7 +214,10 @@ impl Mesh {
             Input::Deregister(id) => self.catalogue.deregister(id),
             Input::Create(name) => self.catalogue.create(now, &name),
             Input::CreateAgain(name) => self.catalogue.create_again(now, &name),
-            Input::Delete(name) => self.catalogue.delete(now, &name),
+            Input::Delete(name) => {
+                self.catalogue.delete(now, &name);
+                self.delete_defaults(&name, false, &mut Excerpt::default());
+            }
             Input::Order(name, order) => self.order(now, &name, order),
             Input::Policy { pattern, key, value, by } => {
                 self.set_policy(now, (&pattern, &key), value.as_deref(), &by);

@@ -16,7 +16,7 @@
 //! 1   more about a node than `About` has room for: see `storage`. The value begins with the generation that it
 //!     applies to, so that it means nothing once the node runs an older version again.
 //! 2   an order for a name: see `orders` and `boundaries`
-//! 3   a policy: see `policies`
+//! 3   a policy: see `policies` and `defaults`
 //! 4   a node that will not come back: see `departures`
 //! 5   of whose messages a node has copies: see `failovers`
 //! 6   a node that has handed over its messages before it went: see `departures`
@@ -257,7 +257,7 @@ impl Catalogue {
         if note.is_saved() {
             self.note_changed(bytes);
         }
-        self.note_policy(&note);
+        self.show_policy(&note);
         self.note_failover(&note);
         self.note_storage(&note);
         self.note_lag(&note);

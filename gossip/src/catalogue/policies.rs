@@ -98,6 +98,18 @@ impl Catalogue {
     pub(crate) fn set_policy(
         &mut self,
         now: Now,
+        name: (&str, &str),
+        value: Option<&str>,
+        by: &str,
+    ) -> Option<(NewsKey, Bytes)> {
+        self.tick(now);
+        let stamp = self.clock.next(now);
+        self.set_policy_at(stamp, name, value, by)
+    }
+
+    pub(super) fn set_policy_at(
+        &mut self,
+        stamp: Stamp,
         (pattern, key): (&str, &str),
         value: Option<&str>,
         by: &str,
@@ -107,8 +119,6 @@ impl Catalogue {
             return None;
         }
 
-        self.tick(now);
-        let stamp = self.clock.next(now);
         let key = note_key(pattern, key);
         let known = self.notes.get(&key);
         let history = match known.as_deref().and_then(Note::parse).and_then(Setting::parse) {
@@ -190,7 +200,7 @@ pub(super) fn restamped(note: Note<'_>, stamp: Stamp, correct: impl Fn(u64) -> u
     Some(Setting { stamp, history: setting.history.map(correct), ..setting }.to_note(note.key))
 }
 
-fn note_key(pattern: &str, key: &str) -> Vec<u8> {
+pub(super) fn note_key(pattern: &str, key: &str) -> Vec<u8> {
     [&[POLICY][..], pattern.as_bytes(), &[0xff], key.as_bytes()].concat()
 }
 

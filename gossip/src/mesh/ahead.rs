@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bruit_wire::TopicName;
 use serde::{Deserialize, Serialize};
 
-use super::{Mesh, spread::NewsId};
+use super::{Mesh, policies::EXCERPTED_MAX, spread::NewsId};
 use crate::{
     Boundary, BoundaryId, Deletion, Entry, Heard, HomeChange, Name, NodeId, Now, Policy, Verb,
     catalogue::{FROM_THE_FUTURE, policy_in},
@@ -61,13 +61,22 @@ impl Mesh {
     /// Return what another node has to know of a name before it decides a command.
     #[must_use]
     pub fn excerpt(&self, name: &Name, verb: Verb) -> Excerpt {
-        let notes = if verb == Verb::Delete { self.catalogue.notes_of_creations(name) } else { Vec::new() };
+        let mut notes =
+            if verb == Verb::Delete { self.catalogue.notes_of_creations(name) } else { Vec::new() };
+        if matches!(verb, Verb::Confirm | Verb::Delete) {
+            notes.extend(self.catalogue.notes_of_defaults(name, verb == Verb::Delete).take(EXCERPTED_MAX));
+        }
         Excerpt { marks: self.catalogue.news_of_name(name), notes }
     }
 
     /// Return the state of policies, each given by its pattern and key.
     pub fn excerpt_of_policies<'a>(&self, policies: impl Iterator<Item = (&'a str, &'a str)>) -> Excerpt {
-        let notes = policies.filter_map(|(pattern, key)| self.catalogue.note_of_policy(pattern, key));
+        let notes = policies.flat_map(|(pattern, key)| {
+            self.catalogue
+                .note_of_past(pattern, key)
+                .into_iter()
+                .chain(self.catalogue.note_of_policy(pattern, key))
+        });
         Excerpt { marks: Vec::new(), notes: notes.map(Vec::from).collect() }
     }
 
