@@ -156,6 +156,7 @@ mod policies {
     mod backoff;
     mod dead_letter_errors;
     mod dead_letters;
+    mod declarations;
     mod failing_messages;
     mod filter_and_order;
     mod key_order;

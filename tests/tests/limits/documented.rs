@@ -173,6 +173,11 @@ const TESTS: &[(&str, &str)] = &[
     ("names that the mesh knows", "gossip/src/catalogue/tests/size.rs::a_million_names_fit"),
     ("paused topics and channels", "gossip/src/catalogue/orders.rs::pauses_up_to_their_limit"),
     ("policies", "gossip/src/catalogue/policies.rs::a_policy_too_many"),
+    ("a policy's pattern, name, value and author", "policies::declarations::a_policy_has_at_most_220_bytes"),
+    (
+        "earlier values of a default; defaults that have any",
+        "gossip/src/catalogue/defaults.rs::earlier_values_are_saved",
+    ),
     (
         "pauses, policies, past changes and the last week's retirements that the mesh remembers for absent nodes",
         "gossip/src/catalogue/notes.rs::a_flood_drops_the_same_notes",

@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 
 use bruit_broker::{Policy, named_topic};
-use bruit_cluster::{ask::Missing, policies::Setting};
+use bruit_cluster::{
+    ask::Missing,
+    policies::{Setting, Unset},
+};
 use bruit_queues::{Existence, QUEUE_POLICIES_MAX, Source, queue_policies_max};
 use bruit_wire::human::grouped;
 
@@ -83,10 +86,11 @@ pub(crate) async fn set_policies(
     call: &Call,
     name: &QueueName,
     policies: &[Policy],
+    unset: Unset,
     did: &str,
 ) -> Result<Vec<Missing>> {
     let settings = Vec::from_iter(policies.iter().map(Setting::of));
-    let source = Source::Attributes { queue: &name.queue, did };
+    let source = Source::Attributes { queue: &name.queue, did, unset };
     let change = match call.api.queues().change_policies(&settings, source, &call.author()).await {
         Err(bruit_queues::Error::TooManyPolicies) => return Err(no_room(&call.api)),
         other => other?,
@@ -123,7 +127,7 @@ pub(crate) async fn change(
     if policies.is_empty() {
         return Ok(Vec::new());
     }
-    let missing = set_policies(call, name, &policies, did).await?;
+    let missing = set_policies(call, name, &policies, Unset::Forgotten, did).await?;
     announce(&call.api, name, true, policies).await;
     Ok(missing)
 }

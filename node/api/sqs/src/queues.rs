@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use bruit_broker::{Policies, Policy, dead_letter_channel};
-use bruit_gossip::Name;
+use bruit_cluster::{ask::Missing, policies::Unset};
+use bruit_gossip::{Member, Name};
 use bruit_http::reply::hinted;
 use bruit_queues::{Action, Asker};
 use serde::Serialize;
@@ -62,6 +63,11 @@ pub(crate) async fn create(mut call: Call) -> Answer {
         // It may have been deleted beyond a partition. Only a client that could make the channel again may overrule that.
         if call.may(Right::Manage(&name)) || call.may(Right::Receive(&name)) {
             missing.extend(call.api.queues().confirm(&name.in_mesh()).await);
+            if !has_reached_all(&call, &missing) {
+                let own = own_policies(&call, &name);
+                let names = Vec::from_iter(own.iter().map(|it| (it.pattern.as_str(), it.key.as_str())));
+                call.api.node().mesh.renew_policies(&names).await;
+            }
         }
         return call.reply_naming(missing, &json!({ "QueueUrl": call.url_of(&name) }));
     }
@@ -80,7 +86,7 @@ pub(crate) async fn create(mut call: Call) -> Answer {
     policies.extend(tags::policies_to_add(&followed, &name, request.tags)?);
 
     // The policies come first, so that they hold for the first message.
-    let mut missing = catalogue::set_policies(&call, &name, &policies, &did).await?;
+    let mut missing = catalogue::set_policies(&call, &name, &policies, Unset::Forgotten, &did).await?;
     for part in [Name::topic(name.queue.topic.clone()), name.in_mesh()] {
         missing.extend(call.api.queues().create(&part, &call.author()).await?);
     }
@@ -177,24 +183,31 @@ pub(crate) async fn delete(mut call: Call) -> Answer {
     own.retain(|it| *it == name.queue.channel || Some(it) == dead.as_ref());
     let mut missing = call.api.queues().delete_channels(&name.queue.topic, &own, &call.author()).await?;
 
-    let (pattern, of_fifo) = (name.queue.to_string(), fifo_topic_policies(&name));
-    let is_its = |it: &&bruit_gossip::Policy| {
-        let is_of_fifo = of_fifo
-            .iter()
-            .any(|own| (&own.pattern, &own.key, &own.value) == (&it.pattern, &it.key, &it.value));
-        it.pattern == pattern || (is_of_fifo && name.is_fifo() && name.channel() == CHANNEL)
-    };
-    let view = call.api.node().mesh.view();
-    let unset = |it: &bruit_gossip::Policy| Policy {
-        pattern: it.pattern.clone(),
-        key: it.key.clone(),
-        value: String::new(),
-    };
-    let policies = Vec::from_iter(view.policies_naming(name.topic()).filter(is_its).map(unset));
+    let unset = |it| Policy { value: String::new(), ..it };
+    let policies = Vec::from_iter(own_policies(&call, &name).into_iter().map(unset));
+    let how = if has_reached_all(&call, &missing) { Unset::Forgotten } else { Unset::Retracted };
     let did = format!("unset the policies of the queue {name}");
-    missing.extend(catalogue::set_policies(&call, &name, &policies, &did).await?);
+    missing.extend(catalogue::set_policies(&call, &name, &policies, how, &did).await?);
     announce(&call.api, &name, false, policies).await;
     call.reply_naming(missing, &Nothing {})
+}
+
+/// The policies that DeleteQueue unsets. Defaults go with any deletion, so those that are left are of a later declaration.
+fn own_policies(call: &Call, name: &QueueName) -> Vec<Policy> {
+    let (pattern, of_fifo) = (name.queue.to_string(), fifo_topic_policies(name));
+    let is_its = |it: &Policy| {
+        it.pattern == pattern || (of_fifo.contains(it) && name.is_fifo() && name.channel() == CHANNEL)
+    };
+    let view = call.api.node().mesh.view();
+    let all = view.policies_naming(name.topic()).cloned();
+    let all = all.map(|bruit_gossip::Policy { pattern, key, value, .. }| Policy { pattern, key, value });
+    all.filter(|it| is_its(it) && !it.is_default()).collect()
+}
+
+/// Whether every member has followed a change. One that is away is `missing` only if it had the topic.
+fn has_reached_all(call: &Call, missing: &[Missing]) -> bool {
+    let mesh = &call.api.node().mesh;
+    missing.is_empty() && mesh.has_settled() && mesh.view().members().iter().all(Member::is_live)
 }
 
 #[derive(Serialize)]

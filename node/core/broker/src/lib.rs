@@ -55,6 +55,8 @@ pub use bruit_delivery::{
     window::{NotYours, Slot, Window},
 };
 pub use bruit_journal::{admission::Refused, numbering::Numbering, ranges::RangeSet};
+#[doc(hidden)]
+pub use bruit_policy::is_stricter;
 pub use bruit_policy::{
     AND, ARRANGEMENTS, Backoff, Clearance, Comparison, Conditions, DEAD_ID, DEAD_TO, DECLARABLE, Dedupe,
     ERRORS, EVENTS, Gate, Gates, HOME, KEYS, Keep, Key, LEASE_MAX, MESSAGE_OVERHEAD, Order, Policies, Policy,

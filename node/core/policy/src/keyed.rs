@@ -43,7 +43,7 @@ impl Only {
             && !self.values.iter().any(|value| other.accepts(value.as_bytes()))
     }
 
-    fn accepts(&self, key: &[u8]) -> bool {
+    pub(super) fn accepts(&self, key: &[u8]) -> bool {
         if self.are_patterns {
             let key = String::from_utf8_lossy(key);
             return self.values.iter().any(|pattern| matches(pattern, &key));

@@ -21,6 +21,7 @@ mod retries;
 mod routes;
 mod sort;
 pub mod standing;
+mod strictness;
 mod throttle;
 mod trial;
 mod written;
@@ -33,6 +34,8 @@ use bruit_wire::{SharedMap, TopicName};
 
 use self::{bounds::Then, index::Index};
 
+#[doc(hidden)]
+pub use self::strictness::is_stricter;
 pub use self::{
     clearance::Clearance,
     comparison::Comparison,

@@ -20,6 +20,8 @@ mod bulk;
 mod clones;
 mod contact;
 mod core;
+#[doc(hidden)]
+pub mod defaults;
 mod deliveries;
 mod detector;
 mod discovery;

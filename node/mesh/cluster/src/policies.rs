@@ -7,11 +7,11 @@ use std::{
 };
 
 use bruit_broker::{
-    Broker, DEAD_TO, DropPolicy, Gates, HOME, Policies, Policy, STORE, glob_for, is_route, millis,
-    named_topic, plain_key,
+    Broker, DEAD_TO, DropPolicy, Gates, HOME, Policies, Policy, STORE, glob_for, is_route, is_stricter,
+    millis, named_topic, plain_key,
 };
 use bruit_config::Config;
-use bruit_gossip::{Capability, Input, View};
+use bruit_gossip::{Capability, Mesh, Now, PolicyEdit, Step, View};
 use bruit_wire::ChannelName;
 use tokio::time::timeout;
 
@@ -61,6 +61,8 @@ pub enum Unset {
     Remembered,
     /// Nothing after a week, so that queues that come and go use up no room.
     Forgotten,
+    /// That the value which this node has seen is gone. A node that is away may [renew](MeshHandle::renew_policies) it.
+    Retracted,
 }
 
 /// Have the broker follow the policies as they are now: those of the mesh, and those `configured` for this node. Return the
@@ -243,18 +245,26 @@ impl MeshHandle {
         self.store_policies(&Vec::from_iter(policies.iter().map(Setting::of)), by, Unset::Forgotten).await
     }
 
-    /// Write settings into the catalogue, unchecked. They apply in any case; return whether they are on disk here too.
+    /// Have policies, each given by its pattern and key, outlive a deletion of their queue that this node has not heard of.
+    #[doc(hidden)]
+    pub async fn renew_policies(&self, policies: &[(&str, &str)]) {
+        let edits = policies.iter().map(|name| (*name, PolicyEdit::Renew)).collect();
+        self.core.with_mesh(|mesh, now| mesh.edit_policies(now, &edits, ""));
+        tokio::join!(biased; self.spread_policies(policies), self.core.saves.settled_at_first_try());
+    }
+
+    /// Write settings into the catalogue, unchecked and under one stamp. They apply in any case; return whether they are on disk here too.
     #[doc(hidden)]
     pub async fn store_policies(&self, settings: &[Setting], by: &str, unset: Unset) -> bool {
         if settings.is_empty() {
             return true;
         }
-        for Setting { pattern, key, value } in settings.iter().cloned() {
-            self.core.input(match (value, unset) {
-                (None, Unset::Forgotten) => Input::ForgetPolicy { pattern, key },
-                (value, _) => Input::Policy { pattern, key, value, by: by.to_owned() },
-            });
-        }
+        self.core.with_mesh(|mesh, now| write(mesh, now, settings, by, unset));
+        self.show_and_save(settings).await
+    }
+
+    /// Finish settings that were just written. Return whether they are on disk.
+    pub(crate) async fn show_and_save(&self, settings: &[Setting]) -> bool {
         self.core.show();
 
         // This node has not heard of its own routes late.
@@ -264,4 +274,31 @@ impl MeshHandle {
         }
         self.core.saves.settled_at_first_try().await
     }
+}
+
+/// Write settings under one stamp. Of several for one policy, the last counts.
+pub(crate) fn write(mesh: &mut Mesh, now: Now, settings: &[Setting], by: &str, unset: Unset) {
+    let edits = BTreeMap::from_iter(settings.iter().map(|it| {
+        let edit = match (it.value.as_deref(), unset) {
+            (None, Unset::Forgotten) => PolicyEdit::Forget,
+            (None, Unset::Retracted) => PolicyEdit::Retract,
+            (value, _) => PolicyEdit::Set(value, step(mesh, it)),
+        };
+        ((it.pattern.as_str(), it.key.as_str()), edit)
+    }));
+    if !edits.is_empty() {
+        mesh.edit_policies(now, &edits, by);
+    }
+}
+
+/// How a setting compares with the value in force. `None` unless it is a default that can drop or delete messages.
+pub(crate) fn step(mesh: &Mesh, Setting { pattern, key, value }: &Setting) -> Option<Step> {
+    if plain_key(key) == key {
+        return None;
+    }
+    let (old, new) = (mesh.policy_value(pattern, key), value.as_deref());
+    Some(Step {
+        relaxes: is_stricter(pattern, key, old, new)?,
+        tightens: is_stricter(pattern, key, new, old)?,
+    })
 }

@@ -3,11 +3,16 @@
 use std::collections::BTreeMap;
 
 use bruit_broker::{ARRANGEMENTS, default_key, plain_key};
-use bruit_cluster::{Creation, ask::Missing, policies::Setting};
+use bruit_cluster::{Creation, ask::Missing, defaults::Declaring, policies::Setting};
 use bruit_gossip::Name;
 use serde::Serialize;
 
-use crate::{audit::Author, error::Error, policies::source::Source, queues::Queues};
+use crate::{
+    audit::Author,
+    error::Error,
+    policies::{Applied, source::Source},
+    queues::Queues,
+};
 
 #[derive(Debug, Default, Serialize)]
 pub struct Declared {
@@ -18,6 +23,23 @@ pub struct Declared {
     /// The live nodes that do not follow yet.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<Missing>,
+}
+
+/// All that the answer to a declaration says.
+#[derive(Debug, Default, Serialize)]
+#[doc(hidden)]
+pub struct Declaration {
+    #[serde(flatten)]
+    pub declared: Declared,
+    /// The defaults that apply although it has not named them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub inherited: BTreeMap<String, String>,
+    /// The defaults that stay in place of stricter earlier ones. An empty value stands for none.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub kept: BTreeMap<String, String>,
+    /// A sentence for each of those.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// By policy: its default, or `None` to remove that.
@@ -36,6 +58,19 @@ impl Queues {
         typed: &[(&str, String)],
         author: &Author,
     ) -> Result<Declared, Error> {
+        Ok(self.run_declaration(name, typed, false, author).await?.declared)
+    }
+
+    /// [Declare](Self::declare) a queue. A default goes back to a stricter earlier value only if that `is_forced`.
+    #[doc(hidden)]
+    #[bruit_env::compiled_once]
+    pub async fn run_declaration(
+        &self,
+        name: &Name,
+        typed: &[(&str, String)],
+        is_forced: bool,
+        author: &Author,
+    ) -> Result<Declaration, Error> {
         let mesh = &self.node.mesh;
         let pattern =
             name.channel.as_ref().map_or_else(|| name.topic.to_string(), |it| format!("{}/{it}", name.topic));
@@ -45,16 +80,69 @@ impl Queues {
             wanted.iter().map(|(key, value)| Setting::new(&pattern, &default_key(key), *value)),
         );
 
+        if name.is_ephemeral() {
+            return Ok(Declaration::default());
+        }
+
+        let how = Declaring { is_forced, is_known_everywhere: mesh.consult(name).await };
+        let deletion = mesh.current_view().await.last_deletion(name);
+        let mut applied = self.store_and_create(name, &settings, how, author).await?;
+        if mesh.current_view().await.last_deletion(name) != deletion {
+            // It may have come between the two steps, and left the queue without its defaults.
+            let again = Declaring { is_known_everywhere: false, ..how };
+            applied =
+                Applied { has_changed: true, ..self.store_and_create(name, &settings, again, author).await? };
+        }
+
+        let Applied { has_changed: changed, missing, withheld, .. } = applied;
+        let declared = Declared { changed, overridden: self.overriding(name, &settings), missing };
+        let mut answer =
+            Declaration { declared, inherited: self.defaults_in_force(name), ..Declaration::default() };
+        answer.inherited.retain(|key, _| !wanted.contains_key(key.as_str()));
+        for setting in &withheld {
+            let kept = mesh.view().policy(&pattern, &setting.key).map(|it| it.value.clone());
+            let warning = warning(setting, kept.as_deref());
+            tracing::warn!("{pattern}: {warning}");
+            answer.warnings.push(warning);
+            answer.kept.insert(plain_key(&setting.key).to_owned(), kept.unwrap_or_default());
+        }
+        Ok(answer)
+    }
+
+    async fn store_and_create(
+        &self,
+        name: &Name,
+        settings: &[Setting],
+        how: Declaring,
+        author: &Author,
+    ) -> Result<Applied, Error> {
+        let mesh = &self.node.mesh;
         // Policies first: `start` and `only` have to apply from the channel's first message on.
-        let applied = self.change_policies(&settings, Source::Declaration, author).await?;
-        let mut declared =
-            Declared { changed: applied.has_changed, missing: applied.missing, ..Declared::default() };
+        let mut applied = self.change_policies(settings, Source::Declaration(how), author).await?;
         if !mesh.is_established(name) {
             mesh.establish(&Name::topic(name.topic.clone()), Creation::Queue).await?;
-            declared.missing = self.create(name, author).await?;
-            declared.changed = true;
+            applied.missing.extend(self.create(name, author).await?);
+            applied.has_changed = true;
+        } else if !how.is_known_everywhere {
+            applied.missing.extend(self.confirm(name).await);
         }
-        Ok(Declared { overridden: self.overriding(name, &settings), ..declared })
+        applied.missing.sort_by_key(|it| it.at.node);
+        applied.missing.dedup_by_key(|it| it.at.node);
+        Ok(applied)
+    }
+
+    /// The defaults of a topic or channel that no operator's policy overrides.
+    #[doc(hidden)]
+    pub fn defaults_in_force(&self, name: &Name) -> BTreeMap<String, String> {
+        let (policies, topic) = (self.node.broker.policies(), name.topic.as_str());
+        let about = policies.about(topic, name.channel.as_ref().map(|it| it.as_str()));
+        let (mut defaults, others): (Vec<_>, Vec<_>) =
+            about.into_iter().partition(|it| policies.is_declared(topic, it));
+        defaults.retain(|it| {
+            it.pattern.contains('/') == name.channel.is_some()
+                && !others.iter().any(|other| compete(&it.key, &other.key))
+        });
+        defaults.into_iter().map(|it| (it.key.clone(), it.value.clone())).collect()
     }
 
     fn overriding(&self, name: &Name, settings: &[Setting]) -> BTreeMap<String, String> {
@@ -63,14 +151,28 @@ impl Queues {
         let about = policies.about(topic, name.channel.as_ref().map(|it| it.as_str()));
         let instead = |setting: &Setting| {
             let (key, default) = (plain_key(&setting.key), view.policy(&setting.pattern, &setting.key)?);
-            let competes =
-                |other: &str| other == key || [other, key].iter().all(|it| ARRANGEMENTS.contains(it));
-            let policy = about.iter().find(|it| competes(&it.key) && !policies.is_declared(topic, it))?;
+            let policy = about.iter().find(|it| compete(&it.key, key) && !policies.is_declared(topic, it))?;
             (policy.value != default.value || policy.key != key)
                 .then(|| (policy.key.clone(), policy.value.clone()))
         };
         settings.iter().filter_map(instead).collect()
     }
+}
+
+/// Whether only one of two policies can apply to a queue.
+fn compete(key: &str, other: &str) -> bool {
+    key == other || [key, other].iter().all(|it| ARRANGEMENTS.contains(it))
+}
+
+fn warning(withheld: &Setting, kept: Option<&str>) -> String {
+    let shown = |value: Option<&str>| value.map_or_else(|| "unset".to_owned(), |it| format!("'{it}'"));
+    format!(
+        "the default for {} stays {}: it was {} before, and going back could lose what a newer version wants. To go back, \
+         declare it once with force",
+        plain_key(&withheld.key),
+        shown(kept),
+        shown(withheld.value.as_deref())
+    )
 }
 
 fn defaults<'a>(name: &Name, typed: &'a [(&str, String)]) -> Result<Defaults<'a>, Error> {

@@ -64,6 +64,8 @@ pub use self::{
 };
 
 #[doc(hidden)]
+pub use self::declare::Declaration;
+#[doc(hidden)]
 pub use self::policies::{
     preview::{Losses, Viewer},
     route_effects::{bypassed_quota, refusing_behind, topics_behind},

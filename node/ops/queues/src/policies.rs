@@ -12,7 +12,7 @@ pub(crate) mod sifting;
 pub(crate) mod source;
 
 use bruit_broker::{HOME, plain_key};
-use bruit_cluster::{ask::Missing, policies::Setting};
+use bruit_cluster::{ask::Missing, defaults::Stored, policies::Setting};
 use bruit_wire::TopicName;
 
 use self::source::Source;
@@ -23,19 +23,21 @@ use crate::{
 };
 
 /// How far a change of policies has got. It applies in any case.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 #[doc(hidden)]
 pub struct Applied {
-    /// Whether anything had to be stored.
+    /// Whether any policy has another value.
     pub has_changed: bool,
     /// Whether it is on this node's disk. A policy may be what frees a full disk, so that is no reason to refuse it.
     pub is_saved: bool,
     /// The live nodes that do not follow yet.
     pub missing: Vec<Missing>,
+    /// What a declaration has not set, since it goes back to a stricter value.
+    pub withheld: Vec<Setting>,
 }
 
 impl Queues {
-    /// Set and unset policies in the whole mesh, with one save and one round of the barrier. Each setting is checked against
+    /// Set and unset policies in the whole mesh, with one stamp, one save and one round of the barrier. Each setting is checked against
     /// the policies in force, and not against the others.
     ///
     /// # Errors
@@ -48,36 +50,45 @@ impl Queues {
         author: &Author,
     ) -> Result<Applied, Error> {
         let mesh = &self.node.mesh;
-        // A declaration is left out if it seems to be in force, so it must not go by an outdated view.
-        let view =
-            if matches!(source, Source::Declaration) { mesh.current_view().await } else { mesh.view() };
+        let view = mesh.view();
         let (mut settings, mut audited) = (Vec::new(), Vec::new());
         for typed in typed {
-            let setting = source.read(typed)?;
-            if checks::has_effect(&view, &setting, source)? {
+            let typed = checks::meant(&view, typed, source);
+            let setting = source.read(&typed)?;
+            let has_effect = checks::has_effect(&view, &setting, source)?;
+            if has_effect {
                 self.check_setting(&setting, source)?;
-                audited
-                    .push(if matches!(source, Source::Operator { .. }) { typed } else { &setting }.clone());
+                audited.push(typed);
+            }
+            if has_effect || matches!(source, Source::Declaration(_)) {
                 settings.push(setting);
             }
         }
         if settings.is_empty() {
-            return Ok(Applied { has_changed: false, is_saved: true, missing: Vec::new() });
+            return Ok(Applied { is_saved: true, ..Applied::default() });
         }
         let by = source.signature(&settings, author)?;
         checks::check_room(&view, &settings, source)?;
 
-        // What is unset makes room for the rest.
+        // Of two settings for one policy, the one with a value counts.
         settings.sort_by_key(|it| it.value.is_some());
-        for setting in &settings {
+        for setting in settings.iter().filter(|it| matches!(checks::has_effect(&view, it, source), Ok(true)))
+        {
             self.resume_homes(setting).await;
         }
-        let is_saved = mesh.store_policies(&settings, &by, source.unset()).await;
+        let Stored { written, changed, withheld, is_saved } = if let Source::Declaration(how) = source {
+            let stored = mesh.store_defaults(&settings, &by, how).await;
+            audited.clone_from(&stored.changed);
+            stored
+        } else {
+            let is_saved = mesh.store_policies(&settings, &by, source.unset()).await;
+            Stored { written: settings.clone(), changed: settings, withheld: Vec::new(), is_saved }
+        };
 
-        if let Source::Attributes { queue, did } = source {
+        if let Source::Attributes { queue, did, .. } = source {
             self.audit.record_other(author, queue, "policies set", did);
         } else {
-            for Setting { pattern, key, value } in &settings {
+            for Setting { pattern, key, value } in &changed {
                 tracing::info!(
                     pattern,
                     key,
@@ -88,7 +99,8 @@ impl Queues {
             }
             audited.iter().for_each(|setting| self.record_setting(setting, author));
         }
-        Ok(Applied { has_changed: true, is_saved, missing: self.spread_settings(&settings).await })
+        let missing = self.spread_settings(&written).await;
+        Ok(Applied { has_changed: !changed.is_empty(), is_saved, missing, withheld })
     }
 
     /// Begin a new term for the topics that get a home again.

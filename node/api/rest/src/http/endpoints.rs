@@ -93,7 +93,8 @@ fn changes() -> Vec<Route> {
         post("/declare", Admin, change::declare)
             .or_own(Own::Channel)
             .takes(&QUEUE)
-            .takes(&DECLARABLE.map(text)),
+            .takes(&DECLARABLE.map(text))
+            .takes(&[flag("force")]),
         post("/policies/set", Admin, policies::set)
             .or_own(Own::Pattern("pattern"))
             .takes(&["pattern", "key", "value", "by"].map(text))

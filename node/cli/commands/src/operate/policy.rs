@@ -61,7 +61,7 @@ enum Action {
     Unset {
         /// The pattern, as it was set
         pattern: String,
-        /// The policies
+        /// The policies. If the pattern has one only as a declared default, that is unset
         #[arg(required = true, value_name = "POLICY")]
         policies: Vec<String>,
         #[command(flatten)]

@@ -86,6 +86,22 @@ impl MeshHandle {
         self.detached(self.clone().create_in_turn(name.clone(), creation)).await
     }
 
+    /// Learn what the live nodes know of a name and its defaults. Return whether every member knows the same.
+    #[doc(hidden)]
+    pub async fn consult(&self, name: &Name) -> bool {
+        let (core, name) = (Arc::clone(&self.core), name.clone());
+        let asked = self.detached(async move {
+            let is_known_everywhere = Command::prepare(&core, &name, Verb::Confirm).await.is_known_everywhere;
+            let _ = timeout(PREPARED_BY, async {
+                core.follow_news().await;
+                core.follow_policies().await;
+            })
+            .await;
+            Ok(is_known_everywhere)
+        });
+        asked.await.unwrap_or(false)
+    }
+
     /// Empty or delete a queue in the whole mesh. That takes nothing that enters it after this returns. `None` if no node
     /// knows the name.
     ///
@@ -252,6 +268,10 @@ impl MeshHandle {
         let absent = command.attendance.absent.clone();
         let Outcome { followed, mut missing } =
             command.close(id, verb == Verb::Delete && !name.is_ephemeral()).await?;
+        if verb == Verb::Delete {
+            // A queue that is created next must not get the defaults of this one.
+            let _ = timeout(PREPARED_BY, self.core.follow_policies()).await;
+        }
         let may_be_running = |it: &Missing| absent.get(&it.at.node) == Some(&None);
         let messages_may_stay = !had_settled || missing.iter().any(may_be_running);
         for node in missing.iter_mut().filter(|it| may_be_running(it)) {
@@ -359,7 +379,11 @@ impl Command {
         self.has_entries = !entries.is_empty();
         let (id, news) = self.core.with_mesh(|mesh, now| {
             let id = mesh.decide(now, &self.name, verb);
-            (id, mesh.record(now, &self.name, id, &entries))
+            let mut news = mesh.record(now, &self.name, id, &entries);
+            if verb == Verb::Delete {
+                mesh.delete_defaults(&self.name, self.attendance.is_whole_mesh, &mut news);
+            }
+            (id, news)
         });
         // A topic that is made from now on takes its channels from this view.
         self.core.show();

@@ -179,6 +179,10 @@ async fn take_part(
     if id.is_some_and(|id| id.verb == Verb::Create) {
         preparation.begin();
     }
+    if verb == Verb::Delete {
+        // Its defaults have gone too.
+        timeout(STEP, core.follow_policies()).await?;
+    }
     if !preparation.positions.is_empty() {
         core.broker.settled(core.broker.barrier()).await.map_err(|why| io::Error::other(why.to_string()))?;
     }

@@ -1,11 +1,11 @@
 //! Whether policies that can be read can also hold in this mesh, and whether it has room for them.
 
-use bruit_broker::{ARRANGEMENTS, Policy, SQS_HOME, STORE, is_route};
+use bruit_broker::{ARRANGEMENTS, Policy, SQS_HOME, STORE, default_key, is_route, plain_key};
 use bruit_cluster::{
     ask::NodeName,
     policies::{Setting, capability_for},
 };
-use bruit_gossip::{Capability, POLICIES_MAX, View};
+use bruit_gossip::{Capability, Deletion, Name, POLICIES_MAX, View};
 use bruit_homes::is_home_text;
 
 use super::source::Source;
@@ -36,11 +36,32 @@ pub(super) fn check_room(view: &View, settings: &[Setting], source: Source<'_>) 
     Ok(())
 }
 
-/// Whether a setting that has been read is to be stored.
+/// What an operator means: to unset a policy that the pattern has only as a default is to unset that.
+pub(super) fn meant(view: &View, typed: &Setting, source: Source<'_>) -> Setting {
+    let default = Setting { key: default_key(&typed.key), ..typed.clone() };
+    let exists = |it: &Setting| view.policy(&it.pattern, &it.key).is_some();
+    let unsets = matches!(source, Source::Operator { .. }) && typed.value.is_none();
+    if unsets && !exists(typed) && exists(&default) { default } else { typed.clone() }
+}
+
+fn is_default_of_deleted(view: &View, Setting { pattern, key, .. }: &Setting) -> bool {
+    let (topic, channel) = pattern.split_once('/').unzip();
+    let (Ok(topic), Ok(channel)) = (topic.unwrap_or(pattern).parse(), channel.map(str::parse).transpose())
+    else {
+        return false;
+    };
+    plain_key(key) != key && view.last_deletion(&Name { topic, channel }) != Deletion::default()
+}
+
+/// Whether a setting that has been read changes anything.
 pub(super) fn has_effect(view: &View, setting: &Setting, source: Source<'_>) -> Result<bool, Error> {
     let stored = view.policy(&setting.pattern, &setting.key).map(|it| &it.value);
     match (source, &setting.value) {
-        (Source::Declaration, value) => Ok(stored != value.as_ref()),
+        (Source::Declaration(_), value) => Ok(stored != value.as_ref()),
+        // Scripts for 0.4.0, and `import --prune`, delete a queue and then unset its defaults.
+        (Source::Operator { .. }, None) if stored.is_none() && is_default_of_deleted(view, setting) => {
+            Ok(false)
+        }
         (Source::Operator { .. }, None) if stored.is_none() => Err(Error::NoPolicy),
         // The exports of 0.2.0 have it, and have to be imported as before.
         (Source::Operator { .. }, Some(value)) if setting.key == SQS_HOME => match is_home_text(value) {

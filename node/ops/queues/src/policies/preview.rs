@@ -76,7 +76,7 @@ impl Queues {
         if reach == Reach::Peer {
             return self.preview_for_peer(typed).await;
         }
-        let setting = source.read(typed)?;
+        let setting = source.read(&super::checks::meant(&self.node.mesh.view(), typed, source))?;
         self.check_setting(&setting, source)?;
 
         let mut report = self.preview_here(&setting, viewer.grant).await;

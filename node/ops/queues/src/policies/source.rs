@@ -1,6 +1,9 @@
 //! Where a change of policies comes from, which decides how it is read and signed. Pure.
 
-use bruit_cluster::policies::{Setting, Unset};
+use bruit_cluster::{
+    defaults::Declaring,
+    policies::{Setting, Unset},
+};
 use bruit_gossip::POLICY_MAX;
 use bruit_pull::Queue;
 
@@ -14,10 +17,10 @@ const BY_MAX: usize = 40;
 pub enum Source<'a> {
     /// Somebody has typed it. What is valid but looks like a mistake is refused unless it `is_forced`.
     Operator { is_forced: bool },
-    /// An application says so at each start, so only what differs is changed.
-    Declaration,
+    /// An application says so at each start, so only what differs is checked and audited.
+    Declaration(Declaring),
     /// A protocol keeps the attributes of a queue in policies. They are audited as one event, as what the client `did`.
-    Attributes { queue: &'a Queue, did: &'a str },
+    Attributes { queue: &'a Queue, did: &'a str, unset: Unset },
 }
 
 impl Source<'_> {
@@ -25,7 +28,7 @@ impl Source<'_> {
     pub(super) fn read(self, setting: &Setting) -> Result<Setting, Error> {
         let Some(policy) = setting.policy() else { return Ok(setting.clone()) };
         let read = match self {
-            Self::Operator { is_forced: false } | Self::Declaration => policy.typed(),
+            Self::Operator { is_forced: false } | Self::Declaration(_) => policy.typed(),
             Self::Operator { is_forced: true } => policy.written(),
             // The protocol recognises its own values by their text.
             Self::Attributes { .. } => policy.check().map(|()| policy),
@@ -33,7 +36,7 @@ impl Source<'_> {
         let read = Setting { value: Some(read.map_err(Error::InvalidPolicy)?.value), ..setting.clone() };
 
         // Whether an application can start must not depend on who runs it.
-        if matches!(self, Self::Declaration) && read.size() + BY_MAX > POLICY_MAX {
+        if matches!(self, Self::Declaration(_)) && read.size() + BY_MAX > POLICY_MAX {
             return Err(Error::PolicyTooLong(read.size() + BY_MAX));
         }
         Ok(read)
@@ -50,7 +53,7 @@ impl Source<'_> {
     }
 
     pub(super) const fn unset(self) -> Unset {
-        if matches!(self, Self::Attributes { .. }) { Unset::Forgotten } else { Unset::Remembered }
+        if let Self::Attributes { unset, .. } = self { unset } else { Unset::Remembered }
     }
 }
 

@@ -24,7 +24,7 @@ pub(crate) async fn create_channel(call: Call) -> Answer {
     create(&call, Name::channel(topic, channel)).await
 }
 
-/// `POST /declare?topic=&channel=&POLICY=`
+/// `POST /declare?topic=&channel=&POLICY=&force=`
 pub(crate) async fn declare(call: Call) -> Answer {
     let query = &call.query;
     let channel = query.get("channel").map(|_| query.name("channel")).transpose()?;
@@ -36,7 +36,8 @@ pub(crate) async fn declare(call: Call) -> Answer {
             super::refusing::check(&call, &pattern, &bruit_broker::default_key(key), Some(value))?;
         }
     }
-    Ok(reply::json(&call.queues().declare(&name, &typed, &call.author()).await?))
+    let is_forced = query.flag("force", false);
+    Ok(reply::json(&call.queues().run_declaration(&name, &typed, is_forced, &call.author()).await?))
 }
 
 async fn create(call: &Call, name: Name) -> Answer {

@@ -1,9 +1,10 @@
 //! `/pull`: messages for workers that speak only HTTP. `leases` takes their answers.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use bruit_access::places::Holder;
 use bruit_broker::millis;
+use bruit_gossip::Name;
 use bruit_http::{
     query::Query,
     reply::{self, Answer, ApiError},
@@ -22,6 +23,8 @@ use crate::http::{HttpState, call::Call};
 /// How long a pull waits by default, and at most. Proxies give up after a minute.
 pub(super) const WAIT: Duration = Duration::from_secs(10);
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
+/// The header with which a worker asks for its channel's defaults. Earlier releases would refuse a parameter.
+const DEFAULTS: &str = "bruit-defaults";
 
 #[derive(Serialize)]
 struct Pulled {
@@ -30,6 +33,8 @@ struct Pulled {
     terms: Option<Terms>,
     #[serde(skip_serializing_if = "Option::is_none")]
     acked: Option<Settled>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    defaults: Option<BTreeMap<String, String>>,
 }
 
 /// `POST /pull?topic=&channel=&n=&wait=&lease=&ack=`
@@ -47,6 +52,9 @@ pub(crate) async fn pull(call: Call) -> Answer {
     // The server notices that a client has hung up only once it has read the whole request.
     call.refuse_body().await?;
     let terms = call.request.headers.contains_key(PUSHES).then(|| terms(state, &queue));
+    let name = || Name::channel(queue.topic.clone(), queue.channel.clone());
+    let defaults =
+        call.request.headers.contains_key(DEFAULTS).then(|| call.queues().defaults_in_force(&name()));
     let holder = Holder::of(call.grant());
     // The request's head would keep a read buffer alive for as long as the pull waits.
     let (caller, state) = (call.caller(), call.into_state());
@@ -67,7 +75,8 @@ pub(crate) async fn pull(call: Call) -> Answer {
 
     let messages = leased.iter().filter_map(|leased| message(&queue, leased)).collect();
     let mut json = Vec::with_capacity(leased.iter().map(|leased| leased.frame.len() + JSON_OVERHEAD).sum());
-    serde_json::to_writer(&mut json, &Pulled { messages, terms, acked }).map_err(|_| ApiError::internal())?;
+    serde_json::to_writer(&mut json, &Pulled { messages, terms, acked, defaults })
+        .map_err(|_| ApiError::internal())?;
     Ok(reply::json_bytes(state.front.output(json)))
 }
 
