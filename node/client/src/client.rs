@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use crate::{
     api::{Api, named, queue_query},
     connection::Introduction,
+    declared::Declared,
     error::Error,
     message::{KEY, Message},
     nodes::Nodes,
@@ -109,15 +110,31 @@ impl Client {
     }
 
     /// Create `TOPIC` or `TOPIC/CHANNEL` with default policies, such as `("max-attempts", "3")`. An operator's policies override
-    /// them. Repeating this changes nothing, so call it at each start.
+    /// them. Repeating this changes nothing, so call it at each start. An empty value removes a default.
+    ///
+    /// It logs warnings, missing nodes, and the defaults that apply although it has not named them.
     ///
     /// # Errors
     /// A name or policy is invalid, the token lacks the permission `manage`, or no node answers.
     pub async fn declare(&self, queue: &str, policies: &[(&str, &str)]) -> Result<(), Error> {
+        self.declare_with(queue, policies, false).await.map(|declared| declared.log(queue))
+    }
+
+    /// The same, but return what it would log. With `force`, a default may go back to an earlier value that drops or deletes more.
+    ///
+    /// # Errors
+    /// As [`declare`](Self::declare).
+    pub async fn declare_with(
+        &self,
+        queue: &str,
+        policies: &[(&str, &str)],
+        force: bool,
+    ) -> Result<Declared, Error> {
         let (topic, channel) = queue.split_once('/').unzip();
         let mut target = format!("/declare?{}", queue_query(topic.unwrap_or(queue), channel)?);
         target.extend(policies.iter().map(|(key, value)| format!("&{}={}", escaped(key), escaped(value))));
-        self.api.post(&target).await.map(drop)
+        target.extend(force.then_some("&force=true"));
+        Ok(Declared::parse(&self.api.post(&target).await?))
     }
 
     /// Prepare a worker for a channel, which is created if it is missing.

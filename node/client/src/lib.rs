@@ -31,6 +31,7 @@ mod builder;
 mod client;
 #[doc(hidden)]
 pub mod connection;
+mod declared;
 mod delivery;
 mod error;
 mod job;
@@ -46,6 +47,7 @@ pub use self::builder::node_address;
 pub use self::{
     builder::Builder,
     client::Client,
+    declared::{Declared, MissingNode},
     delivery::Delivery,
     error::{Error, ErrorKind},
     job::{Failure, Job},

@@ -5,9 +5,19 @@
 //!
 //! **Invariant:** a worker has no more leases than it has places for jobs, and a place is free once its job's answer is confirmed.
 
-use std::{future::pending, pin::pin, sync::Arc, time::Duration};
+use std::{
+    future::pending,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
+use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, future::join_all, stream::FuturesUnordered};
+use http::HeaderValue;
 use tokio::{
     select,
     sync::oneshot,
@@ -15,7 +25,8 @@ use tokio::{
 };
 
 use crate::{
-    api::Api,
+    api::{Api, post},
+    declared::policies,
     error::{Error, ErrorKind},
     job::{Failure, Job, PAUSE},
 };
@@ -94,11 +105,12 @@ impl Worker {
         let handler = Arc::new(handler);
         let mut stop = pin!(stop.map(drop));
         let mut running = FuturesUnordered::new();
+        let has_pulled = AtomicBool::new(false);
         // At most one.
         let mut pulls = FuturesUnordered::new();
         let outcome = loop {
             if pulls.is_empty() && running.len() < self.concurrency {
-                pulls.push(self.pull(self.concurrency - running.len()));
+                pulls.push(self.pull(self.concurrency - running.len(), &has_pulled));
             }
             select! {
                 biased;
@@ -120,12 +132,16 @@ impl Worker {
         outcome
     }
 
-    async fn pull(&self, room: usize) -> Result<Vec<Job>, Error> {
+    async fn pull(&self, room: usize, has_pulled: &AtomicBool) -> Result<Vec<Job>, Error> {
         let queue = self.queue.as_ref().map_err(Error::clone)?;
         let count = room.min(BATCH_MAX);
         let target =
             format!("/pull?{queue}&n={count}&wait={}s&lease={}ms", WAIT.as_secs(), self.lease.as_millis());
-        let response = match self.api.post(&target).await {
+        let mut request = post(&target, Bytes::new())?;
+        if !has_pulled.load(Relaxed) {
+            request.headers_mut().insert("bruit-defaults", HeaderValue::from_static("true"));
+        }
+        let response = match self.api.call(request).await {
             Err(why) if why.is_transient() => {
                 tracing::warn!("cannot pull from {queue} yet: {why}");
                 sleep(PAUSE).await;
@@ -133,6 +149,11 @@ impl Worker {
             }
             response => response?,
         };
+        has_pulled.store(true, Relaxed);
+        for (key, value) in policies(&response["defaults"]) {
+            tracing::info!("the default {key}='{value}' applies to {queue}");
+        }
+
         let parse = |messages: &Vec<_>| {
             messages.iter().map(|it| Job::parse(it, &self.api, queue, self.lease)).collect()
         };

@@ -1,7 +1,7 @@
 import { type ClientOptions, Connection } from './connection.js'
 import { InvalidRequestError } from './errors.js'
 import { type BatchOptions, outgoing, type PublishOptions } from './outgoing.js'
-import { type ChannelPolicies, type Declared, parseName, policyParameters, type TopicPolicies } from './queue.js'
+import { type ChannelPolicies, type Declared, parseName, policyParameters, reported, type TopicPolicies } from './queue.js'
 import { tracePublish } from './tracing.js'
 
 type Published = { id?: string }
@@ -65,7 +65,7 @@ export class Client {
 
   /** Creates `TOPIC` or `TOPIC/CHANNEL` with default policies, which an operator's override. Needs the permission `manage`. */
   async declare(name: string, policies: ChannelPolicies | TopicPolicies = {}): Promise<Declared> {
-    return this.connection.call('/declare', { ...policyParameters(policies), ...parseName(name) })
+    return reported(name, await this.connection.call('/declare', { ...policyParameters(policies), ...parseName(name) }))
   }
 }
 

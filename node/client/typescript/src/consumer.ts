@@ -7,7 +7,7 @@ import { after } from './duration.js'
 import { BruitError } from './errors.js'
 import { BATCH_MAX, Leases } from './leases.js'
 import { Message, type RawMessage } from './message.js'
-import type { Queue } from './queue.js'
+import { type Queue, reported } from './queue.js'
 import { traceJob } from './tracing.js'
 
 /** A worker's options, checked and with their defaults. Times are in milliseconds. */
@@ -24,7 +24,7 @@ export interface Settings {
   report: (error: unknown, message?: Message) => void
 }
 
-type Pulled = { messages: (RawMessage & { receipt: string })[] }
+type Pulled = { messages: (RawMessage & { receipt: string })[]; defaults?: Record<string, string> }
 
 interface Job {
   receipt: string
@@ -88,8 +88,16 @@ export class Consumer {
     const { queue, policies, lease } = this.settings
     const options = { signal: this.stopping.signal }
     try {
-      if (Object.keys(policies).length > 0) await this.connection.call('/declare', { ...policies, ...queue }, options)
-      this.accept(await this.connection.call<Pulled>('/pull', { ...queue, wait: '1ms', lease: `${lease}ms` }, options))
+      const name = `${queue.topic}/${queue.channel}`
+      if (Object.keys(policies).length > 0) reported(name, await this.connection.call('/declare', { ...policies, ...queue }, options))
+
+      const headers = { 'bruit-defaults': 'true' }
+      const pulled = await this.connection.call<Pulled>('/pull', { ...queue, wait: '1ms', lease: `${lease}ms` }, { ...options, headers })
+      for (const [key, value] of Object.entries(pulled.defaults ?? {})) {
+        if (key in policies) continue
+        console.warn(`bruit: ${name}: the default ${key}='${value}' applies, although this worker does not name it. Declaring it as null removes it`)
+      }
+      this.accept(pulled)
     } catch (error) {
       if (!this.isStopping) throw error
     }

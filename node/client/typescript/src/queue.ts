@@ -19,6 +19,8 @@ export interface ChannelPolicies {
   priority?: string | null
   rate?: string | null
   start?: string | null
+  /** Lets a default go back to an earlier value that drops or deletes more. */
+  force?: boolean
 }
 
 /** Defaults for a topic. */
@@ -27,12 +29,29 @@ export interface TopicPolicies {
   dedupe?: string | null
   home?: string | null
   keep?: string | null
+  /** Lets a default go back to an earlier value that drops or deletes more. */
+  force?: boolean
 }
 
 export interface Declared {
   changed: boolean
   /** The policies for which an operator's value applies instead, by the node's names, such as `max-attempts`. */
   overridden: Record<string, string>
+  /** The defaults that apply although they were not named. This and the following are absent if there are none. */
+  inherited?: Record<string, string>
+  /** The defaults that stay in place of stricter earlier values. One that stays unset is empty. */
+  kept?: Record<string, string>
+  /** What was not applied, and why. */
+  warnings?: string[]
+  /** The nodes that go by the old defaults until they hear of these. */
+  missing?: { node: string; host: string; why: string }[]
+}
+
+/** Logs what a program that ignores the result would miss. */
+export function reported(name: string, declared: Declared): Declared {
+  for (const warning of declared.warnings ?? []) console.warn(`bruit: ${name}: ${warning}`)
+  for (const { host, why } of declared.missing ?? []) console.warn(`bruit: ${name}: ${host} does not follow the declaration yet: ${why}`)
+  return declared
 }
 
 export type Queue = { topic: string; channel: string }
@@ -52,6 +71,7 @@ export function parseName(name: string): { topic: string; channel?: string } {
 
 /** The node checks names and values, so a new policy needs no new client. */
 export function policyParameters(policies: ChannelPolicies | TopicPolicies): Record<string, string> {
-  const given = Object.entries(policies).filter(([, value]) => value !== undefined)
+  // A node of 0.4.0 refuses `force`, even if it is false.
+  const given = Object.entries(policies).filter(([name, value]) => (name === 'force' ? Boolean(value) : value !== undefined))
   return Object.fromEntries(given.map(([name, value]) => [name.replace(/[A-Z]/g, '-$&').toLowerCase(), String(value ?? '')]))
 }

@@ -148,6 +148,18 @@ async fn a_subscription_that_drains_counts_late_acks_and_uses_no_attempt_of_the_
 }
 
 #[tokio::test]
+async fn a_declaration_that_goes_back_is_warned_and_can_be_forced() {
+    let node = Embedded::start().await.unwrap();
+    let client = Client::connect(node.address()).await.unwrap();
+    client.declare("t/c", &[("expire", "1m"), ("lease", "1m")]).await.unwrap();
+    client.declare("t/c", &[("expire", "1h")]).await.unwrap();
+
+    let old = client.declare_with("t/c", &[("expire", "1m")], false).await.unwrap();
+    assert_eq!((&*old.kept["expire"], &*old.inherited["lease"], old.warnings.len()), ("1h", "1m", 1));
+    assert!(client.declare_with("t/c", &[("expire", "1m")], true).await.unwrap().changed);
+}
+
+#[tokio::test]
 async fn a_handler_that_panics_hangs_or_fails_costs_an_attempt_and_stops_nothing() {
     let node = Embedded::start().await.unwrap();
     let client = Client::connect(node.address()).await.unwrap();

@@ -1,6 +1,7 @@
 """Publish to the message queue bruit, and work on its messages. `bruit help python` has the manual."""
 
-from ._client import AsyncClient, Client, Declared
+from ._client import AsyncClient, Client
+from ._declared import Declared
 from ._errors import (
     BruitError,
     InvalidMessageError,

@@ -6,25 +6,16 @@ import asyncio
 import os
 import socket
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from datetime import datetime
 
 from . import _requests, _tracing
 from ._background import submit
 from ._credentials import File, Token, tls_context
+from ._declared import Declared, reported
 from ._errors import InvalidMessageError, InvalidRequestError
 from ._nodes import addresses_in_environment, nodes_at
 from ._requests import Duration, Outgoing, Policy, Request
 from ._transport import Response, Transport
-
-
-@dataclass(frozen=True)
-class Declared:
-    """What `declare` has done."""
-
-    changed: bool
-    overridden: dict[str, str]
-    """The operator's policies that apply instead of the declared ones."""
 
 
 class BaseClient:
@@ -105,8 +96,11 @@ class Client(BaseClient):
             return _ids(self._call(_requests.publish_batch(topic, batch))) if batch else []
 
     def declare(self, name: str, **policies: Policy) -> Declared:
-        """Create `TOPIC` or `TOPIC/CHANNEL`, with defaults for its policies. `None` removes a default."""
-        return _declared(self._call(_requests.declare(name, policies)))
+        """Create `TOPIC` or `TOPIC/CHANNEL`, with defaults for its policies. `None` removes a default.
+
+        A default goes back to an earlier value that drops or deletes more only with `force=True`.
+        """
+        return reported(name, self._call(_requests.declare(name, policies)))
 
     def _call(self, request: Request) -> Response:
         response = submit(self._transport().call(request))
@@ -142,7 +136,7 @@ class AsyncClient(BaseClient):
 
     async def declare(self, name: str, **policies: Policy) -> Declared:
         """See `Client.declare`."""
-        return _declared(await self._call(_requests.declare(name, policies)))
+        return reported(name, await self._call(_requests.declare(name, policies)))
 
     async def _call(self, request: Request) -> Response:
         return await asyncio.wrap_future(submit(self._transport().call(request)))
@@ -156,7 +150,3 @@ def _listed(values: Iterable[object]) -> list[object]:
 
 def _ids(response: Response) -> list[str | None]:
     return [message.get("id") for message in response["messages"]]
-
-
-def _declared(response: Response) -> Declared:
-    return Declared(response["changed"], response.get("overridden", {}))

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from . import _requests
+from ._declared import log_inherited, reported
 from ._errors import BruitError, Reject, UnavailableError
 from ._handlers import Outcome, Tasks, Threads, conclude
 from ._leases import Leases
@@ -80,9 +81,11 @@ class Consumer:
             # Declaring needs the permission `manage`, and a pull creates the channel too.
             if policies:
                 response = await self._transport.send(_requests.declare(queue, policies), give_up=self._stopping)
-                if response.get("overridden"):
-                    log.info("%s: an operator's policies apply instead: %s", queue, response["overridden"])
+                if overridden := reported(queue, response).overridden:
+                    log.info("%s: an operator's policies apply instead: %s", queue, overridden)
             await self._pull(wait=0)
+            named = {key.replace("_", "-") for key in policies}
+            log_inherited(queue, {key: it for key, it in (self._leases.defaults or {}).items() if key not in named})
         except UnavailableError:
             if not self._stopping.is_set():
                 raise

@@ -32,6 +32,8 @@ class Leases:
         self._names = names(queue)
         self._length = length
         self._held: dict[str, Lease] = {}
+        # The declared defaults of the channel, which the first pull brings.
+        self.defaults: dict[str, str] | None = None
         self._acks: list[str] = []
         self._linger: asyncio.TimerHandle | None = None
         self._sending: set[asyncio.Task[None]] = set()
@@ -44,13 +46,18 @@ class Leases:
         if acks:
             query["ack"] = ",".join(acks)
 
+        request = Request("/pull", query, wait=wait)
+        if self.defaults is None:
+            request.headers = {"Bruit-Defaults": "true"}
         try:
-            response = await self._transport.send(Request("/pull", query, wait=wait), give_up=give_up)
+            response = await self._transport.send(request, give_up=give_up)
         except BruitError:
             self._acks += acks
             self._send_acks()
             raise
 
+        if self.defaults is None:
+            self.defaults = response.get("defaults", {})
         messages = {fields["receipt"]: parse_message(fields) for fields in response["messages"]}
         ends = time.monotonic() + self._length
         self._held.update((receipt, Lease(message, ends)) for receipt, message in messages.items())

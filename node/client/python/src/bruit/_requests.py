@@ -75,6 +75,9 @@ def declare(name: str, policies: Mapping[str, Policy]) -> Request:
         if isinstance(value, timedelta):
             value = duration(seconds(key, value))
         query[key.replace("_", "-")] = "" if value is None else str(value)
+    # A node of 0.4.0 refuses the parameter, even if it is false.
+    if (force := query.pop("force", "").lower()) not in ("", "false"):
+        query["force"] = force
     return Request("/declare", query | names(name))
 
 

@@ -63,7 +63,7 @@ def worker(
         lease: How soon a message comes again if this process dies. It is extended while the job runs.
         timeout: How long a job may take before it counts as failed.
         stop_timeout: How long a stop waits for running jobs.
-        policies: Declared at the start, such as `max_attempts=3` or `backoff="1s 10m"`.
+        policies: Declared at the start, such as `max_attempts=3` or `backoff="1s 10m"`. `None` removes one.
     """
     queue_names(queue)
     if not isinstance(concurrency, int) or concurrency < 1:
