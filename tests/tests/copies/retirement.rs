@@ -3,8 +3,9 @@
 use bruit_tests::{
     Mesh, Node, Options,
     command::{asked, bruit_with},
-    copies::copying,
+    copies::{copies, copying, kept},
     health,
+    pull::{answer, done, pull, pull_one},
     push::{App, accepts},
     wait,
 };
@@ -169,4 +170,33 @@ fn a_node_that_has_retired_pushes_nothing_until_its_drain_is_cancelled() {
     assert_eq!(asked(&node, &["drain", "--cancel"]).code, Some(0));
     node.client().publish("t", "back");
     wait::until("it pushes again", || app.all("body").iter().any(|body| body == "back"));
+}
+
+#[test]
+fn a_promoted_message_of_a_retired_node_stays_finished_when_a_replica_returns() {
+    let mut mesh = copying(3, &Options::new());
+    let owner = mesh[0].id();
+    mesh[0].http().post_ok("/declare?topic=t&channel=c", "");
+    // The second message keeps the failover going.
+    for topic in ["t", "other"] {
+        mesh[0].http().post_ok(&format!("/publish?topic={topic}&delay=5h"), "job");
+    }
+    mesh[0].signal("USR2");
+    mesh[0].wait_for_exit();
+    let serves = |node: &Node| copies(node).to_string().contains(r#""handed_out":true"#);
+    wait::until("one node serves them, and the other has copies", || {
+        serves(&mesh[1]) != serves(&mesh[2]) && [1, 2].iter().all(|at| kept(&mesh[*at], &owner) == 2)
+    });
+    let (server, replica) = if serves(&mesh[1]) { (1, 2) } else { (2, 1) };
+
+    mesh[server].http().post_ok("/messages/promote?topic=t&channel=c", "");
+    let job = pull_one(&mesh[server], "lease=1h");
+    mesh[replica].terminate();
+    assert_eq!(answer(&mesh[server], "/ack", &[job]), done(1));
+    mesh[replica].start_again();
+    mesh[replica].http().post_ok(&format!("/mesh/join?peer={}", mesh[server].gossip_address()), "");
+    wait::until("the replica has caught up", || {
+        assert!(pull(&mesh[server], "wait=0").is_empty(), "it has come again");
+        kept(&mesh[replica], &owner) == 1
+    });
 }

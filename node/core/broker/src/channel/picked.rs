@@ -123,6 +123,9 @@ impl Channel {
         };
         if !dry {
             state.queue.promote(&promoted.all, self.queued_now().encode(), &tail);
+            if self.topic.is_replica() {
+                state.note_own_redeliveries(promoted.all.ranges());
+            }
         }
         drop(tail);
         self.dispatch_pending(&mut state);
@@ -217,12 +220,7 @@ impl Channel {
                 state.queue.redeliver_at(&scheduled);
             }
             if queued.in_failover {
-                let ChannelCore { queue, resumed, .. } = &mut *state;
-                for (first, end, due) in
-                    redeliveries.iter().flat_map(|range| queue.since().parts(range.start, range.end))
-                {
-                    resumed.set(first, end, due.unwrap_or_default());
-                }
+                state.note_own_redeliveries(redeliveries.iter().cloned());
             }
         }
         drop(tail);
@@ -337,6 +335,15 @@ impl Channel {
     /// Whether the channel gets what is published, and not only redeliveries.
     pub(crate) const fn follows(&self) -> bool {
         self.follows
+    }
+}
+
+impl ChannelCore {
+    /// Remember what this node has queued in a failover. A replica that was away may list that after it is finished here.
+    fn note_own_redeliveries(&mut self, ranges: impl Iterator<Item = std::ops::Range<u64>>) {
+        for (first, end, due) in ranges.flat_map(|range| self.queue.since().parts(range.start, range.end)) {
+            self.resumed.set(first, end, due.unwrap_or_default());
+        }
     }
 }
 
