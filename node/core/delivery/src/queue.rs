@@ -15,7 +15,7 @@
 //! | [`requeued`] (`R`) | a failed delivery, a delay that is over, or [sorting](sorted) | it is delivered |
 //! | deferred (`D`) | REQ with a delay, a backoff, or DPUB | it is due |
 //! | parked | a [key](key_order) that is busy, or a filter that may be outdated | its key is free, or the filter is certain |
-//! | [`redeliveries`] | a replay, a redrive, or a copy fetched from another node | it is delivered |
+//! | [`redeliveries`] | a replay, a redrive, or a copy [`fetched`] from another node | it is delivered |
 //! | [`failed`] | the last attempt, or a bound | it has become a dead letter |
 //!
 //! A deferred publish is set aside as soon as the mark passes it, so it can be held, and finished, ahead of the cursor.
@@ -33,6 +33,7 @@ pub mod delivery;
 pub mod dropped;
 mod emptying;
 pub mod failed;
+mod fetched;
 pub mod filter;
 pub mod flight;
 mod gated;
@@ -61,7 +62,12 @@ use std::{
     ops::Range,
 };
 
-use bruit_journal::{checkpoint::HeldRange, dense_map::DenseMap, ranges::RangeMap, store::ReadBack};
+use bruit_journal::{
+    checkpoint::HeldRange,
+    dense_map::DenseMap,
+    ranges::{RangeMap, RangeSet},
+    store::ReadBack,
+};
 use bruit_policy::{Backoff, MaxAttempts, bounds::Bounds};
 use bytes::Bytes;
 
@@ -70,6 +76,7 @@ use self::{
     cache::Cache,
     dropped::{DropPolicy, Dropped},
     failed::Failed,
+    fetched::FETCHED,
     filter::Rules,
     flight::Flight,
     in_memory::InMemory,
@@ -121,6 +128,8 @@ pub struct Queue {
     // What decides which one comes next.
     pub paused: bool,
     turns: Turns,
+    /// The messages that were [`fetched`] ahead of the cursor. It may have passed some since.
+    fetched: RangeSet,
     /// When the last deferred publish is due.
     last_deferred: Moment,
     /// `None` until a retry is to go to another consumer first.
@@ -212,6 +221,12 @@ impl Queue {
 
     /// Add deferred messages of the topic that the fan-out mark has passed. `at` is their due time in node time.
     pub fn defer(&mut self, record: &DeferredRecord, at: u64) {
+        // These came back while the topic was paused. As deferred ones, they would be out of line.
+        if record.due == FETCHED && self.is_ordered() && self.kept.is_none() {
+            self.note_if_fetched(record.span, record.due);
+            self.redeliveries.add(record.span.first, record.span.end());
+            return;
+        }
         self.defer_published(record.span.first, record.span.end(), Moment { node: at, wall: record.due });
         if let (Some(kept), Some(frames)) = (&mut self.kept, &record.frames) {
             kept.defer(record.span, frames);

@@ -166,7 +166,7 @@ impl Queue {
     /// The sources that have messages, in the order of their turns.
     fn line(&self) -> impl Iterator<Item = (u64, Reader)> + use<> {
         let again = self.requeued.front().map(|(place, _)| place);
-        let redeliveries = self.redeliveries.front().is_some();
+        let redeliveries = self.redeliveries.front().is_some() && !self.is_fetched_ahead();
         // Of messages with the same key, the older ones come first: those that nobody has seen since the start, and those that
         // the cursor has passed without a delivery.
         let (is_ordered, is_old) = (self.is_ordered(), again == Some(FRONT));

@@ -166,7 +166,8 @@ impl Queue {
     fn line_up(&mut self) {
         let early = std::mem::take(&mut self.requeued);
         early.iter().for_each(|held| self.requeued.put(FRONT, held.first, held.count, held.attempts));
-        for (first, end) in self.redeliveries.take_passed() {
+        self.fetched.remove(0, self.cursor.next);
+        for (first, end) in self.redeliveries.take_passed(&self.fetched) {
             self.requeued.put(FRONT, first, end - first, 0);
         }
 

@@ -25,6 +25,8 @@ impl Queue {
             return self.find_next_key(tail).map(|()| 0);
         }
 
+        self.sort_fetched();
+
         // A key is used up before the next one begins.
         let unread = if self.ready_follower(tail) { None } else { self.resume_postponed(tail).err() };
         // A batch that has begun is rather filled with later keys than cut short by the disk.

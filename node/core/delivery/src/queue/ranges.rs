@@ -179,6 +179,7 @@ impl Queue {
     /// Deliver the messages of `run`, which the journal had lost: now, or `at` node time if they were deferred. The channel
     /// is done with those in `finished`.
     pub fn restore(&mut self, run: &Run, finished: &RangeSet, at: Option<u64>) {
+        self.note_if_fetched(run.span, run.due);
         let all = u64::from(run.span.count);
         let left = self.take_restored((run.span.first, run.span.end()), run.due, finished, at);
         // What was lost counts neither as come nor as finished so far.
@@ -193,6 +194,7 @@ impl Queue {
     /// Deliver messages that were found damaged after they had reached the channel. Those that it still holds stay
     /// where they are, and can be read again.
     pub fn repair(&mut self, run: &Run, finished: &RangeSet, at: Option<u64>, tail: &Tail) {
+        self.note_if_fetched(run.span, run.due);
         let mut dropped = RangeSet::from_iter([(run.span.first, run.span.end())]);
         self.held_from(run.span.first).for_each(|held| dropped.remove(held.first, held.first + held.count));
         for range in dropped.iter() {

@@ -43,6 +43,7 @@ impl Queue {
             }
             queue.hold(held, at, tail);
         }
+        queue.recover_fetched(tail);
         queue
     }
 

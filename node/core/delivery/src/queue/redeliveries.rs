@@ -24,6 +24,8 @@ pub(super) struct Redeliveries {
     behind: VecDeque<(u64, u64)>,
     /// Messages left in both.
     waiting: u64,
+    /// False if they are known to be in the order of their numbers.
+    may_be_unsorted: bool,
     /// Ranges to deliver later, by due time in node time and first number.
     later: BTreeMap<(u64, u64), Later>,
     /// Messages in `later`.
@@ -48,6 +50,7 @@ impl Redeliveries {
     /// Add messages to deliver now.
     pub(super) fn add(&mut self, first: u64, end: u64) {
         self.waiting += end - first;
+        self.may_be_unsorted |= first < self.end;
         self.end = self.end.max(end);
         let Some(front) = &mut self.front else {
             self.front = Some(Box::new(Source::range(first, end)));
@@ -167,16 +170,17 @@ impl Redeliveries {
         finished
     }
 
-    /// Take what the cursor has passed without a delivery, and return it.
-    pub(super) fn take_passed(&mut self) -> impl Iterator<Item = (u64, u64)> {
+    /// Take what the cursor has passed without a delivery, and return it. Those `ahead` of it stay.
+    pub(super) fn take_passed(&mut self, ahead: &RangeSet) -> Vec<(u64, u64)> {
         let ready: Vec<_> = self.ready().flat_map(|(first, end)| self.since.parts(first, end)).collect();
         let passed = ready.into_iter().filter(|(_, _, since)| since.is_none());
-        self.finish(&passed.map(|(first, end, _)| (first, end)).collect()).into_iter()
+        let passed: RangeSet = passed.map(|(first, end, _)| (first, end)).collect();
+        self.finish(&passed.difference(ahead))
     }
 
     /// Have the ranges to deliver now come in the order of their numbers.
     pub(super) fn sort(&mut self) {
-        if !self.ready().is_sorted() {
+        if std::mem::take(&mut self.may_be_unsorted) && !self.ready().is_sorted() {
             self.behind = self.ready().collect();
             self.behind.make_contiguous().sort_unstable();
             self.next_range();

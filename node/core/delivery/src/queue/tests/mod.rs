@@ -4,6 +4,7 @@
 mod batches;
 mod delays;
 mod fairness;
+mod fetched;
 mod gates;
 mod hot_keys;
 mod model;
