@@ -41,6 +41,8 @@ use crate::{
 
 /// How long connections may take to close when the node stops.
 const CLOSING: Duration = Duration::from_millis(100);
+/// How long a stop waits for failed messages to become dead letters.
+const DEAD_LETTERING: Duration = Duration::from_secs(1);
 /// How long HTTP requests in progress may then take to finish.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
@@ -337,7 +339,7 @@ impl Running {
             || tokio::select! {
                 biased;
                 _ = &mut tasks.committed => true,
-                () = drain::flush(&broker) => false,
+                () = flush_closed(&broker) => false,
             };
         homes.parted().await;
         mesh_exit.tell();
@@ -368,6 +370,15 @@ impl Running {
         }
         ended.map(|()| data).map_err(|_| RunError::CommitLoop)
     }
+}
+
+/// Wait until the replicas have everything, including what becomes of the messages of the connections that are closing.
+///
+/// A closed connection can end a message's last attempt. A replica that has not heard of its death would deliver it once more.
+async fn flush_closed(broker: &Broker) {
+    let _ = timeout(CLOSING, broker.drained()).await;
+    let _ = timeout(DEAD_LETTERING, broker.dead_letters_moved()).await;
+    drain::flush(broker).await;
 }
 
 /// Apply the policies now, and again whenever they change.

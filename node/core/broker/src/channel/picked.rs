@@ -293,6 +293,11 @@ impl Channel {
         self.state.lock().queue.failed.by_cause()
     }
 
+    /// Whether some are on their way to becoming dead letters.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.state.lock().failing
+    }
+
     /// Deliver those of `failed` again that were not handed over, and see to those that have failed since. `count` were
     /// handed over.
     pub(crate) fn end_failing(self: &Arc<Self>, failed: &DeadLetters, count: u64) {

@@ -82,6 +82,18 @@ async fn dead_letter(
 }
 
 impl Broker {
+    /// Wait until the messages that have failed for the last time are dead letters, or could not be moved.
+    #[doc(hidden)]
+    pub async fn dead_letters_moved(&self) {
+        let topics = self.topics().chain(self.failover_topics());
+        let channels = Vec::from_iter(topics.flat_map(|topic| topic.channels()));
+        for channel in channels {
+            while channel.is_failing() {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        }
+    }
+
     /// Queue messages of one channel in another, and finish them once that is on disk. Return how many there
     /// were. `rate` of them are delivered each second, or all at once if that is 0.
     async fn hand_over(
