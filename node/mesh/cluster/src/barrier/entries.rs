@@ -39,7 +39,9 @@ impl Attendance {
     pub(super) fn entries(&self, name: &Name, verb: Verb) -> Vec<Entry> {
         let missing = self.missing_owners(verb);
         let is_complete = self.is_whole_mesh && missing.is_empty();
-        let has_others = self.prepared.len() > 1;
+        // The last node of a mesh may still serve a retired owner, in whose log the next channel can begin late.
+        let has_copy = |(node, it): (&NodeId, &Prepared)| it.logs.iter().any(|log| log.owner != *node);
+        let has_others = self.prepared.len() > 1 || self.prepared.iter().any(has_copy);
         if name.is_ephemeral() || (is_complete && !(verb == Verb::Delete && has_others)) {
             return Vec::new();
         }
