@@ -68,11 +68,23 @@ fn evidence(core: &Core, log: &Topic, name: &Name, boundary: &Boundary) -> (Rang
         numbers.extend(seen.used.within(0, if name.channel.is_some() { seen.mark } else { seen.end }));
     }
 
+    if boundary.id.verb == Verb::Delete && name.channel.is_none() {
+        // The copies may have dropped finished messages that are still here. The next topic's channels would get those.
+        numbers.extend(predecessors(&numbers, &log.stored(u64::MAX)).iter());
+    }
+
     // A message that has died in a failover is still in its channel here, and has to become a dead letter from there. The
     // replica's FINs take the others.
     let (first, end) = boundary.missed.unwrap_or_default().dead_letters;
     numbers.remove(first, end);
     (numbers, seen)
+}
+
+/// The `stored` messages that lead up to one of `numbers` without a gap, and so were published before it. A gap proves nothing: a
+/// node that was restored from a backup may have used lower numbers later.
+fn predecessors(numbers: &RangeSet, stored: &RangeSet) -> RangeSet {
+    let leading_up = |(first, end)| numbers.within(first, end).last().map(|(_, known)| (first, known));
+    stored.iter().filter_map(leading_up).collect()
 }
 
 /// Drop a deleted topic's messages from the channels in which nobody can have put them since on purpose.
@@ -101,5 +113,17 @@ pub(crate) fn described(name: &Name, verb: Verb) -> String {
     match &name.channel {
         None => format!("{did} topic {}", name.topic),
         Some(channel) => format!("{did} channel {channel} of topic {}", name.topic),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deleted_message_speaks_for_earlier_ones_up_to_a_gap_and_for_no_later_one() {
+        let stored = RangeSet::from_iter([(1, 3), (4, 12), (20, 30)]);
+        let found = predecessors(&RangeSet::from_iter([(7, 9)]), &stored);
+        assert_eq!(Vec::from_iter(found.iter()), [(4, 9)]);
     }
 }
