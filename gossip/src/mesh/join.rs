@@ -104,11 +104,17 @@ impl Mesh {
 
         // SWIM alone would only say that the node is down. The news goes out at once, since no later packet will carry it.
         self.tell(NewsId::Left(self.me.id), Item::Left(self.me).to_bytes());
+        // In a small mesh, foca's packets use up nearly all tellings, and may all be redirected to one member that has just gone.
+        let goodbye = self.pack_news();
         if let Err(error) = self.foca.leave_cluster(&mut self.effects) {
             self.refuse_foca(&error);
         }
         self.settle(now);
-        self.gossip_news(GOODBYES);
+        if let Some(goodbye) = goodbye {
+            for to in self.some_trusted(GOODBYES) {
+                self.send(to, goodbye.clone());
+            }
+        }
 
         // Only the sweep goes on, which forgets old entries.
         self.left = true;

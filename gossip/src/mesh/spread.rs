@@ -439,15 +439,24 @@ impl Mesh {
 
     /// Send only news, for which foca's packets left no room.
     pub(super) fn gossip_news(&mut self, count: usize) {
-        let trusted = self.roster.active().filter(|entry| entry.state == State::Alive);
-        let mut chosen: Vec<SocketAddr> = trusted.map(|entry| entry.peer.gossip).sample(&mut self.rng, count);
-        while let Some(to) = chosen.pop() {
-            let mut builder = Builder::news();
-            self.add_news(&mut builder);
-            if builder.has_news() {
-                self.send(to, builder.finish());
+        for to in self.some_trusted(count).into_iter().rev() {
+            if let Some(datagram) = self.pack_news() {
+                self.send(to, datagram);
             }
         }
+    }
+
+    /// The addresses of up to `count` different members that are not suspected.
+    pub(super) fn some_trusted(&mut self, count: usize) -> Vec<SocketAddr> {
+        let trusted = self.roster.active().filter(|entry| entry.state == State::Alive);
+        trusted.map(|entry| entry.peer.gossip).sample(&mut self.rng, count)
+    }
+
+    /// A datagram with only news, if there is any. That counts as one telling.
+    pub(super) fn pack_news(&mut self) -> Option<Bytes> {
+        let mut builder = Builder::news();
+        self.add_news(&mut builder);
+        builder.has_news().then(|| builder.finish())
     }
 
     /// Send foca's packet, followed by news.
