@@ -86,6 +86,7 @@ fn hidden(
     let has_connection = matches!(consumer.protocol, Protocol::Nsq | Protocol::Push);
     let excuse = excuse(schedule, &consumer.queue, &period).or(first_excuse! {
         is_of_two_channels(schedule, &consumer.queue, message, &period) => Removed,
+        is_left_unread(schedule, consumer, &period) => ConsumersAway,
         ends_with_node && !schedule.is_well(node, &period) => NodeUnwell,
         has_connection && schedule.any(&period, |fault| fault.hits_consumers_of(&consumer.queue)) => ConsumersAway,
     });
@@ -105,6 +106,19 @@ fn is_of_two_channels(schedule: &Schedule<'_>, queue: &str, message: &Delivered,
     let mut deletions =
         schedule.ledger.operations.iter().filter(|it| it.verb == Verb::Delete && it.is_about(queue));
     deletions.any(|it| it.sent <= message.published && *period.start() <= it.ended())
+}
+
+/// Whether a consumer may have been replaced without reading a message. Emptying a channel frees its RDY while it is still at its
+/// last job, so it is sent one more, which comes back when that job ends.
+fn is_left_unread(schedule: &Schedule<'_>, consumer: &Consumer, period: &Period) -> bool {
+    let job_ms = consumer.takes.as_millis() as u64;
+    let mut emptyings = schedule
+        .ledger
+        .operations
+        .iter()
+        .filter(|it| it.verb == Verb::Empty && it.channel.is_some() && it.is_about(&consumer.queue));
+    consumer.replaced_after.is_some()
+        && emptyings.any(|it| it.sent <= *period.start() && *period.end() <= it.ended() + job_ms + TRANSIT_MS)
 }
 
 /// A receipt works while its lease holds, and a message does not come again after its ack has succeeded.
@@ -261,6 +275,27 @@ mod tests {
         assert_eq!(checks(Verb::Delete, (10_000, 10_050), 9_000), [Check::CalmLeases]);
         assert_eq!(checks(Verb::Delete, (9_000, 9_050), 10_000), [Check::CalmLeases]);
         assert_eq!(checks(Verb::Empty, (10_000, 10_050), 10_000), [Check::CalmLeases]);
+    }
+
+    #[test]
+    fn a_consumer_that_is_replaced_leaves_a_message_only_in_the_job_during_an_emptying() {
+        let passes = |more, emptied| {
+            let consumer =
+                format!("consumers.worker = {{ channel = '{BILLING}', takes = '4s', ready = 1{more} }}");
+            let mut scene = Scene::audited(&consumer);
+            scene.now = emptied;
+            scene.operate(Verb::Empty, BILLING);
+            scene.act_as("worker 1");
+            for at in [10_000, 12_000] {
+                scene.now = at;
+                scene.deliver(BILLING, "a");
+            }
+            let mut found = Violations::default();
+            judge(&Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap(), BILLING, &mut found);
+            found.checks().is_empty()
+        };
+        assert_eq!([5_000, 9_000, 11_000].map(|at| passes(", replaced_after = 1", at)), [false, true, false]);
+        assert!(!passes("", 9_000));
     }
 
     #[test]

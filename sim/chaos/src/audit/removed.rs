@@ -136,8 +136,10 @@ impl Comeback<'_> {
     /// or by the home.
     fn may_be_another_attempt(&self) -> bool {
         let evidence = self.schedule.evidence;
-        let refusals =
-            evidence.refusals.iter().filter(|it| before(self.publish.sent, RETRY_MS).contains(&it.at));
+        let refusals = evidence
+            .refusals
+            .iter()
+            .filter(|it| before(self.publish.sent, RETRY_MS).contains(&it.at) || self.may_refuse_late(it));
         let topic = topic_of(self.queue);
         let may_have_stored = |it: &Refusal| match it.topic.as_deref() == Some(topic) {
             true => self.schedule.possible_owners(topic, &it.node, &before(it.at, RETRY_MS)),
@@ -145,6 +147,21 @@ impl Comeback<'_> {
         };
         evidence.unanswered.iter().any(|it| it.bodies.contains(&self.message.body))
             || refusals.flat_map(may_have_stored).any(|node| !self.has_followed(node))
+    }
+
+    /// Whether a refusal may answer an earlier attempt that met a hung disk. Its producer has long gone to another node by then.
+    fn may_refuse_late(&self, refusal: &Refusal) -> bool {
+        let schedule = self.schedule;
+        let attempts = schedule.ledger.attempts.get(topic_of(self.queue));
+        let Some((attempts, node)) = attempts.zip(schedule.position(&refusal.node)) else { return false };
+        let holds_up = |(fault, lasts): (&Fault, Period)| {
+            fault.kind == Kind::HangDisk
+                && fault.nodes().contains(&node)
+                && (self.publish.sent..=lasts.end() + RETRY_MS).contains(&refusal.at)
+        };
+        let mut earlier = attempts.of(self.message.body).filter(|it| it.sent < self.publish.sent);
+        earlier
+            .any(|it| attempts.answered(it).is_none() && schedule.during(&(it.sent..=it.sent)).any(holds_up))
     }
 
     /// Whether the answer speaks for the disk that a node had when the message was published.
@@ -289,6 +306,26 @@ mod tests {
         {
             assert!(!may_deliver(emptied(other), 90_000), "{other}");
         }
+    }
+
+    #[test]
+    fn a_late_refusal_excuses_only_a_message_that_was_first_sent_while_that_disk_hung() {
+        let with = |first_sent: Option<u64>, refusing| {
+            let mut scene = Scene::audited("faults = '10s hang-disk n3 for 70s'");
+            if let Some(at) = first_sent {
+                scene.now = at;
+                scene.send("a");
+            }
+            scene.now = 20_000;
+            scene.publish("a");
+            scene.now = 60_000;
+            scene.operate(Verb::Empty, BILLING);
+            scene.ledger.operations[0].missing = vec![2];
+            scene.ledger.refuse(refusing, Some("orders".to_owned()), "alone", 80_000);
+            may_deliver(scene, 90_000)
+        };
+        assert!(with(Some(15_000), "n3"));
+        assert_eq!([with(None, "n3"), with(Some(5_000), "n3"), with(Some(15_000), "n2")], [false; 3]);
     }
 
     #[test]

@@ -30,7 +30,9 @@ struct Twins<'a> {
     topic: &'a str,
     /// All publishes of their bodies.
     tries: Vec<Try>,
-    /// By how much they are within the window.
+    /// The time between their time stamps.
+    apart_ms: u64,
+    /// By how much that is within the window.
     spare_ms: u64,
 }
 
@@ -61,7 +63,7 @@ pub(in crate::audit) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut 
         let tries = tries(schedule, topic, attempts, [twin.body, message.body]);
         let excuse = match is_renamed(schedule, twin, message) {
             true => Some(Excuse::Renamed),
-            false => Twins { schedule, topic, tries, spare_ms }.excuse(),
+            false => Twins { schedule, topic, tries, apart_ms, spare_ms }.excuse(),
         };
         found.accuse(Check::Once, message.first.max(twin.first), excuse, || {
             let [one, other] = [twin, message].map(|it| String::from_utf8_lossy(&it.id));
@@ -100,7 +102,7 @@ impl Twins<'_> {
             |it: &Try| self.is_cut_short(it) || may_be_on_absent_disk(schedule, topic, &it.open, until);
         lapse(schedule, &period).or(first_excuse! {
             self.is_deleted(&period) => TopicDeleted,
-            self.clock_error_ms(&period) + self.tolerance_ms(&period) > self.spare_ms => WrongClock,
+            self.clock_error_ms(&period) + self.tolerance_ms(&period) > self.real_spare_ms(&period) => WrongClock,
             tries.iter().any(is_on_absent_disk) => AbsentDisk,
             tries.iter().any(|it| self.may_be_refused_alone(it)) => NoCandidate,
         })
@@ -114,6 +116,15 @@ impl Twins<'_> {
         };
         let mut deletions = self.schedule.ledger.operations.iter().filter(forgets);
         deletions.any(|it| it.sent <= *period.end() && it.over() >= *period.start())
+    }
+
+    /// By how much they are within the window, without the time that a wrong clock may have hidden: clients have seen more pass
+    /// between the first and the last publish than the time stamps say.
+    fn real_spare_ms(&self, period: &Period) -> u64 {
+        let first_ended = self.tries.iter().map(|it| *it.open.end()).min().unwrap_or(0);
+        let last_sent = self.tries.iter().map(|it| *it.open.start()).max().unwrap_or(0);
+        let hidden_ms = last_sent.saturating_sub(first_ended + self.apart_ms);
+        self.spare_ms.saturating_sub(hidden_ms.min(self.clock_error_ms(period)))
     }
 
     /// By how much wrong clocks can have moved the window or the time stamps.

@@ -88,6 +88,17 @@ fn a_clock_has_to_be_wrong_by_what_is_left_of_the_window() {
 }
 
 #[test]
+fn a_slow_time_stamp_does_not_make_a_repeat_earlier_than_it_was_sent() {
+    let with = |sent| {
+        let plan = format!("{HOME}\n{DEDUPE}\nfaults = '31s clock n1 by -9s for 1m'");
+        let mut scene = twice(&plan, true, ("a-1", sent));
+        scene.ledger.channel(BILLING).get_mut(&[b'2'; 16]).unwrap().published = sent - 9_000;
+        passes(&scene)
+    };
+    assert_eq!([40_000, 42_000].map(with), [false, true]);
+}
+
+#[test]
 fn a_message_that_comes_again_from_a_replica_is_no_second_one() {
     let with = |faults: &str, id: &[u8; 16], published| {
         let mut scene = Scene::audited(&format!("{HOME}\n{DEDUPE}\nfaults = [{faults}]"));
