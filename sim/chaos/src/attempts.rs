@@ -8,14 +8,16 @@ use std::{
     sync::Arc,
 };
 
-use bruit_policy::{Dedupe, Only, Order, Policies, Policy, Sort};
+use bruit_policy::{Dedupe, Only, Order, Policies, Sort};
 use bruit_wire::nsq::Content;
+
+use crate::plan::Plan;
 
 /// The attempts to publish to one topic.
 pub(crate) struct Attempts {
-    /// Each policy `only` that may apply to a channel of the topic, with its pattern.
+    /// Each policy `only` that may apply to a channel of the topic, with its value.
     filters: Vec<(String, Arc<Only>)>,
-    /// The same for `order`.
+    /// The same for `order`, with its pattern.
     orders: Vec<(String, Order)>,
     /// The same for `priority`.
     priorities: Vec<(String, Sort)>,
@@ -69,7 +71,9 @@ struct Marks {
 }
 
 impl Attempts {
-    pub(crate) fn new(topic: &str, policies: &[Policy]) -> Self {
+    pub(crate) fn new(topic: &str, plan: &Plan) -> Self {
+        let policies = &plan.policies;
+        let changes = plan.changes().filter(|it| it.matches_topic(topic));
         let matching = policies.iter().filter(|it| it.matches_topic(topic));
         let orders = matching.clone().filter(|it| it.key == "order");
         let priorities = matching.clone().filter(|it| it.key == "priority");
@@ -78,7 +82,7 @@ impl Attempts {
                 .filter_map(|it| Some((it.pattern.clone(), Sort::Priority(it.message_key()?))))
                 .collect(),
             orders: orders.filter_map(|it| Some((it.pattern.clone(), Order::parse(&it.value)?))).collect(),
-            filters: matching.filter_map(|it| Some((it.pattern.clone(), it.only()?))).collect(),
+            filters: matching.chain(changes).filter_map(|it| Some((it.value.clone(), it.only()?))).collect(),
             dedupe: Policies::new(policies.iter().cloned()).dedupe(topic),
             all: BTreeMap::new(),
             by_key: BTreeMap::new(),
@@ -150,10 +154,10 @@ impl Attempts {
         self.of(body).next_back().map(|attempt| attempt.sent)
     }
 
-    /// Whether the policy `only` that has this pattern leaves a message out.
-    pub(crate) fn is_rejected(&self, attempt: Attempt, pattern: &str) -> bool {
+    /// Whether a policy `only` with this value leaves a message out. An empty one does not.
+    pub(crate) fn is_rejected(&self, attempt: Attempt, value: &str) -> bool {
         let marks = self.all.get(&attempt);
-        marks.is_some_and(|marks| marks.rejected_by.iter().any(|at| self.filters[*at].0 == pattern))
+        marks.is_some_and(|marks| marks.rejected_by.iter().any(|at| self.filters[*at].0 == value))
     }
 
     /// Whether an acknowledged message may have been dropped as the repeat of one for which `holds` is true.

@@ -118,6 +118,12 @@ pub enum Excuse {
     SameReceive,
     /// Nodes or clients have been cut off, late or standing still, so there may have been two limits, or deliveries came in a bunch.
     Split,
+
+    // Of changes to policies.
+    /// It was sent before any client was told that its route exists.
+    BeforeRoute,
+    /// A node may not have heard yet that the channel's filter was relaxed.
+    ChangeUnheard,
 }
 
 /// The first [`Excuse`] whose condition holds, if any. Later conditions are not evaluated.

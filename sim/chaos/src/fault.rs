@@ -4,16 +4,19 @@ mod aim;
 mod detail;
 mod kind;
 mod parse;
+mod policies;
+mod variant;
 
 use std::{fmt, time::Duration};
 
 use bruit_access::http_client::escaped;
+use bruit_policy::Policy;
 use bruit_wire::{parse_duration, show_duration};
 
 pub(crate) use self::{
     aim::{Aim, Part},
-    kind::KINDS,
     parse::Scope,
+    variant::{Variant, verbs},
 };
 pub use self::{
     detail::{Access, Detail, Rate},
@@ -80,7 +83,9 @@ pub(crate) enum Api {
 pub struct Fault {
     /// When it begins.
     pub at: Duration,
+    /// A verb that has no kind of its own, such as `declare`, has the one that it is most like.
     pub kind: Kind,
+    pub(crate) variant: Option<Variant>,
     /// The target as it was written.
     pub(crate) name: String,
     pub(crate) target: Target,
@@ -93,6 +98,9 @@ pub struct Fault {
     pub(crate) over: Api,
     /// The age at which messages are to expire.
     pub(crate) after: Duration,
+    /// What it sets or declares, and whether with `force`.
+    pub(crate) policies: Vec<Policy>,
+    pub(crate) is_forced: bool,
     /// The requests that follow, each as soon as the one before has been answered.
     pub(crate) then: Vec<Self>,
     /// How many of a hundred datagrams from its nodes are lost.
@@ -110,6 +118,12 @@ impl Queue {
     pub(crate) fn named(name: &str) -> Self {
         let (topic, channel) = name.split_once('/').map_or((name, None), |(topic, it)| (topic, Some(it)));
         Self { topic: topic.to_owned(), channel: channel.map(str::to_owned) }
+    }
+
+    pub(crate) fn name(&self) -> String {
+        self.channel
+            .as_ref()
+            .map_or_else(|| self.topic.clone(), |channel| format!("{}/{channel}", self.topic))
     }
 
     /// The parameters that name it in a request.
@@ -145,6 +159,7 @@ impl Fault {
         Self {
             at,
             kind,
+            variant: None,
             name: name.to_owned(),
             target,
             beyond: Beyond::Others,
@@ -153,6 +168,8 @@ impl Fault {
             asked: None,
             over: Api::Http,
             after: Duration::ZERO,
+            policies: Vec::new(),
+            is_forced: false,
             then: Vec::new(),
             losing: 0,
             when_safe: false,
@@ -160,6 +177,11 @@ impl Fault {
             detail: Detail::Plain,
             aim: Aim::default(),
         }
+    }
+
+    pub(crate) fn verb(&self) -> &'static str {
+        let mut alike = verbs().filter(|(_, _, variant)| *variant == self.variant);
+        alike.find(|(_, kind, _)| self.variant.is_some() || *kind == self.kind).map_or("", |(verb, ..)| verb)
     }
 
     /// The fault itself, and the requests that follow it.
@@ -252,6 +274,7 @@ impl Fault {
             Kind::Skip => "skips its backlog",
             Kind::Cancel => "has its scheduled messages cancelled",
         };
+        let what = self.variant.map_or(what, Variant::predicate);
         match self.name.as_str() {
             queue if self.kind.is_of_queues() => format!("{queue} {what}"),
             "all" => format!("every node {what}"),
@@ -303,6 +326,9 @@ impl Fault {
 
     /// What a client should do about it.
     pub(crate) const fn advice(&self) -> &'static str {
+        if let Some(variant) = self.variant {
+            return variant.advice();
+        }
         match (self.kind, &self.target) {
             (Kind::Restart | Kind::Kill, Target::Program | Target::Consumers(_)) => {
                 "Finish a message only after its work is done."
@@ -354,8 +380,7 @@ impl Fault {
 /// The fault without its time.
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let verb = KINDS.iter().find(|(_, kind)| *kind == self.kind).map_or("", |(verb, _)| verb);
-        write!(f, "{verb} {}", self.name)?;
+        write!(f, "{} {}", self.verb(), self.name)?;
         match &self.beyond {
             Beyond::From(side) => write!(f, " from {}", side.name)?,
             Beyond::To(side) => write!(f, " to {}", side.name)?,
@@ -384,6 +409,15 @@ impl fmt::Display for Fault {
         }
         if self.when_safe {
             write!(f, " when safe")?;
+        }
+        if self.variant == Some(Variant::Declare) && self.kind == Kind::Create {
+            write!(f, " as new")?;
+        }
+        if self.is_forced {
+            write!(f, " by force")?;
+        }
+        if !self.policies.is_empty() {
+            write!(f, " with {}", policies::show(&self.policies))?;
         }
         write!(f, "{}{}", self.detail, self.aim)?;
         self.then.iter().try_for_each(|next| write!(f, " then {next}"))

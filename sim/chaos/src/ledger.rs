@@ -16,7 +16,7 @@ use crate::{
     conduct::Conduct,
     evidence::{Evidence, News, Refusal},
     fault::{Fault, Kind},
-    operations::{Operation, PolicyChange, Subscription, Verb},
+    operations::{Operation, PolicyChange, REJOIN_MS, Subscription, Verb},
     plan::{Plan, topic_of},
 };
 
@@ -220,6 +220,26 @@ impl Ledger {
         stops.filter(|stop| *stop >= subscription.sent).min()
     }
 
+    /// When all nodes can have heard of a request: at its answer in a whole mesh, or else once the faults have let them.
+    pub(crate) fn heard_by(&self, request: &Operation) -> u64 {
+        let is_complete = request.missing.is_empty();
+        let hinders = |it: &Fault| !it.nodes().is_empty() && (it.kind != Kind::Clock || !is_complete);
+        let faults = self.faults.values().filter(|(it, _)| hinders(it));
+        let troubles = BTreeSet::from_iter(
+            faults.map(|(it, end)| (it.at.as_millis() as u64, end.saturating_add(REJOIN_MS))),
+        );
+
+        let earliest = request.over().saturating_add(if is_complete { 0 } else { REJOIN_MS });
+        troubles
+            .into_iter()
+            .fold(earliest, |heard, (from, until)| if from <= heard { heard.max(until) } else { heard })
+    }
+
+    /// Whether all nodes had heard of a request by its answer.
+    pub(crate) fn is_prompt(&self, request: &Operation) -> bool {
+        request.answered == Some(self.heard_by(request))
+    }
+
     /// The policies about a `topic/channel` that were set during the run.
     pub(crate) fn policies_of(&self, queue: &str) -> impl Iterator<Item = &PolicyChange> {
         let (topic, channel) = queue.split_once('/').unwrap_or_default();
@@ -227,7 +247,7 @@ impl Ledger {
     }
 
     pub(crate) fn attempts_at(&mut self, plan: &Plan, topic: &str) -> &mut Attempts {
-        self.attempts.entry(topic.to_owned()).or_insert_with(|| Attempts::new(topic, &plan.policies))
+        self.attempts.entry(topic.to_owned()).or_insert_with(|| Attempts::new(topic, plan))
     }
 
     pub(crate) fn acknowledge(&mut self, topic: String, publish: Publish) {

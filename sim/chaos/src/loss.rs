@@ -9,6 +9,7 @@
 //! [`Loss::NotCounted`].
 
 mod terms;
+mod versions;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -7,6 +7,7 @@ mod drain;
 mod expire;
 mod images;
 mod outage;
+mod policies;
 mod queues;
 mod safety;
 mod strike;
@@ -144,7 +145,7 @@ impl Nemesis {
         let (board, plan, began) = (&self.board, &self.board.plan, Instant::now());
         board.ledger.lock().began = Some(board.env.wall_ms());
         board.spawn(Observer::new(board).watch());
-        if plan.is_audited {
+        if plan.is_inspected {
             board.spawn(Observer::new(board).consult());
         }
         for topic in &plan.readers {

@@ -14,13 +14,11 @@ use http::{Method, Request, Response};
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use crate::{binary, board::Board, fault::Kind, json::list};
+use crate::{binary, board::Board, fault::Kind, json::list, plan::Plan};
 
 /// How long the nodes may take to find each other.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How often the nodes are asked about their replicas.
-pub(crate) const SAMPLE_MS: u64 = 500;
 const COPIES: &str = "/mesh/copies?nodes=here";
 const BOUNDS: Bounds = Bounds { connect: JOIN_TIMEOUT, answer: JOIN_TIMEOUT, body_max: 256 << 20 };
 
@@ -76,6 +74,11 @@ impl Observer {
         binary::rename_hosts(&self.board, &mut answer);
         Ok(answer)
     }
+}
+
+/// How often the nodes are asked about their replicas. An audit of the clients alone is meant to be cheap.
+pub(crate) const fn sample_ms(plan: &Plan) -> u64 {
+    if plan.is_audited && !plan.is_inspected { 3000 } else { 500 }
 }
 
 fn complete_replicas(copies: &Value) -> usize {

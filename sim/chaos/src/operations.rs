@@ -1,6 +1,6 @@
 //! What an operator has asked the mesh to do with its topics and channels. Pure.
 
-use bruit_policy::Policy;
+use bruit_policy::{Policy, plain_key};
 use http::StatusCode;
 use serde_json::Value;
 
@@ -31,6 +31,9 @@ pub(crate) struct Operation {
     pub(crate) missing: Vec<usize>,
     /// What the operator has seen before a redrive.
     pub(crate) dead_letters: Option<Listing>,
+    /// What a fault sets or declares, without the defaults that the answer calls kept. An empty value removes a policy.
+    pub(crate) policies: Vec<Policy>,
+    pub(crate) is_forced: bool,
 }
 
 /// The messages that a channel was seen to have.
@@ -68,6 +71,7 @@ impl PolicyChange {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verb {
+    /// A declaration is one too.
     Create,
     Delete,
     Empty,
@@ -75,6 +79,8 @@ pub(crate) enum Verb {
     Redrive,
     /// Some messages are taken out of the channel, and it is not known which.
     Skip,
+    /// A policy is set or removed.
+    Set,
 }
 
 impl Verb {
@@ -95,6 +101,8 @@ impl Operation {
             refused: None,
             missing: Vec::new(),
             dead_letters: None,
+            policies: Vec::new(),
+            is_forced: false,
         }
     }
 
@@ -102,6 +110,7 @@ impl Operation {
     pub(crate) fn answer(&mut self, plan: &Plan, status: StatusCode, said: &Value, now: u64) {
         self.answered = status.is_success().then_some(now);
         self.refused = status.is_client_error().then_some(now);
+        self.policies.retain(|policy| said["kept"].get(plain_key(&policy.key)).is_none());
 
         // A node that started during a partition knows the others by their ids at most, so an unknown name may be any.
         let may_be = |host: &str, node: usize| {

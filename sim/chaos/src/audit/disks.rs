@@ -213,6 +213,7 @@ impl DiskAudit {
                 // A publish that a removal may have taken must not use up the FIN of its retry.
                 let excuse = terms.excuse(attempt, publish.sent + publish.defer).or(first_excuse! {
                     !is_followed => NotFollowed,
+                    terms.may_be_dropped_at_first(attempt) => ChangeUnheard,
                     terms.may_repeat(attempt, |_| true) => Deduplicated,
                 });
                 found.judge(Check::Stored, 1);

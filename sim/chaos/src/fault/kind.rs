@@ -34,7 +34,7 @@ pub enum Kind {
     Cancel,
 }
 
-pub(crate) const KINDS: [(&str, Kind); 30] = [
+pub(super) const KINDS: [(&str, Kind); 30] = [
     ("restart", Kind::Restart),
     ("kill", Kind::Kill),
     ("power-off", Kind::PowerOff),

@@ -5,14 +5,18 @@ use std::{
     time::Duration,
 };
 
-use bruit_wire::show_duration;
+use bruit_wire::{parse_duration, show_duration};
 
 use super::{
-    Aim, Api, Beyond, Detail, Fault, KINDS, Kind, Queue, Rate, SQS_CHANNEL, Side, Target, time, unknown,
+    Aim, Api, Beyond, Detail, Fault, Kind, Queue, Rate, SQS_CHANNEL, Side, Target, Variant, policies, time,
+    unknown, verbs,
 };
 
 /// The words with which a clause begins.
-const CLAUSES: [&str; 10] = ["for", "by", "from", "to", "at", "when", "with", "over", "after", "losing"];
+const CLAUSES: [&str; 11] =
+    ["for", "by", "from", "to", "at", "when", "with", "over", "after", "losing", "as"];
+/// How far a clock can be wrong.
+const JUMP_MAX: Duration = Duration::from_secs(365 * 86_400);
 
 /// What the faults of a plan can refer to.
 pub(crate) struct Scope<'a> {
@@ -21,6 +25,8 @@ pub(crate) struct Scope<'a> {
     pub(crate) topics: &'a [String],
     /// As `topic/channel`.
     pub(crate) channels: &'a [String],
+    /// The topics that producers name as `via`.
+    pub(crate) sources: &'a [String],
     pub(crate) length: Duration,
 }
 
@@ -35,7 +41,13 @@ impl Fault {
         let names = each.chain([all]).map(|(name, nodes)| (name, Target::Nodes(nodes))).collect();
         Self::parse(
             text,
-            &Scope { names: &names, topics: &[], channels: &[], length: Duration::from_secs(86_400) },
+            &Scope {
+                names: &names,
+                topics: &[],
+                channels: &[],
+                sources: &[],
+                length: Duration::from_secs(86_400),
+            },
         )
     }
 
@@ -59,22 +71,29 @@ impl Fault {
         let [verb, name, clauses @ ..] = words else {
             return Err("write when, what and whom, such as \"10s kill n1 for 5s\"".to_owned());
         };
-        let kind = KINDS.iter().find(|(known, _)| known == verb).map(|(_, kind)| *kind);
-        let kind = kind.ok_or_else(|| unknown("fault", verb, KINDS.iter().map(|(known, _)| *known)))?;
+        let known = verbs().find(|(known, ..)| known == verb);
+        let (_, kind, variant) =
+            known.ok_or_else(|| unknown("fault", verb, verbs().map(|(known, ..)| known)))?;
         let left = scope.length.checked_sub(at).filter(|left| !left.is_zero());
         let left = left.ok_or_else(|| format!("the plan ends after {}", show_duration(scope.length)))?;
 
-        let target = if kind.is_of_queues() { scope.queue(name)? } else { scope.targets(name)? };
-        if !kind.applies_to(&target) {
+        let target = match variant {
+            Some(Variant::Set) if scope.sources.iter().any(|it| it == name) => {
+                Target::Queue(Queue::named(name))
+            }
+            _ if kind.is_of_queues() => scope.queue(name)?,
+            _ => scope.targets(name)?,
+        };
+        if variant.is_none() && !kind.applies_to(&target) {
             return Err(format!("{verb} does not apply to {name}"));
         }
 
-        let mut fault = Self::new(at, kind, name, target);
+        let mut fault = Self { variant, ..Self::new(at, kind, name, target) };
         fault.lasts = if kind.is_brief() { Duration::ZERO } else { left };
         if kind == Kind::Partition && scope.names.get("all") == Some(&fault.target) {
             fault.beyond = Beyond::EachOther;
         }
-        for (word, value) in split(clauses) {
+        for (word, value) in split(fault.take_policies(clauses)?) {
             if !fault.take_clause(word, &value, scope)? {
                 return Err(format!("{verb} {name} does not take {:?}", format!("{word} {value}").trim()));
             }
@@ -92,16 +111,34 @@ impl Fault {
         Ok(fault)
     }
 
+    /// Read what `set` and `declare` have after `with`, where any word may be part of a value. Return the words before that.
+    fn take_policies<'a>(&mut self, words: &'a [&'a str]) -> Result<&'a [&'a str], String> {
+        let Some(variant @ (Variant::Declare | Variant::Set)) = self.variant else { return Ok(words) };
+        let (before, clause) =
+            words.split_at(words.iter().position(|it| *it == "with").unwrap_or(words.len()));
+        if let [_, assignments @ ..] = clause {
+            self.policies = policies::parse(variant, &self.name, &assignments.join(" "))?;
+        }
+        if variant == Variant::Set && self.policies.len() != 1 {
+            return Err(format!("name one policy, as in \"set {} with NAME=VALUE\"", self.name));
+        }
+        Ok(before)
+    }
+
     /// Apply a clause. Return false if this fault takes no such clause.
     fn take_clause(&mut self, word: &str, value: &str, scope: &Scope<'_>) -> Result<bool, String> {
         let is_of_nodes = matches!(self.target, Target::Nodes(_) | Target::AnyNode);
+        let is_declaration = self.variant == Some(Variant::Declare);
         match (word, value) {
             (_, "") => return Ok(false),
             ("for", lasts) if self.kind.takes_for() => self.lasts = time(lasts)?,
-            ("by", by) if self.kind.takes_by() => {
-                let back = by.strip_prefix('-').filter(|_| self.kind == Kind::Clock);
-                (self.by, self.is_backwards) = (time(back.unwrap_or(by))?, back.is_some());
+            ("as", "new") if is_declaration && self.name.contains('/') => self.kind = Kind::Create,
+            ("by", "force") if is_declaration => self.is_forced = true,
+            ("by", by) if self.kind == Kind::Clock => {
+                let back = by.strip_prefix('-');
+                (self.by, self.is_backwards) = (jump(back.unwrap_or(by))?, back.is_some());
             }
+            ("by", by) if self.kind.takes_by() => self.by = time(by)?,
             ("from" | "to", other) if self.kind == Kind::Partition && !self.nodes().is_empty() => {
                 let side = scope.side(other)?;
                 if side.nodes.len() == 1 && side.nodes == self.nodes() {
@@ -120,6 +157,7 @@ impl Fault {
                 let percent = percent.filter(|percent| (1..=100).contains(percent));
                 self.losing = percent.ok_or("write a whole percentage, such as \"losing 5%\"")?;
             }
+            ("over", _) if is_declaration => return Ok(false),
             ("over", "nsq") if self.kind == Kind::Create => self.over = Api::Nsq,
             ("over", "sqs") if matches!(self.kind, Kind::Create | Kind::Empty | Kind::Delete) => {
                 if Queue::named(&self.name).channel.as_deref() != Some(SQS_CHANNEL) {
@@ -186,6 +224,11 @@ impl Scope<'_> {
     }
 }
 
+fn jump(text: &str) -> Result<Duration, String> {
+    let jump = parse_duration(text).ok().filter(|jump| *jump <= JUMP_MAX);
+    jump.ok_or_else(|| format!("{text} is not a time of up to 365d with a unit, such as 30s"))
+}
+
 /// The time at which a line begins, and its other words. A space may come before the unit.
 fn beginning<'a>(words: &'a [&'a str]) -> Result<(Duration, &'a [&'a str]), String> {
     let is_number = |word: &str| word.starts_with(|c: char| c.is_ascii_digit());
@@ -200,7 +243,7 @@ fn beginning<'a>(words: &'a [&'a str]) -> Result<(Duration, &'a [&'a str]), Stri
 
 /// The words of the first fault, and those behind its `then`. A node may have that name, but no verb follows a node.
 fn split_at_then<'a>(words: &'a [&'a str]) -> (&'a [&'a str], &'a [&'a str]) {
-    let joins = |pair: &[&str]| pair[0] == "then" && KINDS.iter().any(|(verb, _)| *verb == pair[1]);
+    let joins = |pair: &[&str]| pair[0] == "then" && verbs().any(|(verb, ..)| verb == pair[1]);
     words.windows(2).position(joins).map_or((words, &[]), |at| (&words[..at], &words[at + 1..]))
 }
 
@@ -232,6 +275,7 @@ mod tests {
             "1s empty t/c at n1 then redrive t/c at n2 then publish t",
             "1s delete t/sqs at n1 over sqs for 2s then create t/sqs over nsq",
             "1s expire t/c at n3 after 1h",
+            "1s declare t/c at n2 as new by force with only=json:/to = a,b then set t/c with only=",
             "1s add n2,n3 from n1",
             "1s delay all losing 5% for 3s",
         ] {
@@ -243,6 +287,13 @@ mod tests {
             ("empty t/c over sqs", "an SQS queue is"),
             ("empty t/c over nsq", "does not take"),
             ("add n2 from n2", "one other node"),
+            ("set t/c", "name one policy"),
+            ("set t/c with rate=1/s", "cannot change rate"),
+            ("set t/c by force with only=", "does not take"),
+            ("set t with route:u=otherwise", "route:u=all"),
+            ("declare t/c with only", "NAME=VALUE"),
+            ("declare t as new", "does not take"),
+            ("clock n1 by -400d", "up to 365d"),
             ("create t", "does not apply"),
             ("delay all losing 101%", "percentage"),
         ] {

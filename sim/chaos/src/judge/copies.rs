@@ -4,7 +4,7 @@ use super::Run;
 use crate::{
     fault::Kind,
     ledger::{Event, Ledger},
-    observer::SAMPLE_MS,
+    observer::sample_ms,
     plan::{Plan, topic_of},
     report::Report,
     waits::is_lasting,
@@ -26,7 +26,7 @@ impl Report {
             for &(at_ms, messages) in &ledger.on_one_disk {
                 let most = &mut series[((at_ms / axis.step_ms) as usize).min(axis.steps - 1)];
                 *most = (messages * self.bundle).max(*most);
-                self.on_one_disk_ms += if messages > 0 { SAMPLE_MS } else { 0 };
+                self.on_one_disk_ms += if messages > 0 { sample_ms(plan) } else { 0 };
             }
             let text = "every message is on two disks again";
             let recoveries = recoveries(plan, ledger, &self.timeline.faults);

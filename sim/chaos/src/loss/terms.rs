@@ -9,12 +9,13 @@
 //!
 //! Only the last removal matters, since it may take all that came before. All times are those of the one clock that the
 //! clients share. No node's clock counts, nor the time that news takes to spread, nor any fault, except for which of
-//! two repeats [arrives first](unrouted).
+//! two repeats [arrives first](unrouted), and which of two [policies](super::versions) wins.
 
 use std::{collections::BTreeSet, ops::RangeInclusive};
 
 use bruit_policy::{DEAD_SUFFIX, Policy, span};
 
+use super::versions::{Filter, Versions};
 use crate::{
     attempts::{Attempt, Attempts},
     excuse::{Excuse, first_excuse},
@@ -41,8 +42,10 @@ pub(crate) struct Terms<'a> {
     expired: Option<u64>,
     /// The same, while a node that was out of reach still showed the policy.
     expired_out_of_reach: Option<u64>,
-    /// The patterns of its policy `only`, and of that of its dead letters.
-    filters: Vec<String>,
+    /// The values of its policy `only`, and of that of its dead letters.
+    filters: Vec<Filter>,
+    /// When the route that brings its messages was added, if a fault does that.
+    routed: Option<u64>,
     /// The deletions of its topic that have reached all nodes.
     topic_deletions: Vec<&'a Operation>,
     /// See [`unrouted`].
@@ -58,7 +61,7 @@ impl<'a> Terms<'a> {
         let operations = Vec::from_iter(operations);
 
         let removed = operations.iter().filter(|it| it.verb.removes()).map(|it| it.over()).max();
-        let policies = both.iter().flat_map(|queue| plan.policies_of(queue));
+        let (versions, topic) = (Versions { plan, ledger }, topic_of(queue));
         let expired = |end: End| both.iter().filter_map(|queue| expired(plan, ledger, queue, now, end)).max();
         let deletes_topic =
             |it: &&Operation| it.verb == Verb::Delete && it.channel.is_none() && it.missing.is_empty();
@@ -72,9 +75,10 @@ impl<'a> Terms<'a> {
                 .unwrap_or_default(),
             expired: expired(|next| next.answered),
             expired_out_of_reach: expired(|next| next.shown),
-            filters: policies.filter(|it| it.key == "only").map(|it| it.pattern).collect(),
-            unrouted: unrouted(plan, ledger, topic_of(queue)),
-            attempts: ledger.attempts.get(topic_of(queue)),
+            filters: both.iter().flat_map(|queue| versions.filters(queue)).collect(),
+            routed: plan.sources(topic).filter_map(|source| versions.unrouted_until(source, topic)).max(),
+            unrouted: unrouted(plan, ledger, topic),
+            attempts: ledger.attempts.get(topic),
         }
     }
 
@@ -101,18 +105,28 @@ impl<'a> Terms<'a> {
             Some(Excuse::BeforeCreation)
         } else if is_before(self.created) {
             Some(Excuse::SubscriptionCutShort)
+        } else if is_before(self.routed) {
+            Some(Excuse::BeforeRoute)
         } else {
             self.excuse_by_policy(attempt, due)
         }
     }
 
     pub(crate) fn excuse_by_policy(&self, attempt: Attempt, due: u64) -> Option<Excuse> {
-        let rejects = |pattern: &String| self.attempts.is_some_and(|all| all.is_rejected(attempt, pattern));
         first_excuse! {
-            self.filters.iter().any(rejects) => Filtered,
+            self.filters.iter().any(|it| attempt.sent <= it.until && self.rejects(it, attempt)) => Filtered,
             Some(due) <= self.expired => Expired,
             Some(due) <= self.expired_out_of_reach => ExpiredOutOfReach,
         }
+    }
+
+    /// Whether a node may drop a message by an outdated filter at first, and deliver it when it hears of the change.
+    pub(crate) fn may_be_dropped_at_first(&self, attempt: Attempt) -> bool {
+        self.filters.iter().any(|it| attempt.sent <= it.heard_by && self.rejects(it, attempt))
+    }
+
+    fn rejects(&self, filter: &Filter, attempt: Attempt) -> bool {
+        self.attempts.is_some_and(|all| filter.conditions.iter().all(|value| all.is_rejected(attempt, value)))
     }
 
     /// Whether a message may have been dropped as the repeat of one whose body `is_found`, or that is excused itself.
@@ -208,7 +222,7 @@ fn redriven(ledger: &Ledger, operations: &[&Operation], queue: &str, removed: u6
         Verb::Redrive => it.sent <= removed,
         Verb::Delete => true,
         Verb::Empty | Verb::Skip => !it.is_about(queue),
-        Verb::Create | Verb::Replay => false,
+        Verb::Create | Verb::Replay | Verb::Set => false,
     };
     let taken = operations.iter().filter(|it| takes_dead_letters(it)).map(|it| it.over()).max();
 

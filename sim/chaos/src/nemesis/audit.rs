@@ -12,8 +12,8 @@ impl Nemesis {
     pub async fn audit(&self, disks: &mut dyn Disks) {
         let (listener, mut news) = mpsc::unbounded_channel();
         match &mut self.board.ledger.lock().evidence {
-            Some(evidence) => evidence.listener = Some(listener),
-            None => return,
+            Some(evidence) if self.board.plan.is_inspected => evidence.listener = Some(listener),
+            _ => return,
         }
         let (mut audit, mut ticks) = (DiskAudit::default(), interval(Duration::from_millis(INTERVAL_MS)));
         loop {

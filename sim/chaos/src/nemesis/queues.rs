@@ -2,13 +2,13 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use bruit_access::http_client::escaped;
 use bruit_policy::DEAD_SUFFIX;
 use futures_util::future::join_all;
 use http::Method;
 use rand::seq::IndexedRandom;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     binary,
-    fault::{Api, Fault, Kind, Queue},
+    fault::{Api, Fault, Kind, Queue, Variant},
     json::{list, text},
     leftovers,
     load::{self, Publisher},
@@ -71,6 +71,8 @@ impl Nemesis {
             };
             let queue = Queue::named(&step.name);
             let outcome = match step.kind {
+                _ if step.variant == Some(Variant::Declare) => self.declare(step, node).await,
+                _ if step.variant == Some(Variant::Set) => self.set(step, node).await,
                 Kind::Publish => {
                     Ok(self.publish_everywhere(&queue.topic, &format!("{position}.{place}")).await)
                 }
@@ -144,9 +146,12 @@ impl Nemesis {
         [Queue::named(name)].into_iter().chain(channels.map(|queue| Queue::named(queue)))
     }
 
-    /// Create a queue as the plan has it: a topic with its channels, and paused if it was.
+    /// Create a queue as the plan has it: a topic with its channels, with its defaults, and paused if it was.
     async fn make_again(&self, strike: &Strike<'_>, deletion: &Fault) -> Result<()> {
         for queue in self.with_channels(strike, &deletion.name) {
+            for target in self.board.plan.lasting_defaults(&queue.name()) {
+                self.insist(strike, deletion, async |node| self.post_at(node, target).await).await?;
+            }
             self.insist(strike, deletion, async |node| self.create(&queue, deletion.over, node).await)
                 .await?;
         }
@@ -163,10 +168,7 @@ impl Nemesis {
 
     /// Send what `bruit import` would for a mesh that differs in everything: the plan's policies and routes, then a topic's names.
     async fn import(&self, strike: &Strike<'_>, topic: &str, node: usize) -> Result<Unreached> {
-        // An age limit has a fault of its own, which keeps the record of its changes.
-        let is_policy =
-            |target: &&String| target.starts_with("/policies/") && !target.contains("&key=expire&");
-        for target in self.board.plan.setup.iter().filter(is_policy) {
+        for target in self.board.plan.lasting_policies() {
             self.post_at(node, target).await?;
         }
         let mut unreached = BTreeSet::new();
@@ -195,7 +197,6 @@ impl Nemesis {
         Ok(Unreached::new())
     }
 
-    /// Send a request, and keep the ledger's record of it.
     async fn request(
         &self,
         verb: Verb,
@@ -212,16 +213,27 @@ impl Nemesis {
             Verb::Skip => format!("/messages/finish?{}", queue.query()),
             Verb::Replay => format!("/messages/give?{}", queue.query()),
             Verb::Redrive => format!("/messages/give?{}&out_of={channel}{DEAD_SUFFIX}", queue.query()),
+            Verb::Set => bail!("no policy is named"),
         } + "&format=json";
-        let process = self.process_of(node).context("it is not running")?;
         let operation =
             Operation { dead_letters, ..Operation::new(verb, queue.clone(), node, self.board.clock()) };
+        self.send(operation, &target).await
+    }
+
+    /// Send a request, and keep the ledger's record of it.
+    pub(super) async fn send(&self, operation: Operation, target: &str) -> Result<Unreached> {
+        let process = self.process_of(operation.node).context("it is not running")?;
+        let is_of_policies = !operation.policies.is_empty();
         let index = self.board.ledger.lock().ask(operation);
 
         let observer = Observer::new(&self.board);
-        let answer = timeout(PATIENCE, observer.exchange(Method::POST, process.http, &target)).await;
+        let answer = timeout(PATIENCE, observer.exchange(Method::POST, process.http, target)).await;
         let answer = answer.ok().context("there is no response")??;
-        let mut said = serde_json::from_slice(answer.body()).unwrap_or_default();
+        let mut said = Value::Object(serde_json::from_slice(answer.body()).unwrap_or_default());
+        // These responses leave out an empty list.
+        if is_of_policies && said["missing"].is_null() {
+            said["missing"] = json!([]);
+        }
         binary::rename_hosts(&self.board, &mut said);
 
         let now = self.board.clock();

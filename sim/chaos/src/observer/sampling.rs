@@ -13,7 +13,7 @@ use http::Method;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use super::{COPIES, Observer, SAMPLE_MS, complete_replicas};
+use super::{COPIES, Observer, complete_replicas, sample_ms};
 use crate::{
     audit::INTERVAL_MS,
     board::Addresses,
@@ -32,7 +32,7 @@ impl Observer {
         // The owners that each process was last seen to serve.
         let mut served: BTreeMap<usize, (Addresses, BTreeSet<String>)> = BTreeMap::new();
         loop {
-            sleep(Duration::from_millis(SAMPLE_MS)).await;
+            sleep(Duration::from_millis(sample_ms(&self.board.plan))).await;
             let running = self.board.now.lock().running.clone();
             let ask =
                 |process: &Addresses| timeout(SAMPLE_TIMEOUT, self.ask(Method::GET, process.http, COPIES));

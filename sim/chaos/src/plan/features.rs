@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bruit_policy::{STORE, is_route};
 
 use super::{Plan, Protocol, is_fifo, topic_of};
-use crate::fault::{Fault, KINDS};
+use crate::fault::{Fault, verbs};
 
 const PRODUCERS: [(&str, Protocol); 3] =
     [("nsq producer", Protocol::Nsq), ("http producer", Protocol::Http), ("sqs producer", Protocol::Sqs)];
@@ -46,10 +46,12 @@ impl Plan {
         });
         let others = OF_TOPICS.map(|(name, uses)| (name, uses(self, topic)));
 
-        let commands = KINDS.iter().filter(|(_, kind)| kind.is_of_queues()).map(|(verb, kind)| {
-            let mut requests = self.faults.iter().flat_map(Fault::steps);
-            (format!("{verb} command"), requests.any(|it| it.kind == *kind && it.is_about(queue)))
-        });
+        let commands = verbs().filter(|(_, kind, variant)| kind.is_of_queues() && variant.is_none()).map(
+            |(verb, ..)| {
+                let mut requests = self.faults.iter().flat_map(Fault::steps);
+                (format!("{verb} command"), requests.any(|it| it.verb() == verb && it.is_about(queue)))
+            },
+        );
         let named = policies.into_iter().chain(producers).chain(consumers).chain(others);
         named.map(|(name, is_used)| (name.to_owned(), is_used)).chain(commands).collect()
     }

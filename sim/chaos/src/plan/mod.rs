@@ -1,5 +1,6 @@
 //! The plan: a mesh, its load, what fails when, and what the user expects.
 
+mod changes;
 mod features;
 mod keys;
 mod nodes;
@@ -56,6 +57,8 @@ pub struct Plan {
     pub(crate) mode: Mode,
     /// Whether the mesh itself is checked, and not only what clients get.
     pub(crate) is_audited: bool,
+    /// Whether that audit also reads the disks and asks `bruit doctor`, every few seconds.
+    pub(crate) is_inspected: bool,
     /// The topics that exist from the start.
     pub(crate) topics: Vec<String>,
     /// Its channels, as `topic/channel`. They exist from the start, unless a fault is to create them.
@@ -189,7 +192,12 @@ impl Plan {
             kind.harms_disk()
                 || matches!(kind, Kind::Clone | Kind::Empty | Kind::Delete | Kind::Skip | Kind::Cancel)
         };
-        self.faults.iter().flat_map(Fault::steps).any(|fault| harms(fault.kind) || fault.original().is_some())
+        self.changes().next().is_some()
+            || self
+                .faults
+                .iter()
+                .flat_map(Fault::steps)
+                .any(|fault| harms(fault.kind) || fault.original().is_some())
     }
 
     /// When a fault creates a `topic/channel` that does not exist until then. One that is deleted first is only made again.

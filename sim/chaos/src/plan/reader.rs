@@ -101,7 +101,7 @@ impl<'a> Reader<'a> {
         self.plan.settle = self.field(&top, "settle", time).unwrap_or(Duration::from_secs(30));
         self.plan.names_settle = top.contains_key("settle");
         self.plan.seed = self.field(&top, "seed", number(0..=u64::MAX));
-        self.plan.is_audited = self.field(&top, "audit", switch).unwrap_or(false);
+        (self.plan.is_audited, self.plan.is_inspected) = self.field(&top, "audit", audit).unwrap_or_default();
         self.nodes(part("nodes"));
         self.hosts(part("hosts"));
         self.own_hosts(part("hosts"));
@@ -526,6 +526,14 @@ fn items<'a>(value: &'a Value<'a>) -> &'a [Value<'a>] {
 
 fn switch(text: &str) -> Result<bool, String> {
     text.parse().map_err(|_| "write true or false".to_owned())
+}
+
+/// Whether there is an audit, and whether it goes beyond what clients see.
+fn audit(text: &str) -> Result<(bool, bool), String> {
+    match text {
+        "clients" => Ok((true, false)),
+        _ => switch(text).map(|is_on| (is_on, is_on)).map_err(|problem| problem + ", or \"clients\""),
+    }
 }
 
 /// Parse a percentage.

@@ -185,6 +185,7 @@ impl Overtaking<'_> {
             lapse(schedule, &(sent..=self.at)).or(first_excuse! {
                 may_be_on_absent_disk(schedule, topic, &(sent..=publish.answered), self.at) => AbsentDisk,
                 self.may_be_another_attempt(&terms) => OtherAttempt,
+                terms.may_be_dropped_at_first(self.attempt()) => ChangeUnheard,
             })
         })
     }

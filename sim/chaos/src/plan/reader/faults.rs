@@ -42,8 +42,14 @@ impl<'a> Reader<'a> {
         if plan.faults.len() == FAULTS_MAX {
             return Err(format!("a plan has at most {FAULTS_MAX} faults"));
         }
-        let scope =
-            Scope { names: &self.names, topics: &plan.topics, channels: &plan.channels, length: plan.length };
+        let sources = &Vec::from_iter(plan.producers.iter().map(|it| it.via.clone()));
+        let scope = Scope {
+            names: &self.names,
+            topics: &plan.topics,
+            channels: &plan.channels,
+            sources,
+            length: plan.length,
+        };
         let fault = Fault::parse(text, &scope)?;
 
         if let Some(other) = plan.faults.iter().find(|other| fault.surely_clashes_with(other)) {

@@ -1,0 +1,38 @@
+//! The verbs that have no [`Kind`] of their own. Pure.
+//!
+//! Programs may match `Kind` in full, so it cannot grow. A new verb gets a row here, and counts as the kind that it is most like.
+//! It inherits that kind's clauses and what the checks allow for it. Code that has to tell them apart asks for the [`Variant`].
+
+use super::kind::{KINDS, Kind};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Variant {
+    Declare,
+    Set,
+}
+
+const VARIANTS: [(&str, Kind, Variant); 2] =
+    [("declare", Kind::Import, Variant::Declare), ("set", Kind::Import, Variant::Set)];
+
+/// Every verb of a plan's faults.
+pub(crate) fn verbs() -> impl Iterator<Item = (&'static str, Kind, Option<Variant>)> {
+    let variants = VARIANTS.map(|(verb, kind, variant)| (verb, kind, Some(variant)));
+    KINDS.into_iter().map(|(verb, kind)| (verb, kind, None)).chain(variants)
+}
+
+impl Variant {
+    /// What happens to its target, as the end of a sentence.
+    pub(super) const fn predicate(self) -> &'static str {
+        match self {
+            Self::Declare => "is declared",
+            Self::Set => "gets another policy",
+        }
+    }
+
+    /// What a client should do about it.
+    pub(super) const fn advice(self) -> &'static str {
+        match self {
+            Self::Declare | Self::Set => "A stricter filter also drops messages that are waiting.",
+        }
+    }
+}
