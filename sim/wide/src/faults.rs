@@ -15,6 +15,8 @@ pub(crate) enum Size {
     Short,
     /// See [`storage`](crate::storage).
     Storage,
+    /// See [`narrow`](crate::narrow).
+    Narrow,
 }
 
 /// The one kind of request that some plans are about. They make it for every channel, and have only two kinds of faults.

@@ -11,6 +11,7 @@ mod combined;
 mod damaged;
 mod faults;
 mod mesh;
+mod narrow;
 mod pairs;
 mod paths;
 #[cfg(test)]
@@ -43,6 +44,9 @@ struct Cli {
     /// Draw plans about disks: damage, clones, and crashes while segments are regrouped and cleaned.
     #[arg(long, conflicts_with_all = ["file", "short"])]
     storage: bool,
+    /// Draw tiny plans about changes to channels, routes and policies that a node hears of late.
+    #[arg(long, conflicts_with_all = ["file", "short", "storage"])]
+    narrow: bool,
     /// Shrink the failure of this check, instead of the first one.
     #[arg(long, conflicts_with = "seeds")]
     check: Option<String>,
@@ -75,9 +79,10 @@ fn main() -> ExitCode {
 /// Return whether all is well.
 fn run(cli: &Cli) -> Result<bool> {
     let seed = cli.seeds.first();
-    let size = match (cli.short, cli.storage) {
-        (true, _) => Size::Short,
-        (_, true) => Size::Storage,
+    let size = match (cli.short, cli.storage, cli.narrow) {
+        (true, ..) => Size::Short,
+        (_, true, _) => Size::Storage,
+        (.., true) => Size::Narrow,
         _ => Size::Full,
     };
     if let Some(hosts) = cli.print {

@@ -11,7 +11,7 @@ pub(crate) use crate::faults::Size;
 use crate::{
     clones, combined, damaged,
     faults::{self, Focus, Targets},
-    storage,
+    narrow, storage,
 };
 
 /// What a plan is drawn for.
@@ -49,6 +49,9 @@ pub(crate) fn plan(seed: u64, size: Size) -> Result<Plan> {
 
 /// The text of a seed's plan. Only real hosts can run the binary of an `older` release.
 pub(crate) fn draw(seed: u64, size: Size, hosts: Hosts, older: Option<&Path>) -> String {
+    if size == Size::Narrow {
+        return narrow::draw(seed);
+    }
     if size == Size::Storage {
         return match seed % 4 {
             0 => clones::draw(seed),
@@ -135,8 +138,8 @@ impl Draft {
     /// How long the faults go on. A run costs about its length times its nodes, and only a long one outlasts their slowest timers.
     fn length_s(&mut self) -> u64 {
         match (self.size, self.is_large()) {
-            (Size::Short | Size::Storage, true) => 10,
-            (Size::Short | Size::Storage, false) => 30,
+            (Size::Short | Size::Storage | Size::Narrow, true) => 10,
+            (Size::Short | Size::Storage | Size::Narrow, false) => 30,
             _ if self.hosts == Hosts::Real => 150,
             (Size::Full, true) => 40,
             _ if self.targets.focus.is_some() => 60,

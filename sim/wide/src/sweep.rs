@@ -109,7 +109,7 @@ impl Totals {
                 let first = Vec::from_iter(seeds.iter().take(NAMED).map(u64::to_string)).join(" ");
                 text += &format!("{:5}  {check:15} {first}\n", seeds.len());
             }
-            text += "shrink one: cargo run --bin bruit-wide -- [--short|--storage] --seed SEED --check CHECK --out FOLDER\n";
+            text += "shrink one: cargo run --bin bruit-wide -- [--short|--storage|--narrow] --seed SEED --check CHECK --out FOLDER\n";
         }
         text.extend(
             self.missed().iter().map(|path| format!("FAILED: no seed has reached this path: {path}\n")),
