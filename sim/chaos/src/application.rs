@@ -140,7 +140,7 @@ pub(crate) async fn serve<F: Future<Output = ()>>(
     board.ledger.lock().channel(&consumer.queue);
 
     loop {
-        let idling = Idling::begin(board, consumer);
+        let idling = Idling::begin(board, consumer, None);
         let Call { message, reply } = calls.lock().await.recv().await.context("the run is over")?;
         drop(idling);
         let (fails, now) = (fails(board, consumer, &message), board.clock());

@@ -3,12 +3,12 @@
 //! Bodies and headers are not kept, so those policies are tried on a message as it passes.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     hash::{DefaultHasher, Hasher},
     sync::Arc,
 };
 
-use bruit_policy::{Dedupe, Only, Order, Policies, Sort};
+use bruit_policy::{Dedupe, Only, Order, Sort};
 use bruit_wire::nsq::Content;
 
 use crate::plan::Plan;
@@ -21,7 +21,10 @@ pub(crate) struct Attempts {
     orders: Vec<(String, Order)>,
     /// The same for `priority`.
     priorities: Vec<(String, Sort)>,
-    dedupe: Option<Arc<Dedupe>>,
+    /// Each value that `dedupe` has during the run.
+    dedupes: Vec<Arc<Dedupe>>,
+    /// For how long a key counts under all of them. `None` if there is a time without the policy, or with another key.
+    lasting_ms: Option<u64>,
     all: BTreeMap<Attempt, Marks>,
     /// The attempts that have the same key, in the order in which they were sent.
     by_key: BTreeMap<u64, Vec<Attempt>>,
@@ -62,7 +65,9 @@ struct Marks {
     answered: Option<u64>,
     /// The positions of the filters that it does not pass.
     rejected_by: Vec<usize>,
+    /// The key that nodes have to recognise, and all that they may.
     key: Option<DedupeKey>,
+    possible_keys: Vec<DedupeKey>,
     group: Option<u64>,
     /// The hash of its key for each of the orders. Empty if it is deferred, and so has no place in any.
     lines: Vec<Option<u64>>,
@@ -77,13 +82,15 @@ impl Attempts {
         let matching = policies.iter().filter(|it| it.matches_topic(topic));
         let orders = matching.clone().filter(|it| it.key == "order");
         let priorities = matching.clone().filter(|it| it.key == "priority");
+        let dedupes = Vec::from_iter(plan.stages(topic, "dedupe").map(|it| it.dedupe(topic)));
         Self {
             priorities: priorities
                 .filter_map(|it| Some((it.pattern.clone(), Sort::Priority(it.message_key()?))))
                 .collect(),
             orders: orders.filter_map(|it| Some((it.pattern.clone(), Order::parse(&it.value)?))).collect(),
             filters: matching.chain(changes).filter_map(|it| Some((it.value.clone(), it.only()?))).collect(),
-            dedupe: Policies::new(policies.iter().cloned()).dedupe(topic),
+            lasting_ms: lasting_ms(&dedupes),
+            dedupes: dedupes.into_iter().flatten().collect(),
             all: BTreeMap::new(),
             by_key: BTreeMap::new(),
         }
@@ -92,16 +99,20 @@ impl Attempts {
     /// Record a message, and return its fingerprint. It is deferred by `defer` ms.
     pub(crate) fn add(&mut self, content: Content<'_>, fifo: Option<FifoKeys>, sent: u64, defer: u64) -> u64 {
         let attempt = Attempt { body: fingerprint(content.body), sent };
-        let key = fifo.map(|it| it.dedupe).or_else(|| {
-            let dedupe = self.dedupe.as_ref()?;
+        let read = |dedupe: &Arc<Dedupe>| {
             Some(DedupeKey { hash: fingerprint(&dedupe.key.read(content)?), within_ms: dedupe.within })
-        });
-        if let Some(key) = key {
-            self.by_key.entry(key.hash).or_default().push(attempt);
+        };
+        let keys = fifo.map_or_else(|| self.dedupes.iter().filter_map(read).collect(), |it| vec![it.dedupe]);
+        let key = fifo
+            .map(|it| it.dedupe)
+            .or_else(|| Some(DedupeKey { within_ms: self.lasting_ms?, ..*keys.first()? }));
+        for hash in BTreeSet::from_iter(keys.iter().map(|key| key.hash)) {
+            self.by_key.entry(hash).or_default().push(attempt);
         }
 
         let marks = self.all.entry(attempt).or_default();
         marks.key = key;
+        marks.possible_keys = keys;
         marks.group = fifo.map(|it| it.group);
         if defer == 0 {
             marks.lines = self.orders.iter().map(|(_, order)| order.key_hash(content)).collect();
@@ -172,19 +183,27 @@ impl Attempts {
         arrival: u64,
         holds: impl Fn(Attempt) -> bool,
     ) -> bool {
-        let Some(&Marks { key: Some(key), answered: Some(answered), .. }) = self.all.get(&attempt) else {
+        let Some(Marks { possible_keys, answered: Some(answered), .. }) = self.all.get(&attempt) else {
             return false;
         };
-        let same = &self.by_key[&key.hash];
-        let earlier = &same[..same.partition_point(|other| other.sent <= answered.max(arrival))];
-        let own = earlier.iter().rposition(|other| *other == attempt);
+        possible_keys.iter().any(|key| {
+            let same = &self.by_key[&key.hash];
+            let earlier = &same[..same.partition_point(|other| other.sent <= arrival.max(*answered))];
+            let own = earlier.iter().rposition(|other| *other == attempt);
 
-        // One that got no answer may have been stored at any time.
-        let is_remembered =
-            |other| self.all[other].answered.is_none_or(|stored| attempt.sent <= stored + key.within_ms);
-        let mut others = earlier.iter().enumerate().rev().filter(|(at, _)| Some(*at) != own);
-        others.any(|(_, other)| is_remembered(other) && holds(*other))
+            // One that got no answer may have been stored at any time.
+            let is_remembered =
+                |other| self.all[other].answered.is_none_or(|stored| attempt.sent <= stored + key.within_ms);
+            let mut others = earlier.iter().enumerate().rev().filter(|(at, _)| Some(*at) != own);
+            others.any(|(_, other)| is_remembered(other) && holds(*other))
+        })
     }
+}
+
+/// The shortest window of some values of `dedupe`, if all read the same key.
+fn lasting_ms(dedupes: &[Option<Arc<Dedupe>>]) -> Option<u64> {
+    let first = dedupes.first()?.as_ref()?;
+    dedupes.iter().map(|it| it.as_ref().filter(|it| it.key == first.key).map(|it| it.within)).min()?
 }
 
 /// A publisher learns no id, so its messages are recognised by their bodies.

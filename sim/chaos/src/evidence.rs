@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bruit_policy::Policy;
 use serde_json::Value;
 use tokio::sync::mpsc::UnboundedSender;
 
@@ -39,12 +40,16 @@ pub(crate) struct Evidence {
     pub(crate) read: BTreeMap<String, Read>,
     /// By their beginning and the consumer's name.
     pub(crate) idle: BTreeMap<(u64, String), Idle>,
+    /// By the name of each node: what it lists in the end of the policies that faults have changed.
+    pub(crate) policies: BTreeMap<String, Vec<Policy>>,
 }
 
 /// A time in which one of the plan's consumers held no message, and asked for one.
 pub(crate) struct Idle {
     pub(crate) queue: String,
     pub(crate) protocol: Protocol,
+    /// Where it has asked. `None` if it is pushed to, or a sidecar chooses.
+    pub(crate) node: Option<usize>,
     pub(crate) until: u64,
 }
 

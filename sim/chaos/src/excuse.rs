@@ -124,6 +124,8 @@ pub enum Excuse {
     BeforeRoute,
     /// A node may not have heard yet that the channel's filter was relaxed.
     ChangeUnheard,
+    /// A request has made it due.
+    Promoted,
 }
 
 /// The first [`Excuse`] whose condition holds, if any. Later conditions are not evaluated.

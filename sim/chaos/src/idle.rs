@@ -15,9 +15,10 @@ pub(crate) struct Idling<'a> {
 
 impl<'a> Idling<'a> {
     /// `None` unless the run is audited.
-    pub(crate) fn begin(board: &'a Board, consumer: &'a Consumer) -> Option<Self> {
+    pub(crate) fn begin(board: &'a Board, consumer: &'a Consumer, node: Option<usize>) -> Option<Self> {
+        let node = node.filter(|_| !consumer.has_sidecar);
         let since = board.plan.is_audited.then(|| board.clock())?;
-        let idle = Idle { queue: consumer.queue.clone(), protocol: consumer.protocol, until: u64::MAX };
+        let idle = Idle { queue: consumer.queue.clone(), protocol: consumer.protocol, node, until: u64::MAX };
         board.ledger.lock().evidence.as_mut()?.idle.insert((since, consumer.name.clone()), idle);
         Some(Self { board, consumer, since })
     }

@@ -285,7 +285,7 @@ async fn consume_at<F: Future<Output = ()>>(
     // A bundle waits for the whole bundle before it, where a message would have waited for one message.
     let blur_ms = consumer.takes.mul_f64((board.plan.bundle() - 1) as f64).as_millis() as u64;
     loop {
-        let idling = Idling::begin(board, consumer);
+        let idling = Idling::begin(board, consumer, Some(node));
         let (kind, payload) = connection.next(TIMEOUT).await?;
         drop(idling);
         if kind != FrameType::Message as u32 {

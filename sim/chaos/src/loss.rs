@@ -197,6 +197,7 @@ fn witness<'a>(plan: &'a Plan, ledger: &Ledger, queue: &str) -> Option<&'a Strin
         plan.begins_with(channel)
             && plan.keeps_consuming(channel)
             && plan.policies_of(channel).iter().all(|policy| !policy.pattern.contains('/'))
+            && plan.changes_of(channel, "only").next().is_none()
             && ledger.policies_of(channel).next().is_none()
             && !ledger.operations.iter().any(|it| it.verb.removes() && it.is_about(channel))
     };

@@ -205,7 +205,9 @@ impl Nemesis {
         let now = self.board.clock();
         self.board.ledger.lock().ended = Some(now);
         self.examiner().wait_for_stranded(cut_short).await;
-        Observer::new(&self.board).settle(cut_short).await
+        let observer = Observer::new(&self.board);
+        observer.compare_policies(cut_short).await?;
+        observer.settle(cut_short).await
     }
 
     /// What looks at the consumers once the faults are over.

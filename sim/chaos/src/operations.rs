@@ -81,6 +81,7 @@ pub(crate) enum Verb {
     Skip,
     /// A policy is set or removed.
     Set,
+    Promote,
 }
 
 impl Verb {

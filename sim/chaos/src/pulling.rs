@@ -43,7 +43,7 @@ pub(crate) async fn pull_at<F: Future<Output = ()>>(
 
     let mut idling = None;
     loop {
-        idling = idling.or_else(|| Idling::begin(board, consumer));
+        idling = idling.or_else(|| Idling::begin(board, consumer, Some(node)));
         let sent = board.clock();
         let pulled =
             post(node, "/pull", format!("n={}&wait=3s", consumer.ready.min(BATCH_MAX)), TIMEOUT).await?;

@@ -7,7 +7,7 @@ use bruit_wire::nsq::MessageView;
 use crate::{
     attempts::{DedupeKey, FifoKeys},
     evidence::Evidence,
-    fault::Queue,
+    fault::{Fault, Queue, Variant},
     ledger::{Id, Ledger, Outage, Party, Publish, fingerprint},
     operations::{Operation, Verb},
     plan::{Mode, Plan},
@@ -36,6 +36,7 @@ impl Scene {
         for (position, fault) in plan.faults.iter().enumerate() {
             let [from_ms, end] = [fault.at, fault.at + fault.lasts].map(|time| time.as_millis() as u64);
             ledger.faults.insert(position, (fault.clone(), end));
+            ledger.operations.extend(request_of(fault));
             for node in fault.nodes().iter().filter(|_| fault.kind.stops()) {
                 let (node, kind) = (plan.nodes[*node].0.clone(), fault.kind);
                 ledger.outages.push(Outage { node, kind, from_ms, failover_ms: None, until_ms: Some(end) });
@@ -103,6 +104,23 @@ impl Scene {
     pub(crate) fn finish(&mut self, queue: &str, body: &str) {
         self.ledger.finished(queue, &id(body), &self.party, self.now);
     }
+}
+
+/// The record of a `set`, `declare` or `promote` that all nodes have followed at once.
+fn request_of(fault: &Fault) -> Option<Operation> {
+    let verb = match fault.variant? {
+        Variant::Declare => Verb::Create,
+        Variant::Set => Verb::Set,
+        Variant::Promote => Verb::Promote,
+    };
+    let (node, at) = (fault.asked.as_ref().map_or(0, |it| it.nodes[0]), fault.at.as_millis() as u64);
+    let asked = Operation::new(verb, Queue::named(&fault.name), node, at);
+    Some(Operation {
+        answered: Some(at),
+        policies: fault.policies.clone(),
+        is_forced: fault.is_forced,
+        ..asked
+    })
 }
 
 fn id(body: &str) -> Id {

@@ -122,7 +122,7 @@ pub(crate) async fn receive_at<F: Future<Output = ()>>(
     });
     let mut idling = None;
     loop {
-        idling = idling.or_else(|| Idling::begin(board, consumer));
+        idling = idling.or_else(|| Idling::begin(board, consumer, Some(node)));
         let answer = client.call("ReceiveMessage", receive.clone()).await?;
         let received = board.clock();
         let mut done = Vec::new();

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bruit_machine::dice::Dice;
 use bruit_policy::SQS_DEDUPE;
 
-use crate::faults;
+use crate::{changes::Changes, faults};
 
 /// In how many of a thousand plans a feature is used, unless it says otherwise.
 const USUAL: u64 = 250;
@@ -91,6 +91,7 @@ pub(crate) fn draw(seed: u64) -> String {
     let length_s = draft.nodes();
     faults::add_details(&mut draft.faults, &mut draft.dice);
     draft.policy("orders*", QUOTA);
+    draft.changes(length_s * 1000, Dice::new(seed).fork(1));
 
     let faults = String::from_iter(draft.faults.iter().map(|line| format!("    {line:?},\n")));
     let rest = String::from_iter(draft.entries.iter().map(|(key, value)| format!("{key} = {value}\n")));
@@ -254,6 +255,20 @@ impl Draft {
                 self.faults.push(format!("{}ms {command}", self.dice.between(2000, 28_000)));
             }
         }
+    }
+
+    fn changes(&mut self, length_ms: u64, mut dice: Dice) {
+        let dedupe = self.entries.get("policies.'orders*'.dedupe");
+        let nodes: usize = self.entries["nodes"].parse().unwrap_or_default();
+        let changes = Changes {
+            length_ms,
+            nodes: (1..=nodes).map(|number| format!("n{number}")).collect(),
+            channel: &self.channels[dice.index(self.channels.len())],
+            producer: "p1",
+            dedupe_key: dedupe.and_then(|value| value.trim_matches('"').rsplit(' ').next()),
+            is_rough: dice.chance(500),
+        };
+        self.faults.extend(changes.draw(dice));
     }
 
     /// Draw the mesh, and what happens to it. Return the plan's length in seconds.

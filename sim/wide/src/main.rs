@@ -6,6 +6,7 @@
 //!
 //! **Invariant:** no plan takes a disk before the mesh has said that it can go, so every loss is the nodes' fault.
 
+mod changes;
 mod clones;
 mod combined;
 mod damaged;

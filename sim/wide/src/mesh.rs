@@ -9,6 +9,7 @@ use clap::ValueEnum;
 
 pub(crate) use crate::faults::Size;
 use crate::{
+    changes::Changes,
     clones, combined, damaged,
     faults::{self, Focus, Targets},
     narrow, storage,
@@ -102,6 +103,9 @@ pub(crate) fn draw(seed: u64, size: Size, hosts: Hosts, older: Option<&Path>) ->
     faults.extend(draft.sick_applications(length_s * 1000));
     if hosts == Hosts::Simulated {
         faults::add_details(&mut faults, &mut dice.fork(10));
+    }
+    if !is_mixed {
+        faults.extend(draft.changes(first, length_s * 1000, &faults, dice.fork(11)));
     }
     let faults = String::from_iter(faults.iter().map(|line| format!("    {line:?},\n")));
     let rest = draft.lines.join("\n");
@@ -440,6 +444,19 @@ impl Draft {
         self.set("topics.pods.channels", ["work"]);
         self.lines.push(format!("producers.pods-web = {{ topic = \"pods\", rate = \"2/s\", protocol = {protocol:?}, sidecar = true }}"));
         self.lines.push("consumers.pods-worker = { channel = \"pods/work\", count = 2, takes = \"20ms\", sidecar = true }".to_owned());
+    }
+
+    /// Faults that change the policies of a `topic` and of its first channel.
+    fn changes(&self, topic: &str, length_ms: u64, faults: &[String], dice: Dice) -> Vec<String> {
+        let changes = Changes {
+            length_ms,
+            nodes: self.targets.nodes(),
+            channel: &format!("{topic}/billing"),
+            producer: &format!("{topic}-web"),
+            dedupe_key: self.is_drawn(&format!("policies.'{topic}'.dedupe")).then_some("json:/number"),
+            is_rough: faults.iter().any(|it| it.contains(" partition ") || it.contains(" clock ")),
+        };
+        changes.draw(dice)
     }
 
     /// The run goes on until the last of these messages is due.

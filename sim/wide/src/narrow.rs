@@ -1,6 +1,6 @@
 //! Tiny plans about changes to channels, routes and policies.
 //!
-//! Each has one [story](stories) of a few requests, and one way in which the last node misses them or makes them alone. A restart
+//! Most have one [story](stories) of a few requests, and one way in which the last node misses them or makes them alone. A restart
 //! or a wrong clock may come on top. A run costs about its length times its nodes, so most are brief, and many have two nodes.
 
 mod stories;
@@ -22,6 +22,9 @@ const CLOCK_ERRORS: [&str; 9] = ["1500ms", "1500ms", "3s", "40s", "130s", "1h", 
 const MESSAGES: u64 = 24;
 /// How long a plan goes on after its last fault.
 const TAIL_MS: u64 = 2000;
+
+/// A few go on for so much longer that `progress` is judged again.
+const HEALED_MS: u64 = 24_000;
 
 /// A plan while it is being drawn. Times are in milliseconds.
 struct Draft {
@@ -53,8 +56,12 @@ pub(crate) fn draw(seed: u64) -> String {
         lines: Vec::new(),
         dice,
     };
-    let story = draft.one_of(&stories::ALL);
+    let mut own = Dice::new(seed).fork(1);
+    let story = draft.one_of(if own.chance(200) { &stories::OTHERS } else { &stories::LATE_NEWS });
     story(&mut draft);
+    if own.chance(50) {
+        draft.end += HEALED_MS;
+    }
     draft.text(seed)
 }
 
@@ -211,8 +218,7 @@ mod tests {
         assert!(seconds < 500 * 30, "{seconds}");
 
         let all = String::from_iter((1..=500).map(draw));
-        let words =
-            "as new,over nsq,delete t/c,route:t=all,set t/c,by force,add n,n3 from n1,by -72h,70000ms";
+        let words = "as new,over nsq,delete t/c,route:t=all,set t/c,by force,promote,dedupe=,lease=,concurrency,add n,n3 from n1,by -72h,70000ms";
         words.split(',').for_each(|word| assert!(all.contains(word), "{word}"));
     }
 }

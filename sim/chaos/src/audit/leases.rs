@@ -20,6 +20,10 @@ use crate::{
 const TRANSIT_MS: u64 = 1000;
 
 pub(super) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
+    // No client is told which of two values its lease has got.
+    if schedule.plan.changes_of(queue, "lease").next().is_some() {
+        return;
+    }
     let consumers = Vec::from_iter(schedule.plan.consumers.iter().filter(|it| it.queue == queue));
     for message in schedule.ledger.messages(queue) {
         let deliveries = Vec::from_iter(message.steps.iter().filter(|step| step.attempt.is_some()));

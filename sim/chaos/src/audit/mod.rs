@@ -1,10 +1,11 @@
 //! Checks the mesh itself, in plans that say `audit = true`. Pure.
 //!
 //! A loss needs a bug and then a fault that hits the right disk at the right time. These checks find the bug alone:
-//! [`disks`] compares what is stored with what was acknowledged while the run goes on, and [`conduct`], [`home`],
+//! [`disks`] compares what is stored with what was acknowledged while the run goes on, and [`changes`], [`conduct`], [`home`],
 //! [`leases`], [`pace`], [`progress`], [`read`] and [`removed`] judge afterwards what the nodes said and did. What looks wrong passes only with an [`Excuse`],
 //! for which they ask the [`schedule`] of faults.
 
+mod changes;
 mod conduct;
 mod disks;
 mod home;
@@ -93,6 +94,10 @@ pub(crate) enum Check {
     CalmLeases,
     /// It does not come again after its ack has succeeded.
     CalmAcks,
+    /// In a whole mesh, changing a filter repeats nothing that was finished.
+    FilterRepeats,
+    /// In the end all nodes have the same policies, and declarations have not mixed.
+    Policies,
 }
 
 impl Check {
@@ -129,6 +134,8 @@ impl Check {
             Self::CalmRepeats => "calm_repeats",
             Self::CalmLeases => "calm_leases",
             Self::CalmAcks => "calm_acks",
+            Self::FilterRepeats => "filter_repeats",
+            Self::Policies => "policies",
         }
     }
 }
@@ -166,6 +173,16 @@ impl Violations {
     }
 }
 
+#[cfg(test)]
+impl crate::scene::Scene {
+    /// The checks of a `judge` that fail.
+    fn failures(&self, judge: impl Fn(&Schedule<'_>, &mut Violations)) -> Vec<Check> {
+        let mut found = Violations::default();
+        judge(&Schedule::new(&self.plan, &self.ledger, BTreeSet::new()).unwrap(), &mut found);
+        found.checks()
+    }
+}
+
 impl Report {
     /// Add the findings of the audit: the `violations` on the disks, and those that follow from the ledger.
     pub(crate) fn judge_audit(&mut self, plan: &Plan, ledger: &Ledger, mut violations: Violations) {
@@ -180,6 +197,7 @@ impl Report {
             pace::judge(&schedule, queue, &mut violations);
             progress::judge(&schedule, queue, &mut violations);
         }
+        changes::judge(&schedule, &mut violations);
         read::judge(&schedule, &mut violations);
 
         self.checks.add(&violations.tally);

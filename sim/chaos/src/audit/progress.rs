@@ -8,13 +8,15 @@
 //! ```
 //!
 //! A delivery proves that its message was there, so only [`waits`] that end are judged. One that never does fails `left` or `lost`.
+//! [`partitions`] only interrupt the calm.
 
+mod partitions;
 mod waits;
 
 use bruit_policy::Policies;
 use bruit_wire::human::span;
 
-use self::waits::Waits;
+use self::{partitions::Partitions, waits::Waits};
 use super::{
     Check, Schedule, Violations,
     schedule::{KNOWN_AFTER_MS, Period, overlap},
@@ -35,7 +37,8 @@ const ALONE_MS: u64 = 30_000;
 
 pub(super) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
     let policies = Policies::new(schedule.plan.policies.iter().cloned());
-    let waits = Waits::of(schedule, &policies, queue);
+    let waits = Waits::of(schedule, queue);
+    let partitions = Partitions::of(schedule, queue, &waits);
     let changes = changes(schedule, queue);
 
     for ((since, consumer), idle) in schedule.evidence.idle.iter().filter(|(_, it)| it.queue == queue) {
@@ -49,8 +52,11 @@ pub(super) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut Violations
                 continue;
             }
 
+            let in_reach = partitions.wait_in_reach(&window, idle.node);
+            let wait = in_reach.unwrap_or(wait);
             let excuse = first_excuse! {
-                !schedule.is_calm(*window.end()) => NotCalm,
+                !schedule.is_calm_but_for(*window.end(), partitions::is_judged) => NotCalm,
+                in_reach.is_none() => Split,
                 changes.iter().any(|change| overlap(change, &window)) => RecentFault,
             };
             found.accuse(

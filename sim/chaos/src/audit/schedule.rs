@@ -10,6 +10,7 @@ use crate::{
     evidence::Evidence,
     fault::{Fault, Kind, Target},
     ledger::{Ledger, Outage},
+    operations::Verb,
     plan::{Plan, SQS_CHANNEL, is_fifo},
 };
 
@@ -22,6 +23,8 @@ pub(super) const KNOWN_AFTER_MS: u64 = 5000;
 const CATCH_UP_MS: u64 = 5000;
 /// How long a node may go on storing publishes after it was told to stop.
 const STOP_MS: u64 = 1500;
+/// How long nodes may take to find and use each other again after a fault. They try their seeds every 15 s.
+pub(super) const HEAL_MS: u64 = 20_000;
 /// Hosts that are slower than this make a replica late without any fault.
 const SLOW_MS: u128 = 100;
 
@@ -239,15 +242,51 @@ impl<'a> Schedule<'a> {
         !self.has_turnover(period) && !self.any(period, disturbs)
     }
 
+    /// Whether no fault but a wrong clock hit any node during `period`, or shortly before.
+    pub(super) fn is_whole(&self, period: &Period) -> bool {
+        let lately = period.start().saturating_sub(HEAL_MS)..=*period.end();
+        self.is_quick() && !self.any(&lately, |it| !it.nodes().is_empty() && it.kind != Kind::Clock)
+    }
+
+    /// Whether a request about a `topic/channel` or its topic may have taken effect during `period`.
+    pub(super) fn has_request(&self, queue: &str, period: &Period, holds: impl Fn(Verb) -> bool) -> bool {
+        let mut requests = self.ledger.operations.iter().filter(|it| holds(it.verb) && it.is_about(queue));
+        requests.any(|it| overlap(&(it.sent..=self.ledger.heard_by(it)), period))
+    }
+
+    /// Whether a `disconnect` may have dropped what a consumer sent `at` some time. It waits for the next message.
+    pub(super) fn may_be_disconnected(&self, queue: &str, at: u64) -> bool {
+        self.any(&(0..=at), |it| {
+            it.kind == Kind::Disconnect && (it.hits_consumers_of(queue) || !it.nodes().is_empty())
+        })
+    }
+
+    /// The least time that any consumer of a `topic/channel` has for a message.
+    pub(super) fn shortest_lease_ms(&self, queue: &str) -> u64 {
+        let (topic, channel) = queue.split_once('/').unwrap_or_default();
+        let timeout_ms = |node| self.plan.config_of(node).limits.msg_timeout.as_millis() as u64;
+        let leases =
+            self.plan.stages(queue, "lease").filter_map(|it| it.lease(topic, channel)).map(u64::from);
+        (0..self.plan.nodes.len()).map(timeout_ms).chain(leases).min().unwrap_or(0)
+    }
+
     /// Whether everything up to `at` was something that an operator does on an ordinary day.
     pub(super) fn is_calm(&self, at: u64) -> bool {
+        self.is_calm_but_for(at, |_| false)
+    }
+
+    /// The same, apart from the faults of which `is_left_out` is true.
+    pub(super) fn is_calm_but_for(&self, at: u64, is_left_out: impl Fn(&Fault) -> bool) -> bool {
         let is_orderly = |fault: &Fault| match fault.kind {
             Kind::Restart | Kind::Drain | Kind::Backup => true,
             Kind::Add => fault.original().is_none(),
             Kind::Kill => matches!(fault.target, Target::Consumers(_)),
             kind => kind.is_of_queues(),
         };
-        let is_quick = (self.plan.sync + self.plan.distance).as_millis() < SLOW_MS;
-        is_quick && !self.any(&(0..=at), |fault| !is_orderly(fault))
+        self.is_quick() && !self.any(&(0..=at), |fault| !is_orderly(fault) && !is_left_out(fault))
+    }
+
+    fn is_quick(&self) -> bool {
+        (self.plan.sync + self.plan.distance).as_millis() < SLOW_MS
     }
 }

@@ -276,6 +276,7 @@ mod tests {
             "1s delete t/sqs at n1 over sqs for 2s then create t/sqs over nsq",
             "1s expire t/c at n3 after 1h",
             "1s declare t/c at n2 as new by force with only=json:/to = a,b then set t/c with only=",
+            "1s declare t/c with backoff=1s 10m and lease=5s then set t with dedupe=5m by body then promote t",
             "1s add n2,n3 from n1",
             "1s delay all losing 5% for 3s",
         ] {

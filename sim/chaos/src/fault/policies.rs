@@ -5,8 +5,8 @@ use bruit_policy::{Policy, default_key, is_route, plain_key};
 use super::Variant;
 
 /// The policies whose changes the checks can follow, besides routes.
-const OF_CHANNELS: [&str; 1] = ["only"];
-const OF_TOPICS: [&str; 0] = [];
+const OF_CHANNELS: [&str; 3] = ["backoff", "lease", "only"];
+const OF_TOPICS: [&str; 1] = ["dedupe"];
 
 /// Read the policies of a `queue`, with their keys as nodes store them. An empty value removes one.
 pub(super) fn parse(variant: Variant, queue: &str, text: &str) -> Result<Vec<Policy>, String> {

@@ -9,10 +9,14 @@ use super::kind::{KINDS, Kind};
 pub(crate) enum Variant {
     Declare,
     Set,
+    Promote,
 }
 
-const VARIANTS: [(&str, Kind, Variant); 2] =
-    [("declare", Kind::Import, Variant::Declare), ("set", Kind::Import, Variant::Set)];
+const VARIANTS: [(&str, Kind, Variant); 3] = [
+    ("declare", Kind::Import, Variant::Declare),
+    ("set", Kind::Import, Variant::Set),
+    ("promote", Kind::Import, Variant::Promote),
+];
 
 /// Every verb of a plan's faults.
 pub(crate) fn verbs() -> impl Iterator<Item = (&'static str, Kind, Option<Variant>)> {
@@ -26,6 +30,7 @@ impl Variant {
         match self {
             Self::Declare => "is declared",
             Self::Set => "gets another policy",
+            Self::Promote => "has its scheduled messages promoted",
         }
     }
 
@@ -33,6 +38,7 @@ impl Variant {
     pub(super) const fn advice(self) -> &'static str {
         match self {
             Self::Declare | Self::Set => "A stricter filter also drops messages that are waiting.",
+            Self::Promote => "Scheduled messages and retries come early.",
         }
     }
 }

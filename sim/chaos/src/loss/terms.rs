@@ -46,6 +46,8 @@ pub(crate) struct Terms<'a> {
     filters: Vec<Filter>,
     /// When the route that brings its messages was added, if a fault does that.
     routed: Option<u64>,
+    /// When its last promotion was answered. What was sent before may have been due at once.
+    promoted: Option<u64>,
     /// The deletions of its topic that have reached all nodes.
     topic_deletions: Vec<&'a Operation>,
     /// See [`unrouted`].
@@ -67,6 +69,7 @@ impl<'a> Terms<'a> {
             |it: &&Operation| it.verb == Verb::Delete && it.channel.is_none() && it.missing.is_empty();
         Self {
             removed,
+            promoted: operations.iter().filter(|it| it.verb == Verb::Promote).map(|it| it.over()).max(),
             topic_deletions: operations.iter().copied().filter(deletes_topic).collect(),
             created: created(plan, ledger, queue, Subscribers::Lasting).map(|(at, _)| at),
             subscribed: created(plan, ledger, queue, Subscribers::All).map(|(at, _)| at),
@@ -113,6 +116,7 @@ impl<'a> Terms<'a> {
     }
 
     pub(crate) fn excuse_by_policy(&self, attempt: Attempt, due: u64) -> Option<Excuse> {
+        let due = if Some(attempt.sent) <= self.promoted { attempt.sent } else { due };
         first_excuse! {
             self.filters.iter().any(|it| attempt.sent <= it.until && self.rejects(it, attempt)) => Filtered,
             Some(due) <= self.expired => Expired,
@@ -222,7 +226,7 @@ fn redriven(ledger: &Ledger, operations: &[&Operation], queue: &str, removed: u6
         Verb::Redrive => it.sent <= removed,
         Verb::Delete => true,
         Verb::Empty | Verb::Skip => !it.is_about(queue),
-        Verb::Create | Verb::Replay | Verb::Set => false,
+        Verb::Create | Verb::Replay | Verb::Set | Verb::Promote => false,
     };
     let taken = operations.iter().filter(|it| takes_dead_letters(it)).map(|it| it.over()).max();
 

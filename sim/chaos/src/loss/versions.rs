@@ -182,3 +182,61 @@ impl Versions<'_> {
             .map(|(it, _)| it)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{attempts::Attempt, ledger::fingerprint, loss::Terms, scene::Scene};
+
+    const BILLING: &str = "orders/billing";
+
+    /// `STRICT` rejects the message `b`, and `WIDE` passes it.
+    fn scene(faults: &[&str]) -> Scene {
+        let faults = format!("faults = {faults:?}").replace("QUEUE", BILLING);
+        let faults = faults.replace("STRICT", "with only=body = a").replace("WIDE", "with only=body = a,b");
+        Scene::new(&(faults + "\nproducers.p = { topic = 'orders', via = 'in' }"))
+    }
+
+    /// Whether `b` is owed if it is published at 1:00.
+    fn is_owed(mut scene: Scene) -> bool {
+        scene.now = 60_000;
+        scene.publish("b");
+        let attempt = Attempt { body: fingerprint(b"b"), sent: scene.now };
+        Terms::of(&scene.plan, &scene.ledger, BILLING, scene.now).excuse(attempt, scene.now).is_none()
+    }
+
+    #[test]
+    fn a_message_is_owed_if_it_passes_the_filter_of_its_time_and_all_later_ones() {
+        let after = |faults: &[&str]| is_owed(scene(&[&["1s set QUEUE STRICT"], faults].concat()));
+        assert!(after(&["59s set QUEUE WIDE"]) && after(&["59s set QUEUE with only="]));
+        assert!(after(&["50s partition n1", "59s set QUEUE at n2 WIDE", "0s clock n2 by -1h"]));
+        assert!(!after(&["0s partition n1", "59s set QUEUE at n2 WIDE", "0s clock n2 by -1h"]));
+        assert!(!after(&["50s partition n1", "59s set QUEUE WIDE", "70s destroy n1"]));
+        assert!(!after(&["61s set QUEUE WIDE"]) && !after(&["59s declare QUEUE WIDE"]));
+        assert!(!after(&["59s set QUEUE WIDE", "70s set QUEUE STRICT"]));
+    }
+
+    #[test]
+    fn a_declaration_goes_back_to_a_stricter_filter_only_by_force() {
+        let after = |last| is_owed(scene(&["1s declare QUEUE STRICT", "2s declare QUEUE WIDE", last]));
+        assert!(after("3s declare QUEUE STRICT"));
+        assert!(!after("3s declare QUEUE by force STRICT") && !after("3s declare QUEUE with only=body = c"));
+    }
+
+    #[test]
+    fn a_default_goes_with_its_queue_and_a_policy_stays() {
+        for (fault, expected) in [("1s declare QUEUE STRICT", true), ("1s set QUEUE STRICT", false)] {
+            let mut scene = scene(&[fault, "3s declare QUEUE"]);
+            scene.now = 2000;
+            scene.operate(Verb::Delete, BILLING);
+            assert_eq!(is_owed(scene), expected, "{fault}");
+        }
+    }
+
+    #[test]
+    fn a_route_counts_from_its_answer_unless_it_is_removed() {
+        let (add, remove) = ("59s set in with route:orders=all", "70s set in with route:orders=");
+        assert!(is_owed(scene(&[add])) && is_owed(scene(&["1s set in with route:orders=", add])));
+        assert!(!is_owed(scene(&["61s set in with route:orders=all"])) && !is_owed(scene(&[add, remove])));
+    }
+}

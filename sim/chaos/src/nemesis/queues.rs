@@ -73,6 +73,9 @@ impl Nemesis {
             let outcome = match step.kind {
                 _ if step.variant == Some(Variant::Declare) => self.declare(step, node).await,
                 _ if step.variant == Some(Variant::Set) => self.set(step, node).await,
+                _ if step.variant == Some(Variant::Promote) => {
+                    self.request(Verb::Promote, &queue, node, None).await
+                }
                 Kind::Publish => {
                     Ok(self.publish_everywhere(&queue.topic, &format!("{position}.{place}")).await)
                 }
@@ -213,6 +216,7 @@ impl Nemesis {
             Verb::Skip => format!("/messages/finish?{}", queue.query()),
             Verb::Replay => format!("/messages/give?{}", queue.query()),
             Verb::Redrive => format!("/messages/give?{}&out_of={channel}{DEAD_SUFFIX}", queue.query()),
+            Verb::Promote => format!("/messages/promote?{}", queue.query()),
             Verb::Set => bail!("no policy is named"),
         } + "&format=json";
         let operation =

@@ -1,7 +1,9 @@
 //! The policies that a plan's faults change.
 
+use std::iter::once;
+
 use bruit_access::http_client::escaped;
-use bruit_policy::{Policy, plain_key};
+use bruit_policy::{Policies, Policy, plain_key};
 
 use super::Plan;
 use crate::fault::Fault;
@@ -15,6 +17,12 @@ impl Plan {
     /// Those that are about one policy of a topic or `topic/channel`, or about its default.
     pub(crate) fn changes_of(&self, queue: &str, key: &str) -> impl Iterator<Item = &Policy> {
         self.changes().filter(move |it| it.pattern == queue && plain_key(&it.key) == key)
+    }
+
+    /// Its first policies, and then each value that faults give to one of a topic or `topic/channel`, by itself.
+    pub(crate) fn stages(&self, queue: &str, key: &str) -> impl Iterator<Item = Policies> {
+        let changed = self.changes_of(queue, key).map(|it| Policies::new(once(it.clone())));
+        once(Policies::new(self.policies.iter().cloned())).chain(changed)
     }
 
     /// The requests that set its policies again. They leave alone what faults of their own change and keep the record of.

@@ -46,12 +46,10 @@ impl Plan {
         });
         let others = OF_TOPICS.map(|(name, uses)| (name, uses(self, topic)));
 
-        let commands = verbs().filter(|(_, kind, variant)| kind.is_of_queues() && variant.is_none()).map(
-            |(verb, ..)| {
-                let mut requests = self.faults.iter().flat_map(Fault::steps);
-                (format!("{verb} command"), requests.any(|it| it.verb() == verb && it.is_about(queue)))
-            },
-        );
+        let commands = verbs().filter(|(_, kind, _)| kind.is_of_queues()).map(|(verb, ..)| {
+            let mut requests = self.faults.iter().flat_map(Fault::steps);
+            (format!("{verb} command"), requests.any(|it| it.verb() == verb && it.is_about(queue)))
+        });
         let named = policies.into_iter().chain(producers).chain(consumers).chain(others);
         named.map(|(name, is_used)| (name.to_owned(), is_used)).chain(commands).collect()
     }

@@ -10,7 +10,8 @@ const WIDEST: &str = "json:/kind = 0,1,2,3,4";
 /// By then a request that waits for an absent node has been answered.
 const ANSWERED_MS: u64 = 2200;
 
-pub(super) const ALL: [fn(&mut Draft); 9] = [
+/// Those in which a node misses a change.
+pub(super) const LATE_NEWS: [fn(&mut Draft); 9] = [
     Draft::new_channel,
     Draft::new_channel,
     Draft::recreated_channel,
@@ -20,6 +21,16 @@ pub(super) const ALL: [fn(&mut Draft); 9] = [
     Draft::relaxed_filter,
     Draft::relaxed_filter,
     Draft::deploy,
+];
+
+/// Those that need a mesh that is whole, or nearly so.
+pub(super) const OTHERS: [fn(&mut Draft); 6] = [
+    Draft::filter_after_a_backlog,
+    Draft::other_window,
+    Draft::rival_declarations,
+    Draft::promotion,
+    Draft::schedule_by_a_slow_clock,
+    Draft::limit_beside_a_broken_link,
 ];
 
 impl Draft {
@@ -108,5 +119,72 @@ impl Draft {
         let (at, node) = (self.meanwhile().max(at + ANSWERED_MS), self.asked());
         let force = self.one_of(&["", "", "", " by force"]);
         self.fault(at, format!("declare t/c at {node}{force} with only={STRICT}"));
+    }
+
+    /// The filter changes just after a worker has caught up, so drops and FINs alternate in the moment before.
+    fn filter_after_a_backlog(&mut self) {
+        (self.nodes, self.messages) = (2, 200);
+        self.line(format!("policies.'t/c'.only = '{WIDER}'\nproducers.p.at = 'n2'"));
+        self.fault_for(0, "kill t/c", 4000);
+        let (node, by) = (self.any_node(), self.one_of(&["200ms", "1500ms", "-1500ms", "3s", "-3s"]));
+        self.fault(0, format!("clock {node} by {by}"));
+        let (at, value) = (self.dice.between(4400, 5500), self.one_of(&[WIDEST, STRICT, ""]));
+        self.fault(at, format!("set t/c at n1 with only={value}"));
+    }
+
+    /// A producer repeats its publishes while the window of `dedupe` changes.
+    fn other_window(&mut self) {
+        let (verb, key) = self.one_of(&[("set", "dedupe"), ("declare", "default:dedupe")]);
+        self.line(format!(
+            "policies.t = {{ home = 'one', '{key}' = '10m by body' }}\nproducers.p.repeats = '25%'"
+        ));
+        let (node, window) = (self.any_node(), self.one_of(&["5m", "20m"]));
+        self.fault(self.from, format!("{verb} t at {node} with dedupe={window} by body"));
+        if self.dice.chance(300) {
+            self.until = self.from;
+            self.interrupt();
+        }
+    }
+
+    /// Two versions of an application start at the same moment.
+    fn rival_declarations(&mut self) {
+        if self.dice.chance(500) {
+            self.trouble();
+        }
+        let at = self.meanwhile();
+        // Each differs from the present defaults in another policy.
+        if self.dice.chance(500) {
+            self.fault(100, "declare t/c at n1 with backoff=1s and lease=20s");
+        }
+        self.fault(at, "declare t/c at n1 with backoff=1s and lease=10s");
+        let later = at + self.dice.below(3);
+        self.fault(later, format!("declare t/c at {} with backoff=2s and lease=20s", self.far()));
+    }
+
+    fn promotion(&mut self) {
+        if self.dice.chance(500) {
+            self.keep_apart();
+        }
+        self.line("producers.p.defer = '8s'");
+        let (at, queue, node) = (self.meanwhile(), self.one_of(&["t", "t/c"]), self.asked());
+        self.fault(at, format!("promote {queue} at {node}"));
+    }
+
+    /// Messages are scheduled for a time of day, once the nodes have compared their clocks.
+    fn schedule_by_a_slow_clock(&mut self) {
+        self.nodes = 3;
+        self.line("producers.p.defer = '2s'\nproducers.p.protocol = 'http'");
+        let (node, by) = (self.any_node(), self.one_of(&["1h", "72h"]));
+        self.fault(0, format!("clock {node} by -{by}"));
+        self.fault_for(0, "kill p", 10_000);
+    }
+
+    /// Each channel has its consumer at one end of the link, and may have its coordinator at the other.
+    fn limit_beside_a_broken_link(&mut self) {
+        self.nodes = 3;
+        let (limit, way) =
+            (self.one_of(&["rate = '50/s'", "concurrency = 5"]), self.one_of(&["from", "from", "to"]));
+        self.line(format!("policies.'t/*'.{limit}\nconsumers.old.at = 'n1'\nconsumers.c.at = 'n3'"));
+        self.fault_for(self.from, &format!("partition n3 {way} n1"), 30_000);
     }
 }

@@ -10,7 +10,7 @@ use crate::{
     excuse::{Excuse, first_excuse},
     fault::{Fault, Kind},
     loss::first_creation,
-    operations::REJOIN_MS,
+    operations::{REJOIN_MS, Verb},
     report::clock,
 };
 
@@ -170,7 +170,10 @@ impl Sighting<'_> {
         if let Some(node) = self.who_says(queue, DiskState::DeadLetter) {
             // Nobody can have failed at it yet.
             let early_ms = self.message.due.checked_sub(self.now + 1).filter(|_| !is_delivered)?;
-            let excuse = first_excuse! { self.may_be_due_off_by(early_ms) => DueByWrongClock };
+            let excuse = first_excuse! {
+                self.may_be_due_off_by(early_ms) => DueByWrongClock,
+                self.schedule.has_request(queue, &(self.message.sent..=self.now), |verb| verb == Verb::Promote) => Promoted,
+            };
             let text = || format!("is not due, but a dead letter in {queue} on the disk of {node}");
             return Some(Suspicion::new(excuse, text));
         }

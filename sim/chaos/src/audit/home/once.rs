@@ -115,7 +115,10 @@ impl Twins<'_> {
             it.verb == Verb::Delete && it.topic == self.topic && is_whole
         };
         let mut deletions = self.schedule.ledger.operations.iter().filter(forgets);
-        deletions.any(|it| it.sent <= *period.end() && it.over() >= *period.start())
+        // A default goes with its topic, and no client knows exactly when it is back.
+        let takes_defaults =
+            self.schedule.plan.policies.iter().any(|it| it.is_default() && it.pattern == self.topic);
+        deletions.any(|it| it.sent <= *period.end() && (takes_defaults || it.over() >= *period.start()))
     }
 
     /// By how much they are within the window, without the time that a wrong clock may have hidden: clients have seen more pass

@@ -18,7 +18,7 @@ fn stalls(plan: &str, second: &str, defer: u64, at: u64) -> bool {
     scene.now = at;
     scene.deliver(BILLING, second);
 
-    let idle = Idle { queue: BILLING.to_owned(), protocol: Protocol::Nsq, until: at };
+    let idle = Idle { queue: BILLING.to_owned(), protocol: Protocol::Nsq, node: Some(1), until: at };
     scene.evidence().idle.insert((0, "worker 2".to_owned()), idle);
     let mut found = Violations::default();
     judge(&Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap(), BILLING, &mut found);
@@ -52,4 +52,22 @@ fn only_a_recent_change_or_a_pause_excuses_a_calm_mesh() {
     assert!(!after("'59s restart n1'") && after("'40s restart n1'") && after("'40s restart n1 for 1m'"));
     assert!(!after("'50s pause orders for 15s'") && after("'50s pause orders/mail for 15s'"));
     assert!(!after("'1s drain n2,n3', '40s restart n1'") && after("'1s drain n2,n3', '15s restart n1'"));
+}
+
+/// The message is at n1, and the consumer at n2.
+#[test]
+fn a_partition_excuses_only_what_it_cuts_off_and_only_until_it_has_healed() {
+    let amid = |faults: &str| stalls(&format!("faults = [{faults}]"), "b|1", 0, 66_000);
+    assert!(
+        amid("'1s partition n1 for 30s'") && !amid("'1s partition n1 for 50s'") && !amid("'1s partition n3'")
+    );
+    assert!(amid("'1s partition n2 from n3'") && amid("'1s partition n1 to n3'"));
+    assert!(!amid("'1s partition n2 to n1'") && !amid("'50s partition n2 from n3'"));
+    assert!(!amid("'1s partition n2 from n3', '1s partition n1 from n3'"));
+}
+
+#[test]
+fn a_promoted_message_is_due_at_once() {
+    let after = |fault: &str| stalls(&format!("faults = '{fault}'"), "b|1", 30_000, 90_000);
+    assert!(after("70s promote orders") && !after("50s promote orders") && !after("70s promote orders/mail"));
 }

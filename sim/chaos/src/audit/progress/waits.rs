@@ -2,12 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use bruit_policy::Policies;
-
 use crate::{
-    attempts::Ordering,
-    audit::schedule::{Period, Schedule, overlap},
-    ledger::{Delivered, Id, STEPS_MAX, Step},
+    attempts::{Attempt, Ordering},
+    audit::schedule::{HEAL_MS, Period, Schedule, overlap},
+    evidence::IDLE_MS,
+    excuse::Excuse,
+    fault::Kind,
+    ledger::{Delivered, Id, Publish, STEPS_MAX, Step},
+    loss::Terms,
+    operations::{Operation, Verb},
     plan::topic_of,
 };
 
@@ -15,18 +18,25 @@ use crate::{
 const ROUNDING_MS: u64 = 1000;
 
 /// A message could have been delivered `since` some time, and was not `until` another.
+#[derive(Clone, Copy)]
 pub(super) struct Wait {
     pub(super) id: Id,
     pub(super) since: u64,
     pub(super) until: u64,
+    /// The node that has answered its publish, if there was only one.
+    pub(super) asked: Option<usize>,
 }
 
 pub(super) struct Waits {
+    /// Those that are long enough to be judged.
+    long: Vec<Wait>,
     /// Those that lie within no other. So both their beginnings and their ends ascend.
     longest: Vec<Wait>,
     /// From each delivery until its message was out of flight at the latest, in order.
     flights: Vec<Period>,
     lease_ms: u64,
+    /// A lease, and the longest backoff after it.
+    pub(super) retry_ms: u64,
 }
 
 /// The messages that have one key.
@@ -41,18 +51,21 @@ struct Line {
 struct Channel<'a> {
     schedule: &'a Schedule<'a>,
     queue: &'a str,
-    /// By body and time of sending: when an acknowledged message is due.
-    due: BTreeMap<(u64, u64), u64>,
+    /// By body and time of sending: the publishes that got `OK`.
+    publishes: BTreeMap<Attempt, &'a Publish>,
+    terms: Terms<'a>,
     /// A lease, and the longest backoff after it.
     retry_ms: u64,
 }
 
 impl Waits {
-    pub(super) fn of(schedule: &Schedule<'_>, policies: &Policies, queue: &str) -> Self {
+    pub(super) fn of(schedule: &Schedule<'_>, queue: &str) -> Self {
         let (topic, name) = queue.split_once('/').unwrap_or_default();
         let timeout_ms = schedule.plan.config.limits.msg_timeout.as_millis() as u64;
-        let lease_ms = policies.lease(topic, name).map_or(0, u64::from).max(timeout_ms);
-        let backoff_ms = policies.backoff(topic, name).map_or(0, |backoff| backoff.longest);
+        let leases = schedule.plan.stages(queue, "lease").filter_map(|it| it.lease(topic, name));
+        let lease_ms = leases.map(u64::from).fold(timeout_ms, u64::max);
+        let backoffs = schedule.plan.stages(queue, "backoff").filter_map(|it| it.backoff(topic, name));
+        let backoff_ms = backoffs.map(|backoff| backoff.longest).max().unwrap_or(0);
         let channel = Channel::new(schedule, queue, lease_ms + backoff_ms);
         let ordering = schedule.ordering(queue);
 
@@ -73,7 +86,12 @@ impl Waits {
                 let next = message.steps.get(index + 1).map_or(u64::MAX, |next| next.at);
                 flights.push(step.at..=next.min(step.at + lease_ms));
                 let since = channel.due(message, index).map(|due| due.max(free_since(&lines, key)));
-                waits.extend(since.map(|since| Wait { id: message.id, since, until: step.at }));
+                waits.extend(since.map(|since| Wait {
+                    id: message.id,
+                    since,
+                    until: step.at,
+                    asked: channel.asked(message),
+                }));
             }
             if ordering.is_some() {
                 // The ledger does not know what has followed a message's last step, if it had that many.
@@ -83,8 +101,10 @@ impl Waits {
         }
 
         waits.sort_by_key(|wait| wait.since);
+        let long =
+            waits.iter().copied().filter(|wait| wait.until.saturating_sub(wait.since) > IDLE_MS).collect();
         waits.dedup_by(|later, earlier| later.until <= earlier.until);
-        Self { longest: waits, flights, lease_ms }
+        Self { long, longest: waits, flights, lease_ms, retry_ms: channel.retry_ms }
     }
 
     /// When the last wait has ended.
@@ -95,6 +115,11 @@ impl Waits {
     pub(super) fn throughout(&self, window: &Period) -> Option<&Wait> {
         let begun = &self.longest[..self.longest.partition_point(|wait| wait.since <= *window.start())];
         begun.last().filter(|wait| wait.until > *window.end())
+    }
+
+    pub(super) fn all_throughout(&self, window: &Period) -> impl Iterator<Item = &Wait> + use<'_> {
+        let (from, until) = (*window.start(), *window.end());
+        self.long.iter().take_while(move |wait| wait.since <= from).filter(move |wait| wait.until > until)
     }
 
     /// The deliveries up to a time, the latest first.
@@ -140,12 +165,47 @@ impl Line {
 
 impl<'a> Channel<'a> {
     fn new(schedule: &'a Schedule<'a>, queue: &'a str, retry_ms: u64) -> Self {
-        let mut due = BTreeMap::new();
+        let mut publishes = BTreeMap::new();
         for publish in schedule.ledger.publishes(queue) {
-            let defer = if publish.defer > 0 { publish.defer + ROUNDING_MS } else { 0 };
-            due.extend(publish.bodies.iter().map(|body| ((*body, publish.sent), publish.answered + defer)));
+            publishes
+                .extend(publish.bodies.iter().map(|&body| (Attempt { body, sent: publish.sent }, publish)));
         }
-        Self { schedule, queue, due, retry_ms }
+        let terms = Terms::of(schedule.plan, schedule.ledger, queue, schedule.ledger.settled);
+        Self { schedule, queue, publishes, terms, retry_ms }
+    }
+
+    fn asked(&self, message: &Delivered) -> Option<usize> {
+        let mut attempts = self.schedule.ledger.attempts.get(topic_of(self.queue))?.of(message.body);
+        let only = attempts.next().filter(|_| attempts.next().is_none())?;
+        self.schedule.position(&self.publishes.get(&only)?.party.node)
+    }
+
+    /// When a message was due that was first `delivered` at some time. `None` if the channel got it without being owed it.
+    fn first_due(&self, attempt: Attempt, delivered: u64) -> Option<u64> {
+        let is_extra =
+            matches!(self.terms.excuse(attempt, attempt.sent), Some(Excuse::BeforeRoute | Excuse::Filtered));
+        let publish = self.publishes.get(&attempt).filter(|_| !is_extra)?;
+        if publish.defer == 0 {
+            return Some(publish.answered);
+        }
+        let scheduled = publish.answered + publish.defer + ROUNDING_MS;
+        Some(self.promoted(publish, delivered).map_or(scheduled, |at| at.min(scheduled)))
+    }
+
+    /// When a promotion was answered that has found a message in the channel, and that nothing can have undone.
+    fn promoted(&self, publish: &Publish, delivered: u64) -> Option<u64> {
+        let Self { schedule, queue, .. } = *self;
+        let promotes =
+            |it: &&Operation| it.verb == Verb::Promote && it.is_about(queue) && it.sent > publish.answered;
+        let answered = schedule.ledger.operations.iter().filter(promotes).find_map(|it| it.answered)?;
+
+        let life = publish.sent..=delivered;
+        let is_undisturbed = schedule.is_whole(&life)
+            && schedule.plan.begins_with(queue)
+            && !schedule.any(&life, |fault| fault.pauses(queue))
+            && !schedule
+                .has_request(queue, &(0..=delivered), |verb| matches!(verb, Verb::Replay | Verb::Delete));
+        is_undisturbed.then_some(answered)
     }
 
     fn key(&self, message: &Delivered, ordering: &Ordering) -> Option<u64> {
@@ -165,7 +225,7 @@ impl<'a> Channel<'a> {
                 // Any publish of its body may have made this message.
                 let attempts = ledger.attempts.get(topic_of(self.queue))?;
                 let last = attempts.of(message.body).rfind(|attempt| attempt.sent <= step.at)?;
-                *self.due.get(&(last.body, last.sent))?
+                self.first_due(last, step.at)?
             }
             _ => return None,
         };
@@ -175,9 +235,15 @@ impl<'a> Channel<'a> {
         Some(requests.map(|request| request.refused.unwrap_or(request.ended())).fold(due, u64::max))
     }
 
-    /// When a message is due again that was `delivered` and not finished. With each failover, its time may begin anew.
+    /// When a message is due again that was `delivered` and not finished. With each failover or partition, its time may begin anew.
     fn due_again(&self, delivered: u64) -> u64 {
         let mut due = delivered + self.retry_ms;
+        for (fault, lasts) in self.schedule.during(&(0..=u64::MAX)) {
+            let healed = lasts.end().saturating_add(HEAL_MS);
+            if fault.kind == Kind::Partition && overlap(&(*lasts.start()..=healed), &(delivered..=due)) {
+                due = due.max(healed.saturating_add(self.retry_ms));
+            }
+        }
         for outage in &self.schedule.ledger.outages {
             for change in [outage.failover_ms, outage.until_ms].into_iter().flatten() {
                 if (delivered..=due).contains(&change) {

@@ -148,3 +148,11 @@ fn only_a_node_that_stops_in_between_excuses_the_last_two_seconds_of_the_window(
     assert!(!with("35s restart n2 for 1s", 47_500));
     assert!(!with("5s restart n2 for 1s", 48_500));
 }
+
+#[test]
+fn a_key_survives_a_change_of_the_window_but_not_of_its_source() {
+    let after =
+        |value: &str| passes(&repeated(&format!("faults = '40s set orders with dedupe={value}'"), true));
+    assert!(!after("1h by upto:-") && !after("18s by upto:-"));
+    assert!(after("10s by upto:-") && after("1h by body") && after(""));
+}
