@@ -5,6 +5,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     hash::{DefaultHasher, Hasher},
+    ops::RangeInclusive,
     sync::Arc,
 };
 
@@ -63,6 +64,7 @@ pub(crate) enum Ordering {
 #[derive(Default)]
 struct Marks {
     answered: Option<u64>,
+    defer: u64,
     /// The positions of the filters that it does not pass.
     rejected_by: Vec<usize>,
     /// The key that nodes have to recognise, and all that they may.
@@ -111,6 +113,7 @@ impl Attempts {
         }
 
         let marks = self.all.entry(attempt).or_default();
+        marks.defer = defer;
         marks.key = key;
         marks.possible_keys = keys;
         marks.group = fifo.map(|it| it.group);
@@ -133,6 +136,22 @@ impl Attempts {
     pub(crate) fn of(&self, body: u64) -> impl DoubleEndedIterator<Item = Attempt> + use<'_> {
         let same = self.all.range(Attempt { body, sent: 0 }..=Attempt { body, sent: u64::MAX });
         same.map(|(attempt, _)| *attempt)
+    }
+
+    /// The body of each attempt.
+    pub(crate) fn bodies(&self) -> impl Iterator<Item = u64> {
+        self.all.keys().map(|attempt| attempt.body)
+    }
+
+    /// From when a body was first sent until the earliest time at which it was due, if it was deferred.
+    pub(crate) fn deferral(&self, body: u64) -> Option<RangeInclusive<u64>> {
+        let sent = self.of(body).next()?.sent;
+        let due = self.of(body).map(|it| it.sent.saturating_add(self.all[&it].defer)).min()?;
+        (due > sent).then_some(sent..=due)
+    }
+
+    pub(crate) fn has_dedupe(&self) -> bool {
+        !self.dedupes.is_empty()
     }
 
     /// When an attempt got `OK`.

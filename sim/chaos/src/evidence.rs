@@ -1,6 +1,6 @@
 //! What a run records only for its [audit](crate::audit). Nodes are named by their positions in the plan. Pure.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use bruit_policy::Policy;
 use serde_json::Value;
@@ -42,6 +42,38 @@ pub(crate) struct Evidence {
     pub(crate) idle: BTreeMap<(u64, String), Idle>,
     /// By the name of each node: what it lists in the end of the policies that faults have changed.
     pub(crate) policies: BTreeMap<String, Vec<Policy>>,
+    /// By topic: the bodies of each MPUB that has several.
+    pub(crate) batches: BTreeMap<String, Vec<Vec<u64>>>,
+    /// By the place of a delivery: from its REQ until the end of the delay.
+    pub(crate) requeues: BTreeMap<u64, RangeInclusive<u64>>,
+    /// By `topic/channel`: how many deliveries were compared with their consumer's RDY.
+    pub(crate) counted_against_ready: BTreeMap<String, usize>,
+    pub(crate) overruns: Vec<Overrun>,
+    pub(crate) pauses: Vec<Pause>,
+    /// By `topic/channel`.
+    pub(crate) counts: BTreeMap<String, Vec<Count>>,
+}
+
+/// A consumer has had more messages than it was `ready` for.
+pub(crate) struct Overrun {
+    pub(crate) queue: String,
+    pub(crate) ready: u64,
+    /// From the first of those deliveries until the last.
+    pub(crate) held: RangeInclusive<u64>,
+}
+
+/// A pause of a topic or a `topic/channel`.
+pub(crate) struct Pause {
+    pub(crate) queue: String,
+    /// From its answer until the earliest time at which its fault ends it.
+    pub(crate) lasts: RangeInclusive<u64>,
+}
+
+/// How many messages of a channel the mesh has called waiting, in flight or deferred.
+pub(crate) struct Count {
+    /// From the request until its answer.
+    pub(crate) asked: RangeInclusive<u64>,
+    pub(crate) messages: u64,
 }
 
 /// A time in which one of the plan's consumers held no message, and asked for one.
@@ -149,6 +181,18 @@ pub(crate) struct Takeover {
 }
 
 impl Evidence {
+    /// Record the channels in an `answer` of `/ui/data`, if all nodes had a part in it.
+    pub(crate) fn count(&mut self, asked: &RangeInclusive<u64>, answer: &Value) {
+        for topic in list(&answer["topics"]).iter().filter(|_| list(&answer["unanswered"]).is_empty()) {
+            for channel in list(&topic["channels"]) {
+                let queue = format!("{}/{}", text(&topic["topic"]), text(&channel["channel"]));
+                let messages =
+                    ["depth", "in_flight", "deferred"].iter().map(|key| number(&channel[key])).sum();
+                self.counts.entry(queue).or_default().push(Count { asked: asked.clone(), messages });
+            }
+        }
+    }
+
     /// Record what a node says in `/mesh/copies`.
     pub(crate) fn sample(&mut self, now: u64, node: usize, copies: &Value) {
         let at_risk = number(&copies["at_risk"]);

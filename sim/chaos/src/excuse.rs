@@ -119,13 +119,15 @@ pub enum Excuse {
     /// Nodes or clients have been cut off, late or standing still, so there may have been two limits, or deliveries came in a bunch.
     Split,
 
-    // Of changes to policies.
+    // Of requests.
     /// It was sent before any client was told that its route exists.
     BeforeRoute,
     /// A node may not have heard yet that the channel's filter was relaxed.
     ChangeUnheard,
     /// A request has made it due.
     Promoted,
+    /// The end of another pause may have ended this one.
+    Resumed,
 }
 
 /// The first [`Excuse`] whose condition holds, if any. Later conditions are not evaluated.

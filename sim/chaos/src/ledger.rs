@@ -53,7 +53,7 @@ pub(crate) struct Ledger {
     pub(crate) displaced: BTreeMap<String, Vec<Delivered>>,
     pub(crate) aliases: Aliases,
     /// How many deliveries there have been.
-    deliveries: u64,
+    pub(crate) deliveries: u64,
     pub(crate) repeats: Vec<Repeat>,
     /// The messages that the user's program has pulled and not acknowledged, by receipt.
     pub(crate) receipts: BTreeMap<String, Id>,

@@ -35,6 +35,7 @@ pub mod fault;
 mod fault_proxy;
 mod faulty;
 mod figure;
+mod holding;
 mod host;
 mod http_tap;
 mod idle;

@@ -58,6 +58,7 @@ impl Outbox {
     /// Take a batch from the first `due` messages: their numbers and their bodies.
     fn take(&mut self, producer: &Producer, due: usize) -> (Vec<usize>, Vec<Vec<u8>>) {
         let (mut numbers, mut bodies, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let due = due - due % producer.batch;
         // Each deferred message is a command of its own, and one failure has the whole batch published again.
         let most = match producer.protocol {
             Protocol::Nsq if producer.defer.is_zero() => usize::MAX,
@@ -101,6 +102,7 @@ pub(crate) async fn produce(board: Arc<Board>, producer: Producer) {
 /// take turns, and one that hangs holds up only its own batch.
 async fn produce_steadily(board: Arc<Board>, mut producer: Producer, began: Instant, missed: Duration) {
     producer.size /= board.plan.thinning() as usize;
+    producer.batch = producer.batch.div_ceil(board.plan.bundle() as usize);
     let per_ms = producer.per_second / board.plan.bundle() as f64 / 1000.0;
     let next = (missed.as_millis() as f64 * per_ms) as usize;
     let (outbox, nodes) = (Mutex::new(Outbox { next, ..Outbox::default() }), board.plan.nodes.len());

@@ -2,6 +2,7 @@
 
 use std::{collections::VecDeque, mem, sync::Arc, time::Duration};
 
+use bruit_node::Config;
 use bruit_wire::nsq::{
     Command, Content, Decoded, Decoder, Frame, FrameDecoder, FrameType, MAGIC_V2, MessageView, Phase, Rules,
 };
@@ -9,6 +10,7 @@ use bruit_wire::nsq::{
 use crate::{
     board::{Board, Client},
     evidence::Unanswered,
+    holding::Holding,
     ledger::{Party, Publish},
     operations::Subscription,
 };
@@ -50,6 +52,7 @@ pub(crate) struct NsqTap {
     has_headers: bool,
     /// The subscribed `topic/channel`.
     queue: String,
+    holding: Holding,
 }
 
 /// A command that awaits its response.
@@ -85,6 +88,7 @@ impl NsqTap {
             samples: false,
             has_headers: false,
             queue,
+            holding: Holding::default(),
         }
     }
 
@@ -111,12 +115,26 @@ impl NsqTap {
                 self.describe(|client| client.manner.is_ready = false);
                 self.awaited.push_back(Awaited::Other);
             }
-            Command::Ready { count } => self.describe(|client| client.manner.is_ready = count > 0),
+            Command::Ready { count } => {
+                self.holding.allow(count);
+                self.describe(|client| client.manner.is_ready = count > 0);
+            }
             Command::Finish { id } => {
                 let now = self.board.clock();
-                self.board.ledger.lock().finished(&self.queue, id, &self.party, now);
+                let mut ledger = self.board.ledger.lock();
+                ledger.finished(&self.queue, id, &self.party, now);
+                self.holding.answer(&mut ledger, id, 0, now);
             }
-            Command::Requeue { .. } | Command::Touch { .. } | Command::Nop => {}
+            Command::Requeue { id, delay_ms } => {
+                let (now, longest) = (self.board.clock(), self.config().limits.max_req_timeout);
+                self.holding.answer(
+                    &mut self.board.ledger.lock(),
+                    id,
+                    delay_ms.min(longest.as_millis() as u64),
+                    now,
+                );
+            }
+            Command::Touch { .. } | Command::Nop => {}
         }
     }
 
@@ -130,9 +148,17 @@ impl NsqTap {
             Ok(content) if self.has_headers => content.body,
             _ => bytes,
         });
-        let bodies = bodies.map(|body| attempts.add(body.into(), None, sent, defer)).collect();
+        let bodies = Vec::from_iter(bodies.map(|body| attempts.add(body.into(), None, sent, defer)));
+        if let Some(evidence) = ledger.evidence.as_mut().filter(|_| bodies.len() > 1) {
+            evidence.batches.entry(topic.to_owned()).or_default().push(bodies.clone());
+        }
         let publish = Publish { party: Arc::clone(&self.party), sent, answered: 0, defer, bodies };
         self.awaited.push_back(Awaited::Publish { topic: topic.to_owned(), publish });
+    }
+
+    /// The settings of its node.
+    fn config(&self) -> &Config {
+        self.board.plan.config_of(self.party.position(&self.board.plan))
     }
 
     fn describe(&self, change: impl FnOnce(&mut Client)) {
@@ -146,6 +172,8 @@ impl NsqTap {
             FrameType::Message => {
                 if let Some(message) = MessageView::parse_frame(bytes) {
                     ledger.delivered(&self.queue, &message, &self.party, now);
+                    let timeout_ms = self.config().limits.msg_timeout.as_millis() as u64;
+                    self.holding.take(&mut ledger, &self.queue, message.id, timeout_ms, now);
                 }
             }
             FrameType::Response if frame.body == b"_heartbeat_" => {}

@@ -97,6 +97,9 @@ pub(crate) fn draw(seed: u64, size: Size, hosts: Hosts, older: Option<&Path>) ->
         draft.routes_and_sorting(&mut dice.fork(7));
         draft.throttled(&mut dice.fork(8));
         draft.sidecars(&mut dice.fork(9));
+        if dice.fork(12).chance(300) {
+            draft.set(&format!("producers.'{first}-web'.batch"), 3);
+        }
     }
 
     let mut faults = faults::draw(&draft.targets, length_s * 1000, size, is_mixed, dice.fork(2));

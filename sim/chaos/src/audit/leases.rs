@@ -52,7 +52,7 @@ pub(super) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut Violations
 }
 
 /// Whether a client belongs to a group of consumers. Each has a number behind the group's name, except an application.
-fn is_one_of(group: &Consumer, client: &str) -> bool {
+pub(super) fn is_one_of(group: &Consumer, client: &str) -> bool {
     client == group.name || client.rsplit_once(' ').is_some_and(|(name, _)| name == group.name)
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A loss needs a bug and then a fault that hits the right disk at the right time. These checks find the bug alone:
 //! [`disks`] compares what is stored with what was acknowledged while the run goes on, and [`changes`], [`conduct`], [`home`],
-//! [`leases`], [`pace`], [`progress`], [`read`] and [`removed`] judge afterwards what the nodes said and did. What looks wrong passes only with an [`Excuse`],
+//! [`leases`], [`pace`], [`progress`], [`queue`], [`read`] and [`removed`] judge afterwards what the nodes said and did. What looks wrong passes only with an [`Excuse`],
 //! for which they ask the [`schedule`] of faults.
 
 mod changes;
@@ -13,6 +13,7 @@ mod leases;
 mod outage;
 mod pace;
 mod progress;
+mod queue;
 mod read;
 mod removed;
 mod schedule;
@@ -98,6 +99,18 @@ pub(crate) enum Check {
     FilterRepeats,
     /// In the end all nodes have the same policies, and declarations have not mixed.
     Policies,
+    /// An MPUB arrives whole or not at all.
+    Batches,
+    /// They rise with each delivery.
+    Attempts,
+    /// No deferred message comes before its time.
+    Early,
+    /// No consumer has more messages than its RDY.
+    Ready,
+    /// A paused queue delivers nothing.
+    Paused,
+    /// The mesh counts the messages that a channel has.
+    Counts,
 }
 
 impl Check {
@@ -136,6 +149,12 @@ impl Check {
             Self::CalmAcks => "calm_acks",
             Self::FilterRepeats => "filter_repeats",
             Self::Policies => "policies",
+            Self::Batches => "batches",
+            Self::Attempts => "attempts",
+            Self::Early => "early",
+            Self::Ready => "ready",
+            Self::Paused => "paused",
+            Self::Counts => "counts",
         }
     }
 }
@@ -195,6 +214,7 @@ impl Report {
             home::order::judge(&schedule, queue, &mut violations);
             home::once::judge(&schedule, queue, &mut violations);
             pace::judge(&schedule, queue, &mut violations);
+            queue::judge(&schedule, queue, &mut violations);
             progress::judge(&schedule, queue, &mut violations);
         }
         changes::judge(&schedule, &mut violations);

@@ -17,6 +17,7 @@ use super::{
 };
 use crate::{
     binary,
+    evidence::Pause,
     fault::{Api, Fault, Kind, Queue, Variant},
     json::{list, text},
     leftovers,
@@ -84,7 +85,7 @@ impl Nemesis {
                 Kind::Redrive => self.request(Verb::Redrive, &queue, node, dead_letters).await,
                 Kind::Replay => self.request(Verb::Replay, &queue, node, None).await,
                 Kind::Skip | Kind::Cancel => self.request(Verb::Skip, &queue, node, None).await,
-                Kind::Pause => self.post_at(node, &target_of("pause", &queue)).await.map(|it| unreached(&it)),
+                Kind::Pause => self.pause(step, node).await,
                 Kind::Import => self.import(strike, &queue.topic, node).await,
                 Kind::Empty => self.request_over(step.over, Verb::Empty, &queue, node).await,
                 _ => self.request_over(step.over, Verb::Delete, &queue, node).await,
@@ -119,6 +120,15 @@ impl Nemesis {
                 Err(error) => self.notes.lock().push(format!("{} could not be {done}: {error}", step.name)),
             }
         }
+    }
+
+    async fn pause(&self, step: &Fault, node: usize) -> Result<Unreached> {
+        let said = self.post_at(node, &target_of("pause", &Queue::named(&step.name))).await?;
+        let lasts = self.board.clock()..=step.end().min(self.board.plan.length).as_millis() as u64;
+        if let Some(evidence) = &mut self.board.ledger.lock().evidence {
+            evidence.pauses.push(Pause { queue: step.name.clone(), lasts });
+        }
+        Ok(unreached(&said))
     }
 
     /// Repeat a request until it succeeds, at the node of a `step` if that runs.

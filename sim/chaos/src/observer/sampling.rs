@@ -54,7 +54,7 @@ impl Observer {
         }
     }
 
-    /// Record what `bruit doctor` says, at one node after the other.
+    /// Record what `bruit doctor` says and what it counts, at one node after the other.
     pub(crate) async fn consult(self) {
         let interval = Duration::from_millis(INTERVAL_MS);
         for turn in 0.. {
@@ -62,10 +62,13 @@ impl Observer {
             let running = Vec::from_iter(self.board.now.lock().running.clone());
             let Some((node, process)) = running.get(turn % running.len().max(1)) else { continue };
             let asked = self.board.clock();
-            if let Ok(Ok(answer)) = timeout(interval, self.ask(Method::GET, process.http, DOCTOR)).await
+            let answer = timeout(interval, self.ask(Method::GET, process.http, DOCTOR)).await;
+            let answered = self.board.clock();
+            if let Ok(Ok(answer)) = answer
                 && let Some(evidence) = &mut self.board.ledger.lock().evidence
             {
                 evidence.verdicts.push(Verdict::of(asked, *node, &answer));
+                evidence.count(&(asked..=answered), &answer);
             }
         }
     }

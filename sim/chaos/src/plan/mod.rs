@@ -117,6 +117,8 @@ pub(crate) struct Producer {
     pub(crate) via: String,
     pub(crate) per_second: f64,
     pub(crate) size: usize,
+    /// How many messages it collects before it publishes them.
+    pub(crate) batch: usize,
     /// Bodies to publish in turn. If there are none, bodies are numbered.
     pub(crate) bodies: Arc<[String]>,
     pub(crate) keys: Vec<keys::MessageKey>,
