@@ -2,6 +2,8 @@
 //!
 //! Most have one [story](stories) of a few requests, and one way in which the last node misses them or makes them alone. A restart
 //! or a wrong clock may come on top. A run costs about its length times its nodes, so most are brief, and many have two nodes.
+//!
+//! No plan takes a disk, or asks for what the manual says that nodes do not keep.
 
 mod stories;
 
@@ -12,7 +14,7 @@ use bruit_machine::dice::Dice;
 const BRIEFLY: [u64; 9] = [400, 1500, 2500, 4000, 4000, 8000, 8000, 12_000, 17_000];
 /// The same for the time that a new node waits for its mesh (30 s), and for which nodes remember trouble (a minute).
 const LONG: [u64; 5] = [27_000, 35_000, 45_000, 70_000, 70_000];
-/// Beyond the quarter of an hour for which a node remembers subscriptions.
+/// Beyond the quarter of an hour for which nodes remember subscriptions, and keep messages for a node that they do not know.
 const VERY_LONG: u64 = 16 * 60_000;
 
 /// On both sides of the 2 s within which clocks agree, and of the two days beyond which a stamp is refused.
@@ -89,6 +91,10 @@ impl Draft {
         format!("n{}", self.nodes)
     }
 
+    fn is_new(&self, node: &str) -> bool {
+        self.faults.iter().any(|(_, text)| text.strip_prefix("add ") == Some(node))
+    }
+
     fn any_node(&mut self) -> String {
         format!("n{}", self.dice.between(1, self.nodes))
     }
@@ -118,7 +124,7 @@ impl Draft {
     fn keep_apart(&mut self) {
         let is_new = self.dice.chance(200);
         let lasts = match self.dice.below(1000) {
-            0 => VERY_LONG,
+            0 if !is_new => VERY_LONG,
             roll if roll < if is_new { 300 } else { 70 } => self.one_of(&LONG),
             _ => self.one_of(&BRIEFLY),
         };

@@ -1,6 +1,6 @@
 //! What clients ask for in a narrow plan. It is about the topic `t` and its channel `c`.
 
-use super::Draft;
+use super::{Draft, VERY_LONG};
 
 /// Filters, each of which passes more of the five kinds of messages.
 const STRICT: &str = "json:/kind = 0";
@@ -57,9 +57,10 @@ impl Draft {
     fn recreated_channel(&mut self) {
         self.trouble();
         self.consumer(700);
+        let subscription = if self.until < VERY_LONG { "create t/c over nsq" } else { "create t/c" };
         let (deleted, creation) = self.one_of(&[
             ("t/c", "create t/c"),
-            ("t/c", "create t/c over nsq"),
+            ("t/c", subscription),
             ("t/c", "declare t/c"),
             ("t", "declare t/c"),
         ]);
@@ -79,13 +80,15 @@ impl Draft {
         self.trouble();
         self.consumer(0);
         self.line("producers.p.via = 'in'");
-        if self.dice.chance(500) {
-            self.line("policies.in = { store = 'off', 'route:elsewhere' = 'only json:/kind = 9' }");
-        }
+        let only_routes = self.dice.chance(500);
         if self.dice.chance(200) {
             self.fault(100, "set in at n1 with route:t=all then set in at n1 with route:t=");
         }
         let (at, node) = (self.meanwhile(), self.asked());
+        // Such a topic keeps nothing for a node that the mesh does not know.
+        if only_routes && !self.is_new(&node) {
+            self.line("policies.in = { store = 'off', 'route:elsewhere' = 'only json:/kind = 9' }");
+        }
         self.fault(at, format!("set in at {node} with route:t=all"));
         self.end = self.end.max(at + ANSWERED_MS);
     }
