@@ -16,8 +16,13 @@ const TRANSIT_MS: u64 = 1000;
 
 pub(super) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
     // Such a queue may drop messages, or vanish, at any time.
-    if schedule.plan.mode == Mode::Simulation && !queue.contains("#ephemeral") {
-        batches::judge(schedule, queue, found);
+    if schedule.plan.mode != Mode::Simulation || queue.contains("#ephemeral") {
+        return;
+    }
+    batches::judge(schedule, queue, found);
+
+    // A sidecar reads from its node only as fast as its consumer takes large messages, so deliveries are seen late.
+    if !schedule.plan.consumers.iter().any(|it| it.queue == queue && it.has_sidecar) {
         attempts::judge(schedule, queue, found);
         flow::judge(schedule, queue, found);
         counts::judge(schedule, queue, found);

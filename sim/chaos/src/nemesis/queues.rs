@@ -124,7 +124,9 @@ impl Nemesis {
 
     async fn pause(&self, step: &Fault, node: usize) -> Result<Unreached> {
         let said = self.post_at(node, &target_of("pause", &Queue::named(&step.name))).await?;
-        let lasts = self.board.clock()..=step.end().min(self.board.plan.length).as_millis() as u64;
+        let now = self.board.clock();
+        let end = (Duration::from_millis(now) + step.lasts).min(self.board.plan.length);
+        let lasts = now..=end.as_millis() as u64;
         if let Some(evidence) = &mut self.board.ledger.lock().evidence {
             evidence.pauses.push(Pause { queue: step.name.clone(), lasts });
         }

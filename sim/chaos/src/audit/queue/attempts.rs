@@ -18,9 +18,9 @@ use crate::{
 const TICK_MS: u64 = 3;
 
 pub(super) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
-    // A failed push need not use an attempt, nor need a message that a sidecar hands back.
+    // A failed push need not use an attempt.
     let consumers = schedule.plan.consumers.iter().filter(|it| it.queue == queue);
-    let counting = Vec::from_iter(consumers.filter(|it| it.protocol != Protocol::Push && !it.has_sidecar));
+    let counting = Vec::from_iter(consumers.filter(|it| it.protocol != Protocol::Push));
 
     for message in schedule.ledger.messages(queue) {
         deferral(schedule, queue, message, found);
