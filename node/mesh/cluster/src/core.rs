@@ -15,14 +15,14 @@
 //! the view and the broker, and in [`Saves`] for the disk.
 //!
 //! [`lookups`] asks about names and owners, [`late_work`] carries out news that needs the disk, and [`dropped`] counts what was
-//! refused. [`routes`] notes which routes have come late. Whether the node has found its mesh is decided in [`joining`](crate::joining).
+//! refused. [`late_policies`] notes which routes have come late. Whether the node has found its mesh is decided in [`joining`](crate::joining).
 
 mod dropped;
+mod late_policies;
 mod late_work;
 mod lookups;
 mod namesakes;
 mod progress;
-mod routes;
 mod saves;
 
 use std::{
@@ -48,7 +48,7 @@ use tokio::{
 };
 
 pub use self::namesakes::Namesake;
-pub(super) use self::{dropped::Dropped, namesakes::Clones, routes::ROUTES_FILE, saves::SAVE_TIMEOUT};
+pub(super) use self::{dropped::Dropped, late_policies::ROUTES_FILE, namesakes::Clones, saves::SAVE_TIMEOUT};
 use self::{progress::Progress, saves::Saves};
 use super::{
     agenda::Agenda,
@@ -56,9 +56,9 @@ use super::{
     lateness::Lateness,
     limits::Refusals,
     outlived::Outlived,
+    policy_changes::PolicyChanges,
     quic::Pool,
     report::MeshReport,
-    route_changes::RouteChanges,
     subscriptions::Subscriptions,
 };
 
@@ -106,7 +106,7 @@ pub(super) struct Core {
     pub(super) joining: Mutex<Joining>,
     pub(super) agenda: Mutex<Agenda>,
     pub(super) subscriptions: Mutex<Subscriptions>,
-    pub(super) route_changes: Mutex<RouteChanges>,
+    pub(super) route_changes: Mutex<PolicyChanges>,
     pub(super) outlived: Mutex<Outlived>,
     /// Whether a member may be beyond a partition, or has just come back from one.
     pub(super) is_anybody_silent: AtomicBool,

@@ -25,8 +25,8 @@ use super::{
     core::{Core, SAVE_TIMEOUT},
     joining::{Joining, LastContact, PreviousLife, Stage},
     lateness::Lateness,
+    policy_changes::PolicyChange,
     recall::{self, Known},
-    route_changes::RouteChange,
     seeds::{Remembered, Seeds},
 };
 
@@ -52,7 +52,7 @@ const RETRY: Duration = Duration::from_secs(1);
 struct OnDisk {
     names: NameFiles,
     peers: Peers,
-    routes: Vec<RouteChange>,
+    routes: Vec<PolicyChange>,
     /// The members from before the start, until it is time to miss them.
     to_recall: Vec<Known>,
     /// The generation in the node's identity.
@@ -83,7 +83,7 @@ pub(super) async fn run(
     core: Arc<Core>,
     seeds: Arc<Seeds>,
     peers: Peers,
-    routes: Vec<RouteChange>,
+    routes: Vec<PolicyChange>,
     exit: Exiting,
 ) {
     let (to_recall, generation) = (peers.known.clone(), core.me.generation);

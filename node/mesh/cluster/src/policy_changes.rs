@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 const GRACE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RouteChange {
+pub(crate) struct PolicyChange {
     pub(crate) pattern: String,
     pub(crate) key: String,
     /// The policy's value until then.
@@ -39,17 +39,17 @@ pub(crate) struct RouteChange {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct RouteChanges {
+pub(crate) struct PolicyChanges {
     /// The oldest first. The first is always one that is owed.
-    changes: Vec<RouteChange>,
+    changes: Vec<PolicyChange>,
     /// How many have been taken from the front.
     done: usize,
     /// Why the first cannot be made up for, if the last try has failed.
     pub(crate) obstacle: Option<String>,
 }
 
-impl RouteChanges {
-    pub(crate) fn all(&self) -> &[RouteChange] {
+impl PolicyChanges {
+    pub(crate) fn all(&self) -> &[PolicyChange] {
         &self.changes
     }
 
@@ -59,12 +59,12 @@ impl RouteChanges {
     }
 
     /// Add changes that were heard together.
-    pub(crate) fn add(&mut self, mut changes: Vec<RouteChange>) {
+    pub(crate) fn add(&mut self, mut changes: Vec<PolicyChange>) {
         changes.sort_by_key(|change| change.owed_from_ms.is_none());
         self.extend(changes);
     }
 
-    pub(crate) fn extend(&mut self, changes: Vec<RouteChange>) {
+    pub(crate) fn extend(&mut self, changes: Vec<PolicyChange>) {
         self.changes.extend(changes);
         self.finish(self.done);
     }
@@ -82,7 +82,7 @@ impl RouteChanges {
 
     /// Note that a route is owed only to publishes from some time on, or to none. Adding it a second time changes nothing.
     pub(crate) fn narrow(&mut self, route: &Policy, from_ms: Option<u64>) {
-        let is_it = |it: &&mut RouteChange| {
+        let is_it = |it: &&mut PolicyChange| {
             it.set_ms == route.set_ms && it.pattern == route.pattern && it.key == route.key
         };
         if let Some(change) = self.changes.iter_mut().rfind(is_it) {
@@ -92,7 +92,7 @@ impl RouteChanges {
     }
 
     /// The changes that can be made up for now, and the [count](Self::count) up to them.
-    pub(crate) fn due(&self, now: Duration) -> (&[RouteChange], usize) {
+    pub(crate) fn due(&self, now: Duration) -> (&[PolicyChange], usize) {
         let due = self.changes.partition_point(|it| it.followed_at.is_some() && now >= it.heard_at + GRACE);
         (&self.changes[..due], self.done + due)
     }
@@ -113,9 +113,9 @@ impl RouteChanges {
 mod tests {
     use super::*;
 
-    fn change(key: &str, owed_from_ms: Option<u64>) -> RouteChange {
+    fn change(key: &str, owed_from_ms: Option<u64>) -> PolicyChange {
         let heard_at = Duration::ZERO;
-        RouteChange {
+        PolicyChange {
             pattern: "t".into(),
             key: key.into(),
             before: None,
@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn a_route_whose_command_has_waited_leaves_nothing() {
-        let mut changes = RouteChanges::default();
+        let mut changes = PolicyChanges::default();
         changes.add(vec![change("removed", None), change("added", Some(5))]);
         let route = |set_ms| Policy {
             pattern: "t".into(),
@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn a_change_is_due_once_the_broker_follows_it_and_no_command_has_come() {
-        let mut changes = RouteChanges::default();
+        let mut changes = PolicyChanges::default();
         changes.add(vec![change("a", Some(5))]);
         let heard = changes.count();
         changes.add(vec![change("b", Some(7))]);

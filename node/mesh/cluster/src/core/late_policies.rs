@@ -1,4 +1,4 @@
-//! Keeps the list of [changed routes](crate::route_changes): what is added to it, what is taken back, and its file.
+//! Keeps the list of [changed routes](crate::policy_changes): what is added to it, what is taken back, and its file.
 
 use std::{collections::BTreeMap, io};
 
@@ -9,7 +9,7 @@ use super::Core;
 use crate::{
     joining::LastContact,
     lateness::{CLOCKS_APART_MS, COMMAND_WAIT, CUT_OFF_MS},
-    route_changes::RouteChange,
+    policy_changes::PolicyChange,
 };
 
 /// The list as JSON. The file exists only while the list has entries.
@@ -23,7 +23,7 @@ impl Core {
         new: &View,
         contact: LastContact,
         now: Now,
-    ) -> Vec<RouteChange> {
+    ) -> Vec<PolicyChange> {
         if old.has_policies_of(new) {
             return Vec::new();
         }
@@ -33,7 +33,7 @@ impl Core {
             let [known, history] = [old, new].map(|view| view.policy_history(&policy.pattern, &policy.key));
             let first_missed_ms = history.first_beyond(&known);
             let set_ms = after.map(|it| first_missed_ms.unwrap_or(it.set_ms));
-            let mut change = RouteChange {
+            let mut change = PolicyChange {
                 pattern: policy.pattern.clone(),
                 key: policy.key.clone(),
                 before: before.map(|it| it.value.clone()),
@@ -93,7 +93,7 @@ impl Core {
     }
 
     /// Write the list, unless it is what was `saved` last.
-    pub(crate) async fn save_route_changes(&self, saved: &mut Vec<RouteChange>) -> io::Result<()> {
+    pub(crate) async fn save_route_changes(&self, saved: &mut Vec<PolicyChange>) -> io::Result<()> {
         let changes = self.route_changes.lock().all().to_vec();
         if changes == *saved {
             return Ok(());
