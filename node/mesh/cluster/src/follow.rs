@@ -8,6 +8,7 @@
 //! | the owner's process had ended | all that this process had | what later ones accept |
 //! | a copy was in reach | what the copy held, unless it has been redriven, replayed or has died | all behind the copy |
 //! | neither | nothing | all that is stored since the last contact |
+//! | the node that was asked knew nothing of the log | nothing | all that is stored |
 //!
 //! Doubt so costs a delivery, and never a message. The outcome is journalled and copied like FINs, and the owner notes in the
 //! catalogue that the command is done. That note also holds for a disk that is restored from a backup.

@@ -13,7 +13,7 @@ pub(super) const CATCHING_UP: Duration = Duration::from_secs(15);
 pub(super) const UNNOTICED_MS: u64 = 30_000;
 /// For how long a new node keeps its messages for channels that it does not know, ms. After that its seeds are probably
 /// wrong, and it has to behave like any node on its own.
-const NEW_FOR_MS: u64 = 60 * 60 * 1000;
+pub(super) const NEW_FOR_MS: u64 = 60 * 60 * 1000;
 /// How long a member may have been cut off before it was restarted, ms.
 pub(super) const CUT_OFF_MS: u64 = 60 * 60 * 1000;
 /// For how long a member that is down may be beyond a partition, and create channels there, ms. After that it is probably dead.

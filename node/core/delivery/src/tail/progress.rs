@@ -1,13 +1,15 @@
 //! Where a topic has ended at recent moments. Pure.
 //!
-//! A node in a mesh keeps the last seconds of every topic. Finding their beginning on disk would make each topic read the
+//! A node in a mesh keeps the last minutes of every topic. Finding their beginning on disk would make each topic read the
 //! records of all others.
 
 use std::collections::VecDeque;
 
 /// How far back the marks reach, and the least time between two, in ms.
-const REACH: u64 = 60_000;
+const REACH: u64 = 15 * 60_000;
 const DISTANCE: u64 = 1_000;
+/// Marks that are older than this are also about this far apart, ms.
+const COARSE: u64 = 60_000;
 
 #[derive(Debug, Default)]
 pub struct Progress {
@@ -30,6 +32,15 @@ impl Progress {
         while self.marks.get(1).is_some_and(|second| second.at + REACH <= now) {
             self.marks.pop_front();
         }
+
+        // The last of each period stays, since the topic may have rested from then on.
+        let mut old = self.marks.partition_point(|mark| mark.at + COARSE <= now);
+        while old > 1 {
+            old -= 1;
+            if self.marks[old - 1].at / COARSE == self.marks[old].at / COARSE {
+                self.marks.remove(old - 1);
+            }
+        }
     }
 
     /// A number below which all messages are at least `age` ms old. `None` if no mark is as old.
@@ -50,7 +61,12 @@ mod tests {
         assert_eq!(progress.end_before(90_000, 100_000), None);
 
         progress.note(100_000, 900_000);
+        assert_eq!(progress.marks.len(), 2);
+        assert_eq!(
+            [800_000, 801_000].map(|age| progress.end_before(age, 900_000)),
+            [100_000, 59_000].map(Some)
+        );
+        progress.note(100_000, 100_000 + REACH);
         assert_eq!(progress.marks.len(), 1);
-        assert_eq!(progress.end_before(800_000, 900_000), Some(100_000));
     }
 }

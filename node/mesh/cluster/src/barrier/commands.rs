@@ -29,6 +29,8 @@ const JOINED_BY: Duration = Duration::from_millis(750);
 const STEP: Duration = Duration::from_millis(10);
 /// What the answer to a removal says of a node that may still be accepting messages. The commands of 0.4.0 look for these words.
 const KEEPS: &str = "keeps what has no copy in reach";
+/// Why a node that still seeks its mesh has told nobody.
+const NOT_REACHED: &str = "not reached since the start";
 
 /// Why a name is wanted, which decides what this node makes of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,6 +66,11 @@ impl Missing {
     /// say that only in words. Later ones have `messages_may_stay`.
     pub fn may_keep_messages(&self) -> bool {
         self.why.ends_with(KEEPS)
+    }
+
+    /// Stands for the members that a node cannot name, because it has yet to reach its mesh.
+    fn any_other(why: String) -> Self {
+        Self { at: NodeName { node: NodeId::new(0), host: "any other node".to_owned() }, why }
     }
 }
 
@@ -214,6 +221,11 @@ impl MeshHandle {
         }
         let verb = if exists() || name.channel.is_none() { Verb::Confirm } else { Verb::Create };
         let is_held = self.hold(&name, creation)?;
+        if verb == Verb::Create && self.core.lateness(|it, now| it.is_waiting(now)) {
+            // The mesh of the awaited seed has to learn that it was not asked.
+            command.attendance.is_whole_mesh = false;
+        }
+        let unreached = self.unreached();
         let id = command.decide(verb, "");
         if verb == Verb::Create {
             command.own.begin();
@@ -222,7 +234,12 @@ impl MeshHandle {
             // For nodes that are just joining, and older ones.
             self.core.with_mesh(|mesh, now| mesh.broadcast(now, &name));
         }
-        Ok(command.close(id, !is_held).await?.missing)
+        Ok(command.close(id, !is_held).await?.missing.into_iter().chain(unreached).collect())
+    }
+
+    /// What the answer to a change says while this node seeks its mesh.
+    fn unreached(&self) -> Option<Missing> {
+        self.core.joining.lock().is_seeking().then(|| Missing::any_other(NOT_REACHED.to_owned()))
     }
 
     /// Give the broker what it should have of a new name. Return whether it has the name now.
@@ -278,9 +295,7 @@ impl MeshHandle {
             node.why = format!("{}, {KEEPS}", node.why);
         }
         if !had_settled {
-            // It cannot name them.
-            let at = NodeName { node: NodeId::new(0), host: "any other node".to_owned() };
-            missing.push(Missing { at, why: format!("not reached since the start, {KEEPS}") });
+            missing.push(Missing::any_other(format!("{NOT_REACHED}, {KEEPS}")));
         }
         let others = followed.into_iter().map(|(at, followed)| At { at, value: followed.messages });
         let done = [own].into_iter().chain(others).filter(|it| holders.contains(&it.at.node)).collect();

@@ -9,7 +9,11 @@ use bruit_broker::{Topic, is_dead_letter_channel};
 use bruit_gossip::{Boundary, Entry, Name, Verb};
 
 use super::cuts::removed;
-use crate::{core::Core, joining::LastContact, lateness::CUT_OFF_MS};
+use crate::{
+    core::Core,
+    joining::LastContact,
+    lateness::{CUT_OFF_MS, NEW_FOR_MS},
+};
 
 /// What is known of a log, apart from the catalogue.
 #[derive(Clone, Copy)]
@@ -18,6 +22,8 @@ struct Clues {
     backlog: Option<u64>,
     /// Where the messages since the last contact with the whole mesh begin, once that has been read from disk.
     last_contact: Option<u64>,
+    /// The same for the time in which a new node may have been looking for this mesh.
+    longest_search: Option<u64>,
 }
 
 /// Have a channel begin with the message `first`, or earlier.
@@ -57,6 +63,7 @@ pub(super) fn catch_up(core: &Arc<Core>, log: &Arc<Topic>, names: &[Name]) {
     let clues = Clues {
         backlog: log.awaits_first_channel().then(|| log.unseen_from()),
         last_contact: is_all_in_doubt.then_some(0),
+        longest_search: is_all_in_doubt.then_some(0),
     };
     let undecided =
         Vec::from_iter(names.iter().filter(|name| begin(core, log, name, clues).is_none()).cloned());
@@ -68,13 +75,17 @@ pub(super) fn catch_up(core: &Arc<Core>, log: &Arc<Topic>, names: &[Name]) {
     let log = Arc::clone(log);
     core.catch_up_in_background(move |core| async move {
         let first = first_since(&log, contact).await;
+        let searched = log.first_within(NEW_FOR_MS).await.min(first);
         for name in &undecided {
             // A deletion beside older nodes has left a time in place of numbers.
-            let first = match core.deleted_until_ms(name) {
-                0 => first,
-                time_ms => first.max(log.first_since(time_ms).await),
+            let floor = match core.deleted_until_ms(name) {
+                0 => 0,
+                time_ms => log.first_since(time_ms).await,
             };
-            begin(&core, &log, name, Clues { last_contact: Some(first), ..clues });
+            // Applications create their channels at every start. One that exists must not get days of history for that.
+            let exists = log.channels_named(name.channel.as_ref()).iter().any(|it| it.has_beginning());
+            let longest_search = Some(if exists { searched.max(floor) } else { floor });
+            begin(&core, &log, name, Clues { last_contact: Some(first.max(floor)), longest_search, ..clues });
         }
     });
 }
@@ -105,7 +116,10 @@ fn begin(core: &Arc<Core>, log: &Arc<Topic>, name: &Name, clues: Clues) -> Optio
 
     let mut firsts = Vec::new();
     for creation in &missed {
-        firsts.push(position(core, log, name, creation).or(clues.last_contact)?);
+        // A node that knew nothing of this log may have been no member. Then nobody here has missed it, however long it was away.
+        let is_by_stranger = creation.id.verb == Verb::Create && creation.missed.is_none();
+        let in_doubt_from = if is_by_stranger { clues.longest_search } else { clues.last_contact };
+        firsts.push(position(core, log, name, creation).or(in_doubt_from)?);
     }
     // A copy does not say where a channel began, nor does a checkpoint of 0.3.0. Gossip can bring a name before its creation, so until
     // the catalogue says that a missed creation is done, that may be anywhere before this start or failover.
