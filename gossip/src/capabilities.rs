@@ -52,6 +52,9 @@ pub enum Capability {
     /// As a replica, it reads its copies back when their server retires.
     #[doc(hidden)]
     ReadBack = 20,
+    /// It tells the others how long ago it has changed a policy, and goes by what they tell it.
+    #[doc(hidden)]
+    Ages = 22,
 }
 
 /// A set of capabilities. It may contain some that this version does not know.
@@ -87,7 +90,8 @@ impl Capabilities {
         .with(Capability::Quotas)
         .with(Capability::Alternatives)
         .with(Capability::RetryPromotion)
-        .with(Capability::ReadBack);
+        .with(Capability::ReadBack)
+        .with(Capability::Ages);
 
     /// What a node without a note can do at least. Its release may write none, or the note is still on its way.
     pub(crate) fn of_release(version: &str) -> Self {

@@ -87,6 +87,8 @@ struct ChannelCore {
     over_bounds: bool,
     /// An expired message that blocks delivery until it is removed.
     too_old: Option<bounds::Overage>,
+    /// See [`Channel::spared_by_old_filter`].
+    spared: Option<RangeSet>,
     /// Whether publishes are refused because too many messages wait.
     full: bool,
     /// See [`Channel::set_depth_elsewhere`].
@@ -134,6 +136,7 @@ impl Channel {
             failing: false,
             over_bounds: false,
             too_old: None,
+            spared: None,
             full: false,
             depth_elsewhere: 0,
             allowance: None,

@@ -35,6 +35,7 @@ mod timer;
 mod topic;
 mod turns;
 mod unclaimed;
+mod undo;
 mod unheard;
 mod worklist;
 
@@ -65,6 +66,8 @@ pub use bruit_policy::{
     standing::{Pauses, PolicyTrust, SlowStamps, Standing},
 };
 
+#[doc(hidden)]
+pub use self::undo::Moment;
 pub use self::{
     changes::{ChangedNames, Changes},
     channel::{

@@ -136,6 +136,7 @@ impl Broker {
             holds_back: AtomicBool::new(false),
             is_handing_over: AtomicBool::new(false),
             has_holders: AtomicBool::new(false),
+            doubts_drops: false.into(),
             kept_for_channels: Mutex::default(),
             out_of_reach: Mutex::default(),
             future_stamps: Mutex::default(),

@@ -81,6 +81,8 @@ pub(crate) struct Shared {
     pub(super) has_holders: AtomicBool,
     /// The finished messages that topics keep for channels that this node has yet to hear of.
     pub(super) kept_for_channels: Mutex<Vec<Keep>>,
+    /// Whether no drop becomes final, because its policy may turn out to have been relaxed.
+    pub(super) doubts_drops: AtomicBool,
     /// The members that may create such channels, and what copies retain for them.
     pub(super) out_of_reach: Mutex<(BTreeSet<u64>, Keep)>,
     /// The stamp of the newest message, for copies in which that lies in the future.

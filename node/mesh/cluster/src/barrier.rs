@@ -13,13 +13,15 @@
 //! ```
 //!
 //! A position that has reached the first node before its decision was noted before the answer, whatever any clock says. Only
-//! such positions are used. A policy needs none, and takes one round trip.
+//! such positions are used. A policy needs none, and takes one round trip: see [`ages`].
 //!
 //! [`commands`] decides, [`round`] talks to the others, and [`participant`] is their side. A node that was not there finds the
 //! command in the catalogue: see [`follow`](crate::follow).
 
+pub(crate) mod ages;
 pub(crate) mod commands;
 mod entries;
 mod messages;
 pub(crate) mod participant;
+pub(crate) mod reminders;
 mod round;

@@ -1,10 +1,10 @@
 //! Tells [`Joining`](crate::joining::Joining) whom this node is in touch with, and has the broker keep finished messages for the
 //! channels that it may not have heard of.
 
-use std::{mem::take, sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{collections::BTreeMap, mem::take, sync::atomic::Ordering::Relaxed, time::Duration};
 
-use bruit_broker::Keep;
-use bruit_gossip::{Event, Member, MemberState, NodeId, Now, Seniority, View};
+use bruit_broker::{Keep, millis};
+use bruit_gossip::{Event, Member, MemberState, NodeId, Now, REMEMBERED, Seniority, View};
 
 use crate::{
     core::Core,
@@ -22,6 +22,8 @@ const PARTED_BYTES: u64 = 64 << 20;
 const PARTED: Keep = Keep { age: Some(UNNOTICED_MS + PARTED_MS), bytes: Some(PARTED_BYTES) };
 /// What is kept otherwise, since it takes some seconds to notice that one is.
 const UNSUSPECTED: Keep = Keep { age: Some(15_000), bytes: Some(PARTED_BYTES) };
+/// A node whose clock is off by this much may be refusing changes, ms.
+const DEAF_APART_MS: u64 = 86_400_000;
 
 /// What the rest of the node was last told.
 #[derive(Default)]
@@ -29,13 +31,15 @@ pub(crate) struct Contact {
     seniority: Seniority,
     is_provisional: bool,
     out_of_reach: OutOfReach,
-    silence: Option<Silence>,
+    silences: BTreeMap<NodeId, Silence>,
 }
 
-/// Some member does not respond, and has not said that it stops.
+/// A member does not respond, and has not said that it stops.
 #[derive(Clone, Copy)]
 struct Silence {
-    since_ms: u64,
+    /// When that was first seen, and for how long it had lasted by then. The wall clock may be set later.
+    noticed_at: Duration,
+    earlier: Duration,
     /// When that was last seen. Its news takes a while after its return.
     seen_at: Duration,
 }
@@ -86,8 +90,12 @@ impl Contact {
         let now = core.now();
         let view = core.view();
         core.broker.clock().notice_steps();
+        let is_deaf = core.broker.standing().clock_ahead.is_some_and(|it| it.unsigned_abs() > DEAF_APART_MS);
         let mut joining = core.joining.lock();
-        if !joining.has_settled() || view.members().iter().any(|member| member.state != MemberState::Alive) {
+        if is_deaf
+            || !joining.has_settled()
+            || view.members().iter().any(|member| member.state != MemberState::Alive)
+        {
             joining.note_trouble(now.elapsed, now);
         }
 
@@ -111,16 +119,16 @@ impl Contact {
         core.subscriptions.lock().forget_older(Duration::from_millis(age), now.elapsed);
         let others = out_of_reach.into_iter().filter(|node| is_seeking || *node != core.id());
         core.broker.note_out_of_reach(others.map(NodeId::bits).collect(), PARTED);
-        let since = |time_ms: u64| Keep {
-            age: Some(now.wall_ms.saturating_sub(time_ms) + UNNOTICED_MS),
-            bytes: None,
-        };
-        let for_routes = core.route_changes.lock().owed_from_ms().map(since);
-        let silent_since_ms = self.review_silence(core, &view, now);
-        let for_silent = silent_since_ms.filter(|_| core.broker.has_room_to_spare()).map(since);
-        core.broker
-            .await_channels([all, latest, parted, for_routes, for_silent].into_iter().flatten().collect());
-        core.is_anybody_silent.store(silent_since_ms.is_some() || is_provisional, Relaxed);
+        let last = |age_ms: u64| Keep { age: Some(age_ms + UNNOTICED_MS), bytes: None };
+        let [for_routes, for_drops] = core
+            .late_lists()
+            .map(|list| list.lock().owed_from_ms().map(|from_ms| last(now.wall_ms.saturating_sub(from_ms))));
+        let silent_ms = self.review_silence(core, &view, now, is_deaf);
+        let for_silent = silent_ms.filter(|_| core.broker.has_room_to_spare()).map(last);
+        let keeps = [all, latest, parted, for_routes, for_drops, for_silent];
+        core.broker.await_channels(keeps.into_iter().flatten().collect());
+        core.broker.doubt_drops(silent_ms.is_some() || for_drops.is_some());
+        core.is_anybody_silent.store(silent_ms.is_some() || is_provisional, Relaxed);
 
         if std::mem::replace(&mut self.seniority, seniority) != seniority {
             core.saves.ask();
@@ -137,19 +145,23 @@ impl Contact {
         }
     }
 
-    /// Since when a member may have been beyond a partition.
-    fn review_silence(&mut self, core: &Core, view: &View, now: Now) -> Option<u64> {
+    /// For how many ms a member may have been beyond a partition.
+    fn review_silence(&mut self, core: &Core, view: &View, now: Now, is_deaf: bool) -> Option<u64> {
         let silent =
             view.members().iter().filter(|it| matches!(it.state, MemberState::Suspect | MemberState::Down));
         let awaited = silent.filter(|it| !core.state.lock().mesh.was_written_off(it.peer.id));
-        let current = awaited
-            .map(|member| member.since_ms)
-            .min()
-            .map(|since_ms| Silence { since_ms, seen_at: now.elapsed });
+        // To a node that refuses their changes all others are silent, and it stands for them.
+        let everybody = is_deaf.then(|| (core.id(), now.wall_ms));
+        for (node, since_ms) in awaited.map(|it| (it.peer.id, it.since_ms)).chain(everybody) {
+            let earlier = Duration::from_millis(now.wall_ms.saturating_sub(since_ms));
+            let new = Silence { noticed_at: now.elapsed, earlier, seen_at: now.elapsed };
+            self.silences.entry(node).or_insert(new).seen_at = now.elapsed;
+        }
 
-        let lasting = self.silence.filter(|it| now.elapsed < it.seen_at + CATCHING_UP);
-        self.silence = current.into_iter().chain(lasting).min_by_key(|it| it.since_ms);
-        self.silence.map(|it| it.since_ms)
+        self.silences.retain(|_, it| now.elapsed < it.seen_at + CATCHING_UP);
+        let longest =
+            self.silences.values().map(|it| it.earlier + now.elapsed.saturating_sub(it.noticed_at)).max();
+        longest.map(|it| millis(it.min(REMEMBERED)))
     }
 
     /// The nodes whose channels this one may have yet to hear of.

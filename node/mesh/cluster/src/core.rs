@@ -15,7 +15,7 @@
 //! the view and the broker, and in [`Saves`] for the disk.
 //!
 //! [`lookups`] asks about names and owners, [`late_work`] carries out news that needs the disk, and [`dropped`] counts what was
-//! refused. [`late_policies`] notes which routes have come late. Whether the node has found its mesh is decided in [`joining`](crate::joining).
+//! refused. [`late_policies`] notes which policies have come late. Whether the node has found its mesh is decided in [`joining`](crate::joining).
 
 mod dropped;
 mod late_policies;
@@ -48,7 +48,12 @@ use tokio::{
 };
 
 pub use self::namesakes::Namesake;
-pub(super) use self::{dropped::Dropped, late_policies::ROUTES_FILE, namesakes::Clones, saves::SAVE_TIMEOUT};
+pub(super) use self::{
+    dropped::Dropped,
+    late_policies::{LATE_FILES, NextView},
+    namesakes::Clones,
+    saves::SAVE_TIMEOUT,
+};
 use self::{progress::Progress, saves::Saves};
 use super::{
     agenda::Agenda,
@@ -60,6 +65,7 @@ use super::{
     quic::Pool,
     report::MeshReport,
     subscriptions::Subscriptions,
+    untold::Untold,
 };
 
 /// A status and a body.
@@ -107,6 +113,10 @@ pub(super) struct Core {
     pub(super) agenda: Mutex<Agenda>,
     pub(super) subscriptions: Mutex<Subscriptions>,
     pub(super) route_changes: Mutex<PolicyChanges>,
+    pub(super) drop_changes: Mutex<PolicyChanges>,
+    pub(super) untold: Mutex<Untold>,
+    /// Told when that has got an entry.
+    pub(super) has_untold: Notify,
     pub(super) outlived: Mutex<Outlived>,
     /// Whether a member may be beyond a partition, or has just come back from one.
     pub(super) is_anybody_silent: AtomicBool,
@@ -169,6 +179,9 @@ impl Core {
             agenda: Mutex::default(),
             subscriptions: Mutex::default(),
             route_changes: Mutex::default(),
+            drop_changes: Mutex::default(),
+            untold: Mutex::default(),
+            has_untold: Notify::new(),
             outlived: Mutex::default(),
             is_anybody_silent: AtomicBool::new(false),
             has_news_to_spread: Notify::new(),

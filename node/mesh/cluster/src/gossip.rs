@@ -16,7 +16,7 @@ use tokio::{
 
 use super::{
     contact,
-    core::Core,
+    core::{Core, NextView},
     detector::{self, Detector},
     exchange,
     joining::Stage,
@@ -130,11 +130,15 @@ impl Core {
         // Under the lock, so that no older view follows a newer one.
         let mut state = self.state.lock();
         let Some(view) = state.mesh.view(now) else { return false };
-        let changed = self.routes_changed(&self.view(), &view, contact, now);
-        let mut route_changes = self.route_changes.lock();
-        route_changes.add(changed);
+        let old = self.view();
+        let [mut routes, mut drops] = self.late_lists().map(|list| list.lock());
+        self.list_changes(
+            &NextView { mesh: &state.mesh, old: &old, new: &view, contact, now },
+            &mut routes,
+            &mut drops,
+        );
         self.view.send_replace(view);
-        drop(route_changes);
+        drop((routes, drops));
         self.wake_readers();
         self.saves.ask();
         true

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed, time::Duration
 
 use bruit_broker::{Policies, Policy, is_route, is_source};
 
-use crate::MeshHandle;
+use crate::{MeshHandle, policy_changes::policies_before};
 
 /// Routes that this node has followed too late.
 pub struct LateRoutes {
@@ -64,17 +64,7 @@ impl MeshHandle {
             *earliest = from_ms.min(*earliest);
         }
 
-        let routes_before = |first: usize| {
-            let shared = view.policies().filter(|it| is_route(&it.key));
-            let mut routes = BTreeMap::from_iter(shared.map(|it| ((&it.pattern, &it.key), Some(&it.value))));
-            routes.extend(all[first..].iter().rev().map(|it| ((&it.pattern, &it.key), it.before.as_ref())));
-            for own in configured.iter().filter(|it| is_route(&it.key)) {
-                routes.entry((&own.pattern, &own.key)).or_default().get_or_insert(&own.value);
-            }
-            Policies::new(routes.into_iter().filter_map(|((pattern, key), value)| {
-                Some(Policy { pattern: pattern.clone(), key: key.clone(), value: value?.clone() })
-            }))
-        };
+        let routes_before = |first: usize| policies_before(&view, &all[first..], configured, is_route);
         let mut periods: Vec<(i64, Policies)> = Vec::new();
         for (index, change) in all[..due].iter().enumerate() {
             let followed_at = change.followed_at?;

@@ -2,6 +2,31 @@
 //!
 //! That decides which finished messages are kept for channels that the node has yet to hear of. The [`older`](crate::older)
 //! releases' commands have only times, and it also tells whether one of those comes late.
+//!
+//! A member whose peer is cut off for a while:
+//!
+//! ```text
+//!                  the cut    suspect    marked down         met
+//!  ---------+--------+-----------+-----------+----------------+----------------+---> time
+//!           |<-------- UNNOTICED_MS -------->|                |<- CATCHING_UP ->|
+//!           ^                                                  news may be as old
+//!           '------------------- missed_since ---------------- as that
+//! ```
+//!
+//! A new node. It skips the third stretch if it meets an established node first, or if all seeds have answered:
+//!
+//! ```text
+//!        first start    got_names     a seed is still missing    the seed comes
+//!  ----------+--------------+---------------+-------------------------+---------------+---> time
+//!            |    seeks     |  CATCHING_UP  |                         |  CATCHING_UP  |
+//!  missed_since ############################                           ###############
+//!  is_waiting                #########################################
+//!  is_provisional            #########################################################
+//!  new_since  ########################################################################   NEW_FOR_MS at most
+//! ```
+//!
+//! **Invariants:** while news may be old, the time since which it may have been missed never moves forward. A node that has
+//! stopped being new never becomes so again.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -20,10 +45,13 @@ pub(super) const CUT_OFF_MS: u64 = 60 * 60 * 1000;
 pub(super) const PARTED_MS: u64 = 15 * 60 * 1000;
 /// By how much two clocks can differ without anybody noticing, ms.
 pub(super) const CLOCKS_APART_MS: u64 = 2_000;
-/// The least time for which a command waits for a node.
-pub(super) const COMMAND_WAIT: Duration = Duration::from_millis(250);
 /// News that is younger than this has come in time, unless a member has come since, ms.
 const PROMPT_MS: u64 = 1000;
+
+// What a node keeps while it doubts a member has to reach back to before that doubt began.
+const _: () = assert!(CATCHING_UP.as_secs() * 1000 <= UNNOTICED_MS);
+// A node that restarts has to look at least as far back as its replicas keep messages for.
+const _: () = assert!(UNNOTICED_MS + PARTED_MS <= CUT_OFF_MS);
 
 /// Since when this node may have missed news.
 #[derive(Debug, Default)]
@@ -91,6 +119,10 @@ impl Lateness {
     pub(super) fn got_names(&mut self, now: Now) {
         if let Some(since) = self.waiting_since.take() {
             self.catch_up(now, since);
+            debug_assert!(
+                self.missed_since(now).is_some_and(|it| it <= since),
+                "stragglers are owed as much"
+            );
         }
         if self.missed_since(now).is_none() && !self.is_provisional(now) {
             self.new_since = None;
@@ -99,6 +131,7 @@ impl Lateness {
 
     /// Note what the live `members` say of themselves, this node among them. It has their names.
     pub(super) fn hear_members(&mut self, now: Now, members: &[(NodeId, Seniority)]) {
+        debug_assert!(self.new_since.is_some(), "only a new node asks who vouches for the names");
         if self.company == Company::Waiting {
             self.provisional_until = now.elapsed + CATCHING_UP;
         }
@@ -167,8 +200,12 @@ impl Lateness {
     }
 
     fn catch_up(&mut self, now: Now, since: u64) {
-        self.catching_up =
-            Some((now.elapsed + CATCHING_UP, self.missed_since(now).unwrap_or(since).min(since)));
+        let before = self.missed_since(now);
+        self.catching_up = Some((now.elapsed + CATCHING_UP, before.unwrap_or(since).min(since)));
+        debug_assert!(
+            before.is_none() || self.missed_since(now) <= before,
+            "more trouble never means less doubt"
+        );
     }
 
     /// If news that arrives now may be old: since when a channel that it names should have got this node's messages.
@@ -243,7 +280,10 @@ mod tests {
     }
 
     fn hear(lateness: &mut Lateness, time: u64, members: &[Seniority]) {
-        lateness.hear_members(at(time), &Vec::from_iter((1..).map(NodeId::new).zip(members.iter().copied())));
+        if lateness.new_since(at(time)).is_some() {
+            lateness
+                .hear_members(at(time), &Vec::from_iter((1..).map(NodeId::new).zip(members.iter().copied())));
+        }
         lateness.got_names(at(time));
     }
 

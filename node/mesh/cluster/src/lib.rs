@@ -34,6 +34,7 @@ mod handle;
 mod invitations;
 mod joining;
 pub mod keys;
+mod late_drops;
 mod late_routes;
 mod lateness;
 mod limits;
@@ -61,6 +62,7 @@ mod tombstone;
 mod trunk;
 mod unreachable;
 mod unshared;
+mod untold;
 
 use std::{
     io,
@@ -279,7 +281,8 @@ pub async fn start_after(
     };
     let names = read(env, dir, saved::CATALOGUE, saved::CATALOGUE_MAX).await?;
     let notes = read(env, dir, saved::NOTES, saved::CATALOGUE_MAX).await?;
-    let late_routes = read(env, dir, core::ROUTES_FILE, saved::CATALOGUE_MAX).await?;
+    let [routes, drops] = core::LATE_FILES.map(|file| read(env, dir, file, saved::CATALOGUE_MAX));
+    let (routes, drops) = (routes.await?, drops.await?);
     let [seed @ .., s0, s1, s2, s3] = env.random::<36>();
     let setup = Setup {
         peer,
@@ -321,7 +324,7 @@ pub async fn start_after(
     }
     let socket = bound.map(|bound| Datagrams::new(bound.gossip));
     standing::start(&handle, &remembered, exit);
-    let ended = spawn(&handle, socket, remembered, late_routes.as_deref(), exit);
+    let ended = spawn(&handle, socket, remembered, [routes.as_deref(), drops.as_deref()], exit);
     Ok(Started { handle, ready, broadcast_addresses, ended })
 }
 
@@ -330,7 +333,7 @@ fn spawn(
     handle: &MeshHandle,
     socket: Option<Datagrams>,
     remembered: Peers,
-    late_routes: Option<&[u8]>,
+    late_files: [Option<&[u8]>; 2],
     exit: &Exiting,
 ) -> [oneshot::Receiver<()>; 3] {
     let MeshHandle { core, seeds, .. } = handle;
@@ -348,7 +351,7 @@ fn spawn(
     // publishes.
     gossip::act(core, &detector::Detector::default(), &mut local);
     core.show();
-    core.restore_route_changes(late_routes);
+    core.restore_late_lists(late_files);
     if let Some(pool) = &core.pool {
         let (pool, mesh) = (Arc::clone(pool), handle.clone());
         let serve: quic::Serve = Arc::new(move |incoming| Box::pin(serve(mesh.clone(), incoming)));
@@ -356,14 +359,12 @@ fn spawn(
         core.env.background.spawn(Box::pin(pool.accept(serve)));
     }
     core.env.spawn_until(exit, barrier::commands::spread_news(Arc::clone(core)));
-    let late_routes = core.route_changes.lock().all().to_vec();
+    core.env.spawn_until(exit, barrier::reminders::run(Arc::clone(core)));
+    let late = core.late_lists().map(|list| list.lock().all().to_vec());
     let seeding = seeds::run(Arc::clone(core), Arc::clone(seeds), remembered.members.clone(), exit.clone());
     [
         watched(&core.env, gossip::run(Arc::clone(core), socket, local, exit.clone())),
-        watched(
-            &core.env,
-            saved::run(Arc::clone(core), Arc::clone(seeds), remembered, late_routes, exit.clone()),
-        ),
+        watched(&core.env, saved::run(Arc::clone(core), Arc::clone(seeds), remembered, late, exit.clone())),
         watched(&core.env, seeding),
     ]
 }

@@ -7,18 +7,15 @@ use std::{
 };
 
 use bruit_broker::{
-    Broker, DEAD_TO, DropPolicy, Gates, HOME, Policies, Policy, STORE, glob_for, is_route, is_stricter,
-    millis, named_topic, plain_key,
+    Broker, DEAD_TO, Gates, HOME, Policies, Policy, STORE, glob_for, is_route, is_stricter, named_topic,
+    plain_key,
 };
 use bruit_config::Config;
 use bruit_gossip::{Capability, Mesh, Now, PolicyEdit, Step, View};
 use bruit_wire::ChannelName;
 use tokio::time::timeout;
 
-use crate::{
-    MeshHandle,
-    lateness::{CLOCKS_APART_MS, COMMAND_WAIT},
-};
+use crate::{MeshHandle, barrier::ages, late_drops};
 
 /// How long a node that starts keeps clients waiting for the policies of its mesh.
 const FIRST_NEWS: Duration = Duration::from_secs(1);
@@ -115,59 +112,42 @@ pub fn warn_of_patterns(config: &Config, broker: &Broker) {
 }
 
 /// Follow the policies, from those of the view `followed` on.
-pub async fn follow(mesh: MeshHandle, broker: Arc<Broker>, configured: Vec<Policy>, mut followed: Arc<View>) {
+pub async fn follow(mesh: MeshHandle, broker: Arc<Broker>, configured: Vec<Policy>, followed: Arc<View>) {
+    tokio::join!(biased; follow_views(&mesh, &broker, &configured, followed), late_drops::run(&mesh, &configured));
+}
+
+async fn follow_views(mesh: &MeshHandle, broker: &Broker, configured: &[Policy], mut followed: Arc<View>) {
+    let core = &mesh.core;
     loop {
-        // Read the count before the view, so that no newer view is missed.
+        // Read the counts before the view, so that no newer view is missed.
         let shown = mesh.views_shown();
-        let is_provisional = mesh.core.lateness(|it, now| it.is_provisional(now));
-        let routes_heard = mesh.core.route_changes.lock().count();
+        let is_provisional = core.lateness(|it, now| it.is_provisional(now));
+        let [routes_heard, drops_heard] = core.late_lists().map(|list| list.lock().count());
         let view = mesh.view();
-        let earlier_view = Arc::clone(&followed);
         let before = broker.policies();
         if before.keeps_all() != is_provisional {
-            followed = apply(&mesh, &broker, &configured);
+            followed = apply(mesh, broker, configured);
         } else if !followed.has_policies_of(&view) || view.homes_differing(&followed).next().is_some() {
             let differing = view.policies_differing(&followed);
             let moved = view.homes_differing(&followed).map(|topic| Some(topic.as_str()));
             followed =
                 match differing.iter().map(|policy| named_topic(&policy.pattern)).chain(moved).collect() {
-                    Some(topics) => apply_to(&topics, &view, &broker, &configured),
-                    None => apply(&mesh, &broker, &configured),
+                    Some(topics) => apply_to(&topics, &view, broker, configured),
+                    None => apply(mesh, broker, configured),
                 };
         }
-        if !followed.has_policies_of(&earlier_view) {
-            undo_late_drops(&mesh, &earlier_view, &followed, &before);
+
+        let timestamp = broker.clock().timestamp();
+        let has_routes = core.route_changes.lock().follow(routes_heard, timestamp);
+        let has_drops = core.drop_changes.lock().follow(drops_heard, timestamp);
+        if has_drops && core.may_news_be_held_up() {
+            late_drops::undo_in_copies(core, &before);
         }
-        if mesh.core.route_changes.lock().follow(routes_heard, broker.clock().timestamp()) {
-            mesh.core.saves.ask();
+        if has_routes || has_drops {
+            core.saves.ask();
         }
-        mesh.core.progress.policies_followed.raise(shown);
+        core.progress.policies_followed.raise(shown);
         mesh.view_after(shown).await;
-    }
-}
-
-/// Bring back what the policies `before` have dropped here after a user had changed them elsewhere.
-fn undo_late_drops(mesh: &MeshHandle, old: &View, new: &View, before: &Policies) {
-    let core = &mesh.core;
-    let mut earliest = BTreeMap::new();
-    for bruit_gossip::Policy { pattern, key, .. } in new.policies_differing(old) {
-        let first_missed_ms =
-            new.policy_history(pattern, key).first_beyond(&old.policy_history(pattern, key));
-        if let Some(policy) = DropPolicy::named(plain_key(key))
-            && let Some(time_ms) =
-                first_missed_ms.or_else(|| core.state.lock().mesh.policy_changed_ms(pattern, key))
-        {
-            earliest.entry(policy).and_modify(|it| *it = time_ms.min(*it)).or_insert(time_ms);
-        }
-    }
-
-    for (policy, time_ms) in earliest {
-        let late_ms = core.broker.clock().wall().saturating_sub(time_ms);
-        // Otherwise the command has not returned yet.
-        if late_ms > millis(COMMAND_WAIT) {
-            let margin_ms = if core.may_news_be_held_up() { CLOCKS_APART_MS } else { 0 };
-            core.broker.undo_drops(policy, before, late_ms + margin_ms);
-        }
     }
 }
 
@@ -267,11 +247,7 @@ impl MeshHandle {
     pub(crate) async fn show_and_save(&self, settings: &[Setting]) -> bool {
         self.core.show();
 
-        // This node has not heard of its own routes late.
-        let view = self.view();
-        for policy in settings.iter().filter_map(|it| view.policy(&it.pattern, &it.key)) {
-            self.core.route_changes.lock().narrow(policy, None);
-        }
+        ages::note_own(&self.core, settings.iter().map(|it| (it.pattern.as_str(), it.key.as_str())));
         self.core.saves.settled_at_first_try().await
     }
 }

@@ -52,7 +52,7 @@ const RETRY: Duration = Duration::from_secs(1);
 struct OnDisk {
     names: NameFiles,
     peers: Peers,
-    routes: Vec<PolicyChange>,
+    late: [Vec<PolicyChange>; 2],
     /// The members from before the start, until it is time to miss them.
     to_recall: Vec<Known>,
     /// The generation in the node's identity.
@@ -78,16 +78,16 @@ pub(super) struct Peers {
     known: Vec<Known>,
 }
 
-/// Save changes until `exit`, then once more. `peers` and `routes` are on disk.
+/// Save changes until `exit`, then once more. `peers` and the lists of `late` policies are on disk.
 pub(super) async fn run(
     core: Arc<Core>,
     seeds: Arc<Seeds>,
     peers: Peers,
-    routes: Vec<PolicyChange>,
+    late: [Vec<PolicyChange>; 2],
     exit: Exiting,
 ) {
     let (to_recall, generation) = (peers.known.clone(), core.me.generation);
-    let mut kept = OnDisk { peers, routes, to_recall, generation, ..OnDisk::default() };
+    let mut kept = OnDisk { peers, late, to_recall, generation, ..OnDisk::default() };
     loop {
         let mut exiting = select! {
             biased;
@@ -125,10 +125,10 @@ async fn save(core: &Core, seeds: &Seeds, kept: &mut OnDisk) {
     save_peers(core, seeds, &kept.to_recall, &mut kept.peers).await;
     save_generation(core, &mut kept.generation).await;
     kept.names.gather(core);
-    // Once a route is on disk, only this list says that it has come late. It gets its entries with each view.
+    // Once a policy is on disk, only its list says that it has come late. It gets its entries with each view.
     core.show();
-    if let Err(error) = core.save_route_changes(&mut kept.routes).await {
-        tracing::warn!("cannot save which routes have come late in {}: {error}", core.dir.display());
+    if let Err(error) = core.save_late_lists(&mut kept.late).await {
+        tracing::warn!("cannot save which policies have come late in {}: {error}", core.dir.display());
         return;
     }
     // An order is obeyed once, so what it has changed here has to be on disk before it counts as obeyed.

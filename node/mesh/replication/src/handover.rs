@@ -149,6 +149,7 @@ impl Replication {
         // wait for less does it before the step.
         let owed = if self.may_owe_unknown_channels() { self.broker.stored_replicated() } else { 0 };
         let has_late_routes = self.mesh.has_late_routes() && !self.mesh.has_left();
+        let has_late_drops = self.mesh.has_late_drops() && !self.mesh.has_left();
         self.step();
         let (own, bytes_left) = {
             let state = self.state.lock();
@@ -166,6 +167,10 @@ impl Replication {
         if owed > 0 {
             awaited.backlog = awaited.backlog.max(owed);
             awaited.reason = Some("the channels of its mesh, which this new node has yet to hear of");
+        }
+        if has_late_drops {
+            awaited.backlog = awaited.backlog.max(1);
+            awaited.reason = Some("messages to come back that an outdated policy has dropped");
         }
         if has_late_routes {
             awaited.backlog = awaited.backlog.max(1);

@@ -1,12 +1,16 @@
 //! Holds a channel to the bounds that policies set: how old its messages may be, and how many may wait.
 
-use std::{ops::Range, sync::Arc};
+use std::{
+    ops::Range,
+    sync::{Arc, atomic::Ordering},
+};
 
 use bruit_delivery::{
     dead_letters::Cause,
     queue::{Queue, bounds::Lowest, dropped::DropPolicy, filter::Rules},
     tail::Tail,
 };
+use bruit_journal::ranges::RangeSet;
 use bruit_policy::{
     Policies,
     bounds::{Bounds, Then},
@@ -51,6 +55,10 @@ impl Channel {
         state.queue.bounds = self.bounds(policies);
         state.queue.follow_sort(policies.sort(topic, self.name.as_str()));
         self.show_priority(&state);
+        if state.queue.has_other_filter(policies.only(topic, self.name.as_str()).as_deref()) {
+            let ahead = (state.queue.cursor.next, u64::MAX);
+            state.spared = Some(state.queue.held_numbers().into_iter().chain([ahead]).collect());
+        }
         state.queue.follow(Rules::of(policies, &self.topic, self.name.as_str()));
         state.queue.lowest = Lowest::default();
         state.throttle(policies.throttle(topic, self.name.as_str()));
@@ -120,13 +128,19 @@ impl Channel {
         let unsure_from = self.shared.standing.lock().unsure_from;
         // A node without a mesh misses no policy.
         let final_before = unsure_from.map_or(u64::MAX, |from| from.min(now).saturating_sub(FINAL_AFTER));
-        self.state.lock().queue.dropped.forget_before(final_before)
+        let is_in_doubt = self.shared.doubts_drops.load(Ordering::Relaxed);
+        self.state.lock().queue.dropped.forget_before(if is_in_doubt { 0 } else { final_before })
     }
 
-    /// Deliver what a policy has dropped since a node time after all. Return how many messages that is.
-    pub(crate) fn undo_drops(self: &Arc<Self>, policy: DropPolicy, since: u64) -> u64 {
-        let numbers = self.state.lock().queue.dropped.take_since(policy, since);
-        if numbers.is_empty() { 0 } else { self.redeliver(&numbers, 0, false) }
+    /// Remove and return what a policy may have dropped since a node time.
+    pub(crate) fn take_drops(&self, policy: DropPolicy, since: u64) -> RangeSet {
+        self.state.lock().queue.dropped.take_since(policy, since)
+    }
+
+    /// The numbers that were unfinished when the channel's filter was last replaced. Consumers may have finished them since.
+    /// `None` if this process has not replaced one.
+    pub(crate) fn spared_by_old_filter(&self) -> Option<RangeSet> {
+        self.state.lock().spared.clone()
     }
 
     /// Before a delivery: note which messages are too old now, and what becomes of unwanted ones. Return whether to go on.

@@ -5,7 +5,6 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use bruit_delivery::queue::dropped::DropPolicy;
 use bruit_env::exit::Exiting;
 use bruit_policy::{Keep, Policies, Policy, bounds::Then, standing::PolicyTrust};
 use bruit_wire::nsq::MessageView;
@@ -135,28 +134,6 @@ impl Broker {
         if ruling != last_ruling || ruling != before.on_dropping(shared.clock.now()) {
             let topics = self.topics().chain(self.failover_topics());
             topics.flat_map(|topic| topic.channels()).for_each(|channel| channel.follow_standing());
-        }
-    }
-
-    /// Bring back what a policy has dropped in the last `late_ms`, where it is laxer now than it was `before`.
-    pub fn undo_drops(&self, policy: DropPolicy, before: &Policies, late_ms: u64) {
-        let after = self.policies();
-        let since = self.clock().now().saturating_sub(late_ms);
-        for topic in self.topics().chain(self.failover_topics()) {
-            let name = topic.name().as_str();
-            let mut channels = topic.channels();
-            channels.retain(|channel| policy.is_relaxed(name, channel.name().as_str(), before, &after));
-            for channel in channels {
-                let count = channel.undo_drops(policy, since);
-                if count > 0 {
-                    topic.note_redeliveries(&channel);
-                    tracing::info!(
-                        count,
-                        "{name}/{} gets messages back that an outdated policy had dropped",
-                        channel.name()
-                    );
-                }
-            }
         }
     }
 

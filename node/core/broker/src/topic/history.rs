@@ -361,6 +361,30 @@ impl Topic {
         Ok((found, next))
     }
 
+    /// Those of the messages in `ranges` that pass a test, however long it takes to read them.
+    pub(crate) async fn sieve(
+        &self,
+        mut ranges: RangeSet,
+        passes: impl Fn(&MessageView<'_>) -> bool,
+    ) -> io::Result<RangeSet> {
+        let all = Selector::default();
+        let mut found = RangeSet::default();
+        loop {
+            let mut next = 0;
+            let search = self.search(&ranges, &all, STRETCH.0, |sequence, frame| {
+                next = sequence + 1;
+                if MessageView::parse_frame(&frame).is_some_and(|message| passes(&message)) {
+                    found.insert(sequence, next);
+                }
+                true
+            });
+            if search.await?.is_none() {
+                return Ok(found);
+            }
+            ranges.remove(0, next);
+        }
+    }
+
     /// The numbers that are selected by time and number.
     pub(super) async fn between(&self, wanted: &Selector) -> RangeSet {
         let mut ranges = RangeSet::from_iter([(0, self.end())]);

@@ -11,10 +11,11 @@ use bruit_policy::{Policies, bounds::Then};
 
 /// Drops within this many ms share an entry.
 const GRAIN: u64 = 250;
-/// Most entries for a policy, and ranges in an entry. Beyond either, neighbours are joined: the messages between them may then
-/// come twice.
+/// Most entries for a policy. Later drops join the last one.
 const ENTRIES_MAX: usize = 160;
-const RANGES_MAX: usize = 32;
+/// About the most ranges for a policy. Beyond that, neighbours are joined. A filter can tell which of the messages between them it
+/// has dropped. After other policies, those may come twice.
+const RANGES_MAX: usize = 4096;
 
 /// A policy that can drop messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,6 +37,8 @@ struct Log {
     entries: VecDeque<Entry>,
     /// Those that have no time yet.
     latest: Ranges,
+    /// How many ranges the entries have.
+    count: usize,
 }
 
 #[derive(Debug)]
@@ -80,8 +83,9 @@ impl DropPolicy {
 }
 
 impl Ranges {
-    fn add(&mut self, range: Range<u64>) {
-        let is_full = self.0.len() >= RANGES_MAX;
+    /// Add a range, while the policy has so many `others` elsewhere.
+    fn add(&mut self, range: Range<u64>, others: usize) {
+        let is_full = self.0.len() + others >= RANGES_MAX;
         match self.0.last_mut() {
             Some(last) if is_full || last.end == range.start => {
                 *last = last.start.min(range.start)..last.end.max(range.end);
@@ -93,26 +97,35 @@ impl Ranges {
 
 impl Dropped {
     pub fn add(&mut self, policy: DropPolicy, numbers: Range<u64>) {
-        self.by_policy.get_or_insert_default()[policy as usize].latest.add(numbers);
+        let log = &mut self.by_policy.get_or_insert_default()[policy as usize];
+        log.latest.add(numbers, log.count);
     }
 
     /// Note that all drops so far have happened by `now`.
     pub fn stamp(&mut self, now: u64) {
-        for Log { entries, latest } in self.logs().filter(|log| !log.latest.0.is_empty()) {
+        for Log { entries, latest, count } in self.logs().filter(|log| !log.latest.0.is_empty()) {
             let is_full = entries.len() >= ENTRIES_MAX;
             match entries.back_mut() {
                 Some(last) if is_full || last.until / GRAIN == now / GRAIN => {
                     last.until = now;
-                    latest.0.drain(..).for_each(|range| last.ranges.add(range));
+                    let others = *count - last.ranges.0.len();
+                    latest.0.drain(..).for_each(|range| last.ranges.add(range, others));
+                    *count = others + last.ranges.0.len();
                 }
-                _ => entries.push_back(Entry { until: now, ranges: std::mem::take(latest) }),
+                _ => {
+                    *count += latest.0.len();
+                    entries.push_back(Entry { until: now, ranges: std::mem::take(latest) });
+                }
             }
         }
     }
 
     /// Make the drops before a node time final. Return the lowest number of the others.
     pub fn forget_before(&mut self, time: u64) -> Option<u64> {
-        self.logs().for_each(|log| log.entries.retain(|entry| entry.until >= time));
+        for Log { entries, count, .. } in self.logs() {
+            entries.retain(|entry| entry.until >= time);
+            *count = entries.iter().map(|entry| entry.ranges.0.len()).sum();
+        }
         let all = self.logs().flat_map(|log| log.entries.iter().map(|it| &it.ranges).chain([&log.latest]));
         let lowest = all.flat_map(|ranges| &ranges.0).map(|range| range.start).min();
         self.by_policy.take_if(|_| lowest.is_none());
@@ -121,10 +134,11 @@ impl Dropped {
 
     /// Remove and return what a policy may have dropped since a node time.
     pub fn take_since(&mut self, policy: DropPolicy, time: u64) -> RangeSet {
-        let Some(Log { entries, latest }) = self.logs().nth(policy as usize) else {
+        let Some(Log { entries, latest, count }) = self.logs().nth(policy as usize) else {
             return RangeSet::default();
         };
         let first = entries.partition_point(|entry| entry.until < time);
+        *count = entries.range(..first).map(|entry| entry.ranges.0.len()).sum();
         entries.drain(first..).flat_map(|entry| entry.ranges.0).chain(latest.0.drain(..)).collect()
     }
 
@@ -159,6 +173,6 @@ mod tests {
             dropped.stamp(number);
         }
         let taken = dropped.take_since(DropPolicy::Only, 0);
-        assert!(taken.iter().count() <= ENTRIES_MAX * RANGES_MAX && numbers().all(|it| taken.contains(it)));
+        assert!(taken.iter().count() <= ENTRIES_MAX + RANGES_MAX && numbers().all(|it| taken.contains(it)));
     }
 }

@@ -138,6 +138,12 @@ impl Queue {
         self.rules.as_ref().is_some_and(|rules| rules.only.is_some())
     }
 
+    /// Whether it has a filter, and that is not this one.
+    #[doc(hidden)]
+    pub fn has_other_filter(&self, only: Option<&Only>) -> bool {
+        self.has_filter() && self.rules.as_ref().and_then(|rules| rules.only.as_deref()) != only
+    }
+
     /// Decide what the next take does with unwanted messages. Return false if it has to wait.
     ///
     /// Once there is no room to set more aside, they are finished after all. Otherwise the survivor of two nodes would stop

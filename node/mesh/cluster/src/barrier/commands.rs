@@ -168,8 +168,11 @@ impl MeshHandle {
         if policies.is_empty() {
             return Vec::new();
         }
-        let news = self.core.state.lock().mesh.excerpt_of_policies(policies.iter().copied());
-        self.spread(news).await
+        let names = policies.iter().map(|&(pattern, key)| (pattern.to_owned(), key.to_owned()));
+        let subject = self.core.untold.lock().begin_barrier(names.collect());
+        let unreached = self.unreached();
+        let round = Round::of_policies(&self.core, subject, |_| true);
+        self.await_followers(round).await.into_iter().chain(unreached).collect()
     }
 
     /// Change the homes of topics. The view shows that when this returns, and gossip tells the others.
@@ -185,7 +188,10 @@ impl MeshHandle {
     }
 
     pub(crate) async fn spread(&self, news: Excerpt) -> Vec<Missing> {
-        let round = Round::open(&self.core, &Request::News(news), Instant::now(), |_| true);
+        self.await_followers(Round::open(&self.core, &Request::News(news), Instant::now(), |_| true)).await
+    }
+
+    async fn await_followers(&self, round: Round) -> Vec<Missing> {
         // The node may be stopping.
         let _ = timeout(PREPARED_BY, self.core.follow_policies()).await;
         round.close().await.missing

@@ -11,7 +11,7 @@ use crate::quic::PeerStream;
 pub(super) enum Request {
     /// Answered by [`Prepared`]. A [`Decision`] follows.
     Prepare { name: Name, verb: Verb },
-    /// A change that needs no positions, such as a policy. Answered by a [`Reply`].
+    /// A change that needs no positions, such as a policy. Answered by a [`Reply`]. [Ages](super::ages) may follow.
     News(Excerpt),
 }
 

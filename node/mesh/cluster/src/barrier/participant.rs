@@ -8,6 +8,7 @@ use bruit_wire::TopicKey;
 use tokio::time::timeout;
 
 use super::{
+    ages,
     messages::{Decision, Followed, Log, Prepared, Reply, Request, encode, receive},
     round::PREPARED_BY,
 };
@@ -139,8 +140,13 @@ pub(crate) async fn serve(core: &Arc<Core>, sender: NodeId, mut stream: PeerStre
         Request::News(news) => {
             let is_accepted = core.with_mesh(|mesh, now| mesh.accept_excerpt(now, sender, &news));
             timeout(STEP, core.follow_policies()).await?;
-            core.note_routes_of_command(&news);
-            if is_accepted { Reply::Followed(Followed::default()) } else { Reply::Refused }
+            if is_accepted {
+                let followed_ms = core.broker.clock().now();
+                stream.send(&Reply::Followed(Followed::default()).encode()).await?;
+                ages::hear(core, sender, &mut stream, &news, followed_ms).await;
+                return Ok(());
+            }
+            Reply::Refused
         }
     };
     stream.send(&reply.encode()).await?;

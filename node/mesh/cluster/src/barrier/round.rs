@@ -17,11 +17,15 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-use super::messages::{Decision, Followed, Prepared, Reply, Request, encode, receive};
+use super::{
+    ages,
+    messages::{Decision, Followed, Prepared, Reply, Request, encode, receive},
+};
 use crate::{
     ask::{Missing, NodeName},
     core::Core,
     gossip::is_refused,
+    untold::Subject,
 };
 
 /// When the user gets an answer at the latest. nsqadmin waits for 5 s.
@@ -59,6 +63,7 @@ pub(super) struct Round {
     began: Instant,
     request: Bytes,
     has_decision: bool,
+    subject: Arc<Subject>,
     participants: BTreeMap<NodeId, Participant>,
     reporter: mpsc::UnboundedSender<(NodeId, Progress)>,
     reports: mpsc::UnboundedReceiver<(NodeId, Progress)>,
@@ -80,18 +85,32 @@ impl Round {
         began: Instant,
         concerned: impl Fn(&Member) -> bool,
     ) -> Self {
+        let mut round = Self::new(core, request, began, Subject::default());
+        round.invite(|member| member.is_live() || concerned(member));
+        round
+    }
+
+    /// Bring policies to the `wanted` members, and tell them how old the changes are.
+    pub(super) fn of_policies(core: &Arc<Core>, subject: Subject, wanted: impl Fn(&Member) -> bool) -> Self {
+        let names = subject.names.iter().map(|(pattern, key)| (pattern.as_str(), key.as_str()));
+        let news = core.state.lock().mesh.excerpt_of_policies(names);
+        let mut round = Self::new(core, &Request::News(news), Instant::now(), subject);
+        round.invite(wanted);
+        round
+    }
+
+    fn new(core: &Arc<Core>, request: &Request, began: Instant, subject: Subject) -> Self {
         let (reporter, reports) = mpsc::unbounded_channel();
-        let mut round = Self {
+        Self {
             core: Arc::clone(core),
             began,
             request: encode(request).into(),
             has_decision: matches!(request, Request::Prepare { .. }),
+            subject: Arc::new(subject),
             participants: BTreeMap::new(),
             reporter,
             reports,
-        };
-        round.invite(|member| member.is_live() || concerned(member));
-        round
+        }
     }
 
     fn invite(&mut self, wanted: impl Fn(&Member) -> bool) {
@@ -107,6 +126,7 @@ impl Round {
             let conversation = Conversation {
                 core: Arc::clone(core),
                 member: member.clone(),
+                subject: Arc::clone(&self.subject),
                 reporter: self.reporter.clone(),
             };
             core.env.background.spawn(Box::pin(conversation.run(self.request.clone(), decided)));
@@ -214,6 +234,7 @@ impl Round {
 struct Conversation {
     core: Arc<Core>,
     member: Member,
+    subject: Arc<Subject>,
     reporter: mpsc::UnboundedSender<(NodeId, Progress)>,
 }
 
@@ -267,7 +288,13 @@ impl Conversation {
             let Ok(decision) = decided.await else { return Ok(Reply::Followed(Followed::default())) };
             stream.send(&decision).await?;
         }
-        Reply::receive(&mut stream).await
+        let reply = Reply::receive(&mut stream).await?;
+        if matches!(reply, Reply::Followed(_)) {
+            // The user is answered only after the round has ended.
+            let in_time = !self.reporter.is_closed();
+            ages::tell(&self.core, self.member.peer.id, &mut stream, &self.subject, in_time).await;
+        }
+        Ok(reply)
     }
 
     async fn has_ended(&self) -> bool {

@@ -1,125 +1,163 @@
-//! Keeps the list of [changed routes](crate::policy_changes): what is added to it, what is taken back, and its file.
+//! Keeps the lists of [changed policies](crate::policy_changes): what is added to them, how it is dated, and their files.
 
 use std::{collections::BTreeMap, io};
 
-use bruit_broker::{is_route, millis};
-use bruit_gossip::{Excerpt, Now, View};
+use bruit_broker::{DropPolicy, is_route, millis, plain_key};
+use bruit_gossip::{Capability, Mesh, Now, Policy, View};
+use parking_lot::Mutex;
 
 use super::Core;
 use crate::{
     joining::LastContact,
-    lateness::{CLOCKS_APART_MS, COMMAND_WAIT, CUT_OFF_MS},
-    policy_changes::PolicyChange,
+    lateness::{CLOCKS_APART_MS, CUT_OFF_MS},
+    policy_changes::{Dates, PolicyChange, PolicyChanges, PolicyName},
 };
 
-/// The list as JSON. The file exists only while the list has entries.
-pub(crate) const ROUTES_FILE: &str = "late-routes";
+/// The lists of routes and of policies that drop, as JSON. A file exists only while its list has entries.
+pub(crate) const LATE_FILES: [&str; 2] = ["late-routes", "late-drops"];
 
-impl Core {
-    /// The routes that differ between two views.
-    pub(crate) fn routes_changed(
-        &self,
-        old: &View,
-        new: &View,
-        contact: LastContact,
-        now: Now,
-    ) -> Vec<PolicyChange> {
-        if old.has_policies_of(new) {
-            return Vec::new();
-        }
-        let mut changes = BTreeMap::new();
-        for policy in old.policies_differing(new).into_iter().filter(|it| is_route(&it.key)) {
-            let [before, after] = [old, new].map(|view| view.policy(&policy.pattern, &policy.key));
-            let [known, history] = [old, new].map(|view| view.policy_history(&policy.pattern, &policy.key));
-            let first_missed_ms = history.first_beyond(&known);
-            let set_ms = after.map(|it| first_missed_ms.unwrap_or(it.set_ms));
-            let mut change = PolicyChange {
-                pattern: policy.pattern.clone(),
-                key: policy.key.clone(),
-                before: before.map(|it| it.value.clone()),
-                set_ms: set_ms.unwrap_or(0),
-                owed_from_ms: set_ms.map(|set_ms| self.owed_from_ms(set_ms, contact, now)),
-                followed_by_ms: None,
-                followed_at: None,
-                heard_at: now.elapsed,
-            };
-            if before.map(|it| &it.value) == after.map(|it| &it.value) {
-                // The other side of a partition may have added the same route before this side did.
-                let Some(ours_ms) = known.last().filter(|ours| first_missed_ms.is_some_and(|it| it < *ours))
-                else {
-                    continue;
-                };
-                change.before = None;
-                change.followed_by_ms = Some(ours_ms + CLOCKS_APART_MS);
-            }
-            changes.insert((&policy.pattern, &policy.key), change);
-        }
-        changes.into_values().collect()
-    }
+/// A view that is about to replace another.
+pub(crate) struct NextView<'a> {
+    pub(crate) mesh: &'a Mesh,
+    pub(crate) old: &'a View,
+    pub(crate) new: &'a View,
+    pub(crate) contact: LastContact,
+    pub(crate) now: Now,
+}
 
-    /// From when on publishes may have missed a route that another node's clock says was added at `set_ms`.
-    fn owed_from_ms(&self, set_ms: u64, contact: LastContact, now: Now) -> u64 {
-        let uptime_ms = millis(now.elapsed);
-        let is_plausible =
-            set_ms <= now.wall_ms + CLOCKS_APART_MS && self.broker.standing().clock_ahead.is_none();
-        let out_of_touch_ms = match contact {
-            LastContact::Never { since_ms } => now.wall_ms.saturating_sub(since_ms),
-            LastContact::BeforeStart if is_plausible => u64::MAX,
-            LastContact::BeforeStart => uptime_ms + CUT_OFF_MS,
-            // The first node of a mesh has no seed. With a new disk, it cannot know that it has others to miss, nor
-            // could it before a restart.
-            LastContact::Ago(_) if self.previous_life.members.is_empty() && uptime_ms < CUT_OFF_MS => {
-                uptime_ms + CUT_OFF_MS
-            }
+impl NextView<'_> {
+    /// How long ago a change with this stamp may have been made, as long as nobody has told its age.
+    fn greatest_age_ms(&self, set_ms: u64) -> u64 {
+        let out_of_touch_ms = match self.contact {
+            LastContact::Never { since_ms } => self.now.wall_ms.saturating_sub(since_ms),
+            LastContact::BeforeStart => millis(self.now.elapsed) + CUT_OFF_MS,
             LastContact::Ago(age_ms) => age_ms,
         };
-        let added_ms = if is_plausible { set_ms.saturating_sub(CLOCKS_APART_MS) } else { 0 };
-        now.wall_ms.saturating_sub(out_of_touch_ms).max(added_ms)
+        let mut members = self.new.members().iter().map(|it| it.peer.id);
+        let tells_no_ages = |id| self.new.storage(id).is_some() && self.new.lacks(id, Capability::Ages);
+        match (self.now.wall_ms + CLOCKS_APART_MS).checked_sub(set_ms) {
+            // Up to 0.4.0 there is only the stamp. Each restart of an upgrade would otherwise put an hour in doubt.
+            Some(by_stamp) if members.any(tells_no_ages) => by_stamp,
+            // It may come from a node that was no member, and so was not missed. A stamp can add to what is owed, but takes nothing.
+            by_stamp => out_of_touch_ms.max(by_stamp.unwrap_or(0)),
+        }
+    }
+}
+
+impl Core {
+    /// In the order of [`LATE_FILES`].
+    pub(crate) const fn late_lists(&self) -> [&Mutex<PolicyChanges>; 2] {
+        [&self.route_changes, &self.drop_changes]
+    }
+
+    /// Add the policies that differ between two views to their lists.
+    pub(crate) fn list_changes(
+        &self,
+        next: &NextView<'_>,
+        routes: &mut PolicyChanges,
+        drops: &mut PolicyChanges,
+    ) {
+        if next.old.has_policies_of(next.new) {
+            return;
+        }
+        let differing = next.old.policies_differing(next.new).into_iter();
+        let differing = BTreeMap::from_iter(differing.map(|it| ((&it.pattern, &it.key), it)));
+        let add = |list: &mut PolicyChanges, belongs: fn(&str) -> bool| {
+            let policies = differing.values().filter(|it| belongs(&it.key));
+            let changes = policies.filter_map(|it| self.change_of(it, next, list)).collect();
+            list.add(changes, next.now.wall_ms);
+        };
+        add(routes, is_route);
+        add(drops, |key| DropPolicy::named(plain_key(key)).is_some());
+        if !drops.all().is_empty() {
+            self.broker.doubt_drops(true);
+        }
+    }
+
+    fn change_of(&self, policy: &Policy, next: &NextView<'_>, list: &PolicyChanges) -> Option<PolicyChange> {
+        let Policy { pattern, key, .. } = policy;
+        let views = [next.old, next.new];
+        let [before, after] = views.map(|view| view.policy(pattern, key).map(|it| it.value.clone()));
+        let [known, history] = views.map(|view| view.policy_history(pattern, key));
+        let first_missed_ms = history.first_beyond(&known);
+
+        let (before, followed_by_ms) = if before == after {
+            // The other side of a partition may have made the same change before this side did.
+            let theirs_ms = first_missed_ms?;
+            let (before, ours_ms) = match list.last_of(pattern, key) {
+                Some(ours) => (ours.before.clone(), ours.heard_ms),
+                None => (None, known.last().filter(|ours_ms| theirs_ms < *ours_ms)?),
+            };
+            (before, Some(ours_ms + CLOCKS_APART_MS))
+        } else {
+            (before, None)
+        };
+
+        let set_ms = first_missed_ms.or_else(|| next.mesh.policy_changed_ms(pattern, key));
+        let set_ms = set_ms.unwrap_or(next.now.wall_ms);
+        let is_owed = after.is_some() || !is_route(key);
+        let owed_from = self.broker.moment_before(next.greatest_age_ms(set_ms));
+        Some(PolicyChange {
+            pattern: pattern.clone(),
+            key: key.clone(),
+            before,
+            set_ms,
+            owed_from_ms: is_owed.then_some(owed_from.wall_ms),
+            owed_from_node_ms: owed_from.node_ms,
+            is_dated: !is_owed,
+            followed_by_ms,
+            followed_at: None,
+            heard_at: next.now.elapsed,
+        })
     }
 
     pub(crate) fn may_news_be_held_up(&self) -> bool {
         self.broker.is_unsure() || self.lateness(|it, now| it.doubted_ms(now)).is_some()
     }
 
-    /// Note that a command has brought `news` itself. Its user is told only once this node follows, unless that takes too long.
-    pub(crate) fn note_routes_of_command(&self, news: &Excerpt) {
-        let may_be_held_up = self.may_news_be_held_up();
-        for policy in news.policies().filter(|it| is_route(&it.key)) {
-            let given_up_ms = policy.set_ms + millis(COMMAND_WAIT);
-            let from_ms = Some(given_up_ms).filter(|time| may_be_held_up && *time <= self.env.wall_ms());
-            self.route_changes.lock().narrow(&policy, from_ms);
+    /// Note when changes were made. Return those that have waited for that.
+    pub(crate) fn date_changes(&self, mut dates: BTreeMap<PolicyName, Dates>) -> Vec<(PolicyName, u64)> {
+        let dated = self.late_lists().map(|list| list.lock().date(&mut dates)).concat();
+        if !dated.is_empty() {
             self.saves.ask();
         }
+        dated
     }
 
-    /// Write the list, unless it is what was `saved` last.
-    pub(crate) async fn save_route_changes(&self, saved: &mut Vec<PolicyChange>) -> io::Result<()> {
-        let changes = self.route_changes.lock().all().to_vec();
-        if changes == *saved {
-            return Ok(());
-        }
-        if changes.is_empty() {
-            match self.env.disk.remove(&self.dir.join(ROUTES_FILE)).await {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => self.env.disk.sync_dir(&self.dir).await?,
+    /// Write the lists, unless they are what was `saved` last.
+    pub(crate) async fn save_late_lists(&self, saved: &mut [Vec<PolicyChange>; 2]) -> io::Result<()> {
+        for (index, saved) in saved.iter_mut().enumerate() {
+            let changes = self.late_lists()[index].lock().all().to_vec();
+            if changes != *saved {
+                self.save_list(LATE_FILES[index], &changes).await?;
+                *saved = changes;
             }
-        } else {
-            self.env.disk.replace_small(&self.dir, ROUTES_FILE, &serde_json::to_vec(&changes)?).await?;
         }
-        *saved = changes;
         Ok(())
     }
 
-    /// Begin the list with the content of its file. The routes that the first view has shown come from disk, and are no news.
-    pub(crate) fn restore_route_changes(&self, file: Option<&[u8]>) {
-        let saved = file.map_or(Ok(Vec::new()), serde_json::from_slice).unwrap_or_else(|error| {
-            tracing::error!(
-                "{ROUTES_FILE} is damaged, so messages that have missed a route stay where they are: {error}"
-            );
-            Vec::new()
-        });
-        let mut changes = self.route_changes.lock();
-        *changes = Default::default();
-        changes.extend(saved);
+    async fn save_list(&self, file: &str, changes: &[PolicyChange]) -> io::Result<()> {
+        if !changes.is_empty() {
+            return self.env.disk.replace_small(&self.dir, file, &serde_json::to_vec(changes)?).await;
+        }
+        match self.env.disk.remove(&self.dir.join(file)).await {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => self.env.disk.sync_dir(&self.dir).await,
+        }
+    }
+
+    /// Begin the lists with the `contents` of their files. The policies that the first view has shown come from disk, and are no news.
+    pub(crate) fn restore_late_lists(&self, contents: [Option<&[u8]>; 2]) {
+        for ((list, file), content) in self.late_lists().into_iter().zip(LATE_FILES).zip(contents) {
+            let saved = content.map_or(Ok(Vec::new()), serde_json::from_slice).unwrap_or_else(|error| {
+                tracing::error!(
+                    "{file} is damaged, so messages that have missed a change stay as they are: {error}"
+                );
+                Vec::new()
+            });
+            let mut list = list.lock();
+            *list = PolicyChanges::default();
+            list.extend(saved);
+        }
     }
 }

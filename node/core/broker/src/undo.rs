@@ -1,0 +1,107 @@
+//! Brings back what a policy has dropped here after a user had relaxed it elsewhere. The cluster decides since when.
+//!
+//! Channels [remember their drops](bruit_delivery::queue::dropped), but only in memory and not for long. A filter needs no such
+//! record for what was published after its change: the messages themselves say whether it has rejected them.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use bruit_delivery::queue::dropped::DropPolicy;
+use bruit_journal::ranges::RangeSet;
+use bruit_policy::Policies;
+use bruit_wire::nsq::MessageView;
+
+use crate::{channel::Channel, registry::Broker, topic::Topic};
+
+/// A moment in the past, by both clocks of this node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Moment {
+    /// 0 if it was before the start.
+    pub node_ms: u64,
+    /// No message that this node has accepted since has a lower timestamp, in ms since 1970.
+    pub wall_ms: u64,
+}
+
+impl Broker {
+    /// The moment that was `age_ms` ago, however the wall clock has been set since.
+    #[doc(hidden)]
+    pub fn moment_before(&self, age_ms: u64) -> Moment {
+        let clock = self.clock();
+        let wall_ms = clock.stamp_before(clock.age_beyond_doubt(age_ms));
+        match clock.now().checked_sub(age_ms) {
+            Some(node_ms) => Moment { node_ms, wall_ms },
+            // Only the mesh remembers that the clock of an earlier process was behind.
+            None => Moment { node_ms: 0, wall_ms: self.shared().standing.lock().lowest_stamp(None, wall_ms) },
+        }
+    }
+
+    /// Say whether drops may have to be undone, even those after which this node has stayed in touch with most others.
+    #[doc(hidden)]
+    pub fn doubt_drops(&self, is_in_doubt: bool) {
+        self.shared().doubts_drops.store(is_in_doubt, Ordering::Relaxed);
+    }
+
+    /// Bring back what a policy has dropped in the last `late_ms`, where it is laxer now than it was `before`.
+    pub fn undo_drops(&self, policy: DropPolicy, before: &Policies, late_ms: u64) {
+        let since = self.clock().now().saturating_sub(late_ms);
+        self.topics().chain(self.failover_topics()).for_each(|it| it.undo_noted_drops(policy, before, since));
+    }
+}
+
+#[doc(hidden)]
+impl Topic {
+    /// The channels in which a policy is laxer now than it was `before`.
+    pub fn relaxed_channels(&self, policy: DropPolicy, before: &Policies) -> Vec<Arc<Channel>> {
+        let after = self.shared().policies();
+        let mut channels = self.channels();
+        channels.retain(|it| policy.is_relaxed(self.name().as_str(), it.name().as_str(), before, &after));
+        channels
+    }
+
+    /// Bring back the drops that those channels remember since a node time, without a look at the disk.
+    pub fn undo_noted_drops(&self, policy: DropPolicy, before: &Policies, since: u64) {
+        for channel in self.relaxed_channels(policy, before) {
+            self.bring_back(&channel, &channel.take_drops(policy, since));
+        }
+    }
+
+    /// What a channel has dropped `since` some moment by a policy as it was `before`.
+    #[bruit_env::compiled_once]
+    pub async fn take_drops(
+        &self,
+        channel: &Channel,
+        policy: DropPolicy,
+        before: &Policies,
+        since: Moment,
+    ) -> RangeSet {
+        let mut suspects = channel.take_drops(policy, since.node_ms);
+        if policy != DropPolicy::Only || channel.name().is_ephemeral() {
+            return suspects;
+        }
+        let filter_in = |policies: &Policies| policies.only(self.name().as_str(), channel.name().as_str());
+        let Some(old) = filter_in(before) else { return RangeSet::default() };
+        let new = filter_in(&self.shared().policies());
+
+        // Another node's clock has stamped the messages of a copy.
+        if channel.follows() && self.is_journalled() && !self.key().is_replica() {
+            let first = self.first_since(since.wall_ms).await.max(channel.began());
+            suspects.extend(self.stored(self.unseen_from()).within(first, u64::MAX));
+        }
+        let since_start = || RangeSet::from_iter([(self.position_at_start(None).end, u64::MAX)]);
+        let suspects = suspects.difference(&channel.spared_by_old_filter().unwrap_or_else(since_start));
+        let is_newly_wanted = |it: &MessageView<'_>| {
+            !old.fits(it.content()) && new.as_ref().is_none_or(|new| new.fits(it.content()))
+        };
+        // If they cannot be read now, all of them come again.
+        self.sieve(suspects.clone(), is_newly_wanted).await.unwrap_or(suspects)
+    }
+
+    /// Have a channel deliver dropped messages after all.
+    pub fn bring_back(&self, channel: &Arc<Channel>, numbers: &RangeSet) {
+        let count = if numbers.is_empty() { 0 } else { channel.redeliver(numbers, 0, false) };
+        if count > 0 {
+            self.note_redeliveries(channel);
+            let (topic, channel) = (self.name(), channel.name());
+            tracing::info!(count, "{topic}/{channel} gets messages back that an outdated policy had dropped");
+        }
+    }
+}

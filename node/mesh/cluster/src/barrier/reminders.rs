@@ -1,0 +1,42 @@
+//! Repeats the barrier of a policy for the members that have missed it, so that they learn its [age](super::ages).
+
+use std::{sync::Arc, time::Duration};
+
+use bruit_gossip::Capability;
+use tokio::time::sleep;
+
+use super::round::Round;
+use crate::core::Core;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Sends nothing while every live member has been told.
+pub(crate) async fn run(core: Arc<Core>) {
+    loop {
+        if core.untold.lock().is_empty() {
+            core.has_untold.notified().await;
+        }
+        sleep(INTERVAL).await;
+        remind(&core);
+    }
+}
+
+fn remind(core: &Arc<Core>) {
+    let view = core.view();
+    let now = core.now().elapsed;
+    let others = || view.members().iter().filter(|it| it.peer.id != core.id());
+
+    // An older release would take the reminder for a command that is still waiting.
+    for member in others().filter(|it| it.is_live() && view.can(it.peer.id, Capability::Ages)) {
+        let id = member.peer.id;
+        let missed = core.untold.lock().missed_by(id, now);
+        if let Some(subject) = missed {
+            drop(Round::of_policies(core, subject, |it| it.peer.id == id));
+        }
+    }
+
+    let knows_members = core.has_settled() && core.lateness(|it, now| it.new_since(now)).is_none();
+    let members = others().map(|it| it.peer.id).filter(|id| !core.state.lock().mesh.was_written_off(*id));
+    let members = Vec::from_iter(members);
+    core.untold.lock().forget(knows_members.then_some(&members[..]), now);
+}
