@@ -5,22 +5,22 @@ use crate::doubts::{User, story};
 const PARTITION: &str = "5s partition n1 from n2,n3 for 30s";
 
 impl User {
-    async fn post(&self, node: &str, target: &str) -> &Self {
+    pub(crate) async fn post(&self, node: &str, target: &str) -> &Self {
         self.ask(node, &format!("POST {target}"), "").await;
         self
     }
 
     /// Publish to the topic `source` at n1.
-    async fn send(&self, body: &str) {
+    pub(crate) async fn send(&self, body: &str) {
         self.ask("n1", "POST /publish?topic=source", body).await;
     }
 
-    async fn add_route(&self) {
+    pub(crate) async fn add_route(&self) {
         self.post("n2", "/routes/add?source=source&target=t").await;
     }
 
     /// The sorted bodies of the messages that a query finds.
-    async fn bodies(&self, query: &str) -> Vec<String> {
+    pub(crate) async fn bodies(&self, query: &str) -> Vec<String> {
         let page = self.ask("n2", &format!("GET /messages?n=1000&topic={query}"), "").await;
         let messages = page["messages"].as_array().unwrap();
         let mut bodies = Vec::from_iter(messages.iter().map(|it| it["body"].as_str().unwrap().to_owned()));

@@ -3,6 +3,7 @@
 mod broken_links;
 mod clocks;
 mod doubts;
+mod late_changes;
 mod late_routes;
 mod leftovers;
 mod library;
