@@ -111,12 +111,18 @@ impl Contact {
 
         let out_of_reach = self.review_reach(core, &view, now, is_seeking);
         let parted = if out_of_reach.is_empty() {
-            (view.members().len() > 1).then_some(UNSUSPECTED)
+            // The second node of a mesh may be running already.
+            let may_be_sought = !core.me.gossip.ip().is_loopback() && core.broker.has_room_to_spare();
+            (view.members().len() > 1 || may_be_sought).then_some(UNSUSPECTED)
         } else {
             Some(PARTED)
         };
         let age = parted.unwrap_or(UNSUSPECTED).age.unwrap_or_default();
         core.subscriptions.lock().forget_older(Duration::from_millis(age), now.elapsed);
+        // A member that has stopped in order may have started again beyond a partition.
+        let may_run_apart = out_of_reach
+            .iter()
+            .any(|node| *node != core.id() && !core.state.lock().mesh.was_written_off(*node));
         let others = out_of_reach.into_iter().filter(|node| is_seeking || *node != core.id());
         core.broker.note_out_of_reach(others.map(NodeId::bits).collect(), PARTED);
         let last = |age_ms: u64| Keep { age: Some(age_ms + UNNOTICED_MS), bytes: None };
@@ -128,7 +134,7 @@ impl Contact {
         let keeps = [all, latest, parted, for_routes, for_drops, for_silent];
         core.broker.await_channels(keeps.into_iter().flatten().collect());
         core.broker.doubt_drops(silent_ms.is_some() || for_drops.is_some());
-        core.is_anybody_silent.store(silent_ms.is_some() || is_provisional, Relaxed);
+        core.is_anybody_silent.store(silent_ms.is_some() || may_run_apart || is_provisional, Relaxed);
 
         if std::mem::replace(&mut self.seniority, seniority) != seniority {
             core.saves.ask();
