@@ -12,6 +12,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use bruit_chaos::{Nemesis, Plan, Report};
 use bruit_env::exit;
+use bruit_gossip::Secret;
 use bruit_machine::{dice::Dice, disk::SimDisk, panics::PanicWatch};
 use bruit_wire::human::span;
 use futures_util::FutureExt;
@@ -119,7 +120,11 @@ async fn start(plan: &Plan, seed: u64, world: &Arc<World>) -> Result<(Nemesis, V
     // A large plan runs with fewer and smaller messages, and with disks that are smaller by the same factor. The report scales back.
     let scale = plan.disk_scale();
     let mut disks = Vec::new();
-    for (config, position) in plan.configs().zip(1_u16..) {
+    let nodes = plan.configs().count();
+    let begins_alone = nodes > 1 && (0..nodes).filter(|node| !plan.adds(*node)).count() == 1;
+    for (mut config, position) in plan.configs().zip(1_u16..) {
+        // Real hosts need one. Nothing else tells a node without peers that it is meant to have some.
+        config.mesh.secret = begins_alone.then(|| Secret::new([1; 32]));
         let disk_size = plan.disk_of(disks.len()).map(|size| size / scale);
         let host = SimHost::new(world, &config.hostname, dice.fork(position.into()), disk_size);
         disks.push(host.disk.clone());

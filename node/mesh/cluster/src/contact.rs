@@ -111,8 +111,8 @@ impl Contact {
 
         let out_of_reach = self.review_reach(core, &view, now, is_seeking);
         let parted = if out_of_reach.is_empty() {
-            // The second node of a mesh may be running already.
-            let may_be_sought = !core.me.gossip.ip().is_loopback() && core.broker.has_room_to_spare();
+            // A node with a secret is meant to have peers, and the first of them may be running already.
+            let may_be_sought = core.config.secret.is_some() && core.broker.has_room_to_spare();
             (view.members().len() > 1 || may_be_sought).then_some(UNSUSPECTED)
         } else {
             Some(PARTED)

@@ -60,7 +60,8 @@ impl Plan {
     }
 
     /// Whether a node runs only once a fault has added it.
-    pub(crate) fn adds(&self, node: usize) -> bool {
+    #[doc(hidden)]
+    pub fn adds(&self, node: usize) -> bool {
         self.may_hit(node, Kind::Add)
     }
 
