@@ -105,8 +105,8 @@ fn two_nodes_that_are_days_apart_say_so_and_agree_after_the_correction() {
             let missing = user.set_attempts("n1", 3).await;
             assert!(format!("{missing:?}").contains("ahead of this node's"), "{missing:?}");
             user.at(20).await.publish().await;
+            user.ask("n1", "POST /pub?topic=source", "routed").await;
 
-            user.at(55).await.ask("n1", "POST /pub?topic=source", "routed").await;
             assert_eq!(user.at(60).await.waiting("n2").await, 4);
             let new = user.ask("n2", "GET /messages?topic=t&channel=new&state=waiting", "").await;
             assert_eq!(new["messages"].as_array().unwrap().len(), 4);

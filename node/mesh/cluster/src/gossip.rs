@@ -130,10 +130,10 @@ impl Core {
         // Under the lock, so that no older view follows a newer one.
         let mut state = self.state.lock();
         let Some(view) = state.mesh.view(now) else { return false };
-        let old = self.view();
+        let (old, mesh_ms) = (self.view(), self.broker.clock().mesh_wall());
         let [mut routes, mut drops] = self.late_lists().map(|list| list.lock());
         self.list_changes(
-            &NextView { mesh: &state.mesh, old: &old, new: &view, contact, now },
+            &NextView { mesh: &state.mesh, old: &old, new: &view, contact, now, mesh_ms },
             &mut routes,
             &mut drops,
         );

@@ -23,6 +23,8 @@ pub(crate) struct NextView<'a> {
     pub(crate) new: &'a View,
     pub(crate) contact: LastContact,
     pub(crate) now: Now,
+    /// The mesh's time, by which changes are stamped.
+    pub(crate) mesh_ms: u64,
 }
 
 impl NextView<'_> {
@@ -35,7 +37,7 @@ impl NextView<'_> {
         };
         let mut members = self.new.members().iter().map(|it| it.peer.id);
         let tells_no_ages = |id| self.new.storage(id).is_some() && self.new.lacks(id, Capability::Ages);
-        match (self.now.wall_ms + CLOCKS_APART_MS).checked_sub(set_ms) {
+        match (self.mesh_ms + CLOCKS_APART_MS).checked_sub(set_ms) {
             // Up to 0.4.0 there is only the stamp. Each restart of an upgrade would otherwise put an hour in doubt.
             Some(by_stamp) if members.any(tells_no_ages) => by_stamp,
             // It may come from a node that was no member, and so was not missed. A stamp can add to what is owed, but takes nothing.
