@@ -370,7 +370,8 @@ impl Command {
         let is_whole_mesh = had_settled
             && prepared.values().all(|it| it.members <= prepared.len())
             && core.view().members().iter().all(|it| prepared.contains_key(&it.peer.id));
-        let attendance = Attendance { prepared, absent: round.absent(), is_whole_mesh };
+        let expects_peers = core.config.secret.is_some();
+        let attendance = Attendance { prepared, absent: round.absent(), is_whole_mesh, expects_peers };
         let is_known_everywhere = is_whole_mesh && all_agree;
         Self {
             core: Arc::clone(core),

@@ -18,6 +18,8 @@ pub(super) struct Attendance {
     pub(super) absent: BTreeMap<NodeId, Option<u64>>,
     /// False if there may be other nodes besides.
     pub(super) is_whole_mesh: bool,
+    /// Whether this node is meant to have peers. One that has yet to join may be creating the name.
+    pub(super) expects_peers: bool,
 }
 
 impl Attendance {
@@ -41,7 +43,7 @@ impl Attendance {
         let is_complete = self.is_whole_mesh && missing.is_empty();
         // The last node of a mesh may still serve a retired owner, in whose log the next channel can begin late.
         let has_copy = |(node, it): (&NodeId, &Prepared)| it.logs.iter().any(|log| log.owner != *node);
-        let has_others = self.prepared.len() > 1 || self.prepared.iter().any(has_copy);
+        let has_others = self.prepared.len() > 1 || self.expects_peers || self.prepared.iter().any(has_copy);
         if name.is_ephemeral() || (is_complete && !(verb == Verb::Delete && has_others)) {
             return Vec::new();
         }
@@ -104,7 +106,7 @@ mod tests {
     fn with_copy(is_served: bool) -> Attendance {
         let log = Log { owner: OTHER, is_served, mark: 8, end: 9, used: vec![(5, 9)], dead_letters: (5, 6) };
         let prepared = [(ME, Prepared { logs: vec![log], ..Prepared::default() })].into();
-        Attendance { prepared, absent: BTreeMap::new(), is_whole_mesh: true }
+        Attendance { prepared, absent: BTreeMap::new(), is_whole_mesh: true, expects_peers: false }
     }
 
     fn channel() -> Name {
