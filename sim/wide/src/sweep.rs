@@ -36,6 +36,8 @@ struct Run {
 struct Totals {
     /// Short plans take no disk, so they cannot reach all paths.
     is_short: bool,
+    /// Narrow ones are not meant to draw all pairs.
+    is_narrow: bool,
     runs: u64,
     failed: u64,
     acknowledged: u64,
@@ -47,7 +49,8 @@ struct Totals {
 
 /// Return whether every run has passed, and every path was reached.
 pub(crate) fn run(seeds: &Seeds, count: u64, size: Size) -> Result<bool> {
-    let mut totals = Totals { is_short: size != Size::Full, ..Totals::default() };
+    let mut totals =
+        Totals { is_short: size != Size::Full, is_narrow: size == Size::Narrow, ..Totals::default() };
     let simulate = |seed| simulate(seed, size);
     seeds.each(count, simulate, |run| {
         for (_, finding) in &run.findings {
@@ -102,7 +105,10 @@ impl Totals {
         for path in paths::all() {
             text += &format!("{:5}  {path}\n", self.runs_by_path.get(path).unwrap_or(&0));
         }
-        text += &format!("\n{}\n{}", self.pairs, self.checks);
+        if !self.is_narrow {
+            text += &format!("\n{}", self.pairs);
+        }
+        text += &format!("\n{}", self.checks);
         if self.failed > 0 {
             text += "\n RUNS  FAILED CHECK    SEEDS\n";
             for (check, seeds) in &self.seeds_by_check {

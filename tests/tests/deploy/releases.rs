@@ -93,7 +93,10 @@ fn opens_whole(release: &str) {
     let of =
         |kind: &str| holds.iter().filter(|line| line.starts_with(kind)).cloned().collect::<BTreeSet<_>>();
     wait::until("late routes are made up for", || !path.join("late-routes").exists());
-    assert_eq!(queues(&node), of("queue "));
+    // The node may have begun to serve the copies of an absent owner by now.
+    let mut own = queues(&node);
+    own.retain(|line| !line.starts_with("queue theirs "));
+    assert_eq!(own, of("queue "));
     let http = node.http();
     for line in of("due ") {
         let [_, queue, due, body] = line.splitn(4, ' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
