@@ -55,7 +55,9 @@ impl Channel {
         state.queue.bounds = self.bounds(policies);
         state.queue.follow_sort(policies.sort(topic, self.name.as_str()));
         self.show_priority(&state);
-        if state.queue.has_other_filter(policies.only(topic, self.name.as_str()).as_deref()) {
+        let replaces_filter =
+            state.queue.has_other_filter(policies.only(topic, self.name.as_str()).as_deref());
+        if replaces_filter {
             let ahead = (state.queue.cursor.next, u64::MAX);
             state.spared = Some(state.queue.held_numbers().into_iter().chain([ahead]).collect());
         }
@@ -66,8 +68,8 @@ impl Channel {
         self.free_places(&mut state);
         self.schedule(&mut state);
         self.watch_depth(&mut state);
-        // A gate may have opened.
-        if state.queue.take_wakeup() {
+        // A gate may have opened, or the old filter has set messages aside.
+        if state.queue.take_wakeup() || replaces_filter {
             state.waiters.wake_all();
         }
     }
