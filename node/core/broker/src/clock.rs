@@ -176,6 +176,17 @@ impl Clock {
         ended.filter_map(|pair| u64::try_from(ahead - pair[0].ahead).ok()).max().unwrap_or(0)
     }
 
+    /// Whether the wall clock has shown this time before it was set back. Such a stamp may be older than it seems.
+    #[doc(hidden)]
+    pub fn was_shown_early(&self, time_ms: i64) -> bool {
+        let (_, ahead, steps) = self.steps();
+        steps.windows(2).filter(|pair| pair[0].ahead > ahead).any(|pair| {
+            // A step is noticed some time after it was made.
+            let first = pair[0].since.max(0).saturating_sub_unsigned(TOLERANCE);
+            (first..=pair[1].since).contains(&time_ms.saturating_sub(pair[0].ahead))
+        })
+    }
+
     /// Notice whether the wall clock has been set. The sooner that is known, the more exact are the ages of messages.
     pub fn notice_steps(&self) {
         drop(self.steps());

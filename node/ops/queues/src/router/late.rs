@@ -228,10 +228,13 @@ impl PublishRouter {
             in_range.filter_map(|(sequence, frame)| Some((*sequence, MessageView::parse_frame(frame)?))),
         );
 
-        // A timestamp in the future is from before the clock was set back.
-        let now = self.broker.clock().timestamp();
+        // A timestamp from before the clock was set back may be in the future, or only seem to be after the change.
+        let clock = self.broker.clock();
+        let now = clock.timestamp();
         let applied = |(_, it): &(u64, MessageView<'_>)| {
-            routes.applied_at(if it.timestamp > now { 0 } else { it.timestamp })
+            let is_early = it.timestamp > now
+                || (it.timestamp > routes.followed_at() && clock.was_shown_early(it.timestamp / 1_000_000));
+            routes.applied_at(if is_early { 0 } else { it.timestamp })
         };
         let mut copies = 0;
         for alike in stored.chunk_by(|one, next| {
