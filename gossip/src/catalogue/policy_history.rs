@@ -38,6 +38,13 @@ impl PolicyHistory {
         self.0.difference(&known.0).next().copied()
     }
 
+    /// Whether it lists a change at this time.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn contains(&self, time_ms: u64) -> bool {
+        self.0.contains(&time_ms)
+    }
+
     pub(super) fn with(mut self, time_ms: u64) -> Self {
         self.0.insert(time_ms);
         self

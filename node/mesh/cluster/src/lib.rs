@@ -352,6 +352,9 @@ fn spawn(
     gossip::act(core, &detector::Detector::default(), &mut local);
     core.show();
     core.restore_late_lists(late_files);
+    if remembered.members.is_empty() {
+        barrier::ages::note_saved(core);
+    }
     if let Some(pool) = &core.pool {
         let (pool, mesh) = (Arc::clone(pool), handle.clone());
         let serve: quic::Serve = Arc::new(move |incoming| Box::pin(serve(mesh.clone(), incoming)));

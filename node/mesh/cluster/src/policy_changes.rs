@@ -21,6 +21,8 @@ use bruit_broker::{Moment, Policies, Policy};
 use bruit_gossip::View;
 use serde::{Deserialize, Serialize};
 
+use crate::lateness::CLOCKS_APART_MS;
+
 /// How long a change waits to be told its age. The node that knows it may be gone.
 const GRACE: Duration = Duration::from_secs(5);
 /// How many changes are remembered after they are done with.
@@ -153,6 +155,37 @@ impl PolicyChanges {
         }
         self.finish(self.done);
         dated
+    }
+
+    /// Note a change that this node has never followed, since another has overruled it. The next one that it has followed
+    /// counts from when that was `made`. Return whether there is one.
+    pub(crate) fn backdate(&mut self, name: &PolicyName, made: Moment, now: Duration) -> bool {
+        let is_waiting = |it: &&mut PolicyChange| {
+            (&it.pattern, &it.key) == (&name.0, &name.1) && !it.is_dated && now < it.heard_at + GRACE
+        };
+        if let Some(waiting) = self.changes.iter_mut().find(is_waiting) {
+            waiting.owed_from_ms = waiting.owed_from_ms.map(|from_ms| from_ms.min(made.wall_ms));
+            waiting.owed_from_node_ms = waiting.owed_from_node_ms.min(made.node_ms);
+            // Its own date would be later.
+            waiting.is_dated = true;
+            return true;
+        }
+
+        let is_next = |it: &&Past| it.name == *name && it.heard_ms >= made.wall_ms;
+        let Some(next) = self.past.iter().find(is_next) else { return false };
+        self.changes.push(PolicyChange {
+            pattern: name.0.clone(),
+            key: name.1.clone(),
+            before: next.before.clone(),
+            set_ms: made.wall_ms,
+            owed_from_ms: Some(made.wall_ms),
+            owed_from_node_ms: made.node_ms,
+            is_dated: true,
+            followed_by_ms: Some(next.heard_ms + CLOCKS_APART_MS),
+            followed_at: None,
+            heard_at: now,
+        });
+        true
     }
 
     /// The changes that can be made up for now, and the [count](Self::count) up to them.

@@ -56,6 +56,8 @@ struct Change {
     number: u64,
     set_ms: u64,
     made_at: Duration,
+    /// By how much it may be older, if it was made before the start.
+    earlier_ms: u64,
     has_had_barrier: bool,
     told: BTreeSet<NodeId>,
 }
@@ -75,11 +77,20 @@ impl Untold {
             number: self.next,
             set_ms,
             made_at,
+            earlier_ms: 0,
             has_had_barrier: false,
             told: BTreeSet::new(),
         });
         self.next += 1;
         self.up_to_date.clear();
+    }
+
+    /// Add a change that was made at most `earlier_ms` before the start.
+    pub(crate) fn add_earlier(&mut self, name: PolicyName, set_ms: u64, earlier_ms: u64) {
+        self.add(name.clone(), set_ms, Duration::ZERO);
+        if let Some(change) = self.policies.get_mut(&name).and_then(|all| all.last_mut()) {
+            (change.earlier_ms, change.has_had_barrier) = (earlier_ms, true);
+        }
     }
 
     /// Begin the barrier of a command that has just set these policies.
@@ -129,7 +140,9 @@ impl Untold {
                 if change.told.insert(member) {
                     let is_late = !(in_time && subject.awaited.contains(&change.number));
                     age.changes.push(change.set_ms);
-                    age.age_ms = age.age_ms.or(is_late.then(|| millis(now.saturating_sub(change.made_at))));
+                    age.age_ms = age
+                        .age_ms
+                        .or(is_late.then(|| millis(now.saturating_sub(change.made_at)) + change.earlier_ms));
                 }
             }
             ages.extend(Some(age).filter(|it| !it.changes.is_empty()));

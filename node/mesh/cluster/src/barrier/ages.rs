@@ -13,11 +13,13 @@
 //! The age is read after T, so a delay on the way only makes the change seem older. Both nodes use only their monotonic clocks.
 //! A member that has missed the barrier gets a [reminder](super::reminders).
 
-use bruit_gossip::{Capability, Excerpt, NodeId};
+use bruit_broker::{DropPolicy, is_route, plain_key};
+use bruit_gossip::{Capability, Excerpt, NodeId, PolicyHistory};
 
 use super::messages::{encode, receive};
 use crate::{
     core::Core,
+    lateness::NEW_FOR_MS,
     policy_changes::Dates,
     quic::PeerStream,
     untold::{Age, Subject},
@@ -37,6 +39,21 @@ pub(crate) fn note_own<'a>(core: &Core, policies: impl Iterator<Item = (&'a str,
     for (name, set_ms) in core.date_changes(dates.collect()) {
         core.untold.lock().add(name, set_ms, core.now().elapsed);
         core.has_untold.notify_one();
+    }
+}
+
+/// At the start of a node that has never met its mesh: note the policies on its disk. Nobody else can know that it was away.
+pub(crate) fn note_saved(core: &Core) {
+    let view = core.view();
+    if core.lateness(|it, now| it.new_since(now)).is_none() {
+        return;
+    }
+    for policy in
+        view.policies().filter(|it| is_route(&it.key) || DropPolicy::named(plain_key(&it.key)).is_some())
+    {
+        let first = view.policy_history(&policy.pattern, &policy.key).first_beyond(&PolicyHistory::default());
+        let name = (policy.pattern.clone(), policy.key.clone());
+        core.untold.lock().add_earlier(name, first.unwrap_or(policy.set_ms), NEW_FOR_MS);
     }
 }
 
@@ -78,5 +95,5 @@ pub(super) async fn hear(
     };
     let dates =
         ages.into_iter().map(|it| (it.name, Dates { changes: it.changes, made: it.age_ms.map(moment) }));
-    core.date_changes(dates.collect());
+    core.hear_dates(dates.collect());
 }

@@ -126,6 +126,28 @@ impl Core {
         dated
     }
 
+    /// Take the dates that another node has told. The other side of a partition may have overruled some of those changes, so that
+    /// no view shows them. Their users were answered all the same.
+    pub(crate) fn hear_dates(&self, dates: BTreeMap<PolicyName, Dates>) {
+        let (view, now) = (self.view(), self.now().elapsed);
+        let unseen = Vec::from_iter(dates.iter().filter_map(|((pattern, key), it)| {
+            let history = view.policy_history(pattern, key);
+            let is_removed_route = is_route(key) && view.policy(pattern, key).is_none();
+            let is_unseen = !is_removed_route && !it.changes.iter().any(|ms| history.contains(*ms));
+            Some(((pattern.clone(), key.clone()), it.made.filter(|_| is_unseen)?))
+        }));
+        let dated = self.date_changes(dates);
+
+        for (name, made) in unseen.into_iter().filter(|(name, _)| dated.iter().all(|it| it.0 != *name)) {
+            let list = if is_route(&name.1) { &self.route_changes } else { &self.drop_changes };
+            let is_owed = list.lock().backdate(&name, made, now);
+            if is_owed {
+                self.saves.ask();
+                self.wake_readers();
+            }
+        }
+    }
+
     /// Write the lists, unless they are what was `saved` last.
     pub(crate) async fn save_late_lists(&self, saved: &mut [Vec<PolicyChange>; 2]) -> io::Result<()> {
         for (index, saved) in saved.iter_mut().enumerate() {
