@@ -60,6 +60,7 @@ mod subscriptions;
 mod tls;
 mod tombstone;
 mod trunk;
+mod unanswered;
 mod unreachable;
 mod unshared;
 mod untold;

@@ -36,7 +36,7 @@ use tokio::{select, sync::mpsc, time::timeout};
 
 use super::{
     tls::{self, Certificates, TcpTls},
-    unreachable::Unanswered,
+    unanswered::Unanswered,
 };
 
 /// Close a connection after this long without use. Opening it again costs a handshake.
