@@ -18,8 +18,9 @@ use bytes::Bytes;
 use super::{
     Catalogue,
     notes::Note,
-    policies::{POLICY, note_key, policy_at},
+    policies::{POLICY, history_at, note_key, policy_at},
     policy_edits::RETRACTED,
+    policy_history::PolicyHistory,
 };
 use crate::{
     Name,
@@ -98,8 +99,11 @@ fn declared_in(Note { mut value, .. }: Note<'_>) -> Option<Value<'_>> {
     if value == RETRACTED { None } else { take_value(&mut value) }
 }
 
+/// It ignores the order of words and of a list's items, which a program may take from a set.
 fn fingerprint(value: Option<&str>) -> u32 {
-    bytes_hash(value.unwrap_or_default().bytes()) as u32 & !RELAXED
+    let mut words = Vec::from_iter(value.unwrap_or_default().split([' ', ',']));
+    words.sort_unstable();
+    bytes_hash(words.join(" ").bytes()) as u32 & !RELAXED
 }
 
 /// Turn the key of a default's note into that of its past, or back. `None` for any other key.
@@ -150,9 +154,14 @@ impl Catalogue {
         policy_at(&self.policies, pattern, key).map(|it| it.value.as_str())
     }
 
-    pub(crate) fn default_had(&self, pattern: &str, key: &str, value: Option<&str>) -> bool {
+    pub(crate) fn default_may_have_had(&self, pattern: &str, key: &str, value: Option<&str>) -> bool {
         let past = self.past(&note_key(pattern, key));
-        past.is_some_and(|past| past.values().any(|it| it & !RELAXED == fingerprint(value)))
+        let is_current =
+            past.as_ref().is_some_and(|it| it.value.as_deref() == self.policy_value(pattern, key));
+        // 0.4.0 notes only when it has changed a default, and not from what.
+        let is_unknown = !is_current
+            && history_at(&self.policy_histories, pattern, key).is_some_and(PolicyHistory::has_changed);
+        is_unknown || past.is_some_and(|past| past.values().any(|it| it & !RELAXED == fingerprint(value)))
     }
 
     pub(crate) fn default_is_stored(&self, pattern: &str, key: &str, value: Option<&str>) -> bool {
@@ -298,6 +307,17 @@ mod tests {
     }
 
     #[test]
+    fn any_value_may_be_an_earlier_one_after_a_change_by_an_older_release() {
+        let [mut node, _] = pair();
+        for (second, value, is_in_doubt) in [(1, "narrow", false), (2, "narrow", false), (3, "wide", true)] {
+            node.set_policy(at(second), ("t/c", ONLY), Some(value), "app");
+            assert_eq!(node.default_may_have_had("t/c", ONLY, Some("other")), is_in_doubt);
+        }
+        relax(&mut node, 4, "t/c", &[(ONLY, "wider")]);
+        assert!(!node.default_may_have_had("t/c", ONLY, Some("other")));
+    }
+
+    #[test]
     fn a_deletion_takes_what_it_has_seen_whatever_the_clocks_say_and_however_late_it_arrives() {
         let mut nodes = pair();
         for pattern in ["t", "t/c", "t/d", "tt/c"] {
@@ -330,13 +350,13 @@ mod tests {
             values.iter().for_each(|value| relax(&mut node, 1, pattern, &[(ONLY, value)]));
             again.restore(&node.saved());
             assert_eq!(
-                values.iter().filter(|it| again.default_had(pattern, ONLY, Some(it))).count(),
+                values.iter().filter(|it| again.default_may_have_had(pattern, ONLY, Some(it))).count(),
                 count + 1
             );
         }
 
         node.defaults.pasts.extend((2..PASTS_MAX).map(|number| number.to_be_bytes().to_vec()));
         ["a", "b"].into_iter().for_each(|value| relax(&mut node, 1, "t/e", &[(ONLY, value)]));
-        assert!(node.policy_value("t/e", ONLY) == Some("b") && !node.default_had("t/e", ONLY, Some("a")));
+        assert!(node.policy_value("t/e", ONLY) == Some("b") && node.note_of_past("t/e", ONLY).is_none());
     }
 }

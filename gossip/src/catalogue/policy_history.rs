@@ -45,6 +45,10 @@ impl PolicyHistory {
         self.0.contains(&time_ms)
     }
 
+    pub(super) fn has_changed(&self) -> bool {
+        self.0.len() > 1
+    }
+
     pub(super) fn with(mut self, time_ms: u64) -> Self {
         self.0.insert(time_ms);
         self

@@ -36,10 +36,10 @@ impl Mesh {
         self.catalogue.policy_value(pattern, key)
     }
 
-    /// Whether a default that has changed remembers this value.
+    /// Whether a default that has changed remembers this value, or does not know what it was.
     #[must_use]
-    pub fn default_had(&self, pattern: &str, key: &str, value: Option<&str>) -> bool {
-        self.catalogue.default_had(pattern, key, value)
+    pub fn default_may_have_had(&self, pattern: &str, key: &str, value: Option<&str>) -> bool {
+        self.catalogue.default_may_have_had(pattern, key, value)
     }
 
     /// Whether the note of a default has this value. One that nobody has set or unset has no note.

@@ -87,6 +87,18 @@ fn only_a_return_to_a_value_that_loses_more_is_withheld() {
 }
 
 #[test]
+fn an_earlier_filter_is_known_in_any_order_and_a_new_stricter_one_warns() {
+    let node = Node::start();
+    for values in ["a,b", "a,b,c"] {
+        assert!(declare(&node, &format!("channel=c&only=body+%3D+{values}"))["warnings"].is_null());
+    }
+    assert_eq!(declare(&node, "channel=c&only=body+%3D+b,a")["kept"], json!({ "only": "body = a,b,c" }));
+
+    assert!(declare(&node, NARROW)["warnings"].to_string().contains("only is stricter now"));
+    assert_eq!(policies(&node), ["t/c default:only=body = a"]);
+}
+
+#[test]
 fn overlapping_declarations_do_not_mix() {
     let mesh = copying(2, &Options::new());
     for round in 0..20 {

@@ -24,6 +24,8 @@ pub struct Stored {
     pub written: Vec<Setting>,
     /// Those of them that have a new value.
     pub changed: Vec<Setting>,
+    /// Those of the changed ones that are only stricter than the default before, and were not forced.
+    pub tightened: Vec<Setting>,
     /// Those that were left out, since they go back to a stricter value.
     pub withheld: Vec<Setting>,
     /// Whether all that was written is on this node's disk.
@@ -49,15 +51,17 @@ fn sort_out(mesh: &Mesh, settings: &[Setting], how: Declaring) -> Stored {
     let mut is_repeat = how.is_known_everywhere;
     for setting in settings {
         let (Setting { pattern, key, .. }, value) = (setting, setting.value.as_deref());
-        let goes_back =
-            step(mesh, setting).is_some_and(|it| it.tightens) && mesh.default_had(pattern, key, value);
-        if goes_back && !how.is_forced {
+        let tightening = step(mesh, setting).filter(|it| it.tightens && !how.is_forced);
+        if tightening.is_some() && mesh.default_may_have_had(pattern, key, value) {
             stored.withheld.push(setting.clone());
             continue;
         }
 
         if mesh.policy_value(pattern, key) != value {
             stored.changed.push(setting.clone());
+        }
+        if tightening.is_some_and(|it| !it.relaxes) && mesh.policy_value(pattern, key).is_some() {
+            stored.tightened.push(setting.clone());
         }
         is_repeat &= mesh.default_is_stored(pattern, key, value);
         // Equal values too, or an overlapping declaration would win for those alone.

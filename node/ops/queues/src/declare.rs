@@ -37,7 +37,7 @@ pub struct Declaration {
     /// The defaults that stay in place of stricter earlier ones. An empty value stands for none.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub kept: BTreeMap<String, String>,
-    /// A sentence for each of those.
+    /// A sentence for each of those, and for each default that has become stricter.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
@@ -94,7 +94,7 @@ impl Queues {
                 Applied { has_changed: true, ..self.store_and_create(name, &settings, again, author).await? };
         }
 
-        let Applied { has_changed: changed, missing, withheld, .. } = applied;
+        let Applied { has_changed: changed, missing, withheld, tightened, .. } = applied;
         let declared = Declared { changed, overridden: self.overriding(name, &settings), missing };
         let mut answer =
             Declaration { declared, inherited: self.defaults_in_force(name), ..Declaration::default() };
@@ -105,6 +105,14 @@ impl Queues {
             tracing::warn!("{pattern}: {warning}");
             answer.warnings.push(warning);
             answer.kept.insert(plain_key(&setting.key).to_owned(), kept.unwrap_or_default());
+        }
+        // It may come from an old instance, if the new version was the first to declare the queue.
+        for Setting { key, .. } in &tightened {
+            let key = plain_key(key);
+            let warning =
+                format!("the default for {key} is stricter now, also for other versions that use the queue");
+            tracing::warn!("{pattern}: {warning}");
+            answer.warnings.push(warning);
         }
         Ok(answer)
     }
@@ -167,7 +175,7 @@ fn compete(key: &str, other: &str) -> bool {
 fn warning(withheld: &Setting, kept: Option<&str>) -> String {
     let shown = |value: Option<&str>| value.map_or_else(|| "unset".to_owned(), |it| format!("'{it}'"));
     format!(
-        "the default for {} stays {}: it was {} before, and going back could lose what a newer version wants. To go back, \
+        "the default for {} stays {}: {} may be an earlier value, and could lose what another version wants. To apply it, \
          declare it once with force",
         plain_key(&withheld.key),
         shown(kept),

@@ -34,6 +34,8 @@ pub struct Applied {
     pub missing: Vec<Missing>,
     /// What a declaration has not set, since it goes back to a stricter value.
     pub withheld: Vec<Setting>,
+    /// What it has made stricter.
+    pub tightened: Vec<Setting>,
 }
 
 impl Queues {
@@ -76,14 +78,15 @@ impl Queues {
         {
             self.resume_homes(setting).await;
         }
-        let Stored { written, changed, withheld, is_saved } = if let Source::Declaration(how) = source {
-            let stored = mesh.store_defaults(&settings, &by, how).await;
-            audited.clone_from(&stored.changed);
-            stored
-        } else {
-            let is_saved = mesh.store_policies(&settings, &by, source.unset()).await;
-            Stored { written: settings.clone(), changed: settings, withheld: Vec::new(), is_saved }
-        };
+        let Stored { written, changed, tightened, withheld, is_saved } =
+            if let Source::Declaration(how) = source {
+                let stored = mesh.store_defaults(&settings, &by, how).await;
+                audited.clone_from(&stored.changed);
+                stored
+            } else {
+                let is_saved = mesh.store_policies(&settings, &by, source.unset()).await;
+                Stored { written: settings.clone(), changed: settings, is_saved, ..Stored::default() }
+            };
 
         if let Source::Attributes { queue, did, .. } = source {
             self.audit.record_other(author, queue, "policies set", did);
@@ -100,7 +103,7 @@ impl Queues {
             audited.iter().for_each(|setting| self.record_setting(setting, author));
         }
         let missing = self.spread_settings(&written).await;
-        Ok(Applied { has_changed: !changed.is_empty(), is_saved, missing, withheld })
+        Ok(Applied { has_changed: !changed.is_empty(), is_saved, missing, withheld, tightened })
     }
 
     /// Begin a new term for the topics that get a home again.
