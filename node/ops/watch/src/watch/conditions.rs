@@ -121,7 +121,15 @@ impl Snapshot {
             let code = UNSAFE.into_iter().find(|kind| *kind == finding.kind)?;
             Some((code, format!("{} {}", finding.what, finding.says)))
         });
-        found.chain(self.unanswered.iter().map(|sentence| ("unanswered", sentence.clone()))).collect()
+        let unanswered = self.unanswered.iter().map(|sentence| ("unanswered", sentence.clone()));
+        let mut hazards = Vec::from_iter(found.chain(unanswered));
+
+        // A broken link may be their cause. By itself it endangers no message.
+        if !hazards.is_empty() {
+            let links = self.findings.iter().chain(&self.pending).filter(|it| it.kind == "unreachable");
+            hazards.extend(links.map(|it| ("unreachable", format!("{} {}", it.what, it.says))));
+        }
+        hazards
     }
 
     /// The nodes whose figures are here.

@@ -2,7 +2,7 @@ use bruit_gossip::NodeId;
 use bruit_replication::{Owner, ReplicaReport};
 
 use super::{nodes::UPGRADE_MS, *};
-use crate::watch::report::{Guards, Lapse, Lapses};
+use crate::watch::report::{Guards, Lapse, Lapses, Unreachable};
 
 const NOW: u64 = 2 * UPGRADE_MS;
 
@@ -140,4 +140,15 @@ fn a_node_is_unprotected_while_it_does_not_know_of_copies_that_have_messages() {
     };
     assert_eq!(with_copies_at(2, 5), ["unprotected"]);
     assert!(with_copies_at(1, 5).is_empty() && with_copies_at(2, 0).is_empty());
+}
+
+#[test]
+fn a_broken_link_is_a_hazard_only_beside_another() {
+    for (is_complete, expected) in [(true, &[][..]), (false, &["unprotected", "unreachable"])] {
+        let mesh = checked(|mesh| {
+            mesh.nodes[0].figures.unreachable = Some(Unreachable::default());
+            mesh.nodes[0].copies.holders[0].complete = is_complete;
+        });
+        assert_eq!((broken(&mesh), &codes(&mesh)[..]), (vec![("nodes", State::Pending)], expected));
+    }
 }
