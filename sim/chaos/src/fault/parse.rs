@@ -116,6 +116,9 @@ impl Fault {
         let Some(variant @ (Variant::Declare | Variant::Set)) = self.variant else { return Ok(words) };
         let (before, clause) =
             words.split_at(words.iter().position(|it| *it == "with").unwrap_or(words.len()));
+        if let [.., "by", "force"] | [.., "as", "new"] | [.., "at", _] = clause {
+            return Err("\"with\" has to be the last clause".to_owned());
+        }
         if let [_, assignments @ ..] = clause {
             self.policies = policies::parse(variant, &self.name, &assignments.join(" "))?;
         }
@@ -289,6 +292,7 @@ mod tests {
             ("empty t/c over nsq", "does not take"),
             ("add n2 from n2", "one other node"),
             ("set t/c", "name one policy"),
+            ("declare t/c with only=body = a by force", "the last clause"),
             ("set t/c with rate=1/s", "cannot change rate"),
             ("set t/c by force with only=", "does not take"),
             ("set t with route:u=otherwise", "route:u=all"),

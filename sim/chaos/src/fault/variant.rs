@@ -37,7 +37,7 @@ impl Variant {
     /// What a client should do about it.
     pub(super) const fn advice(self) -> &'static str {
         match self {
-            Self::Declare | Self::Set => "A stricter filter also drops messages that are waiting.",
+            Self::Declare | Self::Set => "The new policy also applies to messages that are waiting.",
             Self::Promote => "Scheduled messages and retries come early.",
         }
     }
