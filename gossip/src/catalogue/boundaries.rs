@@ -18,7 +18,7 @@ use super::{Catalogue, lasting_with_topic, notes::Note};
 use crate::{
     Name, NodeId, Now,
     names::{Mark, bytes_hash},
-    stamp::Stamp,
+    stamp::{Deletion, Stamp},
 };
 
 const PREFIX: [u8; 2] = [2, 4];
@@ -52,6 +52,15 @@ pub struct BoundaryId {
     pub author: NodeId,
     /// What it was asked for.
     pub verb: Verb,
+}
+
+impl BoundaryId {
+    /// Which deletion of its name the command is, if it is one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn deletion(self) -> Option<Deletion> {
+        (self.verb == Verb::Delete).then_some(Deletion(self.stamp))
+    }
 }
 
 /// What an owner needs to know that has missed a command.

@@ -14,12 +14,13 @@
 //! catalogue that the command is done. That note also holds for a disk that is restored from a backup.
 //!
 //! [`cuts`] removes messages, [`endings`] deletes the queues that have none left, [`revivals`] brings back those that a
-//! consumer may still want, and [`beginnings`] starts channels.
+//! consumer may still want, [`strangers`] those that the deletion cannot have seen, and [`beginnings`] starts channels.
 
 pub(crate) mod beginnings;
 pub(crate) mod cuts;
 pub(crate) mod endings;
 mod revivals;
+pub(crate) mod strangers;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -32,6 +33,7 @@ use crate::{MeshHandle, core::Core};
 
 /// Follow the names of which there is news.
 pub(crate) fn follow(core: &Arc<Core>, endings: &mut Endings) {
+    endings.deleted_channels.outlive_strangers(core);
     let mut names = core.state.lock().mesh.take_names_with_new_boundaries();
     if !names.is_empty() {
         core.agenda.lock().has_heard_command = true;

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bruit_broker::Refused;
-use bruit_gossip::{BoundaryId, Excerpt, HomeChange, Member, Name, NodeId, Verb};
+use bruit_gossip::{BoundaryId, Excerpt, HomeChange, Member, Name, Verb};
 use bruit_wire::TopicName;
 use bruit_wire::{ChannelName, TopicKey};
 use tokio::{
@@ -12,7 +12,7 @@ use tokio::{
 };
 
 use super::{
-    entries::Attendance,
+    entries::{self, Attendance},
     messages::{Decision, Request},
     participant::Preparation,
     round::{Outcome, PREPARED_BY, Round},
@@ -21,6 +21,7 @@ use crate::{
     MeshHandle,
     ask::{At, Missing, NodeName},
     core::Core,
+    follow::strangers::ANY_OTHER,
 };
 
 /// For how long after its start a node is probably about to reach its mesh, and how long a command waits for that.
@@ -70,7 +71,7 @@ impl Missing {
 
     /// Stands for the members that a node cannot name, because it has yet to reach its mesh.
     fn any_other(why: String) -> Self {
-        Self { at: NodeName { node: NodeId::new(0), host: "any other node".to_owned() }, why }
+        Self { at: NodeName { node: ANY_OTHER, host: "any other node".to_owned() }, why }
     }
 }
 
@@ -395,10 +396,23 @@ impl Command {
         self.attendance.is_whole_mesh.then_some(channels)
     }
 
+    /// Whether this node has never met its mesh, or only other new nodes that wait for a seed.
+    fn is_by_stranger(&self) -> bool {
+        let joining = self.core.joining.lock();
+        let has_met_nobody = joining.is_seeking() && self.core.previous_life.members.is_empty();
+        has_met_nobody || joining.lateness.is_waiting(self.core.now())
+    }
+
     /// Write the command into the catalogue, and send it to the others.
     fn decide(&mut self, verb: Verb, asked_by: &str) -> BoundaryId {
-        let entries = self.attendance.entries(&self.name, verb);
+        let mut entries = self.attendance.entries(&self.name, verb);
         self.has_entries = !entries.is_empty();
+        if verb == Verb::Delete && self.has_entries && self.is_by_stranger() {
+            let mut known = self.core.previous_life.members.clone();
+            known.extend(self.core.view().members().iter().map(|it| it.peer.id));
+            known.insert(self.core.id());
+            entries.extend(entries::of_stranger(known.into_iter()));
+        }
         let (id, news) = self.core.with_mesh(|mesh, now| {
             let id = mesh.decide(now, &self.name, verb);
             let mut news = mesh.record(now, &self.name, id, &entries);

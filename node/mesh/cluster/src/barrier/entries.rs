@@ -6,6 +6,7 @@ use bruit_broker::RangeSet;
 use bruit_gossip::{Absence, Entry, Name, NodeId, Verb};
 
 use super::messages::{Log, Prepared};
+use crate::follow::strangers::ANY_OTHER;
 
 /// Most ranges of one owner, which has one for each start since its oldest message. Older ones are left to FINs.
 const RANGES_MAX: usize = 256;
@@ -83,6 +84,13 @@ impl Attendance {
         }
         entries
     }
+}
+
+/// What a [stranger](crate::follow::strangers) adds to a deletion: that it has missed all nodes but the `known` ones.
+pub(super) fn of_stranger(known: impl Iterator<Item = NodeId>) -> impl Iterator<Item = Entry> {
+    // No message has the number 0, so this names a node without taking anything from it.
+    let named = known.map(|owner| Entry::Before { owner, first: 0, end: 1 });
+    named.chain([Entry::Missed { owner: ANY_OTHER, absence: Absence::default() }])
 }
 
 /// The numbers of a log that a removal takes, or that a new channel does not get.

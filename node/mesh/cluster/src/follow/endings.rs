@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bruit_broker::{Channel, Topic, is_dead_letter_channel};
 use bruit_gossip::{Input, LocalChange, LocalWhat, Name, Verb};
 
-use super::cuts;
+use super::{cuts, strangers::DeletedChannels};
 use crate::core::Core;
 
 /// How long a channel that was deleted without this node keeps later messages. Consumers that were still using it subscribe
@@ -20,7 +20,10 @@ const SECOND_THOUGHTS: Duration = Duration::from_secs(10);
 
 /// The queues on this node that are older than the deletion of their name.
 #[derive(Default)]
-pub(crate) struct Endings(BTreeMap<Name, Ending>);
+pub(crate) struct Endings {
+    queues: BTreeMap<Name, Ending>,
+    pub(super) deleted_channels: DeletedChannels,
+}
 
 struct Ending {
     /// That of the topic or channel in the broker.
@@ -41,11 +44,15 @@ enum Arrival {
 impl Endings {
     pub(crate) fn add(&mut self, core: &Core, name: Name, number: u64) {
         core.agenda.lock().to_follow.insert(name.clone());
-        self.0.insert(name, Ending { number, since: None });
+        for channel in channels_of(core, &name) {
+            let channel = Name::channel(name.topic.clone(), channel.name().clone());
+            self.deleted_channels.add(channel, core.now().elapsed);
+        }
+        self.queues.insert(name, Ending { number, since: None });
     }
 
     pub(super) fn follow(&mut self, core: &Core) {
-        self.0.retain(|name, ending| !ending.follow(core, name));
+        self.queues.retain(|name, ending| !ending.follow(core, name));
     }
 }
 

@@ -28,15 +28,15 @@ pub(super) fn outlive_deletions(core: &Core, news: &BTreeSet<Name>) {
              may have subscribed here after that",
             name.topic
         );
-        create_late(core, &name);
+        create_late(core, &name, Verb::Create);
     }
 }
 
-/// Create a channel whose consumer has had its answer already. Positions from now would be too late, so it has none, and every
+/// Create a channel whose client has had its answer already. Positions from now would be too late, so it has none, and every
 /// owner begins it like a creation that it has missed.
-fn create_late(core: &Core, name: &Name) {
+pub(super) fn create_late(core: &Core, name: &Name, verb: Verb) {
     let news = core.with_mesh(|mesh, now| {
-        let id = mesh.decide(now, name, Verb::Create);
+        let id = mesh.decide(now, name, verb);
         mesh.record(now, name, id, &[Entry::Given])
     });
     core.show();
