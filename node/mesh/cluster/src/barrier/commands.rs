@@ -360,8 +360,13 @@ impl Command {
         }
 
         // Nothing waits from here to the decision, so this node's positions are the latest that it can have.
+        let mut absent = round.absent();
         for (node, theirs) in &prepared {
-            core.with_mesh(|mesh, now| mesh.hear_excerpt(now, *node, &theirs.known));
+            let is_heard = core.with_mesh(|mesh, now| mesh.accept_excerpt(now, *node, &theirs.known));
+            if !is_heard && !verb.removes() {
+                // It may know a deletion that is stamped days ahead. Only a creation with entries outlives that.
+                absent.insert(*node, None);
+            }
         }
         let own = Preparation::new(core, name, verb);
         let report = own.report();
@@ -372,7 +377,7 @@ impl Command {
             && prepared.values().all(|it| it.members <= prepared.len())
             && core.view().members().iter().all(|it| prepared.contains_key(&it.peer.id));
         let expects_peers = core.config.secret.is_some();
-        let attendance = Attendance { prepared, absent: round.absent(), is_whole_mesh, expects_peers };
+        let attendance = Attendance { prepared, absent, is_whole_mesh, expects_peers };
         let is_known_everywhere = is_whole_mesh && all_agree;
         Self {
             core: Arc::clone(core),
