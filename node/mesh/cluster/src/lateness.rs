@@ -60,6 +60,8 @@ pub(super) struct Lateness {
     waiting_since: Option<u64>,
     /// Since when the node has been looking for its mesh, if it has never had its names.
     new_since: Option<u64>,
+    /// When it stops being new at the latest, by the monotonic clock.
+    new_until: Duration,
     /// Until when what arrives may be old, and since when it may have been missed.
     catching_up: Option<(Duration, u64)>,
     /// When a member last came.
@@ -91,12 +93,19 @@ enum Company {
 impl Lateness {
     /// For a node that has been looking for its mesh `since` some time, and has never had its names.
     pub(super) fn of_new_node(since: u64) -> Self {
-        Self { waiting_since: Some(since), new_since: Some(since), ..Self::default() }
+        let new_until = Duration::from_millis(NEW_FOR_MS);
+        Self { waiting_since: Some(since), new_since: Some(since), new_until, ..Self::default() }
     }
 
     /// For one that has met other new nodes, and has started again since.
     pub(super) fn of_waiting_node(since: u64) -> Self {
         Self { company: Company::Waiting, ..Self::of_new_node(since) }
+    }
+
+    /// Deduct the time for which earlier processes have looked. Setting the wall clock changes nothing after that.
+    pub(super) fn started(self, now: Now) -> Self {
+        let spent_ms = self.new_since.map_or(0, |since| now.wall_ms.saturating_sub(since));
+        Self { new_until: self.new_until.saturating_sub(Duration::from_millis(spent_ms)), ..self }
     }
 
     /// For a member of a mesh that has just started again.
@@ -174,7 +183,7 @@ impl Lateness {
     }
 
     fn recently_new_since(&self, now: Now) -> Option<u64> {
-        self.new_since.filter(|since| now.wall_ms < since.saturating_add(NEW_FOR_MS))
+        self.new_since.filter(|_| now.elapsed < self.new_until)
     }
 
     /// Note that a member has come. One that was `down_since` some time has been out of touch, and a new one was not in
@@ -268,6 +277,13 @@ mod tests {
         lateness.met(at(961), None);
         assert_eq!(lateness.new_since(at(962)), None);
         assert_eq!(Lateness::of_member(at(0)).new_since(at(1)), None);
+    }
+
+    #[test]
+    fn the_hour_goes_on_after_a_restart_and_ignores_a_step_of_the_clock() {
+        let lateness = Lateness::of_new_node(at(0).wall_ms - 600_000).started(at(0));
+        let is_new = |time| lateness.new_since(Now { wall_ms: at(90_000).wall_ms, ..at(time) }).is_some();
+        assert_eq!([2999, 3000].map(is_new), [true, false]);
     }
 
     /// A new node that has been among the same `members` for some `seconds`.

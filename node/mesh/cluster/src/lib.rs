@@ -265,7 +265,8 @@ pub async fn start_after(
         remembered.move_to(peer.gossip, env, dir).await;
     }
     if bound.is_some() && (config.mesh.has_seeds() || !remembered.awaited.is_empty()) {
-        remembered.begin_to_look(env, dir).await;
+        let is_empty = broker.topics().next().is_none();
+        remembered.begin_to_look(is_empty, env, dir).await;
     }
     let about = about(&opening, peer);
     let broadcast_addresses = about.broadcast_addresses.clone();

@@ -133,10 +133,8 @@ impl Local {
         let name = Name::channel(topic.name().clone(), name.clone());
         // A new node cannot tell whether its mesh has the channel too, so it assumes that.
         let is_seeking = !core.has_settled();
-        let new_since =
-            core.lateness(|it, now| it.new_since(now).filter(|_| is_seeking || it.is_waiting(now)));
-        if let Some(since_ms) = new_since {
-            beginnings::begin_since(core, topic, name, since_ms);
+        if core.lateness(|it, now| it.new_since(now).is_some() && (is_seeking || it.is_waiting(now))) {
+            beginnings::begin_at_last_contact(core, topic, name);
         } else if let Some(made_ms) = by_time::made_ms(core, &name) {
             by_time::backdate(core, &name, made_ms);
         } else if !channel.has_beginning() {

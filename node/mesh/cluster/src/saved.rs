@@ -74,6 +74,8 @@ pub(super) struct Peers {
     /// When the node first looked for its mesh, in milliseconds since 1970, if it has never had names that an established
     /// node vouches for.
     pub(super) new_since: Option<u64>,
+    /// Whether it had no topic then, so that all its messages are later, whatever their stamps.
+    began_empty: bool,
     /// All other members, also those that are away.
     known: Vec<Known>,
 }
@@ -180,6 +182,7 @@ async fn save_peers(core: &Core, seeds: &Seeds, to_recall: &[Known], saved: &mut
         awaited: seeds.awaited(),
         own: None,
         member_since: None,
+        began_empty: saved.began_empty,
         known: known.take(REMEMBERED).collect(),
         new_since: saved.new_since.filter(|_| {
             !core.has_joined() || core.joining.lock().seniority(core.now()) != Seniority::Established
@@ -220,10 +223,11 @@ impl Peers {
             Some(since) => Lateness::of_waiting_node(since),
             None => Lateness::of_member(now),
         };
+        let lowest_stamp = self.new_since.map(|since| if self.began_empty { 0 } else { since });
         let contact =
-            self.new_since.map_or(LastContact::BeforeStart, |since_ms| LastContact::Never { since_ms });
+            lowest_stamp.map_or(LastContact::BeforeStart, |since_ms| LastContact::Never { since_ms });
         let stage = if config.gossip_address.is_some() { Stage::Seeking } else { Stage::Alone };
-        Joining::new(stage, lateness, has_mesh.then_some(contact))
+        Joining::new(stage, lateness.started(now), has_mesh.then_some(contact))
     }
 
     /// The process that has saved this, which had that `generation`.
@@ -235,11 +239,12 @@ impl Peers {
     }
 
     /// Note that a node which knows no member looks for its mesh from now on. That has to be on disk before the first `OK`.
-    pub(super) async fn begin_to_look(&mut self, env: &Env, dir: &Path) {
+    pub(super) async fn begin_to_look(&mut self, is_empty: bool, env: &Env, dir: &Path) {
         if !self.members.is_empty() || self.new_since.is_some() {
             return;
         }
         self.new_since = Some(env.wall_ms());
+        self.began_empty = is_empty;
         if let Err(error) = env.disk.replace_small(dir, PEERS, self.text().as_bytes()).await {
             tracing::warn!("cannot note in {} that this node is new: {error}", dir.display());
         }
@@ -260,7 +265,8 @@ impl Peers {
         let members = self.members.keys().map(|address| format!("{address}\n"));
         let own = self.own.iter().map(|address| format!("self {address}\n"));
         let since = self.member_since.iter().map(|since| format!("since {since}\n"));
-        let new = self.new_since.iter().map(|since| format!("new {since}\n"));
+        let empty = if self.began_empty { " empty" } else { "" };
+        let new = self.new_since.iter().map(|since| format!("new {since}{empty}\n"));
         let awaited = self.awaited.iter().map(|name| format!("join {name}\n"));
         // In lines of their own, since the first release takes only a line with nothing but an address.
         let ids =
@@ -281,7 +287,10 @@ impl Peers {
                 }
                 Some("self") => peers.own = words.next().and_then(|address| address.parse().ok()),
                 Some("since") => peers.member_since = words.next().and_then(|since| since.parse().ok()),
-                Some("new") => peers.new_since = words.next().and_then(|since| since.parse().ok()),
+                Some("new") => {
+                    peers.new_since = words.next().and_then(|since| since.parse().ok());
+                    peers.began_empty = words.next() == Some("empty");
+                }
                 Some("member") => peers.known.extend(Known::parse(words)),
                 Some("node") => {
                     let address = words.next().and_then(|address| address.parse().ok());
@@ -309,6 +318,7 @@ mod tests {
         let peers = Peers::parse(text);
         assert_eq!(peers.text(), "127.0.0.1:1\n[::1]:2\nnew 7\njoin [::1]:3\njoin a.b:4\n");
         assert_eq!(Peers::parse(peers.text().as_bytes()), peers);
+        assert_eq!(Peers::parse(b"new 7 empty").text(), "new 7 empty\n");
     }
 
     #[test]

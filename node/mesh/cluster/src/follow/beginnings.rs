@@ -49,6 +49,15 @@ pub(crate) fn begin_since(core: &Arc<Core>, log: Arc<Topic>, name: Name, since_m
     });
 }
 
+/// The same for the last contact with the whole mesh. For a new node, that is when it began to look for one.
+pub(crate) fn begin_at_last_contact(core: &Arc<Core>, log: Arc<Topic>, name: Name) {
+    let contact = core.joining.lock().last_contact(core.now());
+    core.catch_up_in_background(move |core| async move {
+        let first = first_since(&log, contact).await;
+        begin_at(&core, &log, &name, first);
+    });
+}
+
 fn belongs_in(core: &Core, log: &Topic, name: &Name) -> bool {
     // A copy gets nothing new, so it has no use for a channel that has none of its past.
     let has_no_past = core.broker.is_reserved(name.topic.as_str())
