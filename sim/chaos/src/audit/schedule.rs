@@ -191,8 +191,8 @@ impl<'a> Schedule<'a> {
         })
     }
 
-    /// Whether a node has come back from a drain as a new one, and been cut off from all others from then until `at`. The mesh
-    /// cannot know that it exists.
+    /// Whether a node was added, or has come back from a drain as a new one, and been cut off from all others from then until
+    /// `at`. The mesh cannot know that it exists.
     pub(super) fn is_stranger(&self, node: usize, at: u64) -> bool {
         let drains =
             self.ledger.outages.iter().filter(|it| it.kind == Kind::Drain && it.node == self.name(node));
@@ -200,7 +200,10 @@ impl<'a> Schedule<'a> {
             let mut others = (0..self.plan.nodes.len()).filter(|other| *other != node);
             fault.kind == Kind::Partition && others.all(|other| fault.separates(node, other))
         };
-        drains.filter_map(|it| it.until_ms).any(|started| {
+        // A clone has the id of a member.
+        let adds = |it: &Fault| it.kind == Kind::Add && it.original().is_none() && it.nodes().contains(&node);
+        let additions = self.faults().filter(|(fault, _)| adds(fault)).map(|(_, lasts)| *lasts.start());
+        drains.filter_map(|it| it.until_ms).chain(additions).any(|started| {
             self.faults()
                 .any(|(fault, lasts)| isolates(fault) && lasts.contains(&started) && lasts.contains(&at))
         })

@@ -477,3 +477,15 @@ fn a_message_waits_for_its_route_only_while_its_node_may_be_out_of_touch() {
     assert_eq!(checks(routed, "11s partition n1 for 3m"), [Check::Stored]);
     assert_eq!(checks("", "5s partition n1 for 3m"), [Check::Stored]);
 }
+
+#[test]
+fn an_added_node_is_a_stranger_only_while_it_is_cut_off_from_all_since_its_start() {
+    let is_stranger = |partition: &str| {
+        let scene = Scene::audited(&format!("nodes = 3\nfaults = ['2s add n3', '{partition}']"));
+        Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap().is_stranger(2, 100_000)
+    };
+    assert!(is_stranger("1s partition n3 for 3m"));
+    assert!(!is_stranger("20s partition n3 for 3m"));
+    assert!(!is_stranger("1s partition n3 for 1m"));
+    assert!(!is_stranger("1s partition n3 from n1 for 3m"));
+}
