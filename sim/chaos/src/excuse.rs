@@ -121,12 +121,16 @@ pub enum Excuse {
 
     // Of requests.
     /// It was sent before any client was told that its route exists.
+    #[doc(hidden)]
     BeforeRoute,
     /// A node may not have heard yet that the channel's filter was relaxed.
+    #[doc(hidden)]
     ChangeUnheard,
     /// A request has made it due.
+    #[doc(hidden)]
     Promoted,
     /// The end of another pause may have ended this one.
+    #[doc(hidden)]
     Resumed,
 }
 
