@@ -174,6 +174,15 @@ fn a_node_that_has_retired_pushes_nothing_until_its_drain_is_cancelled() {
 
 #[test]
 fn a_promoted_message_of_a_retired_node_stays_finished_when_a_replica_returns() {
+    finish_promoted_while_a_node_is_away(false);
+}
+
+#[test]
+fn a_promoted_message_of_a_retired_node_stays_finished_when_its_former_server_returns() {
+    finish_promoted_while_a_node_is_away(true);
+}
+
+fn finish_promoted_while_a_node_is_away(is_server_away: bool) {
     let mut mesh = copying(3, &Options::new());
     let owner = mesh[0].id();
     mesh[0].http().post_ok("/declare?topic=t&channel=c", "");
@@ -190,13 +199,14 @@ fn a_promoted_message_of_a_retired_node_stays_finished_when_a_replica_returns() 
     let (server, replica) = if serves(&mesh[1]) { (1, 2) } else { (2, 1) };
 
     mesh[server].http().post_ok("/messages/promote?topic=t&channel=c", "");
-    let job = pull_one(&mesh[server], "lease=1h");
-    mesh[replica].terminate();
-    assert_eq!(answer(&mesh[server], "/ack", &[job]), done(1));
-    mesh[replica].start_again();
-    mesh[replica].http().post_ok(&format!("/mesh/join?peer={}", mesh[server].gossip_address()), "");
-    wait::until("the replica has caught up", || {
-        assert!(pull(&mesh[server], "wait=0").is_empty(), "it has come again");
-        kept(&mesh[replica], &owner) == 1
+    let (away, stays) = if is_server_away { (server, replica) } else { (replica, server) };
+    mesh[away].terminate();
+    let job = pull_one(&mesh[stays], "lease=1h");
+    assert_eq!(answer(&mesh[stays], "/ack", &[job]), done(1));
+    mesh[away].start_again();
+    mesh[away].http().post_ok(&format!("/mesh/join?peer={}", mesh[stays].gossip_address()), "");
+    wait::until("the node has caught up", || {
+        assert!(pull(&mesh[stays], "wait=0").is_empty(), "it has come again");
+        kept(&mesh[away], &owner) == 1
     });
 }

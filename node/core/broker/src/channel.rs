@@ -96,7 +96,7 @@ struct ChannelCore {
     /// `None` unless it has the policy `rate` or `concurrency`.
     allowance: Option<Box<Allowance>>,
     deleted: bool,
-    /// Redeliveries ordered during a failover that this process has carried out, with their due times.
+    /// Redeliveries of a failover that this process has queued or taken over, with their due times.
     resumed: RangeMap<u64>,
     /// See [`Channel::recovered_reentries`].
     recovered: boundaries::Reentries,
@@ -127,6 +127,9 @@ impl Channel {
         let latency = &shared.latency;
         let latencies = (!latency.percentiles.is_empty())
             .then(|| Latencies::new(shared.clock.now(), millis(latency.window)));
+        // The former server still lists these when it returns, although they may be finished here by then.
+        let is_taken_over = topic.is_replica() && queue.follows();
+        let resumed = if is_taken_over { queue.since().clone() } else { RangeMap::default() };
         let state = ChannelCore {
             queue,
             waiters: WaitQueue::default(),
@@ -141,7 +144,7 @@ impl Channel {
             depth_elsewhere: 0,
             allowance: None,
             deleted: false,
-            resumed: RangeMap::default(),
+            resumed,
             recovered: boundaries::Reentries::default(),
             delivered: [0; 3],
             latencies,
