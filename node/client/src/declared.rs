@@ -16,7 +16,7 @@ pub struct Declared {
     pub inherited: BTreeMap<String, String>,
     /// The defaults that stay in place of stricter earlier values. One that stays unset is empty.
     pub kept: BTreeMap<String, String>,
-    /// What was not applied, and why.
+    /// What was not applied and why, and what has become stricter.
     pub warnings: Vec<String>,
     /// The nodes that go by the old defaults until they hear of these.
     pub missing: Vec<MissingNode>,

@@ -41,7 +41,7 @@ export interface Declared {
   inherited?: Record<string, string>
   /** The defaults that stay in place of stricter earlier values. One that stays unset is empty. */
   kept?: Record<string, string>
-  /** What was not applied, and why. */
+  /** What was not applied and why, and what has become stricter. */
   warnings?: string[]
   /** The nodes that go by the old defaults until they hear of these. */
   missing?: { node: string; host: string; why: string }[]

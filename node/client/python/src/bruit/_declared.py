@@ -22,7 +22,7 @@ class Declared:
     kept: dict[str, str] = field(default_factory=dict, compare=False)
     """The defaults that stay in place of stricter earlier values. One that stays unset is empty."""
     warnings: list[str] = field(default_factory=list, compare=False)
-    """What was not applied, and why."""
+    """What was not applied and why, and what has become stricter."""
     missing: list[dict[str, str]] = field(default_factory=list, compare=False)
     """The nodes that go by the old defaults until they hear of these, each with `node`, `host` and `why`."""
 
