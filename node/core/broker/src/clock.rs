@@ -131,7 +131,8 @@ impl Clock {
     }
 
     /// Whether any has since the start.
-    pub(crate) fn is_compared(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_compared(&self) -> bool {
         self.is_compared.load(Relaxed)
     }
 

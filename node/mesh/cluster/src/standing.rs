@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use self::{
-    clocks::{Agreement, Reading},
+    clocks::{Agreement, OwnSteps, Reading},
     lease::Lease,
 };
 use super::{
@@ -108,8 +108,10 @@ pub(super) fn start(mesh: &MeshHandle, saved: &Peers, exit: &Exiting) {
 
 async fn beat(mesh: MeshHandle, lease: Arc<Mutex<Lease>>) {
     let core = &mesh.core;
+    let mut steps = OwnSteps::new(core.now());
     loop {
         sleep(HEARTBEAT).await;
+        notice_lag(core, &mut steps);
         // A round would notice this seconds later, since it waits for the very peers that have gone.
         let view = mesh.view();
         let live = view.members().iter().filter(|it| it.is_live() || it.peer.id == view.me()).count();
@@ -126,6 +128,27 @@ async fn beat(mesh: MeshHandle, lease: Arc<Mutex<Lease>>) {
             pauses: lease.pauses(),
             ..core.broker.standing()
         });
+    }
+}
+
+/// Note that the clock is behind, without waiting for a round. A node that is cut off hears of changes later, maybe after a
+/// restart, and then has to know that some of its messages are younger than their stamps.
+fn notice_lag(core: &Core, steps: &mut OwnSteps) {
+    let clock = core.broker.clock();
+    let by_steps = steps.look(core.now());
+    let (shown_ms, right_ms) = if clock.is_compared() {
+        let right_ms = clock.mesh_wall();
+        (clock.wall(), right_ms)
+    } else if core.broker.is_unsure() {
+        by_steps
+    } else {
+        return;
+    };
+
+    let known = core.state.lock().mesh.lags().get(&core.id()).copied();
+    if let Some(lag) = clocks::lag_behind(known, shown_ms, right_ms).filter(|lag| Some(*lag) != known) {
+        core.with_mesh(|mesh, now| mesh.set_lag(now, core.id(), Some(lag)));
+        core.saves.ask();
     }
 }
 

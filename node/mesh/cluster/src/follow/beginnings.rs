@@ -53,7 +53,7 @@ pub(crate) fn begin_since(core: &Arc<Core>, log: Arc<Topic>, name: Name, since_m
 pub(crate) fn begin_at_last_contact(core: &Arc<Core>, log: Arc<Topic>, name: Name) {
     let contact = core.joining.lock().last_contact(core.now());
     core.catch_up_in_background(move |core| async move {
-        let first = first_since(&log, contact).await;
+        let first = first_since(&core, &log, contact).await;
         begin_at(&core, &log, &name, first);
     });
 }
@@ -83,7 +83,7 @@ pub(super) fn catch_up(core: &Arc<Core>, log: &Arc<Topic>, names: &[Name]) {
     let contact = core.joining.lock().last_contact(core.now());
     let log = Arc::clone(log);
     core.catch_up_in_background(move |core| async move {
-        let first = first_since(&log, contact).await;
+        let first = first_since(&core, &log, contact).await;
         let searched = log.first_within(NEW_FOR_MS).await.min(first);
         for name in &undecided {
             // A deletion beside older nodes has left a time in place of numbers.
@@ -185,7 +185,7 @@ fn position(core: &Core, log: &Topic, name: &Name, creation: &Boundary) -> Optio
 }
 
 /// Where the messages since the last contact begin in one of the node's own topics. Only its own clock is involved.
-async fn first_since(log: &Topic, contact: LastContact) -> u64 {
+async fn first_since(core: &Core, log: &Topic, contact: LastContact) -> u64 {
     match contact {
         LastContact::Ago(age_ms) => log.first_within(age_ms).await,
         LastContact::Never { since_ms } => {
@@ -194,7 +194,8 @@ async fn first_since(log: &Topic, contact: LastContact) -> u64 {
         LastContact::BeforeStart => {
             let end = log.position_at_start(None).end;
             let last_ms = log.published_ms(end.saturating_sub(1)).await.unwrap_or(0);
-            log.first_since(last_ms.saturating_sub(CUT_OFF_MS)).await.min(end)
+            let lowest_ms = core.broker.standing().lowest_stamp(None, last_ms.saturating_sub(CUT_OFF_MS));
+            log.first_since(lowest_ms).await.min(end)
         }
     }
 }
