@@ -258,6 +258,7 @@ async fn start(mut config: Config, options: &Options, env: Env) -> Result<(Runni
     let state = HttpState::new(figures, lookups, ports);
     let queues = Arc::clone(&state.as_ref().queues);
     let router = Arc::clone(&queues.router);
+    router.keep_always(options.keep_routed);
     let parts =
         Parts { broker, relays: Arc::clone(&deliveries.relays), mesh, homes: Arc::clone(&state.homes) };
     let (peers, served) = serve_http(http, state, &exiting).await;

@@ -204,7 +204,7 @@ impl Draft {
         // The channel `old` finishes every message, so that the topic keeps none by itself.
         format!(
             "seed = {seed}\nlength = '{length}ms'\nfaults = [\n{faults}]\nsettle = '3m'\naudit = 'clients'\nnodes = {nodes}\n\
-             settings = {{ segment_size = '64KiB', msg_timeout = '5s' }}\n\
+             settings.segment_size = '64KiB'\nsettings.msg_timeout = '5s'\n\
              topics.t.channels = ['old', 'c']\nconsumers.old.channel = 't/old'\nconsumers.c.channel = 't/c'\n\
              producers.p.topic = 't'\nproducers.p.rate = '{per_hour}/h'\nproducers.p.size = {size}\n\
              producers.p.keys.'json:/kind' = 5\n{rest}\n"

@@ -10,4 +10,7 @@ pub struct Options {
     /// Whether the node takes a new id when its data directory was last used at another host name, address or path. That is
     /// for copies of a machine image. A node that is really moved has to keep its id.
     pub new_id_when_moved: bool,
+    /// Whether topics with `store=off` always keep their latest messages, and not only while a member is missing. That is for
+    /// routes that are added at a node which has yet to join.
+    pub keep_routed: bool,
 }

@@ -85,8 +85,11 @@ impl Draft {
             self.fault(100, "set in at n1 with route:t=all then set in at n1 with route:t=");
         }
         let (at, node) = (self.meanwhile(), self.asked());
-        // Such a topic keeps nothing for a node that the mesh does not know.
-        if only_routes && !self.is_new(&node) {
+        if only_routes {
+            // By default, such a topic keeps nothing for a node that the mesh does not know.
+            if self.is_new(&node) {
+                self.line("settings.keep_routed = true");
+            }
             self.line("policies.in = { store = 'off', 'route:elsewhere' = 'only json:/kind = 9' }");
         }
         self.fault(at, format!("set in at {node} with route:t=all"));

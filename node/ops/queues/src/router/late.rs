@@ -14,7 +14,10 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     ops::Range,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -56,6 +59,8 @@ const KEPT_BACKLOG_MAX: u64 = 256 << 20;
 pub(super) struct LateWork {
     /// Topics with kept messages that are not history yet.
     kept: Mutex<BTreeSet<TopicName>>,
+    /// Whether messages are kept although no member is missing.
+    keeps_always: AtomicBool,
     recent: Mutex<Recents>,
     more: Notify,
     failures: LogThrottle,
@@ -108,9 +113,15 @@ impl Recents {
 }
 
 impl PublishRouter {
+    /// Say whether topics with `store=off` keep messages at all times. Nobody misses a node that has never joined.
+    #[doc(hidden)]
+    pub fn keep_always(&self, keeps: bool) {
+        self.late.keeps_always.store(keeps, Relaxed);
+    }
+
     /// The topic of this name, which only routes, if it is to keep what passes now.
     pub(super) fn keeper(&self, name: &TopicName) -> Option<Arc<Topic>> {
-        if name.is_ephemeral() || !self.mesh.may_miss_routes() {
+        if name.is_ephemeral() || !(self.late.keeps_always.load(Relaxed) || self.mesh.may_miss_routes()) {
             return None;
         }
         let topic = self.broker.topic_or_create(name).ok()?;
