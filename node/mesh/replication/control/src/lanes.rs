@@ -424,8 +424,14 @@ impl Control {
                 && !is_doubted
                 && now < deadline + self.extra_time
         };
+        // A release cannot be called off, but a new stream follows it at once.
+        let is_needed_again = |stream: &Stream| {
+            stream.standing == ReleaseState::Released
+                && self.planned(me, stream.peer.id) == Some(Share::Full)
+                && now < short_since + ANSWER + self.extra_time
+        };
         let is_joining = now < ANSWER + self.extra_time && !self.facts.has_settled && !self.facts.has_left;
-        is_joining || self.streams_of(me).any(|(_, stream)| is_about_to_count(stream))
+        is_joining || self.streams_of(me).any(|(_, it)| is_about_to_count(it) || is_needed_again(it))
     }
 
     /// Note how far a stream has got.

@@ -173,6 +173,8 @@ impl Control {
         holders: BTreeSet<NodeId>,
         owners: impl IntoIterator<Item = NodeId>,
     ) -> Self {
+        // A node that had replicas is like one that has just lost them: its publishers wait for the next.
+        let is_refusing = holders.is_empty();
         Self {
             wishes,
             facts: Facts::alone(me),
@@ -183,7 +185,7 @@ impl Control {
             inbound: BTreeMap::new(),
             last_number: 0,
             short_since: Some(Time::ZERO),
-            is_refusing: true,
+            is_refusing,
             returning_since: Some(Time::ZERO),
             draining_since: None,
             extra_time: Duration::ZERO,

@@ -160,3 +160,30 @@ fn a_returning_node_whose_replica_has_retired_waits_for_the_one_that_has_its_cop
     assert!(scene.control.holds_back());
     assert_eq!(scene.control.own_holders(), &[heir].into());
 }
+
+#[test]
+fn a_node_that_had_a_replica_before_its_start_refuses_only_once_none_is_expected() {
+    let [holder] = ranked(ME);
+    let mut scene = Scene::starting(1, &[holder], &[holder], &[]);
+    scene.wait(0);
+    assert_eq!(scene.time_until(|it| it.control.refuses()), 1000);
+}
+
+#[test]
+fn publishers_wait_for_a_node_that_is_needed_again_in_the_middle_of_its_release() {
+    let [stand_in, replica] = ranked(ME);
+    let mut scene = Scene::new(&[stand_in]);
+    scene.complete(ME, stand_in);
+    scene.join(replica, "b");
+    scene.wait(0);
+    scene.complete(ME, replica);
+    scene.wait(5000);
+    scene.compare(ME, replica, 0, 0);
+    assert_eq!(scene.standing(ME, stand_in), ReleaseState::Released);
+
+    scene.set_state(replica, MemberState::Left);
+    assert!(scene.control.expects_replica() && !scene.control.refuses());
+    scene.end(ME, stand_in, End::Released);
+    assert_eq!(scene.share(ME, stand_in), Some(Share::Full));
+    assert_eq!(scene.time_until(|it| it.control.refuses()), 1000);
+}
