@@ -6,7 +6,7 @@ use bruit_simulate::{Mesh, Net, simulate};
 use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    time::{Instant, sleep_until},
+    time::{Instant, sleep, sleep_until},
 };
 
 /// A user of the channel `t/c`.
@@ -18,6 +18,14 @@ pub(crate) struct User {
 impl User {
     pub(crate) async fn at(&self, second: u64) -> &Self {
         sleep_until(self.began + Duration::from_secs(second)).await;
+        self
+    }
+
+    /// Wait for the first moment at which a node takes connections.
+    pub(crate) async fn once_up(&self, node: &str) -> &Self {
+        while self.net.connect_http(node).await.is_err() {
+            sleep(Duration::from_millis(1)).await;
+        }
         self
     }
 

@@ -10,4 +10,5 @@ mod library;
 mod moving;
 mod options;
 mod readers;
+mod replicas;
 mod sqs;

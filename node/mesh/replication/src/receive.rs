@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Inventory, ReplicaRecords, Signal, Ticket};
+use bruit_broker::{Inventory, Refused, ReplicaRecords, Signal, Ticket};
 use bruit_cluster::{BulkStream, SendHalf};
 use bruit_control::{InboundId, Offer, Refusal};
 use bruit_env::exit::{self, Exiting};
@@ -218,7 +218,11 @@ impl Receiver {
             ending.yield_to(self.server).await;
         }
         // An earlier stream may have staged a release or a deletion. The server would not send what the greeting lists.
-        replication.broker.settled(replication.broker.barrier()).await.map_err(io::Error::other)?;
+        let written = replication.broker.settled(replication.broker.barrier()).await;
+        // To a full disk it sends no messages anyway, and it has to get those that only this node has.
+        if !(self.is_out_of_room && matches!(written, Err(Refused::DiskFull(_)))) {
+            written.map_err(io::Error::other)?;
+        }
         describe(replication, owners, &mut *send.lock().await).await
     }
 

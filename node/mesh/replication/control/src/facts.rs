@@ -82,6 +82,11 @@ impl Facts {
         self.nodes.get(&self.me).is_some_and(Node::is_draining)
     }
 
+    /// Whether a member says that its disk is full.
+    pub(crate) fn is_full(&self, id: NodeId) -> bool {
+        self.nodes.get(&id).and_then(|node| node.storage).is_some_and(|disk| disk.is_full)
+    }
+
     /// A member that is live, and whose disk works.
     pub(crate) fn working(&self, id: NodeId) -> Option<&Node> {
         self.nodes.get(&id).filter(|node| node.is_live() && !node.storage.is_some_and(|disk| disk.has_failed))

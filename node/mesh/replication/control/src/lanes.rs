@@ -56,6 +56,8 @@ pub(crate) struct PassedOver {
     is_doubted: bool,
     /// Whether it has said that it keeps no copies.
     has_refused: bool,
+    /// Whether it has messages of an absent owner that this node could not store.
+    awaits_room: bool,
 }
 
 impl PassedOver {
@@ -82,6 +84,17 @@ impl PassedOver {
             until,
             is_doubted,
             has_refused: end == End::Refused,
+            awaits_room: end == End::Unstored && !is_own,
+        }
+    }
+
+    /// Put off the next attempt to fetch from it while that is futile. It would only stop the node from serving.
+    fn wait_for_room(&mut self, is_futile: bool, now: Time) {
+        if self.awaits_room && now >= self.until {
+            self.awaits_room = is_futile;
+            if is_futile {
+                (self.last_resort, self.until) = (now + CONTACT, now + CONTACT);
+            }
         }
     }
 
@@ -153,6 +166,9 @@ impl Control {
         let Some(Lane { holders, passed_over, .. }) = lanes.get_mut(&owner) else { return };
         passed_over
             .retain(|id, one| facts.nodes.get(id).is_some_and(|node| node.peer.generation == one.generation));
+        // A drain goes on trying, since it cannot end before every holder is heard.
+        let is_futile = facts.is_full(facts.me) && !facts.is_draining();
+        passed_over.values_mut().for_each(|one| one.wait_for_room(is_futile, facts.now));
 
         let is_news = |node: &NodeId| passed_over.get(node).is_none_or(|one| one.may_be_contacted(facts.now));
         holders.extend(facts.announcers(owner).filter(is_news));
@@ -391,6 +407,7 @@ impl Control {
                 until,
                 is_doubted: false,
                 has_refused: false,
+                awaits_room: false,
             };
             self.lanes.entry(owner).or_default().passed_over.insert(peer.id, shunned);
         }

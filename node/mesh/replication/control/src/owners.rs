@@ -212,9 +212,18 @@ impl Owner {
         if !facts.has_settled {
             due = due.max(SETTLING);
         }
-        let comes_first =
-            |peer: &NodeId| rank(id, *peer) > rank(id, facts.me) && facts.working(*peer).is_some();
-        Some(due + if self.peers.iter().any(comes_first) { SECOND_IN_LINE } else { Duration::ZERO })
+        // A full replica has missed the latest messages, and could not fetch them.
+        let claim = |node: NodeId| (!facts.is_full(node), rank(id, node));
+        let comes_first = |peer: &NodeId| claim(*peer) > claim(facts.me) && facts.working(*peer).is_some();
+        // Nor does it know its peers, since its streams fail before it is told. Any node with room may be one.
+        let leaves_it = facts.is_full(facts.me) && facts.keepers().any(|node| !facts.is_full(node.peer.id));
+        Some(
+            due + if leaves_it || self.peers.iter().any(comes_first) {
+                SECOND_IN_LINE
+            } else {
+                Duration::ZERO
+            },
+        )
     }
 }
 

@@ -108,6 +108,42 @@ fn a_server_that_cannot_store_what_another_replica_has_leaves_that_one_time_to_s
 }
 
 #[test]
+fn a_full_server_leaves_that_replica_alone_until_it_has_room_or_is_drained() {
+    let after = rivals(false).next().unwrap();
+    for is_drained in [false, true] {
+        let mut scene = Scene::new(&[after]);
+        scene.retire_owner(&[]);
+        scene.takes_over(Left::Backlog);
+        scene.node(ME).storage = Some(Storage { is_full: true, ..WORKS });
+        scene.end(OWNER, after, End::Unstored);
+        scene.wait(600_000);
+        assert!(scene.stream(OWNER, after).is_none());
+
+        if is_drained {
+            scene.drain(ME);
+        } else {
+            scene.node(ME).storage = Some(WORKS);
+        }
+        assert!(scene.time_until(|it| it.stream(OWNER, after).is_some()) <= 2000);
+    }
+}
+
+#[test]
+fn a_replica_with_room_takes_over_before_a_full_one_whatever_their_ranks() {
+    for is_peer_first in [false, true] {
+        let peer = rivals(is_peer_first).next().unwrap();
+        for (full, waits) in [(&[ME][..], true), (&[peer], false), (&[ME, peer], is_peer_first)] {
+            let mut scene = Scene::new(&[peer]);
+            for node in full {
+                scene.node(*node).storage = Some(Storage { is_full: true, ..WORKS });
+            }
+            scene.retire_owner(&[peer]);
+            assert_eq!(scene.time_until(Scene::is_taking_over), if waits { 2000 } else { 0 });
+        }
+    }
+}
+
+#[test]
 fn a_server_too_many_finds_room_once_another_has_gone() {
     let mut scene = Scene::new(&[]);
     let own = |server| Offer { server, generation: 1, owners: vec![server] };
