@@ -139,6 +139,7 @@ impl Broker {
             doubts_drops: false.into(),
             kept_for_channels: Mutex::default(),
             out_of_reach: Mutex::default(),
+            retirees: Mutex::default(),
             future_stamps: Mutex::default(),
             stamp_cache: Mutex::default(),
             has_backdated: AtomicBool::new(false),

@@ -85,6 +85,8 @@ pub(crate) struct Shared {
     pub(super) doubts_drops: AtomicBool,
     /// The members that may create such channels, and what copies retain for them.
     pub(super) out_of_reach: Mutex<(BTreeSet<u64>, Keep)>,
+    /// The owners that retire or have just done so, and whose copies retain messages for such channels in their place.
+    pub(super) retirees: Mutex<BTreeSet<u64>>,
     /// The stamp of the newest message, for copies in which that lies in the future.
     pub(super) future_stamps: Mutex<BTreeMap<TopicKey, u64>>,
     pub(super) stamp_cache: Mutex<StampCache>,

@@ -3,6 +3,9 @@
 //! A member that is out of reach may create a channel, which is then owed what is published here. So for a while, finished
 //! messages are treated as history: replicas get and keep them, and they outlive their owner. Unlike history, they raise no
 //! alarm, and hold up a drain only while a replica is taking them.
+//!
+//! So may a stranger: a new node that cannot reach its mesh. Nothing tells of one, so owners keep some finished messages at all
+//! times. Replicas get those only when the owner retires.
 
 use std::{collections::BTreeSet, sync::atomic::Ordering};
 
@@ -12,7 +15,16 @@ use bruit_wire::TopicKey;
 
 use crate::{registry::Broker, topic::Topic};
 
+/// How many bytes of finished messages a node keeps for strangers, of all its topics together.
+const FOR_STRANGERS_BYTES: u64 = 64 << 20;
+/// What a replica keeps of each topic in its place. Only the owner knows the topic's share.
+const OF_RETIREES: Keep = Keep { age: Some(Broker::FOR_STRANGERS_MS), bytes: Some(FOR_STRANGERS_BYTES) };
+
 impl Broker {
+    /// For how long a node keeps finished messages for strangers.
+    #[doc(hidden)]
+    pub const FOR_STRANGERS_MS: u64 = 15 * 60_000;
+
     /// Have copies retain what `keep` names while these nodes are out of reach.
     pub fn note_out_of_reach(&self, nodes: BTreeSet<u64>, keep: Keep) {
         let mut out_of_reach = self.shared().out_of_reach.lock();
@@ -24,24 +36,65 @@ impl Broker {
     }
 
     /// What the copies of a topic retain for that reason.
-    pub(crate) fn kept_for_unheard(&self, key: &TopicKey) -> Option<Keep> {
+    fn kept_for_parted(&self, key: &TopicKey) -> Option<Keep> {
         let (nodes, keep) = &*self.shared().out_of_reach.lock();
         // What an owner creates after it is out of reach comes after all its messages here.
         let is_parted = nodes.iter().any(|node| Some(*node) != key.owner());
         (is_parted && !self.is_reserved(key.name().as_str())).then_some(*keep)
     }
 
-    /// Whether the copies of a topic retain finished messages, for that reason or as history.
+    /// Have the copies of these owners, which retire or have just done so, retain what they have kept for strangers.
+    #[doc(hidden)]
+    pub fn note_retirees(&self, owners: BTreeSet<u64>) {
+        *self.shared().retirees.lock() = owners;
+    }
+
+    fn is_of_retiree(&self, key: &TopicKey) -> bool {
+        let retires = match key.owner() {
+            Some(owner) => self.shared().retirees.lock().contains(&owner),
+            None => self.is_draining(),
+        };
+        retires && !self.is_reserved(key.name().as_str())
+    }
+
+    /// What the copies of a topic retain for either reason. A partition asks for no less than a retirement.
+    pub(crate) fn kept_for_unheard(&self, key: &TopicKey) -> Option<Keep> {
+        self.kept_for_parted(key).or_else(|| self.is_of_retiree(key).then_some(OF_RETIREES))
+    }
+
+    /// The lowest number that an owner keeps for strangers. This applies to every topic at all times, so it reads nothing.
+    pub(crate) fn kept_for_strangers(&self, topic: &Topic) -> u64 {
+        let now = self.shared().clock.now();
+        let share = FOR_STRANGERS_BYTES / self.topic_count().max(1) as u64;
+        topic.with_tail(|tail| {
+            tail.progress
+                .end_before(Self::FOR_STRANGERS_MS, now)
+                .unwrap_or(0)
+                .max(tail.last_bytes(share, false))
+        })
+    }
+
+    /// Whether the copies of a topic retain finished messages, for any reason.
     pub fn copies_finished(&self, key: &TopicKey) -> bool {
-        self.policies().history(key.name().as_str()).is_some() || self.kept_for_unheard(key).is_some()
+        self.copies_history(key) || self.is_of_retiree(key)
+    }
+
+    /// Whether they do so as history, or for a member that is out of reach.
+    #[doc(hidden)]
+    pub fn copies_history(&self, key: &TopicKey) -> bool {
+        self.policies().history(key.name().as_str()).is_some() || self.kept_for_parted(key).is_some()
     }
 
     /// The messages that a topic's replicas should have for channels of which nobody here has heard.
     pub async fn owed_to_unheard(&self, topic: &Topic) -> RangeSet {
-        let Some(keep) = self.kept_for_unheard(topic.key()).filter(|_| topic.is_replicated()) else {
+        let key = topic.key();
+        let Some(keep) = self.kept_for_unheard(key).filter(|_| topic.is_replicated()) else {
             return RangeSet::default();
         };
-        let first = topic.kept_from(keep).await;
+        let first = match key.is_replica() || self.kept_for_parted(key).is_some() {
+            true => topic.kept_from(keep).await,
+            false => self.kept_for_strangers(topic),
+        };
         topic.stored(u64::MAX).within(first, u64::MAX).collect()
     }
 }

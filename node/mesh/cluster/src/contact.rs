@@ -111,8 +111,10 @@ impl Contact {
 
         let out_of_reach = self.review_reach(core, &view, now, is_seeking);
         let parted = if out_of_reach.is_empty() {
-            // A node with a secret is meant to have peers, and the first of them may be running already.
-            let may_be_sought = core.config.secret.is_some() && core.broker.has_room_to_spare();
+            // A node with a secret is meant to have peers, and the first of them may be running already. So is one whose
+            // last peer has just gone.
+            let expects_peers = core.config.secret.is_some() || core.state.lock().mesh.remembers_departures();
+            let may_be_sought = expects_peers && core.broker.has_room_to_spare();
             (view.members().len() > 1 || may_be_sought).then_some(UNSUSPECTED)
         } else {
             Some(PARTED)

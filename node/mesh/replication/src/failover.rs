@@ -36,6 +36,8 @@ impl Replication {
             left = left.max(match self.broker.replica_messages(&key) {
                 0 => Left::Nothing,
                 _ if self.broker.is_reserved(key.name().as_str()) => Left::Events,
+                // Kept only for nodes that have yet to join. As at their owner, one disk will do.
+                _ if !self.broker.copies_history(&key) => Left::Events,
                 _ => Left::History,
             });
         }

@@ -19,6 +19,7 @@ mod handshake;
 mod older;
 mod receive;
 mod report;
+mod retirees;
 mod saved;
 mod send;
 mod steering;

@@ -17,6 +17,7 @@ use super::{
     clocks::DiskWatch,
     extra_time::ExtraTime,
     frames::Ended,
+    retirees::Retirees,
     send,
     task::{Orders, ReadBack, Route, Task, generation},
 };
@@ -37,6 +38,7 @@ pub(super) struct State {
     policies: Arc<Policies>,
     disk: DiskWatch,
     extra_time: ExtraTime,
+    retirees: Retirees,
     has_failed: bool,
     /// What the mesh was last told of absent owners, and in which generation of this node.
     announced: (u64, (Vec<NodeId>, Vec<NodeId>)),
@@ -61,6 +63,7 @@ impl State {
             policies,
             disk,
             extra_time: ExtraTime::default(),
+            retirees: Retirees::default(),
             has_failed,
             announced,
             is_safe,
@@ -179,6 +182,7 @@ impl Replication {
         for owner in self.broker.take_resync_requests() {
             control.resync(owner.map_or(view.me(), NodeId::new));
         }
+        state.retirees.review(now, control, &self.broker, &self.mesh, view);
         if self.broker.take_backdated() {
             control.review_all();
         }

@@ -146,7 +146,8 @@ impl Broker {
 
     /// The messages of these owners in all topics that retain history here.
     pub fn history_inventory(&self, owners: impl Iterator<Item = u64>) -> Inventory {
-        let keys = owners.flat_map(|owner| self.replicas_of(owner)).filter(|key| self.copies_finished(key));
+        // An owner entrusts its history to whoever lists the topic, so what is kept only for strangers does not count.
+        let keys = owners.flat_map(|owner| self.replicas_of(owner)).filter(|key| self.copies_history(key));
         Inventory(keys.map(|key| (key.clone(), self.replicas.lock().present(&key))).collect())
     }
 

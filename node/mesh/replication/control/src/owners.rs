@@ -48,7 +48,7 @@ pub enum Left {
     NoCopies,
     /// Topics without messages.
     Nothing,
-    /// The owner's events.
+    /// The owner's events, and the finished messages that it has handed over for nodes that have yet to join.
     Events,
     /// Finished messages that the policy `keep` retains.
     History,
@@ -369,6 +369,12 @@ impl Control {
     /// Note that an absent owner's host has said that the process is dead.
     pub fn probed(&mut self, id: NodeId) {
         self.owners.entry(id).and_modify(|owner| owner.is_dead = owner.is_dead.map(|_| true));
+    }
+
+    /// Have the next survey look at an owner, even if it had no backlog last time.
+    #[doc(hidden)]
+    pub fn survey_again(&mut self, id: NodeId) {
+        self.owners.entry(id).and_modify(|owner| owner.surveyed = None);
     }
 
     /// Find out what is left of the silent owners, as far as that may have changed. `look` also says whether the mesh has

@@ -56,6 +56,8 @@ struct Question {
     /// [`Topic::moves`] before its backlog was looked at.
     moves: u64,
     has_backlog: bool,
+    /// Whether this node is being drained. The replica then gets what is kept for unheard-of channels, even if it retains no history.
+    is_handed_over: bool,
 }
 
 /// The topics whose backlog the replica has, and which is costly to list: by number, end and moves, until when that is believed.
@@ -147,6 +149,7 @@ impl Sender {
     async fn questions(&self, resting: &Resting) -> (Vec<Question>, u32) {
         let mut questions = Vec::new();
         let mut count = 0;
+        let is_handed_over = self.replication.is_draining();
         for topic in self.topics() {
             let (end, moves) = (topic.end(), topic.moves());
             let rests = resting.contains_key(&(topic.number(), end, moves));
@@ -154,7 +157,7 @@ impl Sender {
             let is_large = || topic.rest_after_listing() > INTERVAL.first && topic.unfinished() > 0;
             let has_backlog = !rests && !topic.is_hidden() && (is_large() || !topic.backlog().is_empty());
             if has_backlog || (self.replication.broker.copies_finished(topic.key()) && !topic.is_bare()) {
-                questions.push(Question { topic, end, moves, has_backlog });
+                questions.push(Question { topic, end, moves, has_backlog, is_handed_over });
             }
             count += 1;
             if count % AT_A_TIME == 0 {
@@ -173,7 +176,10 @@ impl Sender {
     ) -> io::Result<Answer> {
         let with_backlog = || questions.iter().filter(|it| it.has_backlog).map(|it| it.topic.key());
         let mut frames: Vec<Frame> = match replica {
-            Replica::Current => with_backlog().map(|key| Frame::Ask(key.to_string())).collect(),
+            Replica::Current => {
+                let asked = questions.iter().filter(|it| it.has_backlog || it.is_handed_over);
+                asked.map(|it| Frame::Ask(it.topic.key().to_string())).collect()
+            }
             Replica::Older { .. } => Vec::new(),
         };
         if !questions.is_empty() && !matches!(replica, Replica::Older { retains_history: false, .. }) {
@@ -207,7 +213,7 @@ impl Sender {
         resting: &mut Resting,
     ) -> Difference {
         let mut difference = Difference::default();
-        for (count, Question { topic, end, moves, has_backlog }) in (1..).zip(questions) {
+        for (count, Question { topic, end, moves, has_backlog, is_handed_over }) in (1..).zip(questions) {
             let key = topic.key();
             let lacking = |mut needed: RangeSet, has: Option<&RangeSet>| {
                 needed.remove(end, u64::MAX);
@@ -232,16 +238,18 @@ impl Sender {
             let mut history = lacking(topic.retained().await, retained);
             // Events go to replicas that take them, but their absence raises no alarm and holds up no drain.
             difference.history += if topic.is_reserved() { 0 } else { history.count() };
-            history.extend(lacking(self.replication.broker.owed_to_unheard(&topic).await, retained).iter());
+            if retained.is_none() {
+                history = RangeSet::default();
+            }
+            if retained.is_some() || is_handed_over {
+                let has = retained.or_else(|| answer.synced.0.get(key));
+                history.extend(lacking(self.replication.broker.owed_to_unheard(&topic).await, has).iter());
+            }
 
             if self.takes_messages(key) && !backlog.is_empty() {
                 difference.backlog_to_send.push(CatchUp::new(Arc::clone(&topic), backlog));
             }
-            if self.takes_messages(key)
-                && !history.is_empty()
-                && retained.is_some()
-                && !history_sent.contains(key)
-            {
+            if self.takes_messages(key) && !history.is_empty() && !history_sent.contains(key) {
                 let history = CatchUp::new(Arc::clone(&topic), history);
                 if let Some(room) = answer.room.checked_sub(history.bytes().max(1)) {
                     answer.room = room;

@@ -6,11 +6,6 @@ use bruit_wire::TopicKey;
 
 use crate::{log::retention::Retention, registry::Broker, tasks::logs::Log, topic::Topic};
 
-/// For how long a node keeps finished messages for the channels of new nodes that cannot reach it, in ms, and how many bytes of
-/// all its topics together. Nothing tells it that there is such a node.
-const FOR_STRANGERS_MS: u64 = 15 * 60_000;
-const FOR_STRANGERS_BYTES: u64 = 64 << 20;
-
 /// What a log needs, for a look at single runs.
 pub(super) struct Needs {
     pub(super) unfinished: RangeSet,
@@ -53,7 +48,7 @@ pub(crate) async fn retention_of(broker: &Broker, topic: &Topic) -> Retention {
     let dropped = topic.channels().iter().filter_map(|channel| channel.lowest_dropped()).min();
     let mut starts = Vec::from_iter(dropped.filter(|_| broker.has_room_to_spare()));
     if !awaited.is_empty() && !topic.key().is_replica() && broker.has_room_to_spare() {
-        starts.push(kept_for_strangers(broker, topic));
+        starts.push(broker.kept_for_strangers(topic));
     }
     for keep in awaited {
         starts.push(awaited_from(broker, topic, keep).await);
@@ -64,15 +59,6 @@ pub(crate) async fn retention_of(broker: &Broker, topic: &Topic) -> Retention {
     let from = starts.into_iter().min();
     retention.kept = from.map(|from| from.max(evicted_below(broker, topic.key())));
     retention
-}
-
-/// The lowest number that is kept for the channels of new nodes. This applies to every topic at all times, so it reads nothing.
-fn kept_for_strangers(broker: &Broker, topic: &Topic) -> u64 {
-    let now = broker.shared().clock.now();
-    let share = FOR_STRANGERS_BYTES / broker.topic_count().max(1) as u64;
-    topic.with_tail(|tail| {
-        tail.progress.end_before(FOR_STRANGERS_MS, now).unwrap_or(0).max(tail.last_bytes(share, false))
-    })
 }
 
 /// The lowest number that is kept for channels of which this node has yet to hear. Keeping a few seconds more does no harm.
