@@ -3,7 +3,7 @@
 //! Most have one [story](stories) of a few requests, and one way in which the last node misses them or makes them alone. A restart
 //! or a wrong clock may come on top. A run costs about its length times its nodes, so most are brief, and many have two nodes.
 //!
-//! No plan takes a disk, or asks for what the manual says that nodes do not keep.
+//! No plan takes a disk before its drain has ended, or asks for what the manual says that nodes do not keep.
 
 mod stories;
 
@@ -170,6 +170,17 @@ impl Draft {
         self.fault_for(at, &format!("{verb} {node}"), lasts);
     }
 
+    /// Retire a node before the news has reached it, or while it acts on that. No request goes to the second of three, so no
+    /// change is lost with it.
+    fn maybe_drain(&mut self) {
+        if self.nodes < 3 || self.dice.chance(500) {
+            return;
+        }
+        let at = self.dice.between(self.from.midpoint(self.until), self.until + 3000);
+        let lasts = self.one_of(&[1000, 1000, 8000]);
+        self.fault_for(at, "drain n2", lasts);
+    }
+
     fn wrong_clock(&mut self) {
         let (node, sign, by) = (self.any_node(), self.one_of(&["", "-"]), self.one_of(&CLOCK_ERRORS));
         let clock = format!("clock {node} by {sign}{by}");
@@ -224,7 +235,7 @@ mod tests {
         assert!(seconds < 500 * 30, "{seconds}");
 
         let all = String::from_iter((1..=500).map(draw));
-        let words = "as new,over nsq,delete t/c,route:t=all,set t/c,by force,promote,dedupe=,lease=,concurrency,add n,n3 from n1,by -72h,70000ms";
+        let words = "as new,over nsq,delete t/c,route:t=all,set t/c,by force,promote,dedupe=,lease=,concurrency,add n,drain n,n3 from n1,by -72h,70000ms";
         words.split(',').for_each(|word| assert!(all.contains(word), "{word}"));
     }
 }

@@ -52,6 +52,7 @@ impl Draft {
             let (at, node) = (self.meanwhile(), self.asked());
             self.fault(at, format!("{request} at {node} then publish t"));
         }
+        self.maybe_drain();
     }
 
     fn recreated_channel(&mut self) {
@@ -74,6 +75,7 @@ impl Draft {
 
         let (at, node) = (self.meanwhile().max(at + ANSWERED_MS), self.asked());
         self.fault(at, format!("{creation} at {node} then publish t"));
+        self.maybe_drain();
     }
 
     fn new_route(&mut self) {
