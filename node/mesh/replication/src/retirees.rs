@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 use bruit_broker::Broker;
 use bruit_cluster::MeshHandle;
 use bruit_control::{Control, Time};
-use bruit_gossip::{NodeId, Peer, View};
+use bruit_gossip::{NodeId, View};
 
 /// For how long an owner counts after it has gone.
 const KEPT_FOR: Duration = Duration::from_millis(Broker::FOR_STRANGERS_MS);
@@ -25,17 +25,15 @@ impl Retirees {
         mesh: &MeshHandle,
         view: &View,
     ) {
-        // The earliest generation stands for whichever life was the node's last.
-        let has_retired = |id| {
-            view.member(view.me()).is_some_and(|me| mesh.has_retired(&Peer { id, generation: 0, ..me.peer }))
-        };
         let draining =
             view.members().iter().filter(|it| it.about.as_ref().is_some_and(|about| about.draining));
         // The control knows of an owner before its first messages come, which reclaim might drop at once.
         let owners = broker.replica_owners().into_iter().map(NodeId::new).chain(control.notable_owners());
         let retired = owners.filter(|id| {
-            // The news that it has retired may come after the news that it is gone.
-            view.member(*id).is_none_or(|it| !it.is_live()) && (self.0.contains_key(id) || has_retired(*id))
+            // The news that it has retired may come after the news that it is gone. Only its write-off outlasts a restart,
+            // so a node that users have forgotten counts too.
+            view.member(*id).is_none_or(|it| !it.is_live())
+                && (self.0.contains_key(id) || mesh.was_written_off(*id))
         });
 
         let gone_since = |id| match view.member(id) {
