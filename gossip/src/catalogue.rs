@@ -56,6 +56,7 @@ mod registrants;
 mod removals;
 mod restamp;
 mod save;
+mod skipped;
 mod storage;
 #[cfg(test)]
 mod tests;

@@ -24,6 +24,7 @@
 //! 8   the home of a topic: see `homes`
 //! 9   where the messages of a node ended when it went away: see `log_ends`
 //! 10  the last delivery of a channel with a slow rate: see `deliveries`
+//! 11  where a channel of a retired node began: see `skipped`
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -163,6 +164,16 @@ impl Notes {
 
     pub(super) fn get(&self, key: &[u8]) -> Option<Bytes> {
         self.notes.get(&place(key)).cloned()
+    }
+
+    /// The notes whose keys begin like this. They may lie in any bucket.
+    pub(super) fn with_prefix<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = Note<'a>> {
+        let first = Bytes::copy_from_slice(prefix);
+        let found = self.hashes.keys().flat_map(move |bucket| {
+            let from_there = self.notes.range((*bucket, first.clone())..);
+            from_there.take_while(move |((its, key), _)| its == bucket && key.starts_with(prefix))
+        });
+        found.filter_map(|(_, bytes)| Note::parse(bytes))
     }
 
     /// Forget the note with this key, unless it is later than `limit`.

@@ -211,8 +211,30 @@ impl Mesh {
 
     /// Write such ends down, and tell the others. Return what was news, to bring it to them sooner.
     pub fn set_log_ends(&mut self, now: Now, ends: &[(TopicName, NodeId, LogEnd)]) -> Option<Excerpt> {
+        let written = self.catalogue.write_log_ends(now, ends);
+        self.tell_written(now, written)
+    }
+
+    /// Return the messages that an owner has handed over in a drain, and that came before its channel began.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn skipped(&self, channel: &Name, owner: NodeId) -> Option<std::ops::Range<u64>> {
+        self.catalogue.skipped(channel, owner)
+    }
+
+    /// Write those of this node down, and tell the others. Return what was news.
+    #[doc(hidden)]
+    pub fn set_skipped(&mut self, now: Now, skipped: &[(Name, std::ops::Range<u64>)]) -> Option<Excerpt> {
+        let written = skipped
+            .iter()
+            .filter_map(|(name, numbers)| self.catalogue.write_skipped(now, name, numbers))
+            .collect();
+        self.tell_written(now, written)
+    }
+
+    fn tell_written(&mut self, now: Now, written: Vec<(NewsKey, Bytes)>) -> Option<Excerpt> {
         let mut notes = Vec::new();
-        for (key, note) in self.catalogue.write_log_ends(now, ends) {
+        for (key, note) in written {
             self.tell(NewsId::Catalogue(key), Item::Note(&note).to_bytes());
             notes.push(note.into());
         }

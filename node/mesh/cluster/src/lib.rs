@@ -54,6 +54,7 @@ mod renewal;
 mod report;
 mod saved;
 mod seeds;
+mod skipped;
 mod socket;
 mod standing;
 mod subscriptions;

@@ -144,6 +144,9 @@ impl Replication {
     /// Find out what is still to be handed over. Looks at every topic.
     #[bruit_env::compiled_once]
     pub async fn handover(self: &Arc<Self>) -> Handover {
+        if self.broker.is_draining() && !self.mesh.has_left() {
+            self.mesh.note_skipped().await;
+        }
         let has_unshared_changes = self.broker.is_draining() && !self.mesh.hand_over_changes().await;
         // The drain or a policy may be news, and then the comparisons so far do not count. So whatever reads the policies to
         // wait for less does it before the step.

@@ -125,9 +125,7 @@ fn begin(core: &Arc<Core>, log: &Arc<Topic>, name: &Name, clues: Clues) -> Optio
 
     let mut firsts = Vec::new();
     for creation in &missed {
-        // A node that knew nothing of this log may have been no member. Then nobody here has missed it, however long it was away.
-        let is_by_stranger = creation.id.verb == Verb::Create && creation.missed.is_none();
-        let in_doubt_from = if is_by_stranger { clues.longest_search } else { clues.last_contact };
+        let in_doubt_from = if is_by_stranger(creation) { clues.longest_search } else { clues.last_contact };
         firsts.push(position(core, log, name, creation).or(in_doubt_from)?);
     }
     // A copy does not say where a channel began, nor does a checkpoint of 0.3.0. Gossip can bring a name before its creation, so until
@@ -149,10 +147,17 @@ fn begin(core: &Arc<Core>, log: &Arc<Topic>, name: &Name, clues: Clues) -> Optio
             log.key()
         );
     }
+    // An owner that retires says what its copy does not. The first stranger's creation gets all of that.
+    let takes_skipped = log.key().is_replica()
+        && began == Some(0)
+        && missed.iter().any(is_by_stranger)
+        && !followed.iter().any(|it| it.is_done && is_by_stranger(it));
+    let skipped = takes_skipped.then(|| core.state.lock().mesh.skipped(name, owner)).flatten();
     if let Some((channel, began)) = begun.zip(began) {
         let first = firsts.iter().copied().fold(began, u64::min);
-        if first < began {
-            log.extend_channel(&channel, first..began, &removed(core, name, owner));
+        let owed = skipped.clone().unwrap_or(first..began);
+        if !owed.is_empty() {
+            log.extend_channel(&channel, owed, &removed(core, name, owner));
             core.wake_readers();
         }
     } else {
@@ -164,13 +169,18 @@ fn begin(core: &Arc<Core>, log: &Arc<Topic>, name: &Name, clues: Clues) -> Optio
     }
 
     // Every node that gets the topic later has "missed" the creation too, and need not say so.
-    let is_worth_a_note = began.is_none() || followed_from.is_some() || is_in_doubt;
+    let is_worth_a_note = began.is_none() || followed_from.is_some() || is_in_doubt || skipped.is_some();
     for (creation, end) in missed.iter().zip(firsts).filter(|_| is_worth_a_note && !log.is_bare()) {
         let position = (owner == core.id()).then_some(Entry::Before { owner, first: 0, end });
         let entries = Vec::from_iter(position.into_iter().chain([Entry::Done { owner, by: core.id() }]));
         core.record_when_stored(name, creation.id, entries);
     }
     Some(())
+}
+
+/// A node that knew nothing of this log may have been no member. Then nobody here has missed it, however long it was away.
+fn is_by_stranger(creation: &Boundary) -> bool {
+    creation.id.verb == Verb::Create && creation.missed.is_none()
 }
 
 fn noted_position(creation: &Boundary) -> Option<u64> {
