@@ -82,6 +82,11 @@ class Reachable(unittest.TestCase):
         on_host = node(pods(render({"mode": "daemonset"}))["DaemonSet"])
         self.assertEqual(on_host["readinessProbe"]["httpGet"]["path"], "/health/startup")
 
+    def test_the_rollout_of_a_daemonset_can_allow_for_offline_hosts(self) -> None:
+        for flags, allowed in [([], 1), (["--set=maxUnavailable=3"], 3)]:
+            strategy = render({"mode": "daemonset"}, *flags)["DaemonSet/queue"]["spec"]["updateStrategy"]
+            self.assertEqual(strategy, {"rollingUpdate": {"maxUnavailable": allowed}})
+
     def test_the_headless_service_declares_the_tcp_ports_of_a_node(self) -> None:
         ports = render({})["Service/queue-mesh"]["spec"]["ports"]
         self.assertEqual({port["port"] for port in ports if "protocol" not in port}, {4150, 4151, 4152})

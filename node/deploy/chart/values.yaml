@@ -39,6 +39,8 @@ storage:
 
 # For daemonset.
 hostPath: /var/lib/bruit
+# How many pods may be unavailable in a rollout. Those of offline hosts count, so add their number.
+maxUnavailable: 1
 
 # For sidecar: the Deployment of your application, which finds its node at 127.0.0.1:4150.
 app:

@@ -39,6 +39,15 @@ class Hook(Case):
         self.hook(self.node(data="well"), 3, "--delay=0s", TERMINATION_GRACE_PERIOD_SECONDS="3600").says("keeps its messages")
         self.hook(node, 3, "--delay=0s", TERMINATION_GRACE_PERIOD_SECONDS="3600").says("waiting: ")
 
+    def test_a_restart_does_not_wait_for_messages_that_only_an_offline_host_has(self) -> None:
+        node = self.node("--topic-copies=local=1")
+        offline = self.node("--topic-copies=local=1", f"--join={node.gossip}", data="offline")
+        offline.post("/pub?topic=local", "x")
+        until("the topic is known", lambda: node.producers("local"))
+        offline.crash()
+        until("nobody serves it", lambda: "unserved" in str(request(node.http, "/health/safe")[1]))
+        self.hook(node, 3, "--delay=0s", TERMINATION_GRACE_PERIOD_SECONDS="3600").says("keeps its messages")
+
     def test_a_scale_down_drains_a_node_that_requires_tls(self) -> None:
         self.certify("node", "DNS:bruit")
         node = self.node("--tls-cert=node.crt", "--tls-key=node.key", "--https-address=127.0.0.1:0", "--tls-required=true")

@@ -12,6 +12,8 @@ metadata:
 spec:
   # Time for a restarted node to catch up on copies before the next one stops.
   minReadySeconds: 10
+  updateStrategy:
+    rollingUpdate: {maxUnavailable: {{ .Values.maxUnavailable | default 1 | toJson }}}
   selector:
     matchLabels: {{- include "bruit.selector" . | nindent 6 }}
   template:

@@ -219,7 +219,7 @@ fn bruit() -> Vec<Route> {
     vec![
         get("/openapi.json", Token, |_| async { reply::json(&openapi::document(&routes())) }).takes(&[]),
         get("/metrics", Read, stats::metrics).or_own(Own::Listed),
-        get("/health/safe", Read, probes::safe).takes(&[]),
+        get("/health/safe", Read, probes::safe).takes(&[text("ignore_away")]),
         get("/ui/", Anyone, ui::page).lenient(),
         get("/ui/data", Screen, ui::data).or_own(Own::Listed),
         post("/ui/login", Anyone, ui::login).lenient(),

@@ -9,7 +9,10 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     client::{http::Http, node::NodeArgs},
-    terminal::{exit::UNHEALTHY, table},
+    terminal::{
+        exit::{UNHEALTHY, USAGE, stop},
+        table,
+    },
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -30,6 +33,9 @@ pub(crate) struct HealthArgs {
     /// Wait no longer than this
     #[arg(long, value_name = "TIME", value_parser = parse_duration, requires = "wait")]
     timeout: Option<Duration>,
+    /// With safe: do not wait for nodes that have been away for this long. The others' copies of their messages still count
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    ignore_away: Option<Duration>,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -47,7 +53,12 @@ pub(crate) struct Reason {
 /// The node cannot be reached, or has no such probe.
 pub(crate) async fn run(args: &HealthArgs) -> anyhow::Result<ExitCode> {
     let timeout = if args.wait { args.timeout } else { Some(Duration::ZERO) };
-    let reasons = wait(&args.node.http(), &args.probe, timeout, |_| true).await?;
+    let probe = match args.ignore_away {
+        Some(away) if args.probe == "safe" => format!("safe?ignore_away={}ms", away.as_millis()),
+        Some(_) => return Err(stop(USAGE, "--ignore-away goes only with the probe safe")),
+        None => args.probe.clone(),
+    };
+    let reasons = wait(&args.node.http(), &probe, timeout, |_| true).await?;
     if reasons.is_empty() {
         return table::print("ok\n");
     }

@@ -29,8 +29,10 @@ const BOUNDS: Bounds =
 const GRACE_PERIOD: &str = "TERMINATION_GRACE_PERIOD_SECONDS";
 /// The part of it that is left for the node to stop.
 const TO_STOP: Duration = Duration::from_secs(20);
-/// Why `/health/safe` may fail without a wait being of use. Kubernetes itself waits for pods, and the past does not change.
-const NOT_AWAITED: [&str; 3] = ["down", "stopped", "lost"];
+/// The hook waits for no node that is away: Kubernetes itself waits for pods.
+const PROBE: &str = "safe?ignore_away=0s";
+/// Why that may fail without a wait being of use: the past does not change.
+const NOT_AWAITED: &str = "lost";
 
 /// What becomes of the pod.
 enum Fate {
@@ -47,7 +49,7 @@ enum Fate {
 #[command(
     after_help = "The pod needs the permission to get statefulsets/scale. If the API server does not respond, the node is \
     drained to be safe, so run it with --remember-drain=false.\n\n\
-    If the pod will come back and TERMINATION_GRACE_PERIOD_SECONDS is set, the hook waits as `bruit health safe` does, \
+    If the pod will come back and TERMINATION_GRACE_PERIOD_SECONDS is set, the hook waits as `bruit health safe --ignore-away 0s` does, \
     until 20 seconds of that time are left.\n\n\
     A node at a loopback address may show any certificate, unless --tls-ca-file is given."
 )]
@@ -91,7 +93,7 @@ pub(crate) async fn run(args: &PreStopArgs) -> anyhow::Result<ExitCode> {
 async fn await_safety(http: &Http, timeout: Duration) {
     // A node that does not answer has nothing to offer the others, and is better restarted at once.
     let outcome = match http.get("/health/live").await {
-        Ok(_) => health::wait(http, "safe", Some(timeout), |it| !NOT_AWAITED.contains(&&*it.code)).await,
+        Ok(_) => health::wait(http, PROBE, Some(timeout), |it| it.code != NOT_AWAITED).await,
         Err(error) => Err(error),
     };
     match outcome {

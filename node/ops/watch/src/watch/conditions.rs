@@ -9,6 +9,8 @@ mod queues;
 mod room;
 mod secrets;
 
+use std::{collections::BTreeSet, time::Duration};
+
 use bruit_broker::millis;
 use bruit_config::Alarms;
 
@@ -54,6 +56,9 @@ const UNSAFE: [&str; 12] = [
     "file_rejected",
     "certificate_untrusted",
 ];
+
+/// Those of them that say no more than that a node is away, with what only its own disk has.
+const ABSENCE: [&str; 3] = ["down", "stopped", "unserved"];
 
 /// What a check has found.
 struct Outcome {
@@ -116,8 +121,26 @@ impl Snapshot {
 
     /// Why no further node should be stopped now, each as a code and a sentence. A lapse counts however brief it is.
     pub fn hazards(&self) -> Vec<(&'static str, String)> {
+        self.hazards_without(&BTreeSet::new())
+    }
+
+    /// The same for a rollout that does not wait for nodes that have been `away` for so long. What the others have of their
+    /// messages still counts: it is at risk until it has all its copies among those.
+    #[doc(hidden)]
+    pub fn hazards_ignoring(&self, away: Duration) -> Vec<(&'static str, String)> {
+        let awaited = messages::awaiting_failover(self);
+        let ignored =
+            self.absent().filter(|node| self.age(node) >= millis(away) && !awaited.contains(&node.id));
+        self.hazards_without(&ignored.map(|node| node.id.as_str()).collect())
+    }
+
+    fn hazards_without(&self, absent: &BTreeSet<&str>) -> Vec<(&'static str, String)> {
+        let is_ignored = |it: &Finding| {
+            ABSENCE.contains(&it.kind.as_str()) && it.at.last().is_some_and(|id| absent.contains(id.as_str()))
+        };
         let unprotected = messages::unprotected(self);
-        let found = self.findings.iter().chain(&self.pending).chain(&unprotected).filter_map(|finding| {
+        let all = self.findings.iter().chain(&self.pending).chain(&unprotected);
+        let found = all.filter(|it| !is_ignored(it)).filter_map(|finding| {
             let code = UNSAFE.into_iter().find(|kind| *kind == finding.kind)?;
             Some((code, format!("{} {}", finding.what, finding.says)))
         });

@@ -1,7 +1,9 @@
 //! `/health/...`: probes for supervisors and load balancers. Those about one node need neither a token nor TLS.
 
+use std::time::Duration;
+
 use axum::response::{IntoResponse, Response};
-use bruit_http::reply;
+use bruit_http::reply::{self, ApiError};
 use bruit_monitor::health::{self, Reason};
 use http::StatusCode;
 use serde_json::json;
@@ -24,9 +26,10 @@ pub(crate) async fn ready(Call { state, .. }: Call) -> Response {
 }
 
 /// `GET /health/safe`: whether a rollout may stop the next node. It asks all nodes and names them, so it needs the right to read.
-pub(crate) async fn safe(call: Call) -> Response {
-    let hazards = ui::hazards(&call).await;
-    verdict(&Vec::from_iter(hazards.into_iter().map(|(code, message)| Reason { code, message })))
+pub(crate) async fn safe(call: Call) -> Result<Response, ApiError> {
+    let ignore_away = call.query.duration("ignore_away", Duration::ZERO..=Duration::MAX)?;
+    let hazards = ui::hazards(&call, ignore_away).await;
+    Ok(verdict(&Vec::from_iter(hazards.into_iter().map(|(code, message)| Reason { code, message }))))
 }
 
 pub(crate) fn is_probe(path: &str) -> bool {

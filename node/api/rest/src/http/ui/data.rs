@@ -183,14 +183,17 @@ async fn snapshot(call: &Call) -> Snapshot {
 }
 
 /// Why no further node should be stopped now, by what all nodes say at this moment.
-pub(in crate::http) async fn hazards(call: &Call) -> Vec<(&'static str, String)> {
+pub(in crate::http) async fn hazards(
+    call: &Call,
+    ignore_away: Option<Duration>,
+) -> Vec<(&'static str, String)> {
     let (view, now_ms) = (call.state.mesh.current_view().await, call.state.env.wall_ms());
     let wanted = ReportQuery { sums: true, fresh: true, ..ReportQuery::default() };
     let mut round = Round::new(call, &view, NORMAL, NORMAL);
     round.ask(&wanted).await;
     let mut snapshot = Snapshot::of(&wanted, None, now_ms, round.rows(), round.reports);
     snapshot.diagnose(&call.state.config.alarms);
-    snapshot.hazards()
+    ignore_away.map_or_else(|| snapshot.hazards(), |away| snapshot.hazards_ignoring(away))
 }
 
 /// What another node is asked, and for which team.

@@ -50,6 +50,14 @@ pub(super) fn served(mesh: &Snapshot, outcome: &mut Outcome) {
     }
 }
 
+/// The owners with unfinished messages at a replica, of which no replica serves any. If such an owner is away, nobody counts
+/// the copies.
+pub(super) fn awaiting_failover(mesh: &Snapshot) -> BTreeSet<String> {
+    let kept = || mesh.answering().flat_map(|node| &node.copies.owners).filter(|it| it.messages > 0);
+    let served = BTreeSet::from_iter(kept().filter(|it| it.handed_out).map(|it| it.node));
+    kept().filter(|it| !served.contains(&it.node)).map(|it| it.node.to_string()).collect()
+}
+
 pub(super) fn copied(mesh: &Snapshot, outcome: &mut Outcome) {
     for node in mesh.answering() {
         let lapse = match &node.lapses {

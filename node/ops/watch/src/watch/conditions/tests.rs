@@ -152,3 +152,20 @@ fn a_broken_link_is_a_hazard_only_beside_another() {
         assert_eq!((broken(&mesh), &codes(&mesh)[..]), (vec![("nodes", State::Pending)], expected));
     }
 }
+
+#[test]
+fn a_node_that_is_away_is_ignored_only_once_its_messages_are_served_and_copied() {
+    let hazards = |away_ms, handed_out, at_risk| {
+        let mesh = checked(|mesh| {
+            let copies = Owner { node: NodeId::new(3), host: "h3".into(), messages: 5, handed_out };
+            mesh.nodes[0].copies.owners.push(copies);
+            mesh.nodes[0].lapses = Some(Lapses { at_risk, ..Lapses::default() });
+            mesh.nodes.push(NodeRow { is_unserved: true, ..absent("down", away_ms) });
+        });
+        Vec::from_iter(mesh.hazards_ignoring(Duration::from_secs(60)).into_iter().map(|(code, _)| code))
+    };
+    assert!(hazards(60_000, true, None).is_empty());
+    assert_eq!(hazards(59_000, true, None), ["down", "unserved"]);
+    assert_eq!(hazards(60_000, false, None), ["down", "unserved"]);
+    assert_eq!(hazards(60_000, true, Some(Lapse { messages: 5, for_ms: 0 })), ["at_risk"]);
+}
