@@ -6,7 +6,7 @@ use bruit_access::auth::{Auth, HttpGuard};
 use bruit_admin::http::{self, HttpState};
 use bruit_broker::{Broker, Location, Tasks};
 use bruit_clients::{Parts, ServerFacts, serve_routed};
-use bruit_cluster::{MeshHandle, MeshReady, Namesake, policies};
+use bruit_cluster::{Choice, MeshHandle, MeshReady, Namesake, policies};
 use bruit_config::{Config, NSQ_VERSION, Options, Ports, Role, TlsRequired};
 use bruit_env::{
     BoxFut, Env, Listener,
@@ -73,7 +73,7 @@ pub struct Ready {
 
 /// Run a node until `shutdown` resolves, then stop gracefully: refuse new connections, close the open ones, and
 /// write what was received. `ready` is called once, when the node serves. One that turns out to be a clone stops, and starts
-/// again on the same ports under another id.
+/// again on the same ports under another id. One whose host gets another address does the same, and keeps its id.
 ///
 /// Polled on the data plane's runtime.
 ///
@@ -112,15 +112,19 @@ fn run_boxed<'a>(
     ready: Box<dyn FnOnce(&Ready) + Send + 'a>,
 ) -> BoxFut<'a, Result<(), RunError>> {
     Box::pin(async move {
-        tokio::select! {
+        let mut address = tokio::select! {
             biased;
-            () = bruit_cluster::choose_address(&mut config, &env) => {}
+            address = bruit_cluster::first_address(&config, &env) => address,
             () = &mut shutdown => return Ok(()),
-        }
+        };
         let (mut ready, mut displaced_by) = (Some(ready), None);
         loop {
             let scope = Scope::default();
-            let (mut node, says) = start(config.clone(), &options, scope.enclose(env.clone())).await?;
+            let (mut node, mut says) =
+                start(config.clone(), address, &options, scope.enclose(env.clone())).await?;
+            if let Some(mesh) = says.mesh.as_ref().filter(|_| address.is_change) {
+                tracing::info!("gossip: listening on {} (UDP)", mesh.gossip);
+            }
             // Most clones find out while they start. Nobody has to hear of the id that they give up.
             if let Some(ready) = ready.take_if(|_| node.queues.node().mesh.displaced_by().is_none()) {
                 ready(&says);
@@ -129,6 +133,8 @@ fn run_boxed<'a>(
                 node.queues.node().mesh.note_displacement(winner);
             }
 
+            let watching = watch_address(node.queues.node(), address, &node.exiting);
+            let mut better = None;
             let died = tokio::select! {
                 biased;
                 _ = &mut node.tasks.committed => true,
@@ -138,20 +144,42 @@ fn run_boxed<'a>(
                     displaced_by = Some(winner);
                     false
                 }
+                Ok(new) = watching => {
+                    tracing::warn!("this host's address has changed to {}: starting again to announce that", new.ip);
+                    better = Some(new);
+                    false
+                }
             };
             let mut data = node.stop(died).await?;
-            let Some(Namesake { node, host, address, .. }) = &displaced_by else { return Ok(()) };
+            if displaced_by.is_none() && better.is_none() {
+                return Ok(());
+            }
 
             scope.end().await;
-            data.fork(&env, &config.data_path).await?;
-            tracing::warn!(
-                "node {node} also runs on {host} at {address}, from a copy of the same data directory: starting again as \
-                 node {}, with all messages",
-                data.identity.id
-            );
+            if let Some(Namesake { node, host, address, .. }) = &displaced_by {
+                data.fork(&env, &config.data_path).await?;
+                tracing::warn!(
+                    "node {node} also runs on {host} at {address}, from a copy of the same data directory: starting again as \
+                     node {}, with all messages",
+                    data.identity.id
+                );
+            }
+            // No peer knows the ports of a placeholder.
+            says.mesh.take_if(|_| address.is_placeholder());
             keep_ports(&mut config, &says);
+            address = better.unwrap_or(address);
         }
     })
+}
+
+/// Have the host's addresses watched. The result tells of one that the node should announce instead.
+fn watch_address(node: &NodeParts, address: Choice, exiting: &Exiting) -> oneshot::Receiver<Choice> {
+    let (tell, better) = oneshot::channel();
+    let watching = node.mesh.clone().better_address(address);
+    node.env.spawn_until(exiting, async move {
+        let _ = tell.send(watching.await);
+    });
+    better
 }
 
 /// Have the next start listen where clients were told, also if the system has chosen the ports.
@@ -180,6 +208,7 @@ struct Running {
     /// Resolve when the tasks of the mesh have ended.
     parted: [oneshot::Receiver<()>; 3],
     exit: Exit,
+    exiting: Exiting,
     /// Ends the mesh and replication, which the last publishes still need.
     mesh_exit: Exit,
     commit_exit: Exit,
@@ -191,8 +220,14 @@ struct Running {
 }
 
 /// Assemble a node, starting with the parts that others depend on.
-async fn start(mut config: Config, options: &Options, env: Env) -> Result<(Running, Ready), RunError> {
+async fn start(
+    mut config: Config,
+    address: Choice,
+    options: &Options,
+    env: Env,
+) -> Result<(Running, Ready), RunError> {
     let began = Instant::now();
+    address.apply(&mut config);
     let mut data = data::open(&env, &config.data_path).await?;
     let ((exit, exiting), (mesh_exit, mesh_exiting)) = (exit::channel(), exit::channel());
     let auth = Auth::open(&config.auth, config.tls.root_ca.as_deref(), &env, exiting.clone()).await?;
@@ -204,8 +239,7 @@ async fn start(mut config: Config, options: &Options, env: Env) -> Result<(Runni
     let registry = listen_in_background(&env, config.classic.listen, "lookupd-listen-tcp").await?;
     let unreadable = |error| DataError::Unusable { path: config.data_path.clone(), error };
     let Storage { broker, tasks, recovery, commit_exit } =
-        Storage::open(&config, options, &env, &mut data).await?;
-    let node_id = data.identity.id;
+        Storage::open(&config, address, options, &env, &mut data).await?;
     nsqd_import::run(&env, &config.data_path, &broker).await?;
     let joining = bruit_cluster::Opening {
         config: &config,
@@ -217,7 +251,7 @@ async fn start(mut config: Config, options: &Options, env: Env) -> Result<(Runni
         retired: stays_retired(&config, &env).await.map_err(unreadable)?,
     };
     let bruit_cluster::Started { handle: mesh, ready: mesh_ready, broadcast_addresses, ended: parted } =
-        bruit_cluster::start_after(joining, data.previous_generation, &mesh_exiting).await?;
+        bruit_cluster::start_at(joining, Some(address), data.previous_generation, &mesh_exiting).await?;
     drain::resume(&env, &config.data_path, &broker, &mesh).await.map_err(unreadable)?;
     config.broadcast_addresses = broadcast_addresses;
     let ports = Ports { tcp: tcp_address.port(), http: http_address.map_or(0, |address| address.port()) };
@@ -263,7 +297,7 @@ async fn start(mut config: Config, options: &Options, env: Env) -> Result<(Runni
         Parts { broker, relays: Arc::clone(&deliveries.relays), mesh, homes: Arc::clone(&state.homes) };
     let (peers, served) = serve_http(http, state, &exiting).await;
     if let Some(tcp) = tcp {
-        env.spawn.spawn(Box::pin(serve_routed(tcp, parts, router, facts, env.clone(), exiting)));
+        env.spawn.spawn(Box::pin(serve_routed(tcp, parts, router, facts, env.clone(), exiting.clone())));
     }
     let says = Ready {
         tcp_address,
@@ -271,7 +305,7 @@ async fn start(mut config: Config, options: &Options, env: Env) -> Result<(Runni
         https_address,
         lookup_http_address,
         registry_address,
-        node_id,
+        node_id: data.identity.id,
         took: began.elapsed(),
         recovery,
         mesh: mesh_ready,
@@ -284,6 +318,7 @@ async fn start(mut config: Config, options: &Options, env: Env) -> Result<(Runni
         served,
         parted,
         exit,
+        exiting,
         mesh_exit,
         commit_exit,
         data,
@@ -326,6 +361,7 @@ impl Running {
             commit_exit,
             data,
             retired: _,
+            exiting: _,
             _peers,
         } = self;
         let homes = &queues.node().homes;

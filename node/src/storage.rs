@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bruit_broker::{Broker, Opening, Tasks, Topic};
+use bruit_cluster::Choice;
 use bruit_config::{Config, Options};
 use bruit_env::{
     Env,
@@ -35,11 +36,12 @@ impl Storage {
     /// Open the journal. That may change the identity in `data`.
     pub(crate) async fn open(
         config: &Config,
+        address: Choice,
         options: &Options,
         env: &Env,
         data: &mut DataDirectory,
     ) -> Result<Self, RunError> {
-        let arrival = Arrival::read(config, env, data.previous_generation.is_none()).await;
+        let arrival = Arrival::read(config, address, env, data.previous_generation.is_none()).await;
         let old = data.identity.id;
         if arrival.has_moved() && options.new_id_when_moved {
             data.fork(env, &config.data_path).await?;

@@ -54,9 +54,8 @@ def upgrade_back_up_and_restore():
 def late_network():
     host("bruit key generate > secret")
     follow("deploying", "systemd", lines=3)
-    # A node waits for a route by itself, but fails if it cannot bind its address.
-    host("""echo 'gossip_address = "10.0.0.1:4160"' >> /etc/bruit/bruit.toml; systemctl restart --no-block bruit""")
-    until("it has failed more often than systemd usually allows", lambda: int(unit("NRestarts")) > 6)
+    host("""echo 'gossip_address = "10.0.0.1:4160"' >> /etc/bruit/bruit.toml; systemctl restart bruit""")
+    assert host("curl -sd sale '127.0.0.1:4151/pub?topic=offline'") == "OK"
     host("ip address add 10.0.0.1/32 dev lo; ip address add 10.0.0.2/32 dev lo")
     host("""systemd-run --unit=peer bruit --cluster-secret-file /root/secret --gossip-address 10.0.0.2:4160 \
             --tcp-address 10.0.0.2:4150 --http-address 10.0.0.2:4151 --data-path /root/peer""")

@@ -51,6 +51,12 @@ fn python(file: &str) {
 }
 
 #[test]
+fn the_unit_does_not_wait_for_the_network() {
+    let unit = tree::text(UNIT);
+    assert!(unit.lines().all(|line| line.starts_with('#') || !line.contains("network-online")), "{unit}");
+}
+
+#[test]
 fn the_unit_is_valid_and_hardened() {
     if lacks(&["systemd-analyze"]) {
         return;

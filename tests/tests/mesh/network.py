@@ -1,4 +1,4 @@
-"""Nodes on hosts as they really are: hosts files, late and IPv6-only networks, dead addresses, vanished clients."""
+"""Nodes on hosts as they really are: hosts files, IPv6-only networks, dead addresses, vanished clients."""
 
 import json
 import socket
@@ -47,15 +47,6 @@ class Addresses(Network):
         found = until("it is listed", lambda: json.loads(self.sh("curl -s 127.0.0.1:4151/lookup?topic=orders", host)).get("producers"))
         address = "{broadcast_address}:{tcp_port}".format(**found[0])
         self.call(*host, BRUIT, "pub", f"--nsqd-tcp-address={address}", "orders", "x")
-
-    def test_a_node_waits_for_a_late_network_and_can_be_stopped_meanwhile(self):
-        host = self.host("late")
-        stopped, node = (self.member(host, data, "--join=10.77.0.2") for data in "ab")
-        stopped.says("waiting for the network")
-        self.assertEqual(stopped.stop(), 0)
-        node.says("waiting for the network")
-        self.plug(host, "10.77.0.1/24")
-        self.assertEqual(node.address("gossip"), "10.77.0.1:4160")
 
     def test_a_member_whose_address_changes_announces_the_new_one(self):
         fixed, moving = self.host("fixed"), self.host("moving")

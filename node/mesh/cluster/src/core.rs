@@ -27,6 +27,7 @@ mod saves;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
     path::PathBuf,
     sync::{
         Arc, OnceLock,
@@ -124,6 +125,10 @@ pub(super) struct Core {
     pub(super) has_news_to_spread: Notify,
     /// Told when this node has left its id to a [clone](crate::clones).
     pub(super) has_given_way: Notify,
+    /// Whether the address in `me` is a placeholder. Gossip then neither sends nor listens.
+    pub(super) lacks_address: AtomicBool,
+    /// The last node of this cluster whose packet was ignored for that reason.
+    pub(super) last_caller: Mutex<Option<SocketAddr>>,
     /// Peers that were late with an answer, and have given none since.
     pub(super) silent: Mutex<BTreeSet<NodeId>>,
     /// Peers whose clocks are days from this node's while no majority says which is right, each with words like `5d behind`.
@@ -186,6 +191,8 @@ impl Core {
             is_anybody_silent: AtomicBool::new(false),
             has_news_to_spread: Notify::new(),
             has_given_way: Notify::new(),
+            lacks_address: AtomicBool::new(false),
+            last_caller: Mutex::default(),
             silent: Mutex::default(),
             far_clocks: Mutex::default(),
             changing_keys: tokio::sync::Mutex::default(),

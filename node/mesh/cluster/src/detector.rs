@@ -4,7 +4,11 @@
 //! and a node that missed its probes meanwhile would be declared down. All else that the machine asks for waits for the
 //! [`gossip`](super::gossip) task.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use bruit_env::exit::Exiting;
 use bruit_gossip::{Input, Output, SealError};
@@ -98,7 +102,9 @@ impl Detector {
     }
 
     fn send_sealed(&self, core: &Core, to: SocketAddr, packet: &[u8]) {
-        if self.sender.as_ref().is_some_and(|sender| sender.send(to, packet)) {
+        if !core.lacks_address.load(Relaxed)
+            && self.sender.as_ref().is_some_and(|sender| sender.send(to, packet))
+        {
             core.traffic.lock().packets_out += 1;
             core.traffic.lock().sealed_bytes_out += packet.len() as u64;
         } else {
@@ -148,6 +154,7 @@ fn open_all(core: &Core, socket: Option<&mut Datagrams>) {
         core.traffic.lock().packets_in += 1;
         core.traffic.lock().sealed_bytes_in += packet.len() as u64;
         match state.sealer.open(from, packet) {
+            Ok(_) if core.lacks_address.load(Relaxed) => *core.last_caller.lock() = Some(from),
             Ok(opened) => {
                 let (sender, bytes) = (opened.sender, opened.bytes);
                 if (Lookout { core, state, now }).takes(from, sender, bytes) {

@@ -7,7 +7,7 @@
 //! a drain waits for [`unshared`] changes; [`saved`] keeps names and peers on disk; [`original`] refuses a clone,
 //! and [`clones`] that run all the same find each other; [`tls`]
 //! and [`keys`] hold the cluster's secrets; [`bulk`] carries messages, mostly over a [`trunk`]; [`invitations`] ask for links;
-//! [`limits`] remembers what was refused.
+//! [`limits`] remembers what was refused; [`address`] chooses what to announce, and [`obstacle`] says why nobody responds.
 //! The rest of the node uses a [`MeshHandle`].
 //!
 //! **Invariants:** gossip never creates a topic. Nothing here runs per message. No await holds the machine's lock.
@@ -41,6 +41,7 @@ mod limits;
 mod local;
 mod log_ends;
 mod names;
+mod obstacle;
 mod older;
 mod original;
 mod out_of_reach;
@@ -70,7 +71,7 @@ use std::{
     io,
     net::SocketAddr,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
 };
 
 use bruit_broker::Broker;
@@ -82,12 +83,13 @@ use bruit_wire::peer::Purpose;
 use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::Instant};
 
-pub use self::address::{address_change, choose_address, serves_own_host_only};
+pub use self::address::{Choice, address_change, choose_address, first_address, serves_own_host_only};
 pub use self::barrier::commands::{Creation, Removal, Removed};
 pub use self::bulk::{BulkStream, RecvHalf, SendHalf};
 pub use self::core::Namesake;
 pub use self::keys::KeysError;
 pub use self::late_routes::LateRoutes;
+pub use self::obstacle::Obstacle;
 pub use self::saved::has_had_no_peer;
 pub use self::seeds::GOSSIP_PORT;
 use self::{
@@ -117,6 +119,7 @@ pub struct MeshHandle {
     /// Challenges that a tool must answer before it may change keys.
     challenges: Arc<Mutex<Challenges>>,
     renewal: Option<Arc<renewal::Renewal>>,
+    obstacle: Arc<Mutex<Option<Obstacle>>>,
 }
 
 /// The addresses and the cluster of a node in the mesh.
@@ -232,9 +235,23 @@ pub async fn start(opening: Opening<'_>, exit: &Exiting) -> Result<Started, Mesh
 ///
 /// # Errors
 /// The same.
-#[bruit_env::compiled_once]
 pub async fn start_after(
     opening: Opening<'_>,
+    previous_generation: Option<u64>,
+    exit: &Exiting,
+) -> Result<Started, MeshError> {
+    start_at(opening, None, previous_generation, exit).await
+}
+
+/// Like [`start_after`], with the `choice` that was applied to the settings.
+///
+/// # Errors
+/// The same.
+#[doc(hidden)]
+#[bruit_env::compiled_once]
+pub async fn start_at(
+    opening: Opening<'_>,
+    choice: Option<Choice>,
     previous_generation: Option<u64>,
     exit: &Exiting,
 ) -> Result<Started, MeshError> {
@@ -256,14 +273,8 @@ pub async fn start_after(
     };
     let mut remembered =
         Peers::parse(&read(env, dir, saved::PEERS, saved::PEERS_MAX).await?.unwrap_or_default());
-    if let Some((bound, address)) = bound.as_ref().zip(remembered.own.filter(|own| *own != peer.gossip)) {
-        let (cluster, socket) = (config.mesh.cluster_name.clone(), Datagrams::new(Arc::clone(&bound.gossip)));
-        let search =
-            original::Search { env: env.clone(), cluster, keyring: keyring.clone(), identity, address };
-        if env.background.run(search.finds_original(socket, config.hostname.clone())).await.unwrap_or(false) {
-            return Err(MeshError::Clone { node: me, address, dir: dir.clone() });
-        }
-        remembered.move_to(peer.gossip, env, dir).await;
+    if let Some(bound) = &bound {
+        arrive(&opening, choice, bound, &keyring, &mut remembered).await?;
     }
     if bound.is_some() && (config.mesh.has_seeds() || !remembered.awaited.is_empty()) {
         let is_empty = broker.topics().next().is_none();
@@ -311,6 +322,7 @@ pub async fn start_after(
     let joining = remembered.joining(&config.mesh, core::now(env, began));
     let start = Start { at: began, joining, previous_life: remembered.previous_life(previous_generation) };
     let core = Core::new(env, config, broker, peer, pool, state, start);
+    core.lacks_address.store(choice.is_some_and(|it| it.is_placeholder()), Relaxed);
     let handle = MeshHandle {
         core: Arc::new(core),
         seeds: Arc::new(Seeds::new(&config.mesh.join, remembered.awaited.clone())),
@@ -318,6 +330,7 @@ pub async fn start_after(
         handlers: Arc::default(),
         challenges: Arc::new(Mutex::new(Challenges::of(env))),
         renewal,
+        obstacle: Arc::default(),
     };
     if let Some(renewal) = handle.renewal.clone() {
         env.spawn_until(exit, renewal.follow(Arc::clone(&handle.core), config.reload.clone()));
@@ -329,6 +342,39 @@ pub async fn start_after(
     standing::start(&handle, &remembered, exit);
     let ended = spawn(&handle, socket, remembered, [routes.as_deref(), drops.as_deref()], exit);
     Ok(Started { handle, ready, broadcast_addresses, ended })
+}
+
+/// Save where the node is now, unless it is a mere copy of one that runs where it was.
+async fn arrive(
+    opening: &Opening<'_>,
+    choice: Option<Choice>,
+    bound: &Bound,
+    keyring: &Keyring,
+    remembered: &mut Peers,
+) -> Result<(), MeshError> {
+    let Opening { config, env, identity, .. } = *opening;
+    let dir = &config.data_path;
+    if choice.is_some_and(|it| it.is_placeholder()) {
+        tracing::warn!(
+            "waiting for the network: this host has no address with a route to other nodes. It serves its own clients meanwhile"
+        );
+        remembered.go_offline(env, dir).await;
+        return Ok(());
+    }
+    let Some(address) = remembered.own.filter(|own| *own != bound.gossip_address) else { return Ok(()) };
+
+    // A copy with messages of its own has to start. It takes another id when it meets the original.
+    let has_served = remembered.was_offline || choice.is_some_and(|it| it.is_change);
+    if !has_served {
+        let (cluster, socket) = (config.mesh.cluster_name.clone(), Datagrams::new(Arc::clone(&bound.gossip)));
+        let search =
+            original::Search { env: env.clone(), cluster, keyring: keyring.clone(), identity, address };
+        if env.background.run(search.finds_original(socket, config.hostname.clone())).await.unwrap_or(false) {
+            return Err(MeshError::Clone { node: identity.id, address, dir: dir.clone() });
+        }
+    }
+    remembered.move_to(bound.gossip_address, env, dir).await;
+    Ok(())
 }
 
 /// Start the tasks. On return, the view already shows what this node holds.
@@ -363,6 +409,9 @@ fn spawn(
         let serve: quic::Serve = Arc::new(move |incoming| Box::pin(serve(mesh.clone(), incoming)));
         core.env.spawn_until(exit, unreachable::run(Arc::clone(core), Arc::clone(&pool)));
         core.env.background.spawn(Box::pin(pool.accept(serve)));
+        if !core.me.gossip.ip().is_loopback() {
+            core.env.spawn_until(exit, obstacle::run(handle.clone()));
+        }
     }
     core.env.spawn_until(exit, barrier::commands::spread_news(Arc::clone(core)));
     core.env.spawn_until(exit, barrier::reminders::run(Arc::clone(core)));

@@ -37,24 +37,7 @@ impl Search {
         let mut sealer = Sealer::new(&self.cluster, &self.keyring, stranger, 1, number());
         let (nonce, mut sealed) = (number(), Vec::new());
         let question = ask_identity(self.address, nonce);
-
-        let mut found = None;
-        for _ in 0..TRIES {
-            sealer.seal(&question, &mut sealed);
-            socket.sender().send(self.address, &sealed);
-            let answer = async {
-                while found.is_none() {
-                    socket.receive_patiently().await;
-                    socket.drain(|from, packet| {
-                        let opened = sealer.open(from, packet).ok();
-                        found = found.or(opened.and_then(|opened| answered_identity(opened.bytes, nonce)));
-                    });
-                }
-            };
-            if timeout(WAIT, answer).await.is_ok() {
-                break;
-            }
-        }
+        let found = identity_at(self.address, nonce, &mut socket, &mut sealer).await;
 
         let Identity { id, generation } = self.identity;
         if found == Some(id) {
@@ -74,4 +57,32 @@ impl Search {
         }
         found == Some(id)
     }
+}
+
+/// Ask which node is at an address.
+pub(super) async fn identity_at(
+    address: SocketAddr,
+    nonce: u32,
+    socket: &mut Datagrams,
+    sealer: &mut Sealer,
+) -> Option<NodeId> {
+    let (question, mut sealed) = (ask_identity(address, nonce), Vec::new());
+    let mut found = None;
+    for _ in 0..TRIES {
+        sealer.seal(&question, &mut sealed);
+        socket.sender().send(address, &sealed);
+        let answer = async {
+            while found.is_none() {
+                socket.receive_patiently().await;
+                socket.drain(|from, packet| {
+                    let opened = sealer.open(from, packet).ok();
+                    found = found.or(opened.and_then(|opened| answered_identity(opened.bytes, nonce)));
+                });
+            }
+        };
+        if timeout(WAIT, answer).await.is_ok() {
+            break;
+        }
+    }
+    found
 }

@@ -31,7 +31,7 @@ use super::{
 };
 
 /// Gossip addresses of members, one at the beginning of each line, and lines such as `join host:4160`,
-/// `self 10.0.0.1:4160`, `since 1800000000000`, `new 1800000000000` and `node 10.0.0.2:4160 0011223344556677`. The members to [`recall`] come last.
+/// `self 10.0.0.1:4160 offline`, `since 1800000000000`, `new 1800000000000` and `node 10.0.0.2:4160 0011223344556677`. The members to [`recall`] come last.
 pub(super) const PEERS: &str = "peers";
 /// Maximum size of a saved catalogue, in bytes.
 pub(super) const CATALOGUE_MAX: usize = 256 * 1024 * 1024;
@@ -69,6 +69,8 @@ pub(super) struct Peers {
     pub(super) awaited: BTreeSet<Endpoint>,
     /// Where this node itself was.
     pub(super) own: Option<SocketAddr>,
+    /// Whether it has started without an address since, and so may have taken messages on any host.
+    pub(super) was_offline: bool,
     /// When it first joined its mesh from there, in milliseconds since 1970.
     pub(super) member_since: Option<u64>,
     /// When the node first looked for its mesh, in milliseconds since 1970, if it has never had names that an established
@@ -181,6 +183,7 @@ async fn save_peers(core: &Core, seeds: &Seeds, to_recall: &[Known], saved: &mut
         members: alive.map(|member| (member.peer.gossip, Some(member.peer.id))).take(REMEMBERED).collect(),
         awaited: seeds.awaited(),
         own: None,
+        was_offline: false,
         member_since: None,
         began_empty: saved.began_empty,
         known: known.take(REMEMBERED).collect(),
@@ -193,6 +196,9 @@ async fn save_peers(core: &Core, seeds: &Seeds, to_recall: &[Known], saved: &mut
         peers.members.clone_from(&saved.members);
     }
     peers.own = Some(core.me.gossip).filter(|_| !peers.members.is_empty());
+    if core.lacks_address.load(Relaxed) {
+        (peers.own, peers.was_offline) = (saved.own, saved.own.is_some());
+    }
     peers.member_since = peers.own.and(core.state.lock().clones.member_since);
     if peers == *saved {
         return;
@@ -208,12 +214,14 @@ async fn save_peers(core: &Core, seeds: &Seeds, to_recall: &[Known], saved: &mut
 /// Whether the node of this data directory is known never to have met another one.
 #[doc(hidden)]
 pub async fn has_had_no_peer(env: &Env, dir: &Path) -> bool {
-    let saved = env.disk.read_small(dir, PEERS, PEERS_MAX).await;
-    let peers = saved.map(|text| Peers::parse(&text.unwrap_or_default()));
-    peers.is_ok_and(|peers| peers.members.is_empty() && peers.known.is_empty())
+    Peers::read(env, dir).await.is_ok_and(|peers| peers.members.is_empty() && peers.known.is_empty())
 }
 
 impl Peers {
+    pub(super) async fn read(env: &Env, dir: &Path) -> std::io::Result<Self> {
+        Ok(Self::parse(&env.disk.read_small(dir, PEERS, PEERS_MAX).await?.unwrap_or_default()))
+    }
+
     /// How a node begins that has found this in its data directory.
     pub(super) fn joining(&self, config: &MeshConfig, now: Now) -> Joining {
         let has_mesh = config.has_seeds() || !(self.members.is_empty() && self.awaited.is_empty());
@@ -254,7 +262,17 @@ impl Peers {
     /// own must not be refused as a mere copy of whoever is back at the old one.
     pub(super) async fn move_to(&mut self, address: SocketAddr, env: &Env, dir: &Path) {
         self.member_since = None;
-        let moved = Self { own: Some(address), ..self.clone() };
+        self.note_address(Self { own: Some(address), was_offline: false, ..self.clone() }, env, dir).await;
+    }
+
+    /// Note that the node starts without an address, for the same reason.
+    pub(super) async fn go_offline(&mut self, env: &Env, dir: &Path) {
+        if self.own.is_some() && !self.was_offline {
+            self.note_address(Self { was_offline: true, ..self.clone() }, env, dir).await;
+        }
+    }
+
+    async fn note_address(&mut self, moved: Self, env: &Env, dir: &Path) {
         match env.disk.replace_small(dir, PEERS, moved.text().as_bytes()).await {
             Ok(()) => *self = moved,
             Err(error) => tracing::warn!("cannot note this node's address in {}: {error}", dir.display()),
@@ -263,7 +281,8 @@ impl Peers {
 
     fn text(&self) -> String {
         let members = self.members.keys().map(|address| format!("{address}\n"));
-        let own = self.own.iter().map(|address| format!("self {address}\n"));
+        let offline = if self.was_offline { " offline" } else { "" };
+        let own = self.own.iter().map(|address| format!("self {address}{offline}\n"));
         let since = self.member_since.iter().map(|since| format!("since {since}\n"));
         let empty = if self.began_empty { " empty" } else { "" };
         let new = self.new_since.iter().map(|since| format!("new {since}{empty}\n"));
@@ -285,7 +304,10 @@ impl Peers {
                 Some("join") => {
                     peers.awaited.extend(words.next().and_then(|name| Endpoint::parse(name, None).ok()));
                 }
-                Some("self") => peers.own = words.next().and_then(|address| address.parse().ok()),
+                Some("self") => {
+                    peers.own = words.next().and_then(|address| address.parse().ok());
+                    peers.was_offline = words.next() == Some("offline");
+                }
                 Some("since") => peers.member_since = words.next().and_then(|since| since.parse().ok()),
                 Some("new") => {
                     peers.new_since = words.next().and_then(|since| since.parse().ok());

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     sync::Arc,
     time::Duration,
 };
@@ -52,7 +52,18 @@ pub(super) struct Seeds {
     joined: Mutex<BTreeMap<Endpoint, Attempt>>,
     /// What each source listed last, by its position. A source that has never been read is absent.
     listed: Mutex<BTreeMap<usize, Vec<Endpoint>>>,
+    last_round: Mutex<Option<Arc<Round>>>,
     woken: Notify,
+}
+
+/// Where one round of attempts has looked for the mesh.
+#[derive(Default)]
+pub(super) struct Round {
+    pub(super) seeds: BTreeSet<SocketAddr>,
+    /// The other members, of now and from before the start.
+    pub(super) members: BTreeSet<SocketAddr>,
+    /// A seed without an address, and why.
+    pub(super) unresolved: Option<String>,
 }
 
 /// What came of the last attempt to join a node.
@@ -83,6 +94,10 @@ impl Seeds {
     pub(super) fn new(configured: &[Endpoint], awaited: BTreeSet<Endpoint>) -> Self {
         let joined = awaited.into_iter().map(|name| (name, Attempt::None)).collect();
         Self { configured: configured.to_vec(), joined: Mutex::new(joined), ..Self::default() }
+    }
+
+    pub(super) fn last_round(&self) -> Option<Arc<Round>> {
+        self.last_round.lock().clone()
     }
 
     fn names(&self) -> BTreeSet<Endpoint> {
@@ -234,7 +249,7 @@ async fn join_missing(
     if core.has_left() {
         return false;
     }
-    let mut silent = Vec::new();
+    let (mut silent, mut round) = (Vec::new(), Round::default());
     let mut has_missing = seeds.listed.lock().len() < core.config.seed_sources.len();
     // A seed that is known as a member has answered somebody, even if it is away now.
     let mut misses_seed = has_missing;
@@ -248,6 +263,7 @@ async fn join_missing(
         }
         match resolved {
             Ok(addresses) => {
+                round.seeds.extend(routable(&name, &addresses));
                 let missing = missing(core, &addresses);
                 has_missing |= !missing.is_empty();
                 misses_seed |= !missing.iter().all(is_known);
@@ -261,6 +277,7 @@ async fn join_missing(
             Err(error) => {
                 misses_seed = true;
                 silent.push(format!("{name} ({error})"));
+                round.unresolved = silent.last().cloned();
             }
         }
         if seeds.tried(&name, attempt) {
@@ -271,6 +288,11 @@ async fn join_missing(
     for address in missing(core, remembered.keys()) {
         core.input(Input::Join { address });
     }
+    let view = core.view();
+    let others = view.members().iter().filter(|it| it.peer.id != core.id()).map(|it| it.peer.gossip);
+    round.members = others.chain(remembered.keys().copied()).collect();
+    *seeds.last_round.lock() = Some(Arc::new(round));
+
     let alone = is_alone(core);
     if !misses_seed && core.joining.lock().hear_seeds() {
         core.woken.notify_one();
@@ -334,6 +356,13 @@ pub(super) async fn resolve(env: &Env, peer: &Endpoint) -> std::io::Result<Vec<S
     let mut addresses = resolved.map_err(|_| std::io::Error::other("the resolver does not respond"))??;
     addresses.truncate(ADDRESSES_MAX);
     Ok(addresses)
+}
+
+/// Those of a seed's `addresses` that show where the mesh is. Many distributions map a machine's own name to 127.0.1.1 or ::1,
+/// which other nodes cannot reach. So loopback counts only where the seed was written as that.
+pub(super) fn routable(seed: &Endpoint, addresses: &[SocketAddr]) -> Vec<SocketAddr> {
+    let is_literal = seed.host().parse::<IpAddr>().is_ok() || seed.host().contains("localhost");
+    addresses.iter().copied().filter(|at| is_literal || !at.ip().is_loopback()).collect()
 }
 
 /// Vary `delay` by up to a quarter, so that nodes that started together spread out.

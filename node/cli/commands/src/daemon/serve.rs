@@ -2,23 +2,19 @@
 
 use std::{
     fmt::Write as _,
-    net::{IpAddr, SocketAddr},
-    os::unix::process::CommandExt,
+    net::SocketAddr,
     path::{Path, PathBuf},
-    process::{Command, ExitCode},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    process::ExitCode,
+    sync::Arc,
     time::Duration,
 };
 
 use anyhow::Context;
 use bruit_admin::listen::Address;
-use bruit_env::{Env, Reload, memory::MemoryDisk, real};
+use bruit_env::{Reload, memory::MemoryDisk, real};
 use bruit_journal::{Durability, JournalConfig, RecoveryReport};
 use bruit_layers::TlsRequired;
-use bruit_node::{Config, MeshReady, Ready, Role, Sockets};
+use bruit_node::{MeshReady, Ready, Role, Sockets};
 use tokio::{
     runtime::{Builder, Runtime},
     signal::unix::SignalKind,
@@ -119,15 +115,12 @@ pub(crate) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode
     let (copies, sockets) = (settings.config.copies.copies, settings.config.sockets.clone());
     let needs_https = settings.config.tls.required == TlsRequired::Everywhere;
     let retire = settings.config.drain_on_stop.then(|| settings.config.retire.clone());
-    let (announced, moved) = watch_address(&background, &settings.config, &env);
-    let has_moved = AtomicBool::new(false);
     let shutdown = async {
         tokio::select! {
             biased;
             // The sender lives as long as the background runtime, which outlives the node.
             _ = stopping => {}
             () = parent::ended(parent) => {}
-            Ok(()) = moved => return has_moved.store(true, Relaxed),
         }
         systemd::stopping();
         if let Some(retire) = retire {
@@ -149,9 +142,6 @@ pub(crate) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode
             say!("{}", parent::addresses(ready));
         }
         systemd::ready();
-        if let Some(mesh) = &ready.mesh {
-            let _ = announced.send(mesh.gossip.ip());
-        }
     };
     let outcome = data_plane.block_on(bruit_node::run_with(settings.config, options, env, shutdown, greet));
     queries.shutdown_background();
@@ -160,43 +150,8 @@ pub(crate) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode
     drop((client_threads, data_plane));
     background.shutdown_timeout(LAST_OPERATIONS);
     outcome?;
-    if has_moved.load(Relaxed) {
-        return Err(start_again());
-    }
     tracing::info!("stopped");
     Ok(ExitCode::SUCCESS)
-}
-
-/// The first result takes the address that the node has announced. The second tells that the machine has another one now.
-fn watch_address(
-    background: &Runtime,
-    config: &Config,
-    env: &Env,
-) -> (oneshot::Sender<IpAddr>, oneshot::Receiver<()>) {
-    let ((announce, announced), (tell, moved)) = (oneshot::channel(), oneshot::channel());
-    let (config, env) = (config.clone(), env.clone());
-    background.spawn(async move {
-        let Ok(old) = announced.await else { return };
-        let new = bruit_cluster::address_change(&config, &env, old).await;
-        tracing::warn!(
-            "this machine's address has changed from {old} to {new}: starting again to announce that"
-        );
-        let _ = tell.send(());
-    });
-    (announce, moved)
-}
-
-/// Replace this process with a new start of itself. A node's address is part of its identity in the mesh, and its sockets and
-/// certificates hang on that. The process keeps its id, so no supervisor notices. Return only if that fails.
-fn start_again() -> anyhow::Error {
-    log::flush();
-    let mut arguments = std::env::args_os();
-    let name = arguments.next().unwrap_or_default();
-    let error = match std::env::current_exe() {
-        Ok(program) => Command::new(program).arg0(name).args(arguments).exec(),
-        Err(error) => error,
-    };
-    anyhow::Error::from(error).context("cannot start again with the new address; start the node again")
 }
 
 /// Create the runtime for TLS and compression, unless the data plane is to do them.

@@ -103,6 +103,7 @@ impl Watch {
             failing_pushes: self.pushes.failing(),
             limits: self.mesh.limits_reached().into_iter().map(LimitReached::of).collect(),
             is_seeking: !self.mesh.has_settled() && self.mesh.is_alone(),
+            obstacle: self.obstacle(),
             guards: Some(self.guards()),
             secrets: self.secrets_report(),
             tight_quotas: self.broker.quotas().into_iter().filter(|it| it.is_nearly_full()).collect(),

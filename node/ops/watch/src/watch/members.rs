@@ -59,6 +59,12 @@ impl Watch {
         })
     }
 
+    /// Why this node is alone. Once it has joined, that is news only if the nodes that it takes for down are running.
+    pub(super) fn obstacle(&self) -> Option<(u64, String)> {
+        let obstacle = self.mesh.obstacle().filter(|it| it.has_seen_node || !self.mesh.has_settled())?;
+        Some((millis(obstacle.since.elapsed()), obstacle.says))
+    }
+
     /// The policies that need a capability which a member lacks.
     fn ignored_by(&self, view: &View, id: NodeId) -> BTreeSet<String> {
         if view.capabilities(id).is_none_or(|known| known == Capabilities::OWN) {

@@ -195,6 +195,9 @@ pub struct HostFigures {
     pub(crate) disk_fault: Option<String>,
     /// Whether it has nodes to join, and has reached none since it started.
     pub(crate) is_seeking: bool,
+    /// For how many ms it has known why it does not reach its mesh, and why.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) obstacle: Option<(u64, String)>,
     /// For how long its policies have dropped nothing because it is unsure of them, ms.
     pub(crate) unsure_ms: Option<u64>,
     /// By how much its clock is ahead of its peers', ms, if nothing expires for that reason.

@@ -43,9 +43,13 @@ pub(super) fn present(mesh: &Snapshot, outcome: &mut Outcome) {
             outcome.lapse(node.finding(Severity::Warn, "stopped", says, age));
         }
     }
-    for node in mesh.answering().filter(|node| node.figures.is_seeking) {
-        let says = "reaches none of the nodes that it is to join. Its log names them.".to_owned();
-        outcome.lapse(node.finding(Severity::Bad, "no_seed", says, Some(node.figures.uptime_s * 1000)));
+    for node in mesh.answering().filter(|node| node.figures.is_seeking || node.figures.obstacle.is_some()) {
+        let figures = &node.figures;
+        let (known_ms, why) =
+            figures.obstacle.as_ref().map_or((0, "Its log names them."), |(ms, why)| (*ms, why.as_str()));
+        let says = format!("reaches none of the nodes that it is to join. {why}");
+        let for_ms = if figures.is_seeking { figures.uptime_s * 1000 } else { known_ms };
+        outcome.lapse(node.finding(Severity::Bad, "no_seed", says, Some(for_ms)));
     }
     for node in mesh.answering() {
         let Some(Unreachable { host, quic, for_ms, others }) = &node.figures.unreachable else { continue };
