@@ -3,7 +3,7 @@
 use bruit_tests::{needs::Need, script::python};
 
 #[test]
-fn hosts_files_late_networks_and_dead_addresses() {
+fn hosts_files_and_addresses_that_change_or_are_dead() {
     python(&["mesh/network.py", "Addresses"], &[Need::Namespaces, Need::Program("curl")]);
 }
 
@@ -15,4 +15,19 @@ fn clients_that_vanish() {
 #[test]
 fn srv_records_by_the_rules_of_resolv_conf() {
     python(&["mesh/srv_records.py"], &[Need::Namespaces]);
+}
+
+#[test]
+fn hosts_that_start_without_a_network() {
+    python(&["mesh/fleet.py", "Offline"], &[Need::Namespaces, Need::Program("curl")]);
+}
+
+#[test]
+fn hosts_behind_firewalls_and_nat() {
+    python(&["mesh/fleet.py", "Obstacles"], &[Need::Namespaces, Need::Program("curl"), Need::Program("nft")]);
+}
+
+#[test]
+fn the_recipe_for_a_fleet() {
+    python(&["mesh/fleet.py", "Recipe"], &[Need::Namespaces, Need::Program("curl")]);
 }

@@ -1,0 +1,222 @@
+"""Hosts that come and go: starts without a network, firewalls and NAT, and the manual's recipe for a fleet."""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+from typing import Any
+
+from harness import BRUIT, ROOT, Case, Process, main_in_namespaces, until
+
+Host = list[str]
+DOCKER = "ip link add docker0 up type veth peer name inner; ip link set inner up; ip address add 172.17.0.1/16 dev docker0"
+MUTE_NAME_SERVER = """
+import socket, time
+server = socket.socket(type=socket.SOCK_DGRAM)
+server.bind(("127.0.0.1", 53))
+print("bound", flush=True)
+time.sleep(600)
+"""
+
+
+class Hosts(Case):
+    def host(self, name: str, hosts: str = "") -> Host:
+        host = super().host(name, hosts)
+        self.sh(f"echo nameserver 127.0.0.1 > {name}.dns; mount --bind {name}.dns /etc/resolv.conf", host)
+        return host
+
+    def plug(self, host: Host, number: int) -> Host:
+        self.sh(f"ip link set eth0 up; ip address add 10.0.0.{number}/24 dev eth0", host)
+        return host
+
+    def member(self, host: Host, data: str, *flags: str) -> Process:
+        node = self.start(*host, BRUIT, f"--data-path={data}", "--min-free-disk=0", *flags, BRUIT_CLUSTER_SECRET="ab" * 32)
+        node.address()
+        return node
+
+    def ask(self, host: Host, target: str, *options: str) -> Any:
+        # The node may be starting again.
+        curl = ["curl", "-sf", "--retry", "60", "--retry-delay", "1", "--retry-all-errors"]
+        return json.loads(self.call(*host, *curl, *options, f"127.0.0.1:4151{target}"))
+
+    def wait_for_members(self, host: Host, *numbers: int) -> None:
+        def alive() -> set[str]:
+            return {it["gossip_address"] for it in self.ask(host, "/mesh/members")["members"] if it["state"] == "alive"}
+
+        until(f"the members are {numbers}", lambda: alive() == {f"10.0.0.{number}:4160" for number in numbers})
+
+    def receive(self, host: Host, *bodies: str) -> None:
+        missing = set(bodies)
+
+        def has_all() -> bool:
+            pulled = self.ask(host, "/pull?topic=t&channel=c&n=100&wait=1s&lease=1h", "-d", "")
+            missing.difference_update(message["body"] for message in pulled["messages"])
+            return not missing
+
+        until("every message has come", has_all)
+
+    def doctor(self, host: Host) -> str:
+        return self.sh(f"{BRUIT} doctor -o table || true", host)
+
+    def doctor_says(self, host: Host, words: str) -> None:
+        until(f"the doctor says {words}", lambda: words in self.doctor(host), every=0.5)
+
+
+class Offline(Hosts):
+    def setUp(self) -> None:
+        super().setUp()
+        self.hub, self.shop = self.plug(self.host("hub"), 1), self.host("shop")
+        self.member(self.hub, "hub")
+        self.ids: set[str] = set()
+
+    def sell(self, body: str, *flags: str) -> Process:
+        """Start the shop's node, and publish there."""
+        node = self.member(self.shop, "shop", "--new-id-when-moved", *flags)
+        self.ids.add(self.ask(self.shop, "/mesh/members")["node"])
+        self.call(*self.shop, BRUIT, "pub", "t", body)
+        return node
+
+    def assert_joins_as_itself(self, number: int, *bodies: str) -> None:
+        self.wait_for_members(self.hub, 1, number)
+        self.receive(self.hub, *bodies)
+        self.assertEqual({self.ask(self.shop, "/mesh/members")["node"]}, self.ids)
+        self.assertNotIn("clone", self.doctor(self.hub))
+
+    def test_a_first_start_and_restarts_with_the_same_address_and_another(self) -> None:
+        for body, number, starts_again in [("first", 2, True), ("same", 2, False), ("other", 3, True)]:
+            node = self.sell(body, "--join=10.0.0.1")
+            self.doctor_says(self.shop, "has no address")
+            self.plug(self.shop, number)
+            self.assert_joins_as_itself(number, body)
+            self.assertEqual("starting again" in node.log(), starts_again, node.log())
+            self.assertEqual(node.stop(), 0)
+            self.sh("ip address flush dev eth0", self.shop)
+
+        self.sell("killed offline", "--join=10.0.0.1").crash()
+        self.plug(self.shop, 3)
+        self.sell("online", "--join=10.0.0.1")
+        self.assert_joins_as_itself(3, "killed offline", "online")
+
+    def test_a_container_bridge_is_given_up_when_the_seed_can_be_resolved(self) -> None:
+        self.sh(DOCKER, self.shop)
+        for body, announced in [("first", "172.17.0.1:4160"), ("restart", "10.0.0.2:4160")]:
+            node = self.sell(body, "--join=hub.test")
+            self.assertEqual(node.address("gossip"), announced)
+            self.plug(self.shop, 2)
+            self.sh("echo 10.0.0.1 hub.test >> shop.hosts")
+            self.assert_joins_as_itself(2, body)
+            node.stop()
+            self.sh("ip address flush dev eth0; echo 127.0.0.1 localhost > shop.hosts", self.shop)
+
+    def test_a_name_server_that_never_responds_does_not_hold_up_the_start(self) -> None:
+        self.start(*self.shop, sys.executable, "-c", MUTE_NAME_SERVER).says("bound")
+        self.plug(self.shop, 2)
+        # One after the other, these would take longer than any test waits.
+        self.sell("sale", *(f"--join=hub{number}.test" for number in range(40)))
+
+    def test_a_named_address_may_come_late_but_a_wrong_one_is_refused(self) -> None:
+        node = self.sell("sale", "--join=10.0.0.1", "--gossip-address=10.0.0.2:4160")
+        self.plug(self.shop, 2)
+        self.assert_joins_as_itself(2, "sale")
+        node.stop()
+        wrong = self.start(*self.shop, BRUIT, "--data-path=shop", "--gossip-address=10.0.0.9:4160", BRUIT_CLUSTER_SECRET="ab" * 32)
+        wrong.says("cannot take gossip-address")
+
+    def test_a_clone_that_has_started_offline_delivers_its_messages_and_leaves_the_id_to_the_original(self) -> None:
+        self.plug(self.shop, 2)
+        node = self.sell("before", "--join=10.0.0.1")
+        self.assert_joins_as_itself(2, "before")
+        node.stop()
+        self.sh("cp -r shop copy")
+        self.sell("original", "--join=10.0.0.1")
+
+        other = self.host("other")
+        clone = self.member(other, "copy", "--join=10.0.0.1")
+        self.call(*other, BRUIT, "pub", "t", "clone")
+        clone.crash()
+        self.member(self.plug(other, 3), "copy", "--join=10.0.0.1")
+        self.wait_for_members(self.hub, 1, 2, 3)
+        self.receive(self.hub, "original", "clone")
+        self.assertEqual({self.ask(self.shop, "/mesh/members")["node"]}, self.ids)
+
+
+class Obstacles(Hosts):
+    def test_the_doctor_tells_nat_from_closed_udp_and_from_a_seed_that_is_gone(self) -> None:
+        hub, walled, cut, lonely = (self.plug(self.host(name), at + 1) for at, name in enumerate(["hub", "walled", "cut", "lonely"]))
+        router, inner = self.plug(self.host("router"), 9), self.host("inner")
+        self.sh("""ip address add 192.168.0.1/24 dev eth0; echo 1 > /proc/sys/net/ipv4/ip_forward
+                   nft 'add table nat; add chain nat out { type nat hook postrouting priority 100; }'
+                   nft add rule nat out ip saddr 192.168.0.2 masquerade random""", router)
+        self.sh("ip link set eth0 up; ip address add 192.168.0.2/24 dev eth0; ip route add default via 192.168.0.1", inner)
+        self.sh("nft 'add table wall; add chain wall in { type filter hook input priority 0; }'", hub)
+        drop = "nft add rule wall in ip saddr {} ip protocol udp drop"
+        self.sh(drop.format("10.0.0.2"), hub)
+
+        self.member(hub, "hub")
+        self.member(cut, "cut", "--join=10.0.0.1")
+        self.wait_for_members(cut, 1, 3)
+        self.sh(drop.format("10.0.0.3"), hub)
+        self.member(lonely, "lonely", "--join=10.0.0.77")
+        self.member(walled, "walled", "--join=10.0.0.1")
+        self.member(inner, "inner", "--join=10.0.0.1")
+
+        self.doctor_says(inner, "nothing arrives at 192.168.0.2:4160, which this node announces. It is behind NAT")
+        self.doctor_says(lonely, "Nothing comes back from 10.0.0.77")
+        for host in walled, cut:
+            self.doctor_says(host, "10.0.0.1 accepts TCP on port 4150, but does not respond on UDP port 4160")
+
+        self.sh("nft delete table wall", hub)
+        self.wait_for_members(walled, 1, 2, 3)
+        self.assertNotIn("firewall", self.doctor(walled))
+
+
+class Recipe(Hosts):
+    def boot(self, host: Host, number: int) -> Process:
+        settings = "permanent" if number <= 3 else "image"
+        return self.start(*host, BRUIT, f"--config={settings}.toml", f"--data-path=data{number}", "--min-free-disk=0")
+
+    def publish(self, host: Host, bodies: list[str]) -> None:
+        """On a busy machine a replica may be late, and the recipe promises nothing for such an OK."""
+        curl = [*host, "curl", "-sif", "--data-binary", "\n".join(bodies), "127.0.0.1:4151/mpub?topic=t"]
+        until("two disks have them", lambda: "x-bruit-copies: 1" not in self.call(*curl).lower())
+
+    def test_five_of_eight_vanish_and_the_others_are_restarted_without_a_loss(self) -> None:
+        text = (ROOT / "node/manual/deploying.md").read_text().split("## A fleet")[1].replace("/etc/bruit", ".")
+        common, image, check = re.findall(r"(?s)```\w+\n(.*?)```", text)[:3]
+        (self.dir / "permanent.toml").write_text(common)
+        (self.dir / "image.toml").write_text(common + image)
+        safe = [BRUIT, *check.replace("--ignore-away 5m", "--ignore-away 1s").replace("10m", "90s").split()[1:]]
+        self.sh(f"{BRUIT} key generate > secret")
+
+        hosts = {number: self.plug(self.host(f"h{number}"), number) for number in range(1, 9)}
+        nodes = {number: self.boot(host, number) for number, host in hosts.items()}
+        for host in hosts.values():
+            self.wait_for_members(host, *hosts)
+        self.ask(hosts[1], "/pull?topic=t&channel=c&wait=0s", "-d", "")
+        bodies = {number: [f"{number}-{at}" for at in range(100)] for number in hosts}
+        for number, host in hosts.items():
+            self.publish(host, bodies[number])
+
+        self.sh("printf 'link set h%s down\\n' 4 5 6 7 8 | ip -batch -")
+        for number in range(4, 9):
+            nodes[number].crash()
+        self.call(*hosts[1], *safe)
+        self.assertIn("h8 is down", self.call(*hosts[1], BRUIT, "health", "safe", code=5))
+        self.call(*hosts[1], BRUIT, "health", "safe", "--ignore-away=1h", code=5)
+        self.call(*hosts[1], BRUIT, "health", "ready", "--ignore-away=1h", code=2)
+        self.assertIn(" 400 ", self.call(*hosts[1], "curl", "-si", "127.0.0.1:4151/health/safe?ignore_away=soon"))
+        for number in 1, 2, 3:
+            self.assertEqual(nodes[number].stop(), 0)
+            nodes[number] = self.boot(hosts[number], number)
+            self.call(*hosts[number], *safe)
+
+        # Whenever it is safe, one more node can be lost. The last one is never safe.
+        nodes[1].crash()
+        self.call(*hosts[3], *safe)
+        nodes[2].crash()
+        self.receive(hosts[3], *(body for own in bodies.values() for body in own))
+        self.assertIn("too few copies", self.call(*hosts[3], BRUIT, "health", "safe", "--ignore-away=0s", code=5))
+
+
+main_in_namespaces()
