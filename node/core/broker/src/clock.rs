@@ -28,6 +28,8 @@ pub struct Clock {
     wall: Arc<dyn WallClock>,
     /// The wall clock was set at the beginning of each but the first.
     steps: Arc<Mutex<Vec<Step>>>,
+    /// What the wall clock showed when the steps were last brought up to date, ms.
+    last_seen: Arc<AtomicU64>,
     /// The peers' time at node time 0, while the wall clock is ahead of theirs. Otherwise `u64::MAX`.
     peers_start: Arc<AtomicU64>,
     /// The mesh's time at node time 0, or `u64::MAX`.
@@ -57,6 +59,7 @@ impl Clock {
             start: Instant::now(),
             wall,
             steps,
+            last_seen: Arc::default(),
             peers_start: Arc::new(u64::MAX.into()),
             mesh_start: Arc::new(u64::MAX.into()),
             slowest_start: Arc::new(u64::MAX.into()),
@@ -196,8 +199,10 @@ impl Clock {
     /// The node time, how far the wall clock is ahead of it, and the steps up to that.
     fn steps(&self) -> (i64, i64, MutexGuard<'_, Vec<Step>>) {
         let now = self.now() as i64;
-        let ahead = self.wall() as i64 - now;
+        let wall = self.wall();
+        let ahead = wall as i64 - now;
         let mut steps = self.steps.lock();
+        self.last_seen.store(wall, Relaxed);
         if steps.last().is_none_or(|last| last.ahead.abs_diff(ahead) > STEP) {
             steps.push(Step { since: now, ahead, last_timer: i64::MIN });
         }
@@ -210,7 +215,13 @@ impl Clock {
 
     /// Nanoseconds since the epoch, as messages carry them.
     pub fn timestamp(&self) -> i64 {
-        i64::try_from(self.since_epoch().as_nanos()).unwrap_or(i64::MAX)
+        let mut time = self.since_epoch();
+        // The clock may be right again before anybody else looks, and this message would then seem old.
+        if millis(time).saturating_add(STEP) < self.last_seen.load(Relaxed) {
+            self.notice_steps();
+            time = self.since_epoch();
+        }
+        i64::try_from(time.as_nanos()).unwrap_or(i64::MAX)
     }
 
     /// Convert a due time of the wall clock to node time. The result is rounded up, because both clocks round down

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use self::{
-    clocks::{Agreement, OwnSteps, Reading},
+    clocks::{Agreement, Reading},
     lease::Lease,
 };
 use super::{
@@ -108,10 +108,11 @@ pub(super) fn start(mesh: &MeshHandle, saved: &Peers, exit: &Exiting) {
 
 async fn beat(mesh: MeshHandle, lease: Arc<Mutex<Lease>>) {
     let core = &mesh.core;
-    let mut steps = OwnSteps::new(core.now());
+    let mut latest = Agreement::latest(None, core.now());
     loop {
         sleep(HEARTBEAT).await;
-        notice_lag(core, &mut steps);
+        latest = Agreement::latest(Some(latest), core.now());
+        notice_lag(core, latest);
         // A round would notice this seconds later, since it waits for the very peers that have gone.
         let view = mesh.view();
         let live = view.members().iter().filter(|it| it.is_live() || it.peer.id == view.me()).count();
@@ -133,17 +134,17 @@ async fn beat(mesh: MeshHandle, lease: Arc<Mutex<Lease>>) {
 
 /// Note that the clock is behind, without waiting for a round. A node that is cut off hears of changes later, maybe after a
 /// restart, and then has to know that some of its messages are younger than their stamps.
-fn notice_lag(core: &Core, steps: &mut OwnSteps) {
+fn notice_lag(core: &Core, latest: Agreement) {
     let clock = core.broker.clock();
-    let by_steps = steps.look(core.now());
-    let (shown_ms, right_ms) = if clock.is_compared() {
-        let right_ms = clock.mesh_wall();
-        (clock.wall(), right_ms)
+    let right_ms = if clock.is_compared() {
+        clock.mesh_wall()
     } else if core.broker.is_unsure() {
-        by_steps
+        latest.time_ms(core.now())
     } else {
         return;
     };
+    // It may have been set right since the last look.
+    let shown_ms = clock.wall().saturating_sub(clock.set_forward_within(2 * millis(HEARTBEAT)));
 
     let known = core.state.lock().mesh.lags().get(&core.id()).copied();
     if let Some(lag) = clocks::lag_behind(known, shown_ms, right_ms).filter(|lag| Some(*lag) != known) {

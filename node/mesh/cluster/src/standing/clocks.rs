@@ -80,6 +80,12 @@ impl Agreement {
         self.0.wall_ms.saturating_add(millis(now.elapsed.saturating_sub(self.0.elapsed)))
     }
 
+    /// What a node takes for the time before any peer has told it: the latest that its clock has shown. If that was wrong, the
+    /// first comparison [refutes](is_refuted) the lag.
+    pub(super) fn latest(earlier: Option<Self>, now: Now) -> Self {
+        earlier.filter(|it| it.time_ms(now) > now.wall_ms).unwrap_or(Self(now))
+    }
+
     /// Follow the majority. But a clock that has jumped is more suspect than one that has not, so the `earlier` time stands
     /// for [a while](STEP_DOUBTED_FOR) if this node's clock or that of any of the `peers` still shows it.
     pub(super) fn revised(
@@ -133,29 +139,6 @@ pub(super) fn own_lag(known: Option<Lag>, ahead: Option<i64>, wall_ms: u64) -> O
     known.filter(still_holds).or(Some(Lag { behind_ms, seen_ms }))
 }
 
-/// What a node can tell about its clock without a peer. After a step, the later of the two times may be the right one. If it is
-/// not, the first comparison [refutes](is_refuted) the lag.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct OwnSteps {
-    previous: Agreement,
-    latest: Agreement,
-}
-
-impl OwnSteps {
-    pub(super) const fn new(now: Now) -> Self {
-        Self { previous: Agreement(now), latest: Agreement(now) }
-    }
-
-    /// The slowest time that the clock has shown since the last look, and the fastest of all. Both are counted on to `now`.
-    pub(super) fn look(&mut self, now: Now) -> (u64, u64) {
-        let previous = std::mem::replace(&mut self.previous, Agreement(now));
-        if now.wall_ms > self.latest.time_ms(now) {
-            self.latest = Agreement(now);
-        }
-        (previous.time_ms(now).min(now.wall_ms), self.latest.time_ms(now))
-    }
-}
-
 /// The [`own_lag`] of a clock that shows `shown_ms` at `right_ms`, if it is behind.
 pub(super) fn lag_behind(known: Option<Lag>, shown_ms: u64, right_ms: u64) -> Option<Lag> {
     let behind = right_ms.checked_sub(shown_ms).filter(|behind| *behind > TOLERANCE)?;
@@ -196,15 +179,15 @@ mod tests {
     }
 
     #[test]
-    fn without_peers_a_step_either_way_is_a_lag() {
+    fn without_peers_a_step_back_is_a_lag() {
         let hour = HOUR.unsigned_abs();
         let lag_after = |wall_ms| {
-            let (shown_ms, right_ms) = OwnSteps::new(NOW).look(Now { wall_ms, ..NOW });
-            lag_behind(None, shown_ms, right_ms).map(|lag| (lag.behind_ms, lag.seen_ms))
+            let now = Now { wall_ms, ..NOW };
+            let right_ms = Agreement::latest(Some(Agreement(NOW)), now).time_ms(now);
+            lag_behind(None, wall_ms, right_ms).map(|lag| (lag.behind_ms, lag.seen_ms))
         };
-        assert_eq!(lag_after(NOW.wall_ms - TOLERANCE), None);
+        assert_eq!([NOW.wall_ms - TOLERANCE, NOW.wall_ms + hour].map(lag_after), [None; 2]);
         assert_eq!(lag_after(NOW.wall_ms - hour), Some((hour + TOLERANCE, NOW.wall_ms)));
-        assert_eq!(lag_after(NOW.wall_ms + hour), Some((hour + TOLERANCE, NOW.wall_ms + hour)));
     }
 
     #[test]
