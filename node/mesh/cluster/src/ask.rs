@@ -15,12 +15,11 @@ use bruit_gossip::{Member, MemberState, NodeId, Peer, View};
 use bruit_wire::{human::age, peer::Purpose};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use tokio::time::Instant;
+use tokio::sync::oneshot;
 
 use super::{
     MeshHandle,
     core::{Answer, Answerer, Core},
-    fan_out::FanOut,
     quic::PeerStream,
 };
 
@@ -74,6 +73,7 @@ pub struct Question<'a> {
     pub path: &'a str,
     /// The query string, already escaped. Whatever follows a line break is the body.
     pub query: &'a str,
+    /// For how long a near node may be silent. A far one gets its round trips on top.
     pub timeout: Duration,
 }
 
@@ -283,21 +283,26 @@ impl MeshHandle {
         question: Bytes,
         timeout: Duration,
     ) -> BTreeMap<NodeId, Result<Answer, String>> {
-        let deadline = Instant::now() + timeout;
-        let late = || Err(format!("did not respond within {} ms", timeout.as_millis()));
-        let mut found: BTreeMap<_, _> = peers.iter().map(|peer| (peer.id, late())).collect();
-        let jobs = peers.into_iter().map(|peer| {
+        let mut running = Vec::new();
+        for peer in peers {
             let (core, question) = (Arc::clone(&self.core), question.clone());
-            async move {
-                let answer = ask_one(&core, &peer, &question).await;
+            let (patience, (done, answer)) = (Arc::new(self.patience(peer.id, timeout)), oneshot::channel());
+            running.push((peer.id, Arc::clone(&patience), answer));
+            // It goes on if nobody waits any more: only its failure ends a connection to an earlier process of the peer.
+            self.core.env.background.spawn(Box::pin(async move {
+                let answer = ask_one(&core, &peer, &question, || patience.renew()).await;
                 if answer.is_ok() {
                     core.silent.lock().remove(&peer.id);
                 }
-                (peer.id, answer.map_err(|error| format!("did not respond: {error}")))
-            }
-        });
-        let running = FanOut::start(|job| self.core.env.background.spawn(job), jobs);
-        found.extend(running.until(deadline).await);
+                drop(done.send(answer.map_err(|error| format!("did not respond: {error}"))));
+            }));
+        }
+
+        let mut found = BTreeMap::new();
+        for (id, patience, answer) in running {
+            let late = || Err(format!("did not respond within {} ms", patience.limit().as_millis()));
+            found.insert(id, patience.wait_for(answer).await.ok().and_then(Result::ok).unwrap_or_else(late));
+        }
 
         let view = self.core.view();
         let mut silent = self.core.silent.lock();
@@ -318,9 +323,20 @@ fn decode<T>((status, body): Answer, read: ReadResponse<T>) -> Result<Option<T>,
     }
 }
 
-pub(super) async fn ask_one(core: &Core, peer: &Peer, question: &[u8]) -> io::Result<Answer> {
+pub(super) async fn ask_one(
+    core: &Core,
+    peer: &Peer,
+    question: &[u8],
+    progress: impl Fn(),
+) -> io::Result<Answer> {
     let pool = core.pool.as_ref().ok_or_else(|| io::Error::other("this node is in no mesh"))?;
-    let answer = pool.request(peer, Purpose::Ask, question, ANSWER_MAX + 2).await?;
+    // A question that goes with the hello saves a round trip, but may arrive twice.
+    let only_reads = question.starts_with(b"GET ");
+    let mut stream = pool.open_with(peer, Purpose::Ask, only_reads.then_some(question)).await?;
+    if !only_reads {
+        stream.send(question).await?;
+    }
+    let answer = stream.recv_noting(ANSWER_MAX + 2, progress).await?;
     let status = answer.first_chunk().ok_or(io::ErrorKind::InvalidData)?;
     Ok((u16::from_le_bytes(*status), answer.slice(2..)))
 }

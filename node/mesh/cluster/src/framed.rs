@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::mpsc;
 
-use crate::{BulkStream, RecvHalf, SendHalf};
+use crate::{BulkStream, RecvHalf, SendHalf, patience::Patience};
 
 const LENGTH_LEN: usize = 4;
 
@@ -64,31 +64,53 @@ impl Input {
     /// # Errors
     /// The link has ended, or with [`io::ErrorKind::FileTooLarge`] the frame is too long.
     pub async fn frame(&mut self) -> io::Result<Bytes> {
-        let (recv, read, frame_max) = match self {
-            Self::Memory(recv) => {
-                return recv.recv().await.ok_or_else(|| io::ErrorKind::UnexpectedEof.into());
-            }
-            Self::Stream { recv, read, frame_max } => (recv, read, *frame_max),
-        };
         loop {
-            if let Some(len) = read.first_chunk().map(|len| u32::from_le_bytes(*len) as usize) {
-                if len > frame_max {
-                    return Err(io::ErrorKind::FileTooLarge.into());
-                }
-                if read.len() >= LENGTH_LEN + len {
-                    return Ok(read.split_to(LENGTH_LEN + len).freeze());
-                }
+            if let Some(frame) = self.frame_or_part().await? {
+                return Ok(frame);
             }
-            recv.read_more(read).await?;
         }
     }
 
-    /// The same for a frame that has a message in postcard.
+    /// The same, but return `None` whenever a part of the frame has arrived.
+    #[doc(hidden)]
+    pub async fn frame_or_part(&mut self) -> io::Result<Option<Bytes>> {
+        match self {
+            Self::Memory(recv) => Ok(Some(recv.recv().await.ok_or(io::ErrorKind::UnexpectedEof)?)),
+            Self::Stream { recv, read, frame_max } => {
+                if let Some(frame) = split_frame(read, *frame_max)? {
+                    return Ok(Some(frame));
+                }
+                recv.read_more(read).await?;
+                split_frame(read, *frame_max)
+            }
+        }
+    }
+
+    /// The next [frame](Self::frame), which has a message in postcard.
     ///
     /// # Errors
     /// The same, or the message cannot be read.
     pub async fn message<T: DeserializeOwned>(&mut self) -> io::Result<T> {
         postcard::from_bytes(&self.frame().await?[LENGTH_LEN..]).map_err(io::Error::other)
+    }
+
+    /// The same, for as long as each part comes within the `patience`.
+    #[doc(hidden)]
+    pub async fn message_within<T: DeserializeOwned>(&mut self, patience: &Patience) -> io::Result<T> {
+        loop {
+            match patience.wait_for(self.frame_or_part()).await?? {
+                Some(frame) => return postcard::from_bytes(&frame[LENGTH_LEN..]).map_err(io::Error::other),
+                None => patience.renew(),
+            }
+        }
+    }
+}
+
+fn split_frame(read: &mut BytesMut, frame_max: usize) -> io::Result<Option<Bytes>> {
+    match read.first_chunk().map(|len| u32::from_le_bytes(*len) as usize) {
+        Some(len) if len > frame_max => Err(io::ErrorKind::FileTooLarge.into()),
+        Some(len) if read.len() >= LENGTH_LEN + len => Ok(Some(read.split_to(LENGTH_LEN + len).freeze())),
+        _ => Ok(None),
     }
 }
 

@@ -192,8 +192,10 @@ fn check(core: &Arc<Core>, peer: Peer) {
 /// peer does not serve clients at its gossip address.
 pub(super) async fn is_refused(core: &Core, peer: Peer) -> Option<bool> {
     let about = core.view().member(peer.id)?.about.clone().filter(|about| about.tcp_at_gossip)?;
+    // A failover may wait for this, so it gets no more time than the refusal needs.
+    let limit = CHECK.max(2 * core.distance(peer.id));
     let answer =
-        timeout(CHECK, core.env.net.connect(SocketAddr::new(peer.gossip.ip(), about.tcp_port))).await;
+        timeout(limit, core.env.net.connect(SocketAddr::new(peer.gossip.ip(), about.tcp_port))).await;
     Some(matches!(answer, Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused))
 }
 

@@ -7,7 +7,8 @@
 //! a drain waits for [`unshared`] changes; [`saved`] keeps names and peers on disk; [`original`] refuses a clone,
 //! and [`clones`] that run all the same find each other; [`tls`]
 //! and [`keys`] hold the cluster's secrets; [`bulk`] carries messages, mostly over a [`trunk`]; [`invitations`] ask for links;
-//! [`limits`] remembers what was refused; [`address`] chooses what to announce, and [`obstacle`] says why nobody responds.
+//! [`limits`] remembers what was refused; [`address`] chooses what to announce, and [`obstacle`] says why nobody responds;
+//! [`patience`] fits timeouts to a peer's distance.
 //! The rest of the node uses a [`MeshHandle`].
 //!
 //! **Invariants:** gossip never creates a topic. Nothing here runs per message. No await holds the machine's lock.
@@ -46,6 +47,8 @@ mod older;
 mod original;
 mod out_of_reach;
 mod outlived;
+#[doc(hidden)]
+pub mod patience;
 pub mod policies;
 mod policy_changes;
 mod quic;

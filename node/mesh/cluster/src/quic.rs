@@ -81,6 +81,13 @@ pub(crate) struct Pool {
     pub(super) other_cluster: AtomicU64,
 }
 
+/// What a connection has measured.
+#[derive(Clone, Copy)]
+pub(super) struct RoundTrips {
+    pub(super) shortest: Duration,
+    pub(super) average: Duration,
+}
+
 /// A dialled connection and its mark.
 type Dialled = (Connection, u64);
 
@@ -202,6 +209,12 @@ impl Pool {
             .flatten()
             .filter(|connection| connection.close_reason().is_none())
             .count()
+    }
+
+    /// The round trips of the newest connection to a peer.
+    pub(super) fn round_trips(&self, peer: &Peer) -> Option<RoundTrips> {
+        let connection = self.connections.lock().get(&peer.mesh())?.last()?.clone();
+        Some(RoundTrips { shortest: connection.min_rtt(), average: connection.rtt() })
     }
 
     /// Send one blob and receive one.
@@ -430,35 +443,38 @@ impl PeerStream {
     /// The connection is lost, or the peer does not read.
     pub(crate) async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         let len = u32::try_from(bytes.len()).map_err(|_| io::Error::other("a blob beyond 4 GiB"))?;
-        let write = async {
-            self.send.write_all(&len.to_le_bytes()).await?;
-            self.send.write_all(bytes).await
-        };
-        timeout(STEP, write).await.map_err(|_| timed_out())?.map_err(io::Error::other)
+        for mut rest in [&len.to_le_bytes()[..], bytes] {
+            while !rest.is_empty() {
+                rest = &rest[step(self.send.write(rest)).await?..];
+            }
+        }
+        Ok(())
     }
 
     /// Receive a blob of at most `max` bytes.
     ///
     /// # Errors
-    /// The connection is lost, or the blob is too long or takes longer than a few seconds.
+    /// The connection is lost, or the blob is too long or stalls for a few seconds.
     pub(crate) async fn recv(&mut self, max: usize) -> io::Result<Bytes> {
-        let read = async {
-            let mut len = [0; 4];
-            self.recv.read_exact(&mut len).await.map_err(io::Error::other)?;
-            let len = u32::from_le_bytes(len) as usize;
-            if len > max {
-                return Err(io::Error::other(format!("{len} bytes where at most {max} are allowed")));
-            }
-            let mut bytes = Vec::new();
-            while bytes.len() < len {
-                // Memory grows with the bytes received, not with the length announced.
-                let chunk = self.recv.read_chunk(len - bytes.len(), true).await.map_err(io::Error::other)?;
-                let chunk = chunk.ok_or(io::ErrorKind::UnexpectedEof)?;
-                bytes.extend_from_slice(&chunk.bytes);
-            }
-            Ok(Bytes::from(bytes))
-        };
-        timeout(STEP, read).await.map_err(|_| timed_out())?
+        self.recv_noting(max, || {}).await
+    }
+
+    /// The same, and call `progress` for each part.
+    pub(crate) async fn recv_noting(&mut self, max: usize, progress: impl Fn()) -> io::Result<Bytes> {
+        let mut len = [0; 4];
+        step(self.recv.read_exact(&mut len)).await?;
+        let len = u32::from_le_bytes(len) as usize;
+        if len > max {
+            return Err(io::Error::other(format!("{len} bytes where at most {max} are allowed")));
+        }
+        let mut bytes = Vec::new();
+        while bytes.len() < len {
+            // Memory grows with the bytes received, not with the length announced.
+            let chunk = step(self.recv.read_chunk(len - bytes.len(), true)).await?;
+            bytes.extend_from_slice(&chunk.ok_or(io::ErrorKind::UnexpectedEof)?.bytes);
+            progress();
+        }
+        Ok(Bytes::from(bytes))
     }
 
     /// End the stream and wait until the peer has everything, so that dropping the stream cuts nothing off.
@@ -467,6 +483,13 @@ impl PeerStream {
         let _ = self.send.finish();
         let _ = timeout(STEP, self.send.stopped()).await;
     }
+}
+
+/// One read or write. A whole blob may take much longer on a thin line.
+async fn step<T, E: std::error::Error + Send + Sync + 'static>(
+    work: impl Future<Output = Result<T, E>>,
+) -> io::Result<T> {
+    timeout(STEP, work).await.map_err(|_| timed_out())?.map_err(io::Error::other)
 }
 
 fn lost(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {

@@ -377,6 +377,7 @@ async fn ask_all(core: &Arc<Core>, peers: impl Iterator<Item = &Peer>) -> Vec<An
         async move { ask_one(&core, peer).await }
     });
     let running = FanOut::start(|job| core.env.background.spawn(job), jobs);
+    // This covers the two round trips of the farthest peer. With more, one dead peer would make two rounds outlast `SURE_FOR`.
     running.until(Instant::now() + ask::NORMAL).await.into_iter().flatten().collect()
 }
 
@@ -397,7 +398,7 @@ async fn ask_one(core: &Core, peer: Peer) -> io::Result<Answer> {
 
 /// Earlier releases tell the time with their backlog, except for the first, which takes no questions.
 async fn time_of_older(core: &Core, peer: &Peer) -> io::Result<Option<u64>> {
-    match ask::ask_one(core, peer, b"GET /mesh/queues?nodes=here&waiting=1").await {
+    match ask::ask_one(core, peer, b"GET /mesh/queues?nodes=here&waiting=1", || {}).await {
         Ok((200, body)) => Ok(serde_json::from_slice::<serde_json::Value>(&body)?["now_ms"].as_u64()),
         Ok((status, _)) => Err(io::Error::other(format!("responded with {status}"))),
         Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(None),

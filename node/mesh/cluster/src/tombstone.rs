@@ -4,13 +4,12 @@
 //! gossip loses that race, the producer takes the delete for one of the whole mesh. HTTP would not do: the other
 //! node may require TLS or a token, or listen at another address.
 
-use std::{io, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use bruit_gossip::{Input, NodeId};
 use bruit_wire::{TopicName, peer::Purpose};
-use tokio::time::timeout;
 
-use super::{core::Core, quic::PeerStream};
+use super::{core::Core, patience::Patience, quic::PeerStream};
 
 /// How long to wait for the other node before leaving it to gossip. nsqadmin waits for 5 s.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -18,11 +17,11 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const REQUEST_MAX: usize = 64;
 
 /// Tell `node` that it is hidden. Return once it knows, or when telling it has failed.
-pub(super) async fn tell(core: &Core, node: NodeId, topic: &TopicName) {
+pub(super) async fn tell(core: &Arc<Core>, node: NodeId, topic: &TopicName) {
     let view = core.view();
     let (Some(pool), Some(member)) = (&core.pool, view.member(node)) else { return };
     let told = pool.request(&member.peer, Purpose::Hide, topic.as_str().as_bytes(), 0);
-    match timeout(TIMEOUT, told).await {
+    match Patience::new(core, Some(node), TIMEOUT).wait_for(told).await {
         Ok(Ok(_)) => {}
         Ok(Err(error)) => tracing::debug!("node {node} was not told at once that it is hidden: {error}"),
         Err(_) => tracing::debug!("node {node} was not told in time that it is hidden"),

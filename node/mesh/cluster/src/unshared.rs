@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use bruit_gossip::Peer;
-use tokio::time::timeout;
 
 use crate::{MeshHandle, ask, core::Core, exchange};
 
@@ -28,7 +27,8 @@ impl MeshHandle {
         };
 
         // A drain asks again and again.
-        let _ = timeout(ask::NORMAL, core.env.background.run(share(Arc::clone(core), heir.peer))).await;
+        let sharing = core.env.background.run(share(Arc::clone(core), heir.peer));
+        let _ = self.patience(heir.peer.id, ask::NORMAL).wait_for(sharing).await;
         !core.agenda.lock().has_unshared_changes()
     }
 

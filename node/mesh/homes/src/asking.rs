@@ -9,14 +9,14 @@ use bruit_cluster::{
 use bruit_gossip::NodeId;
 use bruit_wire::peer::Purpose;
 use serde::de::DeserializeOwned;
-use tokio::{select, time::timeout};
+use tokio::select;
 
 use crate::{messages::Request, node::Node};
 
 /// Ask another node a question.
 ///
 /// # Errors
-/// It has given no answer within `patience`, or has gone.
+/// It has been silent for `patience` and its round trips, or has gone.
 pub(crate) async fn ask<T: DeserializeOwned>(
     node: &Node,
     other: NodeId,
@@ -24,10 +24,11 @@ pub(crate) async fn ask<T: DeserializeOwned>(
     patience: Duration,
 ) -> io::Result<T> {
     let peer = node.mesh.view().member(other).ok_or(io::ErrorKind::NotFound)?.peer;
+    let patience = node.mesh.patience(other, patience);
     let asking = async {
         let mut link = Framed::over(node.mesh.open_over_quic(&peer, Purpose::Home).await?, node.frame_max);
         link.output.send(vec![frame_of(question)]).await?;
-        link.input.message().await
+        link.input.message_within(&patience).await
     };
     // A node that stops may leave a question unanswered, and its connection open.
     let gone = async {
@@ -41,7 +42,7 @@ pub(crate) async fn ask<T: DeserializeOwned>(
     };
     select! {
         biased;
-        answer = timeout(patience, asking) => answer?,
+        answer = patience.wait_for(asking) => answer?,
         gone = gone => gone,
     }
 }

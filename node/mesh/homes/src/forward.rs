@@ -88,7 +88,7 @@ struct Line {
 struct Jobs {
     sent: VecDeque<Job>,
     unsent: VecDeque<Job>,
-    /// Counts the answers, and the batches that were sent while none was owed.
+    /// Counts what the home has said, and the batches that were sent while none was owed.
     progress: u64,
 }
 
@@ -272,6 +272,7 @@ impl Line {
         loop {
             let outcome = match input.message().await {
                 Ok(Answer::Ready) => {
+                    self.jobs.lock().progress += 1;
                     ready.notify_one();
                     continue;
                 }
@@ -323,6 +324,7 @@ impl Line {
     /// Return once a link is of no more use.
     async fn watch(&self, node: &Node, used: Route) -> End {
         let (mut progress, mut progressed) = (self.jobs.lock().progress, Instant::now());
+        let patience = node.mesh.patience(used.node, HOME_WAIT);
         let mut last_seen = Instant::now();
         let generation = || node.mesh.view().member(used.node).map(|member| member.peer.generation);
         let opened_to = generation();
@@ -342,10 +344,11 @@ impl Line {
             let jobs = self.jobs.lock();
             if std::mem::replace(&mut progress, jobs.progress) != jobs.progress {
                 progressed = Instant::now();
+                patience.renew();
             }
             let silent = || format!("its home {} does not respond", used.node);
             match (jobs.sent.is_empty(), jobs.unsent.front()) {
-                (false, _) if last_seen.elapsed() >= LAST_WORDS || progressed.elapsed() >= HOME_WAIT => {
+                (false, _) if last_seen.elapsed() >= LAST_WORDS || patience.has_run_out() => {
                     return End::Broken(silent());
                 }
                 (false, _) => {}

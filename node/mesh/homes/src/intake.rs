@@ -6,7 +6,7 @@ use bruit_broker::{Commits, Refused, Signal};
 use bruit_cluster::framed::{Framed, frame_of};
 use bruit_wire::TopicName;
 use bytes::Bytes;
-use tokio::{select, time::timeout};
+use tokio::{select, time::Instant};
 
 use crate::{
     backlogs,
@@ -18,6 +18,8 @@ use crate::{
 
 /// How long the other node may take to read the last frame. A node that stops must not close the connection before.
 const LINGER: Duration = Duration::from_millis(500);
+/// How often a forwarder hears that its batch is still arriving.
+const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
 /// Serve a link on the data plane, where publishes are staged.
 pub(crate) fn serve(home_terms: Arc<HomeTerms>, link: impl FnOnce(&Node) -> Framed) {
@@ -33,7 +35,8 @@ pub(crate) fn serve(home_terms: Arc<HomeTerms>, link: impl FnOnce(&Node) -> Fram
 
 async fn answer(home_terms: &Arc<HomeTerms>, link: &mut Framed) -> io::Result<()> {
     let (asked, background) = (Arc::clone(home_terms), &home_terms.node.env.background);
-    let last = match timeout(HOME_WAIT, link.input.message()).await?? {
+    let mesh = &home_terms.node.mesh;
+    let last = match link.input.message_within(&mesh.patience_with_all(HOME_WAIT)).await? {
         Request::Publish { topic, wanted } => {
             frame_of(&Answer::Closed(publish(home_terms, link, topic, wanted).await?))
         }
@@ -50,7 +53,8 @@ async fn answer(home_terms: &Arc<HomeTerms>, link: &mut Framed) -> io::Result<()
         ),
     };
     link.output.send(vec![last]).await?;
-    let _ = timeout(LINGER, async { while link.input.frame().await.is_ok() {} }).await;
+    let closed = async { while link.input.frame().await.is_ok() {} };
+    let _ = mesh.patience_with_all(LINGER).wait_for(closed).await;
     Ok(())
 }
 
@@ -102,10 +106,11 @@ async fn take_batches(
     owed: &mut Owed<'_>,
 ) -> io::Result<NotStaged> {
     let node = &home_terms.node;
+    let mut told_progress = Instant::now();
     loop {
         let next = async {
             node.broker.wait_to_publish().await;
-            link.input.frame().await
+            link.input.frame_or_part().await
         };
         let frame = select! {
             biased;
@@ -115,6 +120,14 @@ async fn take_batches(
             }
             () = node.exit.told() => return Ok(NotStaged::Elsewhere(Some("its home is stopping".to_owned()))),
             frame = next => frame,
+        };
+        let Some(frame) = frame.transpose() else {
+            // While an answer is owed, the forwarder waits for the disks and not for the line.
+            if owed.batches.is_empty() && told_progress.elapsed() >= PROGRESS_EVERY {
+                told_progress = Instant::now();
+                link.output.send(vec![frame_of(&Answer::Ready)]).await?;
+            }
+            continue;
         };
         let staged = match frame {
             Err(error) if error.kind() == io::ErrorKind::FileTooLarge => Err(NotStaged::Refused(

@@ -45,7 +45,6 @@ use bruit_env::{Env, exit::Exiting};
 use bruit_gossip::{Capability, NodeId};
 use bruit_replication::Replication;
 use bruit_wire::{ChannelName, TopicName, peer::Purpose};
-use tokio::time::timeout;
 
 use self::{forward::Lines, home_term::HomeTerms, node::Node};
 
@@ -167,6 +166,6 @@ impl Homes {
     /// Once the node exits: wait until publishers here and at other nodes have their answers.
     pub async fn parted(&self) {
         // Whoever is left then learns that the link has broken.
-        let _ = timeout(PARTING, self.node().until_idle()).await;
+        let _ = self.node().mesh.patience_with_all(PARTING).wait_for(self.node().until_idle()).await;
     }
 }

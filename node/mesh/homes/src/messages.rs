@@ -12,6 +12,7 @@
 //! ```
 //!
 //! No batch is sent before `Ready`. So a node that cannot be reached, or has just stopped, leaves no doubt about any.
+//! The home repeats `Ready` while a batch arrives slowly. Releases up to 0.4.0 ignore that.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -165,12 +165,12 @@ impl Relays {
     pub async fn close_links(&self) -> usize {
         debug_assert!(self.broker.is_handing_over(), "or new links would open");
         self.woken.notify_one();
-        let until = Instant::now() + CLOSING;
+        let patience = self.mesh.patience_with_all(CLOSING);
         loop {
             let guests = self.guests.lock().detaching();
             let open =
                 guests + self.feeds.lock().links().filter(|(.., it)| it.state == LinkState::Open).count();
-            if open == 0 || Instant::now() >= until {
+            if open == 0 || patience.has_run_out() {
                 return open;
             }
             sleep(STEP).await;

@@ -2,7 +2,7 @@
 //! messages to the feed.
 
 use std::{
-    future::poll_fn,
+    future::{pending, poll_fn},
     io,
     pin::pin,
     sync::{
@@ -23,7 +23,7 @@ use bruit_wire::{
 use bytes::{Buf, BytesMut};
 use tokio::{
     select,
-    time::{sleep, sleep_until, timeout},
+    time::{sleep_until, timeout},
 };
 
 use super::{
@@ -111,11 +111,15 @@ pub(super) async fn run(
     // The next link has the same key only if it leads to the owner or its first replica. A node has none to itself as an owner,
     // and none to others if relaying is off.
     let has_successor = link == origin.owner && link != relays.mesh.node_id() && relays.opens_links;
+    let overdue = async {
+        stop.asked().await;
+        relays.mesh.patience(origin.at.id, CLOSING).wait_for(pending()).await
+    };
     let outcome = select! {
         biased;
         outcome = hear(relays, feed, link, (recv, input), stop) => outcome,
         outcome = speak(relays, feed, (link, has_successor), &mut send, stop) => outcome,
-        () = async { stop.asked().await; sleep(CLOSING).await } => Err(io::ErrorKind::TimedOut.into()),
+        outcome = overdue => outcome,
     };
     if outcome.is_err() && !stop.by_owner.load(Ordering::Relaxed) {
         feed.drop_parked(link);
@@ -143,7 +147,8 @@ async fn open<'r>(relays: &'r Relays, feed: &Feed, origin: &Origin) -> io::Resul
         zone: relays.place.zone.clone(),
     };
     let open = open.to_bytes();
-    timeout(STEP, send.write([&(open.len() as u32).to_le_bytes(), &open[..]].concat())).await??;
+    let patience = relays.mesh.patience(origin.at.id, STEP);
+    patience.wait_for(send.write([&(open.len() as u32).to_le_bytes(), &open[..]].concat())).await??;
     let watch = quic.map(|connection| relays.keep_alives.watch(&connection));
     let mut input = BytesMut::new();
     let answer = async {
@@ -155,7 +160,8 @@ async fn open<'r>(relays: &'r Relays, feed: &Feed, origin: &Origin) -> io::Resul
             recv.read_more(&mut input).await?;
         }
     };
-    let answer: io::Result<Tell> = timeout(STEP, answer).await.map_err(|_| io::ErrorKind::TimedOut)?;
+    patience.renew();
+    let answer: io::Result<Tell> = patience.wait_for(answer).await?;
     match answer? {
         Tell::Opened { tag } => Ok(Some((send, recv, tag, input, watch))),
         Tell::Absent => Ok(None),

@@ -22,7 +22,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::{
     select,
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep},
 };
 
 use super::{
@@ -75,7 +75,7 @@ struct Host<'a> {
 /// The link broke, or the peer sent something invalid.
 pub(super) async fn serve(relays: &Relays, from: NodeId, stream: BulkStream) -> io::Result<()> {
     let BulkStream { mut send, mut recv, quic } = stream;
-    let open = timeout(STEP, read_open(&mut recv)).await??;
+    let open = relays.mesh.patience(from, STEP).wait_for(read_open(&mut recv)).await??;
     let _watch = quic.map(|connection| relays.keep_alives.watch(&connection));
     // The link may bring answers for deliveries that a replica has made, and has yet to tell this node of.
     let until = Instant::now() + HELD_BACK_MAX;
@@ -102,7 +102,7 @@ pub(super) async fn serve(relays: &Relays, from: NodeId, stream: BulkStream) -> 
         };
         // The peer wants no more messages. Its last answers may still be on their way.
         match spoken {
-            Err(_) => timeout(GRACE_PERIOD, hearing).await.unwrap_or(Ok(())),
+            Err(_) => relays.mesh.patience(from, GRACE_PERIOD).wait_for(hearing).await.unwrap_or(Ok(())),
             Ok(()) => Ok(()),
         }
     };

@@ -1,6 +1,9 @@
 //! A consumer's channel: the part on this node, and the parts on other nodes.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use bruit_broker::{
     Channel, Client, NotYours, Output, Refused, RequeueError, Slot, SubscribeError, Ticket, Topic, WaitState,
@@ -243,6 +246,14 @@ impl Subscription {
         } else {
             Prospect::Nothing
         }
+    }
+
+    /// The round trip to the farthest node that serves the topic. Zero if all are near.
+    #[doc(hidden)]
+    pub fn greatest_distance(&self) -> Duration {
+        let mesh = &self.relays.mesh;
+        let origins = self.relays.owners(&mesh.view(), self.topic.name());
+        origins.values().map(|origin| mesh.distance(origin.at.id)).max().unwrap_or_default()
     }
 
     /// Whether the channel has the policy `rate`.

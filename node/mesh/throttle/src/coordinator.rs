@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::Broker;
+use bruit_broker::{Broker, millis};
 use bruit_cluster::{
     MeshHandle,
     framed::{Framed, frame_of},
@@ -123,7 +123,13 @@ impl Coordinator {
             return Ok(ours);
         }
         let peer = self.mesh.view().member(node).ok_or(io::ErrorKind::NotFound)?.peer;
-        let stream = timeout(SILENCE, self.mesh.open_bulk(&peer, Purpose::Throttle)).await??;
+        let patience = self.mesh.patience(node, SILENCE);
+        let stream = if self.mesh.distance(node).is_zero() {
+            patience.wait_for(self.mesh.open_bulk(&peer, Purpose::Throttle)).await??
+        } else {
+            // A trunk takes six round trips to open, and on a thin line heartbeats would wait behind its messages.
+            patience.wait_for(self.mesh.open_over_quic(&peer, Purpose::Throttle)).await??
+        };
         Ok(Framed::over(stream, FRAME_MAX))
     }
 
@@ -149,11 +155,12 @@ impl Coordinator {
 
     /// From when on a new ledger may grant anything.
     fn opens(&self) -> u64 {
+        let handover = millis(self.mesh.patience_with_all(Duration::from_millis(HANDOVER)).limit());
         match self.changed_at() {
             0 if self.mesh.view().members().len() <= 1 => 0,
             // The change has not been noted yet.
-            0 => self.now() + HANDOVER,
-            changed_at => changed_at + HANDOVER,
+            0 => self.now() + handover,
+            changed_at => changed_at + handover,
         }
     }
 

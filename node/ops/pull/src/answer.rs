@@ -22,7 +22,7 @@ use bruit_env::Backoff;
 use bruit_gossip::{Member, NodeId, View};
 use bruit_wire::TopicKey;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
 use crate::{Pulls, Queue, Via, receipt::Receipt};
 
@@ -306,9 +306,9 @@ impl Pulls {
         for (receipt, _) in receipts.iter().zip(&fates).filter(|(_, fate)| **fate == Fate::Sent) {
             confirmations.entry(receipt.id.node()).or_insert_with(|| consumer.confirm(receipt));
         }
-        let until = Instant::now() + CONFIRMATION;
+        let patience = self.mesh.patience_with_all(CONFIRMATION);
         for (link, confirmation) in confirmations {
-            if timeout_at(until, confirmation.arrives()).await == Ok(true) {
+            if patience.wait_for(confirmation.arrives()).await.unwrap_or(false) {
                 let sent = receipts
                     .iter()
                     .zip(&mut fates)

@@ -35,6 +35,8 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 const ROUND_TRIP: Duration = Duration::from_millis(50);
 /// The same while links are opening, or messages are known to be on their way.
 const COMING: Duration = Duration::from_millis(500);
+/// The round trips that a far node gets on top: to open a link, to take credit back from another, and to use it.
+const COMING_TRIPS: u32 = 3;
 /// How often such a pull looks whether that still holds.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// For how long after its start a pull under a `rate` goes on filling its batch.
@@ -283,8 +285,9 @@ impl PullConsumer {
     fn least_wait(&self) -> Duration {
         match self.subscription.prospect() {
             Prospect::Nothing => Duration::ZERO,
-            Prospect::Elsewhere => ROUND_TRIP,
-            Prospect::Coming => COMING,
+            // News travels one way.
+            Prospect::Elsewhere => ROUND_TRIP + self.subscription.greatest_distance() / 2,
+            Prospect::Coming => COMING + COMING_TRIPS * self.subscription.greatest_distance(),
         }
     }
 }

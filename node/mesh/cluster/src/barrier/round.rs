@@ -28,10 +28,12 @@ use crate::{
     untold::Subject,
 };
 
-/// When the user gets an answer at the latest. nsqadmin waits for 5 s.
+/// When the user gets an answer at the latest, if all nodes are near. nsqadmin waits for 5 s.
 const ANSWERED_BY: Duration = Duration::from_secs(2);
 /// When positions have to be here, so that there is time to act on them.
 pub(super) const PREPARED_BY: Duration = Duration::from_millis(1500);
+/// The round trips that each of these two steps gets on top: its own, and one for a handshake or a lost packet.
+const TRIPS_PER_STEP: u32 = 2;
 /// How long to wait for a node that is known not to answer. It must not slow down every command.
 const BRIEFLY: Duration = Duration::from_millis(250);
 /// How long after three round trips to ask the host of a node that has not answered whether its process is gone.
@@ -55,6 +57,8 @@ struct Participant {
     progress: Progress,
     /// Whether it is away, suspected, or has missed its last deadline.
     is_doubtful: bool,
+    /// Zero if it is away.
+    distance: Duration,
     decision: Option<oneshot::Sender<Bytes>>,
 }
 
@@ -132,16 +136,23 @@ impl Round {
             core.env.background.spawn(Box::pin(conversation.run(self.request.clone(), decided)));
 
             let is_doubtful = member.state != MemberState::Alive || core.silent.lock().contains(&id);
+            let distance = if member.is_live() { core.distance(id) } else { Duration::ZERO };
             self.participants.insert(
                 id,
-                Participant { member: member.clone(), progress: Progress::Asked, is_doubtful, decision },
+                Participant {
+                    member: member.clone(),
+                    progress: Progress::Asked,
+                    is_doubtful,
+                    distance,
+                    decision,
+                },
             );
         }
     }
 
     /// Wait for the positions, and return those that have come in time.
     pub(super) async fn prepared(&mut self) -> BTreeMap<NodeId, Prepared> {
-        self.gather(PREPARED_BY).await;
+        self.gather(PREPARED_BY, TRIPS_PER_STEP).await;
 
         // A node may have got the topic and gone before gossip told of that. Its copies do.
         let logs = self.participants.values().flat_map(|it| match &it.progress {
@@ -150,7 +161,7 @@ impl Round {
         });
         let owners = BTreeSet::from_iter(logs.map(|log| log.owner));
         self.invite(|member| owners.contains(&member.peer.id));
-        self.gather(PREPARED_BY).await;
+        self.gather(PREPARED_BY, TRIPS_PER_STEP).await;
 
         let mut prepared = BTreeMap::new();
         for (id, Participant { progress, .. }) in &mut self.participants {
@@ -184,7 +195,7 @@ impl Round {
 
     /// Wait until the nodes follow.
     pub(super) async fn close(mut self) -> Outcome {
-        self.gather(ANSWERED_BY).await;
+        self.gather(ANSWERED_BY, 2 * TRIPS_PER_STEP).await;
         let mut outcome = Outcome::default();
         for Participant { member, progress, .. } in self.participants.into_values() {
             let at = NodeName::of(&member);
@@ -203,13 +214,15 @@ impl Round {
         outcome
     }
 
-    /// Take reports until every node has made its next step. Those that have not by `limit` have failed.
+    /// Take reports until every node has made its next step. Those that have not by `limit` and so many `round_trips` have failed.
     #[bruit_env::compiled_once]
-    async fn gather(&mut self, limit: Duration) {
-        let usual = self.began + limit;
-        let brief = usual.min(Instant::now() + BRIEFLY);
+    async fn gather(&mut self, limit: Duration, round_trips: u32) {
+        // Near nodes get as long, since their decision has waited for the farthest one's positions.
+        let farthest = self.participants.values().map(|it| it.distance).max().unwrap_or_default();
+        let usual = self.began + limit + round_trips * farthest;
+        let brief = Instant::now() + BRIEFLY;
         let deadline = |it: &Participant| match it.progress {
-            Progress::Asked if it.is_doubtful => Some(brief),
+            Progress::Asked if it.is_doubtful => Some(usual.min(brief + TRIPS_PER_STEP * it.distance)),
             Progress::Asked | Progress::Told => Some(usual),
             _ => None,
         };

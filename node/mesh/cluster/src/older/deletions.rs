@@ -7,12 +7,9 @@ use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
 use bruit_gossip::{Input, NEWS_MAX, Name, NodeId};
 use bruit_wire::peer::Purpose;
-use tokio::{
-    sync::mpsc,
-    time::{Instant, timeout_at},
-};
+use tokio::sync::mpsc;
 
-use crate::{core::Core, quic::PeerStream};
+use crate::{core::Core, patience::Patience, quic::PeerStream};
 
 /// How long to wait for the other nodes before leaving it to gossip. nsqadmin waits for 5 s.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -42,9 +39,9 @@ pub(super) async fn tell(core: &Arc<Core>, name: &Name) {
         }));
     }
 
-    let deadline = Instant::now() + TIMEOUT;
+    let patience = Patience::new(core, None, TIMEOUT);
     while !awaited.is_empty()
-        && let Ok(Some(id)) = timeout_at(deadline, finished.recv()).await
+        && let Ok(Some(id)) = patience.wait_for(finished.recv()).await
     {
         awaited.remove(&id);
     }
