@@ -221,9 +221,15 @@ impl Client {
         self.waiter.rank() >= RELAY_RANK
     }
 
+    /// Whether the client is another node with a long round trip.
+    #[doc(hidden)]
+    pub fn is_far(&self) -> bool {
+        self.waiter.is_far()
+    }
+
     /// How near the client is to this node.
     pub fn proximity(&self) -> Proximity {
-        match self.waiter.rank() % RELAY_RANK {
+        match self.waiter.given_rank() % RELAY_RANK {
             0 => Proximity::Zone,
             1 => Proximity::Region,
             _ => Proximity::Any,

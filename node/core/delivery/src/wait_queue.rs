@@ -34,6 +34,8 @@ use self::turns::Told;
 
 /// A ready consumer that has taken nothing for this long is stuck, ms.
 const STALLED: u64 = 1_000;
+/// The bit of a rank that puts a far consumer behind all near ones.
+const FAR: u8 = 0x80;
 
 /// A consumer's state in its channel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -122,6 +124,15 @@ impl Waiter {
 
     pub fn rank(&self) -> u8 {
         self.rank.load(Relaxed)
+    }
+
+    /// The rank as it was [set](Self::set_rank), however far the consumer is.
+    pub(crate) fn given_rank(&self) -> u8 {
+        self.rank() & !FAR
+    }
+
+    pub(crate) fn is_far(&self) -> bool {
+        self.rank() & FAR != 0
     }
 
     pub fn set_rank(&self, rank: u8) {
@@ -219,6 +230,16 @@ impl<C: Consumer> WaitQueue<C> {
         self.all.push(Arc::clone(consumer));
     }
 
+    /// Rank a consumer behind all near ones, or among them again.
+    #[doc(hidden)]
+    pub fn set_far(&mut self, consumer: &Arc<C>, is_far: bool) {
+        let waiter = consumer.waiter();
+        waiter.set_rank(waiter.given_rank() | if is_far { FAR } else { 0 });
+        self.ranked = true;
+        // Some may have left messages to a consumer that is no longer preferred.
+        self.wake_all();
+    }
+
     pub fn leave(&mut self, consumer: &Arc<C>) {
         self.unlink(consumer);
         self.told.remove(consumer);
@@ -313,8 +334,13 @@ impl<C: Consumer> WaitQueue<C> {
         self.unlink(consumer);
         let is_busy = |other: &Arc<C>| {
             let waiter = other.waiter();
-            let takes = waiter.has_room.load(Relaxed) || now < waiter.took.load(Relaxed) + STALLED;
-            other.is_ready() && takes
+            let took_lately = now < waiter.took.load(Relaxed) + STALLED;
+            if other.is_ready() {
+                took_lately || waiter.has_room.load(Relaxed)
+            } else {
+                // A worker between two pulls is back before a far node could step in.
+                took_lately && consumer.waiter().is_far()
+            }
         };
         let taken = has_more && self.comes_after(consumer, is_busy);
         if taken {

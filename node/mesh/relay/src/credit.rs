@@ -21,11 +21,13 @@ pub(super) struct Owner {
     pub(super) held: u64,
     /// When the owner was last served: a count that rises with every service, so the lowest is due next.
     pub(super) turn: u64,
+    /// The round trip to a far owner in ms, and 0 for a near one.
+    pub(super) distance: u64,
 }
 
 impl Owner {
     /// Whether messages wait that no other consumer takes.
-    const fn needs_help(&self) -> bool {
+    pub(super) const fn needs_help(&self) -> bool {
         self.waiting > 0 && !self.served
     }
 
@@ -158,7 +160,7 @@ mod tests {
     use super::*;
 
     fn waiting(waiting: u64) -> Owner {
-        Owner { waiting, served: false, held: 0, turn: 0 }
+        Owner { waiting, served: false, held: 0, turn: 0, distance: 0 }
     }
 
     #[test]
@@ -213,7 +215,13 @@ mod tests {
 
     fn owners() -> impl Strategy<Value = Vec<Owner>> {
         let owner = (prop_oneof![Just(0), 1_u64..50, Just(u64::MAX)], any::<bool>(), 0_u64..9, 0_u64..100);
-        let owner = owner.prop_map(|(waiting, served, held, turn)| Owner { waiting, served, held, turn });
+        let owner = owner.prop_map(|(waiting, served, held, turn)| Owner {
+            waiting,
+            served,
+            held,
+            turn,
+            distance: 0,
+        });
         prop::collection::vec(owner, 0..20)
     }
 

@@ -1,6 +1,6 @@
 //! One channel's messages from other nodes, for the consumers connected here.
 //!
-//! Consumers hand their capacity to the feed. The feed divides it over the owners ([`credit`]), the node's own
+//! Consumers hand their capacity to the feed. The feed divides it over the owners ([`shares`]), the node's own
 //! channel among them, and serves the messages that arrive. Two bounds hold at any time. First, the messages
 //! that owners may send, those that have arrived and those that consumers hold never total more than the
 //! consumers' RDY when credit was granted. Second, no consumer is given more than its RDY.
@@ -10,6 +10,7 @@
 mod own;
 mod parting;
 mod priorities;
+mod shares;
 
 use std::{
     collections::BTreeMap,
@@ -31,10 +32,7 @@ use parking_lot::Mutex;
 
 pub use self::parting::Confirmation;
 use self::parting::{Confirmations, Parked};
-use super::{
-    credit::{self, Owner},
-    inbound::Inbound,
-};
+use super::{distance::Pacing, inbound::Inbound};
 
 /// Maximum number of owners whose alias is remembered, beyond those with a link.
 const ALIASES_MAX: usize = 1_024;
@@ -75,6 +73,9 @@ struct FeedState {
     own_priority: Option<i64>,
     /// Whether consumers were to leave those messages for another owner's when credit was last divided.
     was_outranked: bool,
+    pacing: Pacing,
+    /// When to divide credit again because a far owner ceases to stand back, in ms of node time.
+    balance_at: Option<u64>,
 }
 
 /// What is known of a link once it is open.
@@ -92,6 +93,8 @@ pub(super) struct FarEnd {
 struct Link {
     far_end: FarEnd,
     inbound: Inbound,
+    /// The round trip in ms if the other end is far, or else 0.
+    distance: u64,
     /// Wakes the task that talks to the owner.
     signal: Arc<Signal>,
     /// When that task next checks for timeouts, in ms of node time.
@@ -182,6 +185,7 @@ impl Feed {
         out: &mut Output,
     ) -> Handed {
         let mut state = self.state.lock();
+        state.pacing.advance(now);
         let mut messages = 0;
         // The owner served longest ago comes first, as with credit.
         let mut due: Vec<(u64, NodeId)> = state
@@ -218,6 +222,7 @@ impl Feed {
         if taken > 0 {
             state.turns += 1;
             state.own_turn = state.turns;
+            state.pacing.note_near_message();
         }
         state.balance();
     }
@@ -336,7 +341,8 @@ impl Feed {
         inbound.can_detach = far_end.version >= LEASES;
         let confirmations = Confirmations::default();
         let (scheduled, is_closing, owes_answer) = (u64::MAX, false, false);
-        let link = Link { far_end, inbound, signal, scheduled, confirmations, is_closing, owes_answer };
+        let link =
+            Link { far_end, inbound, distance: 0, signal, scheduled, confirmations, is_closing, owes_answer };
         state.links.insert(owner, link);
         self.links.store(state.links.len(), Ordering::Relaxed);
         state.balance();
@@ -367,6 +373,9 @@ impl Feed {
         if link.is_closing {
             link.refuse_arrived();
             return Ok(());
+        }
+        if link.distance == 0 {
+            state.pacing.note_near_message();
         }
         state.wake_free(u64::from(count));
         Ok(())
@@ -402,10 +411,15 @@ impl Feed {
     /// when to call again, in ms of node time.
     pub(super) fn take_asks(&self, now: u64, owner: NodeId) -> (Option<Vec<u8>>, Option<u64>) {
         let mut state = self.state.lock();
+        state.pacing.advance(now);
+        if state.balance_at.is_some_and(|at| at <= now) {
+            state.balance();
+        }
+        let balance_at = state.balance_at;
         let Some(link) = state.links.get_mut(&owner) else { return (None, None) };
         let lost = link.inbound.expire(now);
         let asks = link.inbound.has_asks().then(|| link.inbound.take_asks());
-        let next = link.inbound.next_deadline();
+        let next = link.inbound.next_deadline().into_iter().chain(balance_at).min();
         link.scheduled = next.unwrap_or(u64::MAX);
         if !lost.is_empty() {
             state.lose(&lost);
@@ -481,21 +495,7 @@ impl FeedState {
             surplus -= link.inbound.give_back(surplus);
         }
         let capacity = free.saturating_sub(self.arrived());
-        let highest = self.rank_owners();
-        let owners: Vec<Owner> = self
-            .links
-            .values()
-            .filter(|link| !link.is_closing)
-            .map(|link| Owner {
-                waiting: if link.inbound.priority < highest { 0 } else { link.inbound.waiting },
-                served: link.inbound.served,
-                held: link.inbound.grant.outstanding(),
-                turn: link.inbound.turn,
-            })
-            .collect();
-        let ready = self.consumers.iter().map(|client| client.ready.load(Ordering::Relaxed)).sum();
-        let own = (self.own_waits && !self.was_outranked).then_some(self.own_turn);
-        let shares = credit::divide(capacity, credit::chunk(ready), own, &owners);
+        let shares = self.shares(capacity);
         self.grant(capacity, &shares);
         self.wake_turned_away();
         self.links.values().filter(|link| link.inbound.has_asks()).for_each(|link| link.signal.wake());

@@ -109,6 +109,12 @@ impl Guests {
         self.all.range((channel, 0)..=(channel, u64::MAX)).map(|(_, guest)| (guest.node, guest.generation))
     }
 
+    pub(super) fn set_distances(&self, mut distance: impl FnMut(NodeId) -> Duration) {
+        for Guest { node, visit, .. } in self.all.values() {
+            visit.channel.set_far(&visit.client, !distance(*node).is_zero());
+        }
+    }
+
     /// End the links of nodes that are gone or have restarted. Their messages are delivered again.
     pub(super) fn expel(&self, view: &View) {
         for Guest { node, generation, visit, .. } in self.all.values() {
@@ -174,7 +180,10 @@ fn dismiss_surplus(guests: &[&mut Guest], view: &View, now: Instant) {
     let surplus = staying.saturating_sub(if is_source { FEW } else { 0 }).min(idle.len());
     if surplus > 0 && !channel.has_deliverable() {
         // The oldest go first, so that in the long run every node has its turn.
-        idle.sort_by_key(|guest| (Reverse(guest.visit.client.proximity()), guest.visit.client.id));
+        idle.sort_by_key(|guest| {
+            let client = &guest.visit.client;
+            (Reverse((client.is_far(), client.proximity())), client.id)
+        });
         idle.iter().take(surplus).for_each(|guest| guest.dismiss());
     }
 }

@@ -197,7 +197,8 @@ fn candidates<'v>(relays: &Relays, view: &'v View, channel: &Channel, seed: Node
         let linked = BTreeSet::from_iter(relays.guests.lock().nodes_of(channel.number()));
         nodes.retain(|member| !linked.contains(&(member.peer.id, member.peer.generation)));
         nodes.sort_by_cached_key(|it| {
-            (proximity(relays, it), it.peer.id != view.me(), rank(seed, it.peer.id))
+            let is_far = !relays.mesh.distance(it.peer.id).is_zero();
+            (is_far, proximity(relays, it), it.peer.id != view.me(), rank(seed, it.peer.id))
         });
     }
     nodes

@@ -2,7 +2,8 @@
 //!
 //! A consumer has a [`subscription`]. A [`feed`] is one channel with consumers here. It has a [`link`] to each node whose
 //! messages flow here, and [`reconcile`] decides which those are. [`inbound`] is what a link has brought, [`grant`] the credit that
-//! it has, [`credit`] how credit is divided, and [`keep_alive`] whether its connection still works.
+//! it has, [`credit`] how credit is divided, [`distance`] when a far owner gets less, and
+//! [`keep_alive`] whether its connection still works.
 //!
 //! At the other end of a link, the [`owner`] treats this node as one more consumer. [`inviter`] asks for more links while messages
 //! wait, and [`guests`] ends those that are idle. [`report`] is what is shown of all this.
@@ -12,6 +13,7 @@
 //! other nodes cause no links, so no message goes in circles. Nothing here is stored.
 
 mod credit;
+mod distance;
 mod feed;
 mod grant;
 mod guests;
@@ -210,6 +212,7 @@ impl Relays {
                 tick = began + TICK;
                 let busy = self.guests.lock().tend(&view, began, self.limits.max_links);
                 inviter.widen(&self, &view, busy);
+                self.follow_distances();
                 self.check_keep_alives(began);
                 self.forget_strangers(&view);
             }
@@ -229,6 +232,16 @@ impl Relays {
             }
         }
         self.feeds.lock().links().for_each(|(.., attempt)| attempt.stop.stop());
+    }
+
+    /// Tell the links in both directions how far their other ends are by now.
+    fn follow_distances(&self) {
+        let mut known = BTreeMap::new();
+        let mut distance = |node| *known.entry(node).or_insert_with(|| self.mesh.distance(node));
+        for (feed, key, attempt) in self.feeds.lock().links() {
+            feed.set_distance(key, distance(attempt.origin.at.id));
+        }
+        self.guests.lock().set_distances(distance);
     }
 
     /// Have a node invited to a channel once more if messages wait, because it has no link to it after all.

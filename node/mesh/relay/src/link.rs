@@ -107,6 +107,7 @@ pub(super) async fn run(
         Err(error) => return Ended::Lost(error),
     };
     feed.open(link, FarEnd { owner: origin.owner, tag, version: send.version() }, Arc::clone(&stop.signal));
+    feed.set_distance(link, relays.mesh.distance(origin.at.id));
     stood();
     // The next link has the same key only if it leads to the owner or its first replica. A node has none to itself as an owner,
     // and none to others if relaying is off.
@@ -178,6 +179,7 @@ async fn hear(
     stop: &Stop,
 ) -> io::Result<()> {
     loop {
+        feed.advance(relays.broker.clock().now());
         while let Some((tell, head)) = Tell::decode(&input).map_err(io::Error::other)? {
             let Tell::Messages { count, len } = tell else {
                 input.advance(head);

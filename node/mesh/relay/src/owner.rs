@@ -156,10 +156,12 @@ impl<'a> Host<'a> {
         let client = relays.broker.connect(address, open.host.clone(), relays.wall_now());
         client.stands_for("relay", &open.host, &open.region, &open.zone);
         client.locate(&relays.place, &open.region, &open.zone, true);
-        let round_trip = view.member(from).and_then(|member| member.rtt).unwrap_or_default();
+        let distance = relays.mesh.distance(from);
+        let round_trip = view.member(from).and_then(|member| member.rtt).unwrap_or(distance);
         client.set_patience(u32::try_from(millis(PATIENCE + 2 * round_trip)).unwrap_or(u32::MAX));
         match channel.subscribe(&client) {
             Ok(()) => {
+                channel.set_far(&client, !distance.is_zero());
                 let visit = Arc::new(Visit { topic, channel, client, is_dismissed: false.into() });
                 Some(Self { relays, visit, account: Mutex::default() })
             }

@@ -1,6 +1,6 @@
 //! What a channel tells other nodes of its messages: those that have a link to it, and those that should open one.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use bruit_delivery::client::Client;
 
@@ -25,6 +25,16 @@ impl Channel {
         let served = state.waiters.watch(client, waiting > 0, now);
         self.schedule(&mut state);
         (waiting + offered, served && offered == 0)
+    }
+
+    /// Say whether a client stands for a far node. All others are preferred to those, whatever their labels.
+    #[doc(hidden)]
+    pub fn set_far(&self, client: &Arc<Client>, is_far: bool) {
+        if client.is_far() != is_far {
+            let mut state = self.state.lock();
+            state.waiters.set_far(client, is_far);
+            self.ranked.store(state.waiters.is_ranked(), Relaxed);
+        }
     }
 
     /// Note that a client has no use for the messages that it was told of.

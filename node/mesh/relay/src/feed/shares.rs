@@ -1,0 +1,59 @@
+//! Finds each link's share of the capacity, by its backlog, its priority and its [distance](crate::distance).
+
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+
+use bruit_broker::millis;
+use bruit_gossip::NodeId;
+
+use super::{Feed, FeedState, Link};
+use crate::{credit::Owner, distance::Demand};
+
+impl Feed {
+    /// Say how far away the other end of a link is.
+    pub(crate) fn set_distance(&self, owner: NodeId, distance: Duration) {
+        if let Some(link) = self.state.lock().links.get_mut(&owner) {
+            link.distance = millis(distance);
+        }
+    }
+
+    /// Tell the time before handing in what a link has brought.
+    pub(crate) fn advance(&self, now: u64) {
+        self.state.lock().pacing.advance(now);
+    }
+}
+
+impl FeedState {
+    /// The shares of the links that are not closing.
+    pub(super) fn shares(&mut self, capacity: u64) -> Vec<u64> {
+        let highest = self.rank_owners();
+        let is_outranked = |link: &Link| link.inbound.waiting > 0 && link.inbound.priority < highest;
+        let open = || self.links.values().filter(|link| !link.is_closing);
+        let owners = Vec::from_iter(open().map(|link| Owner {
+            waiting: if is_outranked(link) { 0 } else { link.inbound.waiting },
+            served: link.inbound.served,
+            held: link.inbound.grant.outstanding(),
+            turn: link.inbound.turn,
+            distance: link.distance,
+        }));
+        let demand = Demand {
+            capacity,
+            ready: self.consumers.iter().map(|client| client.ready.load(Relaxed)).sum(),
+            own: (self.own_waits && !self.was_outranked).then_some(self.own_turn),
+            owners: &owners,
+            is_near_outranked: self.was_outranked
+                || open().any(|link| link.distance == 0 && is_outranked(link)),
+        };
+        let (shares, balance_at) = self.pacing.divide(demand);
+
+        // A feed has no task, so a link's timer serves. If that link ends, this runs again and picks another.
+        self.balance_at = balance_at;
+        if let Some(at) = balance_at
+            && let Some(link) = self.links.values_mut().find(|link| link.distance > 0)
+            && at < link.scheduled
+        {
+            link.scheduled = at;
+            link.signal.wake();
+        }
+        shares
+    }
+}
