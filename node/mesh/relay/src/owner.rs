@@ -273,16 +273,20 @@ impl<'a> Host<'a> {
                     return Poll::Ready(None);
                 }
                 let (count, state) = self.step(&mut frames);
+                // A confirmation goes ahead of messages, which may take long on a thin line.
+                let confirms = if count > 0 { self.account.lock().confirms.take() } else { None };
                 let mut tells = Vec::new();
                 self.priority(send.version())
                     .into_iter()
                     .chain(state)
                     .chain(self.notices(send.version()))
                     .for_each(|tell| tell.put(&mut tells));
-                if count > 0 || !tells.is_empty() { Poll::Ready(Some((count, tells))) } else { Poll::Pending }
+                let has_news = count > 0 || !tells.is_empty();
+                if has_news { Poll::Ready(Some((confirms, count, tells))) } else { Poll::Pending }
             });
-            let Some((count, tells)) = next.await else { return Ok(()) };
-            let mut chunks: Vec<Bytes> = Vec::with_capacity(frames.len() + 2);
+            let Some((confirms, count, tells)) = next.await else { return Ok(()) };
+            let mut chunks: Vec<Bytes> = Vec::with_capacity(frames.len() + 3);
+            chunks.extend(confirms.map(|serial| bytes_of(Tell::Confirmed { serial }).into()));
             if count > 0 {
                 if send.version() < SIDECAR {
                     let with_headers = frames.iter_mut().filter(|slice| nsq::has_headers(slice));

@@ -1,6 +1,6 @@
 //! One channel's consumer without a socket: the requests that wait for messages, and the leases that they got.
 //!
-//! Requests stand in line, and the first one takes messages for itself. Nothing is fetched ahead and nothing is passed from
+//! Requests stand in line, and the first one takes messages for itself. Nothing is taken ahead and nothing is passed from
 //! task to task, so a request can be dropped at any await without losing a message or counting an attempt.
 
 use std::{
@@ -57,6 +57,8 @@ pub(crate) struct PullConsumer {
 struct State {
     /// Messages that all requests together have room for.
     wanted: u64,
+    /// The same for requests that still wait for their acks.
+    expected: u64,
     last_used: Instant,
     /// Whether the consumer has left its channel, and must take nothing more.
     has_left: bool,
@@ -70,9 +72,15 @@ pub(crate) struct Request {
     taken: Vec<Leased>,
 }
 
+/// Room for a request that is about to join the line. Other nodes get credit for it.
+pub(crate) struct Room {
+    consumer: Arc<PullConsumer>,
+    messages: u64,
+}
+
 impl PullConsumer {
     pub(crate) fn new(issuer: Issuer, client: Arc<Client>, subscription: Subscription) -> Arc<Self> {
-        let state = Mutex::new(State { wanted: 0, last_used: Instant::now(), has_left: false });
+        let state = Mutex::new(State { wanted: 0, expected: 0, last_used: Instant::now(), has_left: false });
         Arc::new(Self {
             issuer,
             client,
@@ -95,6 +103,13 @@ impl PullConsumer {
         }
         state.wanted += pull.messages;
         Some(Request { consumer: Arc::clone(self), pull, taken: Vec::new() })
+    }
+
+    pub(crate) fn make_room(self: &Arc<Self>, messages: u64) -> Room {
+        let mut state = self.state.lock();
+        state.expected += messages;
+        self.look_again(&state);
+        Room { consumer: Arc::clone(self), messages }
     }
 
     /// Follow the channel until it is deleted or nobody uses the consumer any more, and then leave.
@@ -222,7 +237,7 @@ impl PullConsumer {
         if state.wanted > 0 {
             return self.changed.notify_one();
         }
-        self.client.ready.store(self.in_flight(), Relaxed);
+        self.client.ready.store((self.in_flight() + state.expected).min(LEASES_MAX), Relaxed);
         let nothing = Want {
             client: self.client.id,
             messages: 0,
@@ -242,7 +257,7 @@ impl PullConsumer {
             return Some(Vec::new());
         }
         let in_flight = self.in_flight();
-        self.client.ready.store((in_flight + state.wanted).min(LEASES_MAX), Relaxed);
+        self.client.ready.store((in_flight + state.wanted + state.expected).min(LEASES_MAX), Relaxed);
         let messages = pull.messages.min(LEASES_MAX.saturating_sub(in_flight));
         let want = Want {
             client: self.client.id,
@@ -355,6 +370,20 @@ impl Request {
             }
             until = Instant::now() + LOOK_EVERY;
         }
+    }
+}
+
+impl Room {
+    /// Give it up, without taking the credit back yet.
+    pub(crate) fn vacate(&mut self) {
+        self.consumer.state.lock().expected -= std::mem::take(&mut self.messages);
+    }
+}
+
+impl Drop for Room {
+    fn drop(&mut self) {
+        self.vacate();
+        self.consumer.look_again(&self.consumer.state.lock());
     }
 }
 

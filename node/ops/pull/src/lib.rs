@@ -11,6 +11,7 @@ mod answer;
 mod consumer;
 mod error_text;
 mod errors;
+mod overlap;
 mod receipt;
 
 use std::{
@@ -31,6 +32,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use self::consumer::{PullConsumer, Request};
+#[doc(hidden)]
+pub use self::overlap::HeadStart;
 pub use bruit_broker::Outcome;
 
 pub use self::{

@@ -7,7 +7,7 @@ use bruit_http::{
     query::Query,
     reply::{self, Answer, ApiError},
 };
-use bruit_pull::{Fate, Outcome, Pulls, Queue, Receipt, Settled, Via};
+use bruit_pull::{Fate, Outcome, Queue, Receipt, Settled, Via};
 use bruit_queues::Error;
 
 use crate::http::call::Call;
@@ -82,14 +82,7 @@ async fn settle(call: Call, outcome: Outcome) -> Answer {
     Ok(reply::json(&for_worker(&queue, &receipts, &fates)))
 }
 
-/// Finish the messages whose receipts a pull carries.
-pub(super) async fn finish(pulls: &Pulls, queue: &Queue, receipts: &[Receipt]) -> Result<Settled, ApiError> {
-    let answer = bruit_pull::Answer::new(queue, Via::Pull, Outcome::Finish);
-    let fates = pulls.answer(answer, receipts).await.whole().map_err(Error::from)?;
-    Ok(for_worker(queue, receipts, &fates))
-}
-
-fn for_worker(queue: &Queue, receipts: &[Receipt], fates: &[Fate]) -> Settled {
+pub(super) fn for_worker(queue: &Queue, receipts: &[Receipt], fates: &[Fate]) -> Settled {
     Settled { fates: Vec::new(), ..Settled::of(queue, receipts, fates) }
 }
 

@@ -1,6 +1,6 @@
 //! `/pull`: messages for workers that speak only HTTP. `leases` takes their answers.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, pin::pin, time::Duration};
 
 use bruit_access::places::Holder;
 use bruit_broker::millis;
@@ -10,7 +10,7 @@ use bruit_http::{
     reply::{self, Answer, ApiError},
     sidecar::{PUSHES, Terms},
 };
-use bruit_pull::{Leased, Pull, Queue, Settled};
+use bruit_pull::{HeadStart, Leased, Pull, Queue, Settled};
 use bruit_queues::Error;
 use bruit_queues::messages::message::{JSON_OVERHEAD, Message};
 use bruit_wire::nsq::MessageView;
@@ -61,13 +61,16 @@ pub(crate) async fn pull(call: Call) -> Answer {
     state.watch.callers.note_pull(&caller, &queue, &[]);
 
     // First these: under `order` or `concurrency`, the next message waits for them.
-    let mut acked = None;
+    let (mut acked, mut head_start) = (None, HeadStart::default());
     if let Some(receipts) = acks {
         let began = Instant::now();
-        acked = Some(leases::finish(&state.pulls, &queue, &receipts).await?);
+        let answered;
+        (answered, head_start) = state.pulls.finish_before_pull(&queue, &receipts, pull.messages).await;
+        acked = Some(leases::for_worker(&queue, &receipts, &answered.whole().map_err(Error::from)?));
         pull.wait = pull.wait.saturating_sub(began.elapsed());
     }
-    let leased = match state.front.queues.pull_for(&holder, &queue, pull).await {
+    let pulling = pin!(state.front.queues.pull_for(&holder, &queue, pull));
+    let leased = match head_start.pass_to(pulling).await {
         Err(error @ Error::TooManyPulls) => return Ok(reply::turned_away(error.into())),
         pulled => pulled?,
     };
