@@ -16,12 +16,15 @@ use tokio::{
 };
 
 use crate::{
+    bit_rate::BitRate,
     conduct::Manner,
     fault::{Detail, Fault, Kind, Target},
     ledger::{Id, Ledger},
+    line::{Direction, Lines},
     message::Message,
     plan::{Plan, topic_of},
     sidecars::Sidecars,
+    traffic::Meter,
 };
 
 pub(crate) struct Board {
@@ -31,6 +34,8 @@ pub(crate) struct Board {
     pub(crate) now: Mutex<Conditions>,
     pub(crate) ledger: Mutex<Ledger>,
     pub(crate) sidecars: Mutex<Sidecars>,
+    pub(crate) lines: Mutex<Lines>,
+    pub(crate) meter: Mutex<Meter>,
     changed: Notify,
 }
 
@@ -127,6 +132,8 @@ impl Board {
             now: Mutex::default(),
             ledger: ledger.into(),
             sidecars: Mutex::default(),
+            lines: Mutex::default(),
+            meter: Mutex::default(),
             changed: Notify::new(),
         }
     }
@@ -147,6 +154,26 @@ impl Board {
         // A clone is in the zone of its original.
         let nodes = self.plan.nodes.len();
         self.plan.latency(from % nodes, to % nodes) + delay.unwrap_or_default()
+    }
+
+    /// The lines that limit the packets from one node to another now.
+    pub(crate) fn path(&self, from: usize, to: usize) -> Vec<(Direction, BitRate)> {
+        let now = self.now.lock();
+        let rate = |node: usize| {
+            let throttled = now.delays_of(node).filter_map(|fault| fault.link_rate);
+            throttled.chain(self.plan.link_rate_of(node % self.plan.nodes.len())).min()
+        };
+        let ends = [(Direction::From(from), rate(from)), (Direction::To(to), rate(to))];
+        ends.into_iter()
+            .filter(|_| from != to)
+            .filter_map(|(direction, rate)| Some((direction, rate?)))
+            .collect()
+    }
+
+    /// How long the lines between two nodes hold up a packet that is sent now, unless they drop it.
+    pub(crate) fn try_send(&self, from: usize, to: usize, bytes: usize) -> Option<Duration> {
+        let path = self.path(from, to);
+        self.lines.lock().try_send(&path, bytes, Instant::now())
     }
 
     /// Whether the next datagram from a node is lost.

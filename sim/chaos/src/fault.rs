@@ -22,6 +22,7 @@ pub use self::{
     detail::{Access, Detail, Rate},
     kind::Kind,
 };
+use crate::bit_rate::BitRate;
 
 /// The channel that is the SQS queue of its topic.
 pub(crate) const SQS_CHANNEL: &str = "sqs";
@@ -105,6 +106,8 @@ pub struct Fault {
     pub(crate) then: Vec<Self>,
     /// How many of a hundred datagrams from its nodes are lost.
     pub(crate) losing: u8,
+    /// What it throttles the lines of its nodes to.
+    pub(crate) link_rate: Option<BitRate>,
     /// Whether it waits until the mesh says that the disks of its nodes can be lost.
     pub(crate) when_safe: bool,
     /// How long it lasts.
@@ -172,6 +175,7 @@ impl Fault {
             is_forced: false,
             then: Vec::new(),
             losing: 0,
+            link_rate: None,
             when_safe: false,
             lasts: Duration::ZERO,
             detail: Detail::Plain,
@@ -241,7 +245,7 @@ impl Fault {
     }
 
     /// The fault as the end of a sentence: "b loses power".
-    pub(crate) fn clause(&self) -> String {
+    pub(crate) fn clause(&self, is_of_region: bool) -> String {
         let what = match self.kind {
             Kind::Restart => "restarts",
             Kind::Kill => "is killed",
@@ -280,6 +284,7 @@ impl Fault {
             "all" => format!("every node {what}"),
             "consumers" | "producers" => format!("every {} {what}", self.name.trim_end_matches('s')),
             nodes if nodes.contains(',') => format!("each of {nodes} {what}"),
+            region if is_of_region => format!("region {region} {what}"),
             zone if self.nodes().len() > 1 => format!("zone {zone} {what}"),
             name => format!("{name} {what}"),
         }
@@ -400,6 +405,9 @@ impl fmt::Display for Fault {
         if !self.by.is_zero() {
             let sign = if self.is_backwards { "-" } else { "" };
             write!(f, " by {sign}{}", show_duration(self.by))?;
+        }
+        if let Some(rate) = self.link_rate {
+            write!(f, " to {rate}")?;
         }
         if self.losing > 0 {
             write!(f, " losing {}%", self.losing)?;

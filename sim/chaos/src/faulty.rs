@@ -26,6 +26,7 @@ use crate::{
     application,
     board::Board,
     fault::Kind,
+    line::UDP_HEADERS,
     link::{self, arrival},
 };
 
@@ -157,6 +158,16 @@ struct Socket {
 type Datagram = (Instant, Vec<u8>);
 
 impl Socket {
+    fn count(&self, to: usize, bytes: u64, is_quic: bool) {
+        let (pair, mut meter) = ([self.node, to], self.board.meter.lock());
+        let has_trunk = pair.iter().all(|node| self.board.plan.config_of(*node).mesh.tcp);
+        if is_quic && !has_trunk {
+            meter.of(pair).messages += bytes;
+        } else {
+            meter.of(pair).other += bytes;
+        }
+    }
+
     fn path_to(&self, destination: SocketAddr) -> mpsc::Sender<Datagram> {
         let ((path, mut travelling), socket) =
             (mpsc::channel::<Datagram>(TRAVELLING_MAX), Arc::clone(&self.inner));
@@ -184,11 +195,17 @@ impl AsyncUdpSocket for Socket {
         let port = transmit.destination.port();
         let to = now.udp_ports.get(&port).copied().filter(|to| !now.cuts_quic(self.node, *to, port));
         let Some(to) = to.filter(|to| now.connects(self.node, *to)) else { return Ok(()) };
+        let is_quic = now.last_gossip.get(&to).is_some_and(|gossip| gossip.port() != port);
         drop(now);
         if self.board.loses_datagram(self.node) {
             return Ok(());
         }
-        let transit = self.board.transit(self.node, to);
+
+        let bytes = transmit.contents.len() + UDP_HEADERS;
+        let Some(queued) = self.board.try_send(self.node, to, bytes) else { return Ok(()) };
+        self.count(to, bytes as u64, is_quic);
+
+        let transit = queued + self.board.transit(self.node, to);
         if transit.is_zero() {
             return self.inner.try_send(transmit);
         }

@@ -61,18 +61,21 @@ pub(crate) fn report(plan: &Plan, seed: u64, ledger: &Ledger, now: u64, done: &s
     report.judge_conduct(&run);
     report.judge_work(&run, done);
     report.judge_figures(plan);
-    report.verdict = verdict(&report, ledger);
+    report.verdict = verdict(plan, &report, ledger);
     report
 }
 
-fn verdict(report: &Report, ledger: &Ledger) -> String {
+fn verdict(plan: &Plan, report: &Report, ledger: &Ledger) -> String {
     let outcome = match (report.counts_losses(), report.not_counted.is_empty()) {
         (true, true) => "Nothing is lost",
         (true, false) => "Some channels are not counted, and the others lose nothing",
         (false, _) => "Losses are not counted, and all else goes as expected",
     };
     match ledger.faults.values().map(|(fault, _)| fault).max_by_key(|fault| fault.lasts) {
-        Some(longest) if ledger.faults.len() <= 3 => format!("{outcome} when {}.", longest.clause()),
+        Some(longest) if ledger.faults.len() <= 3 => {
+            let is_of_region = longest.nodes().iter().any(|node| plan.is_in_region(*node, &longest.name));
+            format!("{outcome} when {}.", longest.clause(is_of_region))
+        }
         Some(_) => format!("{outcome} through {} faults.", ledger.faults.len()),
         None => format!("{outcome} while nothing fails."),
     }

@@ -5,6 +5,7 @@
 //! [`board`], the run's shared state. Each node's [`faulty`] disk and network and its [`process`] consult the board, as do
 //! the [`link`]s between nodes, and the
 //! [`fault_proxy`], a proxy between the clients and a node. [`load`] runs the producers and consumers that the plan asks for.
+//! Packets between nodes wait for their hosts' [`line`](mod@line)s, and count as [`traffic`].
 //!
 //! The fault proxy's [`tap`] or [`http_tap`] decodes the traffic, also that of [`sqs`] and to an [`application`], and records each message's fate in the [`ledger`], and the [`observer`]
 //! adds what the nodes report. [`loss`] decides for each message whether it is lost, given the
@@ -23,6 +24,7 @@ mod application;
 mod attempts;
 mod audit;
 mod binary;
+mod bit_rate;
 mod board;
 mod conduct;
 mod damage;
@@ -44,6 +46,7 @@ mod judge;
 mod leased;
 mod ledger;
 mod leftovers;
+mod line;
 mod link;
 mod load;
 pub mod loss;
@@ -71,6 +74,7 @@ mod sqs;
 mod sqs_client;
 mod story;
 mod tap;
+mod traffic;
 mod waits;
 
 // Releases have offered it by this name.

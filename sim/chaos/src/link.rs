@@ -11,7 +11,10 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use crate::board::Board;
+use crate::{
+    board::Board,
+    line::{self, STANDING_QUEUE},
+};
 
 /// The bytes that a pipe buffers, and that are moved at once.
 pub(crate) const CHUNK: usize = 64 * 1024;
@@ -70,9 +73,7 @@ async fn carry(
         loop {
             chunk.clear();
             let read = reader.read_buf(&mut chunk).await.unwrap_or(0);
-            if sender.send((Instant::now() + board.transit(from, to), chunk.clone())).await.is_err()
-                || read == 0
-            {
+            if transmit(board, [from, to], &chunk, &sender).await.is_none() || read == 0 {
                 return;
             }
         }
@@ -86,6 +87,7 @@ async fn carry(
             board.until(|now| now.connects(from, to) && (has_room || now.connects(to, from))).await;
             let is_acknowledged = board.now.lock().connects(to, from);
             unacknowledged = if is_acknowledged { 0 } else { unacknowledged + chunk.len() };
+            acknowledge(board, [from, to], chunk.len());
             if writer.write_all(&chunk).await.is_err() {
                 return;
             }
@@ -94,6 +96,41 @@ async fn carry(
         let _ = writer.shutdown().await;
     };
     join!(send, receive);
+}
+
+/// Put bytes on their way, as fast as the lines of both hosts take them. `None` if nobody receives them any more.
+async fn transmit(
+    board: &Board,
+    [from, to]: [usize; 2],
+    mut bytes: &[u8],
+    travelling: &mpsc::Sender<(Instant, Vec<u8>)>,
+) -> Option<()> {
+    loop {
+        // What a partition holds back has yet to pass the line afterwards.
+        if !board.path(from, to).is_empty() {
+            board.until(|now| now.connects(from, to)).await;
+        }
+
+        let (path, now) = (board.path(from, to), Instant::now());
+        let (turn, rest) = bytes.split_at(line::turn(&path).unwrap_or(usize::MAX).min(bytes.len()));
+        let queued = board.lines.lock().send(&path, line::segment_bytes(turn.len()), now);
+        travelling.send((now + queued + board.transit(from, to), turn.to_vec())).await.ok()?;
+        arrival(now + queued.saturating_sub(STANDING_QUEUE)).await;
+
+        if rest.is_empty() {
+            return Some(());
+        }
+        bytes = rest;
+    }
+}
+
+/// Count a `payload` that has arrived, and send its ACKs. Nothing waits for them, but they take their share of the lines.
+fn acknowledge(board: &Board, [from, to]: [usize; 2], payload: usize) {
+    board.meter.lock().of([from, to]).messages += line::segment_bytes(payload) as u64;
+    let acks = line::ack_bytes(payload);
+    if board.try_send(to, from, acks).is_some() {
+        board.meter.lock().of([to, from]).messages += acks as u64;
+    }
 }
 
 /// Wait until `due`. A timer would take up to a millisecond even if that has passed.
@@ -111,6 +148,21 @@ mod tests {
 
     use super::*;
     use crate::plan::{Mode, Plan};
+
+    #[tokio::test(start_paused = true)]
+    async fn the_streams_of_a_host_share_each_direction_of_its_line() {
+        let plan = Plan::parse("hosts.n1.link_rate = '2Mbit/s'", "plan".as_ref(), Mode::Test).unwrap();
+        let board = Board::new(plan, bruit_env::real::env(Handle::current(), Handle::current()));
+        let (bytes, began) = (vec![0; 2_414_000], Instant::now());
+        let seconds = async |pair| {
+            carry(&board, pair, &bytes[..], tokio::io::sink()).await;
+            began.elapsed().as_secs()
+        };
+        assert_eq!(
+            join!(seconds([0, 1]), seconds([0, 2]), seconds([1, 0]), seconds([1, 2])),
+            (20, 20, 10, 0)
+        );
+    }
 
     #[tokio::test(start_paused = true)]
     async fn faults_hold_back_the_bytes_and_the_end_of_a_stream() {

@@ -239,7 +239,9 @@ pub(crate) async fn consume<F: Future<Output = ()>>(
     nearest.sort_by_key(|node| !consumer.preferred.contains(node));
     let zone = &board.plan.nodes[nearest[0]].1;
     let stops = |fault: &Fault| match fault.kind {
-        Kind::PowerOff | Kind::Destroy => fault.name == *zone || fault.name == "all",
+        Kind::PowerOff | Kind::Destroy => {
+            fault.name == *zone || fault.name == "all" || board.plan.is_in_region(nearest[0], &fault.name)
+        }
         kind => kind.stops() && fault.hits_consumers_of(&consumer.queue),
     };
     loop {

@@ -54,6 +54,7 @@ use crate::{
     reading,
     report::Report,
     sqs_client, story,
+    traffic::Meter,
 };
 
 /// How long a node may take to start for the first time.
@@ -144,6 +145,7 @@ impl Nemesis {
     pub async fn run(&self, program: Option<&Program>, cut_short: &Exiting, tell: fn(&str)) -> Result<()> {
         let (board, plan, began) = (&self.board, &self.board.plan, Instant::now());
         board.ledger.lock().began = Some(board.env.wall_ms());
+        *board.meter.lock() = Meter::default();
         board.spawn(Observer::new(board).watch());
         if plan.is_inspected {
             board.spawn(Observer::new(board).consult());
@@ -219,6 +221,7 @@ impl Nemesis {
     pub fn report(&self, done: &str, ended_early: bool) -> Report {
         let (plan, now) = (&self.board.plan, self.board.clock());
         let mut report = judge::report(plan, self.seed, &self.board.ledger.lock(), now, done);
+        report.traffic = self.board.meter.lock().report(plan);
         report.notes.extend(self.notes.lock().iter().cloned());
         report.judge_audit(plan, &self.board.ledger.lock(), self.violations.lock().clone());
         if ended_early && !plan.producers.is_empty() {
@@ -312,6 +315,17 @@ impl Nemesis {
     /// The plan has no such node.
     pub fn client(&self, client: &str, node: &str) -> io::Result<bruit_client::Builder> {
         Ok(FaultProxy::client(&self.board, self.position_of(node)?, client))
+    }
+
+    /// The bytes that some nodes have sent to others so far. `None` unless both names stand for nodes.
+    #[doc(hidden)]
+    pub fn bytes_sent(&self, from: &str, to: &str) -> Option<u64> {
+        let (plan, meter) = (&self.board.plan, self.board.meter.lock());
+        let [senders, receivers] = [from, to].map(|name| plan.nodes_called(name));
+        let meant =
+            meter.totals(plan).filter(|([from, to], _)| senders.contains(from) && receivers.contains(to));
+        let bytes = meant.map(|(_, bytes)| bytes).sum();
+        (!senders.is_empty() && !receivers.is_empty()).then_some(bytes)
     }
 
     fn position_of(&self, node: &str) -> io::Result<usize> {

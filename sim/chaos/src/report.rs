@@ -8,6 +8,7 @@ use crate::{
     excuse::Tally,
     figure::Figure,
     ledger::{Event, Outage, Repeat},
+    traffic::Traffic,
 };
 
 /// The outcome of a run. Times are milliseconds since the plan began.
@@ -43,6 +44,7 @@ pub struct Report {
     /// The longest time for which a channel was still behind after a fault had ended.
     pub caught_up_ms: u64,
     pub(crate) fullest_disk: Option<Disk>,
+    pub(crate) traffic: Option<Traffic>,
     /// By `topic/channel`.
     pub channels: BTreeMap<String, ChannelReport>,
     /// The worst figures that pass.

@@ -166,6 +166,18 @@ impl Mesh {
         self.0.nemesis.report("", false)
     }
 
+    /// The bytes of the IP packets that have gone from some nodes to others since the plan began. Each name is that of a node, a
+    /// zone or a region, or `all`. The traffic of clients is not counted.
+    ///
+    /// # Panics
+    /// The plan has no such name.
+    pub fn bytes_sent(&self, from: &str, to: &str) -> u64 {
+        let bytes = self.0.nemesis.bytes_sent(from, to);
+        bytes.unwrap_or_else(|| {
+            panic!("{from:?} and {to:?} must each be a node, a zone or a region of the plan")
+        })
+    }
+
     /// The names that the test uses. They outlive the run.
     pub(crate) fn names(&self) -> Rc<RefCell<Names>> {
         Rc::clone(&self.0.names)

@@ -27,7 +27,7 @@ pub(super) fn judge(schedule: &Schedule<'_>, found: &mut Violations) {
 /// In a whole mesh, changing a filter brings back nothing that was finished. No wrong clock excuses that.
 fn repeats(schedule: &Schedule<'_>, queue: &str, found: &mut Violations) {
     let is_of_filter = |it: &&Operation| it.policies.iter().any(|policy| plain_key(&policy.key) == "only");
-    let transit_ms = TRANSIT_MS + 2 * schedule.plan.distance.as_millis() as u64;
+    let transit_ms = TRANSIT_MS + 2 * schedule.plan.farthest().as_millis() as u64;
     let lease_ms = schedule.shortest_lease_ms(queue);
 
     for change in schedule.ledger.operations.iter().filter(|it| it.is_about(queue)).filter(is_of_filter) {

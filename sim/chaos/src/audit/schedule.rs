@@ -290,6 +290,6 @@ impl<'a> Schedule<'a> {
     }
 
     fn is_quick(&self) -> bool {
-        (self.plan.sync + self.plan.distance).as_millis() < SLOW_MS
+        (self.plan.sync + self.plan.farthest()).as_millis() < SLOW_MS
     }
 }

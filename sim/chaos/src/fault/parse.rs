@@ -11,6 +11,7 @@ use super::{
     Aim, Api, Beyond, Detail, Fault, Kind, Queue, Rate, SQS_CHANNEL, Side, Target, Variant, policies, time,
     unknown, verbs,
 };
+use crate::bit_rate::BitRate;
 
 /// The words with which a clause begins.
 const CLAUSES: [&str; 11] =
@@ -88,6 +89,11 @@ impl Fault {
             return Err(format!("{verb} does not apply to {name}"));
         }
 
+        let is_throttle = variant == Some(Variant::Throttle);
+        if is_throttle && !matches!(target, Target::Nodes(_) | Target::AnyNode) {
+            return Err(format!("{verb} does not apply to {name}: only nodes have a line"));
+        }
+
         let mut fault = Self { variant, ..Self::new(at, kind, name, target) };
         fault.lasts = if kind.is_brief() { Duration::ZERO } else { left };
         if kind == Kind::Partition && scope.names.get("all") == Some(&fault.target) {
@@ -103,8 +109,11 @@ impl Fault {
         if kind == Kind::Expire && fault.after.as_millis() == 0 {
             return Err(format!("say at what age, such as \"{verb} {name} after 1h\""));
         }
+        if is_throttle && fault.link_rate.is_none() {
+            return Err(format!("say to what rate, such as \"{verb} {name} to 2Mbit/s\""));
+        }
         let is_weather = fault.losing > 0 || matches!(fault.detail, Detail::Datagrams { .. });
-        if kind.takes_by() && fault.by.is_zero() && !is_weather {
+        if kind.takes_by() && fault.by.is_zero() && !is_weather && !is_throttle {
             let example = if kind == Kind::Clock { "-9s" } else { "80ms" };
             return Err(format!("say by how much, such as \"{verb} {name} by {example}\""));
         }
@@ -132,9 +141,12 @@ impl Fault {
     fn take_clause(&mut self, word: &str, value: &str, scope: &Scope<'_>) -> Result<bool, String> {
         let is_of_nodes = matches!(self.target, Target::Nodes(_) | Target::AnyNode);
         let is_declaration = self.variant == Some(Variant::Declare);
+        let is_throttle = self.variant == Some(Variant::Throttle);
         match (word, value) {
             (_, "") => return Ok(false),
             ("for", lasts) if self.kind.takes_for() => self.lasts = time(lasts)?,
+            ("to", rate) if is_throttle => self.link_rate = Some(BitRate::parse(rate)?),
+            ("by" | "losing" | "with", _) if is_throttle => return Ok(false),
             ("as", "new") if is_declaration && self.name.contains('/') => self.kind = Kind::Create,
             ("by", "force") if is_declaration => self.is_forced = true,
             ("by", by) if self.kind == Kind::Clock => {
@@ -282,6 +294,7 @@ mod tests {
             "1s declare t/c with backoff=1s 10m and lease=5s then set t with dedupe=5m by body then promote t",
             "1s add n2,n3 from n1",
             "1s delay all losing 5% for 3s",
+            "1s throttle n1,n2 to 2Mbit/s for 3s",
         ] {
             assert_eq!(read(line).unwrap().faults[0].line(), line);
         }

@@ -10,12 +10,14 @@ pub(crate) enum Variant {
     Declare,
     Set,
     Promote,
+    Throttle,
 }
 
-const VARIANTS: [(&str, Kind, Variant); 3] = [
+const VARIANTS: [(&str, Kind, Variant); 4] = [
     ("declare", Kind::Import, Variant::Declare),
     ("set", Kind::Import, Variant::Set),
     ("promote", Kind::Import, Variant::Promote),
+    ("throttle", Kind::Delay, Variant::Throttle),
 ];
 
 /// Every verb of a plan's faults.
@@ -31,6 +33,7 @@ impl Variant {
             Self::Declare => "is declared",
             Self::Set => "gets another policy",
             Self::Promote => "has its scheduled messages promoted",
+            Self::Throttle => "has a thin line",
         }
     }
 
@@ -39,6 +42,7 @@ impl Variant {
         match self {
             Self::Declare | Self::Set => "The new policy also applies to messages that are waiting.",
             Self::Promote => "Scheduled messages and retries come early.",
+            Self::Throttle => "OK is late, and so are the messages of other nodes. Allow 5 s for a publish.",
         }
     }
 }

@@ -3,6 +3,7 @@
 mod changes;
 mod features;
 mod keys;
+mod network;
 mod nodes;
 mod push;
 mod rate;
@@ -26,8 +27,7 @@ use crate::{
 };
 
 /// The keys that a plan has besides `topics` and `policies`, separated by spaces.
-pub const KEYS: &str =
-    "length settle seed faults expect audit nodes hosts settings producers consumers readers";
+pub const KEYS: &str = "length settle seed faults expect audit nodes regions round_trips hosts settings producers consumers readers";
 
 /// A checked plan.
 #[derive(Debug, Clone, Default)]
@@ -54,6 +54,7 @@ pub struct Plan {
     /// How long a sync takes, and a packet from one zone to another.
     pub(crate) sync: Duration,
     pub(crate) distance: Duration,
+    network: network::Network,
     pub(crate) mode: Mode,
     /// Whether the mesh itself is checked, and not only what clients get.
     pub(crate) is_audited: bool,
@@ -319,12 +320,6 @@ impl Plan {
     pub(crate) fn most_copies(&self) -> usize {
         let policies = self.policies.iter().filter(|policy| policy.key == "copies");
         policies.filter_map(|policy| policy.value.parse().ok()).max().unwrap_or(0)
-    }
-
-    /// How long a packet takes between two nodes. Simulated time passes in milliseconds.
-    pub(crate) fn latency(&self, from: usize, to: usize) -> Duration {
-        let least = Duration::from_millis(self.is_simulated().into());
-        if self.nodes[from].1 == self.nodes[to].1 { least } else { self.distance.max(least) }
     }
 
     /// The nodes in the order in which the client with this `number` tries them. Clients are dealt to the zones in

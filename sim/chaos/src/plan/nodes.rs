@@ -31,6 +31,7 @@ impl Plan {
         self.nodes.iter().cloned().enumerate().map(|(node, (hostname, topology_zone))| Config {
             hostname,
             topology_zone,
+            topology_region: self.region_of(node).to_owned(),
             ..self.config_of(node).clone()
         })
     }

@@ -1,6 +1,7 @@
 //! Reads a plan's file, and finds all that is wrong with it.
 
 mod faults;
+mod network;
 mod own;
 
 use std::{collections::BTreeMap, ops::RangeInclusive, path::Path, time::Duration};
@@ -103,10 +104,13 @@ impl<'a> Reader<'a> {
         self.plan.seed = self.field(&top, "seed", number(0..=u64::MAX));
         (self.plan.is_audited, self.plan.is_inspected) = self.field(&top, "audit", audit).unwrap_or_default();
         self.nodes(part("nodes"));
+        self.regions(part("regions"));
+        self.round_trips(part("round_trips"));
         self.hosts(part("hosts"));
         self.own_hosts(part("hosts"));
         self.settings(part("settings"));
         self.own_settings(part("settings"));
+        self.check_network(&top);
         // Some policies are about the beginning of a channel, so they come first.
         self.policies(part("policies"));
         let topics = self.table(part("topics"), "");
@@ -184,7 +188,8 @@ impl<'a> Reader<'a> {
     }
 
     fn hosts(&mut self, table: Option<&'a Value<'a>>) {
-        let table = self.shared(table, "disk sync distance");
+        let table = self.shared(table, "disk sync distance link_rate");
+        self.link_rate(&table, 0..self.plan.nodes.len());
         let size = |text: &str| parse_size(text).map_err(|_| "write a size, such as 20GiB".to_owned());
         let brief = |text: &str| {
             let time = time(text).ok().filter(|time| *time <= Duration::from_secs(1));

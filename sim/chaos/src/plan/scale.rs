@@ -1,8 +1,9 @@
 //! How a simulation scales a large plan down, and what it still costs.
 //!
 //! Many messages are *bundled*: one simulated message stands for several, and a consumer takes that many times as long
-//! over it. That blurs waits. Many bytes are better *thinned*: bodies and disks shrink alike, which changes no time,
-//! because bandwidth is not simulated.
+//! over it. That blurs waits. Many bytes are better *thinned*: bodies and disks shrink alike, which changes no time.
+//!
+//! A plan with link rates is not scaled: its messages share their lines with gossip, which does not shrink.
 
 use std::time::Duration;
 
@@ -23,9 +24,7 @@ impl Plan {
     /// How many messages one simulated message stands for.
     pub fn bundle(&self) -> u64 {
         // Such a policy would count bundles.
-        if self.mode != Mode::Simulation
-            || self.policies.iter().any(|it| ["max-depth", "quota"].contains(&&*it.key))
-        {
+        if !self.may_scale() || self.policies.iter().any(|it| ["max-depth", "quota"].contains(&&*it.key)) {
             return 1;
         }
         let for_bytes = self.excess_bytes().div_ceil(self.thinning_max());
@@ -48,6 +47,10 @@ impl Plan {
         self.bundle() * self.thinning()
     }
 
+    fn may_scale(&self) -> bool {
+        self.mode == Mode::Simulation && !self.has_link_rates()
+    }
+
     /// How many times more bytes the plan publishes than a simulation should.
     fn excess_bytes(&self) -> u64 {
         let bytes = self.producers.iter().map(|it| self.messages_of(it).saturating_mul(it.size as u64));
@@ -59,7 +62,7 @@ impl Plan {
         let each = self.producers.iter().map(|it| {
             // Bodies from a file stay whole, and so do those that the nodes have to refuse.
             let is_padding = it.bodies.is_empty() && it.size <= self.config.limits.max_msg_size;
-            if is_padding && self.mode == Mode::Simulation { it.size / THINNEST } else { 1 }
+            if is_padding && self.may_scale() { it.size / THINNEST } else { 1 }
         });
         each.min().unwrap_or(1).max(1) as u64
     }

@@ -103,6 +103,7 @@ impl Report {
     fn remarks(&self) -> Vec<String> {
         let mut remarks = self.notes.clone();
         remarks.extend(self.disk());
+        remarks.extend(self.traffic());
         remarks.extend(self.outcome());
         remarks
     }
@@ -118,6 +119,13 @@ impl Report {
         }
         lines.extend(self.failures().into_iter().map(|(_, finding)| finding));
         lines
+    }
+
+    /// The bytes between zones and regions, also those of the other plan.
+    fn traffic(&self) -> Vec<String> {
+        let sentence = |report: &Self| report.traffic.as_ref()?.sentence();
+        let other = self.compared.as_deref().and_then(|it| Some(format!("{}: {}", it.plan, sentence(it)?)));
+        sentence(self).into_iter().chain(other).collect()
     }
 
     fn disk(&self) -> Option<String> {
@@ -253,6 +261,7 @@ impl Report {
             "figures": figures,
             "waits": Vec::from_iter(self.channels.values().map(|it| Figure::LongestWait.show(it.longest_wait_ms))),
             "disk": self.disk(),
+            "traffic": self.traffic(),
             "length": Figure::CaughtUp.show(self.length_ms),
             "seed": self.seed.to_string(),
             "version": env!("CARGO_PKG_VERSION"),

@@ -102,7 +102,7 @@ function trust () {
   if (!report.simulated) return '<p><b>Measured:</b> these were real nodes on one machine. The seed repeats the faults, and the figures vary.</p>'
   return `<p><b>To the second:</b> when nodes notice, take over and come back. The simulation runs the same program as your hosts.</p>
     <p><b>As good as the plan:</b> what waits, and for how long. It follows from the rates and times in ${file(report.plan)}.</p>
-    <p><b>Not simulated:</b> CPU, bandwidth, and anything quicker than 5 ms.
+    <p><b>Not simulated:</b> CPU, the bandwidth of clients, and anything quicker than 5 ms.
     ${report.bundle > 1 ? `One simulated message stands for ${report.bundle}.` : ''}</p>`
 }
 
@@ -122,7 +122,8 @@ function write () {
     axis: each(ticks, (ms) => `<span style="left:${share(ms)}%">${clock(ms)}</span>`),
     events: each(report.events, (it) => `<li><button value="${it.at_ms}"><time>${clock(it.at_ms)}</time><span>${says(it.text)}</span></button></li>`),
     channels: `<table><tr><th>Channel<th>Finished<th>Repeated<th>Longest wait${each(Object.entries(report.channels), row)}</table>
-      ${data.disk ? `<p class="foot">${safe(data.disk)}</p>` : ''}`,
+      ${data.disk ? `<p class="foot">${safe(data.disk)}</p>` : ''}
+      ${each(data.traffic, (line) => `<p class="foot">${safe(line)}</p>`)}`,
     trust: trust(),
     footer: `<span>The same run again: <code>bruit ${report.simulated ? 'simulate' : 'dev --chaos'} ${safe(report.plan)}
       --seed ${data.seed}</code></span><span>bruit ${data.version}</span>`

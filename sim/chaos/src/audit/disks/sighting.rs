@@ -193,14 +193,15 @@ impl Sighting<'_> {
         let schedule = self.schedule;
         let zone = |node: usize| &schedule.plan.nodes[node].1;
         let [first, _, ..] = self.holders[..] else { return None };
-        let is_elsewhere = |node: usize| zone(node) != zone(first);
+        let is_near = |node: usize| schedule.plan.region_of(node) == schedule.plan.region_of(first);
+        let is_elsewhere = |node: usize| zone(node) != zone(first) || !is_near(node);
         if self.holders.iter().copied().any(is_elsewhere) || !self.nodes().any(is_elsewhere) {
             return None;
         }
         let period = before(self.now, REPAIR_MS);
         let excuse = first_excuse! {
             self.now < REPAIR_MS || !schedule.is_steady(&period) => RecentFault,
-            !schedule.candidates(first, &period).any(is_elsewhere) => NoCandidate,
+            !schedule.candidates(first, &period).any(|node| is_near(node) && is_elsewhere(node)) => NoCandidate,
             !self.holders.iter().all(|node| schedule.is_well(*node, &period)) => NodeUnwell,
         };
         Some(Suspicion::new(excuse, || {

@@ -1,6 +1,6 @@
 //! Reads a plan's `faults`, and checks that they go together.
 
-use super::{FAULTS_MAX, Reader, Value};
+use super::{FAULTS_MAX, Reader, Value, network::OTHER_BINARY};
 use crate::{
     fault::{Fault, Kind, Scope, Target},
     plan::{Intensity, Mode},
@@ -65,6 +65,9 @@ impl<'a> Reader<'a> {
             return Err(
                 "only the plan's own [producers] can be stopped, and your program as `program`".to_owned()
             );
+        }
+        if fault.link_rate.is_some() && plan.binaries().next().is_some() {
+            return Err(OTHER_BINARY.to_owned());
         }
         if let Some(node) = plan.binaries().find(|node| needs_this_binary(&fault, *node, plan.nodes.len())) {
             let name = &plan.nodes[node].0;

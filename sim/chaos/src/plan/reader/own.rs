@@ -1,4 +1,4 @@
-//! Reads `[settings.NAME]` and `[hosts.NAME]`, which apply to one zone or one node.
+//! Reads `[settings.NAME]` and `[hosts.NAME]`, which apply to one region, zone or node.
 
 use std::{cmp::Reverse, collections::BTreeMap, path};
 
@@ -35,7 +35,8 @@ impl<'a> Reader<'a> {
             Ok(Binary { path, variables: Vec::new() })
         };
         for (nodes, value) in self.sections(part) {
-            let table = self.table(Some(value), "disk binary");
+            let table = self.table(Some(value), "disk binary link_rate");
+            self.link_rate(&table, nodes.iter().copied());
             let (disk, binary) = (self.field(&table, "disk", size), self.field(&table, "binary", binary));
             for node in nodes {
                 let own = self.plan.own.entry(node).or_default();
@@ -92,7 +93,7 @@ impl<'a> Reader<'a> {
         table.iter().map(|(name, value)| (name.replace('-', "_"), self.text_of(value))).collect()
     }
 
-    /// The tables within a part, each with its nodes. Those of zones come before those of their nodes.
+    /// The tables within a part, each with its nodes. Regions come before their zones, and those before their nodes.
     fn sections(&mut self, part: Option<&'a Value<'a>>) -> Vec<(Vec<usize>, &'a Value<'a>)> {
         let mut tables = self.table(part.filter(|part| part.get_ref().is_table()), "");
         tables.retain(|_, value| value.get_ref().is_table());
@@ -100,7 +101,9 @@ impl<'a> Reader<'a> {
         for (name, value) in tables {
             if let Some(Target::Nodes(nodes)) = self.names.get(name) {
                 let is_node = self.plan.nodes.iter().any(|(node, _)| node == name);
-                sections.push(((is_node, Reverse(nodes.len())), nodes.clone(), value));
+                let is_zone = self.plan.nodes.iter().any(|(_, zone)| zone == name);
+                let is_region = !is_zone && nodes.iter().any(|node| self.plan.is_in_region(*node, name));
+                sections.push(((is_node, Reverse(nodes.len()), !is_region), nodes.clone(), value));
             } else {
                 let known = self.names.iter().filter(|(_, target)| matches!(target, Target::Nodes(_)));
                 self.complain(value, unknown("node or zone", name, known.map(|(name, _)| name.as_str())));

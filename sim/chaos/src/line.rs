@@ -1,0 +1,93 @@
+//! The lines of hosts. Each direction of a line has one queue for all TCP and UDP traffic with other nodes. Pure.
+//!
+//! A datagram that finds the queue full is lost. A stream loses nothing: like TCP once it has found the rate, it keeps the queue
+//! mostly full, and takes turns with other streams.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use tokio::time::Instant;
+
+use crate::bit_rate::BitRate;
+
+/// How much a line queues.
+pub(crate) const QUEUE: Duration = Duration::from_millis(200);
+/// A stream sends more once its last bytes have no longer than this to wait.
+pub(crate) const STANDING_QUEUE: Duration = Duration::from_millis(150);
+/// How long a stream has the line at a time.
+const TURN: Duration = Duration::from_millis(10);
+
+/// The headers of IPv4 with those of UDP, and of TCP with timestamps.
+pub(crate) const UDP_HEADERS: usize = 28;
+const TCP_HEADERS: usize = 52;
+/// The payload of a TCP segment on an Ethernet.
+const SEGMENT: usize = 1500 - TCP_HEADERS;
+
+/// One direction of the line of the node at a position.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Direction {
+    From(usize),
+    To(usize),
+}
+
+/// The lines between two nodes that have a rate, the sender's first.
+pub(crate) type Path = [(Direction, BitRate)];
+
+/// When each queue will be empty.
+#[derive(Default)]
+pub(crate) struct Lines(BTreeMap<Direction, Instant>);
+
+impl Lines {
+    /// Queue bytes of a stream, and return how long they take to pass.
+    pub(crate) fn send(&mut self, path: &Path, bytes: usize, now: Instant) -> Duration {
+        let mut passed = now;
+        for (direction, rate) in path {
+            let empty = self.0.entry(*direction).or_insert(now);
+            *empty = now.max(*empty) + rate.time_for(bytes);
+            passed = passed.max(*empty);
+        }
+        // Timers round up, which would add a millisecond on the fastest line.
+        Duration::from_millis((passed - now).as_millis() as u64)
+    }
+
+    /// The same for a packet that a full queue drops. It has used the lines before that one.
+    pub(crate) fn try_send(&mut self, path: &Path, bytes: usize, now: Instant) -> Option<Duration> {
+        let has_room = |direction| self.0.get(direction).is_none_or(|empty| *empty <= now + QUEUE);
+        let passed = path.iter().take_while(|(direction, _)| has_room(direction)).count();
+        let wait = self.send(&path[..passed], bytes, now);
+        (passed == path.len()).then_some(wait)
+    }
+}
+
+/// How many bytes a stream sends in one turn, if the path has a rate. They fill pairs of segments, which share an ACK.
+pub(crate) fn turn(path: &Path) -> Option<usize> {
+    let bytes = path.iter().map(|(_, rate)| rate.bytes_in(TURN)).min()?;
+    Some(if bytes < SEGMENT { SEGMENT } else { bytes.next_multiple_of(2 * SEGMENT) })
+}
+
+/// The bytes of the IP packets that carry one write to a stream.
+pub(crate) const fn segment_bytes(payload: usize) -> usize {
+    payload + payload.div_ceil(SEGMENT) * TCP_HEADERS
+}
+
+/// The bytes of their ACKs.
+pub(crate) const fn ack_bytes(payload: usize) -> usize {
+    payload.div_ceil(2 * SEGMENT) * TCP_HEADERS
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn datagrams_wait_behind_streams_and_are_lost_while_the_queue_is_full() {
+        let (mut lines, now, ms) = (Lines::default(), Instant::now(), Duration::from_millis);
+        let rate = BitRate::parse("8Mbit/s").unwrap();
+        let [out, back] = [Direction::From(0), Direction::To(0)].map(|direction| [(direction, rate)]);
+
+        assert_eq!(lines.send(&out, 200_000, now), QUEUE);
+        assert_eq!(lines.try_send(&out, 1000, now), Some(ms(201)));
+        assert_eq!(lines.try_send(&out, 1000, now), None);
+        assert_eq!(lines.try_send(&back, 1000, now), Some(ms(1)));
+        assert_eq!(lines.try_send(&out, 1000, now + QUEUE), Some(ms(2)));
+    }
+}
