@@ -2,6 +2,7 @@
 
 mod broken_links;
 mod clocks;
+mod distance;
 mod doubts;
 mod late_changes;
 mod late_routes;
