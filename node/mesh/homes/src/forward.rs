@@ -33,7 +33,7 @@ use crate::{
     home_term::HomeTerms,
     intake,
     messages::{Answer, HOME_WAIT, Request, Stored, Wanted},
-    node::{Node, first_home},
+    node::{Node, arbiter},
     older,
 };
 
@@ -226,7 +226,7 @@ impl Lines {
         let node = self.node();
         let mut link = if home == node.mesh.node_id() {
             let (ours, theirs) = Framed::pair();
-            intake::serve(Arc::clone(&self.home_terms), |_| theirs);
+            intake::serve(Arc::clone(&self.home_terms), home, |_| theirs);
             ours
         } else {
             let peer = node.mesh.view().member(home).ok_or(io::ErrorKind::NotFound)?.peer;
@@ -251,8 +251,8 @@ fn route(node: &Node, topic: &TopicName) -> Result<Route, String> {
 
     let view = older::current_view(node, topic);
     let Some((home, term)) = view.home(topic.as_str()).and_then(|home| Some((home, home.current()?))) else {
-        let first = first_home(&view, topic).ok_or("no node can be its home")?;
-        return Ok(Route { node: first, wanted: Wanted::First });
+        let arbiter = arbiter(&view, topic).ok_or("no node can be its home")?;
+        return Ok(Route { node: arbiter, wanted: Wanted::First });
     };
     match term.node {
         other if !view.serves_itself(other) => {
@@ -392,7 +392,7 @@ impl Line {
     }
 }
 
-/// Whether a link may still be used. The node that was asked to be the first home has a term by now.
+/// Whether a link may still be used. An arbiter may have made itself the home by now.
 fn still_leads_home(node: &Node, topic: &TopicName, used: Route) -> bool {
     route(node, topic).is_ok_and(|now| {
         now.node == used.node && (now.wanted == Wanted::Plain) == (used.wanted == Wanted::Plain)

@@ -3,7 +3,7 @@
 use std::{borrow::Cow, collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use bruit_broker::{Admit, Charge, Dedupe, Gate, Numbered, Refused, Signal, Staging, Ticket};
-use bruit_gossip::{Deletion, Name, View};
+use bruit_gossip::{Deletion, Name, NodeId, View};
 use bruit_wire::{
     TopicName,
     nsq::{Content, HeaderBlock, Headers},
@@ -15,7 +15,7 @@ use crate::{
     batch::{self, Message, Mode},
     keys::{self, Inherited},
     messages::{Place, Stored, Wanted},
-    node::{Node, fit, with_room},
+    node::{Node, fit, home_near, with_room},
     older,
 };
 
@@ -67,11 +67,16 @@ impl HomeTerms {
         Self { node, held: Mutex::default(), staging: Mutex::default() }
     }
 
-    /// Wait until this node can take a topic's publishes.
+    /// Wait until this node can take a topic's publishes, which come `from` a node.
     ///
     /// # Errors
     /// It is not the home, for this reason.
-    pub(crate) async fn enter(&self, topic: TopicName, wanted: Wanted) -> Result<Arc<HomeTerm>, String> {
+    pub(crate) async fn enter(
+        &self,
+        topic: TopicName,
+        wanted: Wanted,
+        from: NodeId,
+    ) -> Result<Arc<HomeTerm>, String> {
         let node = &self.node;
         let least = match wanted {
             Wanted::Plain => return Ok(Arc::new(HomeTerm::new(topic, None, node))),
@@ -82,7 +87,7 @@ impl HomeTerms {
         let mut slot = slot.lock().await;
 
         if wanted == Wanted::First {
-            self.become_first_home(&topic).await?;
+            self.appoint_first_home(&topic, from).await?;
         }
         self.hear_of(&topic, least).await;
         let term = own_term(node, &topic).ok_or("it is moving to another node")?;
@@ -103,7 +108,8 @@ impl HomeTerms {
         Ok(Arc::clone(home_term))
     }
 
-    async fn become_first_home(&self, topic: &TopicName) -> Result<(), String> {
+    /// If that is another node, the forwarder hears of its term and goes there, as after any move.
+    async fn appoint_first_home(&self, topic: &TopicName, forwarder: NodeId) -> Result<(), String> {
         let node = &self.node;
         let view = older::current_view(node, topic);
         let is_needed = node.broker.policies().has_home(topic.as_str()) && node.mesh.has_started();
@@ -111,9 +117,12 @@ impl HomeTerms {
             && !node.is_leaving()
             && view.home(topic.as_str()).and_then(|home| home.current()).is_none()
         {
-            // Replicas take over only for a node of which they have something.
-            node.broker.topic_or_create(topic).map_err(|why| why.to_string())?;
-            node.begin_terms(vec![(topic.clone(), view.me())]).await;
+            let home = home_near(&view, topic, forwarder).unwrap_or(view.me());
+            if home == view.me() {
+                // Replicas take over only for a node of which they have something.
+                node.broker.topic_or_create(topic).map_err(|why| why.to_string())?;
+            }
+            node.begin_terms(vec![(topic.clone(), home)]).await;
         }
         Ok(())
     }

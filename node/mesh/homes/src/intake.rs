@@ -4,6 +4,7 @@ use std::{collections::VecDeque, future::poll_fn, io, sync::Arc, task::Poll, tim
 
 use bruit_broker::{Commits, Refused, Signal};
 use bruit_cluster::framed::{Framed, frame_of};
+use bruit_gossip::NodeId;
 use bruit_wire::TopicName;
 use bytes::Bytes;
 use tokio::{select, time::Instant};
@@ -22,23 +23,23 @@ const LINGER: Duration = Duration::from_millis(500);
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
 /// Serve a link on the data plane, where publishes are staged.
-pub(crate) fn serve(home_terms: Arc<HomeTerms>, link: impl FnOnce(&Node) -> Framed) {
+pub(crate) fn serve(home_terms: Arc<HomeTerms>, from: NodeId, link: impl FnOnce(&Node) -> Framed) {
     let (node, mut link) = (Arc::clone(&home_terms.node), link(&home_terms.node));
     let busy = node.busy();
     node.env.spawn.spawn(Box::pin(async move {
-        if let Err(error) = answer(&home_terms, &mut link).await {
+        if let Err(error) = answer(&home_terms, from, &mut link).await {
             tracing::debug!("a link to this node as a home has ended: {error}");
         }
         drop(busy);
     }));
 }
 
-async fn answer(home_terms: &Arc<HomeTerms>, link: &mut Framed) -> io::Result<()> {
+async fn answer(home_terms: &Arc<HomeTerms>, from: NodeId, link: &mut Framed) -> io::Result<()> {
     let (asked, background) = (Arc::clone(home_terms), &home_terms.node.env.background);
     let mesh = &home_terms.node.mesh;
     let last = match link.input.message_within(&mesh.patience_with_all(HOME_WAIT)).await? {
         Request::Publish { topic, wanted } => {
-            frame_of(&Answer::Closed(publish(home_terms, link, topic, wanted).await?))
+            frame_of(&Answer::Closed(publish(home_terms, from, link, topic, wanted).await?))
         }
         Request::Backlogs(backlogs) => {
             let question = ClearancesOf { backlogs, orders: Vec::new() };
@@ -73,12 +74,13 @@ async fn answer_keys(home_terms: &HomeTerms, question: &KeysOf) -> io::Result<Ke
 /// Take batches for as long as this node can. Return why the forwarder need not try again at once, if there is a reason.
 async fn publish(
     home_terms: &Arc<HomeTerms>,
+    from: NodeId,
     link: &mut Framed,
     topic: TopicName,
     wanted: Wanted,
 ) -> io::Result<Option<String>> {
     let node = &home_terms.node;
-    let home_term = match home_terms.enter(topic, wanted).await {
+    let home_term = match home_terms.enter(topic, wanted, from).await {
         Ok(home_term) => home_term,
         Err(why) => return Ok(Some(why)),
     };

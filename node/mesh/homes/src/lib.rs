@@ -88,9 +88,9 @@ impl Homes {
         let serving = Arc::downgrade(&home_terms);
         node.mesh.serve_bulk(
             Purpose::Home,
-            Arc::new(move |_, stream| {
+            Arc::new(move |from, stream| {
                 if let Some(home_terms) = serving.upgrade() {
-                    intake::serve(home_terms, |node| Framed::over(stream, node.frame_max));
+                    intake::serve(home_terms, from, |node| Framed::over(stream, node.frame_max));
                 }
             }),
         );
@@ -149,7 +149,11 @@ impl Homes {
     pub async fn resume(&self, topics: impl Fn(&TopicName) -> bool) {
         let view = self.node().mesh.view();
         let dormant = view.homes().filter(|(topic, _)| topics(topic));
-        let homes = dormant.filter_map(|(topic, _)| Some((topic.clone(), node::first_home(&view, topic)?)));
+        let homes = dormant.filter_map(|(topic, home)| {
+            // The last home is all that tells where the publishers are.
+            let near = home.current().and_then(|last| node::home_near(&view, topic, last.node));
+            Some((topic.clone(), near.or_else(|| node::arbiter(&view, topic))?))
+        });
         self.node().begin_terms(homes.collect()).await;
     }
 

@@ -46,7 +46,7 @@ pub(crate) enum Request {
 pub(crate) enum Wanted {
     /// The home in this term, or a later one.
     Term(u64),
-    /// The node that is to be the first home.
+    /// The node that appoints the first home. Releases up to 0.4.0 always appoint themselves.
     First,
     /// No home: the topic has ceased to have one. Only a node's own forwarder asks for that.
     Plain,

@@ -11,7 +11,7 @@ use std::{
 use bruit_broker::{Broker, Limits};
 use bruit_cluster::MeshHandle;
 use bruit_env::{Env, exit::Exiting};
-use bruit_gossip::{Capability, Home, HomeChange, Member, NodeId, Term, View};
+use bruit_gossip::{Capability, Home, HomeChange, Member, MemberState, NodeId, Term, View};
 use bruit_replication::Replication;
 use bruit_wire::{ChannelName, TopicName};
 use parking_lot::Mutex;
@@ -166,9 +166,25 @@ pub(crate) fn with_room(view: &View) -> impl Iterator<Item = NodeId> {
     fit(view).filter(|node| *node != view.me() && holds_copies(view, *node) && !is_full(view, *node))
 }
 
-/// The node that is asked to be a topic's first home.
-pub(crate) fn first_home(view: &View, topic: &TopicName) -> Option<NodeId> {
+/// The node that appoints a topic's first home. It is the same for all publishers and releases, so only one is appointed.
+pub(crate) fn arbiter(view: &View, topic: &TopicName) -> Option<NodeId> {
     view.chosen_for(topic.as_str(), fit(view))
+}
+
+/// Whether two nodes are labelled with the same region.
+pub(crate) fn share_region(view: &View, one: NodeId, other: NodeId) -> bool {
+    let region = |node| Some(&view.member(node)?.about.as_ref()?.topology_region).filter(|it| !it.is_empty());
+    region(one).is_some_and(|it| region(other) == Some(it))
+}
+
+/// The home for a topic in the region of `near`, if that has a label and a node that could store a whole topic now.
+pub(crate) fn home_near(view: &View, topic: &TopicName, near: NodeId) -> Option<NodeId> {
+    let is_alive = |node| view.member(node).is_some_and(|it| it.state == MemberState::Alive);
+    let is_able = |node| is_alive(node) && holds_copies(view, node) && !is_full(view, node);
+    view.chosen_for(
+        topic.as_str(),
+        fit(view).filter(|node| share_region(view, near, *node) && is_able(*node)),
+    )
 }
 
 /// Whether this node looks after the notes of a home. That is the home itself, as long as it can.

@@ -7,7 +7,7 @@
 //! | is drained, or stops | the home | a replica that has all its messages |
 //! | has a full disk | the home | a node with room, since it can still tell that one its keys |
 //! | is down, or its disk has failed | the replica that serves its messages | itself |
-//! | has no replica, and was forgotten or never had the topic | the first node that is fit | itself |
+//! | has no replica, and was forgotten or never had the topic | the first node that is fit | a node of the home's region, or itself |
 //! | shares its term with another node | the one of them that counts | itself |
 
 use std::{
@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     home_term::HomeTerms,
-    node::{Node, fit, holds_copies, is_full, is_steward, storing, with_room},
+    node::{Node, fit, holds_copies, home_near, is_full, is_steward, share_region, storing, with_room},
     older,
 };
 
@@ -121,7 +121,9 @@ fn successor(
             // Nothing else would end the term of a node that has no replicas.
             true => heir(node, view, topic, node.replication.replicas().is_empty()),
             false => {
-                let roomier = is_full(view, me).then(|| view.chosen_for(topic.as_str(), with_room(view)));
+                let roomier = is_full(view, me).then(|| {
+                    home_near(view, topic, me).or_else(|| view.chosen_for(topic.as_str(), with_room(view)))
+                });
                 roomier.flatten().or(home.is_contested().then_some(me))
             }
         };
@@ -152,7 +154,8 @@ fn successor(
     let is_awaited =
         view.member(current).is_some_and(|it| !it.is_live() && view.missed(current, topic.as_str()));
     let has_waited = away.has_lasted(&current, UNKNOWN_FOR) || node.mesh.was_written_off(current);
-    (!is_awaited && has_waited && first_replica.is_none() && fit(view).next() == Some(me)).then_some(me)
+    (!is_awaited && has_waited && first_replica.is_none() && fit(view).next() == Some(me))
+        .then(|| home_near(view, topic, current).unwrap_or(me))
 }
 
 /// The node to which this one passes a home: one that has all its messages, and so their keys, unless `any` will do.
@@ -160,7 +163,9 @@ fn heir(node: &Node, view: &View, topic: &TopicName, any: bool) -> Option<NodeId
     let (replicas, needed) = (node.replication.replicas(), needed(&node.broker.policies(), topic));
     let others =
         storing(view).map(|member| member.peer.id).filter(|it| *it != view.me() && !view.lacks(*it, needed));
-    others.into_iter().find(|other| any || replicas.iter().any(|it| it.node == *other && it.complete))
+    let able = others.filter(|other| any || replicas.iter().any(|it| it.node == *other && it.complete));
+    // The publishers are likely to be in this region.
+    able.min_by_key(|other| !share_region(view, view.me(), *other))
 }
 
 /// Pass this node's homes on before it stops. One that has no replica stays, and its publishers wait for the restart.
