@@ -258,7 +258,7 @@ async fn start(
     warn_of_open_http(&config, http_address.or(lookup_http_address), mesh_ready.as_ref());
     // Before anybody can consume.
     follow_policies(&config, &env, &broker, &mesh, &exiting).await;
-    let replication = Replication::start(&config, &env, &broker, &mesh, mesh_exiting).await;
+    let replication = Replication::start_with(&config, options, &env, &broker, &mesh, mesh_exiting).await;
     let replication = replication.map_err(unreadable)?;
     let has_others = mesh_ready.is_some() && (config.mesh.has_seeds() || !replication.is_alone());
     let homes = Homes::start(&config.limits, &env, &broker, &mesh, &replication, &exiting);

@@ -45,6 +45,7 @@ mod copies {
     mod clones;
     mod failover;
     mod lost_nodes;
+    mod regions;
     mod removals;
     mod replica_changes;
     mod restores;

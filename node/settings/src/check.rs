@@ -7,7 +7,7 @@ use bruit_env::ALIGNMENT;
 use bruit_gossip::{ADDRESSES_MAX, TEXT_MAX};
 use bruit_journal::JournalConfig;
 use bruit_lookupd::LOOKUPDS_MAX;
-use bruit_node::{Config, ReplicationConfig};
+use bruit_node::{Config, Options, ReplicationConfig};
 
 use super::{
     auth, figures,
@@ -89,6 +89,11 @@ fn addresses(config: &Config, problems: &mut Vec<String>) {
     for (name, text) in texts.into_iter().filter(|(_, text)| text.len() > TEXT_MAX) {
         problems.push(format!("--{name} has {} bytes: write at most {TEXT_MAX}", text.len()));
     }
+}
+
+pub(super) fn region(config: &Config, options: &Options) -> Option<String> {
+    (options.copies_within_region && config.topology_region.is_empty())
+        .then(|| "--copies-within-region needs a region: name it with --topology-region".to_owned())
 }
 
 fn copies(copies: &ReplicationConfig, problems: &mut Vec<String>) {

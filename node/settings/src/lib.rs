@@ -203,7 +203,8 @@ impl Resolved {
 
     fn from_texts(defaults: Config, texts: &Texts, mut warnings: Vec<String>) -> Result<Self, SettingsError> {
         let (config, options) = apply(defaults, texts, &mut warnings)?;
-        let problems = check::check(&config);
+        let mut problems = check::check(&config);
+        problems.extend(check::region(&config, &options));
         if !problems.is_empty() {
             return Err(SettingsError(problems));
         }

@@ -267,6 +267,8 @@ pub(super) static SETTINGS: &[Setting] = &[
     applied!("topic-copies", "PATTERN=1", List(Uncopied), Many, copies.uncopied,
         "Topics that stay on this node alone, where * stands for anything, as in metrics.*=1. May be repeated"),
     applied!("hold-copies", "BOOL", Word, Switch, copies.hold, "This node keeps copies for others"),
+    option!("copies-within-region", "BOOL", Word, Switch, copies_within_region,
+        "Send copies only to nodes with the same --topology-region, even if that leaves messages on one disk"),
     applied!("policy", "PATTERN: KEY=VALUE", Policies, Many, policies,
         "What this node does with the topics or channels that match, such as 'orders/*: max-attempts=5', unless \
          the mesh has a policy for the same (`bruit help policies`). May be repeated").with_file_key("policies"),

@@ -8,7 +8,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::doubts::{User, story_of};
+use crate::doubts::{User, story_on};
 
 const OCEAN: &str = "round_trips.n3.all = '100ms'";
 const SATELLITE: &str = "round_trips.n3.all = '600ms'";
@@ -17,7 +17,7 @@ const THIN_LINE: &str = "round_trips.n3.all = '40ms'\nhosts.n3.link_rate = '2Mbi
 /// n1 and n2 are near each other, and n3 is behind this `line`.
 fn story(name: &str, line: &str, tell: impl AsyncFn(&User) + Copy + 'static) {
     let settings = "settings = { gossip_profile = 'wan', copies = 1 }";
-    story_of(
+    story_on(
         &format!("nodes.all = ['n1', 'n2', 'n3']\n{settings}\n{line}"),
         name,
         async move |user: &User| {

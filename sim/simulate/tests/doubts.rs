@@ -84,15 +84,15 @@ pub(crate) fn story_with(
     tell: impl AsyncFn(&User) + Copy + 'static,
 ) {
     let nodes = &["n1", "n2", "n3", "n4", "n5"][..nodes];
-    story_of(&format!("faults = {faults:?}\nnodes.all = {nodes:?}\nsettings = {{ {settings} }}"), name, tell);
+    story_on(&format!("nodes.all = {nodes:?}\nsettings = {{ {settings} }}"), name, faults, tell);
 }
 
-/// The same on the nodes and the network of a `plan`.
-pub(crate) fn story_of(plan: &str, name: &str, tell: impl AsyncFn(&User) + Copy + 'static) {
+/// The same on a `mesh` that these lines of a plan describe.
+pub(crate) fn story_on(mesh: &str, name: &str, faults: &[&str], tell: impl AsyncFn(&User) + Copy + 'static) {
     let path = format!("{}/doubts-{name}.toml", env!("CARGO_TARGET_TMPDIR"));
     // A run has to publish something that its report can follow.
     let load = "topics.other = {}\nproducers.other = { topic = 'other', rate = '1/s' }";
-    std::fs::write(&path, format!("length = '90s'\n{plan}\n{load}")).unwrap();
+    std::fs::write(&path, format!("length = '90s'\nfaults = {faults:?}\n{mesh}\n{load}")).unwrap();
 
     simulate(path, 1, move |mesh: Mesh| async move {
         let has_ended = Rc::new(Cell::new(false));

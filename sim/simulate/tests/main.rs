@@ -10,6 +10,7 @@ mod leftovers;
 mod library;
 mod moving;
 mod options;
+mod placement;
 mod readers;
 mod replicas;
 mod sqs;

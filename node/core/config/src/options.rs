@@ -13,4 +13,6 @@ pub struct Options {
     /// Whether topics with `store=off` always keep their latest messages, and not only while a member is missing. That is for
     /// routes that are added at a node which has yet to join.
     pub keep_routed: bool,
+    /// Whether the node sends copies only to nodes of its own region, even if that leaves messages on one disk.
+    pub copies_within_region: bool,
 }

@@ -4,6 +4,7 @@
 //! facts and carries out the result. A stream starts with a [`handshake`]; [`send`] and [`receive`] are its two ends,
 //! [`frames`] reads it and [`check`] validates it. [`failover`] serves the topics of absent owners. [`drain`] and
 //! [`handover`] retire a node. [`saved`] remembers the replicas across restarts, and [`clocks`] tells the time.
+//! [`probes`] measures how fast other nodes are.
 //!
 //! **Invariants:** a replica confirms after its own sync, and never waits for its own replicas. A publisher never waits
 //! longer than a second for other nodes.
@@ -17,12 +18,16 @@ mod frames;
 mod handover;
 mod handshake;
 mod older;
+#[doc(hidden)]
+pub mod placement;
+mod probes;
 mod receive;
 mod report;
 mod retirees;
 mod saved;
 mod send;
 mod steering;
+mod stopwatch;
 mod task;
 #[cfg(test)]
 mod tests;
@@ -36,7 +41,7 @@ use std::{
 
 use bruit_broker::Broker;
 use bruit_cluster::MeshHandle;
-use bruit_config::Config;
+use bruit_config::{Config, Options};
 use bruit_control::{Control, Wishes};
 use bruit_env::{Env, exit::Exiting};
 use bruit_gossip::NodeId;
@@ -66,6 +71,8 @@ pub struct Replication {
     woken: Notify,
     /// Asks for a tick of the clock.
     ticked: Notify,
+    /// Asks for a look at how long replicas take.
+    batch_sent: Notify,
     /// Has the streams from servers look whether a drain waits for theirs to read back.
     leaving: Notify,
     /// The holders of this node's copies as the disk has them. Locked while the file is written.
@@ -94,6 +101,23 @@ impl Replication {
         mesh: &MeshHandle,
         exit: Exiting,
     ) -> io::Result<Arc<Self>> {
+        Self::start_with(config, &Options::default(), env, broker, mesh, exit).await
+    }
+
+    /// The same with the node's options.
+    ///
+    /// # Errors
+    /// The data directory cannot be read.
+    #[doc(hidden)]
+    #[bruit_env::compiled_once]
+    pub async fn start_with(
+        config: &Config,
+        options: &Options,
+        env: &Env,
+        broker: &Arc<Broker>,
+        mesh: &MeshHandle,
+        exit: Exiting,
+    ) -> io::Result<Arc<Self>> {
         let holders = saved::read(env, &config.data_path).await?;
         let owners = broker.replica_owners().into_iter().map(NodeId::new);
         let copies = &config.copies;
@@ -102,7 +126,8 @@ impl Replication {
             others_synced: copies.others_synced(),
             refuses_alone: copies.refuses_alone(),
         };
-        let control = Control::new(mesh.node_id(), wishes, holders.clone(), owners);
+        let mut control = Control::new(mesh.node_id(), wishes, holders.clone(), owners);
+        control.confine_to_region(options.copies_within_region);
         let replication = Arc::new(Self {
             env: env.clone(),
             broker: Arc::clone(broker),
@@ -114,6 +139,7 @@ impl Replication {
             state: Mutex::new(State::new(control, broker.policies())),
             woken: Notify::new(),
             ticked: Notify::new(),
+            batch_sent: Notify::new(),
             leaving: Notify::new(),
             saved: holders.into(),
             loading: tokio::sync::Mutex::default(),
@@ -140,6 +166,7 @@ impl Replication {
         // Before any client is served.
         replication.step();
         env.spawn_until(&exit, mesh.clone().note_ends_of_absent_owners());
+        env.spawn_until(&exit, Arc::clone(&replication).time_replicas());
         env.spawn.spawn(Box::pin(Arc::clone(&replication).keep_time(exit.clone())));
         env.background.spawn(Box::pin(Arc::clone(&replication).run(exit)));
         Ok(replication)

@@ -122,6 +122,7 @@ impl Sender {
                 Received::Frame(Frame::Leaving) => self.leaving.notify_one(),
                 Received::Frame(Frame::Intact) => *self.task.read_back.lock() = ReadBack::Intact,
                 Received::Frame(Frame::Mark(confirmed)) => {
+                    self.task.stopwatch.lock().confirmed(confirmed);
                     let mut marks = self.marks.lock();
                     let until = marks.open.partition_point(|(number, _)| *number <= confirmed);
                     for (_, milestone) in marks.open.drain(..until) {
@@ -230,6 +231,9 @@ impl Sender {
         let Marks { last, open } = &mut *self.marks.lock();
         *last += 1;
         open.push_back((*last, milestone));
+        if let Milestone::Batch(batch) = milestone {
+            self.replication.time_batch(&self.task, batch, *last);
+        }
         *last
     }
 

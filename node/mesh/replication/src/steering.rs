@@ -44,6 +44,8 @@ pub(super) struct State {
     announced: (u64, (Vec<NodeId>, Vec<NodeId>)),
     /// Whether the log says last that enough nodes have every message.
     pub(super) is_safe: bool,
+    /// The replicas of which the log has said that they are in another region.
+    pub(super) outside_region: BTreeSet<NodeId>,
     /// Whether a drain has found the node without its mesh's names.
     pub(super) was_drained_unsettled: bool,
     /// The nodes whose copies of this one's topics have been merged since the start. `None` once that is all of them.
@@ -67,6 +69,7 @@ impl State {
             has_failed,
             announced,
             is_safe,
+            outside_region: BTreeSet::new(),
             was_drained_unsettled,
             merged: Some(BTreeSet::new()),
             has_exited,
@@ -169,6 +172,7 @@ impl Replication {
         });
         self.announce(state, &view);
         self.tell_risk(state, &view);
+        state.tell_regions();
     }
 
     /// Tell the control what the broker has found since the last step, and return the facts for the next.
@@ -198,6 +202,7 @@ impl Replication {
             }
         }
         control.survey(now, |owner| (self.left_of(owner), self.mesh.was_written_off(owner)));
+        control.rank_by_round_trips(view.members().iter().filter_map(|it| Some((it.peer.id, it.rtt?))));
         control.write_off_holders(|node| self.mesh.was_written_off(node));
 
         let has_failed = state.disk.has_failed(self.broker.commits().awaited_write());

@@ -8,6 +8,8 @@ use bruit_wire::replication::Frame;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::stopwatch::Stopwatch;
+
 /// What a stream's task shares with the steering.
 pub(super) struct Task {
     pub(super) id: StreamId,
@@ -20,6 +22,7 @@ pub(super) struct Task {
     pub(super) read_back: Mutex<ReadBack>,
     /// Has the replica asked to read its copies back.
     pub(super) ask_read_back: Notify,
+    pub(super) stopwatch: Mutex<Stopwatch>,
 }
 
 /// How far the replica is with reading its copies back, in this node's current drain.
@@ -49,8 +52,8 @@ pub(super) struct Orders {
 
 impl Task {
     pub(super) fn new(id: StreamId, route: Route) -> Self {
-        let (orders, compare, bytes_left, read_back, ask_read_back) = Default::default();
-        Self { id, route, orders, compare, bytes_left, read_back, ask_read_back }
+        let (orders, compare, bytes_left, read_back, ask_read_back, stopwatch) = Default::default();
+        Self { id, route, orders, compare, bytes_left, read_back, ask_read_back, stopwatch }
     }
 
     /// Whether the replica has found its copies intact. The first call asks it to look.

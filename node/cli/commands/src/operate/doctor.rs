@@ -81,10 +81,11 @@ pub(crate) async fn doctor(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     match Output::or_suitable(args.output) {
         Output::Json => {
             // An empty list looks like "all is well", and any list like all that there is.
-            begin_remark!("{}{}", doubts(&mesh), waits(&mesh));
+            begin_remark!("{}{}", doubts(&mesh), notes(&mesh));
             let parts = ["conditions", "findings", "pending", "unanswered"];
-            let all =
+            let mut all =
                 json!(serde_json::Map::from_iter(parts.map(|key| (key.to_owned(), document[key].clone()))));
+            all["notes"] = json!(Vec::from_iter(replica_notes(&mesh)));
             table::print(&format!("{:#}\n", if args.verbose { &all } else { &document["findings"] }))?
         }
         _ if args.verbose => table::print(&format!("{}\n{}", checklist(&mesh), diagnosis(&mesh)))?,
@@ -200,9 +201,19 @@ fn doubts(mesh: &Snapshot) -> String {
     text
 }
 
-/// Why messages wait in the channels with which nothing is wrong. For the others, their findings say so.
-fn waits(mesh: &Snapshot) -> String {
-    let mut text = String::new();
+fn replica_notes(mesh: &Snapshot) -> impl Iterator<Item = &Finding> {
+    mesh.nodes.iter().flat_map(|node| &node.notes)
+}
+
+/// The notes on replicas, and why messages wait in the channels with which nothing is wrong. For the others, their findings say so.
+fn notes(mesh: &Snapshot) -> String {
+    let mut lines =
+        replica_notes(mesh).map(|note| printable(&format!("Note: {} {}", note.what, note.says)) + "\n");
+    let mut text: String = lines.by_ref().take(ROWS_MAX).collect();
+    if let more @ 1.. = lines.count() {
+        text += &format!("bruit doctor -v -o json lists these notes and {more} more.\n");
+    }
+
     for topic in &mesh.topics {
         for row in topic.channels.iter().filter(|row| row.trouble.is_none()) {
             if let Some(explanation) = row.explanation() {
@@ -219,13 +230,13 @@ fn diagnosis(mesh: &Snapshot) -> String {
     if exit_code(mesh) == 0 {
         let (nodes, topics) = (counted(mesh.nodes.len() as u64, "node"), counted(mesh.topic_count, "topic"));
         let so_far = if doubts.is_empty() { "" } else { " so far" };
-        return format!("Nothing is wrong{so_far}: {nodes}, {topics}.\n{doubts}{}", waits(mesh));
+        return format!("Nothing is wrong{so_far}: {nodes}, {topics}.\n{doubts}{}", notes(mesh));
     }
     let mark = |finding: &Finding| if finding.severity == Severity::Bad { '!' } else { '-' };
     mesh.findings
         .iter()
         .map(|finding| sentence(mark(finding), finding))
-        .chain([doubts, waits(mesh)])
+        .chain([doubts, notes(mesh)])
         .collect()
 }
 

@@ -158,6 +158,8 @@ pub struct Commits {
     changes: AtomicU64,
     /// The write that the disk owes, and since when.
     awaited_write: Mutex<Option<(u64, Instant)>>,
+    /// How long the latest two commits with a sync have taken.
+    sync_times: Mutex<[Option<Duration>; 2]>,
     pub(crate) awaited: Awaited,
     /// What other nodes keep of the batches.
     pub outbox: Outbox,
@@ -185,6 +187,7 @@ impl Commits {
             changes: AtomicU64::new(changes),
             outbox: Outbox::new(copies, limits),
             awaited_write: Mutex::default(),
+            sync_times: Mutex::default(),
             awaited: Awaited::default(),
         }
     }
@@ -354,6 +357,23 @@ impl Commits {
     /// How many nodes have the messages of a settled batch, this one included, if that is fewer than were to sync them.
     pub fn too_few_copies(&self, ticket: Ticket) -> Option<usize> {
         ticket.copied.then(|| self.outbox.shortfall(ticket.batch)).flatten().map(|replicas| replicas + 1)
+    }
+
+    /// Whether publishers wait for replicas to confirm this batch, or an earlier one.
+    #[doc(hidden)]
+    pub fn awaits_replicas(&self, batch: u64) -> bool {
+        self.outbox.copied() < batch
+    }
+
+    pub(crate) fn note_sync(&self, time: Duration) {
+        let mut times = self.sync_times.lock();
+        *times = [times[1], Some(time)];
+    }
+
+    /// How long a commit with a sync takes, if there has been one. A single slow one does not show.
+    #[doc(hidden)]
+    pub fn sync_time(&self) -> Option<Duration> {
+        self.sync_times.lock().iter().flatten().min().copied()
     }
 
     /// Say what the commit loop waits for: see [`Self::awaited_write`].

@@ -205,6 +205,7 @@ impl Committer {
         let began = Instant::now();
         let (mut written, outcome) = self.write(batch, &incoming, &mut kept).await;
         if written.syncs {
+            shared.commits.note_sync(began.elapsed());
             let staged = || written.topics.iter().map(|publishes| &publishes.staged);
             let (bytes, publishers) =
                 (staged().map(Staged::bytes).sum(), staged().flat_map(|it| &it.waiters));

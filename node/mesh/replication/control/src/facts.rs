@@ -117,6 +117,11 @@ impl Node {
         self.about.as_ref().is_some_and(|about| about.draining)
     }
 
+    /// Empty if it has no label.
+    pub(crate) fn region(&self) -> &str {
+        self.about.as_deref().map_or("", |about| &about.topology_region)
+    }
+
     /// Whether it takes a stream for each owner.
     pub(crate) fn has_lanes(&self) -> bool {
         self.capabilities.is_some_and(|known| known.has(Capability::Lanes))

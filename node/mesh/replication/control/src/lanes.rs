@@ -104,6 +104,12 @@ impl PassedOver {
         self.is_doubted && opened < self.until
     }
 
+    /// Whether it would do if the other choice were another region.
+    fn is_usable(&self, now: Time) -> bool {
+        let is_shunned = self.until >= self.last_resort + SHUNNED;
+        now >= self.until || !(self.is_doubted || is_shunned)
+    }
+
     fn may_be_contacted(&self, now: Time) -> bool {
         now >= self.until.min(self.last_resort + CONTACT)
     }
@@ -207,7 +213,7 @@ impl Control {
         self.lanes.entry(owner).and_modify(|lane| lane.plan = plan);
     }
 
-    fn candidate<'a>(&self, owner: NodeId, node: &'a Node) -> Option<Candidate<'a>> {
+    pub(crate) fn candidate<'a>(&self, owner: NodeId, node: &'a Node) -> Option<Candidate<'a>> {
         let (id, now, lane) = (node.peer.id, self.facts.now, self.lane(owner));
         let passed_over = lane.passed_over.get(&id);
         if !self.could_keep(owner, node) || passed_over.is_some_and(|one| now < one.last_resort) {
@@ -228,6 +234,8 @@ impl Control {
         Some(Candidate {
             node,
             outlook,
+            is_usable: outlook != Outlook::Silent && passed_over.is_none_or(|one| one.is_usable(now)),
+            latency: self.latencies.of(id, lane.holders.contains(&id)),
             drops_headers: self.facts.has_headers && node.drops_headers(),
             is_established: is_member || lane.holders.contains(&id),
         })
@@ -238,6 +246,7 @@ impl Control {
         let id = node.peer.id;
         let has_refused = |one: &PassedOver| one.has_refused && self.facts.now < one.until;
         id != owner
+            && self.may_copy(self.facts.me, node)
             && !self.lane(owner).passed_over.get(&id).is_some_and(has_refused)
             && !self.streams.values().any(|stream| stream.peer.id == id && stream.is_out_of_room)
             && !self.would_ignore(owner, node)
@@ -373,8 +382,12 @@ impl Control {
         // A drain wants one replica more only if a node could be it. Otherwise two nodes that are drained at once would keep each
         // other for that.
         let wanted = self.wanted(owner);
-        let needed = wanted
-            .min(self.facts.keepers().filter(|node| node.peer.id != owner).count().max(self.wishes.others));
+        let needed = wanted.min(
+            self.keepers_for(self.facts.me)
+                .filter(|node| node.peer.id != owner)
+                .count()
+                .max(self.wishes.others),
+        );
         streams.collect::<Option<Vec<_>>>().filter(|_| plan.len() >= needed)
     }
 
@@ -398,7 +411,7 @@ impl Control {
             return Some(true);
         }
 
-        let could_stay = self.facts.keepers().any(|node| node.peer.id == stream.peer.id);
+        let could_stay = self.keepers_for(self.facts.me).any(|node| node.peer.id == stream.peer.id);
         let (last_resort, until) = (self.facts.now, self.facts.now + SHUNNED);
         for peer in lacking.into_iter().filter(|_| could_stay) {
             let shunned = PassedOver {

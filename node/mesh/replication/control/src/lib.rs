@@ -27,8 +27,11 @@
 
 mod facts;
 mod lanes;
+#[doc(hidden)]
+pub mod latency;
 mod owners;
 mod placement;
+mod regions;
 mod safety;
 mod stream;
 #[cfg(test)]
@@ -50,6 +53,7 @@ pub use self::{
 };
 use self::{
     lanes::PassedOver,
+    latency::Latencies,
     owners::{Inbound, Owner},
 };
 
@@ -163,6 +167,9 @@ pub struct Control {
     draining_since: Option<Time>,
     /// See [`Control::extend_timeouts`].
     extra_time: Duration,
+    latencies: Latencies,
+    /// See [`Control::confine_to_region`].
+    is_confined: bool,
 }
 
 impl Control {
@@ -189,6 +196,8 @@ impl Control {
             returning_since: Some(Time::ZERO),
             draining_since: None,
             extra_time: Duration::ZERO,
+            latencies: Latencies::default(),
+            is_confined: false,
         }
     }
 

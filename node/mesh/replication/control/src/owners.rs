@@ -500,8 +500,8 @@ impl Control {
     /// need not wait for a release then.
     pub fn is_irreplaceable(&self, owner: NodeId) -> bool {
         self.feeder(owner).filter(|stream| stream.has_merged).is_some_and(|stream| {
-            let others =
-                self.facts.keepers().filter(|node| ![stream.offer.server, owner].contains(&node.peer.id));
+            let server = stream.offer.server;
+            let others = self.keepers_for(server).filter(|node| ![server, owner].contains(&node.peer.id));
             others.count() < self.wishes.others
         })
     }

@@ -1,11 +1,17 @@
 //! Which nodes should keep an owner's copies.
 //!
-//! The answer depends only on the members, so copies return to the same nodes after restarts, whatever the order of starting.
-//! Each owner ranks the nodes differently, which spreads the copies evenly.
+//! Among nodes that are about equally fast, the answer depends only on the members, so copies return to the same nodes after
+//! restarts, whatever the order of starting. Each owner ranks the nodes differently, which spreads the copies evenly.
+
+use std::{cmp::Reverse, time::Duration};
 
 use bruit_gossip::{NodeId, rank};
 
 use crate::facts::Node;
+
+/// A node is much slower than another if it takes so many times as long, and so much longer. Busy hosts differ by less.
+const SLOWER_TIMES: u32 = 3;
+const SLOWER_BY: Duration = Duration::from_millis(25);
 
 /// How likely a node is to confirm in time, the least likely first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,40 +33,116 @@ pub(crate) struct Candidate<'a> {
     pub(crate) is_established: bool,
     /// Whether there are headers, and its release would keep the messages without them.
     pub(crate) drops_headers: bool,
+    /// Whether nothing says that it would fail, even if it is passed over.
+    pub(crate) is_usable: bool,
+    pub(crate) latency: Latency,
+}
+
+/// What has been measured of a candidate.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Latency {
+    /// Whether probes have found it much slower than another node.
+    pub(crate) is_slow: bool,
+    pub(crate) round_trip: Option<Duration>,
+    /// If so, it takes probes to rank it lower. Its round trip is not enough.
+    pub(crate) has_copies: bool,
+}
+
+/// How well a node meets the rules on hosts, regions and zones. Earlier fields matter more.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Fit {
+    is_on_other_host: bool,
+    is_in_region: bool,
+    is_in_other_zone: bool,
+}
+
+impl Fit {
+    fn of(node: &Node, server: &Node, chosen: &[&Node]) -> Self {
+        let group = || chosen.iter().copied().chain([server]);
+        Self {
+            is_on_other_host: group().all(|other| other.peer.gossip.ip() != node.peer.gossip.ip()),
+            is_in_region: node.region() == server.region(),
+            is_in_other_zone: group().all(|other| place(other) != place(node)),
+        }
+    }
+}
+
+/// The shortest round trip to some candidates, if there is a much longer one too.
+#[derive(Clone, Copy)]
+struct Nearest(Option<Duration>);
+
+impl Nearest {
+    fn among(candidates: &[Candidate<'_>]) -> Self {
+        let round_trips = || candidates.iter().filter_map(|it| it.latency.round_trip);
+        Self(round_trips().min().filter(|best| round_trips().any(|time| is_much_slower(time, *best))))
+    }
+
+    /// Where some nodes are far, one that has yet to be measured may be too.
+    fn admits(self, latency: Latency) -> bool {
+        let is_near = |best| latency.round_trip.is_some_and(|time| !is_much_slower(time, best));
+        latency.has_copies || self.0.is_none_or(is_near)
+    }
+}
+
+/// Whether a difference is worth moving copies for.
+pub(crate) fn is_much_slower(time: Duration, best: Duration) -> bool {
+    time >= best.saturating_mul(SLOWER_TIMES).max(best.saturating_add(SLOWER_BY))
 }
 
 /// The best `count` candidates for the copies that `server` has of `owner`, the best one first.
 ///
-/// Among those with the best outlook, another host comes first, then the server's region, since publishers wait for it, then another zone,
-/// then a release that keeps headers.
+/// The rules come first: the outlook, the [`Fit`], and a release that keeps headers. Measured time decides among the nodes that
+/// meet them best, and the rank among those that are about equally fast.
 pub(crate) fn plan(
     owner: NodeId,
     server: &Node,
     mut candidates: Vec<Candidate<'_>>,
     count: usize,
 ) -> Vec<NodeId> {
-    let mut group = vec![server];
-    while group.len() <= count {
-        let best = candidates.iter().enumerate().max_by_key(
-            |(_, Candidate { node, outlook, is_established, drops_headers })| {
-                let is_elsewhere = group.iter().all(|other| other.peer.gossip.ip() != node.peer.gossip.ip());
-                let is_near = place(node).0 == place(server).0;
-                let is_apart = group.iter().all(|other| place(other) != place(node));
-                (
-                    *outlook,
-                    is_elsewhere,
-                    is_near,
-                    is_apart,
-                    !drops_headers,
-                    *is_established,
-                    rank(owner, node.peer.id),
-                )
-            },
-        );
-        let Some((position, _)) = best else { break };
-        group.push(candidates.swap_remove(position).node);
+    let mut chosen = Vec::new();
+    while chosen.len() < count {
+        let by_rules = |it: &Candidate<'_>| {
+            let fit = Fit::of(it.node, server, &chosen);
+            // A better outlook is no reason to leave a region in which a node works.
+            let holds_region =
+                it.is_usable && fit.is_on_other_host && fit.is_in_region && !server.region().is_empty();
+            (holds_region, it.outlook, fit, !it.drops_headers)
+        };
+        let best = candidates.iter().map(by_rules).max();
+        let allowed = Vec::from_iter(candidates.iter().copied().filter(|it| Some(by_rules(it)) == best));
+
+        let nearest = Nearest::among(&allowed);
+        let first = allowed.into_iter().max_by_key(|it| {
+            (!it.latency.is_slow, nearest.admits(it.latency), it.is_established, rank(owner, it.node.peer.id))
+        });
+        let Some(Candidate { node, .. }) = first else { break };
+        candidates.retain(|it| it.node.peer.id != node.peer.id);
+        chosen.push(node);
     }
-    group.iter().skip(1).map(|node| node.peer.id).collect()
+    chosen.iter().map(|node| node.peer.id).collect()
+}
+
+/// The `count` most promising candidates that the rules allow in the place of one of the server's own replicas.
+pub(crate) fn alternatives(
+    server: &Node,
+    replica: &Node,
+    mut candidates: Vec<Candidate<'_>>,
+    count: usize,
+) -> Vec<NodeId> {
+    let fit = Fit::of(replica, server, &[]);
+    candidates.retain(|it| it.is_usable && Fit::of(it.node, server, &[]) >= fit);
+
+    // Unlike in a plan, a near node that was slow comes before a far one: it may have recovered.
+    let nearest = Nearest::among(&candidates);
+    candidates.sort_by_cached_key(|it| {
+        Reverse((
+            nearest.admits(it.latency),
+            !it.latency.is_slow,
+            it.is_established,
+            rank(server.peer.id, it.node.peer.id),
+        ))
+    });
+    candidates.iter().take(count).map(|it| it.node.peer.id).collect()
 }
 
 /// A node's region and zone.

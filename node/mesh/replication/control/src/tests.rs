@@ -3,6 +3,7 @@
 mod clients;
 mod lanes;
 mod owners;
+mod placement;
 mod safety;
 
 use std::{sync::Arc, time::Duration};

@@ -98,6 +98,7 @@ impl Watch {
             min_free_bytes: self.config.journal.min_free_bytes,
             refusing: journal.refusing.or_else(|| ailment.clone().filter(|_| !is_stalled)),
             disk_fault: ailment.filter(|_| is_stalled),
+            placement: Some(self.replication.placement()),
             has_headers: self.broker.has_headers(),
             paused_pushes: self.pushes.paused(),
             failing_pushes: self.pushes.failing(),

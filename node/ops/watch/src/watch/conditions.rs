@@ -5,6 +5,7 @@
 
 mod messages;
 mod nodes;
+mod notes;
 mod queues;
 mod room;
 mod secrets;
@@ -117,6 +118,9 @@ impl Snapshot {
         // The worst first, then the newest.
         findings.sort_by_key(|finding| (finding.severity, finding.for_ms.unwrap_or(u64::MAX)));
         (self.findings, self.pending, self.conditions) = (findings, pending, conditions);
+
+        let notes = Vec::from_iter(self.nodes.iter().map(|node| notes::of(self, node)));
+        self.nodes.iter_mut().zip(notes).for_each(|(node, notes)| node.notes = notes);
     }
 
     /// Why no further node should be stopped now, each as a code and a sentence. A lapse counts however brief it is.

@@ -9,7 +9,7 @@ use bruit_cluster::MeshLimit;
 use bruit_cluster::ask::Request;
 use bruit_gossip::{NodeId, View};
 use bruit_push::TroubledPush;
-use bruit_replication::{Owner, ReplicationReport};
+use bruit_replication::{Owner, ReplicationReport, placement::PlacementReport};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -208,6 +208,8 @@ pub struct HostFigures {
     /// The live members that it cannot reach.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) unreachable: Option<Unreachable>,
+    /// `None` for releases up to 0.4.0.
+    pub(crate) placement: Option<PlacementReport>,
     /// Whether it stores messages with headers.
     pub(crate) has_headers: bool,
     /// The channels that it pushes, and that wait for their application.

@@ -114,6 +114,8 @@ pub struct NodeRow {
     /// When it entered this state.
     pub(crate) since_ms: u64,
     pub(crate) zone: String,
+    #[serde(skip)]
+    pub(crate) region: String,
     pub(crate) version: String,
     pub(crate) draining: bool,
     /// Where its own pages are, and where others join it.
@@ -132,6 +134,10 @@ pub struct NodeRow {
     pub(crate) backlog: Option<Backlog>,
     pub(crate) figures: HostFigures,
     pub copies: ReplicationReport,
+    /// What is worth knowing about its replicas, and breaks no condition.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<Finding>,
     #[serde(skip)]
     pub(crate) lapses: Option<Lapses>,
     /// Whether it has a port for clients, and whether it is willing and able to be a replica.
@@ -179,6 +185,7 @@ impl NodeRow {
             state: state.to_owned(),
             since_ms: member.since_ms,
             zone: about.topology_zone,
+            region: about.topology_region,
             version: about.version,
             draining: about.draining,
             http,
@@ -190,6 +197,11 @@ impl NodeRow {
 
     pub const fn has_answered(&self) -> bool {
         self.why.is_empty()
+    }
+
+    /// Whether it sends no copies to other regions.
+    pub(crate) fn is_confined(&self) -> bool {
+        self.figures.placement.as_ref().is_some_and(|placement| placement.within_region)
     }
 
     /// Whether it is down or has left. The node that is asked is there in any state.

@@ -8,10 +8,10 @@ use bruit_cluster::{GOSSIP_PORT, MeshReport, ask::INTERACTIVE};
 use bruit_gossip::{About, Member, MemberState, NodeId};
 use bruit_http::reply::{self, Answer, ApiError};
 use bruit_relay::RelayReport;
-use bruit_replication::drain;
+use bruit_replication::{ReplicationReport, drain, placement::PlacementReport};
 use bruit_wire::{ChannelName, Endpoint, TopicName};
 use http::StatusCode;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::directory::Directory;
 use crate::http::{
@@ -55,7 +55,16 @@ pub(crate) async fn stats(Call { state, .. }: Call) -> Response {
 
 /// `GET /mesh/copies`: how well each node's messages are replicated, and who serves those of absent nodes.
 pub(crate) async fn copies(call: Call) -> Response {
-    call.reply_per_node(INTERACTIVE, call.state.replication.report()).await
+    #[derive(Serialize, Deserialize)]
+    struct Copies {
+        #[serde(flatten)]
+        report: ReplicationReport,
+        /// Releases up to 0.4.0 have none.
+        placement: Option<PlacementReport>,
+    }
+    let replication = &call.state.replication;
+    let copies = Copies { report: replication.report(), placement: Some(replication.placement()) };
+    call.reply_per_node(INTERACTIVE, copies).await
 }
 
 /// `POST /mesh/join?peer=host:port`: contacts every address of the name until it gets an answer or the process

@@ -11,10 +11,13 @@ struct Ping {
     healthy: bool,
     /// Why the node refuses publishes, if it does.
     why: Option<String>,
+    /// How long its latest syncs have taken. Other nodes choose their replicas by this.
+    sync_us: Option<u64>,
 }
 
 /// `GET /mesh/ping`
 pub(crate) async fn ping(call: Call) -> Response {
     let why = call.state.broker.health().err();
-    call.reply_per_node(INTERACTIVE, Ping { healthy: why.is_none(), why }).await
+    let sync_us = call.state.broker.commits().sync_time().and_then(|time| time.as_micros().try_into().ok());
+    call.reply_per_node(INTERACTIVE, Ping { healthy: why.is_none(), why, sync_us }).await
 }

@@ -105,6 +105,8 @@ pub(super) fn unprotected(mesh: &Snapshot) -> Vec<Finding> {
     let doubted = BTreeSet::from_iter(lapses.flat_map(|lapses| &lapses.doubted));
     let with_unknown_copies = with_unknown_copies(mesh);
     let lacks = |node: &&NodeRow| {
+        let in_region = mesh.answering().filter(|other| other.keeps_copies && other.region == node.region);
+        let keepers = if node.is_confined() { in_region.count() } else { keepers };
         let wanted = node.copies.wanted.saturating_sub(1).min(keepers - usize::from(node.keeps_copies));
         let complete = node.copies.holders.iter().filter(|replica| replica.complete);
         complete.filter(|replica| answering.contains(&*replica.node.to_string())).count() < wanted

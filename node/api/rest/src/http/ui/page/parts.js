@@ -157,6 +157,9 @@ export const findings = (all, isTeam = false, most = 5) =>
     all.length > most && h('li.more', h('p', `${all.length - most} more`)),
   )
 
+/** What is worth knowing about the replicas of these nodes, although nothing is wrong. */
+export const replicaNotes = (nodes) => findings(nodes.flatMap((node) => node.notes ?? []).map((note) => ({ ...note, gravity: 'info' })))
+
 /** The finding about a place, if there is one. */
 export const trouble = (data, ...place) =>
   data.findings.find(({ at }) => place.every((name, i) => at[i] === name))

@@ -4,7 +4,7 @@ import { dismissing, draining, forgetting } from '../dialogs.js'
 import { h } from '../dom.js'
 import { bytes, count, counted, rateSum, span } from '../format.js'
 import { aside, post } from '../live.js'
-import { button, choice, copies, crumbs, facts, figures, findings, heading, listing, mayAdminister, panel, ranges } from '../parts.js'
+import { button, choice, copies, crumbs, facts, figures, findings, heading, listing, mayAdminister, panel, ranges, replicaNotes } from '../parts.js'
 import { disk, states } from './mesh.js'
 
 export const node = {
@@ -30,6 +30,7 @@ export const node = {
           : button(node.draining ? 'Stop draining' : 'Drain…', () => set({ dialog: draining(tools, node) }), allowed),
       ),
       findings(found),
+      replicaNotes([node]),
       node.draining && !node.why && progress(node, set),
       node.why && panel({}, h('p.empty', `${node.host} ${node.why}. ${node.lost > 0 ? `At least ${counted(node.lost, 'unread message')} will be back with it.` : ''}`)),
       !node.why && [
@@ -68,6 +69,12 @@ function progress({ id, host, http }, set) {
   )
 }
 
+function awaited(replica, { nodes }) {
+  if (!replica) return '–'
+  const host = nodes.find((one) => one.id === replica.node)?.host ?? replica.host
+  return `${host}, ${(replica.confirm_us / 1000).toFixed(1)} ms`
+}
+
 function about(node, data) {
   const { figures: own, copies: kept } = node
   const owners = kept.owners.map((owner) => {
@@ -83,6 +90,7 @@ function about(node, data) {
       ['Disk in use', disk(node)],
       ['Publishes stop below', own.min_free_bytes ? `${bytes(own.min_free_bytes)} free` : '–'],
       ['Its copies are at', copies(node, data)],
+      ['Publishers wait for', awaited(own.placement?.waits_for, data)],
       ['Keeps copies of', owners.length > 0 ? owners : node.why ? '–' : 'nobody'],
     ]),
   )

@@ -1,7 +1,7 @@
 import { charted, spark } from '../chart.js'
 import { h } from '../dom.js'
 import { change, count, countSum, counted, rateSum, span, trend } from '../format.js'
-import { backlogOf, badge, button, figures, findings, heading, isDead, link, listing, nodeLink, panel, ranges, trouble } from '../parts.js'
+import { backlogOf, badge, button, figures, findings, heading, isDead, link, listing, nodeLink, panel, ranges, replicaNotes, trouble } from '../parts.js'
 
 const sum = (list, value) => list.reduce((total, one) => total + value(one), 0)
 
@@ -57,6 +57,7 @@ export const overview = {
     return [
       heading('Overview', who.team && h('p.soft', `the queues of ${who.name || 'your token'}`), ranges(state, set), fold),
       findings(data.findings, who.team),
+      replicaNotes(nodes),
       numbers,
       h(
         'div.columns.thirds',

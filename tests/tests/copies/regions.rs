@@ -1,0 +1,108 @@
+//! Copies and homes stay in their region.
+
+use std::thread;
+
+use bruit_tests::{
+    Mesh, Node, Options,
+    command::{asked, bruit, said},
+    copies::{copies, destroy, kept},
+    health::{self, doctor_says},
+    homes::{home, home_row, ids},
+    messages::fill,
+    wait,
+};
+use serde_json::Value;
+
+const WITHIN: &str = "--copies-within-region";
+
+fn region(name: &str) -> Options {
+    Options::new().arg(format!("--topology-region={name}"))
+}
+
+/// Two nodes with these options, and then two in the region `us`.
+fn two_regions(first: &Options) -> Mesh {
+    let mut mesh = Mesh::start_with(2, first);
+    for _ in 0..2 {
+        mesh.push(region("us").join(&mesh[0]).start());
+    }
+    mesh.wait_until_whole();
+    mesh.iter().for_each(|node| health::wait_for(node, "safe", &[]));
+    mesh
+}
+
+fn outside_region(node: &Node) -> Value {
+    node.http().get("/mesh/copies?nodes=here").json()["placement"]["outside_region"][0]["node"].clone()
+}
+
+#[test]
+fn copies_leave_a_region_without_another_node_which_is_a_note_and_no_alarm() {
+    let mut mesh = Mesh::start_with(1, &region("eu"));
+    mesh.push(region("us").join(&mesh[0]).start());
+    doctor_says(&mesh[1], 0, "has copies outside region eu, on ");
+    health::wait_for(&mesh[0], "safe", &[]);
+    wait::until("the JSON says so too", || {
+        let all: Value =
+            serde_json::from_str(&asked(&mesh[0], &["doctor", "-v", "-o", "json"]).stdout).unwrap();
+        all["notes"][0]["kind"] == "outside_region" && outside_region(&mesh[0]) == mesh[1].id()
+    });
+
+    mesh.push(region("eu").join(&mesh[0]).start());
+    wait::until("the copies are back", || outside_region(&mesh[0]).is_null());
+}
+
+#[test]
+fn the_setting_holds_in_a_failover_and_a_drain() {
+    let mut mesh = two_regions(&region("eu").arg(WITHIN));
+    let owner = mesh[0].id();
+    fill(&mesh[0], "t", 10);
+    wait::until("the replica has them", || kept(&mesh[1], &owner) == 10);
+    destroy(&mut mesh[0]);
+    doctor_says(&mesh[1], 5, "serves its 10 unread messages");
+    mesh[1].http().post_ok("/mesh/drain", "");
+    doctor_says(&mesh[1], 5, "10 unread messages with too few copies");
+    assert!(copies(&mesh[1])["holders"].as_array().unwrap().is_empty());
+
+    mesh.push(region("eu").arg(WITHIN).join(&mesh[1]).start());
+    said(&mesh[1], &["drain", "--wait"]);
+    assert_eq!([2, 3, 4].map(|place| kept(&mesh[place], &owner)), [0, 0, 10]);
+}
+
+#[test]
+fn the_last_replica_of_a_region_can_retire_under_the_setting() {
+    let mesh = two_regions(&region("eu").arg(WITHIN));
+    let owner = mesh[0].id();
+    fill(&mesh[0], "t", 10);
+    said(&mesh[1], &["drain", "--wait"]);
+    wait::until("the messages are on one disk", || copies(&mesh[0])["at_risk"].as_u64() >= Some(10));
+    assert_eq!([2, 3].map(|place| kept(&mesh[place], &owner)), [0, 0]);
+}
+
+#[test]
+fn the_setting_needs_a_region_and_all_of_its_nodes() {
+    let ended = bruit(&[WITHIN]);
+    assert!(ended.code != Some(0) && ended.stderr.contains("needs a region"), "{}", ended.stderr);
+
+    let strict = region("eu").arg(WITHIN).start();
+    let lax = region("eu").join(&strict).start();
+    doctor_says(&lax, 0, "copies can leave the region in a failover");
+}
+
+#[test]
+fn a_first_home_is_in_the_region_of_its_publisher_and_is_the_only_one() {
+    let mesh = two_regions(&region("eu"));
+    let ids = ids(&mesh);
+    said(&mesh[0], &["policy", "set", "t*", "home=one"]);
+    for number in 0..12 {
+        let (topic, publisher) = (format!("t{number}"), number % 4);
+        mesh[publisher].client().publish(&topic, "first");
+        assert_eq!(home(&mesh, &ids, publisher, &topic) / 2, publisher / 2, "{topic}");
+    }
+
+    thread::scope(|scope| {
+        for mut client in Vec::from_iter(mesh.iter().map(Node::client)) {
+            scope.spawn(move || client.publish("together", "first"));
+        }
+    });
+    // Two homes would have been followed by a further term.
+    assert!(mesh.iter().all(|node| home_row(node, "together")["term"] == 2));
+}
