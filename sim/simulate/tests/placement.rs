@@ -26,9 +26,10 @@ async fn replicas_during(user: &User, seconds: Range<u64>) -> Vec<String> {
 
 fn is_left_for_good(fault: &str) {
     for (slow, quick) in SLOW_AND_QUICK {
-        story(fault, 3, &[&format!("5s {fault} {slow} by 200ms for 25s")], async move |user| {
-            replicas_during(user, 1..17).await;
-            assert_eq!(replicas_during(user, 17..80).await, [quick]);
+        // After the first minute, at whose end copies may move for their rank.
+        story(fault, 3, &[&format!("63s {fault} {slow} by 200ms for 12s")], async move |user| {
+            replicas_during(user, 61..73).await;
+            assert_eq!(replicas_during(user, 73..89).await, [quick]);
             assert_eq!(copies(user).await["placement"]["waits_for"]["host"], quick);
         });
     }

@@ -59,7 +59,7 @@ struct Record {
 /// What has been measured of the other nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Latencies {
-    /// As gossip has them. They cost nothing, but are too old and too few to take copies away from a node.
+    /// The shortest that gossip has shown. They cost nothing, but are too old and too few to take copies away from a node.
     round_trips: BTreeMap<NodeId, Duration>,
     own_sync: Duration,
     waits: BTreeMap<NodeId, Wait>,
@@ -89,6 +89,7 @@ impl Latencies {
     }
 
     fn forget_former_members(&mut self, facts: &Facts) {
+        self.round_trips.retain(|node, _| facts.nodes.contains_key(node));
         self.waits.retain(|node, _| facts.nodes.contains_key(node));
         self.records.retain(|node, _| facts.nodes.contains_key(node));
     }
@@ -129,16 +130,19 @@ impl Latencies {
 
 #[doc(hidden)]
 impl Control {
-    /// Note the round trips that gossip has measured.
-    pub fn rank_by_round_trips(&mut self, round_trips: impl Iterator<Item = (NodeId, Duration)> + Clone) {
-        let has_far_nodes = round_trips.clone().any(|(_, time)| is_much_slower(time, Duration::ZERO));
-        self.latencies.round_trips = if has_far_nodes { round_trips.collect() } else { BTreeMap::new() };
+    /// Note the round trips that gossip has measured. Only each node's shortest counts, or a pause of the nearest one would
+    /// make far ones look as good.
+    pub fn rank_by_round_trips(&mut self, round_trips: impl Iterator<Item = (NodeId, Duration)>) {
+        self.latencies.forget_former_members(&self.facts);
+        for (node, time) in round_trips {
+            let shortest = self.latencies.round_trips.entry(node).or_insert(time);
+            *shortest = time.min(*shortest);
+        }
     }
 
     /// Note each replica's quickest confirmation since the last look, about a second ago. Return the nodes to probe.
     pub fn note_waits(&mut self, waits: &BTreeMap<NodeId, Duration>, own_sync: Duration) -> BTreeSet<NodeId> {
         let now = self.facts.now;
-        self.latencies.forget_former_members(&self.facts);
         self.latencies.own_sync = own_sync;
 
         let mut contests = BTreeMap::new();
