@@ -104,7 +104,7 @@ impl PassedOver {
         self.is_doubted && opened < self.until
     }
 
-    /// Whether it would do if the other choice were another region.
+    /// Whether it would do if the other choice were slow, or in another region.
     fn is_usable(&self, now: Time) -> bool {
         let is_shunned = self.until >= self.last_resort + SHUNNED;
         now >= self.until || !(self.is_doubted || is_shunned)

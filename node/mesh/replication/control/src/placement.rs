@@ -108,8 +108,17 @@ pub(crate) fn plan(
                 it.is_usable && fit.is_on_other_host && fit.is_in_region && !server.region().is_empty();
             (holds_region, it.outlook, fit, !it.drops_headers)
         };
-        let best = candidates.iter().map(by_rules).max();
-        let allowed = Vec::from_iter(candidates.iter().copied().filter(|it| Some(by_rules(it)) == best));
+        let Some(best) = candidates.iter().map(by_rules).max() else { break };
+        let mut allowed = Vec::from_iter(candidates.iter().copied().filter(|it| by_rules(it) == best));
+        if allowed.iter().all(|it| it.latency.is_slow) {
+            // The stand-in of a slow replica is released again and again, and so would always be passed over.
+            let would_do = |it: &Candidate<'_>| {
+                it.is_usable
+                    && !it.latency.is_slow
+                    && by_rules(&Candidate { outlook: Outlook::Good, ..*it }) == best
+            };
+            allowed.extend(candidates.iter().copied().filter(would_do));
+        }
 
         let nearest = Nearest::among(&allowed);
         let first = allowed.into_iter().max_by_key(|it| {
