@@ -132,6 +132,11 @@ pub enum Excuse {
     /// The end of another pause may have ended this one.
     #[doc(hidden)]
     Resumed,
+
+    // Of networks.
+    /// A line needs that time for what has just been published.
+    #[doc(hidden)]
+    BusyLine,
 }
 
 /// The first [`Excuse`] whose condition holds, if any. Later conditions are not evaluated.

@@ -146,6 +146,7 @@ fn refusals(schedule: &Schedule<'_>, found: &mut Violations) {
         let excuse = reason(&around).or(first_excuse! {
             may_store.any(|node| plan.disk_of(node).is_some()) => SmallDisk,
             !schedule.is_calm(*around.end()) => NotCalm,
+            schedule.has_busy_line(&(*at..=*at)) => BusyLine,
         });
         found.accuse(Check::CalmRefusals, *at, excuse, || format!("{name} refuses a publish: {error}"));
 

@@ -419,6 +419,7 @@ fn check_acknowledgement(
         schedule.ledger.operations.iter().any(deletes_it) => TopicDeleted,
         schedule.ledger.attempts.get(topic).is_some_and(|all| all.may_repeat(attempt, |_| true)) => Deduplicated,
         owners.iter().any(|owner| schedule.candidates(*owner, &period).next().is_none()) => NoCandidate,
+        schedule.has_busy_line(&period) => BusyLine,
     };
     violations.accuse(Check::CalmCopies, publish.answered, excuse, || {
         format!("{} gives an OK on one disk, although another node could keep a copy", publish.party.node)

@@ -10,6 +10,7 @@ mod conduct;
 mod disks;
 mod home;
 mod leases;
+mod lines;
 mod outage;
 mod pace;
 mod progress;

@@ -58,6 +58,7 @@ pub(super) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut Violations
                 !schedule.is_calm_but_for(*window.end(), partitions::is_judged) => NotCalm,
                 in_reach.is_none() => Split,
                 changes.iter().any(|change| overlap(change, &window)) => RecentFault,
+                schedule.has_busy_line(&window) => BusyLine,
             };
             found.accuse(
                 Check::Progress,

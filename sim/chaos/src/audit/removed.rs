@@ -120,7 +120,7 @@ impl Comeback<'_> {
 
     /// Whether it may have left its node before the answer.
     fn was_on_its_way(&self) -> bool {
-        let transit_ms = TRANSIT_MS + 2 * self.schedule.plan.farthest().as_millis() as u64;
+        let transit_ms = TRANSIT_MS + self.schedule.round_trip_ms(self.answered);
         let around = self.answered..=self.answered + transit_ms;
         let relay = self.message.steps.first().and_then(|step| self.schedule.position(&step.party.node));
         let held_until = self.schedule.during(&around).map(|(fault, lasts)| match fault.kind {

@@ -1,15 +1,17 @@
 //! What the faults of a run allow: which nodes were well when, and for how long the mesh was calm.
 
-use std::{collections::BTreeSet, ops::RangeInclusive};
+use std::{cell::OnceCell, collections::BTreeSet, ops::RangeInclusive};
 
 use bruit_policy::Policies;
 use bruit_wire::TopicName;
 
+use super::lines;
 use crate::{
     attempts::Ordering,
     evidence::Evidence,
     fault::{Fault, Kind, Target},
     ledger::{Ledger, Outage},
+    line::QUEUE,
     operations::Verb,
     plan::{Plan, SQS_CHANNEL, is_fifo},
 };
@@ -35,6 +37,10 @@ pub(crate) struct Schedule<'a> {
     pub(super) evidence: &'a Evidence,
     /// The positions of the faults that have not ended. The ledger has only their planned ends.
     in_force: BTreeSet<usize>,
+    /// The positions of the faults `throttle` whose lines still carry the load. They excuse only what `link_rate` would.
+    harmless: Vec<usize>,
+    busy_lines: OnceCell<Vec<Period>>,
+    is_quick: OnceCell<bool>,
 }
 
 /// The `length_ms` up to `at`.
@@ -49,11 +55,24 @@ pub(super) fn overlap(one: &Period, other: &Period) -> bool {
 impl<'a> Schedule<'a> {
     /// `None` unless the run is audited.
     pub(crate) fn new(plan: &'a Plan, ledger: &'a Ledger, in_force: BTreeSet<usize>) -> Option<Self> {
-        Some(Self { plan, ledger, evidence: ledger.evidence.as_ref()?, in_force })
+        let is_harmless = |fault: &Fault| fault.link_rate.is_some_and(|rate| plan.is_carried_by(rate));
+        let harmless = ledger.faults.iter().filter(|(_, (fault, _))| is_harmless(fault));
+        let harmless = harmless.map(|(position, _)| *position).collect();
+        let (busy_lines, is_quick) = Default::default();
+        Some(Self {
+            plan,
+            ledger,
+            evidence: ledger.evidence.as_ref()?,
+            in_force,
+            harmless,
+            busy_lines,
+            is_quick,
+        })
     }
 
     fn faults(&self) -> impl Iterator<Item = (&'a Fault, Period)> {
-        self.ledger.faults.iter().map(|(position, (fault, end))| {
+        let faults = self.ledger.faults.iter().filter(|(position, _)| !self.harmless.contains(position));
+        faults.map(|(position, (fault, end))| {
             let end = if self.in_force.contains(position) { u64::MAX } else { *end };
             (fault, fault.at.as_millis() as u64..=end)
         })
@@ -290,6 +309,21 @@ impl<'a> Schedule<'a> {
     }
 
     fn is_quick(&self) -> bool {
-        (self.plan.sync + self.plan.farthest()).as_millis() < SLOW_MS
+        *self.is_quick.get_or_init(|| {
+            (self.plan.sync + self.plan.farthest()).as_millis() < SLOW_MS
+                && self.plan.link_rates().min().is_none_or(|rate| self.plan.is_carried_by(rate))
+        })
+    }
+
+    /// Whether a line has needed some of `period` for what was published.
+    pub(super) fn has_busy_line(&self, period: &Period) -> bool {
+        let busy = || self.busy_lines.get_or_init(|| lines::busy_periods(self.plan, self.ledger));
+        self.plan.has_link_rates() && busy().iter().any(|busy| overlap(busy, period))
+    }
+
+    /// The longest round trip between two nodes `at` some time, with a full queue if a line has one.
+    pub(super) fn round_trip_ms(&self, at: u64) -> u64 {
+        let queue = lines::thinnest(self.plan, self.ledger, at).map(|_| QUEUE);
+        (2 * self.plan.farthest() + queue.unwrap_or_default()).as_millis() as u64
     }
 }

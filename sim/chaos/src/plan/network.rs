@@ -2,11 +2,14 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::Plan;
-use crate::bit_rate::BitRate;
+use super::{Plan, Producer, topic_of};
+use crate::{bit_rate::BitRate, line::segment_bytes};
 
 /// The round trip between two regions, unless the plan names one.
 const BETWEEN_REGIONS: Duration = Duration::from_millis(70);
+/// About what headers and confirmations add to a message between two nodes, and the bytes of a node's gossip in a second.
+const OVERHEAD: usize = 200;
+const GOSSIP: u64 = 3000;
 
 /// Nodes are named by their positions.
 #[derive(Debug, Clone, Default)]
@@ -62,6 +65,34 @@ impl Plan {
     /// The rate of a node's line while no fault throttles it.
     pub(crate) fn link_rate_of(&self, node: usize) -> Option<BitRate> {
         self.network.link_rates.get(&node).copied()
+    }
+
+    /// The same of all nodes that have one.
+    pub(crate) fn link_rates(&self) -> impl Iterator<Item = BitRate> {
+        self.network.link_rates.values().copied()
+    }
+
+    /// The most bytes that a message puts on one line, if each replica and each consumed channel gets it once.
+    pub(crate) fn line_bytes_of(&self, producer: &Producer) -> usize {
+        let of_nodes = (0..self.nodes.len()).map(|node| self.config_of(node).copies.copies);
+        let policies =
+            self.policies.iter().filter(|it| it.key == "copies" && it.matches_topic(&producer.topic));
+        let copies = of_nodes.chain(policies.filter_map(|it| it.value.parse().ok())).fold(1, usize::max);
+
+        let channels = self.channels.iter().filter(|queue| topic_of(queue) == producer.topic);
+        let consumed = channels.filter(|queue| self.consumers.iter().any(|it| it.queue == **queue));
+        segment_bytes(producer.size + OVERHEAD) * (copies - 1 + consumed.count())
+    }
+
+    /// The bytes a second on one direction of a line, if all messages of the plan's producers pass it.
+    #[doc(hidden)]
+    pub fn line_load(&self) -> u64 {
+        let each = self.producers.iter().map(|it| it.per_second * self.line_bytes_of(it) as f64);
+        (each.sum::<f64>() as u64).saturating_add(GOSSIP)
+    }
+
+    pub(crate) fn is_carried_by(&self, rate: BitRate) -> bool {
+        self.line_load() <= rate.bytes_in(Duration::from_secs(1)) as u64
     }
 
     /// Whether any line has a rate at any time.
