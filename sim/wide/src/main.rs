@@ -2,7 +2,7 @@
 //!
 //! [`mesh`] and [`faults`], or [`combined`], draw a plan as the text that users write, so `bruit simulate` and `bruit dev --chaos` run it
 //! too. The plan asks for an audit. [`sweep`] runs many seeds and counts the [`pairs`] and [`paths`] that they reach, and [`single`]
-//! shrinks one that fails.
+//! shrinks one that fails. [`links`] makes a plan's network slow.
 //!
 //! **Invariant:** no plan takes a disk before the mesh has said that it can go, so every loss is the nodes' fault.
 
@@ -11,6 +11,7 @@ mod clones;
 mod combined;
 mod damaged;
 mod faults;
+mod links;
 mod mesh;
 mod narrow;
 mod pairs;
@@ -48,6 +49,9 @@ struct Cli {
     /// Draw tiny plans about changes to channels, routes and policies that a node hears of late.
     #[arg(long, conflicts_with_all = ["file", "short", "storage"])]
     narrow: bool,
+    /// Put every plan on slow links: far regions, a thin line, or both.
+    #[arg(long, conflicts_with_all = ["file", "storage", "narrow", "older"])]
+    slow_links: bool,
     /// Shrink the failure of this check, instead of the first one.
     #[arg(long, conflicts_with = "seeds")]
     check: Option<String>,
@@ -89,15 +93,19 @@ fn run(cli: &Cli) -> Result<bool> {
     if let Some(hosts) = cli.print {
         ensure!(cli.older.is_none() || hosts == Hosts::Real, "only real hosts can run another binary");
         let older = cli.older.as_deref().map(std::path::absolute).transpose()?;
-        write!(io::stdout(), "{}", mesh::draw(seed.unwrap_or(1), size, hosts, older.as_deref()))?;
+        let text = match older {
+            Some(older) => mesh::draw(seed.unwrap_or(1), size, hosts, Some(&older)),
+            None => mesh::draw_on(seed.unwrap_or(1), size, hosts, cli.slow_links)?,
+        };
+        write!(io::stdout(), "{text}")?;
         return Ok(true);
     }
     if let Some(count) = cli.seeds.count() {
-        return sweep::run(&cli.seeds, count, size);
+        return sweep::run(&cli.seeds, count, size, cli.slow_links);
     }
     let plan = match &cli.file {
         Some(path) => bruit_chaos::Plan::load(path, bruit_chaos::Mode::Simulation)?,
-        None => mesh::plan(seed.unwrap_or(1), size)?,
+        None => mesh::plan_on(seed.unwrap_or(1), size, cli.slow_links)?,
     };
     let seed = seed.or(plan.seed).unwrap_or(1);
     single::run(&plan, seed, cli.seeds.is_traced(), cli.check.as_deref(), cli.out.as_deref())

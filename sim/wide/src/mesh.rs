@@ -12,7 +12,7 @@ use crate::{
     changes::Changes,
     clones, combined, damaged,
     faults::{self, Focus, Targets},
-    narrow, storage,
+    links, narrow, storage,
 };
 
 /// What a plan is drawn for.
@@ -43,12 +43,24 @@ struct Draft {
 }
 
 /// The plan of a seed, for the simulation.
-pub(crate) fn plan(seed: u64, size: Size) -> Result<Plan> {
+pub(crate) fn plan_on(seed: u64, size: Size, has_slow_links: bool) -> Result<Plan> {
     let name = format!("wide-{seed}.toml");
-    Ok(Plan::parse(&draw(seed, size, Hosts::Simulated, None), name.as_ref(), Mode::Simulation)?)
+    Ok(Plan::parse(&draw_on(seed, size, Hosts::Simulated, has_slow_links)?, name.as_ref(), Mode::Simulation)?)
 }
 
-/// The text of a seed's plan. Only real hosts can run the binary of an `older` release.
+#[cfg(test)]
+pub(crate) fn plan(seed: u64, size: Size) -> Result<Plan> {
+    plan_on(seed, size, false)
+}
+
+/// The text of a seed's plan with its network. Every fifth long one is simulated on slow links anyway.
+pub(crate) fn draw_on(seed: u64, size: Size, hosts: Hosts, has_slow_links: bool) -> Result<String> {
+    let text = draw(seed, size, hosts, None);
+    let is_drawn = size == Size::Full && hosts == Hosts::Simulated && seed.is_multiple_of(5);
+    if has_slow_links || is_drawn { links::slow_down(&text, seed) } else { Ok(text) }
+}
+
+/// The text of a seed's plan on quick links. Only real hosts can run the binary of an `older` release.
 pub(crate) fn draw(seed: u64, size: Size, hosts: Hosts, older: Option<&Path>) -> String {
     if size == Size::Narrow {
         return narrow::draw(seed);

@@ -48,10 +48,10 @@ struct Totals {
 }
 
 /// Return whether every run has passed, and every path was reached.
-pub(crate) fn run(seeds: &Seeds, count: u64, size: Size) -> Result<bool> {
+pub(crate) fn run(seeds: &Seeds, count: u64, size: Size, has_slow_links: bool) -> Result<bool> {
     let mut totals =
         Totals { is_short: size != Size::Full, is_narrow: size == Size::Narrow, ..Totals::default() };
-    let simulate = |seed| simulate(seed, size);
+    let simulate = |seed| simulate(seed, size, has_slow_links);
     seeds.each(count, simulate, |run| {
         for (_, finding) in &run.findings {
             writeln!(io::stdout(), "seed {}: {}", run.seed, finding.replace('\n', " "))?;
@@ -63,8 +63,9 @@ pub(crate) fn run(seeds: &Seeds, count: u64, size: Size) -> Result<bool> {
     Ok(totals.is_good())
 }
 
-fn simulate(seed: u64, size: Size) -> Run {
-    match mesh::plan(seed, size).and_then(|plan| Ok((paths::simulate(&plan, seed, false)?, Pairs::of(&plan))))
+fn simulate(seed: u64, size: Size, has_slow_links: bool) -> Run {
+    match mesh::plan_on(seed, size, has_slow_links)
+        .and_then(|plan| Ok((paths::simulate(&plan, seed, false)?, Pairs::of(&plan))))
     {
         Ok(((report, paths), pairs)) => {
             let findings = report.failed.into_iter().zip(report.findings).collect();
@@ -115,7 +116,7 @@ impl Totals {
                 let first = Vec::from_iter(seeds.iter().take(NAMED).map(u64::to_string)).join(" ");
                 text += &format!("{:5}  {check:15} {first}\n", seeds.len());
             }
-            text += "shrink one: cargo run --bin bruit-wide -- [--short|--storage|--narrow] --seed SEED --check CHECK --out FOLDER\n";
+            text += "shrink one: cargo run --bin bruit-wide -- [--short|--storage|--narrow] [--slow-links] --seed SEED --check CHECK --out FOLDER\n";
         }
         text.extend(
             self.missed().iter().map(|path| format!("FAILED: no seed has reached this path: {path}\n")),
