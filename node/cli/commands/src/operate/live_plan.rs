@@ -1,5 +1,6 @@
 //! `bruit export --plan`: the nodes, settings and load of a running mesh, as the parts of a plan.
 
+mod places;
 mod producers;
 
 use std::{
@@ -7,11 +8,11 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use bruit_access::http_client::escaped;
 use bruit_broker::{Policies, Policy};
 use bruit_chaos::json::{list, number, text};
-use bruit_wire::{human::span, show_size};
+use bruit_wire::human::span;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
@@ -44,7 +45,7 @@ const SETTINGS: [&str; 17] = [
     "when-alone",
 ];
 
-/// The names that a plan has used. Nodes, zones, channels and clients share them.
+/// The names that a plan has used. Nodes, zones, regions, channels and clients share them.
 struct Names(BTreeSet<String>);
 
 /// What the consumers of one channel were seen to do.
@@ -76,7 +77,7 @@ pub(crate) async fn plan(
     let mesh = http.json("/ui/data?trips=1&again=1").await?;
     let members =
         Vec::from_iter(list(&mesh["nodes"]).iter().map(|node| (names.claim(text(&node["host"])), node)));
-    let mut plan = nodes(&members, &mut names)? + &hosts(list(&mesh["nodes"]));
+    let mut plan = places::places(&members, &http.json("/mesh/members").await?, &mut names)?;
 
     let shared = http.json("/mesh/settings").await?;
     plan += &format!("\n{}", settings(&shared));
@@ -130,42 +131,6 @@ pub(crate) async fn plan(
         }
     }
     Ok(plan)
-}
-
-/// A first question to ask, and the nodes by zone.
-fn nodes(nodes: &[(String, &Value)], names: &mut Names) -> Result<String> {
-    let mut zones: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for (name, node) in nodes {
-        zones.entry(text(&node["zone"])).or_default().push(name.clone());
-    }
-    let (mut table, mut victim) = (String::new(), None);
-    for (zone, members) in &zones {
-        let name = if zones.len() == 1 { "all".to_owned() } else { names.claim(zone) };
-        table += &format!("{name} = {members:?}\n");
-        victim = Some(if zones.len() == 1 { members[0].clone() } else { name });
-    }
-    let victim = victim.context("the mesh reports no nodes")?;
-    Ok(format!(
-        "# Ask your own question in the next three lines: bruit help simulating\nlength = \"5m\"\n\
-         faults = [\"1m power-off {victim} for 1m\"]\nexpect = {{ refused = 0 }}\n\n[nodes]\n{table}"
-    ))
-}
-
-/// The least free space on any disk, and half the median round trip between zones.
-fn hosts(nodes: &[Value]) -> String {
-    let mut table = "\n[hosts]\nsync = \"1ms\"  # not measured\n".to_owned();
-    if let Some(free) = nodes.iter().filter_map(|node| node["figures"]["free_bytes"].as_u64()).min() {
-        table += &format!("disk = {:?}\n", show_size(free >> 20 << 20));
-    }
-    let pairs = nodes.iter().flat_map(|one| nodes.iter().map(move |other| (one, other)));
-    let apart = pairs.filter(|(one, other)| one["zone"] != other["zone"]);
-    let mut trips =
-        Vec::from_iter(apart.filter_map(|(one, other)| one["trips"][text(&other["id"])].as_u64()));
-    trips.sort_unstable();
-    if let Some(micros) = trips.get(trips.len() / 2) {
-        table += &format!("distance = \"{}ms\"\n", micros.div_ceil(2000).min(1000));
-    }
-    table
 }
 
 fn settings(all: &Value) -> String {
