@@ -14,3 +14,4 @@ mod placement;
 mod readers;
 mod replicas;
 mod sqs;
+mod traffic;

@@ -15,6 +15,9 @@ consumers.billing = { channel = "orders/billing" }
 ONE_COPY = "settings.copies = 1"
 REFUSE = 'settings.when_alone = "refuse"'
 PAIR = 'nodes = { a = ["n1"], b = ["n2"] }'
+REGIONS = 'regions = { eu = ["a"], us = ["b"] }'
+# One message at n1, at the third second, which takes half a second on 2 Mbit/s.
+LARGE = 'producers.scanner = { topic = "orders", rate = "1/3s", size = 120000, at = "n1" }'
 
 
 class Run:
@@ -232,9 +235,65 @@ class Waiting(Plans):
             self.assertRegex(said, rf"plan.toml:{number}: .*{re.escape(problem)}")
 
 
+class Networks(Plans):
+    def test_a_publish_takes_the_round_trip_to_its_replica(self) -> None:
+        for ms, trips in [(70, []), (151, ['round_trips.n1.all = "1s"', 'round_trips.eu.us = "151ms"'])]:
+            text = [PAIR, REGIONS, *trips, 'length = "3s"', LOAD.replace("30/s", "1/s")]
+            said = self.refusal("\n".join(text), code=0)
+            self.assertAlmostEqual(int(re.findall(r"slowest publish: (\d+) ms", said)[0]), ms + 5, delta=5)
+
+    def test_a_line_has_its_rate_over_tcp_and_quic_and_only_while_it_is_throttled(self) -> None:
+        def slowest(*faults: str, more: str = "") -> int:
+            return int(self.play("5s", *faults, more=[PAIR, LARGE, more]).report["slowest_publish_ms"])
+
+        self.assertIn(slowest(more='hosts.n1.link_rate = "2Mbit/s"'), range(495, 700))
+        self.assertIn(slowest("1s throttle n2 to 2Mbit/s"), range(495, 700))
+        self.assertGreater(slowest("1s throttle n1 to 2Mbit/s", more="settings.mesh_tcp = false"), 495)
+        self.assertLess(slowest("1s throttle n2 to 2Mbit/s for 1s"), 100)
+
+    def test_every_form_of_report_has_the_bytes_between_zones_and_regions(self) -> None:
+        places = ['nodes = { a = ["n1"], b = ["n2"], c = ["n3"] }', 'regions = { eu = ["a", "b"], us = ["c"] }']
+        run = self.play("5s", "4s power-off us", more=[*places, LARGE])
+        traffic, sent = run.report["traffic"], run.report["traffic"]["sent"]
+        self.assertGreater(sent["n1"]["n2"], 120_000)
+        self.assertEqual(traffic["between_zones"], sent["n1"]["n2"] + sent["n2"]["n1"])
+        self.assertEqual(traffic["between_regions"], sent["n1"]["n3"] + sent["n2"]["n3"] + sum(sent["n3"].values()))
+
+        [sentence] = re.findall(r"Traffic: about .* KB between zones of one region, and .* KB between regions", run.said)
+        self.call(BRUIT, *self.COMMAND, "--report=run.html", "--report=run.md")
+        for name in ("run.html", "run.md"):
+            self.assertIn(sentence, (self.dir / name).read_text())
+            self.assertIn("when region us loses power", (self.dir / name).read_text())
+
+    def test_mistakes_are_named_at_their_lines(self) -> None:
+        for line, problem in {
+            'regions.eu = ["a"]': "n2 is in no region",
+            'regions.eu = ["a", "x"]': "no node, zone or region is called x",
+            'regions = { eu = ["a", "b"], us = ["b"] }': "n2 is in both eu and us",
+            "regions.eu = []": "eu is empty",
+            'regions.n1 = ["a", "b"]': "already means something else",
+            f'{REGIONS}\nsettings.n1.topology_region = "us"': "n1 is in eu, but",
+            'round_trips.a = "5ms"': "name both ends",
+            'round_trips.a.b = "3s"': "up to 2s",
+            'hosts.link_rate = "2MB/s"': "write bits a second",
+            'hosts.a.link_rate = "0kbit/s"': "from 64kbit/s",
+            'faults = "throttle n1"': "say to what rate",
+            'faults = "throttle n1 to 1Mbit/s by 1s"': "does not take",
+            'faults = "throttle billing to 1Mbit/s"': "only nodes have a line",
+        }.items():
+            self.assertRegex(self.refusal(f"{PAIR}\n{line}\n{LOAD}"), f"plan.toml:2: .*{problem}")
+
+
 class Real(Plans):
     COMMAND = ("dev", "--chaos=plan.toml", "--once")
     NODES = 'nodes.a = ["n1", "n2", "n3", "n4"]'
+
+    def test_regions_and_lines_apply_unless_a_node_is_another_binary(self) -> None:
+        run = self.play("5s", "0s throttle n1 to 2Mbit/s", "1s throttle n1 to 9Mbit/s", more=[PAIR, REGIONS, LARGE])
+        self.assertGreater(run.report["slowest_publish_ms"], 560)
+        self.assertRegex(run.said, "Traffic: about .* between regions")
+        for line in (REGIONS, 'hosts.link_rate = "2Mbit/s"', 'faults = "throttle n1 to 2Mbit/s"'):
+            self.assertIn("from another binary", self.refusal(f'{PAIR}\n{line}\nhosts.n2.binary = "{BRUIT}"'))
 
     def test_nodes_go_through_what_operators_do_and_suffer(self):
         faults = ["1s add n4", "1s backup n1", "2s stall n2 for 1s", "2s fail-disk n3 for 3s", "4s kill n3"]

@@ -47,7 +47,7 @@ fn plans_are_exported_simulated_and_shrunk() {
 
 #[test]
 fn each_fault_has_its_effect_in_a_simulation() {
-    simulations(&["cli/faults.py", "Operators", "Hosts", "Waiting"], &["a_failing_disk"]);
+    simulations(&["cli/faults.py", "Operators", "Hosts", "Networks", "Waiting"], &["a_failing_disk"]);
 }
 
 #[test]

@@ -122,7 +122,8 @@ impl Report {
     }
 
     /// The bytes between zones and regions, also those of the other plan.
-    fn traffic(&self) -> Vec<String> {
+    #[doc(hidden)]
+    pub fn traffic(&self) -> Vec<String> {
         let sentence = |report: &Self| report.traffic.as_ref()?.sentence();
         let other = self.compared.as_deref().and_then(|it| Some(format!("{}: {}", it.plan, sentence(it)?)));
         sentence(self).into_iter().chain(other).collect()

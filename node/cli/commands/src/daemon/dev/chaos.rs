@@ -204,7 +204,7 @@ fn show(report: &Report, code: Option<u8>) {
         count(report.on_one_disk),
         span(report.caught_up_ms)
     ));
-    report.notes.iter().chain(&report.findings).for_each(|line| say(line));
+    report.notes.iter().chain(&report.traffic()).chain(&report.findings).for_each(|line| say(line));
     match code {
         Some(code) => say(&format!("failed: the program exited with code {code}")),
         None => say(if report.findings.is_empty() { "passed" } else { "failed" }),
