@@ -3,9 +3,8 @@
 //! This follows from what clients have published, and never from what nodes have sent. So a node that fills its line with
 //! needless bytes is not excused by that.
 
-use std::time::Duration;
+use std::{ops::RangeInclusive, time::Duration};
 
-use super::schedule::Period;
 use crate::{bit_rate::BitRate, ledger::Ledger, plan::Plan};
 
 /// Nodes have to bear a shorter wait. After this one they may take a replica for late.
@@ -19,7 +18,7 @@ pub(super) fn thinnest(plan: &Plan, ledger: &Ledger, at: u64) -> Option<BitRate>
 }
 
 /// From each publish that the thinnest line cannot carry at once, until it can have.
-pub(super) fn busy_periods(plan: &Plan, ledger: &Ledger) -> Vec<Period> {
+pub(super) fn busy_periods(plan: &Plan, ledger: &Ledger) -> Vec<RangeInclusive<u64>> {
     let mut publishes = Vec::new();
     for (topic, acknowledged) in &ledger.acknowledged {
         for publish in acknowledged {
