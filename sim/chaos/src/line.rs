@@ -32,30 +32,59 @@ pub(crate) enum Direction {
 /// The lines between two nodes that have a rate, the sender's first.
 pub(crate) type Path = [(Direction, BitRate)];
 
-/// When each queue will be empty.
 #[derive(Default)]
-pub(crate) struct Lines(BTreeMap<Direction, Instant>);
+pub(crate) struct Lines(BTreeMap<Direction, Queue>);
+
+struct Queue {
+    /// When everything will have passed.
+    empty: Instant,
+    /// When the last bytes of streams will have.
+    streamed: Instant,
+}
 
 impl Lines {
     /// Queue bytes of a stream, and return how long they take to pass.
     pub(crate) fn send(&mut self, path: &Path, bytes: usize, now: Instant) -> Duration {
-        let mut passed = now;
+        let mut wait = Duration::ZERO;
         for (direction, rate) in path {
-            let empty = self.0.entry(*direction).or_insert(now);
-            *empty = now.max(*empty) + rate.time_for(bytes);
-            passed = passed.max(*empty);
+            let queue = self.queue(*direction, now);
+            queue.empty += rate.time_for(bytes);
+            queue.streamed = queue.empty;
+            wait = wait.max(queue.empty - now);
         }
-        // Timers round up, which would add a millisecond on the fastest line.
-        Duration::from_millis((passed - now).as_millis() as u64)
+        whole_millis(wait)
     }
 
     /// The same for a packet that a full queue drops. It has used the lines before that one.
     pub(crate) fn try_send(&mut self, path: &Path, bytes: usize, now: Instant) -> Option<Duration> {
-        let has_room = |direction| self.0.get(direction).is_none_or(|empty| *empty <= now + QUEUE);
-        let passed = path.iter().take_while(|(direction, _)| has_room(direction)).count();
-        let wait = self.send(&path[..passed], bytes, now);
-        (passed == path.len()).then_some(wait)
+        let mut wait = Duration::ZERO;
+        for (direction, rate) in path {
+            let queue = self.queue(*direction, now);
+
+            // Many streams book more turns than the standing queue has room for. TCP would back off and keep those bytes in its
+            // sockets, so they are not ahead of this packet. Otherwise three streams could shut out all gossip.
+            let held_back = queue.streamed.saturating_duration_since(now + STANDING_QUEUE);
+            let ahead = (queue.empty - now).saturating_sub(held_back);
+            if ahead > QUEUE {
+                return None;
+            }
+
+            queue.empty += rate.time_for(bytes);
+            wait = wait.max(ahead + rate.time_for(bytes));
+        }
+        Some(whole_millis(wait))
     }
+
+    fn queue(&mut self, direction: Direction, now: Instant) -> &mut Queue {
+        let queue = self.0.entry(direction).or_insert(Queue { empty: now, streamed: now });
+        queue.empty = queue.empty.max(now);
+        queue
+    }
+}
+
+/// Timers round up, which would add a millisecond on the fastest line.
+const fn whole_millis(time: Duration) -> Duration {
+    Duration::from_millis(time.as_millis() as u64)
 }
 
 /// How many bytes a stream sends in one turn, if the path has a rate. They fill pairs of segments, which share an ACK.
@@ -79,12 +108,23 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
+    async fn many_streams_leave_room_for_a_datagram() {
+        let (mut lines, now) = (Lines::default(), Instant::now());
+        let path = [(Direction::From(0), BitRate::parse("512kbit/s").unwrap())];
+        for _ in 0..20 {
+            lines.send(&path, 1500, now);
+        }
+        assert_eq!(lines.try_send(&path, 64, now), Some(Duration::from_millis(151)));
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn datagrams_wait_behind_streams_and_are_lost_while_the_queue_is_full() {
         let (mut lines, now, ms) = (Lines::default(), Instant::now(), Duration::from_millis);
         let rate = BitRate::parse("8Mbit/s").unwrap();
         let [out, back] = [Direction::From(0), Direction::To(0)].map(|direction| [(direction, rate)]);
 
-        assert_eq!(lines.send(&out, 200_000, now), QUEUE);
+        assert_eq!(lines.send(&out, 150_000, now), STANDING_QUEUE);
+        assert_eq!(lines.try_send(&out, 50_000, now), Some(QUEUE));
         assert_eq!(lines.try_send(&out, 1000, now), Some(ms(201)));
         assert_eq!(lines.try_send(&out, 1000, now), None);
         assert_eq!(lines.try_send(&back, 1000, now), Some(ms(1)));
