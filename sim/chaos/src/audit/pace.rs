@@ -47,7 +47,11 @@ fn judge_rate(schedule: &Schedule<'_>, queue: &str, most: usize, found: &mut Vio
     for (first, last) in
         times.iter().zip(times.iter().skip(most)).filter(|(first, last)| **last - **first < WINDOW_MS)
     {
-        let excuse = is_disturbed(schedule, &(*first..=*last)).then_some(Excuse::Split);
+        let excuse = first_excuse! {
+            is_disturbed(schedule, &(*first..=*last)) => Split,
+            // Only what was held up at the beginning can have been sent before it.
+            schedule.has_busy_line(&(*first..=*first)) => BusyLine,
+        };
         found.accuse(Check::Rate, *last, excuse, || {
             format!("{queue} has delivered more than {most} messages in 10 s")
         });
