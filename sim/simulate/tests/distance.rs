@@ -20,6 +20,7 @@ fn story(name: &str, line: &str, tell: impl AsyncFn(&User) + Copy + 'static) {
     story_on(
         &format!("nodes.all = ['n1', 'n2', 'n3']\n{settings}\n{line}"),
         name,
+        &[],
         async move |user: &User| {
             tell(user).await;
             user.ask("n1", "POST /topic/delete?topic=t", "").await;
