@@ -88,7 +88,7 @@ impl SendHalf {
 }
 
 impl RecvHalf {
-    /// Read once, and append the bytes to `input`. Safe to cancel.
+    /// Read once, and append the bytes to `input`. There are none if a trunk only tells that more are arriving. Safe to cancel.
     ///
     /// # Errors
     /// The stream has ended. [`io::ErrorKind::ConnectionReset`] means that its whole trunk has.

@@ -43,7 +43,7 @@ use crate::{
 
 /// How long TCP may take to connect, beyond two round trips. Behind a firewall, a stream opens this much later.
 const CONNECT: Duration = Duration::from_millis(300);
-/// How long a new trunk may take to carry its first large packets.
+/// How long a new trunk may take to carry its first large packets, beyond two round trips.
 const STALL: Duration = Duration::from_secs(3);
 /// How long new streams use QUIC after a peer could not be reached over TCP.
 const RETRY: Duration = Duration::from_secs(60);
@@ -146,7 +146,7 @@ async fn dial(mesh: &MeshHandle, peer: &Peer) -> io::Result<Option<Route>> {
     let tls = pool.certificates().dial(peer.id)?;
     // A socket belongs to the runtime that opens it.
     let trunk = match env.spawn.run(connect(env.clone(), address, quic.rtt(), pass, tls)).await? {
-        Ok(conn) => try_out(start(mesh, conn, peer.id, quic.clone(), place)).await,
+        Ok(conn) => try_out(start(mesh, conn, peer.id, quic.clone(), place), quic.rtt()).await,
         Err(error) => Err(error),
     };
     match trunk {
@@ -164,9 +164,9 @@ async fn dial(mesh: &MeshHandle, peer: &Peer) -> io::Result<Option<Route>> {
 }
 
 /// Where large packets vanish, TCP connects and then stalls. QUIC finds out by itself what fits.
-async fn try_out(mux: Arc<Mux>) -> io::Result<Arc<Mux>> {
+async fn try_out(mux: Arc<Mux>, rtt: Duration) -> io::Result<Arc<Mux>> {
     let stalls = |_| io::Error::new(ErrorKind::TimedOut, "large packets get no response");
-    timeout(STALL, mux.round_trip()).await.map_err(stalls)?;
+    timeout(STALL + 2 * rtt, mux.round_trip()).await.map_err(stalls)?;
     if mux.is_open() { Ok(mux) } else { Err(ErrorKind::ConnectionReset.into()) }
 }
 

@@ -23,7 +23,7 @@ use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     select,
     sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc},
-    time::sleep,
+    time::{Instant, sleep},
 };
 
 use crate::quic::STREAMS_MAX;
@@ -43,6 +43,9 @@ const QUEUED_MAX: usize = 64 * 1024;
 const BLOCK: usize = 6 * DATA_MAX as usize;
 /// Most blocks that are kept for reuse, until the peer's next heartbeat.
 const BLOCKS_KEPT: usize = 32;
+
+/// How often a stream's reader is told that a frame is still arriving. On a thin line, a whole one takes long.
+const TRICKLE: Duration = Duration::from_millis(50);
 
 /// Bytes that take more than one packet on any path.
 static PADDING: [u8; 10_000] = [0; 10_000];
@@ -68,7 +71,10 @@ struct Queued {
 
 /// Where the frames for a stream go. Dropping it ends both directions.
 struct Inlet {
-    data: mpsc::UnboundedSender<BytesMut>,
+    /// `None` says that a frame is still arriving.
+    data: mpsc::UnboundedSender<Option<BytesMut>>,
+    /// Whether that waits to be read.
+    has_trickle: bool,
     own_credit: Arc<Semaphore>,
     /// This is what bounds `data`.
     peer_credit: u32,
@@ -89,7 +95,7 @@ pub(crate) struct Outgoing {
 /// The receiving half of a stream.
 pub(crate) struct Incoming {
     stream: Arc<Handle>,
-    data: mpsc::UnboundedReceiver<BytesMut>,
+    data: mpsc::UnboundedReceiver<Option<BytesMut>>,
     /// Credit for what has been read, not yet returned to the peer.
     owed: u32,
 }
@@ -162,7 +168,10 @@ impl Mux {
             streams.as_mut().filter(|all| all.len() < STREAMS_MAX as usize && !all.contains_key(&number))?;
         let (sender, data) = mpsc::unbounded_channel();
         let credit = Arc::new(Semaphore::new(WINDOW as usize));
-        streams.insert(number, Inlet { data: sender, own_credit: Arc::clone(&credit), peer_credit: WINDOW });
+        streams.insert(
+            number,
+            Inlet { data: sender, has_trickle: false, own_credit: Arc::clone(&credit), peer_credit: WINDOW },
+        );
         let stream = Arc::new(Handle { mux: Arc::clone(self), number });
         Some((Outgoing { stream: Arc::clone(&stream), credit }, Incoming { stream, data, owed: 0 }))
     }
@@ -216,7 +225,8 @@ impl Mux {
                     None => self.send(Frame::Close, number),
                 },
                 Frame::Data(len) => {
-                    let data = blocks.read(&mut reader, number, len as usize).await?;
+                    let data =
+                        blocks.read(&mut reader, number, len as usize, || self.trickles(number)).await?;
                     burst += data.len();
                     self.with(number, |inlet| inlet.receive(data, cost(len))).transpose()?;
                 }
@@ -229,6 +239,17 @@ impl Mux {
             }
         }
         Err(invalid("frames without reading the answers"))
+    }
+
+    /// Note that a part of a frame has arrived, and tell its stream.
+    fn trickles(&self, number: u64) {
+        self.silent.store(0, Relaxed);
+        self.with(number, |inlet| {
+            // These take no credit, so at most one may wait.
+            if !std::mem::replace(&mut inlet.has_trickle, true) {
+                let _ = inlet.data.send(None);
+            }
+        });
     }
 
     /// Count beats and not time, so that a pause of this process is not held against the peer.
@@ -271,6 +292,7 @@ impl Blocks {
         reader: &mut (impl AsyncRead + Unpin),
         stream: u64,
         len: usize,
+        trickles: impl Fn(),
     ) -> io::Result<BytesMut> {
         // Only the last frame of a write is not full.
         let is_last = len < DATA_MAX as usize;
@@ -280,9 +302,17 @@ impl Blocks {
             self.stream = stream;
         }
         let mut missing = (&mut self.room).limit(len);
+        let mut told = None;
         while missing.has_remaining_mut() {
             if reader.read_buf(&mut missing).await? == 0 {
                 return Err(ErrorKind::UnexpectedEof.into());
+            }
+            if missing.has_remaining_mut() {
+                let now = Instant::now();
+                if now >= *told.get_or_insert(now) + TRICKLE {
+                    told = Some(now);
+                    trickles();
+                }
             }
         }
         Ok(if is_last { std::mem::take(&mut self.room) } else { self.room.split() })
@@ -298,7 +328,7 @@ impl Inlet {
         self.peer_credit =
             self.peer_credit.checked_sub(cost).ok_or_else(|| invalid("data beyond its credit"))?;
         // The receiving half may be gone already.
-        let _ = self.data.send(data);
+        let _ = self.data.send(Some(data));
         Ok(())
     }
 
@@ -354,12 +384,16 @@ impl Outgoing {
 }
 
 impl Incoming {
-    /// The data of the next frame. Safe to cancel.
+    /// The data of the next frame, or now and then nothing while that is slow to arrive. Safe to cancel.
     pub(crate) async fn read(&mut self) -> io::Result<BytesMut> {
         let data = self.data.recv().await.ok_or_else(|| match self.stream.mux.is_open() {
             true => ErrorKind::UnexpectedEof,
             false => ErrorKind::ConnectionReset,
         })?;
+        let Some(data) = data else {
+            self.stream.mux.with(self.stream.number, |inlet| inlet.has_trickle = false);
+            return Ok(BytesMut::new());
+        };
         self.owed += cost(data.len() as u32);
         if self.owed >= WINDOW / 4 {
             let (Handle { mux, number }, credit) = (&*self.stream, std::mem::take(&mut self.owed));
