@@ -16,6 +16,8 @@ pub enum Fault {
     /// It no longer reaches the next host.
     Cut,
     Heal,
+    /// The streams to it stand still, for a moment or for longer than its place is kept.
+    Stall,
     Drain,
     Backup,
     /// These three strike only when the mesh says that nothing is at risk.
@@ -24,9 +26,9 @@ pub enum Fault {
     Damage,
 }
 
-pub const FAULTS: [Fault; 10] = {
+pub const FAULTS: [Fault; 11] = {
     use Fault::*;
-    [Crash, Start, Isolate, Cut, Heal, Drain, Backup, Destroy, Restore, Damage]
+    [Crash, Start, Isolate, Cut, Heal, Stall, Drain, Backup, Destroy, Restore, Damage]
 };
 
 impl World {
@@ -66,6 +68,10 @@ impl World {
             Fault::Isolate => self.cuts.extend((0..hosts).filter(|other| *other != host).map(pair)),
             Fault::Cut => self.cuts.extend([pair((host + 1) % hosts)]),
             Fault::Heal if !self.cuts.is_empty() => self.cuts.clear(),
+            Fault::Stall => {
+                self.hosts[host].stalled_until =
+                    self.now + Duration::from_secs([2, 5, 20][self.dice.index(3)]);
+            }
             Fault::Drain if is_up && !is_draining => {
                 self.hosts[host].disk.is_draining = true;
                 self.steer(host);

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use bruit_gossip::NodeId;
 
 use crate::{
-    faults::NOTICE,
+    faults::{Fault, NOTICE},
     world::{Messages, World},
 };
 
@@ -15,6 +15,8 @@ const SETTLING: Duration = Duration::from_secs(80);
 const QUIET: Duration = Duration::from_secs(15);
 /// How long an absent owner that has nothing left may keep its streams.
 const LINGERING: Duration = Duration::from_secs(5);
+/// A stall that is long enough for a replica to be late.
+const HICCUP: Duration = Duration::from_secs(4);
 const STEP: Duration = Duration::from_secs(1);
 
 impl World {
@@ -66,6 +68,7 @@ impl World {
     pub fn settle(&mut self) {
         self.tell("the faults end".to_owned());
         self.cuts.clear();
+        self.hosts.iter_mut().for_each(|host| host.stalled_until = self.now);
         self.run_for(SETTLING);
         let quiet_from = self.now;
         self.run_for(QUIET);
@@ -76,6 +79,7 @@ impl World {
         for (number, owner) in self.undelivered() {
             self.check_placement(number, owner);
         }
+        self.check_hiccup();
 
         for _ in 0..Messages::BITS {
             (0..self.hosts.len()).for_each(|host| self.consume(host));
@@ -91,10 +95,24 @@ impl World {
         });
     }
 
+    /// In a mesh at rest, a short stall makes nobody copy a backlog.
+    fn check_hiccup(&mut self) {
+        let backlog: Messages = self.undelivered().iter().map(|(number, _)| 1 << number).sum();
+        let stalled = self.dice.index(self.hosts.len());
+        self.tell(format!("host {stalled} stalls for a moment"));
+        (self.hosts[stalled].stalled_until, self.caught_up) = (self.now + HICCUP, 0);
+        (0..self.hosts.len()).for_each(|host| self.publish(host));
+        self.run_for(3 * HICCUP);
+        self.demand(self.caught_up & backlog == 0, || "a short stall has a backlog copied again".to_owned());
+        for (number, owner) in self.undelivered() {
+            self.check_placement(number, owner);
+        }
+    }
+
     fn run_for(&mut self, time: Duration) {
         let end = self.now + time;
         while self.now < end {
-            (0..self.hosts.len()).for_each(|host| self.strike(crate::faults::Fault::Start, host));
+            (0..self.hosts.len()).for_each(|host| self.strike(Fault::Start, host));
             self.pass(STEP, 1000);
         }
     }

@@ -1,14 +1,20 @@
 //! What the two ends of a stream do, one step at a time. Anything may happen between two steps.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, time::Duration};
 
-use bruit_control::{Comparison, End, InboundId, Offer, Progress, ReleaseState, Round, Share, StreamId};
+use bruit_control::{
+    Comparison, End, InboundId, Offer, Progress, ReleaseState, Round, Share, StreamId, Time,
+};
 use bruit_gossip::{NodeId, Peer};
 
 use crate::world::{Copies, Messages, Mistake, Process, World};
 
 /// Most steps that a stream takes at a time.
 const BURST: usize = 6;
+/// After how long a stalled replica that owes a confirmation is slow, late, and given up.
+const SLOW: Duration = Duration::from_millis(400);
+const LATE: Duration = Duration::from_millis(900);
+const GONE: Duration = Duration::from_secs(6);
 
 /// A stream to a replica.
 pub struct Task {
@@ -22,6 +28,9 @@ pub struct Task {
     commits: VecDeque<Copies>,
     /// Messages whose publishers have not waited for this replica, because it had stood down.
     unawaited: Messages,
+    /// Since when a stall has held up commits, and whether publishers have been answered without them.
+    owed_since: Option<Time>,
+    is_late: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,6 +67,8 @@ impl World {
                 stage: Stage::Opening,
                 commits,
                 unawaited: 0,
+                owed_since: None,
+                is_late: false,
             });
         }
     }
@@ -79,10 +90,38 @@ impl World {
         }
     }
 
-    /// Whether no commit is on its way anywhere.
+    /// Whether no commit is on its way anywhere, except to a late replica. The control has to know that those are at risk.
     pub fn is_flushed(&self) -> bool {
         let processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
-        processes.flat_map(|process| process.tasks.values()).all(|task| task.commits.is_empty())
+        processes
+            .flat_map(|process| process.tasks.values())
+            .all(|task| task.commits.is_empty() || task.is_late)
+    }
+
+    /// Do what the outbox does: tell the control which replicas keep publishers waiting.
+    pub fn judge_streams(&mut self, host: usize) {
+        let (now, hides) = (self.now, self.is(Mistake::HideLateness));
+        let stalled = Vec::from_iter(self.hosts.iter().filter(|it| now < it.stalled_until).map(|it| it.id));
+        let Some(Process { control, tasks, started, .. }) = &mut self.hosts[host].process else { return };
+        let counting = control.counting();
+        let [mut slow, mut late, mut advancing] = [const { Vec::new() }; 3];
+        for (id, task) in tasks {
+            let is_held_up = stalled.contains(&task.peer.id) && counting.contains(id);
+            task.owed_since =
+                task.owed_since.or(is_held_up.then_some(now)).filter(|_| !task.commits.is_empty());
+            let owed_for = task.owed_since.map_or(Duration::ZERO, |since| now - since);
+            task.is_late = owed_for >= LATE;
+            // Every other stream is on a thin line, where bytes trickle.
+            let trickles = id.0 % 2 == 0;
+            slow.extend((owed_for >= SLOW).then_some(*id));
+            late.extend((task.is_late && !hides).then_some(*id));
+            advancing.extend((owed_for >= SLOW && trickles).then_some(*id));
+            if owed_for >= GONE && !trickles {
+                control.ended(now - *started, *id, End::Late);
+            }
+        }
+        control.note_slow(&slow);
+        control.note_late(&late, &advancing);
     }
 
     pub fn work_on_streams(&mut self, host: usize, eagerness: u64) {
@@ -142,6 +181,9 @@ impl World {
         let Some(replica) = self.host_of(peer.id).filter(is_open) else {
             return self.end(host, id, End::Lost);
         };
+        if self.now < self.hosts[replica].stalled_until {
+            return false;
+        }
 
         if let Some(commit) = self.task(host, id).and_then(|task| task.commits.pop_front()) {
             let theirs = self.hosts[replica].disk.copies.entry(owner).or_default();
@@ -253,6 +295,13 @@ impl World {
                 Some(if is_final { Stage::Idle } else { Stage::CatchingUp(lacking) })
             }
             Stage::CatchingUp(lacking) => {
+                let is_eager = self.is(Mistake::CopyToStandIn);
+                let (control, now) = self.running(host);
+                let is_withheld = control.stands_in(id) && !is_eager;
+                if is_withheld || !control.take_turn(now, id, false, lacking.count_ones().into()) {
+                    return None;
+                }
+                self.caught_up |= lacking;
                 let readable = lacking & self.hosts[host].disk.of(owner).present;
                 self.hosts[replica].disk.copies.entry(owner).or_default().present |= readable;
                 Some(Stage::Described)
@@ -260,6 +309,7 @@ impl World {
             // The node also compares every few seconds. No promise may rest on that.
             _ => {
                 let (control, _) = self.running(host);
+                control.end_turn(id);
                 let is_due = stage == Stage::Described || control.wants_comparison(&control.streams()[&id]);
                 is_due.then(|| Stage::Asked(control.begin_comparison(id).0))
             }

@@ -36,7 +36,7 @@ pub enum End {
     Refused,
     /// It has failed to keep them, and may have some.
     Failed,
-    /// It has not confirmed a batch in time.
+    /// It has been silent for seconds, or has fallen too far behind.
     Late,
     /// The stream broke off.
     Lost,
@@ -61,21 +61,21 @@ pub(crate) struct PassedOver {
 }
 
 impl PassedOver {
-    /// `is_own` says whether this node owns the messages.
-    fn after(end: End, stream: &Stream, is_own: bool, now: Time) -> Self {
-        let has_worked = stream.is_described() && now >= stream.opened + ANSWER;
+    /// `is_own` says whether this node owns the messages, and `has_place` whether the replica keeps its place.
+    fn after(end: End, stream: &Stream, is_own: bool, has_place: bool, now: Time) -> Self {
+        let has_worked = stream.is_described() && !stream.pace.is_late && now >= stream.opened + ANSWER;
         let (last_resort_ms, until_ms, is_doubted) = match end {
             // Gossip goes on saying for a moment that it has copies.
             End::Released => (0, 2000, false),
             End::Declined => (2000, 2000, false),
             End::Refused => (15_000, 15_000, true),
             End::Failed => (1000, 30_000, true),
-            End::Late => (250, 30_000, true),
+            End::Late if !has_place => (250, 30_000, true),
             // Its process may have died, so another node is the better guess.
             End::Lost if has_worked => (0, 1000, false),
             // Each attempt makes the replica step down. It needs time to serve the messages that this node cannot take.
             End::Unstored if !is_own => (30_000, 30_000, false),
-            End::Lost | End::Unstored => (250, 1000, true),
+            End::Late | End::Lost | End::Unstored => (250, 1000, true),
         };
         let [last_resort, until] = [last_resort_ms, until_ms].map(|ms| now + Duration::from_millis(ms));
         Self {
@@ -126,11 +126,14 @@ impl Control {
     /// Open, restart and release streams, so that every lane has the replicas of its plan.
     pub(crate) fn tend_lanes(&mut self) -> Vec<Action> {
         self.end_dead_streams();
+        self.judge_pace();
 
         let (mut routes, mut actions) = (Routes::new(), Vec::new());
         for owner in self.lanes.keys().copied().collect::<Vec<_>>() {
             self.update_holders(owner);
             self.update_plan(owner);
+            self.tend_places(owner);
+            self.give_up_late(owner);
             for (node, share) in self.shares(owner) {
                 self.route(&mut routes, owner, node, share);
             }
@@ -220,8 +223,8 @@ impl Control {
             return None;
         }
         let is_silent = |(_, stream): (_, &Stream)| {
-            stream.is_slow
-                || (stream.answered().is_none() && now >= stream.opened + SILENCE + self.extra_time / 2)
+            let patience = SILENCE + self.extra_time / 2 + self.allowance(stream);
+            stream.is_slow || (stream.answered().is_none() && now >= stream.opened + patience)
         };
         let is_member = self.arrivals.get(&id).is_some_and(|(_, since)| now >= *since + ESTABLISHED);
         let outlook = if self.stream_to(owner, id).is_some_and(is_silent) {
@@ -237,7 +240,7 @@ impl Control {
             is_usable: outlook != Outlook::Silent && passed_over.is_none_or(|one| one.is_usable(now)),
             latency: self.latencies.of(id, lane.holders.contains(&id)),
             drops_headers: self.facts.has_headers && node.drops_headers(),
-            is_established: is_member || lane.holders.contains(&id),
+            is_established: is_member || (lane.holders.contains(&id) && !lane.places.is_stand_in(id)),
         })
     }
 
@@ -262,7 +265,7 @@ impl Control {
     }
 
     /// The share that the plan gives a node, if any.
-    fn planned(&self, owner: NodeId, node: NodeId) -> Option<Share> {
+    pub(crate) fn planned(&self, owner: NodeId, node: NodeId) -> Option<Share> {
         let position = self.lane(owner).plan.iter().position(|planned| *planned == node)?;
         Some(position.checked_sub(self.width(owner)).map_or(Share::Full, |beyond| Share::Extra(beyond + 1)))
     }
@@ -283,12 +286,9 @@ impl Control {
             lane.holders.iter().filter(is_reachable).map(|id| (*id, Share::Progress)).collect();
 
         // A stand-in that is no longer needed does not go on catching up.
-        let keepers = self.keepers(owner, Share::Full);
-        let is_covered =
-            keepers.is_some_and(|keepers| keepers.iter().all(|it| it.is_described() && !it.is_slow));
         for (_, stream) in self.streams_of(owner) {
             let is_catching_up = self.lacking(owner, stream).is_some_and(|lacking| lacking > 0);
-            let is_spare = is_covered && is_catching_up && !lane.plan.contains(&stream.peer.id);
+            let is_spare = is_catching_up && self.is_spare(owner, stream.peer.id);
             shares.insert(stream.peer.id, if is_spare { Share::Progress } else { stream.cargo[&owner] });
         }
 
@@ -368,7 +368,7 @@ impl Control {
 
     /// The streams to the planned replicas that have to be complete before one with `share` may go: the full ones, and those
     /// with a larger extra share. `None` if the plan has too few, or one of them has no stream.
-    fn keepers(&self, owner: NodeId, share: Share) -> Option<Vec<&Stream>> {
+    pub(crate) fn keepers(&self, owner: NodeId, share: Share) -> Option<Vec<&Stream>> {
         let plan = &self.lane(owner).plan;
         let is_ahead =
             |planned: Share| planned == Share::Full || (planned < share && share != Share::Progress);
@@ -430,7 +430,10 @@ impl Control {
     /// The streams for whose confirmations publishers wait.
     pub fn counting(&self) -> Vec<StreamId> {
         let counts = |stream: &Stream| {
+            // A publish that is refused after its wait is stored, so its retries would put the replica further behind.
+            let is_worth_waiting = stream.pace.is_advancing && !self.wishes.refuses_alone;
             stream.cargo[&self.facts.me] == Share::Full
+                && (!stream.pace.is_late || is_worth_waiting)
                 && stream.is_described()
                 && stream.standing == ReleaseState::Stays
         };
@@ -452,13 +455,13 @@ impl Control {
             stream.cargo[&me] == Share::Full
                 && !stream.is_described()
                 && !is_doubted
-                && now < deadline + self.extra_time
+                && now < deadline + self.extra_time + self.allowance(stream)
         };
         // A release cannot be called off, but a new stream follows it at once.
         let is_needed_again = |stream: &Stream| {
             stream.standing == ReleaseState::Released
                 && self.planned(me, stream.peer.id) == Some(Share::Full)
-                && now < short_since + ANSWER + self.extra_time
+                && now < short_since + ANSWER + self.extra_time + self.allowance(stream)
         };
         let is_joining = now < ANSWER + self.extra_time && !self.facts.has_settled && !self.facts.has_left;
         is_joining || self.streams_of(me).any(|(_, it)| is_about_to_count(it) || is_needed_again(it))
@@ -503,21 +506,13 @@ impl Control {
         self.lanes.get(&owner).is_some_and(|lane| lane.is_unloaded)
     }
 
-    /// Note which replicas keep publishers waiting. Return whether that is news.
-    pub fn note_slow(&mut self, slow: &[StreamId]) -> bool {
-        let mut is_news = false;
-        for (id, stream) in &mut self.streams {
-            is_news |= std::mem::replace(&mut stream.is_slow, slow.contains(id)) != stream.is_slow;
-        }
-        is_news
-    }
-
     /// Note that a stream has ended by itself. Return false if it had been given up before.
     pub fn ended(&mut self, now: Time, id: StreamId, end: End) -> bool {
         let Some(stream) = self.streams.remove(&id) else { return false };
         for owner in stream.cargo.keys() {
             let Some(lane) = self.lanes.get_mut(owner) else { continue };
-            let passed_over = PassedOver::after(end, &stream, *owner == self.facts.me, now);
+            let has_place = lane.places.outlasts(stream.peer.id, end);
+            let passed_over = PassedOver::after(end, &stream, *owner == self.facts.me, has_place, now);
             lane.passed_over.insert(stream.peer.id, passed_over);
             if matches!(end, End::Released | End::Declined | End::Refused) {
                 lane.holders.remove(&stream.peer.id);
@@ -564,10 +559,8 @@ impl Control {
 
     /// Whether a decision waits for the next comparison on this stream.
     pub fn wants_comparison(&self, stream: &Stream) -> bool {
-        stream
-            .cargo
-            .keys()
-            .any(|owner| self.lanes.get(owner).is_some_and(|lane| stream.asked < lane.reviewed))
+        let mut lanes = stream.cargo.keys().filter_map(|owner| self.lanes.get(owner));
+        stream.asked < stream.recovered || lanes.any(|lane| stream.asked < lane.reviewed)
     }
 
     /// Note that a comparison begins. Return its round, and whether a decision waits for it.

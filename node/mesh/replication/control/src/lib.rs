@@ -20,11 +20,13 @@
 //!    neither overwritten nor released.
 //! 2. A replica is released only when those that stay lack nothing, by a comparison that began after publishers had
 //!    stopped relying on it.
-//! 3. A comparison does not count once messages have come here by another way than a commit.
+//! 3. A comparison does not count once messages have come here by another way than a commit, or publishers were
+//!    answered without the replica because it was late.
 //!
 //! There is no leader. Two nodes that serve the same owner repeat messages and lose none, and the one of lower
 //! [`rank`](bruit_gossip::rank) gives way. Serving never passes down the ranks, so it cannot go in circles.
 
+mod distance;
 mod facts;
 mod lanes;
 #[doc(hidden)]
@@ -33,9 +35,11 @@ mod owners;
 mod placement;
 mod regions;
 mod safety;
+mod stand_ins;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod turns;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -55,6 +59,8 @@ use self::{
     lanes::PassedOver,
     latency::Latencies,
     owners::{Inbound, Owner},
+    stand_ins::Places,
+    turns::Turn,
 };
 
 /// Time since the start, without this node's own pauses.
@@ -119,6 +125,7 @@ struct Lane {
     passed_over: BTreeMap<NodeId, PassedOver>,
     /// The nodes that should keep the copies, as of the last step.
     plan: Vec<NodeId>,
+    places: Places,
     /// When messages last came from a replica. No commit carries those, so streams that began earlier lack them.
     fetched: Round,
     /// Whether the served topics have yet to be made anew with those messages.
@@ -153,6 +160,9 @@ pub struct Control {
     /// This node's own lane, and those of the owners that it serves.
     lanes: BTreeMap<NodeId, Lane>,
     streams: BTreeMap<StreamId, Stream>,
+    turn: Option<Turn>,
+    /// The round trips to those members that are far enough for timeouts to matter.
+    distances: BTreeMap<NodeId, Duration>,
     /// The other nodes whose messages are stored here.
     owners: BTreeMap<NodeId, Owner>,
     inbound: BTreeMap<InboundId, Inbound>,
@@ -188,6 +198,8 @@ impl Control {
             arrivals: BTreeMap::new(),
             lanes: [(me, Lane { holders, ..Lane::default() })].into(),
             streams: BTreeMap::new(),
+            turn: None,
+            distances: BTreeMap::new(),
             owners: owners.into_iter().map(|owner| (owner, Owner::default())).collect(),
             inbound: BTreeMap::new(),
             last_number: 0,
@@ -252,8 +264,8 @@ impl Control {
                 |node: &NodeId| self.stream_to(me, *node).is_none_or(|(_, it)| it.heard().is_none());
             let holders = &self.lane(me).holders;
             let is_waiting = holders.iter().any(|node| is_unheard(node) || !self.facts.has_settled);
-            self.returning_since =
-                self.returning_since.filter(|since| is_waiting && now < *since + RETURNING + self.extra_time);
+            let patience = RETURNING + self.extra_time + self.clients_allowance();
+            self.returning_since = self.returning_since.filter(|since| is_waiting && now < *since + patience);
         }
     }
 

@@ -41,7 +41,8 @@ pub struct Stream {
     handshake: Handshake,
     pub standing: ReleaseState,
 
-    /// Whether it has been keeping publishers waiting for a while.
+    pub(crate) pace: Pace,
+    /// Whether its pace calls for a stand-in, as of the last step.
     pub(crate) is_slow: bool,
     /// Whether it has no room for more messages. That holds until the stream ends.
     pub(crate) is_out_of_room: bool,
@@ -50,6 +51,19 @@ pub struct Stream {
     pub(crate) asked: Round,
     /// The latest one that has ended.
     pub(crate) comparison: Option<Comparison>,
+    /// When it last ceased to be late. Comparisons that began earlier miss messages that were acknowledged without it.
+    pub(crate) recovered: Round,
+}
+
+/// How well a replica keeps up with the commits.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Pace {
+    /// Whether it has been keeping publishers waiting for a while.
+    pub(crate) is_overdue: bool,
+    /// Whether they have been answered without it.
+    pub(crate) is_late: bool,
+    /// Whether bytes get through, although it is overdue.
+    pub(crate) is_advancing: bool,
 }
 
 /// How far the start of a stream has got. `answered` is when the replica first said anything, and `heard` when this node had
@@ -106,10 +120,12 @@ impl Stream {
             opened: now,
             handshake: Handshake::Opened,
             standing: ReleaseState::Stays,
+            pace: Pace::default(),
             is_slow: false,
             is_out_of_room: false,
             asked: Round::default(),
             comparison: None,
+            recovered: Round::default(),
         }
     }
 
@@ -134,7 +150,9 @@ impl Stream {
                 // It still has to learn what is finished: that is how it gets room again.
                 self.cargo.values_mut().for_each(|share| *share = Share::Progress);
             }
-            Progress::Compared(comparison) => self.comparison = Some(comparison),
+            Progress::Compared(comparison) if !self.pace.is_late && comparison.round >= self.recovered => {
+                self.comparison = Some(comparison);
+            }
             _ => {}
         }
     }
