@@ -1,16 +1,22 @@
 //! Reads and writes what two nodes say on a replication stream.
 
-use std::io;
+use std::{io, time::Duration};
 
 use bruit_broker::{Chunk, Refused, Scattered};
 use bruit_cluster::{RecvHalf, SendHalf};
 use bruit_control::End;
 use bruit_wire::{peer::SIDECAR, replication::Frame, trunk::DATA_MAX};
 use bytes::{Buf, Bytes, BytesMut};
+use tokio::time::Instant;
 
 /// Longest stretch of records that is accepted, bytes. Servers send about a megabyte at once, unless one publish is
 /// larger.
 const RECORDS_MAX: u32 = 512 * 1024 * 1024;
+
+/// How long a frame has to be on its way before that is worth telling.
+const ARRIVING: Duration = Duration::from_millis(50);
+/// The mark by which a replica says that bytes are arriving. Servers count from 1, so it confirms nothing in any release.
+pub(super) const RECEIVING: u64 = 0;
 
 /// What has come.
 #[derive(Debug)]
@@ -36,18 +42,39 @@ impl Frames {
     /// The stream has ended, or the bytes are no frame.
     pub(super) async fn next(&mut self) -> io::Result<Received> {
         loop {
+            if let Some(received) = self.next_or_part().await? {
+                return Ok(received);
+            }
+        }
+    }
+
+    /// The same, but return `None` now and then while the bytes of a frame are arriving slowly.
+    ///
+    /// # Errors
+    /// As [`Self::next`].
+    pub(super) async fn next_or_part(&mut self) -> io::Result<Option<Received>> {
+        let mut began = None;
+        loop {
             if let Some((frame, head)) = Frame::decode(&self.input, RECORDS_MAX).map_err(io::Error::other)? {
                 let Frame::Records { stamp, len } = frame else {
                     self.input.advance(head);
-                    return Ok(Received::Frame(frame));
+                    return Ok(Some(Received::Frame(frame)));
                 };
                 if self.input.len() >= head + len as usize {
                     self.input.advance(head);
                     let records = self.input.split_to(len as usize).freeze();
-                    return Ok(Received::Records(Chunk { stamp, records }));
+                    return Ok(Some(Received::Records(Chunk { stamp, records })));
                 }
             }
+
+            let before = self.input.len();
+            if before > 0 && began.get_or_insert_with(Instant::now).elapsed() >= ARRIVING {
+                return Ok(None);
+            }
             self.recv.read_more(&mut self.input).await?;
+            if self.input.len() == before {
+                return Ok(None);
+            }
         }
     }
 }

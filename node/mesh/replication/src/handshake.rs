@@ -24,7 +24,7 @@ use super::{
     task::Task,
 };
 
-/// How long the replica may take for each frame. Before the first one it waits for its consumers.
+/// How long the replica may be silent. Before its first frame it waits for its consumers.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What a replica said when its stream opened.
@@ -275,6 +275,11 @@ impl Replication {
     }
 
     async fn next(&self, frames: &mut Frames) -> io::Result<Received> {
-        timeout(extended(&self.broker, TIMEOUT), frames.next()).await.map_err(|_| io::ErrorKind::TimedOut)?
+        loop {
+            let next = timeout(extended(&self.broker, TIMEOUT), frames.next_or_part());
+            if let Some(received) = next.await.map_err(|_| io::ErrorKind::TimedOut)?? {
+                return Ok(received);
+            }
+        }
     }
 }

@@ -7,7 +7,7 @@
 //! [`probes`] measures how fast other nodes are.
 //!
 //! **Invariants:** a replica confirms after its own sync, and never waits for its own replicas. A publisher never waits
-//! longer than a second for other nodes.
+//! longer than a second for nearby nodes, unless its bytes are on their way and it would otherwise be refused.
 
 mod check;
 mod clocks;

@@ -29,7 +29,7 @@ use super::{
     check::check,
     extra_time::{extended, yield_after},
     failover::Ending,
-    frames::{CUT, Frames, Pieces, Received, STATE_PIECE, put, put_records},
+    frames::{CUT, Frames, Pieces, RECEIVING, Received, STATE_PIECE, put, put_records},
 };
 
 /// How long the server may take to say whom it sends on behalf of.
@@ -277,7 +277,13 @@ impl Receiver {
         let background = &replication.env.background;
         let (mut is_first, mut asked) = (true, BTreeSet::new());
         loop {
-            let received = frames.next().await?;
+            let Some(received) = frames.next_or_part().await? else {
+                // While the disk owes something, the line is no excuse.
+                if owed.lock().marks.is_empty() {
+                    put(&mut *self.send.lock().await, &[Frame::Mark(RECEIVING)]).await?;
+                }
+                continue;
+            };
             if std::mem::take(&mut is_first) {
                 replication.state.lock().control.merged(self.id);
                 owners.iter().for_each(|owner| replication.broker.note_server_heard(owner.bits()));

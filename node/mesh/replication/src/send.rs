@@ -3,10 +3,12 @@
 //!
 //! Commits and confirmations are handled on the data plane. Whatever walks over all topics stays in the background.
 
+mod catch_up;
 mod compare;
+mod relayed;
 mod window;
 
-use std::{collections::VecDeque, future::pending, io, sync::Arc};
+use std::{collections::VecDeque, future::pending, io, sync::Arc, time::Duration};
 
 use bruit_broker::{Cargo, Chunk, Parcel, Topic};
 use bruit_cluster::{BulkStream, SendHalf};
@@ -18,16 +20,22 @@ use parking_lot::Mutex;
 use tokio::{
     select,
     sync::{MutexGuard, Notify, mpsc},
+    time::Instant,
 };
 
-use self::compare::Answer;
+use self::{compare::Answer, window::Window};
 use super::{
     Replication,
     extra_time::yield_after,
-    frames::{Ended, Frames, Pieces, Received, STATE_PIECE, put, put_records},
+    frames::{Ended, Frames, Pieces, RECEIVING, Received, STATE_PIECE, put, put_records},
     handshake::Greeting,
     task::{Orders, ReadBack, Task, generation},
 };
+
+/// How much longer the time between two walks over the topics is for each of them.
+const PER_TOPIC: Duration = Duration::from_millis(1);
+/// Topics to look at before other background tasks get their turn.
+const AT_A_TIME: usize = 256;
 
 /// What the confirmation of a mark means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,7 +43,7 @@ enum Milestone {
     Batch(u64),
     /// The replica has answered a comparison.
     Answered,
-    /// It has stored a window of the messages that it lacked.
+    /// It has stored a piece of the messages that it lacked.
     Stored,
     Released,
 }
@@ -55,6 +63,7 @@ struct Sender {
     stamp: u64,
     stream: tokio::sync::Mutex<SendHalf>,
     marks: Mutex<Marks>,
+    window: Mutex<Window>,
     /// Woken by [`Milestone::Stored`].
     stored: Notify,
     /// Woken by [`Frame::Leaving`].
@@ -95,6 +104,7 @@ pub(super) async fn run(replication: &Arc<Replication>, task: &Arc<Task>) -> Res
         stamp: u64::from_le_bytes(replication.env.random()).max(1),
         stream: send.into(),
         marks: Mutex::default(),
+        window: Mutex::new(Window::new()),
         stored: Notify::new(),
         leaving: Notify::new(),
     });
@@ -121,6 +131,9 @@ impl Sender {
                 Received::Frame(Frame::Room(room)) => answer.room = room,
                 Received::Frame(Frame::Leaving) => self.leaving.notify_one(),
                 Received::Frame(Frame::Intact) => *self.task.read_back.lock() = ReadBack::Intact,
+                Received::Frame(Frame::Mark(RECEIVING)) => {
+                    self.replication.broker.commits().outbox.note_receiving(self.task.id.0);
+                }
                 Received::Frame(Frame::Mark(confirmed)) => {
                     self.task.stopwatch.lock().confirmed(confirmed);
                     let mut marks = self.marks.lock();
@@ -131,7 +144,10 @@ impl Sender {
                                 self.replication.broker.commits().outbox.confirm(self.task.id.0, number);
                             }
                             Milestone::Answered => drop(answered.try_send(std::mem::take(&mut answer))),
-                            Milestone::Stored => self.stored.notify_one(),
+                            Milestone::Stored => {
+                                self.window.lock().confirmed(Instant::now());
+                                self.stored.notify_one();
+                            }
                             Milestone::Released => return Ok(()),
                         }
                     }

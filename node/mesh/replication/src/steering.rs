@@ -101,7 +101,7 @@ impl Replication {
         std::mem::take(&mut state.outbound).into_keys().for_each(|id| outbox.leave(id.0));
     }
 
-    /// Tell the outbox the time, and give up replicas that are late. This runs on the data plane, which reads their
+    /// Tell the outbox the time, and give up replicas that are gone. This runs on the data plane, which reads their
     /// confirmations: while that stands still, so does the time.
     pub(super) async fn keep_time(self: Arc<Self>, exit: Exiting) {
         let outbox = &self.broker.commits().outbox;
@@ -125,8 +125,14 @@ impl Replication {
     }
 
     fn note_overdue(&self, now: Time, Overdue { slow, late }: Overdue) {
+        let outbox = &self.broker.commits().outbox;
+        let slow = Vec::from_iter(slow.into_iter().map(StreamId));
+        let behind = Vec::from_iter(slow.iter().copied().filter(|id| outbox.is_late(id.0)));
+        let advancing = Vec::from_iter(slow.iter().copied().filter(|id| outbox.is_advancing(id.0)));
+
         let control = &mut self.state.lock().control;
-        let is_news = control.note_slow(&slow.into_iter().map(StreamId).collect::<Vec<_>>());
+        let mut is_news = control.note_slow(&slow);
+        is_news |= control.note_late(&behind, &advancing);
         if is_news || !late.is_empty() {
             self.woken.notify_one();
         }
@@ -182,6 +188,7 @@ impl Replication {
             control.extend_timeouts(extra);
             self.broker.commits().outbox.extend_timeouts(millis(extra));
         }
+        control.allow_for(view.members().iter().filter_map(|member| Some((member.peer.id, member.rtt?))));
         // A comparison that has come across damage asks for this before it reports, so no decision rests on it.
         for owner in self.broker.take_resync_requests() {
             control.resync(owner.map_or(view.me(), NodeId::new));
@@ -244,6 +251,9 @@ impl Replication {
             outbox.tick(millis(self.clock.now()));
             self.ticked.notify_one();
         }
+
+        let allowances = control.streams().iter().map(|(id, it)| (id.0, millis(control.allowance(it))));
+        outbox.allow_for_distance(millis(control.clients_allowance()), &Vec::from_iter(allowances));
 
         // First this, so that publishers wait for the next replica when one leaves.
         outbox

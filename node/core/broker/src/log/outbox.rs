@@ -5,10 +5,12 @@
 //!
 //! A batch with messages *waits* until enough replicas have confirmed it. A replica that joins meanwhile gets it too. If none
 //! is expected, or a second is nearly over, the batch is *short*: its publishers are refused, or get their `OK` on too few
-//! disks, which is counted.
+//! disks, which is counted. The stream stays all the same, unless its [`pace`] says that the replica is gone.
 //!
 //! Times are in milliseconds, and come from [`Outbox::tick`]. They leave out this node's own pauses, which are no fault of
 //! a replica.
+
+mod pace;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -23,22 +25,19 @@ use bruit_delivery::Signal;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
+use self::pace::{PATIENCE_MS, Pace, RECEIVING_MS, Verdict};
 use super::chunk::Scattered;
 use crate::config::{Limits, ReplicationConfig};
 
 /// Ranges of short batches to remember.
 const SHORT_MAX: usize = 1024;
-/// How long a batch waits at most, ms. With the time between two ticks, every publisher is answered within a second.
-const PATIENCE_MS: u64 = 900;
-/// After how long without a confirmation another replica should be tried, ms. It has the rest of the patience to answer.
-const SLOW_MS: u64 = 400;
 
 /// The streams whose replicas keep publishers waiting.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Overdue {
-    /// They may still confirm in time.
+    /// They may still confirm.
     pub slow: Vec<u64>,
-    /// They have not, or have fallen too far behind.
+    /// They have been silent for seconds, or have fallen too far behind.
     pub late: Vec<u64>,
 }
 
@@ -97,6 +96,8 @@ struct OutboxState {
     expects_replica: bool,
     /// See [`Outbox::extend_timeouts`].
     extra_ms: u64,
+    /// See [`Outbox::allow_for_distance`].
+    allowance: u64,
     /// The first batch that waits, and all later ones with own records. A replica that joins needs them without a gap.
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
@@ -117,6 +118,8 @@ struct Waiting {
     parcel: Parcel,
     messages: u64,
     posted: u64,
+    /// The largest allowance for distance since then.
+    allowance: u64,
 }
 
 #[derive(Debug, Default)]
@@ -130,6 +133,7 @@ struct StreamQueue {
     counts: bool,
     /// Whether it has fallen too far behind.
     is_lost: bool,
+    pace: Pace,
     woken: Arc<Notify>,
 }
 
@@ -182,7 +186,8 @@ impl Outbox {
         if messages > 0 || (!own.is_empty() && !state.waiting.is_empty()) {
             let parcel = Parcel { number, chunks: own };
             state.waiting_bytes += parcel.bytes();
-            state.waiting.push_back(Waiting { parcel, messages, posted: now });
+            let allowance = state.allowance;
+            state.waiting.push_back(Waiting { parcel, messages, posted: now, allowance });
         }
         self.advance(state);
     }
@@ -216,7 +221,7 @@ impl Outbox {
         let now = state.now;
         for (id, stream) in &mut state.streams {
             let counted_before = std::mem::replace(&mut stream.counts, counting.contains(id));
-            if stream.counts && !counted_before {
+            if stream.counts && !counted_before && !stream.is_late() {
                 stream.unconfirmed.iter_mut().for_each(|(_, since)| *since = now);
             }
         }
@@ -239,11 +244,32 @@ impl Outbox {
     /// Note that the replica at the end of a stream has every batch up to `number`.
     pub fn confirm(&self, stream: u64, number: u64) {
         let mut state = self.state.lock();
+        let now = state.now;
         if let Some(stream) = state.streams.get_mut(&stream) {
+            stream.pace.confirmed = Some(now);
             let confirmed = stream.unconfirmed.partition_point(|(posted, _)| *posted <= number);
             stream.unconfirmed.drain(..confirmed);
         }
         self.advance(state);
+    }
+
+    /// Note that bytes are arriving at the end of a stream, and that the replica has stored all before them.
+    #[doc(hidden)]
+    pub fn note_receiving(&self, stream: u64) {
+        let OutboxState { now, streams, .. } = &mut *self.state.lock();
+        streams.entry(stream).and_modify(|stream| stream.pace.received = Some(*now));
+    }
+
+    /// Say how much longer `publishers` wait because their replicas are far away, and how much longer each stream may take.
+    #[doc(hidden)]
+    pub fn allow_for_distance(&self, publishers: u64, streams: &[(u64, u64)]) {
+        let mut state = self.state.lock();
+        if std::mem::replace(&mut state.allowance, publishers) < publishers {
+            state.waiting.iter_mut().for_each(|batch| batch.allowance = batch.allowance.max(publishers));
+        }
+        for (id, allowance) in streams {
+            state.streams.entry(*id).and_modify(|stream| stream.pace.allowance = *allowance);
+        }
     }
 
     /// Wake the task that writes to a stream.
@@ -267,18 +293,39 @@ impl Outbox {
     pub fn tick(&self, now: u64) -> Overdue {
         let mut state = self.state.lock();
         state.now = state.now.max(now);
+        self.advance(state);
+
+        let mut state = self.state.lock();
         let mut overdue = Overdue::default();
-        for (id, stream) in &state.streams {
-            let owed_since =
-                stream.unconfirmed.front().filter(|_| stream.counts).map_or(now, |(_, since)| *since);
-            if stream.is_lost || now >= owed_since + PATIENCE_MS + state.extra_ms {
-                overdue.late.push(*id);
-            } else if now >= owed_since + SLOW_MS + state.extra_ms / 2 {
-                overdue.slow.push(*id);
+        let extra = state.extra_ms;
+        for (id, stream) in &mut state.streams {
+            // One that has ceased to count for being late stays so until it has caught up.
+            let owed = stream.unconfirmed.front().filter(|_| stream.counts || stream.is_late());
+            stream.pace.verdict = match owed {
+                _ if stream.is_lost => Verdict::Gone,
+                Some((batch, since)) => stream.pace.judge(now, *since, extra, self.copied() < *batch),
+                None => Verdict::Prompt,
+            };
+            match stream.pace.verdict {
+                Verdict::Prompt => {}
+                Verdict::Slow | Verdict::Late => overdue.slow.push(*id),
+                Verdict::Gone => overdue.late.push(*id),
             }
         }
-        self.advance(state);
         overdue
+    }
+
+    /// Whether publishers have been answered without a stream's replica, as of the last tick.
+    #[doc(hidden)]
+    pub fn is_late(&self, stream: u64) -> bool {
+        self.state.lock().streams.get(&stream).is_some_and(StreamQueue::is_late)
+    }
+
+    /// Whether bytes have got through a stream just now.
+    #[doc(hidden)]
+    pub fn is_advancing(&self, stream: u64) -> bool {
+        let state = self.state.lock();
+        state.streams.get(&stream).is_some_and(|stream| stream.pace.is_advancing(state.now))
     }
 
     /// The latest batch that was posted.
@@ -286,15 +333,16 @@ impl Outbox {
         self.state.lock().last
     }
 
-    /// Whether all replicas that count have confirmed batch `number`, and nothing up to it waits for another one.
+    /// Whether all replicas that count have confirmed batch `number` or are late, and nothing up to it waits for another one.
     pub fn is_flushed(&self, number: u64) -> bool {
         let state = self.state.lock();
-        self.copied() >= number && state.streams.values().all(|stream| !stream.counts || stream.has(number))
+        self.copied() >= number
+            && state.streams.values().all(|stream| !stream.counts || stream.is_late() || stream.has(number))
     }
 
     /// Other nodes that have each new message synced before its publisher hears `OK`.
     pub fn counted(&self) -> usize {
-        self.state.lock().streams.values().filter(|stream| stream.counts).count()
+        self.state.lock().streams.values().filter(|stream| stream.counts && !stream.is_late()).count()
     }
 
     /// How many messages were acknowledged on fewer disks than wanted, since the start.
@@ -328,7 +376,7 @@ impl Outbox {
     fn advance(&self, mut state: MutexGuard<'_, OutboxState>) {
         while let Some(first) = state.waiting.front() {
             let (number, messages) = (first.parcel.number, first.messages);
-            let Some(replicas) = state.outcome(first, self.config.others_synced()) else { break };
+            let Some(replicas) = state.outcome(first, &self.config) else { break };
             state.waiting_bytes -= state.waiting.pop_front().map_or(0, |first| first.parcel.bytes());
             if messages == 0 {
                 continue;
@@ -367,15 +415,19 @@ impl Outbox {
 }
 
 impl OutboxState {
-    /// How many replicas have a batch. `None` while it has to wait for more of the `wanted` ones.
-    fn outcome(&self, batch: &Waiting, wanted: usize) -> Option<usize> {
+    /// How many replicas have a batch. `None` while it has to wait for more.
+    fn outcome(&self, batch: &Waiting, config: &ReplicationConfig) -> Option<usize> {
         if batch.messages == 0 || batch.parcel.chunks.is_empty() {
             return Some(0);
         }
         let counting = || self.streams.values().filter(|stream| stream.counts);
         let have = counting().filter(|stream| stream.has(batch.parcel.number)).count();
         let may_get_more = self.expects_replica || have < counting().count();
-        let waits = have < wanted && may_get_more && self.now < batch.posted + PATIENCE_MS + self.extra_ms;
+        let is_arriving =
+            config.refuses_alone() && counting().any(|stream| stream.pace.is_receiving(self.now));
+        let patience =
+            PATIENCE_MS + self.extra_ms + batch.allowance + if is_arriving { RECEIVING_MS } else { 0 };
+        let waits = have < config.others_synced() && may_get_more && self.now < batch.posted + patience;
         (!waits).then_some(have)
     }
 
@@ -409,6 +461,10 @@ impl StreamQueue {
         self.unconfirmed.push_back((parcel.number, now));
         self.parcels.push_back(parcel);
         self.woken.notify_one();
+    }
+
+    fn is_late(&self) -> bool {
+        self.pace.verdict >= Verdict::Late
     }
 
     /// Whether the replica has a batch that was posted to it.

@@ -7,8 +7,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
+    sync::Arc,
 };
 
 use bruit_broker::{CatchUp, Inventory, Topic};
@@ -19,23 +18,14 @@ use bruit_wire::{TopicKey, replication::Frame};
 use tokio::{
     sync::mpsc::Receiver,
     task::yield_now,
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, timeout},
 };
 
-use super::{Milestone, Sender, window::Window};
-use crate::{
-    frames::{put, put_records},
-    handshake::Greeting,
-};
+use super::{AT_A_TIME, Milestone, PER_TOPIC, Sender, catch_up::Lacking};
+use crate::{frames::put, handshake::Greeting};
 
 /// Shortest and longest time between two comparisons. The interval doubles after each one, except during a drain.
 const INTERVAL: Backoff = Backoff::millis(1_000, 20_000);
-/// How much longer the interval is for each topic.
-const PER_TOPIC: Duration = Duration::from_millis(1);
-/// Topics to look at before other background tasks get their turn.
-const AT_A_TIME: usize = 256;
-/// Bytes per second at which a replica catches up. New messages have no such limit.
-const CATCH_UP_RATE: f64 = 50e6;
 
 /// What a replica says it has.
 #[derive(Default)]
@@ -117,15 +107,20 @@ impl Sender {
                 .retain(|_, until| Instant::now() < *until && !is_awaited && !self.replication.is_draining());
             let (questions, topics) = self.questions(&resting).await;
             let answer = self.ask(&questions, &mut replica, &mut answers).await?;
-            let Difference { backlog, history, mut backlog_to_send, history_to_send } =
+            let Difference { backlog, history, mut backlog_to_send, mut history_to_send } =
                 self.difference(questions, answer, &history_sent, &mut resting).await;
+
+            // The first release is taken to have whatever was found lacking, so nothing may be put off.
+            let may_wait = matches!(replica, Replica::Current);
+            let mut is_withheld = may_wait && self.withhold(&mut backlog_to_send);
+            is_withheld |= may_wait && self.withhold(&mut history_to_send);
 
             // What is still lacking right after it was sent cannot be read here. That must not keep the stream busy.
             if has_just_sent {
                 backlog_to_send.clear();
             }
             has_just_sent = !backlog_to_send.is_empty();
-            let is_final = backlog_to_send.is_empty() && history_to_send.is_empty();
+            let is_final = backlog_to_send.is_empty() && history_to_send.is_empty() && !is_withheld;
             self.replication.progressed(
                 self.task.id,
                 Progress::Compared(Comparison { round, backlog, history, is_final }),
@@ -133,13 +128,14 @@ impl Sender {
 
             if has_just_sent {
                 // The backlog is safe before the history takes its time.
-                self.catch_up(backlog_to_send).await?;
-            } else if !is_final {
-                history_sent.extend(history_to_send.iter().map(|lacking| lacking.topic().key().clone()));
-                self.catch_up(history_to_send).await?;
+                let count = backlog_to_send.len();
+                has_just_sent =
+                    self.catch_up(backlog_to_send, Lacking::Backlog, may_wait).await?.len() == count;
+            } else if !history_to_send.is_empty() {
+                history_sent.extend(self.catch_up(history_to_send, Lacking::History, may_wait).await?);
             } else {
                 let _ = timeout(interval + PER_TOPIC * topics, wanted_sooner).await;
-                let is_urgent = backlog > 0 || self.replication.is_draining();
+                let is_urgent = backlog > 0 || is_withheld || self.replication.is_draining();
                 interval = if is_urgent { INTERVAL.first } else { INTERVAL.after(interval) };
             }
         }
@@ -261,37 +257,5 @@ impl Sender {
             }
         }
         difference
-    }
-
-    /// Send messages that the replica lacks, at a limited rate and no faster than it stores them.
-    async fn catch_up(&self, topics: Vec<CatchUp>) -> io::Result<()> {
-        let mut left: u64 = topics.iter().map(CatchUp::bytes).sum();
-        let (mut next, mut window) = (Instant::now(), Window::new());
-        for mut lacking in topics {
-            while let Some(chunk) = lacking.read_until(self.stamp, window.room()).await? {
-                self.task.bytes_left.store(left, Ordering::Relaxed);
-                if next > Instant::now() {
-                    sleep_until(next).await;
-                }
-                let mut stream = self.flush().await?;
-                if lacking.topic().is_closed() {
-                    // The topic was deleted, and its messages would bring it back.
-                    break;
-                }
-                left = left.saturating_sub(chunk.records.len() as u64);
-                next = Instant::now() + Duration::from_secs_f64(chunk.records.len() as f64 / CATCH_UP_RATE);
-                let mark = window.fill(chunk.records.len() as u64).then(|| self.mark(Milestone::Stored));
-                put_records(&mut stream, [chunk], mark).await?;
-                drop(stream);
-
-                if mark.is_some() {
-                    let sent = Instant::now();
-                    self.stored.notified().await;
-                    window.confirmed(sent.elapsed());
-                }
-            }
-        }
-        self.task.bytes_left.store(0, Ordering::Relaxed);
-        Ok(())
     }
 }

@@ -1,4 +1,7 @@
-use super::*;
+use super::{
+    pace::{SILENT_MS, SLOW_MS},
+    *,
+};
 use crate::WhenAlone;
 
 fn outbox(synced: usize, when_alone: WhenAlone) -> Outbox {
@@ -36,7 +39,7 @@ fn publishers_wait_for_as_many_replicas_as_are_to_have_synced() {
     assert_eq!(outbox.copied(), 1, "the quicker of two is enough");
     assert!(!outbox.is_flushed(1));
     assert_eq!(outbox.tick(SLOW_MS - 1), Overdue::default());
-    assert_eq!((outbox.tick(SLOW_MS).slow, outbox.tick(PATIENCE_MS).late), (vec![8], vec![8]));
+    assert_eq!((outbox.tick(SLOW_MS).slow, outbox.tick(SILENT_MS).late), (vec![8], vec![8]));
     outbox.leave(9);
     assert_eq!((outbox.copied(), outbox.shortfall(1)), (1, None), "what is copied stays so");
 }
@@ -152,5 +155,40 @@ fn a_replica_that_was_given_more_time_is_waited_for_and_not_given_up() {
     publish(&outbox, 1);
     assert_eq!((outbox.tick(PATIENCE_MS), outbox.copied()), (Overdue::default(), 0));
     assert_eq!((outbox.tick(4_000).slow, outbox.copied()), (vec![8], 0));
-    assert_eq!((outbox.tick(PATIENCE_MS + 4_000).late, outbox.copied()), (vec![8], 1));
+    assert_eq!((outbox.tick(PATIENCE_MS + 4_000).slow, outbox.copied()), (vec![8], 1));
+    assert!(outbox.is_late(8));
+}
+
+#[test]
+fn a_stream_whose_bytes_advance_stays_while_its_publishers_are_answered() {
+    for (when_alone, patience) in
+        [(WhenAlone::Accept, PATIENCE_MS), (WhenAlone::Refuse, PATIENCE_MS + RECEIVING_MS)]
+    {
+        let outbox = outbox(2, when_alone);
+        join(&outbox, 8);
+        outbox.count(&[8], true);
+        publish(&outbox, 1);
+        for now in (0..=2 * SILENT_MS).step_by(100) {
+            let Overdue { slow, late } = outbox.tick(now);
+            outbox.note_receiving(8);
+            assert_eq!([slow == [8], outbox.is_late(8), outbox.is_flushed(1)], [now >= patience; 3]);
+            assert!(late.is_empty());
+        }
+        outbox.count(&[], false);
+        assert_eq!(outbox.tick(3 * SILENT_MS).late, [8]);
+    }
+}
+
+#[test]
+fn a_replica_that_is_receiving_is_not_late_before_its_batch_has_ceased_to_wait() {
+    let outbox = outbox(2, WhenAlone::Accept);
+    join(&outbox, 8);
+    outbox.count(&[8], true);
+    outbox.allow_for_distance(500, &[(8, 500)]);
+    publish(&outbox, 1);
+    outbox.allow_for_distance(200, &[(8, 200)]);
+    outbox.tick(500);
+    outbox.note_receiving(8);
+    assert_eq!((outbox.tick(PATIENCE_MS + 499).slow, outbox.copied()), (vec![], 0));
+    assert_eq!((outbox.tick(PATIENCE_MS + 500).slow, outbox.copied()), (vec![8], 1));
 }

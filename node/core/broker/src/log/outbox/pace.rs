@@ -1,0 +1,67 @@
+//! Tells a replica that is slow or late from one that is gone. Pure; times are in milliseconds.
+
+/// How long a batch waits at most. With the time between two ticks, every publisher is answered within a second.
+pub(super) const PATIENCE_MS: u64 = 900;
+/// After how long without a confirmation another replica should be tried. It has the rest of the patience to answer.
+pub(super) const SLOW_MS: u64 = 400;
+/// After how long without any word a stream is given up.
+pub(super) const SILENT_MS: u64 = 6_000;
+/// How much longer a batch waits for a replica that is receiving, if it would otherwise be refused. On a thin line, a large
+/// one would be refused each time, and stored each time.
+pub(super) const RECEIVING_MS: u64 = 4_000;
+
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Verdict {
+    #[default]
+    Prompt,
+    /// It may still confirm in time.
+    Slow,
+    /// Publishers have been answered without it.
+    Late,
+    Gone,
+}
+
+/// What has been heard of a replica.
+#[derive(Debug, Default)]
+pub(super) struct Pace {
+    /// What its distance adds to each timeout.
+    pub(super) allowance: u64,
+    /// When it last confirmed anything.
+    pub(super) confirmed: Option<u64>,
+    /// When it last said that bytes are arriving, and that it has stored all before them.
+    pub(super) received: Option<u64>,
+    /// As of the last tick.
+    pub(super) verdict: Verdict,
+}
+
+impl Pace {
+    /// A line that is full drops packets, so this allows for a gap.
+    pub(super) fn is_receiving(&self, now: u64) -> bool {
+        self.received.is_some_and(|at| now < at + PATIENCE_MS + self.allowance)
+    }
+
+    pub(super) fn is_advancing(&self, now: u64) -> bool {
+        self.is_receiving(now) || self.confirmed.is_some_and(|at| now < at + SLOW_MS + self.allowance)
+    }
+
+    /// Judge a replica that has owed a confirmation `since` then, of a batch that `is_waiting` or whose publishers have
+    /// been answered. All replicas have `extra` time.
+    pub(super) fn judge(&self, now: u64, since: u64, extra: u64, is_waiting: bool) -> Verdict {
+        let has_passed = |from: u64, time: u64| now >= from + time + self.allowance;
+        let heard = self.confirmed.max(self.received).unwrap_or(0).max(since);
+        let is_receiving = self.is_receiving(now);
+
+        if has_passed(heard, SILENT_MS + extra) {
+            Verdict::Gone
+        } else if is_receiving && is_waiting {
+            // Another replica would get the same batch, most likely over the same line.
+            Verdict::Prompt
+        } else if has_passed(since, PATIENCE_MS + extra) {
+            Verdict::Late
+        } else if has_passed(since, SLOW_MS + extra / 2) && !is_receiving {
+            Verdict::Slow
+        } else {
+            Verdict::Prompt
+        }
+    }
+}
