@@ -16,6 +16,10 @@ pub(crate) struct User {
 }
 
 impl User {
+    pub(crate) fn new(net: Net) -> Self {
+        Self { net, began: Instant::now() }
+    }
+
     pub(crate) async fn at(&self, second: u64) -> &Self {
         sleep_until(self.began + Duration::from_secs(second)).await;
         self
@@ -100,7 +104,7 @@ pub(crate) fn story_on(mesh: &str, name: &str, faults: &[&str], tell: impl Async
         mesh.host("user", move |net| {
             let end = Rc::clone(&end);
             async move {
-                let user = User { net, began: Instant::now() };
+                let user = User::new(net);
                 user.ask("n1", "POST /topic/create?topic=t", "").await;
                 user.ask("n1", "POST /channel/create?topic=t&channel=c", "").await;
                 tell(&user).await;

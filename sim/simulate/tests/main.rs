@@ -5,6 +5,7 @@ mod clocks;
 mod distance;
 mod doubts;
 mod late_changes;
+mod late_replicas;
 mod late_routes;
 mod leftovers;
 mod library;
