@@ -238,7 +238,7 @@ impl Control {
             node,
             outlook,
             is_usable: outlook != Outlook::Silent && passed_over.is_none_or(|one| one.is_usable(now)),
-            latency: self.latencies.of(id, lane.holders.contains(&id)),
+            latency: self.latencies.of(id, lane.holders.contains(&id) && !lane.places.is_stand_in(id)),
             drops_headers: self.facts.has_headers && node.drops_headers(),
             is_established: is_member || (lane.holders.contains(&id) && !lane.places.is_stand_in(id)),
         })
