@@ -161,6 +161,8 @@ impl Settled {
 /// One attempt to reach the leases of some receipts.
 struct Round {
     fates: BTreeMap<Receipt, Fate>,
+    /// Those that were [`Fate::Sent`] at some point. A server that is asked afterwards may tell of that very answer.
+    sent: BTreeSet<Receipt>,
     /// The nodes that did not answer.
     silent: Vec<Missing>,
 }
@@ -168,7 +170,17 @@ struct Round {
 impl Round {
     /// Begin with what has become of `receipts` at this node.
     fn new(receipts: &[Receipt], here: Vec<Fate>) -> Self {
-        Self { fates: receipts.iter().copied().zip(here).collect(), silent: Vec::new() }
+        let mut round = Self { fates: BTreeMap::new(), sent: BTreeSet::new(), silent: Vec::new() };
+        receipts.iter().zip(here).for_each(|(receipt, fate)| round.hear(*receipt, fate));
+        round
+    }
+
+    /// Note what one node says of a receipt.
+    fn hear(&mut self, receipt: Receipt, fate: Fate) {
+        self.fates.entry(receipt).and_modify(|known| *known = fate.max(*known)).or_insert(fate);
+        if fate == Fate::Sent {
+            self.sent.insert(receipt);
+        }
     }
 
     /// The receipts that another node may still act on.
@@ -235,7 +247,8 @@ impl Pulls {
                     &view,
                     self.mesh.has_settled() && !self.mesh.has_left(),
                 );
-                fates.entry(*receipt).and_modify(|known| *known = after(*known, fate, answer.outcome));
+                let known = if round.sent.contains(receipt) { Fate::Sent } else { fates[receipt] };
+                fates.insert(*receipt, after(known, fate, answer.outcome));
             }
 
             let Some(first) = open(&fates).first().copied() else { break None };
@@ -285,8 +298,9 @@ impl Pulls {
                 .await;
 
             for (receipt, text) in receipts.iter().zip(&texts) {
-                let said = answers.nodes.iter().map(|node| node.value.fate_of(text));
-                round.fates.entry(*receipt).and_modify(|fate| *fate = said.fold(*fate, Fate::max));
+                for node in &answers.nodes {
+                    round.hear(*receipt, node.value.fate_of(text));
+                }
             }
             round.silent.extend(answers.missing);
         }
@@ -399,7 +413,7 @@ impl Pulls {
 
 /// The fate of an answer after another round, in which it was `found`.
 fn after(known: Fate, found: Fate, outcome: Outcome) -> Fate {
-    // What was sent may have arrived. Then the next round finds the message as the answer has left it.
+    // What was sent may have arrived. Then its server finds the message as the answer has left it.
     let has_arrived = match outcome {
         Outcome::Finish => found == Fate::Finished,
         Outcome::Extend { .. } => false,
