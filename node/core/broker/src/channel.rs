@@ -87,8 +87,8 @@ struct ChannelCore {
     over_bounds: bool,
     /// An expired message that blocks delivery until it is removed.
     too_old: Option<bounds::Overage>,
-    /// See [`Channel::spared_by_old_filter`].
-    spared: Option<RangeSet>,
+    /// See [`Channel::old_filters`].
+    old_filters: Vec<bounds::OldFilter>,
     /// Whether publishes are refused because too many messages wait.
     full: bool,
     /// See [`Channel::set_depth_elsewhere`].
@@ -139,7 +139,7 @@ impl Channel {
             failing: false,
             over_bounds: false,
             too_old: None,
-            spared: None,
+            old_filters: Vec::new(),
             full: false,
             depth_elsewhere: 0,
             allowance: None,

@@ -87,12 +87,21 @@ impl Topic {
             suspects.extend(self.stored(self.unseen_from()).within(first, u64::MAX));
         }
         let since_start = || RangeSet::from_iter([(self.position_at_start(None).end, u64::MAX)]);
-        let suspects = suspects.difference(&channel.spared_by_old_filter().unwrap_or_else(since_start));
+        let filters = channel.old_filters();
+        let suspects = suspects.difference(&filters.first().map_or_else(since_start, |it| it.spared.clone()));
         let is_newly_wanted = |it: &MessageView<'_>| {
             !old.fits(it.content()) && new.as_ref().is_none_or(|new| new.fits(it.content()))
         };
         // If they cannot be read now, all of them come again.
-        self.sieve(suspects.clone(), is_newly_wanted).await.unwrap_or(suspects)
+        let mut dropped = self.sieve(suspects.clone(), is_newly_wanted).await.unwrap_or(suspects);
+
+        // The filter may have changed again since. What has outlasted one filter, and fits all later ones, went to consumers.
+        let mut fitting = dropped.clone();
+        for (later, earlier) in filters.iter().zip(filters.iter().skip(1)) {
+            fitting = self.sieve(fitting, |it| later.only.fits(it.content())).await.unwrap_or_default();
+            dropped = dropped.difference(&fitting.intersection(&earlier.spared));
+        }
+        dropped
     }
 
     /// Have a channel deliver dropped messages after all.

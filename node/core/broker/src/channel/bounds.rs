@@ -12,7 +12,7 @@ use bruit_delivery::{
 };
 use bruit_journal::ranges::RangeSet;
 use bruit_policy::{
-    Policies,
+    Only, Policies,
     bounds::{Bounds, Then},
     standing::Ruling,
 };
@@ -23,6 +23,16 @@ use super::{Channel, ChannelCore};
 const FINAL_AFTER: u64 = 30_000;
 /// By how much a later reading of the two clocks can come out lower, ms.
 const ROUNDING: u64 = 2;
+/// How many replaced filters a channel remembers. Making up for an earlier one may repeat messages.
+const OLD_FILTERS_MAX: usize = 4;
+
+/// A filter that has been replaced.
+#[derive(Debug, Clone)]
+pub(crate) struct OldFilter {
+    pub(crate) only: Arc<Only>,
+    /// The numbers that were unfinished then. Consumers may have finished them since.
+    pub(crate) spared: RangeSet,
+}
 
 /// What is too old in a channel.
 #[derive(Debug, Clone, Copy, Default)]
@@ -55,11 +65,13 @@ impl Channel {
         state.queue.bounds = self.bounds(policies);
         state.queue.follow_sort(policies.sort(topic, self.name.as_str()));
         self.show_priority(&state);
-        let replaces_filter =
-            state.queue.has_other_filter(policies.only(topic, self.name.as_str()).as_deref());
-        if replaces_filter {
+        let replaced = state.queue.other_filter(policies.only(topic, self.name.as_str()).as_deref());
+        let replaces_filter = replaced.is_some();
+        if let Some(only) = replaced {
             let ahead = (state.queue.cursor.next, u64::MAX);
-            state.spared = Some(state.queue.held_numbers().into_iter().chain([ahead]).collect());
+            let spared = state.queue.held_numbers().into_iter().chain([ahead]).collect();
+            state.old_filters.truncate(OLD_FILTERS_MAX - 1);
+            state.old_filters.insert(0, OldFilter { only, spared });
         }
         state.queue.follow(Rules::of(policies, &self.topic, self.name.as_str()));
         state.queue.lowest = Lowest::default();
@@ -139,10 +151,9 @@ impl Channel {
         self.state.lock().queue.dropped.take_since(policy, since)
     }
 
-    /// The numbers that were unfinished when the channel's filter was last replaced. Consumers may have finished them since.
-    /// `None` if this process has not replaced one.
-    pub(crate) fn spared_by_old_filter(&self) -> Option<RangeSet> {
-        self.state.lock().spared.clone()
+    /// The last filters that this process has replaced, the latest first.
+    pub(crate) fn old_filters(&self) -> Vec<OldFilter> {
+        self.state.lock().old_filters.clone()
     }
 
     /// Before a delivery: note which messages are too old now, and what becomes of unwanted ones. Return whether to go on.

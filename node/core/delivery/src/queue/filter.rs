@@ -138,10 +138,10 @@ impl Queue {
         self.rules.as_ref().is_some_and(|rules| rules.only.is_some())
     }
 
-    /// Whether it has a filter, and that is not this one.
+    /// Its filter, if it has one and that is not this one.
     #[doc(hidden)]
-    pub fn has_other_filter(&self, only: Option<&Only>) -> bool {
-        self.has_filter() && self.rules.as_ref().and_then(|rules| rules.only.as_deref()) != only
+    pub fn other_filter(&self, only: Option<&Only>) -> Option<Arc<Only>> {
+        self.rules.as_ref()?.only.clone().filter(|own| Some(&**own) != only)
     }
 
     /// Decide what the next take does with unwanted messages. Return false if it has to wait.
