@@ -102,7 +102,7 @@ impl Deliveries {
             self.close_links().await;
 
             // The replicas have to have the leases before they take over.
-            drain::flush(&self.broker).await;
+            drain::flush_before_leaving(&self.broker).await;
             Box::new((held, resume)) as Leaving
         })
     }

@@ -5,6 +5,7 @@
 //! the broker's commit loop, and goes out through [`bruit_clients`] again. The [`bruit_cluster`] finds other nodes and tells them
 //! what this node holds; messages of other nodes come through the [`bruit_relay`].
 
+mod client_port;
 mod data;
 mod embedded;
 mod error;

@@ -31,6 +31,7 @@ use tokio::{
 };
 
 use crate::{
+    client_port,
     data::{self, DataDirectory, DataError},
     error::RunError,
     leaving::Deliveries,
@@ -258,8 +259,8 @@ async fn start(
     warn_of_open_http(&config, http_address.or(lookup_http_address), mesh_ready.as_ref());
     // Before anybody can consume.
     follow_policies(&config, &env, &broker, &mesh, &exiting).await;
-    let replication = Replication::start_with(&config, options, &env, &broker, &mesh, mesh_exiting).await;
-    let replication = replication.map_err(unreadable)?;
+    let replication = Replication::start_with(&config, options, &env, &broker, &mesh, mesh_exiting.clone());
+    let replication = replication.await.map_err(unreadable)?;
     let has_others = mesh_ready.is_some() && (config.mesh.has_seeds() || !replication.is_alone());
     let homes = Homes::start(&config.limits, &env, &broker, &mesh, &replication, &exiting);
     let deliveries = Deliveries::start(&config, &env, &broker, &mesh, &replication, &exiting);
@@ -296,7 +297,7 @@ async fn start(
     let parts =
         Parts { broker, relays: Arc::clone(&deliveries.relays), mesh, homes: Arc::clone(&state.homes) };
     let (peers, served) = serve_http(http, state, &exiting).await;
-    if let Some(tcp) = tcp {
+    if let Some(tcp) = tcp.map(|tcp| client_port::keep_open(tcp, &env, exiting.clone(), mesh_exiting)) {
         env.spawn.spawn(Box::pin(serve_routed(tcp, parts, router, facts, env.clone(), exiting.clone())));
     }
     let says = Ready {
@@ -415,7 +416,7 @@ impl Running {
 async fn flush_closed(broker: &Broker) {
     let _ = timeout(CLOSING, broker.drained()).await;
     let _ = timeout(DEAD_LETTERING, broker.dead_letters_moved()).await;
-    drain::flush(broker).await;
+    drain::flush_before_leaving(broker).await;
 }
 
 /// Apply the policies now, and again whenever they change.

@@ -42,14 +42,14 @@ use parking_lot::Mutex;
 use tokio::{
     select,
     sync::Notify,
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 
 use self::{
     guests::Guests,
     inviter::Inviter,
     keep_alive::KeepAlives,
-    link::CLOSING,
+    link::{CLOSING, closing_timeout},
     reconcile::{Feeds, LinkState},
     report::Totals,
 };
@@ -167,15 +167,14 @@ impl Relays {
     pub async fn close_links(&self) -> usize {
         debug_assert!(self.broker.is_handing_over(), "or new links would open");
         self.woken.notify_one();
-        let patience = self.mesh.patience_with_all(CLOSING);
+        let mut overdue = std::pin::pin!(closing_timeout(self, self.mesh.patience_with_all(CLOSING)));
         loop {
             let guests = self.guests.lock().detaching();
             let open =
                 guests + self.feeds.lock().links().filter(|(.., it)| it.state == LinkState::Open).count();
-            if open == 0 || patience.has_run_out() {
+            if open == 0 || timeout(STEP, &mut overdue).await.is_ok() {
                 return open;
             }
-            sleep(STEP).await;
         }
     }
 

@@ -14,7 +14,7 @@ use std::{
 };
 
 use bruit_broker::Signal;
-use bruit_cluster::{BulkStream, RecvHalf, SendHalf};
+use bruit_cluster::{BulkStream, RecvHalf, SendHalf, patience::Patience};
 use bruit_gossip::NodeId;
 use bruit_wire::{
     peer::Purpose,
@@ -39,6 +39,8 @@ pub(super) const STEP: Duration = Duration::from_secs(5);
 const LAST_ANSWERS: Duration = Duration::from_secs(1);
 /// How long a link may take to end in good order.
 pub(super) const CLOSING: Duration = Duration::from_secs(1);
+/// How many times as long, while copies fill the line.
+const CLOSING_ROUNDS: u32 = 5;
 
 /// How a link ended.
 #[derive(Debug)]
@@ -114,7 +116,7 @@ pub(super) async fn run(
     let has_successor = link == origin.owner && link != relays.mesh.node_id() && relays.opens_links;
     let overdue = async {
         stop.asked().await;
-        relays.mesh.patience(origin.at.id, CLOSING).wait_for(pending()).await
+        Err(closing_timeout(relays, relays.mesh.patience(origin.at.id, CLOSING)).await)
     };
     let outcome = select! {
         biased;
@@ -133,6 +135,18 @@ pub(super) async fn run(
         Ok(()) => Ended::Unwanted,
         Err(error) => Ended::Lost(error),
     }
+}
+
+/// Wait until links have had their time to close. On a thin line, the leases that they hand over wait behind large copies.
+pub(super) async fn closing_timeout(relays: &Relays, patience: Patience) -> io::Error {
+    for _ in 0..CLOSING_ROUNDS {
+        let _ = patience.wait_for(pending::<()>()).await;
+        if !relays.broker.commits().outbox.is_line_busy() {
+            break;
+        }
+        patience.renew();
+    }
+    io::ErrorKind::TimedOut.into()
 }
 
 type Opened<'r> = (SendHalf, RecvHalf, u16, BytesMut, Option<KeepAliveGuard<'r>>);

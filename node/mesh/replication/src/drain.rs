@@ -27,6 +27,8 @@ const LOOK: Duration = Duration::from_millis(500);
 const SAY: Duration = Duration::from_secs(30);
 /// How often to ask whether the replicas have confirmed the last messages. They have a second for it.
 const STEP: Duration = Duration::from_millis(10);
+/// How much longer a node that leaves waits for copies that are getting through.
+const LAST_COPIES: Duration = Duration::from_secs(5);
 
 /// Whether the node has handed over everything and left the mesh for good.
 ///
@@ -87,6 +89,18 @@ pub async fn flush(broker: &Broker) {
     drop(broker.settled(broker.barrier()).await);
     let last = broker.commits().outbox.last();
     while !broker.commits().outbox.is_flushed(last) {
+        sleep(STEP).await;
+    }
+}
+
+/// [`flush`], and wait for late replicas too while their bytes advance. They cannot catch up once the node has left, and would
+/// take over without its last messages and leases.
+#[doc(hidden)]
+pub async fn flush_before_leaving(broker: &Broker) {
+    flush(broker).await;
+    let outbox = &broker.commits().outbox;
+    let (last, until) = (outbox.last(), Instant::now() + LAST_COPIES);
+    while outbox.is_on_its_way(last) && Instant::now() < until {
         sleep(STEP).await;
     }
 }

@@ -340,6 +340,20 @@ impl Outbox {
             && state.streams.values().all(|stream| !stream.counts || stream.is_late() || stream.has(number))
     }
 
+    /// Whether a late replica still lacks batch `number`, but its bytes advance.
+    #[doc(hidden)]
+    pub fn is_on_its_way(&self, number: u64) -> bool {
+        let state = self.state.lock();
+        state.streams.values().any(|it| it.is_late() && !it.has(number) && it.pace.is_advancing(state.now))
+    }
+
+    /// Whether a replica has just said that bytes are still arriving. Whatever else this node sends may wait behind them.
+    #[doc(hidden)]
+    pub fn is_line_busy(&self) -> bool {
+        let state = self.state.lock();
+        state.streams.values().any(|stream| stream.pace.is_receiving(state.now))
+    }
+
     /// Other nodes that have each new message synced before its publisher hears `OK`.
     pub fn counted(&self) -> usize {
         self.state.lock().streams.values().filter(|stream| stream.counts && !stream.is_late()).count()

@@ -1,0 +1,58 @@
+//! Keeps the port for clients open for as long as the node is a member.
+//!
+//! Peers take a refused connection as proof that the process is dead. They would cut off a node that is stopping, while its last
+//! copies and answers are still on their way.
+
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+
+use bruit_env::{BoxFut, Conn, Env, Listener, exit::Exiting};
+use tokio::{select, sync::Mutex, time::sleep};
+
+/// The pause after a failed accept.
+const BACKOFF: Duration = Duration::from_millis(100);
+
+struct SharedListener {
+    listener: Arc<Mutex<Box<dyn Listener>>>,
+    address: Result<SocketAddr, io::ErrorKind>,
+}
+
+impl Listener for SharedListener {
+    fn accept(&mut self) -> BoxFut<'_, io::Result<(Conn, SocketAddr)>> {
+        Box::pin(async { self.listener.lock().await.accept().await })
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        Ok(self.address?)
+    }
+}
+
+/// Return a listener to serve until the node is `exiting`. From then until it is `leaving` the mesh, connections are accepted
+/// and closed at once, so that clients move on.
+pub(crate) fn keep_open(
+    listener: Box<dyn Listener>,
+    env: &Env,
+    exiting: Exiting,
+    leaving: Exiting,
+) -> Box<dyn Listener> {
+    let address = listener.local_addr().map_err(|error| error.kind());
+    let listener = Arc::new(Mutex::new(listener));
+    let shared = SharedListener { listener: Arc::clone(&listener), address };
+
+    let turn_away = async move {
+        exiting.told().await;
+        let mut listener = listener.lock().await;
+        loop {
+            if listener.accept().await.is_err() {
+                sleep(BACKOFF).await;
+            }
+        }
+    };
+    env.spawn.spawn(Box::pin(async move {
+        select! {
+            biased;
+            () = leaving.told() => {}
+            () = turn_away => {}
+        }
+    }));
+    Box::new(shared)
+}
