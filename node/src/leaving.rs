@@ -2,7 +2,13 @@
 //!
 //! "Stopping" in the manual's `concepts.md` has the order, and what users see of it.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use bruit_broker::Broker;
 use bruit_cluster::MeshHandle;
@@ -18,6 +24,12 @@ use bruit_replication::{
     Replication,
     drain::{self, Leaving, Then},
 };
+use tokio::time::{Instant, timeout};
+
+/// How long a drained node that has left the mesh waits to be stopped, before it serves its own clients again.
+const STOP_EXPECTED: Duration = Duration::from_secs(3);
+/// How often it looks whether it is back in the mesh.
+const LOOK: Duration = Duration::from_millis(20);
 
 /// The parts of a node through which consumers have messages.
 #[derive(Clone)]
@@ -26,8 +38,11 @@ pub(crate) struct Deliveries {
     pub(crate) relays: Arc<Relays>,
     pub(crate) pulls: Arc<Pulls>,
     pub(crate) pushes: Arc<Pushes>,
+    env: Env,
     mesh: MeshHandle,
     exiting: Exiting,
+    /// How often the node has begun to leave the mesh.
+    departures: Arc<AtomicU64>,
     /// `--stop-timeout`.
     patience: Duration,
 }
@@ -37,10 +52,16 @@ struct Resume(Deliveries, Then);
 
 impl Drop for Resume {
     fn drop(&mut self) {
-        let Self(Deliveries { broker, mesh, exiting, .. }, then) = self;
+        let Self(deliveries @ Deliveries { broker, env, mesh, exiting, .. }, then) = &*self;
         // The replicas are taking over, and would not hear of what it delivers in its last moment.
         let is_stopping = exiting.is_told() || (*then == Then::Stops && mesh.has_left());
-        if !is_stopping {
+        if is_stopping {
+            return;
+        }
+        if deliveries.is_replaced() {
+            let departure = deliveries.departures.load(Relaxed);
+            env.spawn.spawn(Box::pin(deliveries.clone().resume_unless_stopped(departure)));
+        } else {
             broker.set_handing_over(false);
         }
     }
@@ -66,6 +87,8 @@ impl Deliveries {
             relays,
             pulls,
             pushes,
+            env: env.clone(),
+            departures: Arc::default(),
             mesh: mesh.clone(),
             exiting: exiting.clone(),
             patience: config.stop_timeout,
@@ -96,6 +119,7 @@ impl Deliveries {
             }
             let held = self.pushes.hold(self.patience).await;
 
+            self.departures.fetch_add(1, Relaxed);
             let resume = Resume(self.clone(), then);
             self.broker.set_handing_over(true);
             self.pulls.detach();
@@ -105,6 +129,24 @@ impl Deliveries {
             drain::flush_before_leaving(&self.broker).await;
             Box::new((held, resume)) as Leaving
         })
+    }
+
+    /// Whether the node was drained and has left, so that replicas deliver its messages.
+    fn is_replaced(&self) -> bool {
+        self.mesh.has_left() && self.broker.is_draining() && self.broker.has_holders()
+    }
+
+    /// Whoever has drained a node stops it next. Waiting workers would be quicker, and get leases that no replica knows.
+    async fn resume_unless_stopped(self, departure: u64) {
+        let until = Instant::now() + STOP_EXPECTED;
+        while self.mesh.has_left() && Instant::now() < until {
+            if timeout(LOOK, self.exiting.told()).await.is_ok() {
+                return;
+            }
+        }
+        if !self.exiting.is_told() && self.departures.load(Relaxed) == departure {
+            self.broker.set_handing_over(false);
+        }
     }
 
     async fn close_links(&self) {
