@@ -137,10 +137,11 @@ impl Twins<'_> {
     }
 
     /// By how much a home ends keys early in case that a clock was wrong. It does so only for those that it has read from time
-    /// stamps, after a node has stopped.
+    /// stamps, after a node has stopped or its disk has failed.
     fn tolerance_ms(&self, period: &Period) -> u64 {
         let has_stopped = self.schedule.ledger.outages.iter().any(|it| period.contains(&it.from_ms));
-        if has_stopped { Dedupe::CLOCK_TOLERANCE } else { 0 }
+        let has_failed = self.schedule.any(period, |fault| fault.kind == Kind::FailDisk);
+        if has_stopped || has_failed { Dedupe::CLOCK_TOLERANCE } else { 0 }
     }
 
     /// Whether a node or its disk died during a publish, and so may have kept it from its replica. The publisher may get `OK`

@@ -141,12 +141,17 @@ fn a_home_without_a_replica_may_refuse_what_it_has_stored_or_take_it_away() {
 }
 
 #[test]
-fn only_a_node_that_stops_in_between_excuses_the_last_two_seconds_of_the_window() {
+fn only_a_stop_or_a_failed_disk_in_between_excuses_the_last_two_seconds_of_the_window() {
     let with =
         |fault, at| passes(&twice(&format!("{HOME}\n{DEDUPE}\nfaults = '{fault}'"), true, ("a-1", at)));
     assert!(with("35s restart n2 for 1s", 48_500));
     assert!(!with("35s restart n2 for 1s", 47_500));
     assert!(!with("5s restart n2 for 1s", 48_500));
+
+    assert!(with("35s fail-disk n2 for 7s", 48_500));
+    assert!(!with("35s fail-disk n2 for 7s", 47_500));
+    assert!(!with("5s fail-disk n2 for 7s", 48_500));
+    assert!(!with("55s fail-disk n2 for 7s", 48_500));
 }
 
 #[test]
