@@ -82,9 +82,7 @@ impl Draft<'_> {
         }
 
         let has_room = (0..self.plan.nodes.len()).all(|node| self.plan.disk_of(node).is_none());
-        // Such a node refuses a message whose replica is late, and the retries would be more than the line can carry.
-        let is_refused = self.plan.config.copies.refuses_alone();
-        if has_room && self.plan.length.as_secs() > BULK_EVERY_S && self.dice.chance(500) && !is_refused {
+        if has_room && self.plan.length.as_secs() > BULK_EVERY_S && self.dice.chance(500) {
             self.bulk(&node, kbits * 1000 / 8);
         }
     }
