@@ -111,8 +111,8 @@ async fn the_frames_of_one_write_arrive_side_by_side() {
 async fn a_block_is_used_again_only_once_its_reader_is_done() {
     async fn write(blocks: &mut Blocks, byte: u8) -> BytesMut {
         let mut socket = tokio::io::repeat(byte);
-        let mut data = blocks.read(&mut socket, 1, DATA_MAX as usize).await.unwrap();
-        data.unsplit(blocks.read(&mut socket, 1, 1).await.unwrap());
+        let mut data = blocks.read(&mut socket, 1, DATA_MAX as usize, || ()).await.unwrap();
+        data.unsplit(blocks.read(&mut socket, 1, 1, || ()).await.unwrap());
         data
     }
     let mut blocks = Blocks::default();
