@@ -21,7 +21,7 @@ impl Catalogue {
     pub(crate) fn skipped(&self, channel: &Name, owner: NodeId) -> Option<Range<u64>> {
         let prefix = prefix(channel, owner)?;
         let note = self.notes.with_prefix(&prefix).max_by_key(|note| note.stamp)?;
-        postcard::from_bytes(&note.key[prefix.len()..]).ok().map(|(first, end)| first..end)
+        postcard::from_bytes(note.key.get(prefix.len()..)?).ok().map(|(first, end)| first..end)
     }
 
     /// Write down what a channel of this node has skipped. Return the note to broadcast, if that is news.
