@@ -1,7 +1,10 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::{evidence::Idle, scene::Scene};
+use crate::{
+    evidence::{Idle, Pushed},
+    scene::Scene,
+};
 
 const BILLING: &str = "orders/billing";
 
@@ -70,4 +73,27 @@ fn a_partition_excuses_only_what_it_cuts_off_and_only_until_it_has_healed() {
 fn a_promoted_message_is_due_at_once() {
     let after = |fault: &str| stalls(&format!("faults = '{fault}'"), "b|1", 30_000, 90_000);
     assert!(after("70s promote orders") && !after("50s promote orders") && !after("70s promote orders/mail"));
+}
+
+#[test]
+fn a_push_that_finds_its_application_down_waits_for_the_default_backoff() {
+    // The sixth attempt fails at 1:00, so the seventh is due within 32 s.
+    let is_overdue = |policy: &str, has_succeeded, at: u64| {
+        let mut scene = Scene::audited(&format!("settings.msg_timeout = '10s'\n{policy}"));
+        scene.now = 60_000;
+        scene.publish("a");
+        let (id, _) = scene.deliver(BILLING, "a");
+        let push = Pushed { at: 60_000, node: 0, id, attempts: 6, has_succeeded };
+        scene.evidence().pushes.insert(BILLING.to_owned(), vec![push]);
+        scene.now = at;
+        scene.deliver(BILLING, "a");
+        let steps = &mut scene.ledger.channel(BILLING).get_mut(&id).unwrap().steps;
+        (steps[0].attempt, steps[1].attempt) = (Some(6), Some(7));
+
+        let schedule = Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap();
+        Waits::of(&schedule, BILLING).throughout(&(at - IDLE_MS - 1..=at - 1)).is_some()
+    };
+    assert!(!is_overdue("", None, 85_000) && is_overdue("", None, 95_000));
+    assert!(is_overdue("", Some(false), 85_000));
+    assert!(is_overdue("policies.'orders/*'.backoff = '1s'", None, 85_000));
 }

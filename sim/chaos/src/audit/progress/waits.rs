@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use bruit_policy::Backoff;
+use bruit_wire::MessageId;
+
 use crate::{
     attempts::{Attempt, Ordering},
     audit::schedule::{HEAL_MS, Period, Schedule, overlap},
@@ -56,6 +59,8 @@ struct Channel<'a> {
     terms: Terms<'a>,
     /// A lease, and the longest backoff after it.
     retry_ms: u64,
+    /// By message and attempt: how long a push waits that has found its application down.
+    push_backoffs: BTreeMap<(Id, u16), u64>,
 }
 
 impl Waits {
@@ -95,7 +100,8 @@ impl Waits {
             }
             if ordering.is_some() {
                 // The ledger does not know what has followed a message's last step, if it had that many.
-                let due_again = if index + 1 == STEPS_MAX { u64::MAX } else { channel.due_again(step.at) };
+                let due_again =
+                    if index + 1 == STEPS_MAX { u64::MAX } else { channel.due_again(message.id, step) };
                 lines.entry(key).or_default().record(message.id, step, due_again);
             }
         }
@@ -148,6 +154,20 @@ fn free_since(lines: &BTreeMap<Option<u64>, Line>, key: Option<u64>) -> u64 {
     latest.unwrap_or(0)
 }
 
+/// Unlike other deliveries, pushes back off without a policy. An application that is up asks for an immediate retry instead.
+fn push_backoffs(schedule: &Schedule<'_>, queue: &str) -> BTreeMap<(Id, u16), u64> {
+    let (topic, name) = queue.split_once('/').unwrap_or_default();
+    if schedule.plan.stages(queue, "backoff").all(|it| it.backoff(topic, name).is_some()) {
+        return BTreeMap::new();
+    }
+    let pushes = schedule.evidence.pushes.get(queue).into_iter().flatten();
+    let backoffs = pushes.filter(|push| push.has_succeeded.is_none()).filter_map(|push| {
+        let sequence = MessageId::from_hex(&push.id)?.sequence();
+        Some(((push.id, push.attempts), Backoff::DEFAULT.delay(sequence, push.attempts)))
+    });
+    backoffs.collect()
+}
+
 impl Line {
     fn record(&mut self, id: Id, step: &Step, due_again: u64) {
         if step.attempt.is_some() {
@@ -171,7 +191,7 @@ impl<'a> Channel<'a> {
                 .extend(publish.bodies.iter().map(|&body| (Attempt { body, sent: publish.sent }, publish)));
         }
         let terms = Terms::of(schedule.plan, schedule.ledger, queue, schedule.ledger.settled);
-        Self { schedule, queue, publishes, terms, retry_ms }
+        Self { schedule, queue, publishes, terms, retry_ms, push_backoffs: push_backoffs(schedule, queue) }
     }
 
     fn asked(&self, message: &Delivered) -> Option<usize> {
@@ -220,7 +240,9 @@ impl<'a> Channel<'a> {
         let ledger = self.schedule.ledger;
         let step = &message.steps[index];
         let due = match message.steps[..index].last() {
-            Some(before) if before.attempt?.checked_add(1) == step.attempt => self.due_again(before.at),
+            Some(before) if before.attempt?.checked_add(1) == step.attempt => {
+                self.due_again(message.id, before)
+            }
             None if step.attempt == Some(1) => {
                 // Any publish of its body may have made this message.
                 let attempts = ledger.attempts.get(topic_of(self.queue))?;
@@ -235,19 +257,21 @@ impl<'a> Channel<'a> {
         Some(requests.map(|request| request.refused.unwrap_or(request.ended())).fold(due, u64::max))
     }
 
-    /// When a message is due again that was `delivered` and not finished. With each failover or partition, its time may begin anew.
-    fn due_again(&self, delivered: u64) -> u64 {
-        let mut due = delivered + self.retry_ms;
+    /// When a message is due again whose `delivery` was not finished. With each failover or partition, its time may begin anew.
+    fn due_again(&self, id: Id, delivery: &Step) -> u64 {
+        let backoff_ms = delivery.attempt.and_then(|attempt| self.push_backoffs.get(&(id, attempt)));
+        let (delivered, retry_ms) = (delivery.at, self.retry_ms.max(backoff_ms.copied().unwrap_or(0)));
+        let mut due = delivered + retry_ms;
         for (fault, lasts) in self.schedule.during(&(0..=u64::MAX)) {
             let healed = lasts.end().saturating_add(HEAL_MS);
             if fault.kind == Kind::Partition && overlap(&(*lasts.start()..=healed), &(delivered..=due)) {
-                due = due.max(healed.saturating_add(self.retry_ms));
+                due = due.max(healed.saturating_add(retry_ms));
             }
         }
         for outage in &self.schedule.ledger.outages {
             for change in [outage.failover_ms, outage.until_ms].into_iter().flatten() {
                 if (delivered..=due).contains(&change) {
-                    due = due.max(change + self.retry_ms);
+                    due = due.max(change + retry_ms);
                 }
             }
         }
