@@ -112,7 +112,7 @@ pub enum Excuse {
     AbsentDisk,
     /// Clocks have been wrong by as much as two messages are within the window of `dedupe`.
     WrongClock,
-    /// One message has come again after a disk had failed, and only the beginning of its id differs.
+    /// One message has come again after a failed disk or a partition, and only the beginning of its id differs.
     Renamed,
     /// One receive from a FIFO queue has returned both messages, in their order.
     SameReceive,

@@ -13,7 +13,7 @@ use crate::{
     attempts::{Attempt, Attempts, Ordering},
     audit::{Check, Schedule, Violations, schedule::Period},
     excuse::{Excuse, first_excuse},
-    fault::Kind,
+    fault::{Fault, Kind},
     ledger::{Delivered, Outage},
     message::publish_timeout,
     operations::{Operation, Verb},
@@ -73,12 +73,13 @@ pub(in crate::audit) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut 
 }
 
 /// Whether two deliveries are of one stored message. A node whose disk has failed gets its own messages from a replica, and gives
-/// their ids another beginning to tell them from those that it has delivered itself.
+/// their ids another beginning to tell them from those that it has delivered itself. So does a consumer's node that reaches
+/// two servers of one owner, as at the end of a partition.
 fn is_renamed(schedule: &Schedule<'_>, one: &Delivered, other: &Delivered) -> bool {
     let identity =
         |it: &Delivered| (MessageId::from_hex(&it.id).map(MessageId::sequence), it.body, it.published);
-    identity(one) == identity(other)
-        && schedule.any(&(one.published..=one.first.max(other.first)), |fault| fault.kind == Kind::FailDisk)
+    let renames = |fault: &Fault| matches!(fault.kind, Kind::FailDisk | Kind::Partition);
+    identity(one) == identity(other) && schedule.any(&(one.published..=one.first.max(other.first)), renames)
 }
 
 fn tries(schedule: &Schedule<'_>, topic: &str, attempts: &Attempts, bodies: [u64; 2]) -> Vec<Try> {

@@ -111,10 +111,11 @@ fn a_message_that_comes_again_from_a_replica_is_no_second_one() {
         }
         passes(&scene)
     };
-    let fails = "'40s fail-disk n2 for 1m'";
-    assert!(with(fails, b"e302000000000007", 30_000));
-    assert!(!with(fails, b"e302000000000008", 30_000));
-    assert!(!with(fails, b"e302000000000007", 30_020));
+    for fails in ["'40s fail-disk n2 for 1m'", "'90s partition n2 for 9s'"] {
+        assert!(with(fails, b"e302000000000007", 30_000));
+        assert!(!with(fails, b"e302000000000008", 30_000));
+        assert!(!with(fails, b"e302000000000007", 30_020));
+    }
     assert!(!with("", b"e302000000000007", 30_000));
 }
 
