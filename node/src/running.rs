@@ -286,10 +286,8 @@ async fn start(
     let retired = retire_on_request(&figures, &exiting);
     let lookup_port = lookup_http_address.or(http_address).map_or(0, |address| address.port());
     let registry_address = registry.and_then(|tcp| serve_registry(&figures, tcp, lookup_port, &exiting));
-    follow_secrets(&figures, acceptor.clone(), &exiting);
+    start_upkeep(&figures, acceptor.clone(), ports, &exiting);
     let facts = server_facts(&figures, acceptor);
-    health::supervise(&figures, &exiting);
-    statsd::start(&figures, ports.http, &exiting);
     let state = HttpState::new(figures, lookups, ports);
     let queues = Arc::clone(&state.as_ref().queues);
     let router = Arc::clone(&queues.router);
@@ -327,6 +325,13 @@ async fn start(
         _peers: peers,
     };
     Ok((node, says))
+}
+
+/// Start the tasks that serve no client.
+fn start_upkeep(node: &NodeParts, acceptor: Option<Arc<TlsAcceptor>>, ports: Ports, exiting: &Exiting) {
+    follow_secrets(node, acceptor, exiting);
+    health::supervise(node, exiting);
+    statsd::start(node, ports.http, exiting);
 }
 
 /// Answer other nodes while the first result is kept. Once the node has heard of routes and homes, answer clients until it exits.
