@@ -276,6 +276,20 @@ def first_node_is_down(stage: Stage) -> None:
 
 
 @behaviour
+def cut_off(stage: Stage) -> None:
+    local = stage.start(count=4)
+    local.stop()
+    driver = stage.driver(*(node.http for node in stage.nodes), timeout=20)
+    driver.publish("elsewhere")
+    stage.start_again()
+    for node in stage.nodes[1:]:
+        node.send_signal(signal.SIGSTOP)
+        os.waitpid(node.pid, os.WUNTRACED)
+    driver.publish("here")
+    same(stage.nodes[0].channel(TOPIC)["message_count"], 1)
+
+
+@behaviour
 def spread(stage: Stage) -> None:
     stage.start(count=3, host="127.0.0.2")
 

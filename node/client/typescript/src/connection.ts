@@ -88,10 +88,11 @@ export class Connection {
     await this.discovery.beforeCall()
 
     for (let attempt = 1; ; attempt++) {
-      const node = this.nodes.current[traffic]
+      const node = this.nodes.nextAfter(traffic, failures)
       const limit = Math.max(1, Math.min(nodeTimeout, deadline - performance.now()))
       try {
         const result = interpret(node, await this.send(node, { method, path, headers, body, timeout: limit }))
+        if (failures.size > 0 && this.nodes.placeOf(node) === 0) this.nodes.current[traffic] = node
         this.nodes.hasPublished ||= traffic === 'publish'
         await this.discovery.afterSuccess(node)
         return result as T

@@ -97,6 +97,12 @@ export class Nodes {
     return this.all.findIndex((node) => node.url === url)
   }
 
+  /** The node for a call's next try. If this host is cut off, each remote one would take a whole timeout. */
+  nextAfter(traffic: Traffic, tried: ReadonlyMap<string, unknown>): Address {
+    const best = this.all[0]!
+    return tried.size > 0 && !tried.has(best.url) && LOOPBACK.includes(best.host) ? best : this.current[traffic]
+  }
+
   failed(traffic: Traffic, node: Address): void {
     // Many requests fail together, and only the first may move on, or they would skip healthy nodes.
     if (node.url !== this.current[traffic].url) return

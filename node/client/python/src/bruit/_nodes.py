@@ -11,7 +11,7 @@ import asyncio
 import functools
 import os
 import random
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal
 from urllib.parse import urlsplit
@@ -84,6 +84,11 @@ class Nodes:
         """Whether the mesh may name a better node than the first seed."""
         may_spread = self.seeds[0].host not in LOOPBACK if self.spread is None else self.spread
         return self.discovers and (may_spread or bool(self.zone))
+
+    def next_after(self, traffic: Traffic, tried: Collection[Address]) -> Address:
+        """The node for a request's next try. If this host is cut off, each remote one would take a whole timeout."""
+        best = self.all[0]
+        return best if tried and best not in tried and best.host in LOOPBACK else self.current[traffic]
 
     def move_on(self, traffic: Traffic, failed: Address) -> None:
         # Requests that fail together must move on by one node, not by one each.

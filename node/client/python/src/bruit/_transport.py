@@ -66,7 +66,7 @@ class Transport:
         await self._wait_for_choice(min(deadline - time.monotonic(), self.timeout / 3))
 
         while (left := deadline - time.monotonic()) > 0 and not (give_up and give_up.is_set()):
-            node = self.nodes.current[traffic]
+            node = self.nodes.next_after(traffic, failures)
             try:
                 # A silent node must leave time for others.
                 response = await self._authorized(node, request, request.wait + min(left, self.timeout / 3))
@@ -74,6 +74,8 @@ class Transport:
                 failures.setdefault(node, failure)
                 await self._fail_over(traffic, node, deadline - time.monotonic())
             else:
+                if failures and node == self.nodes.all[0]:
+                    self.nodes.current[traffic] = node
                 self.nodes.has_published |= traffic == "publish"
                 self._refresh_if_due(node)
                 return response
