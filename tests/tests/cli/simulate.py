@@ -278,13 +278,14 @@ class Simulate(Case):
             self.simulate(re.sub(r"faults = .*", "", text).replace('"5m"', '"65s"'))
 
     def test_an_export_has_regions_even_if_their_zones_share_a_name(self) -> None:
-        flags = ["--broadcast-address=127.0.0.1", "--topology-zone=a"]
+        flags = ["--broadcast-address=127.0.0.1", "--topology-zone=a", "--copies-within-region"]
         node = self.node(*flags, "--topology-region=eu")
         self.node(*flags, "--topology-region=us", f"--join={node.gossip}", data="far")
         node.post("/pub?topic=orders", "x")
         until("they have met", lambda: len(request(node.address(), "/nodes")[1]["producers"]) == 2)
         text = self.call(BRUIT, "export", "--plan", "--node", node.address())
         self.assertRegex(text, r'\[regions\]\neu = .*\nus = .*\n\n\[round_trips\]\neu.us = "\d+ms"')
+        self.assertIn('copies_within_region = "true"', text)
         self.assertIn("between regions", self.simulate(re.sub(r"faults = .*", "", text).replace('"5m"', '"65s"')))
         self.call(BRUIT, "import", "plan.toml", "--node", node.address())
 

@@ -268,7 +268,7 @@ impl<'a> Reader<'a> {
     fn settings(&mut self, table: Option<&'a Value<'a>>) {
         let settings = self.shared(table, "");
         let texts = settings.iter().map(|(name, value)| (name.replace('-', "_"), self.text_of(value)));
-        let problems = match settings::resolve(&texts.collect(), self.plan.is_simulated()) {
+        let problems = match settings::resolve(&texts.collect(), &self.plan) {
             Ok((config, options)) => {
                 self.plan.policies.extend(config.policies.iter().cloned());
                 (self.plan.config, self.plan.options) = (config, options);

@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 use bruit_node::{Config, Options};
 use bruit_settings::{Flags, Persona, Resolved};
 
+use super::Plan;
+
+const REGION: &str = "topology_region";
 /// Words in the names of settings that would tie a plan to a machine, or hide the traffic from the report.
 const FORBIDDEN: [&str; 13] = [
     "address", "port", "endpoint", "join", "path", "file", "config", "secret", "tls", "auth", "snappy",
@@ -38,9 +41,14 @@ pub(super) fn environment(settings: &BTreeMap<String, &str>) -> Vec<(String, Str
 /// Read the settings as a node reads its environment. Return them, or all their problems.
 pub(super) fn resolve(
     settings: &BTreeMap<String, &str>,
-    is_simulated: bool,
+    plan: &Plan,
 ) -> Result<(Config, Options), Vec<String>> {
-    let mut all = defaults(is_simulated);
+    let mut all = defaults(plan.is_simulated());
+    // Some settings need a region. Each node gets that of `[regions]` when it starts.
+    let borrows_region = !plan.network.regions.is_empty() && !settings.contains_key(REGION);
+    if borrows_region {
+        all.insert(REGION, "any");
+    }
     let mut problems = Vec::new();
     for (name, value) in settings {
         if name.to_lowercase().split('_').any(|word| FORBIDDEN.iter().any(|it| word.starts_with(it))) {
@@ -51,7 +59,10 @@ pub(super) fn resolve(
     }
     let variables = all.into_iter().map(variable).map(|(name, value)| (name.into(), value.into()));
     match Resolved::from_flags(Persona::Bruit, &Flags::default(), variables) {
-        Ok(Resolved { settings, options }) if problems.is_empty() && settings.warnings.is_empty() => {
+        Ok(Resolved { mut settings, options }) if problems.is_empty() && settings.warnings.is_empty() => {
+            if borrows_region {
+                settings.config.topology_region.clear();
+            }
             return Ok((settings.config, options));
         }
         Ok(resolved) => problems.extend(resolved.settings.warnings),

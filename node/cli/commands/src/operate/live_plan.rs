@@ -25,13 +25,15 @@ const PAUSE: Duration = Duration::from_millis(67);
 /// Above this share of the samples, being at work says nothing about how much more a consumer could do.
 const NEVER_IDLE: f64 = 0.9;
 /// The settings that a plan takes over. They decide how a node behaves under faults, and none of them is a secret.
-const SETTINGS: [&str; 17] = [
+const SETTINGS: [&str; 19] = [
     "copies",
     "copies-synced",
+    "copies-within-region",
     "durability",
     "finish-delay",
     "gossip-profile",
     "hold-copies",
+    "keep-routed",
     "max-body-size",
     "max-msg-size",
     "max-msg-timeout",
@@ -106,6 +108,9 @@ pub(crate) async fn plan(
     let mut loads = without_routed(loads, &policies);
     for load in &mut loads {
         load.add_keys(http, &shared, &policies).await;
+    }
+    if members.len() > 1 {
+        plan += "\n# Traffic depends on where clients run: give them a node, zone or region with at = \"NAME\".\n";
     }
     plan += &producers(&loads, &mut names);
     for ((topic, channel), consumers) in consumers {

@@ -54,7 +54,9 @@ impl<'a> Reader<'a> {
                     self.table(Some(others), "").into_iter().map(|(other, value)| (one, other, value)),
                 );
             } else {
-                self.complain(others, format!("name both ends, such as {one}.all = \"70ms\""));
+                let ends =
+                    if self.names.contains_key(one) { format!("{one}.all") } else { "eu.us".to_owned() };
+                self.complain(others, format!("name both ends, such as {ends} = \"70ms\""));
             }
         }
 

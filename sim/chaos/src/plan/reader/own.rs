@@ -52,8 +52,7 @@ impl<'a> Reader<'a> {
         let shared = self.shared(shared, "");
         let shared = self.texts(&shared);
         // Its problems have been named, and would be again for each node.
-        let is_simulated = self.plan.is_simulated();
-        if settings::resolve(&shared, is_simulated).is_err() {
+        if settings::resolve(&shared, &self.plan).is_err() {
             return;
         }
 
@@ -74,7 +73,7 @@ impl<'a> Reader<'a> {
         }
 
         for (node, (texts, value)) in all {
-            match settings::resolve(&texts, is_simulated) {
+            match settings::resolve(&texts, &self.plan) {
                 Ok((config, options)) => {
                     self.plan.policies.extend(config.policies.iter().cloned());
                     let own = self.plan.own.entry(node).or_default();

@@ -46,13 +46,13 @@ fn nodes(nodes: &[Placed<'_>], names: &mut Names) -> Result<String> {
     ))
 }
 
-/// The regions and their round trips, if there are several.
+/// The regions and their round trips, if any node names one.
 fn regions(nodes: &[Placed<'_>], names: &mut Names) -> String {
     let mut regions: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for node in nodes {
         regions.entry(node.region).or_default().push(node.name);
     }
-    if regions.len() < 2 {
+    if regions.keys().all(|label| label.is_empty()) {
         return String::new();
     }
 
@@ -71,7 +71,7 @@ fn regions(nodes: &[Placed<'_>], names: &mut Names) -> String {
         }
         earlier.push((label, name));
     }
-    table + &trips
+    if earlier.len() > 1 { table + &trips } else { table }
 }
 
 /// The least free space on any disk, and half the median round trip between the zones of a region.
