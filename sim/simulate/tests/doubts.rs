@@ -33,13 +33,19 @@ impl User {
         self
     }
 
-    pub(crate) async fn ask(&self, node: &str, request: &str, body: &str) -> Value {
+    /// The whole response, whatever its status.
+    pub(crate) async fn send(&self, node: &str, request: &str, body: &str) -> String {
         let request =
             format!("{request} HTTP/1.0\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}", body.len());
         let mut conn = self.net.connect_http(node).await.unwrap();
         conn.write_all(request.as_bytes()).await.unwrap();
         let mut answer = String::new();
         conn.read_to_string(&mut answer).await.unwrap();
+        answer
+    }
+
+    pub(crate) async fn ask(&self, node: &str, request: &str, body: &str) -> Value {
+        let answer = self.send(node, request, body).await;
         let (head, body) = answer.split_once("\r\n\r\n").unwrap();
         assert!(head.contains(" 200 "), "{request}: {answer}");
         serde_json::from_str(body).unwrap_or_default()

@@ -107,6 +107,47 @@ fn what_only_a_stand_in_has_is_delivered_after_the_owner_is_lost() {
     });
 }
 
+/// What keeps `/health/safe` from passing at a node.
+async fn hazards(user: &User, node: &str) -> String {
+    user.send(node, "GET /health/safe", "").await
+}
+
+#[test]
+fn an_owners_messages_are_unserved_only_while_its_late_replica_is_away() {
+    story("unserved", &["faults = ['5s kill n2 for 22s', '13s kill n1 for 35s']"], async |user, _| {
+        fill(user).await;
+        user.at(7).await.publish().await;
+        let said = hazards(user.at(25).await, "n3").await;
+        assert!(said.contains("n1 last had 400 unread messages"), "{said}");
+        let queues = user.ask("n3", "GET /mesh/queues?topic=t", "").await;
+        let owner = queues["missing"].as_array().unwrap().iter().find(|it| it["host"] == "n1").unwrap();
+        assert_eq!(owner["topics"][0]["channels"][0]["depth"], COUNT);
+
+        assert_eq!(finish_all(user.at(36).await, "n3").await, COUNT + 3);
+        let said = hazards(user, "n3").await;
+        assert!(said.contains("n1 is down") && !said.contains("unserved"), "{said}");
+        assert_eq!(user.ask("n3", "GET /mesh/queues", "").await["missing"], serde_json::json!([]));
+        user.ask("n3", "POST /mesh/forget?node=n1", "").await;
+        assert!(!user.at(47).await.is_told("n3", "may have had no copy").await);
+    });
+}
+
+#[test]
+fn a_loss_ends_only_if_the_late_replica_returns_with_its_disk() {
+    const LOSS: &str = "it had 400 unread messages that may have had no copy";
+    for (fault, is_lost) in [("kill", false), ("destroy", true)] {
+        let faults = format!("faults = ['5s {fault} n2 for 25s', '13s destroy n1 for 1s']");
+        story("loss", &[&faults], async move |user, _| {
+            fill(user).await;
+            user.at(7).await.publish().await;
+            let said = hazards(user.at(28).await, "n3").await;
+            assert!(said.contains(LOSS), "{said}");
+            let said = hazards(user.at(45).await, "n3").await;
+            assert_eq!(said.contains(LOSS), is_lost, "{said}");
+        });
+    }
+}
+
 #[test]
 fn a_large_message_crosses_a_thin_line_once() {
     for (transport, when_alone) in TRANSPORTS.into_iter().flat_map(|it| [(it, ""), (it, REFUSE)]) {

@@ -170,6 +170,15 @@ impl Broker {
         replicas.contains(key).then(|| replicas.present(key))
     }
 
+    /// The numbers that a replica neither has nor knows to be finished; `None` if there is no such replica.
+    #[doc(hidden)]
+    pub fn replica_lacking(&self, key: &TopicKey) -> Option<RangeSet> {
+        let replicas = self.replicas.lock();
+        replicas
+            .contains(key)
+            .then(|| replicas.unfinished(key, 0, u64::MAX).difference(&replicas.present(key)))
+    }
+
     /// A snapshot of a replica's messages as a topic without channels.
     pub(crate) fn replica_reader(&self, key: &TopicKey) -> Option<Arc<Topic>> {
         let messages = self.replicas.lock().messages(key)?;

@@ -91,6 +91,11 @@ impl Incidents {
         self.latest.values().filter(|event| event.level != Level::Info)
     }
 
+    /// Whether the loss of a node's messages is still a finding.
+    pub(super) fn has_loss_of(&self, id: &str) -> bool {
+        self.open().any(|event| Class::of(&event.finding) == Class::Loss && event.subject == id)
+    }
+
     pub(super) fn findings(&self, now_ms: u64) -> Vec<Finding> {
         let finding = |event: &Event| Finding {
             severity: if Class::of(&event.finding) == Class::Loss { Severity::Bad } else { Severity::Warn },

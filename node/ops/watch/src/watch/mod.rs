@@ -3,7 +3,8 @@
 //! `measure` samples every queue into `rates` and `charts`. `queues` turns queues into [`rows`], which `rules` diagnose.
 //! `active` keeps sums and the worst rows. `collect` builds a node's [`report`], and [`snapshot`] merges the reports of all nodes. `conditions` says what has to be true
 //! of that, with the help of `lapses` for copies and `members` for absent nodes, and yields [`findings`].
-//! `neighbours` keeps the backlog of a dead node in view, `vanished` and `restores` account for it,
+//! `neighbours` keeps the backlog of a dead node in view, `searches` asks replicas for what is `sought` of it,
+//! `vanished` and `restores` account for it,
 //! and `incidents` remembers what was lost. `membership` and
 //! `problems` turn what changes into events. [`callers`] lists the clients that keep no connection, with their `worker_stats`.
 //! [`team`] says what a team's token may see of all this, and `team_snapshot` applies that.
@@ -30,9 +31,11 @@ pub mod report;
 mod restores;
 pub mod rows;
 mod rules;
+mod searches;
 mod secrets;
 mod sidecars;
 pub mod snapshot;
+mod sought;
 pub mod team;
 mod team_snapshot;
 mod totals;
@@ -147,6 +150,7 @@ impl Watch {
             () = self.follow_queues() => {}
             () = self.follow_members() => {}
             () = self.follow_neighbours() => {}
+            () = self.follow_searches() => {}
             () = self.follow_vanished() => {}
             () = self.clear_dead_sidecars() => {}
             () = self.follow_restores() => {}
@@ -219,6 +223,7 @@ impl Watch {
             owners: if serves_others { self.active().copies.owners.clone() } else { Vec::new() },
             now_ms: self.now_ms(),
             started_ms: self.started_ms,
+            lacking: only.map(|topic| self.lacking_in_copies(topic)).unwrap_or_default(),
             unknown: only.map(|topic| self.unaccounted(topic)).unwrap_or_default(),
             ..QueueReport::default()
         }

@@ -19,6 +19,7 @@ use super::{
     members::keeps_copies,
     report::{Guards, Holding, HostFigures},
     rows::TopicRow,
+    sought::{Ranges, Search, UnreadByTopic},
 };
 
 const NEIGHBOURS: usize = 2;
@@ -87,6 +88,12 @@ pub struct QueueReport {
     /// If one topic was asked for: the numbers of earlier processes that it neither has nor knows to be finished.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) unknown: Vec<(u64, u64)>,
+    /// The same for its copies of that topic, by absent owner.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) lacking: BTreeMap<NodeId, Ranges>,
+    /// While no replica is known to have everything: what to look for if the node goes.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) unread: UnreadByTopic,
 }
 
 /// The last known backlog of a node that is gone.
@@ -101,6 +108,8 @@ pub struct LastKnown {
 pub(super) struct Neighbour {
     asked: Instant,
     report: QueueReport,
+    /// It runs while the neighbour is gone.
+    search: Search,
     /// By how much its clock was ahead at least, ms; or behind, if negative.
     skew_ms: i64,
     /// Whether its death is in the log.
@@ -121,6 +130,7 @@ impl Watch {
     pub fn backlog(&self) -> QueueReport {
         let (active, is_replicated) = (self.active(), self.replication.is_fully_replicated());
         let (mut topics, lacks_replica) = (active.fullest.clone(), !is_replicated && active.has_copied);
+        let unread = if is_replicated { UnreadByTopic::new() } else { self.unread_of(&topics) };
         topics.iter_mut().for_each(|topic| topic.copied &= is_replicated);
         let owners = Vec::from_iter(active.copies.owners.iter().filter(|owner| owner.messages > 0).cloned());
         let served: u64 = owners.iter().filter(|owner| owner.handed_out).map(|owner| owner.messages).sum();
@@ -135,6 +145,7 @@ impl Watch {
             owners,
             exposed: served.min(active.copies.at_risk),
             lacks_replica,
+            unread,
             guards: Some(self.guards()),
             ..QueueReport::default()
         }
@@ -187,7 +198,7 @@ impl Watch {
             }
             stays
         });
-        for At { at, value: report } in answers.nodes {
+        for At { at, value: mut report } in answers.nodes {
             self.compare_clocks(&at.host, at.node, report.now_ms);
             let nearest = if report.now_ms == 0 { 0 } else { report.now_ms.max(sent_ms).min(now_ms) };
             let skew_ms = report.now_ms.wrapping_sub(nearest).cast_signed();
@@ -195,7 +206,29 @@ impl Watch {
             {
                 self.check_return(at.node, &earlier.report);
             }
-            known.insert(at.node, Neighbour { asked: Instant::now(), report, skew_ms, is_logged: false });
+            let search = Search::new(at.node, std::mem::take(&mut report.unread), BTreeSet::new());
+            known.insert(
+                at.node,
+                Neighbour { asked: Instant::now(), report, search, skew_ms, is_logged: false },
+            );
+        }
+    }
+
+    /// Look for the messages of the neighbours that are gone.
+    pub(super) async fn search_for_neighbours(&self) {
+        let view = self.mesh.view();
+        let if_due = |(id, it): (&NodeId, &Neighbour)| {
+            let is_gone = !view.member(*id).is_some_and(Member::is_live);
+            (is_gone && it.search.is_due()).then(|| (it.asked, it.search.clone()))
+        };
+        let due = Vec::from_iter(self.neighbours.lock().iter().filter_map(if_due));
+        for (asked, mut search) in due {
+            self.search(&mut search).await;
+            // It may have come back meanwhile, with other messages.
+            if let Some(known) = self.neighbours.lock().get_mut(&search.owner).filter(|it| it.asked == asked)
+            {
+                known.search = search;
+            }
         }
     }
 
@@ -222,13 +255,17 @@ impl Watch {
     pub(super) fn holdings(&self) -> Vec<Holding> {
         let (view, neighbours) = (self.mesh.view(), self.neighbours.lock());
         let gone = neighbours.iter().filter(|(id, _)| !view.member(**id).is_some_and(Member::is_live));
-        let holdings = gone.map(|(id, Neighbour { asked, report, .. })| {
+        let holdings = gone.map(|(id, Neighbour { asked, report, search, .. })| {
+            let sought = self.not_found(search, &view);
+            let uncopied =
+                |row: &TopicRow| sought.get(&row.topic).map_or_else(|| row.unfinished(), |it| it.messages);
             let topics = || report.topics.iter().filter(|topic| self.is_promised(&topic.topic));
             Holding {
                 node: *id,
                 as_of_ms: asked.elapsed().as_millis() as u64,
                 unread: topics().map(TopicRow::unfinished).sum(),
-                uncopied: topics().filter(|topic| !topic.copied).map(TopicRow::unfinished).sum(),
+                uncopied: topics().filter(|topic| !topic.copied).map(uncopied).sum(),
+                sought,
                 owners: report.owners.clone(),
                 exposed: report.exposed,
             }
@@ -276,15 +313,25 @@ impl Watch {
         let remembered = gone.map(|(id, neighbour)| LastKnown {
             node: *id,
             as_of_ms: neighbour.asked.elapsed().as_millis() as u64,
-            topics: neighbour
-                .report
-                .topics
-                .iter()
-                .filter(|row| topic.is_none_or(|one| one == row.topic))
-                .cloned()
-                .collect(),
+            topics: self.last_rows(neighbour, topic, &view),
         });
         remembered.collect()
+    }
+
+    /// The rows of a neighbour that is gone. Once a replica has taken over, those without a full copy count only what it lacks.
+    fn last_rows(&self, neighbour: &Neighbour, topic: Option<&str>, view: &View) -> Vec<TopicRow> {
+        let rows = neighbour.report.topics.iter().filter(|row| topic.is_none_or(|one| one == row.topic));
+        let mut rows = Vec::from_iter(rows.cloned());
+        let is_taken_over = view.orphaned_replicas(neighbour.search.owner).next().is_some();
+        let not_found = self.not_found(&neighbour.search, view);
+        for row in &mut rows {
+            match not_found.get(&row.topic).map(|rest| rest.messages) {
+                Some(0) => row.copied = true,
+                Some(messages) if is_taken_over => limit(row, messages),
+                _ => {}
+            }
+        }
+        rows
     }
 
     /// Log the unreplicated backlog of a neighbour that has just died.
@@ -303,6 +350,15 @@ impl Watch {
             }
         }
     }
+}
+
+/// Let no queue of a topic count more than so many `messages`.
+fn limit(row: &mut TopicRow, messages: u64) {
+    row.depth = row.depth.min(messages);
+    for channel in row.channels.iter_mut().filter(|channel| channel.unfinished() > messages) {
+        (channel.depth, channel.in_flight, channel.deferred) = (messages, 0, 0);
+    }
+    row.waiting = row.channels.iter().map(|channel| channel.depth).fold(row.depth, u64::saturating_add);
 }
 
 /// The live nodes whose ids follow this one's, in a circle.

@@ -16,6 +16,7 @@ use super::{
     charts::ChartRange,
     findings::Finding,
     rows::{ClientRow, TopicRow, add_series, brief, sum, unchanged},
+    sought::UnreadByTopic,
 };
 use crate::events::event::{Change, Event};
 
@@ -346,6 +347,9 @@ pub(crate) struct Holding {
     /// Its unread messages, and those of them that a replica may lack.
     pub(crate) unread: u64,
     pub(crate) uncopied: u64,
+    /// The part of `uncopied` for which replicas can be asked.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) sought: UnreadByTopic,
     /// The nodes of which it kept unread messages, and how many of those it may have been the last to have.
     pub(crate) owners: Vec<Owner>,
     pub(crate) exposed: u64,

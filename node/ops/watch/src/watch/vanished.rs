@@ -4,7 +4,11 @@
 //! Every node notices that, and they take turns in the order of the ring. The first asks all others who has copies and what
 //! the member last held, and records a loss. Those after it find the record.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use bruit_cluster::ask::{NORMAL, Who};
 use bruit_gossip::{Member, MemberState, NodeId, Peer, View};
@@ -16,10 +20,12 @@ use super::{
     Watch,
     findings::Finding,
     incidents::{Class, LOST, MISSING},
-    report::{Holding, ReportQuery},
+    report::{Holding, NodeReport, ReportQuery},
+    sought::{Search, total},
 };
 use crate::events::event::{Event, Level};
 
+const MESSAGES_LOST: &str = "messages_lost";
 /// The time between the turns of two nodes.
 const TURN: Duration = Duration::from_millis(500);
 /// How long a search is repeated while some node does not answer, and at which intervals.
@@ -31,6 +37,8 @@ pub(super) struct Vanished {
     /// The view before the latest one.
     view: Option<Arc<View>>,
     cases: BTreeMap<NodeId, Case>,
+    /// For the recorded losses that a node which was away may disprove.
+    searches: BTreeMap<NodeId, Search>,
 }
 
 #[derive(Clone)]
@@ -148,6 +156,11 @@ impl Watch {
 
         let wanted = ReportQuery { sums: true, fresh: true, ..ReportQuery::default() };
         let answers = self.mesh.request(Who::All, &wanted, NORMAL).await;
+        let keeps = |report: &NodeReport| report.lapses.as_ref().is_none_or(|it| it.kept.contains(&id));
+        let keepers = answers.nodes.iter().filter(|it| keeps(&it.value)).map(|it| it.at.node);
+        let mut replicas = BTreeSet::from_iter(keepers);
+        replicas.extend(answers.missing.iter().map(|missing| missing.at.node));
+        replicas.extend(view.members().iter().filter(|it| !it.is_live()).map(|it| it.peer.id));
         let mut reports = Vec::from_iter(answers.nodes.into_iter().map(|answer| answer.value));
         reports.push(self.report(&wanted).await);
         let lapses = || reports.iter().filter_map(|report| report.lapses.as_ref());
@@ -164,7 +177,18 @@ impl Watch {
         };
 
         let holdings = reports.iter().flat_map(|report| &report.holdings).filter(|it| it.node == id);
-        let holding = holdings.min_by_key(|holding| holding.as_of_ms);
+        let mut holding = holdings.min_by_key(|holding| holding.as_of_ms).cloned();
+
+        // Its neighbours may have had no time to ask the replicas.
+        let sought = holding.as_ref().map(|it| it.sought.clone()).unwrap_or_default();
+        let (before, mut search) = (total(&sought), Search::new(id, sought, replicas));
+        let have_all_answered = self.search(&mut search).await && answers.missing.is_empty();
+        let not_found = total(&self.not_found(&search, &self.mesh.view()));
+        if let Some(holding) = &mut holding {
+            holding.uncopied = holding.uncopied.saturating_sub(before - not_found);
+        }
+        let holding = holding.as_ref();
+
         // An owner that is still a member has its own disk, or may come back with it.
         let orphans = holding.iter().flat_map(|holding| &holding.owners);
         let orphans = orphans.filter(|owner| view.member(owner.node).is_none() && !is_kept(owner.node));
@@ -172,17 +196,22 @@ impl Watch {
         let exposed = holding.filter(|_| losses.is_empty()).map_or(0, |holding| holding.exposed);
         losses.extend(loss(case, holding, is_kept(id), exposed).map(|loss| (id, loss)));
         losses.retain(|(owner, _)| !is_recorded(*owner));
-        if !losses.is_empty() && !answers.missing.is_empty() && case.opened.elapsed() < PATIENCE {
+        if !losses.is_empty() && !have_all_answered && case.opened.elapsed() < PATIENCE {
             return false;
         }
 
-        let is_whole = answers.missing.is_empty() && view.members().iter().all(Member::is_live);
+        let is_whole = have_all_answered && view.members().iter().all(Member::is_live);
+        let is_all_sought =
+            losses.iter().any(|(owner, loss)| *owner == id && loss.messages == Some(not_found));
+        if !is_whole && not_found > 0 && is_all_sought {
+            self.vanished.lock().searches.insert(id, search);
+        }
         for (owner, Loss { text, messages, may_turn_up }) in losses {
             let (finding, text) = match may_turn_up && !is_whole {
                 true => (MISSING, format!("{text}, unless a node that is away has copies")),
                 false => (LOST, text),
             };
-            let event = Event::new("messages_lost", Level::Error, text);
+            let event = Event::new(MESSAGES_LOST, Level::Error, text);
             self.record_incident(Event {
                 finding: finding.to_owned(),
                 subject: owner.to_string(),
@@ -191,6 +220,24 @@ impl Watch {
             });
         }
         true
+    }
+
+    /// End the recorded losses whose messages have all been found since.
+    pub(super) async fn search_for_losses(&self) {
+        let due = Vec::from_iter(self.vanished.lock().searches.values().filter(|it| it.is_due()).cloned());
+        for mut search in due {
+            let (id, subject) = (search.owner, search.owner.to_string());
+            self.vanished.lock().searches.remove(&id);
+            if !self.incidents.lock().has_loss_of(&subject) {
+                continue;
+            }
+            self.search(&mut search).await;
+            if total(&self.not_found(&search, &self.mesh.view())) == 0 {
+                self.end_losses(|event| event.event == MESSAGES_LOST && event.subject == subject);
+            } else {
+                self.vanished.lock().searches.entry(id).or_insert(search);
+            }
+        }
     }
 }
 
@@ -275,6 +322,7 @@ mod tests {
                 as_of_ms: 0,
                 unread,
                 uncopied,
+                sought: BTreeMap::new(),
                 owners: Vec::new(),
                 exposed,
             });
