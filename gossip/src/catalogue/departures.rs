@@ -1,11 +1,12 @@
 //! Nodes that are gone for good, and whether they have handed over their messages.
 //!
-//! Both are [notes](super::notes) that are forgotten after a week, so nodes may come and go without end. By then no member
+//! These are [notes](super::notes) that are forgotten after a week, so nodes may come and go without end. By then no member
 //! lists the node any more.
 //!
 //! ```text
 //! written off   key 4 | node (u64 LE)                         value: the last generation that is meant (u64 LE)
 //! retired       key 6 | node (u64 LE) | generation (u64 LE)   no value, so that earlier releases forget it too
+//! finished      key 12 | node | generation | renewal (u32 LE)   no value
 //! ```
 
 use bytes::Bytes;
@@ -15,6 +16,7 @@ use crate::{NodeId, Now, Peer};
 
 pub(super) const GONE: u8 = 4;
 const RETIRED: u8 = 6;
+const FINISHED: u8 = 12;
 
 impl Catalogue {
     /// Write down that a node will not come back with this generation or an earlier one. Return the note to broadcast.
@@ -50,6 +52,16 @@ impl Catalogue {
         self.notes.get(&retired_key(&self.last_life(peer).unwrap_or(*peer))).is_some()
     }
 
+    /// Write down that all copies of an absent owner are finished. Return the note to broadcast.
+    pub(crate) fn note_copies_finished(&mut self, now: Now, owner: &Peer) -> Option<(NewsKey, Bytes)> {
+        self.write_departure(now, &finished_key(owner), &[])
+    }
+
+    /// Whether that was said of this very life. An owner that has been back since may have taken more messages.
+    pub(crate) fn are_copies_finished(&self, owner: &Peer) -> bool {
+        self.notes.get(&finished_key(owner)).is_some()
+    }
+
     /// Whether any node was written off within the last week.
     pub(crate) fn remembers_departures(&self) -> bool {
         self.notes.has_write_offs()
@@ -74,4 +86,8 @@ fn gone_key(node: NodeId) -> Vec<u8> {
 
 fn retired_key(peer: &Peer) -> Vec<u8> {
     [&[RETIRED][..], &peer.id.bits().to_le_bytes(), &peer.generation.to_le_bytes()].concat()
+}
+
+fn finished_key(Peer { id, generation, renewal, .. }: &Peer) -> Vec<u8> {
+    [&[FINISHED][..], &id.bits().to_le_bytes(), &generation.to_le_bytes(), &renewal.to_le_bytes()].concat()
 }

@@ -25,6 +25,7 @@
 //! 9   where the messages of a node ended when it went away: see `log_ends`
 //! 10  the last delivery of a channel with a slow rate: see `deliveries`
 //! 11  where a channel of a retired node began: see `skipped`
+//! 12  an absent node whose last replica has retired with nothing left: see `departures`
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -232,6 +232,20 @@ impl Mesh {
         self.tell_written(now, written)
     }
 
+    /// Whether the last replica of this life of an absent owner has retired with nothing left.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn are_copies_finished(&self, owner: &Peer) -> bool {
+        self.catalogue.are_copies_finished(owner)
+    }
+
+    /// Write that down, and tell the others. Return what was news.
+    #[doc(hidden)]
+    pub fn note_copies_finished(&mut self, now: Now, owners: &[Peer]) -> Option<Excerpt> {
+        let written = owners.iter().filter_map(|it| self.catalogue.note_copies_finished(now, it)).collect();
+        self.tell_written(now, written)
+    }
+
     fn tell_written(&mut self, now: Now, written: Vec<(NewsKey, Bytes)>) -> Option<Excerpt> {
         let mut notes = Vec::new();
         for (key, note) in written {

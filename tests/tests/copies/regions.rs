@@ -1,6 +1,6 @@
 //! Copies and homes stay in their region.
 
-use std::thread;
+use std::{collections::BTreeSet, thread};
 
 use bruit_tests::{
     Mesh, Node, Options,
@@ -8,7 +8,7 @@ use bruit_tests::{
     copies::{copies, destroy, kept},
     health::{self, doctor_says},
     homes::{home, home_row, ids},
-    messages::fill,
+    messages::{fill, finish_all},
     wait,
 };
 use serde_json::Value;
@@ -75,6 +75,43 @@ fn the_last_replica_of_a_region_can_retire_under_the_setting() {
     said(&mesh[1], &["drain", "--wait"]);
     wait::until("the messages are on one disk", || copies(&mesh[0])["at_risk"].as_u64() >= Some(10));
     assert_eq!([2, 3].map(|place| kept(&mesh[place], &owner)), [0, 0]);
+}
+
+/// A mesh whose second node is the last of its region and serves ten messages of the first, with their owner and bodies.
+fn last_of_region() -> (Mesh, String, BTreeSet<String>) {
+    let mut mesh = two_regions(&region("eu").arg(WITHIN));
+    let owner = mesh[0].id();
+    let bodies = fill(&mesh[0], "t", 10);
+    wait::until("the replica has them", || kept(&mesh[1], &owner) == 10);
+    mesh.iter().for_each(|node| node.wait_for_producers("t", &[mesh[0].tcp_address().port()].into()));
+    destroy(&mut mesh[0]);
+    doctor_says(&mesh[2], 5, "serves its 10 unread messages");
+    (mesh, owner, bodies)
+}
+
+#[test]
+fn what_the_last_node_of_a_region_has_served_before_it_retired_is_no_loss() {
+    let (mut mesh, owner, bodies) = last_of_region();
+    let mut consumer = mesh[2].consumer("t", "c", 10);
+    finish_all(&mut consumer, bodies);
+    let last = mesh[1].id();
+    said(&mesh[1], &["drain", "--wait"]);
+    destroy(&mut mesh[1]);
+    wait::until("it is no member", || !said(&mesh[2], &["members", "-o", "table"]).contains(&last));
+    health::wait_for(&mesh[2], "safe", &["down"]);
+    said(&mesh[2], &["members", "--forget", &owner]);
+    health::wait_for(&mesh[2], "safe", &[]);
+}
+
+#[test]
+fn what_the_last_node_of_a_region_takes_with_it_is_reported() {
+    let (mut mesh, ..) = last_of_region();
+    let last = mesh[1].id();
+    mesh[1].http().post_ok("/mesh/drain", "");
+    mesh[1].http().post_ok("/mesh/leave?for_good=1", "");
+    destroy(&mut mesh[1]);
+    wait::until("it is no member", || !said(&mesh[2], &["members", "-o", "table"]).contains(&last));
+    doctor_says(&mesh[2], 5, "no node serves");
 }
 
 #[test]

@@ -28,6 +28,7 @@ mod detector;
 mod discovery;
 mod exchange;
 pub mod fan_out;
+mod finished_copies;
 mod follow;
 pub mod framed;
 mod gossip;

@@ -12,7 +12,7 @@ use std::{
 use bruit_broker::Topic;
 use bruit_control::{Safety, Share};
 use bruit_env::BoxFut;
-use bruit_gossip::{Capability, NodeId};
+use bruit_gossip::{Capability, NodeId, Peer};
 use serde::Serialize;
 use tokio::{sync::MutexGuard, time::sleep};
 
@@ -138,7 +138,21 @@ impl Replication {
 
     /// Wait for running jobs, and hand the leases of all others over. Keep the result until the node has left the mesh.
     pub async fn prepare_to_leave(&self, then: Then) -> Option<Leaving> {
+        if self.broker.is_draining() && !self.mesh.has_left() {
+            self.mesh.note_copies_finished(self.finished_without_heir()).await;
+        }
         Some(self.prepare_leaving.get().filter(|_| !self.mesh.has_left())?(then).await)
+    }
+
+    /// The absent members of which nothing is left here, while no node can take the record of that.
+    fn finished_without_heir(&self) -> Vec<Peer> {
+        let view = self.mesh.view();
+        let is_last_replica = |owner| {
+            self.state.lock().control.safety(owner).is_some_and(|it| it.wanted == 0 && !it.has_rivals)
+        };
+        let absent = view.members().iter().filter(|it| !it.is_live() && it.peer.id != view.me());
+        let owners = absent.map(|member| member.peer);
+        owners.filter(|it| is_last_replica(it.id) && self.needed_of_copies(it.id).is_empty()).collect()
     }
 
     /// Find out what is still to be handed over. Looks at every topic.

@@ -135,12 +135,13 @@ impl Queues {
         remembered: &mut Remembered,
         view: &View,
     ) -> Vec<Absent> {
-        let NodeParts { broker, env, .. } = &self.node;
+        let NodeParts { broker, env, mesh, .. } = &self.node;
         let leaves_gap = |absent: &Absent| {
             let owner = absent.missing.at.node;
             // One that has stopped in good order has sent its replicas everything, and they would say so.
             let is_down = view.member(owner).is_some_and(|member| member.state == MemberState::Down);
-            let has_no_replica = is_down && view.orphaned_replicas(owner).next().is_none();
+            let is_finished = view.member(owner).is_some_and(|it| mesh.are_copies_finished(&it.peer));
+            let has_no_replica = is_down && !is_finished && view.orphaned_replicas(owner).next().is_none();
             // Neighbours remember only the largest backlogs, and late. So a topic without copies counts even without figures.
             let held_without_copies = |name: &str| {
                 topic.is_none_or(|topic| topic == name)

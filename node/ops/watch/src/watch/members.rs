@@ -25,7 +25,7 @@ impl Watch {
                 MemberState::Alive | MemberState::Suspect => "",
             };
             let is_unserved = !why.is_empty() && {
-                let has_replica = view.orphaned_replicas(id).next().is_some();
+                let has_replica = self.is_taken_over(view, id);
                 self.topics_of(view, id)
                     .iter()
                     .any(|name| !(has_replica && self.broker.replicates(name.as_str())))
@@ -43,6 +43,17 @@ impl Watch {
             })
         });
         rows.collect()
+    }
+
+    /// Whether a replica answers for an absent owner, or has done so until nothing was left.
+    pub(super) fn is_taken_over(&self, view: &View, owner: NodeId) -> bool {
+        view.orphaned_replicas(owner).next().is_some() || self.are_copies_finished(view, owner)
+    }
+
+    /// Whether the last replica of an absent member, or of one that has just vanished, has retired with nothing left.
+    pub(super) fn are_copies_finished(&self, view: &View, owner: NodeId) -> bool {
+        let life = view.member(owner).map(|it| it.peer).or_else(|| self.vanished.lock().life_of(owner));
+        life.is_some_and(|life| self.mesh.are_copies_finished(&life))
     }
 
     /// The live members that this node cannot reach, if there are any.

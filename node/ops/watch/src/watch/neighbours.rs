@@ -276,7 +276,7 @@ impl Watch {
     /// For each neighbour that is gone: the age of its figures, and how many of its messages nobody serves.
     pub(super) fn stranded(&self) -> Vec<(NodeId, u64, u64)> {
         let view = self.mesh.view();
-        let is_served = |owner| view.serves_itself(owner) || view.orphaned_replicas(owner).next().is_some();
+        let is_served = |owner| view.serves_itself(owner) || self.is_taken_over(&view, owner);
         let stranded = self.holdings().into_iter().map(
             |Holding { node, as_of_ms, unread, uncopied, owners, .. }| {
                 // Members speak for themselves. What it kept for others is in no other row.
@@ -322,7 +322,7 @@ impl Watch {
     fn last_rows(&self, neighbour: &Neighbour, topic: Option<&str>, view: &View) -> Vec<TopicRow> {
         let rows = neighbour.report.topics.iter().filter(|row| topic.is_none_or(|one| one == row.topic));
         let mut rows = Vec::from_iter(rows.cloned());
-        let is_taken_over = view.orphaned_replicas(neighbour.search.owner).next().is_some();
+        let is_taken_over = self.is_taken_over(view, neighbour.search.owner);
         let not_found = self.not_found(&neighbour.search, view);
         for row in &mut rows {
             match not_found.get(&row.topic).map(|rest| rest.messages) {
@@ -330,6 +330,9 @@ impl Watch {
                 Some(messages) if is_taken_over => limit(row, messages),
                 _ => {}
             }
+        }
+        if self.are_copies_finished(view, neighbour.search.owner) {
+            rows.retain(|row| !row.copied);
         }
         rows
     }

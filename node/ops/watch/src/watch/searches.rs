@@ -81,8 +81,11 @@ impl Watch {
         asked.len() == live
     }
 
-    /// What a search has not found. A replica's answer goes with that replica.
+    /// What a search has not found. A replica's answer goes with that replica, unless it has finished what it had.
     pub(super) fn not_found(&self, search: &Search, view: &View) -> UnreadByTopic {
-        search.rest(|replica| view.member(replica.id).is_some_and(|it| it.is_live() && it.peer == *replica))
+        search.rest(|replica| {
+            view.member(replica.id).is_some_and(|it| it.is_live() && it.peer == *replica)
+                || (self.mesh.has_retired(replica) && self.are_copies_finished(view, search.owner))
+        })
     }
 }

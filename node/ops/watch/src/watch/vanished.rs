@@ -56,6 +56,11 @@ struct Case {
 }
 
 impl Vanished {
+    /// The last life of a member that has yet to be accounted for.
+    pub(super) fn life_of(&self, id: NodeId) -> Option<Peer> {
+        self.cases.get(&id).map(|case| case.peer)
+    }
+
     pub(super) fn findings(&self) -> Vec<Finding> {
         let with_topics = self.cases.iter().filter(|(_, case)| case.had_topics);
         let findings = with_topics.map(|(id, case)| Finding {
@@ -147,7 +152,7 @@ impl Watch {
         }
 
         let view = self.mesh.view();
-        let is_announced = |owner| view.orphaned_replicas(owner).next().is_some();
+        let is_announced = |owner| self.is_taken_over(&view, owner);
         // Only its neighbours know more than gossip does, so the others need not ask when gossip finds no fault.
         let seems_well = !case.had_topics || (is_announced(id) && !case.had_uncopied_topics);
         if view.member(id).is_some() || (seems_well && self.holdings().iter().all(|it| it.node != id)) {
