@@ -61,12 +61,14 @@ impl Watch {
             damage.says += " Some are in blocks that fail with I/O errors, and no copy has come yet. Dismissing this \
                             gives them up.";
         }
+        // This lock must not be held while that of the neighbours is taken.
+        let sought = self.vanished.lock().findings();
         Lapses {
             at_risk: lapse(Kind::AtRisk, at_risk),
             one_zone: lapse(Kind::OneZone, in_one_zone),
             unserved,
             incidents,
-            sought: self.vanished.lock().findings(),
+            sought,
             doubted: self.doubted(),
             kept: owners.filter(|owner| !view.serves_itself(*owner)).collect(),
         }

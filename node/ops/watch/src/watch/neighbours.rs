@@ -186,7 +186,6 @@ impl Watch {
         let answers = self.mesh.request(Who::Only(&due), &QueuesRequest::Backlog, NORMAL).await;
         let (view, now_ms) = (self.mesh.view(), self.now_ms());
         self.note_vanished(&view);
-        // Before the lock: the query thread takes these two as well.
         let sought = self.sought();
         let mut known = self.neighbours.lock();
         // Forget former neighbours, unless they are gone and not accounted for.
