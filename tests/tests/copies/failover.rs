@@ -103,6 +103,32 @@ fn history_outlives_two_retirements_in_a_row() {
 }
 
 #[test]
+fn new_nodes_report_history_at_risk_only_under_keep() {
+    for (policy, has_history) in [("--policy=other: keep=7d", false), ("--policy=t: keep=7d", true)] {
+        let seed = Node::start();
+        seed.signal("STOP");
+        let new = || Options::new().arg(policy).join(&seed);
+        let (owner, body) = (new().start(), "x".repeat(50_000));
+        let replica = new().join(&owner).start();
+        wait::until("it waits for the seed", || owner.log().contains("all members are new"));
+        owner.client().publish("t", &body);
+        wait::until("there is a replica", || copies(&owner)["holders"][0]["complete"] == true);
+        let _stand_in = new().join(&owner).start();
+        replica.signal("STOP");
+
+        // Until the stand-in has been compared, all messages are at risk.
+        let (mut published, mut report) = (1, copies(&owner));
+        wait::until("the stand-in is known to have some", || {
+            owner.client().publish("t", "new");
+            published += 1;
+            report = copies(&owner);
+            report["at_risk"].as_u64().is_some_and(|at_risk| (1..published).contains(&at_risk))
+        });
+        assert_eq!(report["history_at_risk"] != 0, has_history, "{report}");
+    }
+}
+
+#[test]
 fn a_drain_waits_while_no_replica_will_retain_the_history() {
     let mut mesh = Mesh::start_with(1, &options().arg("--policy=t: keep=7d"));
     mesh.push(options().join(&mesh[0]).start());

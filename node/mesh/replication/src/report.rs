@@ -113,12 +113,25 @@ impl Replication {
             have: 1 + outbox.counted().min(outbox.config().others()),
             // These have left the backlogs.
             at_risk: at_risk + self.broker.unreadable_messages(),
-            history_at_risk,
+            history_at_risk: self.history_by_policy(history_at_risk),
             lone_oks: outbox.lone_messages(),
             extra_holders: self.replicas_that(true),
             holders: self.replicas(),
             owners: shown,
         }
+    }
+
+    /// How much of the history that replicas are `lacking` can be retained by a policy. New nodes retain all topics for a while,
+    /// for channels that they have yet to hear of.
+    fn history_by_policy(&self, lacking: u64) -> u64 {
+        let policies = self.broker.policies();
+        if lacking == 0 || !policies.keeps_all() {
+            return lacking;
+        }
+        let policies = policies.with_topics(std::iter::empty()).keeping_all(false);
+        let topics = self.broker.topics().chain(self.broker.failover_topics());
+        let kept = topics.filter(|it| !it.is_reserved() && policies.history(it.name().as_str()).is_some());
+        lacking.min(kept.map(|topic| topic.stored(u64::MAX).count()).sum())
     }
 
     /// How many unfinished messages in an owner's `topics` may lack a copy that a policy wants beyond `--copies`.
