@@ -75,6 +75,15 @@ fn the_last_replica_of_a_region_can_retire_under_the_setting() {
     said(&mesh[1], &["drain", "--wait"]);
     wait::until("the messages are on one disk", || copies(&mesh[0])["at_risk"].as_u64() >= Some(10));
     assert_eq!([2, 3].map(|place| kept(&mesh[place], &owner)), [0, 0]);
+
+    let cause = "has --copies-within-region, and no other node in region eu can keep copies";
+    wait::until("doctor names the setting", || {
+        asked(&mesh[2], &["doctor", "-o", "table"]).stdout.contains(cause)
+    });
+    wait::until("the probe names it too", || {
+        let reasons = mesh[2].http().get("/health/safe").json().to_string();
+        reasons.contains("unprotected") && reasons.contains(cause) && !reasons.contains("catch up")
+    });
 }
 
 /// A mesh whose second node is the last of its region and serves ten messages of the first, with their owner and bodies.

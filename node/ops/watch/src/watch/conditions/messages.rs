@@ -66,7 +66,8 @@ pub(super) fn copied(mesh: &Snapshot, outcome: &mut Outcome) {
             None => Some((node.copies.at_risk, None)).filter(|(messages, _)| *messages > 0),
         };
         if let Some((messages, for_ms)) = lapse {
-            let says = format!("has {} with too few copies.", counted(messages, "unread message"));
+            let why = confinement(mesh, node).map(|why| format!(" It {why}")).unwrap_or_default();
+            let says = format!("has {} with too few copies.{why}", counted(messages, "unread message"));
             let finding = node.finding(Severity::Warn, "at_risk", says, for_ms);
             outcome.lapse(Finding { messages: Some(messages), ..finding });
         }
@@ -80,6 +81,15 @@ pub(super) fn copied(mesh: &Snapshot, outcome: &mut Outcome) {
             outcome.findings.push(node.finding(Severity::Warn, "headers_at_risk", says, None));
         }
     }
+}
+
+/// The rest of a sentence about a node, if only `--copies-within-region` keeps it from having a replica.
+fn confinement(mesh: &Snapshot, node: &NodeRow) -> Option<String> {
+    let keepers = || mesh.nodes.iter().filter(|other| other.keeps_copies && other.id != node.id);
+    let are_all_outside = keepers().next().is_some() && keepers().all(|other| other.region != node.region);
+    (node.is_confined() && node.copies.wanted > 1 && are_all_outside).then(|| {
+        format!("has --copies-within-region, and no other node in region {} can keep copies.", node.region)
+    })
 }
 
 pub(super) fn spread(mesh: &Snapshot, outcome: &mut Outcome) {
@@ -114,8 +124,9 @@ pub(super) fn unprotected(mesh: &Snapshot) -> Vec<Finding> {
             || with_unknown_copies.contains(&node.id)
     };
     let lacking = mesh.answering().filter(|node| node.takes_messages && !node.draining).filter(lacks);
-    let says = "waits for a replica to catch up.";
-    lacking.map(|node| node.finding(Severity::Warn, "unprotected", says.to_owned(), None)).collect()
+    let says =
+        |node| confinement(mesh, node).unwrap_or_else(|| "waits for a replica to catch up.".to_owned());
+    lacking.map(|node| node.finding(Severity::Warn, "unprotected", says(node), None)).collect()
 }
 
 /// The nodes of which another has unfinished messages, and is not named as a replica. After a restore, those may be the only copy.
