@@ -34,7 +34,7 @@ impl User {
     }
 
     /// The whole response, whatever its status.
-    pub(crate) async fn send(&self, node: &str, request: &str, body: &str) -> String {
+    pub(crate) async fn response_to(&self, node: &str, request: &str, body: &str) -> String {
         let request =
             format!("{request} HTTP/1.0\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}", body.len());
         let mut conn = self.net.connect_http(node).await.unwrap();
@@ -45,7 +45,7 @@ impl User {
     }
 
     pub(crate) async fn ask(&self, node: &str, request: &str, body: &str) -> Value {
-        let answer = self.send(node, request, body).await;
+        let answer = self.response_to(node, request, body).await;
         let (head, body) = answer.split_once("\r\n\r\n").unwrap();
         assert!(head.contains(" 200 "), "{request}: {answer}");
         serde_json::from_str(body).unwrap_or_default()

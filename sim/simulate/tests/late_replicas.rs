@@ -109,7 +109,12 @@ fn what_only_a_stand_in_has_is_delivered_after_the_owner_is_lost() {
 
 /// What keeps `/health/safe` from passing at a node.
 async fn hazards(user: &User, node: &str) -> String {
-    user.send(node, "GET /health/safe", "").await
+    user.response_to(node, "GET /health/safe", "").await
+}
+
+/// Whether a text counts the backlog and the plan's own first messages, but none that a stand-in has.
+fn names_backlog(said: &str, which: &str) -> bool {
+    (COUNT..=COUNT + 11).any(|count| said.contains(&format!("had {count} unread messages {which}")))
 }
 
 #[test]
@@ -118,7 +123,7 @@ fn an_owners_messages_are_unserved_only_while_its_late_replica_is_away() {
         fill(user).await;
         user.at(7).await.publish().await;
         let said = hazards(user.at(25).await, "n3").await;
-        assert!(said.contains("n1 last had 400 unread messages"), "{said}");
+        assert!(names_backlog(&said, "that no node serves"), "{said}");
         let queues = user.ask("n3", "GET /mesh/queues?topic=t", "").await;
         let owner = queues["missing"].as_array().unwrap().iter().find(|it| it["host"] == "n1").unwrap();
         assert_eq!(owner["topics"][0]["channels"][0]["depth"], COUNT);
@@ -134,14 +139,14 @@ fn an_owners_messages_are_unserved_only_while_its_late_replica_is_away() {
 
 #[test]
 fn a_loss_ends_only_if_the_late_replica_returns_with_its_disk() {
-    const LOSS: &str = "it had 400 unread messages that may have had no copy";
+    const LOSS: &str = "that may have had no copy";
     for (fault, is_lost) in [("kill", false), ("destroy", true)] {
         let faults = format!("faults = ['5s {fault} n2 for 25s', '13s destroy n1 for 1s']");
         story("loss", &[&faults], async move |user, _| {
             fill(user).await;
             user.at(7).await.publish().await;
             let said = hazards(user.at(28).await, "n3").await;
-            assert!(said.contains(LOSS), "{said}");
+            assert!(names_backlog(&said, LOSS), "{said}");
             let said = hazards(user.at(45).await, "n3").await;
             assert_eq!(said.contains(LOSS), is_lost, "{said}");
         });

@@ -108,21 +108,31 @@ fn new_nodes_report_history_at_risk_only_under_keep() {
         let seed = Node::start();
         seed.signal("STOP");
         let new = || Options::new().arg(policy).join(&seed);
-        let (owner, body) = (new().start(), "x".repeat(50_000));
-        let replica = new().join(&owner).start();
+        let (owner, body) = (new().start(), "x".repeat(500_000));
+        let others = [new().join(&owner).start(), new().join(&owner).start()];
+        others.iter().for_each(|other| owner.wait_for_state(&other.id(), "alive"));
         wait::until("it waits for the seed", || owner.log().contains("all members are new"));
         owner.client().publish("t", &body);
-        wait::until("there is a replica", || copies(&owner)["holders"][0]["complete"] == true);
-        let _stand_in = new().join(&owner).start();
-        replica.signal("STOP");
 
-        // Until the stand-in has been compared, all messages are at risk.
-        let (mut published, mut report) = (1, copies(&owner));
-        wait::until("the stand-in is known to have some", || {
-            owner.client().publish("t", "new");
-            published += 1;
-            report = copies(&owner);
-            report["at_risk"].as_u64().is_some_and(|at_risk| (1..published).contains(&at_risk))
+        let (mut published, mut report) = (1, Value::Null);
+        // On a busy machine, the stand-in may have caught up before it is seen.
+        wait::until("a stand-in lacks the backlog", || {
+            let holders = copies(&owner)["holders"].clone();
+            let is_only = holders[0]["complete"] == true && holders[1].is_null();
+            let Some(replica) = others.iter().find(|it| is_only && holders[0]["node"] == it.id()) else {
+                return false;
+            };
+            replica.signal("STOP");
+            // Until then all messages are at risk.
+            wait::until("the stand-in has been compared", || {
+                owner.client().publish("t", "new");
+                published += 1;
+                report = copies(&owner);
+                report["at_risk"].as_u64() < Some(published)
+                    && report["holders"].as_array().unwrap().iter().all(|it| it["node"] != holders[0]["node"])
+            });
+            replica.signal("CONT");
+            report["at_risk"] != 0
         });
         assert_eq!(report["history_at_risk"] != 0, has_history, "{report}");
     }

@@ -114,11 +114,10 @@ fn what_the_last_node_of_a_region_has_served_before_it_retired_is_no_loss() {
 
 #[test]
 fn what_the_last_node_of_a_region_takes_with_it_is_reported() {
-    let (mut mesh, ..) = last_of_region();
+    let (mesh, ..) = last_of_region();
     let last = mesh[1].id();
     mesh[1].http().post_ok("/mesh/drain", "");
     mesh[1].http().post_ok("/mesh/leave?for_good=1", "");
-    destroy(&mut mesh[1]);
     wait::until("it is no member", || !said(&mesh[2], &["members", "-o", "table"]).contains(&last));
     doctor_says(&mesh[2], 5, "no node serves");
 }
