@@ -5,12 +5,19 @@
 
 mod catch_up;
 mod compare;
+mod pacing;
 mod relayed;
 mod window;
 
-use std::{collections::VecDeque, future::pending, io, sync::Arc, time::Duration};
+use std::{
+    collections::VecDeque,
+    future::pending,
+    io,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
-use bruit_broker::{Cargo, Chunk, Parcel, Topic};
+use bruit_broker::{Cargo, Chunk, Parcel, Scattered, Topic};
 use bruit_cluster::{BulkStream, SendHalf};
 use bruit_control::{Progress, Share};
 use bruit_gossip::{NodeId, Peer};
@@ -20,10 +27,10 @@ use parking_lot::Mutex;
 use tokio::{
     select,
     sync::{MutexGuard, Notify, mpsc},
-    time::Instant,
+    time::{Instant, sleep},
 };
 
-use self::{compare::Answer, window::Window};
+use self::{compare::Answer, pacing::Pacing, window::Window};
 use super::{
     Replication,
     extra_time::yield_after,
@@ -36,6 +43,8 @@ use super::{
 const PER_TOPIC: Duration = Duration::from_millis(1);
 /// Topics to look at before other background tasks get their turn.
 const AT_A_TIME: usize = 256;
+/// For how long commits are collected for a [sidelined](Task::is_sidelined) replica.
+const COLLECTING: Duration = Duration::from_secs(2);
 
 /// What the confirmation of a mark means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,6 +73,9 @@ struct Sender {
     stream: tokio::sync::Mutex<SendHalf>,
     marks: Mutex<Marks>,
     window: Mutex<Window>,
+    pacing: Mutex<Pacing>,
+    /// Woken by [`Milestone::Batch`].
+    confirmed: Notify,
     /// Woken by [`Milestone::Stored`].
     stored: Notify,
     /// Woken by [`Frame::Leaving`].
@@ -105,6 +117,8 @@ pub(super) async fn run(replication: &Arc<Replication>, task: &Arc<Task>) -> Res
         stream: send.into(),
         marks: Mutex::default(),
         window: Mutex::new(Window::new()),
+        pacing: Mutex::default(),
+        confirmed: Notify::new(),
         stored: Notify::new(),
         leaving: Notify::new(),
     });
@@ -142,6 +156,8 @@ impl Sender {
                         match milestone {
                             Milestone::Batch(number) => {
                                 self.replication.broker.commits().outbox.confirm(self.task.id.0, number);
+                                self.pacing.lock().confirmed(Instant::now());
+                                self.confirmed.notify_one();
                             }
                             Milestone::Answered => drop(answered.try_send(std::mem::take(&mut answer))),
                             Milestone::Stored => {
@@ -215,6 +231,9 @@ impl Sender {
             }
             drop(stream);
             woken.notified().await;
+            if self.task.is_sidelined.load(Ordering::Relaxed) {
+                sleep(COLLECTING).await;
+            }
         }
     }
 
@@ -236,6 +255,11 @@ impl Sender {
                     chunks.iter().filter_map(|chunk| chunk.joined().filtered(|record| self.is_sent(record)));
                 chunks = carried.map(Into::into).collect();
             }
+
+            while self.pacing.lock().is_full() && outbox.is_late(id) {
+                self.confirmed.notified().await;
+            }
+            self.pacing.lock().sent(chunks.iter().map(Scattered::bytes).sum(), Instant::now());
             // Even without records: a confirmation speaks for all batches before it too.
             put_records(&mut stream, chunks, Some(self.mark(Milestone::Batch(number)))).await?;
         }

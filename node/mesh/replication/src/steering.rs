@@ -2,12 +2,14 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use bruit_broker::{Overdue, Policies, millis};
-use bruit_control::{Action, Control, End, Facts, InboundId, Progress, ReleaseState, Stream, StreamId, Time};
+use bruit_control::{
+    Action, Control, End, Facts, InboundId, Progress, ReleaseState, Share, Stream, StreamId, Time,
+};
 use bruit_env::exit::{self, Exit, Exiting};
 use bruit_gossip::{Name, NodeId, Storage, View};
 use tokio::{select, time::sleep};
@@ -270,6 +272,8 @@ impl Replication {
             if std::mem::replace(&mut *task.orders.lock(), orders.clone()) != orders {
                 outbox.wake(id.0);
             }
+            let gets_no_messages = stream.cargo.values().all(|share| *share == Share::Progress);
+            task.is_sidelined.store(gets_no_messages && control.is_line_full(), Ordering::Relaxed);
             if !self.broker.is_draining() {
                 *task.read_back.lock() = ReadBack::Unasked;
             }

@@ -1,6 +1,9 @@
 //! What the steering and the sending end of a stream both know of it.
 
-use std::{collections::BTreeMap, sync::atomic::AtomicU64};
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicBool, AtomicU64},
+};
 
 use bruit_control::{Share, Stream, StreamId};
 use bruit_gossip::{NodeId, Peer, View};
@@ -23,6 +26,8 @@ pub(super) struct Task {
     /// Has the replica asked to read its copies back.
     pub(super) ask_read_back: Notify,
     pub(super) stopwatch: Mutex<Stopwatch>,
+    /// Whether the replica gets no messages and this node's line is full. A packet for each commit would take much of that line.
+    pub(super) is_sidelined: AtomicBool,
 }
 
 /// How far the replica is with reading its copies back, in this node's current drain.
@@ -52,8 +57,9 @@ pub(super) struct Orders {
 
 impl Task {
     pub(super) fn new(id: StreamId, route: Route) -> Self {
-        let (orders, compare, bytes_left, read_back, ask_read_back, stopwatch) = Default::default();
-        Self { id, route, orders, compare, bytes_left, read_back, ask_read_back, stopwatch }
+        let (orders, compare, bytes_left, read_back, ask_read_back, stopwatch, is_sidelined) =
+            Default::default();
+        Self { id, route, orders, compare, bytes_left, read_back, ask_read_back, stopwatch, is_sidelined }
     }
 
     /// Whether the replica has found its copies intact. The first call asks it to look.

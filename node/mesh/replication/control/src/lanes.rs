@@ -223,7 +223,7 @@ impl Control {
             return None;
         }
         let is_silent = |(_, stream): (_, &Stream)| {
-            let patience = SILENCE + self.extra_time / 2 + self.allowance(stream);
+            let patience = SILENCE + self.extra_time / 2 + self.allowance(stream) + self.queueing_allowance();
             stream.is_slow || (stream.answered().is_none() && now >= stream.opened + patience)
         };
         let is_member = self.arrivals.get(&id).is_some_and(|(_, since)| now >= *since + ESTABLISHED);
@@ -285,9 +285,10 @@ impl Control {
         let mut shares: BTreeMap<_, _> =
             lane.holders.iter().filter(is_reachable).map(|id| (*id, Share::Progress)).collect();
 
-        // A stand-in that is no longer needed does not go on catching up.
+        // A stand-in that is no longer needed does not go on catching up. On a full line, its comparison may take long.
         for (_, stream) in self.streams_of(owner) {
-            let is_catching_up = self.lacking(owner, stream).is_some_and(|lacking| lacking > 0);
+            let is_catching_up =
+                self.lacking(owner, stream).map_or(self.is_line_full(), |lacking| lacking > 0);
             let is_spare = is_catching_up && self.is_spare(owner, stream.peer.id);
             shares.insert(stream.peer.id, if is_spare { Share::Progress } else { stream.cargo[&owner] });
         }

@@ -26,6 +26,7 @@
 //! There is no leader. Two nodes that serve the same owner repeat messages and lose none, and the one of lower
 //! [`rank`](bruit_gossip::rank) gives way. Serving never passes down the ranks, so it cannot go in circles.
 
+mod congestion;
 mod distance;
 mod facts;
 mod lanes;
@@ -161,6 +162,7 @@ pub struct Control {
     lanes: BTreeMap<NodeId, Lane>,
     streams: BTreeMap<StreamId, Stream>,
     turn: Option<Turn>,
+    congestion: Option<congestion::Congestion>,
     /// The round trips to those members that are far enough for timeouts to matter.
     distances: BTreeMap<NodeId, Duration>,
     /// The other nodes whose messages are stored here.
@@ -199,6 +201,7 @@ impl Control {
             lanes: [(me, Lane { holders, ..Lane::default() })].into(),
             streams: BTreeMap::new(),
             turn: None,
+            congestion: None,
             distances: BTreeMap::new(),
             owners: owners.into_iter().map(|owner| (owner, Owner::default())).collect(),
             inbound: BTreeMap::new(),

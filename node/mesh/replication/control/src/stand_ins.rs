@@ -21,8 +21,6 @@ const SILENT_MAX: Duration = Duration::from_secs(15);
 const SLOW_MAX: Duration = Duration::from_secs(60);
 /// How long the stream of an incomplete replica has to last before it renews the place. It may break again and again.
 const STEADY: Duration = Duration::from_secs(5);
-/// For how long this node's own line is taken to be full, once a stand-in has been as slow as the replica.
-const CONGESTED: Duration = Duration::from_secs(30);
 
 /// The places of one lane.
 #[derive(Debug, Default)]
@@ -30,7 +28,6 @@ pub(crate) struct Places {
     kept: BTreeMap<NodeId, Place>,
     /// The holders that were planned only while a place was kept for another node.
     stand_ins: BTreeSet<NodeId>,
-    congested_until: Time,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -135,23 +132,6 @@ impl Control {
     fn working_stream(&self, owner: NodeId, node: NodeId, share: Share) -> Option<&Stream> {
         let (_, stream) = self.stream_to(owner, node)?;
         (stream.is_described() && !stream.is_slow && stream.cargo[&owner] <= share).then_some(stream)
-    }
-
-    /// Decide which replicas need a stand-in. Where this node's own line is full, a second stream would only slow the first.
-    pub(crate) fn judge_pace(&mut self) {
-        let Self { facts, lanes, streams, .. } = self;
-        let Some(places) = lanes.get_mut(&facts.me).map(|lane| &mut lane.places) else { return };
-        let crawls = |stream: &Stream| stream.pace.is_overdue && stream.pace.is_advancing;
-        let crawling = || streams.values().filter(|it| crawls(it)).map(|it| it.peer.id);
-        if crawling().any(|node| places.has(node)) && crawling().any(|node| !places.has(node)) {
-            places.congested_until = facts.now + CONGESTED;
-        }
-
-        for stream in streams.values_mut() {
-            let is_excused =
-                facts.now < places.congested_until && crawls(stream) && places.has(stream.peer.id);
-            stream.is_slow = stream.pace.is_overdue && !is_excused;
-        }
     }
 
     /// Renew the places of a lane, end those that have run out, and give new ones to the nodes of its plan.

@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 
 use bruit_gossip::{NodeId, Peer};
 
-use crate::{Comparison, Round, Share, Time};
+use crate::{Comparison, Round, Share, Time, congestion::Delays};
 
 /// A stream to a replica.
 #[derive(Debug)]
@@ -42,6 +42,7 @@ pub struct Stream {
     pub standing: ReleaseState,
 
     pub(crate) pace: Pace,
+    pub(crate) delays: Delays,
     /// Whether its pace calls for a stand-in, as of the last step.
     pub(crate) is_slow: bool,
     /// Whether it has no room for more messages. That holds until the stream ends.
@@ -121,6 +122,7 @@ impl Stream {
             handshake: Handshake::Opened,
             standing: ReleaseState::Stays,
             pace: Pace::default(),
+            delays: Delays::default(),
             is_slow: false,
             is_out_of_room: false,
             asked: Round::default(),

@@ -7,7 +7,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
 };
 
 use bruit_broker::{CatchUp, Inventory, Topic};
@@ -135,7 +135,8 @@ impl Sender {
                 history_sent.extend(self.catch_up(history_to_send, Lacking::History, may_wait).await?);
             } else {
                 let _ = timeout(interval + PER_TOPIC * topics, wanted_sooner).await;
-                let is_urgent = backlog > 0 || is_withheld || self.replication.is_draining();
+                let is_behind = backlog > 0 && !self.task.is_sidelined.load(Ordering::Relaxed);
+                let is_urgent = is_behind || is_withheld || self.replication.is_draining();
                 interval = if is_urgent { INTERVAL.first } else { INTERVAL.after(interval) };
             }
         }

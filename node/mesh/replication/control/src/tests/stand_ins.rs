@@ -101,6 +101,32 @@ fn a_stand_in_that_is_as_slow_as_the_replica_is_given_up() {
     assert_eq!([replica, stand_in].map(|node| scene.share(ME, node)), [Some(Share::Full), None]);
 }
 
+/// A line that was found full, with its replica and a node that could stand in.
+fn full_line() -> (Scene, NodeId, NodeId) {
+    let (mut scene, replica, stand_in) = late(true);
+    scene.set_late(&[replica, stand_in], true);
+    (scene, replica, stand_in)
+}
+
+#[test]
+fn a_line_is_full_for_as_long_as_its_replica_is_late_also_with_gaps() {
+    let (mut scene, replica, other) = full_line();
+    for is_advancing in [false, true].repeat(8) {
+        scene.set_late(&[replica], is_advancing);
+        scene.wait(3000);
+        assert_ne!(scene.share(ME, other), Some(Share::Full));
+    }
+    scene.set_late(&[], false);
+    assert_eq!(scene.time_until(|it| !it.control.is_line_full()), 30_000);
+}
+
+#[test]
+fn a_replica_that_falls_silent_on_a_full_line_gets_a_stand_in() {
+    let (mut scene, replica, other) = full_line();
+    scene.set_late(&[replica], false);
+    assert_eq!(scene.time_until(|it| it.share(ME, other) == Some(Share::Full)), 6000);
+}
+
 #[test]
 fn the_turn_goes_to_the_smallest_backlog_and_is_not_kept_by_a_replica_that_hangs() {
     let nodes: [NodeId; 2] = ranked(ME);
