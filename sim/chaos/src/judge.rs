@@ -4,7 +4,7 @@ mod conduct;
 mod copies;
 mod work;
 
-use bruit_wire::human::{counted, grouped};
+use bruit_wire::human::{bytes, counted, grouped};
 
 use crate::{
     figure::Figure,
@@ -162,6 +162,15 @@ impl Report {
     }
 
     fn judge_backlog(&mut self, Run { plan, ledger, .. }: &Run<'_>, queue: &str, backlog: Backlog) {
+        let full_line = plan.overloaded_line().map(|(node, rate)| {
+            let load = bytes(plan.line_load());
+            format!("The line of {node} may be full: it carries {rate}, and copies and deliveries need up to {load} a second")
+        });
+        let slow_consumers = if plan.is_simulated() {
+            "Its consumers are too few or too slow to catch up within the plan"
+        } else {
+            "Its consumers are too slow, back off, or have deferred them"
+        };
         let (why, matters) = match (ledger.channels.contains_key(queue), backlog.consumers) {
             _ if backlog.is_paused => ("It is paused", false),
             // A test of a producer needs no consumer, and a simulation has only those that it was given.
@@ -170,10 +179,7 @@ impl Report {
                 "Its consumers have not reconnected; some libraries wait a minute (bruit help consuming)",
                 true,
             ),
-            _ if plan.is_simulated() => {
-                ("Its consumers are too few or too slow to catch up within the plan", true)
-            }
-            _ => ("Its consumers are too slow, back off, or have deferred them", true),
+            _ => (full_line.as_deref().unwrap_or(slow_consumers), true),
         };
         let text = format!("{queue}: {} left. {why}", counted(backlog.left * self.bundle, "message"));
         if matters { self.fail("left", &text) } else { self.notes.push(text) }

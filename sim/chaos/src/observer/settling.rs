@@ -21,6 +21,8 @@ use crate::{
 
 /// How long after the faults a message that no node shows may still turn up.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often the queues are listed over a line that may be full. The responses would take much of it.
+const SPARING_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The response of `/mesh/queues`.
 #[derive(Deserialize)]
@@ -65,8 +67,9 @@ impl Observer {
     /// Give consumers time to catch up, and record what is left then.
     pub(crate) async fn settle(&self, cut_short: &Exiting) -> Result<()> {
         let (node, began) = (self.running().first().context("no node is running")?.1, Instant::now());
+        let interval = self.board.plan.overloaded_line().map_or(POLL_INTERVAL, |_| SPARING_INTERVAL);
         loop {
-            sleep(POLL_INTERVAL).await;
+            sleep(interval).await;
             let whole = self.until(node, "/nodes", |nodes| self.is_whole(nodes));
             whole.await.context("the nodes have not found each other again")?;
             let since_ms = began.elapsed().as_millis() as u64;

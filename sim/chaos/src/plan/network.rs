@@ -95,6 +95,12 @@ impl Plan {
         self.line_load() <= rate.bytes_in(Duration::from_secs(1)) as u64
     }
 
+    /// The node with the thinnest line, and its rate, if that may not carry the load.
+    pub(crate) fn overloaded_line(&self) -> Option<(&str, BitRate)> {
+        let (node, rate) = self.network.link_rates.iter().min_by_key(|(_, rate)| **rate)?;
+        (!self.is_carried_by(*rate)).then(|| (self.nodes[*node].0.as_str(), *rate))
+    }
+
     /// Whether any line has a rate at any time.
     pub(crate) fn has_link_rates(&self) -> bool {
         !self.network.link_rates.is_empty() || self.faults.iter().any(|fault| fault.link_rate.is_some())
