@@ -17,6 +17,8 @@ pub struct PlacementReport {
     pub outside_region: Vec<NodeName>,
     /// Whether the node has `--copies-within-region`.
     pub within_region: bool,
+    /// Whether a stand-in has been as slow as the replica, which points to the node's own line.
+    pub line_full: bool,
 }
 
 /// The replica whose confirmation is the last one that publishers need.
@@ -44,6 +46,7 @@ impl Replication {
             slow: control.slow_nodes().into_iter().filter_map(name).collect(),
             outside_region: control.replicas_outside_region().into_iter().filter_map(name).collect(),
             within_region: control.is_confined(),
+            line_full: control.is_line_full(),
         }
     }
 }

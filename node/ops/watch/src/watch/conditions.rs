@@ -92,9 +92,19 @@ impl NodeRow {
 }
 
 impl Snapshot {
+    /// Name a node's full line where messages wait for no other reason. Merged rows do not say which node has them.
+    fn name_full_line(&mut self) {
+        let is_full = |node: &&NodeRow| node.figures.placement.as_ref().is_some_and(|it| it.line_full);
+        let Some(node) = self.nodes.iter().find(is_full) else { return };
+        for channel in self.topics.iter_mut().flat_map(|topic| &mut topic.channels) {
+            channel.suspect_line_of(&node.host);
+        }
+    }
+
     /// Check every condition.
     pub fn diagnose(&mut self, alarms: &Alarms) {
         self.topics.iter_mut().for_each(|topic| topic.diagnose(alarms));
+        self.name_full_line();
         self.unsettled = queues::unsettled(self, alarms);
         self.unanswered = nodes::unanswered(self);
         let (mut findings, mut pending, mut conditions) = (Vec::new(), Vec::new(), Vec::new());

@@ -5,6 +5,8 @@ use super::{
     rows::{ChannelRow, Reason, TopicRow, Wait},
 };
 
+const UNEXPLAINED: &str = "waits for no known reason";
+
 impl Wait {
     /// Why messages of a channel wait. `None` if none does, or if consumers are only too few.
     pub fn of(topic: &TopicRow, row: &ChannelRow) -> Option<Self> {
@@ -16,7 +18,7 @@ impl Wait {
             Reason::Rate | Reason::Concurrency => format!("held back by {}", row.held_back.as_ref()?),
             Reason::EarlierHome => "waits for an earlier home".to_owned(),
             Reason::OwnKey => "waits for older messages of its keys".to_owned(),
-            Reason::Unknown => "waits for no known reason".to_owned(),
+            Reason::Unknown => UNEXPLAINED.to_owned(),
         };
         Some(Self { reason, says })
     }
@@ -49,9 +51,17 @@ impl ChannelRow {
         self.wait.as_ref().map(|wait| wait.reason)
     }
 
+    /// Name the full line of a `host`, unless the reason is known.
+    pub(super) fn suspect_line_of(&mut self, host: &str) {
+        if let Some(wait) = self.wait.as_mut().filter(|wait| wait.reason == Reason::Unknown) {
+            wait.says = format!("may wait for the full network line of {host}");
+        }
+    }
+
     /// The reason as a sentence about the channel.
     pub fn explanation(&self) -> Option<String> {
-        let sentence = match self.reason()? {
+        let Wait { reason, says } = self.wait.as_ref()?;
+        let sentence = match reason {
             Reason::Pause if self.paused => "It is paused.",
             Reason::Pause => "Its topic is paused.",
             Reason::Push => "It waits for the application to which it is pushed.",
@@ -60,6 +70,9 @@ impl ChannelRow {
             }
             Reason::EarlierHome => "It waits for older messages at an earlier home of its topic.",
             Reason::OwnKey => "Messages wait for older ones of their keys.",
+            Reason::Unknown if says != UNEXPLAINED => {
+                return Some(format!("Its consumers have room and get nothing. It {says}."));
+            }
             Reason::Unknown => "Its consumers have room and get nothing, for no known reason.",
         };
         Some(sentence.to_owned())
@@ -69,6 +82,16 @@ impl ChannelRow {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_full_line_explains_only_what_has_no_other_reason() {
+        for (reason, is_named) in [(Reason::Unknown, true), (Reason::OwnKey, false)] {
+            let mut row =
+                ChannelRow { wait: Some(Wait { reason, says: UNEXPLAINED.into() }), ..ChannelRow::default() };
+            row.suspect_line_of("shop");
+            assert_eq!(row.explanation().unwrap().ends_with("full network line of shop."), is_named);
+        }
+    }
 
     #[test]
     fn messages_beside_a_consumer_with_room_have_a_reason_also_while_others_are_in_flight() {

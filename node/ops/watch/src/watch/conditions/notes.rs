@@ -17,7 +17,11 @@ pub(super) fn of(mesh: &Snapshot, node: &NodeRow) -> Vec<Finding> {
     let mut notes = Vec::new();
     let mut note = |kind, says| notes.push(node.finding(Severity::Warn, kind, says, None));
 
-    if let Some(replica) = placement.waits_for.as_ref().filter(|replica| replica.is_long) {
+    if placement.line_full {
+        let says =
+            "seems to have a full network line: two replicas were both slow. Copies and deliveries share it.";
+        note("line_full", says.to_owned());
+    } else if let Some(replica) = placement.waits_for.as_ref().filter(|replica| replica.is_long) {
         let (ms, replica) = (replica.confirm_us / 1000, name(&replica.at));
         note("slow_replica", format!("keeps publishers waiting {ms} ms for its replica {replica}."));
     }

@@ -72,7 +72,7 @@ const stalls = {
   earlier_home: 'The topic has moved to another home. Newer messages wait until the older ones there are finished, skipped or dead.',
   own_key: 'Messages wait for older ones of their keys, which are in flight or will be retried.',
   push: 'Messages wait for the application to which they are pushed.',
-  unknown: 'Consumers have room and get nothing, for no known reason.',
+  unknown: 'Consumers have room and get nothing.',
 }
 
 /** Why messages wait beside idle consumers. A pause or a limit needs no more than its badge. */
