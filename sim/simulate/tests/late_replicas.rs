@@ -182,6 +182,27 @@ fn a_burst_on_a_thin_line_is_at_risk_until_it_has_crossed_and_is_not_sent_twice(
     }
 }
 
+/// 1.3 times what the line carries. A copy and a delivery of each message take it 130 s.
+const OVERLOAD: &str = "settle = '5m'\nhosts.n1.link_rate = '128kbit/s'\ntopics.orders.channels = ['billing']\n\
+                        producers.orders = { topic = 'orders', rate = '10/s', size = 2000, at = 'n1' }\n\
+                        consumers.billing = { channel = 'orders/billing', at = 'n2', ready = 16 }";
+
+#[test]
+fn an_overloaded_line_carries_one_copy_and_the_deliveries() {
+    for transport in TRANSPORTS {
+        story("overload", &[OVERLOAD, transport, "expect.longest_wait = '140s'"], async |user, mesh| {
+            let sent = || ["n2", "n3"].map(|node| mesh.bytes_sent("n1", node));
+            user.at(20).await;
+            let before = sent();
+            assert!(user.at(40).await.is_told("n1", "seems to have a full network line").await);
+            let channel = user.at(48).await.ask("n1", "GET /mesh/queues?topic=orders&nodes=here", "").await;
+            assert!(channel["topics"][0]["channels"][0]["depth"].as_u64().unwrap() < 400, "{channel}");
+            let [replica, other] = [0, 1].map(|node| sent()[node] - before[node]);
+            assert!(4 * other < replica, "{other} and {replica}");
+        });
+    }
+}
+
 const OUTAGE: &str = "faults = ['2s partition n1 from n2,n3 for 10s']";
 
 #[test]
