@@ -60,6 +60,7 @@ mod skipped;
 mod storage;
 #[cfg(test)]
 mod tests;
+mod unlisted;
 
 pub use boundaries::{Absence, Boundary, BoundaryId, Entry, Verb};
 pub use defaults::Step;
@@ -88,6 +89,7 @@ use save::Additions;
 pub use save::{Unsaved, saved_notes};
 pub(crate) use storage::Statement;
 pub use storage::{Seniority, Storage};
+pub use unlisted::Unlisted;
 
 /// How long a deleted name is remembered. A node that was away for longer may bring it back.
 const TOMBSTONE_MS: u64 = 90 * DAY_MS;

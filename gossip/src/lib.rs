@@ -53,7 +53,7 @@ pub use catalogue::{
     PolicyHistory, Removal, Seniority, Storage, Term, Unsaved, Verb, rank, saved_notes,
 };
 #[doc(hidden)]
-pub use catalogue::{PolicyEdit, Step};
+pub use catalogue::{PolicyEdit, Step, Unlisted};
 pub use clones::{Claim, CloneDatagram, Precedence};
 pub use digest::{Digest, Payload};
 pub use event::{

@@ -17,6 +17,7 @@ mod suspect;
 mod swim;
 #[cfg(test)]
 mod tests;
+mod unlisted;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -417,6 +418,7 @@ impl Mesh {
     fn sweep(&mut self, now: Now) {
         self.timers.set(Due::Sweep, now.elapsed + SWEEP);
         self.catalogue.tick(now);
+        self.relist(now);
         let old = |entry: &&Entry| {
             !entry.is_active()
                 && (entry.age(now) > REMEMBERED || self.catalogue.is_gone_for_good(&entry.peer))

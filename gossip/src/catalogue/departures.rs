@@ -4,7 +4,7 @@
 //! lists the node any more.
 //!
 //! ```text
-//! written off   key 4 | node (u64 LE)                         value: the last generation that is meant (u64 LE)
+//! written off   key 4 | node (u64 LE)                         value: the last generation that is meant (u64 LE); none takes it back
 //! retired       key 6 | node (u64 LE) | generation (u64 LE)   no value, so that earlier releases forget it too
 //! finished      key 12 | node | generation | renewal (u32 LE)   no value
 //! ```
@@ -31,14 +31,18 @@ impl Catalogue {
 
     /// The life in which a node was written off, if it is this one or a later one.
     fn last_life(&self, peer: &Peer) -> Option<Peer> {
-        let note = self.notes.get(&gone_key(peer.id))?;
-        let generation = u64::from_le_bytes(Note::parse(&note)?.value.try_into().ok()?);
+        let generation = self.written_off_generation(peer.id)?;
         (peer.generation <= generation).then_some(Peer { generation, ..*peer })
+    }
+
+    pub(crate) fn written_off_generation(&self, node: NodeId) -> Option<u64> {
+        let note = self.notes.get(&gone_key(node))?;
+        Some(u64::from_le_bytes(Note::parse(&note)?.value.try_into().ok()?))
     }
 
     /// Whether users have said that some life of a node will not come back.
     pub(crate) fn was_written_off(&self, node: NodeId) -> bool {
-        self.notes.get(&gone_key(node)).is_some()
+        self.written_off_generation(node).is_some()
     }
 
     /// Write down that this life of a node leaves nothing behind on its disk. Return the note to broadcast.
@@ -67,10 +71,15 @@ impl Catalogue {
         self.notes.has_write_offs()
     }
 
-    fn write_departure(&mut self, now: Now, key: &[u8], value: &[u8]) -> Option<(NewsKey, Bytes)> {
-        let bytes = Note { stamp: self.clock.next(now), key, value }.to_bytes();
+    pub(super) fn write_departure(&mut self, now: Now, key: &[u8], value: &[u8]) -> Option<(NewsKey, Bytes)> {
+        let stamp = self.clock.next(now);
+        self.keep_departure(Note { stamp, key, value })
+    }
+
+    pub(super) fn keep_departure(&mut self, note: Note<'_>) -> Option<(NewsKey, Bytes)> {
+        let bytes = note.to_bytes();
         self.keep_note(&bytes)?;
-        Some((NewsKey::of_note(key), bytes.into()))
+        Some((NewsKey::of_note(note.key), bytes.into()))
     }
 }
 
@@ -80,7 +89,7 @@ impl Note<'_> {
     }
 }
 
-fn gone_key(node: NodeId) -> Vec<u8> {
+pub(super) fn gone_key(node: NodeId) -> Vec<u8> {
     [&[GONE][..], &node.bits().to_le_bytes()].concat()
 }
 

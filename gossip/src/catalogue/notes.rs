@@ -26,13 +26,17 @@
 //! 10  the last delivery of a channel with a slow rate: see `deliveries`
 //! 11  where a channel of a retired node began: see `skipped`
 //! 12  an absent node whose last replica has retired with nothing left: see `departures`
+//! 13  a node that is no longer listed, but may come back: see `unlisted`
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::{Catalogue, Heard, Merged, boundaries, failovers::FAILOVER, news::NEWS_MAX, storage::STORAGE};
+use super::{
+    Catalogue, Heard, Merged, boundaries, failovers::FAILOVER, news::NEWS_MAX, storage::STORAGE,
+    unlisted::UNLISTED,
+};
 use crate::{
     Name, NodeId, Now,
     codec::{take, take_byte, take_slice},
@@ -121,6 +125,8 @@ pub(super) struct Notes {
     expiring: usize,
     /// How many of those write a node off.
     write_offs: usize,
+    /// The stamps and keys of those that say that such a node is still awaited.
+    pub(super) unlisted: BTreeSet<(Stamp, Bytes)>,
     /// The hash of each non-empty bucket: equal for equal notes, in whatever order they came.
     hashes: BTreeMap<u8, u64>,
     /// The notes that are entries of boundaries, and the names that have got some since the shell last asked.
@@ -154,6 +160,9 @@ impl Notes {
         if let Some(entry) = boundaries::parse(&note) {
             self.with_new_boundaries.insert(entry.0.clone());
             self.boundaries.insert(entry);
+        }
+        if matches!(note.key, [UNLISTED, ..]) {
+            self.unlisted.insert((note.stamp, place.1.clone()));
         }
         self.pauses += usize::from(note.is_pause());
         self.expiring += usize::from(note.worth() == Worth::Expiring);
@@ -217,6 +226,7 @@ impl Notes {
             if let Some(entry) = boundaries::parse(&note) {
                 self.boundaries.remove(&entry);
             }
+            self.unlisted.remove(&(note.stamp, place.1.clone()));
             self.pauses -= usize::from(note.is_pause());
             self.expiring -= usize::from(note.worth() == Worth::Expiring);
             self.write_offs -= usize::from(note.is_write_off());
@@ -479,6 +489,21 @@ mod tests {
         catalogue.tick(later);
         assert_eq!(catalogue.hear_note(later, &notes[0]), Heard::Known);
         assert_eq!((catalogue.notes.notes.len(), catalogue.remembers_departures()), (0, false));
+    }
+
+    #[test]
+    fn an_unlisted_node_is_awaited_until_its_time_is_up_whatever_the_wall_clock_does() {
+        let gossip = ([10, 0, 0, 2], 4160).into();
+        let peer = crate::Peer { id: NodeId::new(2), generation: 1, renewal: 0, gossip, mesh_port: 4161 };
+        let mut catalogue = catalogue();
+        catalogue.tick(NOW);
+        catalogue.unlist(NOW, &peer, &"h".repeat(255), Duration::from_secs(20));
+        let awaited = |passed_ms, step_ms| {
+            let elapsed = NOW.elapsed + Duration::from_millis(passed_ms);
+            let now = Now { elapsed, wall_ms: NOW.wall_ms + passed_ms + step_ms };
+            catalogue.unlisted(now, Duration::from_millis(DAY)).count()
+        };
+        assert_eq!([awaited(0, 2 * DAY), awaited(DAY - 21_000, 0), awaited(DAY - 19_000, 0)], [1, 1, 0]);
     }
 
     #[test]

@@ -32,5 +32,6 @@ pub mod command {
         host::whereabouts,
         run::{Outcome, run},
         shrink::{Effort, Smallest, shrink},
+        testing::simulate_adjusted,
     };
 }

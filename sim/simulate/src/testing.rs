@@ -38,19 +38,35 @@ pub fn simulate<F: Future<Output = ()> + 'static>(
     seeds: u64,
     test: impl Fn(Mesh) -> F,
 ) {
-    if let Err(failure) = search(plan.as_ref(), seeds, &|mesh| Box::pin(test(mesh))) {
+    simulate_adjusted(plan.as_ref(), |_| {}, seeds, test);
+}
+
+/// [`simulate`], with a change that no plan's file may make.
+///
+/// # Panics
+/// As [`simulate`].
+#[doc(hidden)]
+#[track_caller]
+pub fn simulate_adjusted<F: Future<Output = ()> + 'static>(
+    plan: &Path,
+    adjust: fn(&mut Plan),
+    seeds: u64,
+    test: impl Fn(Mesh) -> F,
+) {
+    if let Err(failure) = search(plan, adjust, seeds, &|mesh| Box::pin(test(mesh))) {
         panic!("{failure:#}");
     }
 }
 
-fn search(path: &Path, count: u64, test: Test<'_>) -> Result<()> {
+fn search(path: &Path, adjust: fn(&mut Plan), count: u64, test: Test<'_>) -> Result<()> {
     ensure!(
         tokio::runtime::Handle::try_current().is_err(),
         "simulate brings its own runtime: call it from a plain #[test]. For nodes inside turmoil, use the crate \
          bruit-turmoil"
     );
     ensure!(count > 0, "0 seeds would test nothing");
-    let plan = Plan::load(path, Mode::Test)?;
+    let mut plan = Plan::load(path, Mode::Test)?;
+    adjust(&mut plan);
     let (first, count) = match env::var("BRUIT_SEED") {
         Ok(seed) => (seed.parse().context("BRUIT_SEED is not a number")?, 1),
         Err(_) => (plan.seed.unwrap_or(1), count),

@@ -2,7 +2,8 @@
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
-use bruit_simulate::{Mesh, Net, simulate};
+use bruit_chaos::Plan;
+use bruit_simulate::{Mesh, Net, command::simulate_adjusted};
 use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -99,12 +100,22 @@ pub(crate) fn story_with(
 
 /// The same on a `mesh` that these lines of a plan describe.
 pub(crate) fn story_on(mesh: &str, name: &str, faults: &[&str], tell: impl AsyncFn(&User) + Copy + 'static) {
-    let path = format!("{}/doubts-{name}.toml", env!("CARGO_TARGET_TMPDIR"));
     // A run has to publish something that its report can follow.
     let load = "topics.other = {}\nproducers.other = { topic = 'other', rate = '1/s' }";
-    std::fs::write(&path, format!("length = '90s'\nfaults = {faults:?}\n{mesh}\n{load}")).unwrap();
+    story_of_plan(&format!("length = '90s'\nfaults = {faults:?}\n{mesh}\n{load}"), |_| {}, name, tell);
+}
 
-    simulate(path, 1, move |mesh: Mesh| async move {
+/// Run a story beside a whole `plan`.
+pub(crate) fn story_of_plan(
+    plan: &str,
+    adjust: fn(&mut Plan),
+    name: &str,
+    tell: impl AsyncFn(&User) + Copy + 'static,
+) {
+    let path = format!("{}/doubts-{name}.toml", env!("CARGO_TARGET_TMPDIR"));
+    std::fs::write(&path, plan).unwrap();
+
+    simulate_adjusted(path.as_ref(), adjust, 1, move |mesh: Mesh| async move {
         let has_ended = Rc::new(Cell::new(false));
         let end = Rc::clone(&has_ended);
         mesh.host("user", move |net| {

@@ -16,3 +16,4 @@ mod readers;
 mod replicas;
 mod sqs;
 mod traffic;
+mod unlisted;

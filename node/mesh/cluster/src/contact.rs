@@ -44,6 +44,31 @@ struct Silence {
     seen_at: Duration,
 }
 
+/// A node that is not known to be alive, whether it is still listed or not.
+struct Absentee {
+    node: NodeId,
+    state: MemberState,
+    for_ms: u64,
+    /// Whether it has retired, or a user has said that it is gone.
+    is_given_up: bool,
+}
+
+fn absentees(core: &Core, view: &View, now: Now) -> Vec<Absentee> {
+    let members = view.members().iter().filter(|it| it.state != MemberState::Alive).map(|it| Absentee {
+        node: it.peer.id,
+        state: it.state,
+        for_ms: now.wall_ms.saturating_sub(it.since_ms),
+        is_given_up: core.state.lock().mesh.stays_written_off(it.peer.id),
+    });
+    let unlisted = core.unlisted().into_iter().map(|it| Absentee {
+        node: it.node,
+        state: MemberState::Down,
+        for_ms: it.down_for_ms,
+        is_given_up: false,
+    });
+    members.chain(unlisted).collect()
+}
+
 /// Note when this node loses touch with others, and gets in touch again.
 pub(crate) fn hear(core: &Core, event: &Event) {
     let down_since = match event {
@@ -56,7 +81,10 @@ pub(crate) fn hear(core: &Core, event: &Event) {
                 pool.doubt(peer);
             }
             core.silent.lock().remove(&peer.id);
-            before.filter(|was| !was.is_live()).map(|was| was.since_ms)
+            before.filter(|was| !was.is_live()).map(|was| was.since_ms).or_else(|| {
+                let was = core.unlisted().into_iter().find(|it| it.node == peer.id)?;
+                Some(core.env.wall_ms().saturating_sub(was.down_for_ms))
+            })
         }
         Event::Revived(_) => Some(core.env.wall_ms()),
         Event::Suspected(_) => return core.lateness(|it, now| it.suspect(now)),
@@ -91,11 +119,9 @@ impl Contact {
         let view = core.view();
         core.broker.clock().notice_steps();
         let is_deaf = core.broker.standing().clock_ahead.is_some_and(|it| it.unsigned_abs() > DEAF_APART_MS);
+        let away = absentees(core, &view, now);
         let mut joining = core.joining.lock();
-        if is_deaf
-            || !joining.has_settled()
-            || view.members().iter().any(|member| member.state != MemberState::Alive)
-        {
+        if is_deaf || !joining.has_settled() || !away.is_empty() {
             joining.note_trouble(now.elapsed, now);
         }
 
@@ -109,7 +135,7 @@ impl Contact {
         let is_seeking = joining.is_seeking();
         drop(joining);
 
-        let out_of_reach = self.review_reach(core, &view, now, is_seeking);
+        let out_of_reach = self.review_reach(core, &away, now, is_seeking);
         let parted = if out_of_reach.is_empty() {
             // A node with a secret is meant to have peers, and the first of them may be running already. So is one whose
             // last peer has just gone.
@@ -124,14 +150,14 @@ impl Contact {
         // A member that has stopped in order may have started again beyond a partition.
         let may_run_apart = out_of_reach
             .iter()
-            .any(|node| *node != core.id() && !core.state.lock().mesh.was_written_off(*node));
+            .any(|node| *node != core.id() && !core.state.lock().mesh.stays_written_off(*node));
         let others = out_of_reach.into_iter().filter(|node| is_seeking || *node != core.id());
         core.broker.note_out_of_reach(others.map(NodeId::bits).collect(), PARTED);
         let last = |age_ms: u64| Keep { age: Some(age_ms + UNNOTICED_MS), bytes: None };
         let [for_routes, for_drops] = core
             .late_lists()
             .map(|list| list.lock().owed_from_ms().map(|from_ms| last(now.wall_ms.saturating_sub(from_ms))));
-        let silent_ms = self.review_silence(core, &view, now, is_deaf);
+        let silent_ms = self.review_silence(core, &away, now, is_deaf);
         let for_silent = silent_ms.filter(|_| core.broker.has_room_to_spare()).map(last);
         let keeps = [all, latest, parted, for_routes, for_drops, for_silent];
         core.broker.await_channels(keeps.into_iter().flatten().collect());
@@ -154,14 +180,13 @@ impl Contact {
     }
 
     /// For how many ms a member may have been beyond a partition.
-    fn review_silence(&mut self, core: &Core, view: &View, now: Now, is_deaf: bool) -> Option<u64> {
-        let silent =
-            view.members().iter().filter(|it| matches!(it.state, MemberState::Suspect | MemberState::Down));
-        let awaited = silent.filter(|it| !core.state.lock().mesh.was_written_off(it.peer.id));
+    fn review_silence(&mut self, core: &Core, away: &[Absentee], now: Now, is_deaf: bool) -> Option<u64> {
+        let silent = away.iter().filter(|it| matches!(it.state, MemberState::Suspect | MemberState::Down));
+        let awaited = silent.filter(|it| !it.is_given_up);
         // To a node that refuses their changes all others are silent, and it stands for them.
-        let everybody = is_deaf.then(|| (core.id(), now.wall_ms));
-        for (node, since_ms) in awaited.map(|it| (it.peer.id, it.since_ms)).chain(everybody) {
-            let earlier = Duration::from_millis(now.wall_ms.saturating_sub(since_ms));
+        let everybody = is_deaf.then(|| (core.id(), 0));
+        for (node, for_ms) in awaited.map(|it| (it.node, it.for_ms)).chain(everybody) {
+            let earlier = Duration::from_millis(for_ms);
             let new = Silence { noticed_at: now.elapsed, earlier, seen_at: now.elapsed };
             self.silences.entry(node).or_insert(new).seen_at = now.elapsed;
         }
@@ -173,7 +198,7 @@ impl Contact {
     }
 
     /// The nodes whose channels this one may have yet to hear of.
-    fn review_reach(&mut self, core: &Core, view: &View, now: Now, is_seeking: bool) -> Vec<NodeId> {
+    fn review_reach(&mut self, core: &Core, away: &[Absentee], now: Now, is_seeking: bool) -> Vec<NodeId> {
         let mut agenda = core.agenda.lock();
         if take(&mut agenda.has_heard_command) {
             self.out_of_reach.hear_command();
@@ -181,10 +206,9 @@ impl Contact {
         take(&mut agenda.exchanged_with).into_iter().for_each(|node| self.out_of_reach.hear_catalogue(node));
         drop(agenda);
 
-        let away =
-            view.members().iter().filter(|it| it.state != MemberState::Alive && it.peer.id != core.id());
+        let away = away.iter().filter(|it| it.node != core.id());
         // A node that seeks its mesh has everybody out of reach, and stands for them.
         let everybody = is_seeking.then(|| (core.id(), MemberState::Down));
-        self.out_of_reach.note(now.elapsed, away.map(|it| (it.peer.id, it.state)).chain(everybody))
+        self.out_of_reach.note(now.elapsed, away.map(|it| (it.node, it.state)).chain(everybody))
     }
 }

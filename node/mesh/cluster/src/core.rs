@@ -39,7 +39,9 @@ use std::{
 use bruit_broker::Broker;
 use bruit_config::{Config, MeshConfig};
 use bruit_env::{BoxFut, Env};
-use bruit_gossip::{Input, Keyring, Mesh, Name, NodeId, Now, Peer, Sealer, Verb, View};
+use bruit_gossip::{
+    Input, Keyring, MemberState, Mesh, Name, NodeId, Now, Peer, Sealer, Unlisted, Verb, View,
+};
 use bruit_wire::invitation::Invitation;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -228,6 +230,14 @@ impl Core {
         let outcome = act(&mut self.state.lock().mesh, now);
         self.woken.notify_one();
         outcome
+    }
+
+    /// The nodes that the mesh has taken off its lists by itself, and that are not back.
+    pub(super) fn unlisted(&self) -> Vec<Unlisted> {
+        let (view, now) = (self.view(), self.now());
+        let is_away =
+            |it: &Unlisted| view.member(it.node).is_none_or(|member| member.state != MemberState::Alive);
+        self.state.lock().mesh.unlisted(now).filter(is_away).collect()
     }
 
     /// Whether the node has got its mesh's names since it started, or has nobody to ask for them.

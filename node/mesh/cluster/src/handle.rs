@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
-use bruit_gossip::{About, Input, Name, NodeId, Peer, Storage, View};
+use bruit_gossip::{About, Input, Name, NodeId, Peer, Storage, Unlisted, View};
 use bruit_wire::{Endpoint, TopicName};
 use tokio::sync::watch;
 
@@ -142,6 +142,24 @@ impl MeshHandle {
     /// Have every node forget a node that is down.
     pub fn forget(&self, node: NodeId) {
         self.core.input(Input::Forget(node));
+    }
+
+    /// The same for a node that may only be cut off. Messages are still kept for the channels and routes that it creates.
+    #[doc(hidden)]
+    pub fn unlist(&self, node: NodeId, host: &str) {
+        self.core.with_mesh(|mesh, now| mesh.unlist(now, node, host));
+    }
+
+    /// The nodes for which they are.
+    #[doc(hidden)]
+    pub fn unlisted(&self) -> Vec<Unlisted> {
+        self.core.unlisted()
+    }
+
+    /// Have every node stop keeping messages for one of those.
+    #[doc(hidden)]
+    pub fn give_up(&self, node: NodeId) {
+        self.core.with_mesh(|mesh, now| mesh.give_up(now, node));
     }
 
     /// Leave the mesh for good, having handed over all messages.

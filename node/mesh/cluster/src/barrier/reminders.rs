@@ -36,7 +36,7 @@ fn remind(core: &Arc<Core>) {
     }
 
     let knows_members = core.has_settled() && core.lateness(|it, now| it.new_since(now)).is_none();
-    let members = others().map(|it| it.peer.id).filter(|id| !core.state.lock().mesh.was_written_off(*id));
-    let members = Vec::from_iter(members);
+    let members = others().map(|it| it.peer.id).filter(|id| !core.state.lock().mesh.stays_written_off(*id));
+    let members = Vec::from_iter(members.chain(core.unlisted().iter().map(|it| it.node)));
     core.untold.lock().forget(knows_members.then_some(&members[..]), now);
 }

@@ -172,7 +172,9 @@ pub(crate) async fn forget(Call { state, query, .. }: Call) -> Answer {
     };
     let named: Vec<&Member> = view.members().iter().filter(is_named).collect();
     let gone: Vec<&Member> = named.iter().copied().filter(|member| !member.is_live()).collect();
-    let refusal = match (gone.len(), named.is_empty()) {
+    let mut unlisted = if named.is_empty() { state.mesh.unlisted() } else { Vec::new() };
+    unlisted.retain(|it| it.node.to_string() == text || it.host == text);
+    let refusal = match (gone.len() + unlisted.len(), named.is_empty()) {
         (1, _) => None,
         (0, true) => {
             Some((StatusCode::NOT_FOUND, format!("no member is called {text:?}: bruit members lists them")))
@@ -184,6 +186,7 @@ pub(crate) async fn forget(Call { state, query, .. }: Call) -> Answer {
         return Ok(reply::message(status, &why));
     }
     gone.iter().for_each(|member| state.mesh.forget(member.peer.id));
+    unlisted.iter().for_each(|it| state.mesh.give_up(it.node));
     Ok(reply::empty())
 }
 

@@ -1,0 +1,53 @@
+//! Takes members off the lists without giving them up.
+
+use bytes::Bytes;
+
+use super::{Due, Mesh, REMEMBERED, spread::NewsId};
+use crate::{NodeId, Now, Unlisted, catalogue::NewsKey, packet::Item};
+
+impl Mesh {
+    /// Have every node forget a member that is down, but go on awaiting it.
+    #[doc(hidden)]
+    pub fn unlist(&mut self, now: Now, node: NodeId, host: &str) {
+        let Some(entry) = self.roster.best(node).filter(|entry| !entry.is_active()) else { return };
+        let notes = self.catalogue.unlist(now, &entry.peer, host, entry.age(now));
+        self.tell_notes(notes);
+        self.timers.set(Due::Sweep, now.elapsed);
+    }
+
+    /// The other nodes that are awaited although they are no members.
+    #[doc(hidden)]
+    pub fn unlisted(&self, now: Now) -> impl Iterator<Item = Unlisted> {
+        self.catalogue.unlisted(now, REMEMBERED).filter(|it| it.node != self.me.id)
+    }
+
+    /// Stop awaiting one of them.
+    #[doc(hidden)]
+    pub fn give_up(&mut self, now: Now, node: NodeId) {
+        let generation = self.catalogue.written_off_generation(node);
+        let note = generation.and_then(|generation| self.catalogue.write_off(now, node, generation));
+        self.tell_notes(note);
+    }
+
+    /// Whether a node is written off, and has not been a member since. One that drains at every stop often has.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn stays_written_off(&self, node: NodeId) -> bool {
+        match self.roster.best(node) {
+            Some(entry) => self.catalogue.is_gone_for_good(&entry.peer),
+            None => self.catalogue.was_written_off(node),
+        }
+    }
+
+    /// Say that this node is back, if it has heard that it was unlisted.
+    pub(super) fn relist(&mut self, now: Now) {
+        let note = self.catalogue.relist(now, &self.me);
+        self.tell_notes(note);
+    }
+
+    fn tell_notes(&mut self, notes: impl IntoIterator<Item = (NewsKey, Bytes)>) {
+        for (key, note) in notes {
+            self.tell(NewsId::Catalogue(key), Item::Note(&note).to_bytes());
+        }
+    }
+}
