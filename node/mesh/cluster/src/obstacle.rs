@@ -36,8 +36,8 @@ enum Evidence {
 pub struct Obstacle {
     /// Whole sentences.
     pub says: String,
-    /// Whether another node was seen to run.
-    pub has_seen_node: bool,
+    /// Whether it says more than that the others are down: one was seen to run, or the way to this node's seeds is dead.
+    pub blames_network: bool,
     pub since: Instant,
 }
 
@@ -48,7 +48,7 @@ impl MeshHandle {
         if !self.is_alone() || self.core.has_left() {
             return None;
         }
-        let local = |says| Obstacle { says, has_seen_node: false, since: self.core.instant(Duration::ZERO) };
+        let local = |says| Obstacle { says, blames_network: false, since: self.core.instant(Duration::ZERO) };
         if self.core.lacks_address.load(Relaxed) {
             return Some(local("Its host has no address with a route to them.".to_owned()));
         }
@@ -63,11 +63,15 @@ impl MeshHandle {
 pub(super) async fn run(mesh: MeshHandle) {
     let core = &mesh.core;
     let (mut stranger, mut before, mut pause) = (None, None, SOON);
+    // One that has lost its carrier is no longer listed.
+    let had_interface = !core.env.net.interfaces().is_empty();
     loop {
         let received = core.traffic.lock().packets_in;
         sleep(pause).await;
         let mut found = None;
-        for target in mesh.seeds.last_round().map(|round| targets(&mesh, &round)).unwrap_or_default() {
+        let round = mesh.seeds.last_round().unwrap_or_default();
+        let has_seeds = round.unresolved.is_some() || round.seeds.iter().any(|at| *at != core.me.gossip);
+        for target in targets(&mesh, &round, had_interface) {
             found = found.max(examine(&mesh, &mut stranger, target).await.map(|evidence| (evidence, target)));
         }
         // Whatever keeps the node out then, packets do reach it.
@@ -80,7 +84,11 @@ pub(super) async fn run(mesh: MeshHandle) {
         let since = obstacle.as_ref().map_or_else(Instant::now, |it| it.since);
         *obstacle = found.filter(|_| is_repeated).map(|(evidence, target)| Obstacle {
             says: evidence.explain(target, core.me.gossip),
-            has_seen_node: matches!(evidence, Evidence::AcceptsTcp(_) | Evidence::RespondsToSender),
+            blames_network: match evidence {
+                Evidence::AcceptsTcp(_) | Evidence::RespondsToSender => true,
+                Evidence::NoRoute | Evidence::Silence => has_seeds,
+                Evidence::RefusesTcp(_) => false,
+            },
             since,
         });
         pause = if obstacle.is_some() { LATER } else { SOON };
@@ -88,10 +96,10 @@ pub(super) async fn run(mesh: MeshHandle) {
 }
 
 /// The nodes on other hosts that should respond, if there is cause and a way to ask them.
-fn targets(mesh: &MeshHandle, round: &Round) -> Vec<SocketAddr> {
+fn targets(mesh: &MeshHandle, round: &Round, had_interface: bool) -> Vec<SocketAddr> {
     let (core, view) = (&mesh.core, mesh.view());
     let is_cut_off = mesh.is_alone() && !core.has_left() && !core.lacks_address.load(Relaxed);
-    if !is_cut_off || core.env.net.interfaces().is_empty() {
+    if !is_cut_off || (!had_interface && core.env.net.interfaces().is_empty()) {
         return Vec::new();
     }
     let has_left = |at| view.members().iter().any(|it| it.peer.gossip == at && it.state == MemberState::Left);

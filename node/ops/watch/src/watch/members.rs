@@ -70,9 +70,9 @@ impl Watch {
         })
     }
 
-    /// Why this node is alone. Once it has joined, that is news only if the nodes that it takes for down are running.
+    /// Why this node is alone. Once it has joined, that is news only if the network may be at fault.
     pub(super) fn obstacle(&self) -> Option<(u64, String)> {
-        let obstacle = self.mesh.obstacle().filter(|it| it.has_seen_node || !self.mesh.has_settled())?;
+        let obstacle = self.mesh.obstacle().filter(|it| it.blames_network || !self.mesh.has_settled())?;
         Some((millis(obstacle.since.elapsed()), obstacle.says))
     }
 

@@ -20,15 +20,22 @@ pub(super) const UPGRADE_MS: u64 = 86_400_000;
 /// A sentence for each live node without figures.
 pub(super) fn unanswered(mesh: &Snapshot) -> Vec<String> {
     let silent = mesh.nodes.iter().filter(|node| !node.has_answered() && node.state != "down");
+    let walled_in = mesh.answering().find(|node| is_walled_in(mesh, node));
     let sentence = |node: &NodeRow| {
         let NodeRow { host, why, quic, .. } = node;
         // Gossip and questions take different ports, and a firewall may know only the first.
-        match node.state == "alive" && node.is_silent {
+        match node.state == "alive" && node.is_silent && walled_in.is_none() {
             true => format!("{host} {why}. If it runs, check that UDP {quic} (--mesh-address) is open."),
             false => format!("{host} {why}."),
         }
     };
     silent.map(sentence).collect()
+}
+
+/// Whether a node has several live peers, and reaches none. Then its own port is the likely cause.
+fn is_walled_in(mesh: &Snapshot, node: &NodeRow) -> bool {
+    let peers = mesh.nodes.iter().filter(|it| it.state == "alive" && it.id != node.id).count();
+    peers > 1 && node.figures.unreachable.as_ref().is_some_and(|it| it.others >= peers - 1)
 }
 
 pub(super) fn present(mesh: &Snapshot, outcome: &mut Outcome) {
@@ -55,9 +62,13 @@ pub(super) fn present(mesh: &Snapshot, outcome: &mut Outcome) {
         let Some(Unreachable { host, quic, for_ms, others }) = &node.figures.unreachable else { continue };
         let which =
             if *others == 0 { ", which is".to_owned() } else { format!(" and {others} more, which are") };
-        let says = format!(
-            "cannot reach {host}{which} alive. No messages pass between them. Check the network, and that UDP {quic} is open."
-        );
+        let advice = match is_walled_in(mesh, node) {
+            true => {
+                format!("It reaches no node, so check that its own UDP {} is open, in and out.", node.quic)
+            }
+            false => format!("Check the network, and that UDP {quic} is open."),
+        };
+        let says = format!("cannot reach {host}{which} alive. No messages pass between them. {advice}");
         outcome.lapse(node.finding(Severity::Bad, "unreachable", says, Some(*for_ms)));
     }
     for node in mesh.answering().filter(|node| node.figures.unsure_ms.is_some()) {
