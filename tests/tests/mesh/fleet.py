@@ -170,10 +170,32 @@ class Obstacles(Hosts):
         self.wait_for_members(walled, 1, 2, 3)
         self.assertNotIn("firewall", self.doctor(walled))
 
+    def test_the_doctor_names_a_line_that_has_died_and_the_own_port_if_that_is_closed(self) -> None:
+        hub, other, cut, walled = (self.plug(self.host(name), at + 1) for at, name in enumerate(["hub", "other", "cut", "walled"]))
+        self.sh("""nft 'add table wall; add chain wall in { type filter hook input priority 0; }'
+                   nft add rule wall in udp dport 4161 drop""", walled)
+        for at, host in enumerate([hub, other, cut, walled]):
+            self.member(host, f"data{at}", "--join=10.0.0.1")
+        self.ask(cut, "/health/startup")
+        self.sh("ip link set cut down")
+
+        self.doctor_says(cut, "Nothing comes back from 10.0.0.")
+        self.doctor_says(walled, "its own UDP 10.0.0.4:4161")
+        self.assertNotIn("10.0.0.1:4161", self.doctor(walled))
+
 
 class Recipe(Hosts):
-    def boot(self, host: Host, number: int) -> Process:
-        settings = "permanent" if number <= 3 else "image"
+    def setUp(self) -> None:
+        super().setUp()
+        text = (ROOT / "node/manual/deploying.md").read_text().split("## A fleet")[1].replace("/etc/bruit", ".")
+        common, image, shop, check = re.findall(r"(?s)```\w+\n(.*?)```", text)[:4]
+        for name, added in {"permanent": "", "image": image, "shop": shop}.items():
+            (self.dir / f"{name}.toml").write_text(common + added)
+        self.safe = [BRUIT, *check.replace("--ignore-away 5m", "--ignore-away 1s").replace("10m", "90s").split()[1:]]
+        self.sh(f"{BRUIT} key generate > secret")
+
+    def boot(self, host: Host, number: int, kind: str = "image") -> Process:
+        settings = "permanent" if number <= 3 else kind
         return self.start(*host, BRUIT, f"--config={settings}.toml", f"--data-path=data{number}", "--min-free-disk=0")
 
     def publish(self, host: Host, bodies: list[str]) -> None:
@@ -182,13 +204,6 @@ class Recipe(Hosts):
         until("two disks have them", lambda: "x-bruit-copies: 1" not in self.call(*curl).lower())
 
     def test_five_of_eight_vanish_and_the_others_are_restarted_without_a_loss(self) -> None:
-        text = (ROOT / "node/manual/deploying.md").read_text().split("## A fleet")[1].replace("/etc/bruit", ".")
-        common, image, check = re.findall(r"(?s)```\w+\n(.*?)```", text)[:3]
-        (self.dir / "permanent.toml").write_text(common)
-        (self.dir / "image.toml").write_text(common + image)
-        safe = [BRUIT, *check.replace("--ignore-away 5m", "--ignore-away 1s").replace("10m", "90s").split()[1:]]
-        self.sh(f"{BRUIT} key generate > secret")
-
         hosts = {number: self.plug(self.host(f"h{number}"), number) for number in range(1, 9)}
         nodes = {number: self.boot(host, number) for number, host in hosts.items()}
         for host in hosts.values():
@@ -201,7 +216,7 @@ class Recipe(Hosts):
         self.sh("printf 'link set h%s down\\n' 4 5 6 7 8 | ip -batch -")
         for number in range(4, 9):
             nodes[number].crash()
-        self.call(*hosts[1], *safe)
+        self.call(*hosts[1], *self.safe)
         self.assertIn("h8 is down", self.call(*hosts[1], BRUIT, "health", "safe", code=5))
         self.call(*hosts[1], BRUIT, "health", "safe", "--ignore-away=1h", code=5)
         self.call(*hosts[1], BRUIT, "health", "ready", "--ignore-away=1h", code=2)
@@ -209,14 +224,35 @@ class Recipe(Hosts):
         for number in 1, 2, 3:
             self.assertEqual(nodes[number].stop(), 0)
             nodes[number] = self.boot(hosts[number], number)
-            self.call(*hosts[number], *safe)
+            self.call(*hosts[number], *self.safe)
 
         # Whenever it is safe, one more node can be lost. The last one is never safe.
         nodes[1].crash()
-        self.call(*hosts[3], *safe)
+        self.call(*hosts[3], *self.safe)
         nodes[2].crash()
         self.receive(hosts[3], *(body for own in bodies.values() for body in own))
         self.assertIn("too few copies", self.call(*hosts[3], BRUIT, "health", "safe", "--ignore-away=0s", code=5))
+
+    def test_offline_a_shop_restarts_and_an_autoscaled_host_waits_with_its_messages(self) -> None:
+        hub, shop, scaled = (self.plug(self.host(f"h{number}"), number) for number in (1, 4, 5))
+        self.boot(hub, 1)
+        shop_node, scaled_node = self.boot(shop, 4, "shop"), self.boot(scaled, 5)
+        self.wait_for_members(hub, 1, 4, 5)
+        self.sh("ip link set h4 down; ip link set h5 down")
+
+        self.call(*scaled, BRUIT, "pub", "t", "scaled")
+        scaled_node.terminate()
+        self.call(*shop, BRUIT, "pub", "t", "before")
+        self.assertEqual(shop_node.stop(), 0)
+        self.boot(shop, 4, "shop").address()
+        self.call(*shop, BRUIT, "pub", "t", "after")
+
+        scaled_node.says("no other node is in reach")
+        scaled_node.stop()
+        self.boot(scaled, 5).address()
+        self.call(*scaled, BRUIT, "pub", "t", "again")
+        self.sh("ip link set h4 up; ip link set h5 up")
+        self.receive(hub, "before", "after", "scaled", "again")
 
 
 main_in_namespaces()

@@ -154,6 +154,11 @@ impl Retiring {
             } else if said.is_none_or(|at| at.elapsed() >= SAY) {
                 said = Some(Instant::now());
                 tracing::info!("draining: {handover}");
+                if self.mesh.is_alone() {
+                    tracing::info!(
+                        "no other node is in reach to take over. If the process is ended now, its messages wait on this disk"
+                    );
+                }
             }
             sleep(LOOK).await;
         }
