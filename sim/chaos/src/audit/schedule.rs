@@ -122,8 +122,8 @@ impl<'a> Schedule<'a> {
         let period = period.start().saturating_sub(KNOWN_AFTER_MS)..=*period.end();
         (0..self.plan.nodes.len()).filter(move |node| {
             // A disk of a given size may be too full for copies.
-            let takes_copies = self.plan.config_of(*node).copies.hold && self.plan.disk_of(*node).is_none();
-            *node != owner && takes_copies && self.is_well(*node, &period)
+            let takes_copies = self.plan.may_copy(owner, *node) && self.plan.disk_of(*node).is_none();
+            takes_copies && self.is_well(*node, &period)
         })
     }
 

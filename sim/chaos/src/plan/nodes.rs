@@ -72,10 +72,16 @@ impl Plan {
         self.faults.iter().any(|fault| fault.kind == kind && hits(fault))
     }
 
+    /// Whether the settings let `other` be a replica of `owner`.
+    pub(crate) fn may_copy(&self, owner: usize, other: usize) -> bool {
+        let is_barred =
+            self.options_of(owner).copies_within_region && self.region_of(owner) != self.region_of(other);
+        other != owner && self.config_of(other).copies.hold && !is_barred
+    }
+
     /// How many replicas a node can have before the first fault.
     pub(crate) fn first_replicas(&self, node: usize) -> usize {
-        let holds =
-            |other: &usize| *other != node && !self.adds(*other) && self.config_of(*other).copies.hold;
+        let holds = |other: &usize| !self.adds(*other) && self.may_copy(node, *other);
         (0..self.nodes.len()).filter(holds).count().min(self.config_of(node).copies.others())
     }
 }
