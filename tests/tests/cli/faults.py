@@ -160,8 +160,8 @@ class Hosts(Plans):
         self.assertEqual(lost("3s clock n1 by 1h for 12s", "4s kill n1"), 0)
         # Those that are published meanwhile seem old afterwards.
         self.assertEqual(lost("0s clock n1 by -1h for 6s", "7s kill n1"), 0)
-        # Nodes cannot tell this from an hour without power.
-        self.assertGreater(lost("3s clock all by 1h", "4s kill all", code=5), 0)
+        # Nodes cannot tell a jump that they have not seen from an hour without power.
+        self.assertGreater(lost("3s kill all for 2s", "4s clock all by 1h", code=5), 0)
 
     def test_a_partition_may_cut_one_way_or_isolate_every_node(self):
         run = self.play("12s", "1s partition n1 to n2 for 6 s", more=[PAIR, REFUSE])
