@@ -168,6 +168,16 @@ fn a_large_message_crosses_a_thin_line_once() {
 }
 
 #[test]
+fn a_large_message_on_a_thin_line_does_not_put_the_backlog_at_risk() {
+    story("risk", &[THIN], async |user, _| {
+        user.ask("n1", "POST /mpub?topic=t", &"x\n".repeat(1000)).await;
+        user.at(5).await.ask("n1", "POST /pub?topic=t", &"x".repeat(900_000)).await;
+        let at_risk = figure(user.at(7).await, "at_risk").await;
+        assert!((1..10).contains(&at_risk), "{at_risk}");
+    });
+}
+
+#[test]
 fn a_burst_on_a_thin_line_is_at_risk_until_it_has_crossed_and_is_not_sent_twice() {
     for transport in TRANSPORTS {
         story("burst", &[THIN, transport], async |user, mesh| {

@@ -74,7 +74,8 @@ impl Replication {
                 .collect();
             let lacking =
                 control.served().into_iter().chain([view.me()]).filter_map(|owner| control.safety(owner));
-            (control.at_risk(view.me()), lacking.map(|safety| safety.history_lacking).sum(), owners)
+            let own_risk = control.own_at_risk(|stream| outbox.unconfirmed_messages(stream.0));
+            (own_risk, lacking.map(|safety| safety.history_lacking).sum(), owners)
         };
 
         let mut at_risk = match own_risk {

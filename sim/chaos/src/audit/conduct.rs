@@ -79,6 +79,10 @@ fn false_alarms(schedule: &Schedule<'_>, found: &mut Violations) {
         // Replicas may have dropped what is replayed, and get it with the next comparison.
         let mut operations = schedule.ledger.operations.iter();
         let is_replaying = operations.any(|it| it.verb == Verb::Replay && lately.contains(&it.sent));
+        let copying = first_excuse! {
+            is_replaying => Replayed,
+            schedule.has_busy_line(&(*at..=*at)) => BusyLine,
+        };
 
         // Other conditions are about consumers and settings. A plan's own consumers may be slow or fail, and its nodes may differ.
         let causes = [
@@ -90,7 +94,7 @@ fn false_alarms(schedule: &Schedule<'_>, found: &mut Violations) {
                 },
             ),
             (&["records", "disks", "clocks"], first_excuse! { !schedule.is_calm(*ever.end()) => NotCalm }),
-            (&["copies"], unrest.or(first_excuse! { is_replaying => Replayed })),
+            (&["copies"], unrest.or(copying)),
             (&["nodes", "served", "zones", "publishes"], unrest),
         ];
         for (conditions, cause) in causes {

@@ -122,13 +122,21 @@ struct Waiting {
     allowance: u64,
 }
 
+/// A batch that a replica has yet to confirm.
+#[derive(Debug)]
+struct Unconfirmed {
+    number: u64,
+    messages: u64,
+    /// Since when the replica owes that.
+    since: u64,
+}
+
 #[derive(Debug, Default)]
 struct StreamQueue {
     cargo: Cargo,
     parcels: VecDeque<Parcel>,
     bytes: usize,
-    /// Batches that are not confirmed, each with the time since which the replica owes that.
-    unconfirmed: VecDeque<(u64, u64)>,
+    unconfirmed: VecDeque<Unconfirmed>,
     /// Whether publishers wait for this replica.
     counts: bool,
     /// Whether it has fallen too far behind.
@@ -180,7 +188,7 @@ impl Outbox {
             let others = stream.cargo.served.iter().filter_map(|owner| served.get(owner));
             let chunks =
                 stream.cargo.own.then_some(&own).into_iter().chain(others).flatten().cloned().collect();
-            stream.push(Parcel { number, chunks }, now, self.lag_max);
+            stream.push(Parcel { number, chunks }, messages, now, self.lag_max);
         }
 
         if messages > 0 || (!own.is_empty() && !state.waiting.is_empty()) {
@@ -197,10 +205,9 @@ impl Outbox {
         let mut state = self.state.lock();
         let mut queue = StreamQueue { cargo, ..StreamQueue::default() };
         if queue.cargo.own {
-            state
-                .waiting
-                .iter()
-                .for_each(|waiting| queue.push(waiting.parcel.clone(), state.now, self.lag_max));
+            state.waiting.iter().for_each(|waiting| {
+                queue.push(waiting.parcel.clone(), waiting.messages, state.now, self.lag_max)
+            });
         }
         let woken = Arc::clone(&queue.woken);
         state.streams.insert(stream, queue);
@@ -222,7 +229,7 @@ impl Outbox {
         for (id, stream) in &mut state.streams {
             let counted_before = std::mem::replace(&mut stream.counts, counting.contains(id));
             if stream.counts && !counted_before && !stream.is_late() {
-                stream.unconfirmed.iter_mut().for_each(|(_, since)| *since = now);
+                stream.unconfirmed.iter_mut().for_each(|batch| batch.since = now);
             }
         }
         state.expects_replica = expects_replica;
@@ -247,7 +254,7 @@ impl Outbox {
         let now = state.now;
         if let Some(stream) = state.streams.get_mut(&stream) {
             stream.pace.confirmed = Some(now);
-            let confirmed = stream.unconfirmed.partition_point(|(posted, _)| *posted <= number);
+            let confirmed = stream.unconfirmed.partition_point(|batch| batch.number <= number);
             stream.unconfirmed.drain(..confirmed);
         }
         self.advance(state);
@@ -303,7 +310,7 @@ impl Outbox {
             let owed = stream.unconfirmed.front().filter(|_| stream.counts || stream.is_late());
             stream.pace.verdict = match owed {
                 _ if stream.is_lost => Verdict::Gone,
-                Some((batch, since)) => stream.pace.judge(now, *since, extra, self.copied() < *batch),
+                Some(batch) => stream.pace.judge(now, batch.since, extra, self.copied() < batch.number),
                 None => Verdict::Prompt,
             };
             match stream.pace.verdict {
@@ -319,6 +326,14 @@ impl Outbox {
     #[doc(hidden)]
     pub fn is_late(&self, stream: u64) -> bool {
         self.state.lock().streams.get(&stream).is_some_and(StreamQueue::is_late)
+    }
+
+    /// How many messages a stream's replica has yet to confirm. `None` if the stream has left some out.
+    #[doc(hidden)]
+    pub fn unconfirmed_messages(&self, stream: u64) -> Option<u64> {
+        let state = self.state.lock();
+        let stream = state.streams.get(&stream).filter(|stream| !stream.is_lost)?;
+        Some(stream.unconfirmed.iter().map(|batch| batch.messages).sum())
     }
 
     /// Whether bytes have got through a stream just now.
@@ -460,19 +475,19 @@ impl OutboxState {
 }
 
 impl StreamQueue {
-    fn push(&mut self, parcel: Parcel, now: u64, lag_max: usize) {
+    fn push(&mut self, parcel: Parcel, messages: u64, now: u64, lag_max: usize) {
         // Nothing to keep, so nothing to confirm: most commits of a node that only keeps copies are like that.
         if parcel.chunks.is_empty() || self.is_lost {
             return;
         }
         debug_assert!(
-            self.unconfirmed.back().is_none_or(|(last, _)| *last < parcel.number),
+            self.unconfirmed.back().is_none_or(|last| last.number < parcel.number),
             "a replica gets batch {} out of order",
             parcel.number
         );
         self.bytes += parcel.bytes();
         self.is_lost = self.bytes > lag_max;
-        self.unconfirmed.push_back((parcel.number, now));
+        self.unconfirmed.push_back(Unconfirmed { number: parcel.number, messages, since: now });
         self.parcels.push_back(parcel);
         self.woken.notify_one();
     }
@@ -483,7 +498,7 @@ impl StreamQueue {
 
     /// Whether the replica has a batch that was posted to it.
     fn has(&self, number: u64) -> bool {
-        !self.is_lost && self.unconfirmed.front().is_none_or(|(first, _)| number < *first)
+        !self.is_lost && self.unconfirmed.front().is_none_or(|first| number < first.number)
     }
 }
 

@@ -83,10 +83,33 @@ impl Control {
 
     /// The same, as an upper bound, for the topics of which a policy wants so many `extra` copies.
     pub fn short_of_extra(&self, owner: NodeId, extra: usize) -> Option<u64> {
+        self.short_of(owner, extra, |_, stream| self.lacking(owner, stream))
+    }
+
+    /// [`Self::at_risk`] for this node's own messages. A late replica whose bytes advance lacks only what it did before, and the
+    /// `unconfirmed` messages of its stream. But only a new comparison can show that it lacks none.
+    #[doc(hidden)]
+    pub fn own_at_risk(&self, unconfirmed: impl Fn(StreamId) -> Option<u64>) -> Option<u64> {
+        let me = self.facts.me;
+        self.short_of(me, 0, |id, stream| {
+            self.lacking(me, stream).or_else(|| {
+                let is_silent = stream.pace.is_late && !stream.pace.is_advancing;
+                let before = stream.last_lacked.filter(|_| !is_silent && self.is_heard(me, stream))?;
+                Some((before + unconfirmed(id)?).max(1))
+            })
+        })
+    }
+
+    fn short_of(
+        &self,
+        owner: NodeId,
+        extra: usize,
+        lacks: impl Fn(StreamId, &Stream) -> Option<u64>,
+    ) -> Option<u64> {
         let carries =
             |it: &Stream| it.cargo[&owner] <= Share::Extra(extra) && it.standing != ReleaseState::Released;
         let streams = self.streams_of(owner).filter(|(_, stream)| carries(stream));
-        let mut lacking: Vec<u64> = streams.filter_map(|(_, it)| self.lacking(owner, it)).collect();
+        let mut lacking: Vec<u64> = streams.filter_map(|(id, it)| lacks(id, it)).collect();
         lacking.sort_unstable();
         // Two replicas may lack different messages.
         lacking.get(..self.wishes.others + extra).map(|best| best.iter().sum())

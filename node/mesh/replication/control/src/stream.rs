@@ -52,6 +52,8 @@ pub struct Stream {
     pub(crate) asked: Round,
     /// The latest one that has ended.
     pub(crate) comparison: Option<Comparison>,
+    /// How many unfinished messages that one found lacking. This stays while the replica is late, for reports only.
+    pub(crate) last_lacked: Option<u64>,
     /// When it last ceased to be late. Comparisons that began earlier miss messages that were acknowledged without it.
     pub(crate) recovered: Round,
 }
@@ -127,6 +129,7 @@ impl Stream {
             is_out_of_room: false,
             asked: Round::default(),
             comparison: None,
+            last_lacked: None,
             recovered: Round::default(),
         }
     }
@@ -154,6 +157,7 @@ impl Stream {
             }
             Progress::Compared(comparison) if !self.pace.is_late && comparison.round >= self.recovered => {
                 self.comparison = Some(comparison);
+                self.last_lacked = Some(comparison.backlog);
             }
             _ => {}
         }

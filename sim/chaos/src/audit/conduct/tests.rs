@@ -169,6 +169,21 @@ fn a_retirement_looks_like_a_loss_only_if_no_node_is_left_that_has_heard_of_it()
 }
 
 #[test]
+fn a_message_that_is_still_crossing_its_line_is_a_cause_for_missing_copies() {
+    let checks = |asked_ms| {
+        let producer = "producers.web = { topic = 'orders', rate = '6/m', size = 250000 }";
+        let mut scene = Scene::audited(&format!("hosts.n1.link_rate = '2Mbit/s'\n{producer}"));
+        scene.act_as("web");
+        scene.now = 60_000;
+        scene.publish("large");
+        let answer = serde_json::json!({"findings": [{"condition": "copies"}]});
+        scene.evidence().verdicts.push(Verdict::of(asked_ms, 0, &answer));
+        judged(&scene)
+    };
+    assert_eq!([checks(60_900), checks(61_500)], [vec![], vec![Check::FalseAlarm]]);
+}
+
+#[test]
 fn a_recent_replay_is_a_cause_for_missing_copies() {
     let checks = |replayed_ms| {
         let mut scene = Scene::audited("");
