@@ -19,6 +19,8 @@ use crate::{MeshHandle, barrier::ages, late_drops};
 
 /// How long a node that starts keeps clients waiting for the policies of its mesh.
 const FIRST_NEWS: Duration = Duration::from_secs(1);
+/// How much longer if a peer has responded by then. The policies take some six round trips, which are not measured yet.
+const FAR_NEWS: Duration = Duration::from_secs(3);
 
 /// A policy to set, or to unset if it has no value.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -203,9 +205,14 @@ impl MeshHandle {
                 self.view_after(shown).await;
             }
         };
-        if self.core.joining.lock().is_seeking() {
-            // Publishers go on while their node is cut off.
-            let _ = timeout(FIRST_NEWS, heard).await;
+        let mut heard = std::pin::pin!(heard);
+        let is_seeking = self.core.joining.lock().is_seeking();
+        if !is_seeking || timeout(FIRST_NEWS, &mut heard).await.is_ok() {
+            return;
+        }
+        // Publishers go on while their node is cut off.
+        if self.view().members().iter().any(|it| it.is_live() && it.peer.id != self.core.id()) {
+            let _ = timeout(FAR_NEWS, heard).await;
         }
     }
 
