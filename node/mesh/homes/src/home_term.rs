@@ -15,13 +15,15 @@ use crate::{
     batch::{self, Message, Mode},
     keys::{self, Inherited},
     messages::{Place, Stored, Wanted},
-    node::{Node, fit, home_near, with_room},
+    node::{Node, fit, home_near, is_region_unknown, with_room},
     older,
 };
 
 /// How long a node waits to hear of a term that another one knows, and how often it looks.
 const NEWS_WAIT: Duration = Duration::from_secs(1);
 const NEWS_LOOK: Duration = Duration::from_millis(5);
+/// How long an arbiter waits for gossip about a publisher's region. Its choice lasts for as long as the home runs.
+const REGION_WAIT: Duration = Duration::from_secs(3);
 /// The pause before a node is asked again for keys that it has not told.
 const ASK_AGAIN: Duration = Duration::from_millis(250);
 
@@ -111,6 +113,14 @@ impl HomeTerms {
     /// If that is another node, the forwarder hears of its term and goes there, as after any move.
     async fn appoint_first_home(&self, topic: &TopicName, forwarder: NodeId) -> Result<(), String> {
         let node = &self.node;
+        let region_known = async {
+            while is_region_unknown(&node.mesh.view(), topic, forwarder) {
+                sleep(NEWS_LOOK).await;
+            }
+        };
+        // A far home is better than none.
+        let _ = timeout(REGION_WAIT, region_known).await;
+
         let view = older::current_view(node, topic);
         let is_needed = node.broker.policies().has_home(topic.as_str()) && node.mesh.has_started();
         if is_needed

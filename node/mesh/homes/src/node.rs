@@ -187,6 +187,13 @@ pub(crate) fn home_near(view: &View, topic: &TopicName, near: NodeId) -> Option<
     )
 }
 
+/// Whether [`home_near`] finds no node only because members that have just joined have yet to describe themselves.
+pub(crate) fn is_region_unknown(view: &View, topic: &TopicName, near: NodeId) -> bool {
+    let is_new = |node| share_region(view, near, node) && view.storage(node).is_none();
+    view.member(near).is_none_or(|it| it.about.is_none())
+        || home_near(view, topic, near).is_none() && storing(view).any(|it| is_new(it.peer.id))
+}
+
 /// Whether this node looks after the notes of a home. That is the home itself, as long as it can.
 pub(crate) fn is_steward(view: &View, home: &Home) -> bool {
     let node = home.current().map(|term| term.node);
