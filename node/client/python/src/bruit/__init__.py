@@ -11,6 +11,7 @@ from ._errors import (
     Reject,
     UnavailableError,
 )
+from ._failure import Retry
 from ._message import Message
 from ._requests import Outgoing
 from ._worker import Running, Worker, run, worker
@@ -27,6 +28,7 @@ __all__ = [
     "PermissionDeniedError",
     "QueueFullError",
     "Reject",
+    "Retry",
     "Running",
     "UnavailableError",
     "Worker",

@@ -4,24 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import traceback
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from . import _requests
 from ._declared import log_inherited, reported
 from ._errors import BruitError, Reject, UnavailableError
-from ._handlers import Outcome, Tasks, Threads, conclude
+from ._failure import Retry, describe, unwrapped
+from ._handlers import Tasks, Threads, conclude
 from ._leases import Leases
 from ._message import Message
 from ._transport import Transport
+from ._wrapping import Around, Outcome
 
 log = logging.getLogger("bruit")
 
 # Seconds after a pull that has failed.
 PAUSE = 1.0
-# As many bytes of an error as the node keeps.
-ERROR_MAX = 500
 
 
 @dataclass(frozen=True)
@@ -32,6 +31,7 @@ class Options:
     timeout: float | None
     stop_timeout: float
     policies: Mapping[str, _requests.Policy]
+    around: Around | None
     wait: float = 1.0
     """How long a pull waits. A stop waits for it too: hanging up could cost messages on their way an attempt."""
     observe: Callable[[Message, Outcome], None] | None = None
@@ -130,6 +130,7 @@ class Consumer:
 
     async def _answer(self, receipt: str, message: Message, outcome: Outcome) -> None:
         queue = self._options.queue
+        outcome = None if outcome is None else unwrapped(outcome)
         if outcome is None:
             self._leases.ack(receipt)
         elif isinstance(outcome, Interrupted):
@@ -137,10 +138,16 @@ class Consumer:
             await self._leases.nack([receipt], unseen="true")
         elif isinstance(outcome, Reject):
             log.warning("%s: message %s is rejected: %s", queue, message.id, outcome)
-            await self._leases.nack([receipt], dead="true", backoff="true", error=_cut(str(outcome) or "rejected"))
+            await self._leases.nack([receipt], dead="true", backoff="true", error=describe(outcome))
+        elif isinstance(outcome, Retry):
+            log.info("%s: message %s is to be retried: %s", queue, message.id, describe(outcome))
+            how = {"backoff": "true"} if outcome.count else {"unseen": "true", "delay": "1s"}
+            if outcome.after is not None:
+                how["delay"] = _requests.duration(outcome.after)
+            await self._leases.nack([receipt], error=describe(outcome), **how)
         else:
             log.error("%s: message %s has failed in attempt %d", queue, message.id, message.attempts, exc_info=outcome)
-            await self._leases.nack([receipt], backoff="true", error=_cut(describe(outcome)))
+            await self._leases.nack([receipt], backoff="true", error=describe(outcome))
 
     def _time_out(self, job: asyncio.Future[Outcome]) -> None:
         self._abandon(job, TimeoutError(f"the job took longer than its timeout of {self._options.timeout:g} s"))
@@ -154,13 +161,3 @@ class Consumer:
         message.lost.set()
         conclude(job, why)
         self._handlers.cancel(job)
-
-
-def describe(error: BaseException) -> str:
-    """The exception, by which the node groups errors, and then where it was raised, innermost first."""
-    frames = reversed(traceback.format_tb(error.__traceback__)[1:])
-    return "".join([*traceback.format_exception_only(error), *frames]).strip()
-
-
-def _cut(text: str) -> str:
-    return text.encode(errors="replace")[:ERROR_MAX].decode(errors="ignore")

@@ -3,23 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 import threading
-from collections.abc import Callable
 from contextlib import suppress
 from queue import SimpleQueue
-from typing import Any
 
-from . import _tracing
 from ._message import Message
-
-Handler = Callable[[Message], Any]
-# What a handler has raised, if anything. Even SystemExit only fails its job.
-Outcome = BaseException | None
-
-
-def is_async(handler: Handler) -> bool:
-    return inspect.iscoroutinefunction(handler) or inspect.iscoroutinefunction(type(handler).__call__)
+from ._wrapping import Outcome, Wrapped
 
 
 def conclude(job: asyncio.Future[Outcome], outcome: Outcome) -> None:
@@ -31,7 +20,7 @@ def conclude(job: asyncio.Future[Outcome], outcome: Outcome) -> None:
 class Threads:
     """Unlike in `ThreadPoolExecutor`, a thread that hangs takes no other's place and does not hold up the exit."""
 
-    def __init__(self, queue: str, handler: Handler) -> None:
+    def __init__(self, queue: str, handler: Wrapped) -> None:
         self._queue = queue
         self._handler = handler
         self._inbox: SimpleQueue[tuple[Message, asyncio.Future[Outcome]] | None] = SimpleQueue()
@@ -55,15 +44,7 @@ class Threads:
     def _serve(self) -> None:
         while work := self._inbox.get():
             message, job = work
-            job.get_loop().call_soon_threadsafe(self._returned, job, self._handle(message))
-
-    def _handle(self, message: Message) -> Outcome:
-        try:
-            with _tracing.processing(self._queue, message):
-                _check_done(self._handler(message))
-        except BaseException as error:
-            return error
-        return None
+            job.get_loop().call_soon_threadsafe(self._returned, job, self._handler.call(message))
 
     def _returned(self, job: asyncio.Future[Outcome], outcome: Outcome) -> None:
         self._busy -= 1
@@ -73,7 +54,7 @@ class Threads:
 class Tasks:
     """A task for each job. The private methods run on the program's loop."""
 
-    def __init__(self, queue: str, handler: Handler, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, queue: str, handler: Wrapped, loop: asyncio.AbstractEventLoop) -> None:
         self._queue = queue
         self._handler = handler
         self._loop = loop
@@ -90,27 +71,10 @@ class Tasks:
         """The loop is the program's, and stays."""
 
     def _spawn(self, message: Message, job: asyncio.Future[Outcome]) -> None:
-        self._tasks[job] = self._loop.create_task(self._handle(message))
+        self._tasks[job] = self._loop.create_task(self._handler.call_async(message))
         self._tasks[job].add_done_callback(lambda _: self._returned(job))
 
     def _returned(self, job: asyncio.Future[Outcome]) -> None:
         task = self._tasks.pop(job)
         outcome = asyncio.CancelledError() if task.cancelled() else task.result()
         job.get_loop().call_soon_threadsafe(conclude, job, outcome)
-
-    async def _handle(self, message: Message) -> Outcome:
-        try:
-            with _tracing.processing(self._queue, message):
-                _check_done(await self._handler(message))
-        except BaseException as error:
-            return error
-        return None
-
-
-def _check_done(result: object) -> None:
-    """An ack for work that has never started would lose the message."""
-    if inspect.iscoroutine(result):
-        result.close()
-        raise TypeError("the handler has returned a coroutine: write it with `async def`, and await that")
-    if inspect.isgenerator(result) or inspect.isasyncgen(result):
-        raise TypeError("the handler is a generator, so it has not run: remove its `yield`")

@@ -15,9 +15,10 @@ from ._background import background, submit
 from ._client import AsyncClient, Client
 from ._consumer import Consumer, Options
 from ._errors import InvalidRequestError
-from ._handlers import Handler, Tasks, Threads, is_async
+from ._handlers import Tasks, Threads
 from ._message import Message
 from ._requests import Duration, Policy, queue_names, seconds
+from ._wrapping import Around, Handler, Wrapped, is_async
 
 R = TypeVar("R")
 
@@ -52,6 +53,7 @@ def worker(
     lease: Duration = 30,
     timeout: Duration | None = None,
     stop_timeout: Duration = 25,
+    around: Around | None = None,
     **policies: Policy,
 ) -> Callable[[Callable[[Message], R]], Worker[R]]:
     """Make a worker of a function, plain or async. A message is finished when it returns, and retried if it raises.
@@ -63,11 +65,14 @@ def worker(
         lease: How soon a message comes again if this process dies. It is extended while the job runs.
         timeout: How long a job may take before it counts as failed.
         stop_timeout: How long a stop waits for running jobs.
+        around: Takes the message, and returns a context manager in which the handler runs.
         policies: Declared at the start, such as `max_attempts=3` or `backoff="1s 10m"`. `None` removes one.
     """
     queue_names(queue)
     if not isinstance(concurrency, int) or concurrency < 1:
         raise InvalidRequestError(f"concurrency={concurrency!r} is invalid: pass a whole number, at least 1")
+    if around is not None and not callable(around):
+        raise InvalidRequestError(f"around={around!r} is invalid: pass a function that returns a context manager")
 
     options = Options(
         queue=queue,
@@ -76,6 +81,7 @@ def worker(
         timeout=None if timeout is None else seconds("timeout", timeout, least=0.001),
         stop_timeout=seconds("stop_timeout", stop_timeout),
         policies=policies,
+        around=around,
     )
     return lambda handler: Worker(handler, options, client or Client())
 
@@ -116,7 +122,8 @@ class Running:
 
     def _start(self) -> futures.Future[None]:
         queue, handler = self._options.queue, self._handler
-        handlers = Tasks(queue, handler, asyncio.get_running_loop()) if is_async(handler) else Threads(queue, handler)
+        wrapped = Wrapped(queue, handler, self._options.around)
+        handlers = Tasks(queue, wrapped, asyncio.get_running_loop()) if is_async(handler) else Threads(queue, wrapped)
         self._consumer = Consumer(self._client._transport(), self._options, handlers)
         started: futures.Future[None] = futures.Future()
         started.set_running_or_notify_cancel()  # A caller that is cancelled must not cancel it.

@@ -8,13 +8,13 @@ from dataclasses import replace
 from typing import Any
 
 from ._client import AsyncClient, Client
-from ._consumer import describe
 from ._errors import InvalidRequestError
-from ._handlers import Outcome
+from ._failure import describe
 from ._message import Message, parse_message
 from ._process import NodeProcess
 from ._requests import Request, batches, names, queue_names
 from ._worker import Running, Worker, is_in_event_loop
+from ._wrapping import Outcome
 
 __all__ = ["Node"]
 
