@@ -45,6 +45,32 @@ def test_a_retry_waits_as_long_as_it_says(bruit_node: Node, caplog: pytest.LogCa
     assert [message.attempts for message in received(bruit_node)] == [1 + count]
 
 
+def test_a_delay_beyond_the_limit_is_shortened_and_logged(bruit_node: Node, caplog: pytest.LogCaptureFixture) -> None:
+    bruit_node.client.publish("orders", "a")
+    with raising(bruit.Retry(after=timedelta(days=1), count=False)).running():
+        until(lambda: "after 2700 s instead of 86400 s" in caplog.text)
+    assert "--max-req-timeout" in caplog.text
+
+
+def test_a_drain_hurries_a_retry_that_does_not_count(bruit_node: Node) -> None:
+    attempts = []
+
+    @bruit.worker(QUEUE, max_attempts=1)
+    def handle(message: bruit.Message) -> None:
+        attempts.append(message.attempts)
+        if len(attempts) < 3:
+            raise bruit.Retry(after=1800, count=False)
+
+    bruit_node.client.publish("orders", "a")
+    bruit_node.drain(handle)
+    assert attempts == [1, 1, 1]
+
+
+def test_the_dead_letters_of_a_misspelt_queue_are_an_error(bruit_node: Node) -> None:
+    with pytest.raises(bruit.InvalidRequestError, match="ordres/biling"):
+        bruit_node.dead("ordres/biling")
+
+
 def test_a_dead_letter_keeps_the_causes(bruit_node: Node) -> None:
     cycle = KeyError("a")
     cycle.__cause__ = cycle

@@ -9,6 +9,7 @@ from ._errors import (
     PermissionDeniedError,
     QueueFullError,
     Reject,
+    StuckError,
     UnavailableError,
 )
 from ._failure import Retry
@@ -30,6 +31,7 @@ __all__ = [
     "Reject",
     "Retry",
     "Running",
+    "StuckError",
     "UnavailableError",
     "Worker",
     "run",

@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import socket
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 
 from . import _requests, _tracing
-from ._background import submit
-from ._credentials import File, Token, tls_context
+from ._calls import call, call_async
+from ._credentials import File, Tls, Token
 from ._declared import Declared, reported
 from ._errors import InvalidMessageError, InvalidRequestError
 from ._nodes import addresses_in_environment, nodes_at
-from ._requests import Duration, Outgoing, Policy, Request
+from ._requests import Duration, Key, Outgoing, Policy, Request
 from ._transport import Response, Transport
 
 
@@ -56,7 +55,7 @@ class BaseClient:
         self._zone = zone
         self._spread = spread
         self._token = Token(token, token_file)
-        self._tls = tls_context(ca_file, cert_file, key_file)
+        self._tls = Tls(ca_file, cert_file, key_file)
         self._name = name or f"{socket.gethostname()}-{os.getpid()}"
         self._timeout = _requests.seconds("timeout", timeout, least=0.001)
 
@@ -76,7 +75,7 @@ class Client(BaseClient):
         value: object,
         *,
         headers: Mapping[str, str] | None = None,
-        key: str | None = None,
+        key: Key | None = None,
         delay: Duration | None = None,
         at: datetime | None = None,
     ) -> str | None:
@@ -103,11 +102,7 @@ class Client(BaseClient):
         return reported(name, self._call(_requests.declare(name, policies)))
 
     def _call(self, request: Request) -> Response:
-        response = submit(self._transport().call(request))
-        try:
-            return response.result()
-        finally:
-            response.cancel()  # After Ctrl-C, the retries must not go on.
+        return call(self._transport(), request)
 
 
 class AsyncClient(BaseClient):
@@ -119,7 +114,7 @@ class AsyncClient(BaseClient):
         value: object,
         *,
         headers: Mapping[str, str] | None = None,
-        key: str | None = None,
+        key: Key | None = None,
         delay: Duration | None = None,
         at: datetime | None = None,
     ) -> str | None:
@@ -139,7 +134,7 @@ class AsyncClient(BaseClient):
         return reported(name, await self._call(_requests.declare(name, policies)))
 
     async def _call(self, request: Request) -> Response:
-        return await asyncio.wrap_future(submit(self._transport().call(request)))
+        return await call_async(self._transport(), request)
 
 
 def _listed(values: Iterable[object]) -> list[object]:

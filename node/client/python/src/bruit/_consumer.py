@@ -1,163 +1,230 @@
-"""A worker's loop: pull what can start, run it, and answer. This runs on the background thread."""
+"""A running worker. One thread pulls what can start. Another watches the time, and waits for no node or handler."""
 
 from __future__ import annotations
 
-import asyncio
-import logging
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+import os
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
 
 from . import _requests
 from ._declared import log_inherited, reported
-from ._errors import BruitError, Reject, UnavailableError
+from ._errors import BruitError, Reject, StuckError, UnavailableError
 from ._failure import Retry, describe, unwrapped
-from ._handlers import Tasks, Threads, conclude
-from ._leases import Leases
-from ._message import Message
+from ._handlers import Tasks, Threads
+from ._jobs import Interrupted, Jobs
+from ._leases import Lease, Leases
+from ._log import Log
+from ._options import Options
+from ._suspects import suspects
+from ._threads import Pool, fulfil, halt_if_forked, now, start
 from ._transport import Transport
-from ._wrapping import Around, Outcome
+from ._wrapping import Handler, Outcome, Wrapped, is_async
 
-log = logging.getLogger("bruit")
-
-# Seconds after a pull that has failed.
+# All in seconds. After a pull that has failed:
 PAUSE = 1.0
-
-
-@dataclass(frozen=True)
-class Options:
-    queue: str
-    concurrency: int
-    lease: float
-    timeout: float | None
-    stop_timeout: float
-    policies: Mapping[str, _requests.Policy]
-    around: Around | None
-    wait: float = 1.0
-    """How long a pull waits. A stop waits for it too: hanging up could cost messages on their way an attempt."""
-    observe: Callable[[Message, Outcome], None] | None = None
-    """Tells the test fixture how each job has ended."""
-
-
-class Interrupted(Exception):
-    """The outcome of a job that has outlasted `stop_timeout`."""
+# Between two looks at the time:
+SHORTEST_TICK = 0.005
+LONGEST_TICK = 0.25
+# For cancelled handlers to return, before the log says that they hold the worker up:
+CANCEL_GRACE = 0.5
+# Before a retry that names no time and uses no attempt:
+UNCOUNTED_DELAY = 1.0
 
 
 class Consumer:
-    def __init__(self, transport: Transport, options: Options, handlers: Threads | Tasks) -> None:
+    """Make it in the context, and on the event loop, that the jobs are to have."""
+
+    def __init__(self, transport: Transport, options: Options, handler: Handler) -> None:
         self._transport = transport
         self._options = options
-        self._handlers = handlers
-        self._leases = Leases(transport, options.queue, options.lease)
-        self._jobs: dict[asyncio.Future[Outcome], tuple[Message, asyncio.Task[None]]] = {}
-        self._stopping = asyncio.Event()
-        self._changed = asyncio.Event()
+        self._log = Log(options.queue)
+        self._leases = Leases(transport, options.queue, options.lease, self._log)
+        self._jobs = Jobs(options, self._conclude)
+        wrapped = Wrapped(options.queue, handler, options.around)
+        self._handlers = Tasks(wrapped, self._jobs) if is_async(handler) else Threads(wrapped, self._jobs)
+        self._nacks = Pool("bruit-nack")
+        self._suspects = suspects()
+        self._stopping = threading.Event()
+        self._wake = threading.Event()
+        self._has_started = False
 
     @property
     def is_busy(self) -> bool:
-        return bool(self._jobs)
+        return self._jobs.slots_taken > 0
 
-    async def run(self, on_start: Callable[[], None]) -> None:
-        """Work until `stop`. Only the start can fail, so that a wrong address, name or token shows at once."""
-        extending = asyncio.create_task(self._leases.keep_extending())
+    @property
+    def has_abandoned_tasks(self) -> bool:
+        return isinstance(self._handlers, Tasks) and bool(self._jobs.abandoned)
+
+    def run(self, on_start: Callable[[], None]) -> None:
+        """Work until `stop`. Requests fail it only at the start, so that a wrong address or token shows at once."""
+        pulling: Future[None] = Future()
+        pulling.add_done_callback(lambda _: self.stop())
+        self._suspects.neighbours.add(self._leases)
         try:
-            await self._start()
-            on_start()
-            while not self._stopping.is_set():
-                await self._step()
+            with self._leases:
+                start("bruit-pull", lambda: fulfil(pulling, lambda: self._keep_pulling(on_start)))
+                self._watch(pulling)
+            pulling.result()
+        except Exception as error:
+            if self._has_started:
+                # Inside a server, nobody would look until it stops.
+                self._log.error("the worker has ended", cause=error)
+            raise
         finally:
-            await asyncio.gather(*(task for _, task in self._jobs.values()), return_exceptions=True)
-            extending.cancel()
+            self._suspects.neighbours.discard(self._leases)
             self._handlers.close()
-            await self._leases.flush()
+            self._nacks.close()
+            self._log.close()
 
     def stop(self) -> None:
         self._stopping.set()
-        self._changed.set()
-        asyncio.get_running_loop().call_later(self._options.stop_timeout, self._interrupt)
+        self._jobs.stop()
+        self._wake.set()
 
-    async def _start(self) -> None:
-        queue, policies = self._options.queue, self._options.policies
+    def _watch(self, pulling: Future[None]) -> None:
+        pid, bound = os.getpid(), BoundWatch(self._jobs, self._options, self._log)
+        is_stuck = False
+        while not pulling.done() or self.is_busy:
+            self._wake.wait(min(max(self._jobs.time_to_deadline(), SHORTEST_TICK), LONGEST_TICK))
+            self._wake.clear()
+            halt_if_forked(pid)
+            for lease, why in self._jobs.take_overdue().items():
+                lease.message.lost.set()
+                self._handlers.cancel(lease)
+                self._conclude(lease, why)
+            if not self._stopping.is_set() and bound.look():
+                is_stuck = True
+                self.stop()
+
+        if is_stuck:
+            raise StuckError(f"{self._options.queue}: only handlers that have timed out are left: restart the process")
+
+    def _keep_pulling(self, on_start: Callable[[], None]) -> None:
         try:
-            # Declaring needs the permission `manage`, and a pull creates the channel too.
-            if policies:
-                response = await self._transport.send(_requests.declare(queue, policies), give_up=self._stopping)
-                if overridden := reported(queue, response).overridden:
-                    log.info("%s: an operator's policies apply instead: %s", queue, overridden)
-            await self._pull(wait=0)
-            named = {key.replace("_", "-") for key in policies}
-            log_inherited(queue, {key: it for key, it in (self._leases.defaults or {}).items() if key not in named})
+            self._start()
         except UnavailableError:
             if not self._stopping.is_set():
                 raise
+        self._has_started = True
+        on_start()
 
-    async def _step(self) -> None:
-        if len(self._jobs) >= self._options.concurrency:
-            self._changed.clear()
-            await self._changed.wait()
+        while room := self._jobs.wait_for_room():
+            try:
+                self._pull(room, self._options.wait)
+            except BruitError as error:
+                if not self._stopping.is_set():
+                    self._log.warning("cannot pull, and will try again: %s", error)
+                    self._stopping.wait(PAUSE)
+
+    def _start(self) -> None:
+        queue, policies, concurrency = self._options.queue, self._options.policies, self._options.concurrency
+        # Declaring needs the permission `manage`, and a pull creates the channel too.
+        if policies:
+            response = self._transport.send(_requests.declare(queue, policies), give_up=self._stopping)
+            if overridden := reported(queue, response).overridden:
+                self._log.info("an operator's policies apply instead: %s", overridden)
+
+        self._pull(concurrency, wait=0)
+        self._log.info("working at %s with a concurrency of %d", self._transport.nodes.current["other"], concurrency)
+        named = {key.replace("_", "-") for key in policies}
+        log_inherited(queue, {key: it for key, it in (self._leases.defaults or {}).items() if key not in named})
+
+    def _pull(self, room: int, wait: float) -> None:
+        leases = self._leases.pull(room, wait, self._stopping)
+        if leases and (self._stopping.is_set() or self._jobs.is_at_bound):
+            self._leases.nack(leases, unseen="true")
             return
 
-        try:
-            await self._pull(self._options.wait)
-        except BruitError as error:
-            if not self._stopping.is_set():
-                log.warning("%s: cannot pull, and will try again: %s", self._options.queue, error)
-                await asyncio.sleep(PAUSE)
+        if self._options.isolate and any(lease.was_unanswered for lease in leases):
+            leases = self._isolate(leases)
+        if leases:
+            self._jobs.add(leases)
+            self._handlers.start(leases)
 
-    async def _pull(self, wait: float) -> None:
-        messages = await self._leases.pull(self._options.concurrency - len(self._jobs), wait, self._stopping)
-        if messages and self._stopping.is_set():
-            await self._leases.nack(list(messages), unseen="true")
-            return
+    def _isolate(self, leases: list[Lease]) -> list[Lease]:
+        """Return those that may start, once a crash can cost nothing to other suspects or to finished jobs."""
+        suspected = [lease for lease in leases if lease.was_unanswered]
+        refused = [lease for lease in suspected if not self._suspects.admit(lease, self._options.concurrency)]
+        if refused:
+            self._leases.nack(refused, self._suspects.delay(), unseen="true")
+        if len(refused) < len(suspected):
+            for neighbour in self._suspects.neighbours.copy():
+                neighbour.confirm_acks()
+        return [lease for lease in leases if lease not in refused]
 
-        for receipt, message in messages.items():
-            job = asyncio.get_running_loop().create_future()
-            self._handlers.start(message, job)
-            self._jobs[job] = message, asyncio.create_task(self._supervise(receipt, message, job))
-
-    async def _supervise(self, receipt: str, message: Message, job: asyncio.Future[Outcome]) -> None:
-        timeout = self._options.timeout
-        timer = job.get_loop().call_later(timeout, self._time_out, job) if timeout else None
-        try:
-            outcome = await job
-            if self._options.observe:
-                self._options.observe(message, outcome)
-            await self._answer(receipt, message, outcome)
-        finally:
-            if timer:
-                timer.cancel()
-            del self._jobs[job]
-            self._changed.set()
-
-    async def _answer(self, receipt: str, message: Message, outcome: Outcome) -> None:
-        queue = self._options.queue
-        outcome = None if outcome is None else unwrapped(outcome)
+    def _conclude(self, lease: Lease, outcome: Outcome) -> None:
+        """This may run on the program's event loop, so it waits for no request."""
+        if self._options.observe:
+            self._options.observe(lease.message, outcome)
         if outcome is None:
-            self._leases.ack(receipt)
-        elif isinstance(outcome, Interrupted):
-            log.warning("%s: message %s has outlasted stop_timeout, and goes back", queue, message.id)
-            await self._leases.nack([receipt], unseen="true")
-        elif isinstance(outcome, Reject):
-            log.warning("%s: message %s is rejected: %s", queue, message.id, outcome)
-            await self._leases.nack([receipt], dead="true", backoff="true", error=describe(outcome))
-        elif isinstance(outcome, Retry):
-            log.info("%s: message %s is to be retried: %s", queue, message.id, describe(outcome))
-            how = {"backoff": "true"} if outcome.count else {"unseen": "true", "delay": "1s"}
-            if outcome.after is not None:
-                how["delay"] = _requests.duration(outcome.after)
-            await self._leases.nack([receipt], error=describe(outcome), **how)
+            self._leases.ack(lease)
+            self._release(lease)
         else:
-            log.error("%s: message %s has failed in attempt %d", queue, message.id, message.attempts, exc_info=outcome)
-            await self._leases.nack([receipt], backoff="true", error=describe(outcome))
+            self._nacks.submit(lambda: self._give_back(lease, outcome), then=lambda _: self._release(lease))
 
-    def _time_out(self, job: asyncio.Future[Outcome]) -> None:
-        self._abandon(job, TimeoutError(f"the job took longer than its timeout of {self._options.timeout:g} s"))
+    def _release(self, lease: Lease) -> None:
+        if lease.was_unanswered:
+            self._suspects.release(lease)
+        self._jobs.answered()
+        if self._stopping.is_set():
+            self._wake.set()
 
-    def _interrupt(self) -> None:
-        for job in self._jobs:
-            self._abandon(job, Interrupted())
+    def _give_back(self, lease: Lease, error: BaseException) -> None:
+        try:
+            self._nack(lease, unwrapped(error))
+        except Exception as failure:
+            # An exception is the program's code too, and its `__str__` can raise.
+            self._log.error("message %s has failed with an error that cannot be read", lease.message.id, cause=failure)
+            self._leases.nack([lease], backoff="true", error=type(error).__name__)
 
-    def _abandon(self, job: asyncio.Future[Outcome], why: Exception) -> None:
-        message, _ = self._jobs[job]
-        message.lost.set()
-        conclude(job, why)
-        self._handlers.cancel(job)
+    def _nack(self, lease: Lease, error: BaseException) -> None:
+        message, text = lease.message, describe(error)
+        if isinstance(error, Interrupted):
+            self._log.warning("message %s %s, and goes back", message.id, error)
+            self._leases.nack([lease], unseen="true")
+        elif isinstance(error, Reject):
+            self._log.warning("message %s is rejected: %s", message.id, text)
+            self._leases.nack([lease], dead="true", backoff="true", error=text)
+        elif isinstance(error, Retry):
+            self._log.info("message %s is to be retried: %s", message.id, text)
+            if error.count:
+                self._leases.nack([lease], error.after, backoff="true", error=text)
+            else:
+                delay = UNCOUNTED_DELAY if error.after is None else error.after
+                self._leases.nack([lease], min(delay, self._options.longest_uncounted_delay), unseen="true", error=text)
+        else:
+            self._log.error("message %s has failed in attempt %d", message.id, message.attempts, cause=error)
+            self._leases.nack([lease], backoff="true", error=text)
+
+
+class BoundWatch:
+    """Tells the log when abandoned handlers hold a worker up, and when that is over."""
+
+    FREE = "enough handlers have returned, so the worker pulls again"
+    PAUSED = "max_abandoned handlers have timed out and still run, so the worker pulls nothing until one returns"
+    STUCK = f"{PAUSED}. It has no other jobs left; exit_when_stuck can end it"
+
+    def __init__(self, jobs: Jobs, options: Options, log: Log) -> None:
+        self._jobs = jobs
+        self._patience = options.exit_when_stuck
+        self._log = log
+        self._state = self._told = self.FREE
+        self._since = now()
+
+    def look(self) -> bool:
+        """Return whether the worker should give up."""
+        state = self.FREE
+        if self._jobs.is_at_bound:
+            state = self.PAUSED if self._jobs.slots_taken else self.STUCK
+        if state != self._state:
+            self._state, self._since = state, now()
+
+        lasted = now() - self._since
+        if lasted < CANCEL_GRACE:
+            return False
+        if state != self._told:
+            self._told = state
+            self._log.warning(state)
+        return state == self.STUCK and self._patience is not None and lasted >= self._patience

@@ -25,5 +25,9 @@ class InvalidMessageError(BruitError):
     """A value cannot be published, or a body cannot be parsed."""
 
 
+class StuckError(BruitError):
+    """A worker has had only abandoned handlers for as long as its `exit_when_stuck`."""
+
+
 class Reject(Exception):
     """Raise `Reject("why")` in a handler to make its message a dead letter at once."""

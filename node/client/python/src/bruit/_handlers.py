@@ -1,80 +1,77 @@
-"""Runs a handler away from the background thread: a plain one on threads, an async one on the program's event loop."""
+"""Where handlers run: a plain one on threads, an async one on the program's event loop.
+
+Each job gets its own copy of the context in which the worker was started.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import threading
+import contextvars
+from collections.abc import Sequence
 from contextlib import suppress
-from queue import SimpleQueue
+from functools import partial
 
-from ._message import Message
+from ._jobs import Jobs
+from ._leases import Lease
+from ._threads import Pool
 from ._wrapping import Outcome, Wrapped
 
 
-def conclude(job: asyncio.Future[Outcome], outcome: Outcome) -> None:
-    """The first outcome counts: a handler may return long after its time is up."""
-    if not job.done():
-        job.set_result(outcome)
-
-
 class Threads:
-    """Unlike in `ThreadPoolExecutor`, a thread that hangs takes no other's place and does not hold up the exit."""
-
-    def __init__(self, queue: str, handler: Wrapped) -> None:
-        self._queue = queue
+    def __init__(self, handler: Wrapped, jobs: Jobs) -> None:
         self._handler = handler
-        self._inbox: SimpleQueue[tuple[Message, asyncio.Future[Outcome]] | None] = SimpleQueue()
-        self._count = 0
-        self._busy = 0
+        self._jobs = jobs
+        self._context = contextvars.copy_context()
+        self._pool = Pool(f"bruit-{handler.queue}")
 
-    def start(self, message: Message, job: asyncio.Future[Outcome]) -> None:
-        if self._busy == self._count:
-            threading.Thread(target=self._serve, name=f"bruit-{self._queue}", daemon=True).start()
-            self._count += 1
-        self._busy += 1
-        self._inbox.put((message, job))
+    def start(self, leases: Sequence[Lease]) -> None:
+        for lease in leases:
+            self._pool.submit(partial(self._handle, lease), then=partial(self._jobs.returned, lease))
 
-    def cancel(self, job: asyncio.Future[Outcome]) -> None:
+    def cancel(self, lease: Lease) -> None:
         """Python cannot stop a thread."""
 
     def close(self) -> None:
-        for _ in range(self._count):
-            self._inbox.put(None)
+        self._pool.close()
 
-    def _serve(self) -> None:
-        while work := self._inbox.get():
-            message, job = work
-            job.get_loop().call_soon_threadsafe(self._returned, job, self._handler.call(message))
-
-    def _returned(self, job: asyncio.Future[Outcome], outcome: Outcome) -> None:
-        self._busy -= 1
-        conclude(job, outcome)
+    def _handle(self, lease: Lease) -> Outcome:
+        return self._context.copy().run(self._handler.call, lease.message) if self._jobs.begin(lease) else None
 
 
 class Tasks:
     """A task for each job. The private methods run on the program's loop."""
 
-    def __init__(self, queue: str, handler: Wrapped, loop: asyncio.AbstractEventLoop) -> None:
-        self._queue = queue
+    def __init__(self, handler: Wrapped, jobs: Jobs) -> None:
         self._handler = handler
-        self._loop = loop
-        self._tasks: dict[asyncio.Future[Outcome], asyncio.Task[Outcome]] = {}
+        self._jobs = jobs
+        self._context = contextvars.copy_context()
+        self._loop = asyncio.get_running_loop()
+        self._tasks: dict[Lease, asyncio.Task[None]] = {}
 
-    def start(self, message: Message, job: asyncio.Future[Outcome]) -> None:
-        self._loop.call_soon_threadsafe(self._spawn, message, job)
+    def start(self, leases: Sequence[Lease]) -> None:
+        self._loop.call_soon_threadsafe(self._spawn, leases, context=self._context)
 
-    def cancel(self, job: asyncio.Future[Outcome]) -> None:
+    def cancel(self, lease: Lease) -> None:
         with suppress(RuntimeError):  # The loop is closed, and its tasks are gone.
-            self._loop.call_soon_threadsafe(lambda: job in self._tasks and self._tasks[job].cancel())
+            self._loop.call_soon_threadsafe(lambda: lease in self._tasks and self._tasks[lease].cancel())
 
     def close(self) -> None:
         """The loop is the program's, and stays."""
 
-    def _spawn(self, message: Message, job: asyncio.Future[Outcome]) -> None:
-        self._tasks[job] = self._loop.create_task(self._handler.call_async(message))
-        self._tasks[job].add_done_callback(lambda _: self._returned(job))
+    def _spawn(self, leases: Sequence[Lease]) -> None:
+        """One in each turn of the loop, so that a job that has begun does not wait for a whole batch that blocks."""
+        lease, *later = leases
+        self._tasks[lease] = self._loop.create_task(self._handle(lease))
+        self._tasks[lease].add_done_callback(lambda _: self._forget(lease))
+        if later:
+            self._loop.call_soon(self._spawn, later)
 
-    def _returned(self, job: asyncio.Future[Outcome]) -> None:
-        task = self._tasks.pop(job)
-        outcome = asyncio.CancelledError() if task.cancelled() else task.result()
-        job.get_loop().call_soon_threadsafe(conclude, job, outcome)
+    async def _handle(self, lease: Lease) -> None:
+        outcome = await self._handler.call_async(lease.message) if self._jobs.begin(lease) else None
+        # Not in a callback, before which the next job might block the loop.
+        self._jobs.returned(lease, outcome)
+
+    def _forget(self, lease: Lease) -> None:
+        # A task that is cancelled before its first step runs none of its code.
+        if self._tasks.pop(lease).cancelled():
+            self._jobs.returned(lease, asyncio.CancelledError())

@@ -2,124 +2,175 @@
 
 from __future__ import annotations
 
-import asyncio
-import logging
-import time
+import threading
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 
-from ._errors import BruitError
+from ._errors import BruitError, InvalidRequestError
+from ._log import Log
 from ._message import Message, parse_message
 from ._requests import BATCH_MAX, Request, batches, duration, names
+from ._threads import now, spawn, start
 from ._transport import Transport
-
-log = logging.getLogger("bruit")
 
 # For so many seconds an ack waits for a pull to ride on. Then it gets a request of its own.
 ACK_LINGER = 0.005
 
 
-@dataclass
+@dataclass(eq=False)
 class Lease:
+    receipt: str
     message: Message
     ends: float
+    was_unanswered: bool
+    """Whether the delivery before this one has ended without an ack or a nack."""
 
 
 class Leases:
-    def __init__(self, transport: Transport, queue: str, length: float) -> None:
+    def __init__(self, transport: Transport, queue: str, length: float, log: Log) -> None:
         self._transport = transport
-        self._queue = queue
         self._names = names(queue)
         self._length = length
-        self._held: dict[str, Lease] = {}
+        self._log = log
         # The declared defaults of the channel, which the first pull brings.
         self.defaults: dict[str, str] | None = None
-        self._acks: list[str] = []
-        self._linger: asyncio.TimerHandle | None = None
-        self._sending: set[asyncio.Task[None]] = set()
+        self._has_acks = threading.Event()
+        self._closed = threading.Event()
 
-    async def pull(self, room: int, wait: float, give_up: asyncio.Event) -> dict[str, Message]:
-        """Take messages, and return them by their receipts."""
+        # It guards what follows, and is never held during a request.
+        self._lock = threading.Lock()
+        self._held: dict[str, Lease] = {}
+        self._unsent_acks: list[str] = []
+        self._unconfirmed_acks: set[str] = set()
+
+    def __enter__(self) -> None:
+        start("bruit-extend", self._keep_extending)
+        start("bruit-ack", self._keep_acking)
+
+    def __exit__(self, *_: object) -> None:
+        self._closed.set()
+        self._has_acks.set()
+        self.confirm_acks()
+
+    def pull(self, room: int, wait: float, give_up: threading.Event) -> list[Lease]:
         query = {**self._names, "n": str(min(room, BATCH_MAX)), "wait": duration(wait), "lease": duration(self._length)}
-        acks, self._acks = self._acks[:BATCH_MAX], self._acks[BATCH_MAX:]
-        self._send_acks()
-        if acks:
+        if acks := self._take_acks():
             query["ack"] = ",".join(acks)
 
         request = Request("/pull", query, wait=wait)
         if self.defaults is None:
             request.headers = {"Bruit-Defaults": "true"}
         try:
-            response = await self._transport.send(request, give_up=give_up)
+            response = self._transport.send(request, give_up=give_up)
         except BruitError:
-            self._acks += acks
-            self._send_acks()
+            with self._lock:
+                self._unsent_acks += acks
+            self._has_acks.set()
             raise
 
         if self.defaults is None:
             self.defaults = response.get("defaults", {})
-        messages = {fields["receipt"]: parse_message(fields) for fields in response["messages"]}
-        ends = time.monotonic() + self._length
-        self._held.update((receipt, Lease(message, ends)) for receipt, message in messages.items())
-        return messages
+        ends = now() + self._length
+        leases = [Lease(it["receipt"], parse_message(it), ends, "unanswered" in it) for it in response["messages"]]
+        with self._lock:
+            self._unconfirmed_acks.difference_update(acks)
+            self._held.update((lease.receipt, lease) for lease in leases)
+        return leases
 
-    def ack(self, receipt: str) -> None:
-        self._held.pop(receipt, None)
-        self._acks.append(receipt)
-        self._linger = self._linger or asyncio.get_running_loop().call_later(ACK_LINGER, self._send_acks)
+    def ack(self, lease: Lease) -> None:
+        """This does not wait."""
+        with self._lock:
+            self._held.pop(lease.receipt, None)
+            self._unsent_acks.append(lease.receipt)
+            self._unconfirmed_acks.add(lease.receipt)
+        if not self._has_acks.is_set():
+            self._has_acks.set()
 
-    async def nack(self, receipts: Sequence[str], **how: str) -> None:
-        for receipt in receipts:
-            self._held.pop(receipt, None)
-        await self._answer("/nack", receipts, **how)
-
-    async def flush(self) -> None:
-        """Wait until a node has confirmed all acks."""
-        self._send_acks()
-        await asyncio.gather(*self._sending)
-
-    async def keep_extending(self) -> None:
-        """Three times in a lease, so that one round may fail."""
-        interval = self._length / 3
-        while True:
-            extensions = [self._extend(receipts, interval) for receipts in batches(list(self._held))]
-            await asyncio.gather(asyncio.sleep(interval), *extensions)
-            # These are still extended: a node that restarts keeps leases beyond their end.
-            for lease in self._held.values():
-                if lease.ends < time.monotonic():
-                    self._lose(lease.message)
-
-    async def _extend(self, receipts: Sequence[str], timeout: float) -> None:
-        ends = time.monotonic() + self._length
-        query = {**self._names, "receipt": ",".join(receipts), "lease": duration(self._length)}
-        try:
-            response = await self._transport.send(Request("/extend", query), timeout=timeout)
-        except BruitError as error:
-            log.warning("%s: cannot extend leases: %s", self._queue, error)
-            return
-
-        for receipt in self._held.keys() & receipts:
-            if receipt in response["expired"]:
-                self._lose(self._held.pop(receipt).message)
-            else:
-                self._held[receipt].ends = ends
-
-    def _lose(self, message: Message) -> None:
-        if not message.lost.is_set():
-            log.warning("%s: the lease of message %s is lost, so it may be delivered again", self._queue, message.id)
-            message.lost.set()
-
-    def _send_acks(self) -> None:
-        if self._linger:
-            self._linger.cancel()
-        acks, self._acks, self._linger = self._acks, [], None
+    def confirm_acks(self) -> None:
+        """Wait until a node has all acks. Those on their way are repeated, since a pull confirms only at its end."""
+        with self._lock:
+            acks, self._unsent_acks = list(self._unconfirmed_acks), []
         for receipts in batches(acks):
-            task = asyncio.create_task(self._answer("/ack", receipts))
-            self._sending.add(task)
-            task.add_done_callback(self._sending.discard)
+            self._send_acks(receipts)
 
-    async def _answer(self, path: str, receipts: Sequence[str], **how: str) -> None:
+    def nack(self, leases: Sequence[Lease], delay: float | None = None, **how: str) -> None:
+        receipts = [lease.receipt for lease in leases]
+        with self._lock:
+            for receipt in receipts:
+                self._held.pop(receipt, None)
         try:
-            await self._transport.send(Request(path, {**self._names, "receipt": ",".join(receipts), **how}))
+            if delay is None:
+                self._transport.send(self._request("/nack", receipts, **how))
+            else:
+                self._nack_for(delay, receipts, how)
         except BruitError as error:
-            log.warning("%s: %d messages may be delivered again: %s", self._queue, len(receipts), error)
+            self._log.warning("%d messages may be delivered again: %s", len(receipts), error)
+
+    def _nack_for(self, wanted: float, receipts: Sequence[str], how: dict[str, str]) -> None:
+        """Halve a delay until the node allows it. Without a nack, the message would be back when its lease ends."""
+        delay, refusal = wanted, None
+        while True:
+            try:
+                self._transport.send(self._request("/nack", receipts, delay=duration(delay), **how))
+                break
+            except InvalidRequestError as error:
+                if "delay" not in str(error) or delay < 0.001:
+                    raise
+                delay, refusal = delay / 2, refusal or error
+        if refusal:
+            self._log.error("a message comes again after %g s instead of %g s: %s", delay, wanted, refusal)
+
+    def _keep_acking(self) -> None:
+        while self._has_acks.wait() and not self._closed.wait(ACK_LINGER):
+            self._has_acks.clear()
+            while acks := self._take_acks():
+                self._send_acks(acks)
+            if self._closed.is_set():
+                return  # Its wake-up may have been cleared.
+
+    def _take_acks(self) -> list[str]:
+        with self._lock:
+            acks, self._unsent_acks = self._unsent_acks[:BATCH_MAX], self._unsent_acks[BATCH_MAX:]
+        return acks
+
+    def _send_acks(self, receipts: Sequence[str]) -> None:
+        try:
+            self._transport.send(self._request("/ack", receipts))
+        except BruitError as error:
+            self._log.warning("%d messages may be delivered again: %s", len(receipts), error)
+        with self._lock:
+            self._unconfirmed_acks.difference_update(receipts)
+
+    def _keep_extending(self) -> None:
+        """Three times in a lease, so that one round may fail."""
+        interval, began = self._length / 3, now()
+        while not self._closed.wait(max(began + interval - now(), 0)):
+            began = now()
+            with self._lock:
+                held = list(self._held)
+                # These are still extended: a node that restarts keeps leases beyond their end.
+                overdue = [lease for lease in self._held.values() if lease.ends < began]
+            self._lose(overdue)
+            for extension in [spawn(partial(self._extend, receipts, interval)) for receipts in batches(held)]:
+                if error := extension.exception():
+                    self._log.warning("cannot extend leases: %s", error)
+
+    def _extend(self, receipts: Sequence[str], timeout: float) -> None:
+        ends = now() + self._length
+        request = self._request("/extend", receipts, lease=duration(self._length))
+        response = self._transport.send(request, timeout=timeout)
+        with self._lock:
+            expired = [self._held.pop(receipt) for receipt in self._held.keys() & response["expired"]]
+            for receipt in self._held.keys() & receipts:
+                self._held[receipt].ends = ends
+        self._lose(expired)
+
+    def _lose(self, leases: Sequence[Lease]) -> None:
+        for lease in leases:
+            if not lease.message.lost.is_set():
+                self._log.warning("the lease of message %s is lost, so it may be delivered again", lease.message.id)
+                lease.message.lost.set()
+
+    def _request(self, path: str, receipts: Sequence[str], **how: str) -> Request:
+        return Request(path, {**self._names, "receipt": ",".join(receipts), **how})

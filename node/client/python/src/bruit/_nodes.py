@@ -7,7 +7,6 @@ first publish comes behind the others.
 
 from __future__ import annotations
 
-import asyncio
 import functools
 import os
 import random
@@ -39,6 +38,11 @@ class Address:
     """Of a discovered node. From this host, its address may lead to another mesh, which then refuses."""
 
     @property
+    def authority(self) -> str:
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        return host if (self.scheme, self.port) in (("http", 80), ("https", 443)) else f"{host}:{self.port}"
+
+    @property
     def url(self) -> str:
         host = f"[{self.host}]" if ":" in self.host else self.host
         return f"{self.scheme}://{host}:{self.port}"
@@ -60,7 +64,10 @@ def parse_address(text: str) -> Address:
 
 
 class Nodes:
-    """The seeds, which the program has named, and the nodes that those have named."""
+    """The seeds, which the program has named, and the nodes that those have named.
+
+    Any thread may read it. Those that change it take turns, and never leave a list half sorted.
+    """
 
     def __init__(self, seeds: Sequence[Address], discovers: bool, zone: str | None, spread: bool | None) -> None:
         self.seeds = list(dict.fromkeys(seeds))
@@ -75,7 +82,7 @@ class Nodes:
         self.has_published = False
         self.refresh_at = 0.0
         self.refresh_pause = 1.0
-        self.tasks: dict[str, asyncio.Task[None]] = {}
+        self.has_chosen = False
         self._entrances: dict[Address, dict[str, Any]] = {}
         # By id: whether it was drawn after the first publish, and its number.
         self._lots: dict[str, tuple[bool, float]] = {}
@@ -97,8 +104,12 @@ class Nodes:
         if traffic == "publish":
             # Publishes have to move anyway, so nodes that have joined since get their share.
             self._lots = {node_id: (False, number) for node_id, (_, number) in self._lots.items()}
-            self.all.sort(key=self._rank)
+            self.all = sorted(self.all, key=self._rank)
         self.current[traffic] = self.all[(self.all.index(failed) + 1) % len(self.all)]
+
+    def move_to(self, traffic: Traffic, node: Address) -> None:
+        if node in self.all:
+            self.current[traffic] = node
 
     def learn(self, teller: Address, response: dict[str, Any]) -> None:
         """Take in the response of `/mesh/entrances`."""
@@ -141,7 +152,7 @@ class Nodes:
         for node_id in filter(None, ids):
             # The first is for the seed, which has had any publishes so far. A program may have seeded `random`.
             self._lots.setdefault(node_id, (self.has_published and bool(self._lots), random.SystemRandom().random()))
-        self.all.sort(key=self._rank)
+        self.all = sorted(self.all, key=self._rank)
 
     def _rank(self, node: Address) -> tuple[bool, int, bool, float]:
         entrance = self._entrances.get(node, {})

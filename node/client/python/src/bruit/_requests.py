@@ -16,6 +16,7 @@ from ._errors import InvalidMessageError, InvalidRequestError
 from ._message import KEY_HEADER
 
 Duration = float | timedelta
+Key = str | uuid.UUID
 Policy = str | int | timedelta | None
 
 # The most messages in a pull, and receipts in a request.
@@ -42,7 +43,7 @@ class Outgoing:
     value: object
     _: KW_ONLY
     headers: Mapping[str, str] | None = None
-    key: str | None = None
+    key: Key | None = None
     delay: Duration | None = None
     at: datetime | None = None
 
@@ -122,7 +123,9 @@ def _content(message: Outgoing) -> tuple[bytes, dict[str, str]]:
 
     given = dict(message.headers or {})
     if message.key is not None:
-        given[KEY_HEADER] = message.key
+        if not isinstance(message.key, Key):
+            raise InvalidMessageError(f"key={message.key!r} is invalid: pass a str or a UUID")
+        given[KEY_HEADER] = message.key if isinstance(message.key, str) else str(message.key)
     for name, value in given.items():
         if not (isinstance(name, str) and HEADER_NAME.fullmatch(name.lower()) and isinstance(value, str)):
             raise InvalidMessageError(f"the header {name!r} is invalid: pass a name that HTTP allows, and a str")

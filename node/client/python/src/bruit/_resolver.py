@@ -2,42 +2,43 @@
 
 from __future__ import annotations
 
-import asyncio
+import ipaddress
 import socket
-import time
+from contextlib import suppress
 from typing import Any
 
-import aiohttp
+from ._threads import is_done_within, now, single_flight
 
 # In seconds. A lookup that takes longer counts as slow.
 PROMPT = 0.25
 
-Question = tuple[str, int, socket.AddressFamily]
+# A socket's family and address.
+Target = tuple[int, Any]
+
+_known: dict[tuple[str, int], list[Target]] = {}
 
 
-class Resolver(aiohttp.ThreadedResolver):
-    def __init__(self) -> None:
-        super().__init__()
-        self._lookups: dict[Question, asyncio.Task[OSError | None]] = {}
-        self._addresses: dict[Question, list[Any]] = {}
+def resolve(host: str, port: int, timeout: float) -> list[Target]:
+    with suppress(ValueError):
+        return [(socket.AF_INET, (str(ipaddress.IPv4Address(host)), port))]
 
-    async def resolve(self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_INET) -> list[Any]:
-        question = (host, port, family)
-        lookup = self._lookups[question] = self._lookups.get(question) or asyncio.create_task(self._look_up(question))
-        await asyncio.wait([lookup], timeout=PROMPT if question in self._addresses else None)
-        if question not in self._addresses and (error := await lookup):
-            raise error
-        return self._addresses[question]
+    lookup = single_flight().start((host, port), lambda: _look_up(host, port))
+    is_done = is_done_within(lookup, min(PROMPT, timeout) if (host, port) in _known else timeout)
+    if targets := _known.get((host, port)):
+        return targets
+    if not is_done:
+        raise OSError(f"DNS has not resolved the name within {timeout:.1f} s")
+    return lookup.result()
 
-    async def _look_up(self, question: Question) -> OSError | None:
-        began = time.monotonic()
-        try:
-            self._addresses[question] = await super().resolve(*question)
-        except OSError as error:
-            # A prompt error says that the name is gone. A late one only says that the servers are.
-            if time.monotonic() - began < PROMPT:
-                self._addresses.pop(question, None)
-            return error
-        finally:
-            del self._lookups[question]
-        return None
+
+def _look_up(host: str, port: int) -> list[Target]:
+    began = now()
+    try:
+        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    except OSError:
+        # A prompt error says that the name is gone. A late one only says that the servers are.
+        if now() - began < PROMPT:
+            _known.pop((host, port), None)
+        raise
+    _known[host, port] = [(family, address) for family, _, _, _, address in found]
+    return _known[host, port]

@@ -3,26 +3,32 @@
 from __future__ import annotations
 
 import asyncio
-import logging
-import signal
+import os
+import sys
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from concurrent import futures
-from contextlib import contextmanager
+from contextlib import suppress
 from typing import Any, Generic, TypeVar
 
-from ._background import background, submit
 from ._client import AsyncClient, Client
-from ._consumer import Consumer, Options
+from ._consumer import Consumer
 from ._errors import InvalidRequestError
-from ._handlers import Tasks, Threads
 from ._message import Message
+from ._options import Options
 from ._requests import Duration, Policy, queue_names, seconds
-from ._wrapping import Around, Handler, Wrapped, is_async
+from ._signals import Signals
+from ._threads import fulfil, start
+from ._wrapping import Around, Handler, is_async
 
 R = TypeVar("R")
 
-log = logging.getLogger("bruit")
+# The least default of `max_abandoned`.
+ABANDONED_MIN = 8
+# Seconds that `run()` waits for an event loop with abandoned handlers, after its workers have ended.
+LOOP_GRACE = 3.0
+# Python handles a signal that has hit another thread only when the main one wakes.
+SIGNAL_POLL = 0.25
 
 
 class Worker(Generic[R]):
@@ -54,6 +60,9 @@ def worker(
     timeout: Duration | None = None,
     stop_timeout: Duration = 25,
     around: Around | None = None,
+    isolate: bool = True,
+    max_abandoned: int | None = None,
+    exit_when_stuck: Duration | None = None,
     **policies: Policy,
 ) -> Callable[[Callable[[Message], R]], Worker[R]]:
     """Make a worker of a function, plain or async. A message is finished when it returns, and retried if it raises.
@@ -66,11 +75,15 @@ def worker(
         timeout: How long a job may take before it counts as failed.
         stop_timeout: How long a stop waits for running jobs.
         around: Takes the message, and returns a context manager in which the handler runs.
+        isolate: Whether the messages of a worker that has died are tried apart from each other.
+        max_abandoned: Pull nothing while so many handlers run beyond `timeout`. By default `concurrency`, at least 8.
+        exit_when_stuck: End with `StuckError` after so long at that bound without another job.
         policies: Declared at the start, such as `max_attempts=3` or `backoff="1s 10m"`. `None` removes one.
     """
     queue_names(queue)
-    if not isinstance(concurrency, int) or concurrency < 1:
-        raise InvalidRequestError(f"concurrency={concurrency!r} is invalid: pass a whole number, at least 1")
+    _check_count("concurrency", concurrency)
+    if max_abandoned is not None:
+        _check_count("max_abandoned", max_abandoned)
     if around is not None and not callable(around):
         raise InvalidRequestError(f"around={around!r} is invalid: pass a function that returns a context manager")
 
@@ -82,8 +95,16 @@ def worker(
         stop_timeout=seconds("stop_timeout", stop_timeout),
         policies=policies,
         around=around,
+        isolate=isolate,
+        max_abandoned=max_abandoned or max(concurrency, ABANDONED_MIN),
+        exit_when_stuck=None if exit_when_stuck is None else seconds("exit_when_stuck", exit_when_stuck),
     )
     return lambda handler: Worker(handler, options, client or Client())
+
+
+def _check_count(option: str, count: int) -> None:
+    if not isinstance(count, int) or count < 1:
+        raise InvalidRequestError(f"{option}={count!r} is invalid: pass a whole number, at least 1")
 
 
 class Running:
@@ -121,36 +142,38 @@ class Running:
         await asyncio.shield(asyncio.wrap_future(self._ended))
 
     def _start(self) -> futures.Future[None]:
-        queue, handler = self._options.queue, self._handler
-        wrapped = Wrapped(queue, handler, self._options.around)
-        handlers = Tasks(queue, wrapped, asyncio.get_running_loop()) if is_async(handler) else Threads(queue, wrapped)
-        self._consumer = Consumer(self._client._transport(), self._options, handlers)
+        self._consumer = Consumer(self._client._transport(), self._options, self._handler)
+        self._ended: futures.Future[None] = futures.Future()
         started: futures.Future[None] = futures.Future()
         started.set_running_or_notify_cancel()  # A caller that is cancelled must not cancel it.
 
-        async def consume() -> None:
+        def consume() -> None:
             try:
-                await self._consumer.run(on_start=lambda: started.set_result(None))
+                self._consumer.run(on_start=lambda: started.set_result(None))
             except Exception as error:
-                if started.done():
-                    # As when no thread can be started. Inside a server, nobody would look until it stops.
-                    log.exception("%s: the worker has ended", queue)
-                else:
+                if not started.done():
                     started.set_exception(error)
                 raise
 
-        self._ended = submit(consume())
+        start("bruit-worker", lambda: fulfil(self._ended, consume))
         return started
 
     def _stop(self) -> None:
-        background().loop.call_soon_threadsafe(self._consumer.stop)
+        self._consumer.stop()
 
 
 def run(first: Worker[Any], *others: Worker[Any]) -> None:
     """Run workers until SIGTERM or SIGINT, and then finish their running jobs. A second signal ends the process."""
     if threading.current_thread() is not threading.main_thread() or is_in_event_loop():
         raise InvalidRequestError("run() needs the main thread to itself: use `with` or `async with worker.running()`")
-    asyncio.run(_run_all([each.running() for each in (first, *others)]))
+    workers = (first, *others)
+    group = _Group(workers)
+    with Signals(group.stop):
+        # No event loop without need: under gevent, it would count as running in every job.
+        if any(is_async(each.handler) for each in workers):
+            group.run_with_loop()
+        else:
+            group.run()
 
 
 def is_in_event_loop() -> bool:
@@ -161,42 +184,73 @@ def is_in_event_loop() -> bool:
     return True
 
 
-async def _run_all(runs: Sequence[Running]) -> None:
-    stopped: futures.Future[None] = futures.Future()
-    ends = []
-    with _on_signal(lambda: stopped.set_result(None)):
+class _Group:
+    """The workers of one `run()`. When one ends, all stop."""
+
+    def __init__(self, workers: Sequence[Worker[Any]]) -> None:
+        self._workers = workers
+        self._runs: list[Running] = []
+        self._is_stopping = False
+        self._loop_has_ended = threading.Event()
+
+    def run(self) -> None:
         try:
-            for each in runs:
-                each._start()
-                ends.append(asyncio.wrap_future(each._ended))
-            # Straight from the signal, since a handler may be blocking this loop.
-            stopped.add_done_callback(lambda _: _stop_all(runs))
-            await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+            self._start()
+            self._wait()
         finally:
-            _stop_all(runs[: len(ends)])
-            await asyncio.gather(*ends, return_exceptions=True)
+            self.stop()
+            self._wait()
+        self._raise_failure()
 
-    for end in ends:
-        end.result()
+    def run_with_loop(self) -> None:
+        async def main() -> None:
+            try:
+                self._start()
+                start("bruit-exit", self._exit_if_loop_hangs)
+                await self._wait_async()
+            finally:
+                self.stop()
+                await self._wait_async()
 
+        try:
+            asyncio.run(main())
+        finally:
+            self._loop_has_ended.set()
+        self._raise_failure()
 
-def _stop_all(runs: Sequence[Running]) -> None:
-    for each in runs:
-        each._stop()
+    def stop(self) -> None:
+        self._is_stopping = True
+        for each in self._runs:
+            each._stop()
 
+    def _start(self) -> None:
+        for each in self._workers:
+            running = each.running()
+            running._start()
+            self._runs.append(running)
+            running._ended.add_done_callback(lambda _: self.stop())
+        if self._is_stopping:
+            self.stop()
 
-@contextmanager
-def _on_signal(action: Callable[[], None]) -> Iterator[None]:
-    numbers = (signal.SIGTERM, signal.SIGINT)
+    def _wait(self) -> None:
+        while futures.wait([each._ended for each in self._runs], SIGNAL_POLL).not_done:
+            pass
 
-    def handle(*_: object) -> None:
-        for number in numbers:
-            signal.signal(number, signal.SIG_DFL)
-        action()
+    async def _wait_async(self) -> None:
+        ends = asyncio.gather(*(asyncio.wrap_future(each._ended) for each in self._runs), return_exceptions=True)
+        while not ends.done():
+            await asyncio.wait([ends], timeout=SIGNAL_POLL)
 
-    previous = {number: signal.signal(number, handle) for number in numbers}
-    try:
-        yield
-    finally:
-        for number, handler in previous.items():
-            signal.signal(number, handler)
+    def _raise_failure(self) -> None:
+        for each in self._runs:
+            each._ended.result()
+
+    def _exit_if_loop_hangs(self) -> None:
+        """A handler that blocks the loop, or ignores its cancellation, would never let `run()` return."""
+        self._wait()
+        if self._loop_has_ended.wait(LOOP_GRACE) or not any(each._consumer.has_abandoned_tasks for each in self._runs):
+            return
+        with suppress(OSError, ValueError):
+            print("bruit: exiting, since handlers that have timed out hold the event loop", file=sys.stderr, flush=True)
+            sys.stdout.flush()
+        os._exit(1)

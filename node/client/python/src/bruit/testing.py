@@ -65,6 +65,8 @@ class Node:
         """The first 1,000 dead letters of `TOPIC/CHANNEL`, each with its `error`."""
         query = queue_names(f"{queue}.dead")
         if not _channels(self.client._call(_stats(query))):
+            if not _channels(self.client._call(_stats(names(queue)))):
+                raise InvalidRequestError(f"there is no queue {queue}: check the name, or run its worker first")
             return []
         response = self.client._call(Request("/messages", {**query, "n": "1000"}, method="GET"))
         return [parse_message(fields) for fields in response["messages"]]
@@ -107,7 +109,13 @@ class _Drain:
         self._client = client
         self._handler = worker.handler
         self._ended: list[tuple[Message, Outcome]] = []
-        self._options = replace(worker._options, wait=POLL, stop_timeout=0, observe=lambda *it: self._ended.append(it))
+        self._options = replace(
+            worker._options,
+            wait=POLL,
+            stop_timeout=0,
+            observe=lambda *it: self._ended.append(it),
+            longest_uncounted_delay=POLL,
+        )
         self._names = names(self._options.queue)
         self._deadline = time.monotonic() + timeout
 

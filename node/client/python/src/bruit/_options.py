@@ -1,0 +1,31 @@
+"""A worker's options, once they are checked."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+
+from ._message import Message
+from ._requests import Policy
+from ._wrapping import Around, Outcome
+
+
+@dataclass(frozen=True)
+class Options:
+    queue: str
+    concurrency: int
+    lease: float
+    timeout: float | None
+    stop_timeout: float
+    policies: Mapping[str, Policy]
+    around: Around | None
+    isolate: bool
+    max_abandoned: int
+    exit_when_stuck: float | None
+    wait: float = 1.0
+    """How long a pull waits. A stop waits for it too: hanging up could cost messages on their way an attempt."""
+    observe: Callable[[Message, Outcome], None] | None = None
+    """Tells the test fixture how each job has ended."""
+    longest_uncounted_delay: float = math.inf
+    """For the test fixture, which cannot promote a retry that uses no attempt."""
