@@ -21,7 +21,8 @@ def examples(page: str) -> list[str]:
 @pytest.fixture(autouse=True)
 def files(tmp_path: Path) -> None:
     named = {code.split()[1]: code for code in examples("python.md")}
-    assert list(named) == ["billing.py", "test_billing.py", "shop.py", "web.py"], "each example needs a test here"
+    tested = ["billing.py", "test_billing.py", "shop.py", "jobs.py", "web.py"]
+    assert list(named) == tested, "each example needs a test here"
     for name, code in named.items():
         (tmp_path / name).write_text(code)
 
@@ -36,6 +37,13 @@ def test_the_shop_publishes(bruit_node: Node, programs: Programs) -> None:
     assert [message.json()["total"] for message in received(bruit_node)] == [42, 1, 2]
     bruit_node.promote("reminders")
     assert {message.text() for message in received(bruit_node, "reminders/mail")} == {"call back", "renew"}
+
+
+def test_two_workers_share_a_process(bruit_node: Node, programs: Programs) -> None:
+    bruit_node.client.publish("orders", 1, key="order-17")
+    programs.start(sys.executable, "jobs.py")
+    for text in ("orders/labels: working at", "shipping order-17", "labelling order-17"):
+        programs.wait_for(text)
 
 
 def test_a_worker_runs_inside_fastapi(bruit_node: Node, programs: Programs, unused_address: str) -> None:
