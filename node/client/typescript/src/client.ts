@@ -8,7 +8,7 @@ type Published = { id?: string }
 
 const TRACE_HEADERS = ['traceparent', 'tracestate', 'baggage']
 
-/** Publishes messages and declares queues. It connects when it is first used; share one in a process. */
+/** Publishes messages and declares queues. It connects when it is first used. The clients of a process share their connections. */
 export class Client {
   readonly #options: ClientOptions
   #connection: Connection
@@ -70,7 +70,7 @@ export class Client {
 }
 
 function httpHeader([name, text]: [string, string]): [string, string] {
-  // Instrumented HTTP sets these too, and a node of 0.4.0 refuses a header that comes under two names.
+  // A proxy that traces sets these too, and a node of 0.4.0 refuses a header that comes under two names.
   if (TRACE_HEADERS.includes(name) && /^[ -~]+$/.test(text) && text === text.trim()) return [name, text]
   // HTTP would trim or refuse some values.
   return [`bruit-base64-${name}`, base64(text)]

@@ -1,8 +1,6 @@
 // Requests to the mesh: picks a node, retries, fails over, and turns refusals into errors.
 
-import { hostname } from 'node:os'
-import { setTimeout as sleep } from 'node:timers/promises'
-
+import { os, sleep } from './builtins.js'
 import { Discovery } from './discovery.js'
 import { type Duration, milliseconds } from './duration.js'
 import {
@@ -14,9 +12,12 @@ import {
   reason,
   UnavailableError,
 } from './errors.js'
+import type { Response } from './http/response.js'
+import type { Request } from './http/socket.js'
+import { inLine } from './line.js'
 import { type Address, Nodes } from './nodes.js'
 import { Token, type TokenSource } from './token.js'
-import { type Request, type Response, type TlsOptions, Transport } from './transport.js'
+import { type TlsOptions, Transport } from './transport.js'
 
 export interface ClientOptions extends TlsOptions {
   /** `HOST:PORT` or `https://HOST:PORT`. By default `BRUIT_NODE` and `BRUIT_NODES`, or else `127.0.0.1:4151`. */
@@ -52,7 +53,6 @@ interface CallOptions extends Partial<Pick<Request, 'method' | 'headers' | 'body
 
 /** The part of a call's time that one node gets. A silent one must leave time for another. */
 const NODE_SHARE = 0.4
-const PUBLISHES_MAX = 64
 const DISCOVER_TIMEOUT = 3000
 const UNTRUSTED = /CERT|UNABLE_TO_VERIFY|^ERR_SSL|^EPROTO$/
 
@@ -63,19 +63,18 @@ export class Connection {
   private readonly transport: Transport
   private readonly name: string
   private readonly discovery: Discovery
-  private readonly waiting: (() => void)[] = []
-  private publishes = 0
-  private publishedAt = 0
+  private readonly addresses: string
 
   constructor(options: ClientOptions) {
     const { BRUIT_NODE, BRUIT_NODES, BRUIT_TOKEN = '' } = process.env
     const { nodes = [BRUIT_NODE, BRUIT_NODES].filter(Boolean).join() || '127.0.0.1', token, tokenFile } = options
     if (token && tokenFile) throw new InvalidRequestError('give either token or tokenFile, not both')
     this.timeout = milliseconds('timeout', options.timeout ?? '15s', 1)
-    this.nodes = new Nodes(String(nodes), options)
+    this.addresses = String(nodes)
+    this.nodes = new Nodes(this.addresses, options)
     this.token = tokenFile ? Token.inFile(tokenFile) : new Token(token ?? BRUIT_TOKEN)
     this.transport = new Transport(options)
-    this.name = (options.name ?? `${hostname()}:${process.pid}`).replace(/[^ -~]/g, '?')
+    this.name = options.name ?? `${os.hostname()}:${process.pid}`
     this.discovery = new Discovery(this.nodes, options.discover ?? true, (node, path) => this.get(node, path))
   }
 
@@ -89,9 +88,8 @@ export class Connection {
 
     for (let attempt = 1; ; attempt++) {
       const node = this.nodes.nextAfter(traffic, failures)
-      const limit = Math.max(1, Math.min(nodeTimeout, deadline - performance.now()))
       try {
-        const result = interpret(node, await this.send(node, { method, path, headers, body, timeout: limit }))
+        const result = interpret(node, await this.send(node, { method, path, headers, body, timeout: nodeTimeout }, deadline))
         if (failures.size > 0 && this.nodes.placeOf(node) === 0) this.nodes.current[traffic] = node
         this.nodes.hasPublished ||= traffic === 'publish'
         await this.discovery.afterSuccess(node)
@@ -111,33 +109,23 @@ export class Connection {
     }
   }
 
-  /** A call that waits for its turn, so that `Promise.all` over a long list does not open a connection for each item. */
-  async publish<T>(endpoint: string, query: Query, content: Pick<Request, 'headers' | 'body'>): Promise<T> {
-    const began = performance.now()
-    if (++this.publishes > PUBLISHES_MAX) await new Promise<void>((resolve) => this.waiting.push(resolve))
-    try {
-      // The time in line counts only while the line does not move.
-      const timeout = this.timeout - (performance.now() - Math.max(began, this.publishedAt))
-      const result = await this.call<T>(endpoint, query, { ...content, timeout })
-      this.publishedAt = performance.now()
-      return result
-    } finally {
-      this.publishes--
-      this.waiting.shift()?.()
-    }
+  /** A call that waits for its turn. */
+  publish<T>(endpoint: string, query: Query, content: Pick<Request, 'headers' | 'body'>): Promise<T> {
+    return inLine(this.addresses, this.timeout, (timeout) => this.call<T>(endpoint, query, { ...content, timeout }))
   }
 
-  private async send(node: Address, request: Request): Promise<Response> {
+  private async send(node: Address, request: Request, deadline: number): Promise<Response> {
     const sendWith = (token: string) => {
       const headers: Request['headers'] = { ...request.headers, 'bruit-client': this.name }
       if (token) headers.authorization = `Bearer ${token}`
       if (node.id) headers['bruit-mesh-of'] = node.id
-      return this.transport.send(node, { ...request, headers })
+      const timeout = Math.max(1, Math.min(request.timeout, deadline - performance.now()))
+      return this.transport.send(node, { ...request, headers, timeout })
     }
-    const token = await this.token.current()
+    const token = await this.token.current(deadline)
     const response = await sendWith(token)
     if (response.status !== 401 && response.status !== 403) return response
-    const renewed = await this.token.renew()
+    const renewed = await this.token.renew(deadline)
     return renewed === token ? response : sendWith(renewed)
   }
 
@@ -145,7 +133,7 @@ export class Connection {
     const timeout = Math.min(this.timeout * NODE_SHARE, DISCOVER_TIMEOUT)
     // Most probed nodes will not be used, and an idle connection takes one of their places.
     const headers: Request['headers'] = path === '/health/live' ? { connection: 'close' } : {}
-    const response = await this.send(node, { method: 'GET', path, headers, timeout }).catch(() => undefined)
+    const response = await this.send(node, { method: 'GET', path, headers, timeout }, performance.now() + timeout).catch(() => undefined)
     return response?.status === 200 ? response.text : undefined
   }
 }
@@ -158,8 +146,8 @@ function encode(query: Query): string {
 /** Throws a `BruitError` if every node would refuse the request, and any other error if it is worth another attempt. */
 function interpret(node: Address, { status, headers, text }: Response): unknown {
   if (status === 200) return JSON.parse(text)
-  const said = [explanation(text), headers['x-bruit-hint']].filter(Boolean).join(': ')
-  if (headers['x-bruit-refused'] === 'full') {
+  const said = [explanation(text), headers.get('x-bruit-hint')].filter(Boolean).join(': ')
+  if (headers.get('x-bruit-refused') === 'full') {
     throw new QueueFullError(`${said}. Publish again later, add workers, or raise max-depth`)
   }
   if (status >= 500 || status === 408 || status === 429) throw new Error(`${status} ${said}`)

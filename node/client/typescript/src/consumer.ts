@@ -1,7 +1,6 @@
 // One run of a worker, from its start to its stop: pulls as many messages as it has free slots, and runs the handler.
 
-import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises'
-
+import { nextTurn, sleep } from './builtins.js'
 import type { Connection } from './connection.js'
 import { after } from './duration.js'
 import { BruitError } from './errors.js'

@@ -26,8 +26,11 @@ export function after(time: number, action: () => void): NodeJS.Timeout {
 }
 
 /** Waits until `work` has ended or `time` is over, and lets the work go on. */
-export async function atMost(time: number, work: Promise<unknown>): Promise<void> {
+export async function atMost<T>(time: number, work: Promise<T>): Promise<T | void> {
   let timer: ReturnType<typeof after> | undefined
-  await Promise.race([work, new Promise<void>((resolve) => (timer = after(Math.max(time, 0), resolve)))])
-  clearTimeout(timer)
+  try {
+    return await Promise.race([work, new Promise<void>((resolve) => (timer = after(Math.max(time, 0), resolve)))])
+  } finally {
+    clearTimeout(timer)
+  }
 }

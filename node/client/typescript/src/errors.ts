@@ -1,4 +1,4 @@
-import { inspect } from 'node:util'
+import { util } from './builtins.js'
 
 /** The base of all errors that the client throws. */
 export class BruitError extends Error {
@@ -39,5 +39,5 @@ export class Reject extends Error {
 export function reason(error: unknown): string {
   // Not `instanceof Error`, which is false for Node's own errors in a sandbox such as Jest's.
   const { message, code } = Object(error) as Partial<NodeJS.ErrnoException>
-  return message || code || inspect(error, { depth: 0 })
+  return message || code || util.inspect(error, { depth: 0 })
 }

@@ -1,8 +1,6 @@
 // A worker's pulled messages: keeps their leases alive, and tells the node what became of them.
 
-import { setMaxListeners } from 'node:events'
-import { inspect } from 'node:util'
-
+import { events, util } from './builtins.js'
 import type { Connection, Query } from './connection.js'
 import { BruitError, reason, Reject, UnavailableError } from './errors.js'
 import type { Message } from './message.js'
@@ -33,7 +31,7 @@ export class Leases {
     private readonly length: number,
     private readonly report: (error: unknown) => void,
   ) {
-    setMaxListeners(0, this.closing.signal)
+    events.setMaxListeners(0, this.closing.signal)
     // Early enough to find a node silent, and ask another.
     this.timer = setInterval(() => {
       const due = [...this.held.values()].filter((lease) => !lease.isExtending)
@@ -120,5 +118,5 @@ export function* batches<T>(items: T[]): Generator<T[]> {
 function describe(error: unknown): string {
   const { stack } = Object(error) as { stack?: unknown }
   const shown = error instanceof Reject ? error.message || 'rejected' : (stack ?? error)
-  return Buffer.from(typeof shown === 'string' ? shown : inspect(shown, { depth: 0 })).toString('utf8', 0, ERROR_BYTES_MAX)
+  return Buffer.from(typeof shown === 'string' ? shown : util.inspect(shown, { depth: 0 })).toString('utf8', 0, ERROR_BYTES_MAX)
 }

@@ -1,5 +1,4 @@
-import { isIPv6 } from 'node:net'
-
+import { net } from './builtins.js'
 import { InvalidRequestError } from './errors.js'
 
 export interface Address {
@@ -40,12 +39,12 @@ const LOTS_MAX = 256
 const FORM = /^(?:(https?):\/\/)?(?:\[([\da-f:.]+)\]|([\w.-]*))(?::(\d+))?\/?$/i
 
 function address(tls: boolean, host: string, port: number, via?: string): Address {
-  return { url: `${tls ? 'https' : 'http'}://${isIPv6(host) ? `[${host}]` : host}:${port}`, tls, host, port, via }
+  return { url: `${tls ? 'https' : 'http'}://${net.isIPv6(host) ? `[${host}]` : host}:${port}`, tls, host, port, via }
 }
 
 function parse(text: string): Address {
   if (/^\.*\//.test(text)) return { url: text, tls: false, host: 'localhost', port: 80, socketPath: text }
-  const [whole, scheme, ipv6, name, port] = FORM.exec(isIPv6(text) ? `[${text}]` : text) ?? []
+  const [whole, scheme, ipv6, name, port] = FORM.exec(net.isIPv6(text) ? `[${text}]` : text) ?? []
   if (!whole || Number(port) > 65535) {
     throw new InvalidRequestError(`'${text}' is not a node's address: write HOST:4151 or https://HOST:4152`)
   }

@@ -1,8 +1,6 @@
 // Turns a value and its options into a message for the node.
 
-import { randomUUID } from 'node:crypto'
-import { types } from 'node:util'
-
+import { crypto, util } from './builtins.js'
 import { type Duration, milliseconds } from './duration.js'
 import { InvalidMessageError, InvalidRequestError, reason } from './errors.js'
 
@@ -33,13 +31,13 @@ export function outgoing(value: unknown, options: PublishOptions, trace: Record<
   // A misspelt delay would send next week's job now.
   const [unknown] = Object.keys(rest)
   if (unknown) throw new InvalidRequestError(`${unknown} is not an option of a publish: use headers, key, delay or at`)
-  if (at !== undefined && (!types.isDate(at) || Number.isNaN(at.getTime()))) {
+  if (at !== undefined && (!util.types.isDate(at) || Number.isNaN(at.getTime()))) {
     throw new InvalidRequestError(`at is '${String(at)}': give a valid Date`)
   }
 
   const [body, type] = serialize(value)
   if (body.length === 0 && !given['ce-specversion']) throw new InvalidMessageError('the message is empty: give it a body')
-  const headers: Outgoing['headers'] = { 'content-type': type, 'idempotency-key': randomUUID(), ...trace }
+  const headers: Outgoing['headers'] = { 'content-type': type, 'idempotency-key': crypto.randomUUID(), ...trace }
   for (const [name, text] of Object.entries(given)) {
     if (!HEADER_NAME.test(name) || typeof text !== 'string') {
       throw new InvalidRequestError(`the header '${name}' is invalid: give it a name that HTTP allows, and a string as its value`)
@@ -52,8 +50,8 @@ export function outgoing(value: unknown, options: PublishOptions, trace: Record<
 
 function serialize(value: unknown): [body: string | Uint8Array, type: string] {
   if (typeof value === 'string') return [value, 'text/plain; charset=utf-8']
-  if (types.isUint8Array(value)) return [value, 'application/octet-stream']
-  if (types.isAnyArrayBuffer(value)) return serialize(new Uint8Array(value))
+  if (util.types.isUint8Array(value)) return [value, 'application/octet-stream']
+  if (util.types.isAnyArrayBuffer(value)) return serialize(new Uint8Array(value))
   try {
     const json = JSON.stringify(value, refuseLoss) as string | undefined
     if (json === undefined) throw new TypeError(`its type is ${typeof value}`)

@@ -1,8 +1,9 @@
 // Keeps a slow DNS server from holding up requests: while a lookup is slow, the addresses before it are used.
 
-import dns, { type LookupAddress, type LookupOptions } from 'node:dns'
+import type { LookupAddress, LookupOptions } from 'node:dns'
 import type { LookupFunction } from 'node:net'
 
+import { dns } from './builtins.js'
 import { atMost } from './duration.js'
 
 /** A lookup that takes longer counts as slow. */

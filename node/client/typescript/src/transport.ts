@@ -1,12 +1,15 @@
-// One HTTP request to one node. This uses node:http, since fetch takes neither certificates nor a Unix socket.
+// One HTTP request to one node.
+//
+// It is written to the socket directly. A request of node:http costs three times the CPU, and a worker makes one for each job. Also,
+// tracers and mocks patch node:http and undici, and would take each idle pull for a request of the application.
 
-import { readFileSync } from 'node:fs'
-import http from 'node:http'
-import https from 'node:https'
-import { checkServerIdentity, createSecureContext } from 'node:tls'
+import type { OnReadOpts, Socket } from 'node:net'
+import type { ConnectionOptions, SecureContext } from 'node:tls'
 
-import { after } from './duration.js'
+import { crypto, fs, net, tls } from './builtins.js'
 import { InvalidRequestError, reason } from './errors.js'
+import type { Response } from './http/response.js'
+import { HttpSocket, type Request } from './http/socket.js'
 import type { Address } from './nodes.js'
 import { lookup } from './resolver.js'
 
@@ -19,68 +22,42 @@ export interface TlsOptions {
   keyFile?: string
 }
 
-export interface Request {
-  method: string
-  path: string
-  headers: Record<string, string>
-  body?: Uint8Array
-  timeout: number
-}
-
-export interface Response {
-  status: number
-  headers: http.IncomingHttpHeaders
-  text: string
-}
-
-/** Idle connections close before a proxy is likely to drop them, and keep no process alive. */
-const POOL = { keepAlive: true, timeout: 30_000 }
-/** A node refuses too large a body early and hangs up, and the failed write would hide why. So it is asked first. */
-const ASK_FIRST_BYTES = 256 * 1024
-
 export class Transport {
-  private readonly plain = new http.Agent(POOL)
-  private readonly secure: https.Agent
+  private readonly secureContext?: SecureContext
+  /** Clients share a connection only if they trust the same authorities and show the same certificate. */
+  private readonly identity: string = ''
 
   constructor({ caFile, certFile, keyFile = certFile }: TlsOptions) {
     try {
-      const [ca, cert, key] = [caFile, certFile, keyFile].map((path) => (path ? readFileSync(path) : undefined))
-      this.secure = new https.Agent({ ...POOL, secureContext: (ca ?? key) && createSecureContext({ ca, cert, key }) })
+      const [ca, cert, key] = [caFile, certFile, keyFile].map((path) => (path ? fs.readFileSync(path) : undefined))
+      if (!ca && !key) return
+      this.secureContext = tls.createSecureContext({ ca, cert, key })
+      this.identity = crypto.createHash('sha256').update([ca, cert, key].join('\0')).digest('base64')
     } catch (cause) {
       throw new InvalidRequestError(`cannot set up TLS: ${reason(cause)}. Check caFile, certFile and keyFile`, { cause })
     }
   }
 
-  send({ tls, host, port, socketPath, via }: Address, request: Request): Promise<Response> {
-    const { method, path, headers, body, timeout } = request
-    const agent = tls ? this.secure : this.plain
-    const options: https.RequestOptions = { host, port, socketPath, method, path, headers, agent, lookup }
-    const asksFirst = body !== undefined && body.length > ASK_FIRST_BYTES
-    if (asksFirst) options.headers = { ...headers, expect: '100-continue', 'content-length': body.length }
-    if (tls && via) {
-      // Nodes often share one certificate, for the name that leads to them all.
-      options.checkServerIdentity = (name, cert) => checkServerIdentity(via, cert) && checkServerIdentity(name, cert)
-    }
+  send(node: Address, request: Request): Promise<Response> {
+    const destination = node.tls ? `${node.url} ${node.via ?? ''} ${this.identity}` : node.url
+    return HttpSocket.to(destination, (onread) => this.connect(node, onread)).send(hostHeader(node), request)
+  }
 
-    return new Promise((resolve, reject) => {
-      const outgoing = (tls ? https : http).request(options, (incoming) => {
-        const chunks: Buffer[] = []
-        incoming.on('error', reject).on('data', (chunk: Buffer) => chunks.push(chunk))
-        incoming.on('end', () => {
-          resolve({ status: incoming.statusCode!, headers: incoming.headers, text: Buffer.concat(chunks).toString() })
-          if (!outgoing.writableEnded) outgoing.destroy()
-        })
-      })
-      // Timers run before I/O. After a handler has blocked the event loop, the response may be there, and unread.
-      const giveUp = () => setImmediate(() => outgoing.destroy(new Error(`no response within ${Math.round(timeout)} ms`)))
-      const timer = after(timeout, giveUp).unref()
-      outgoing.on('error', reject).on('close', () => clearTimeout(timer))
-      // A write that fails after the response has no listener of Node.js's own, and would end the process.
-      outgoing.on('socket', (socket) => outgoing.reusedSocket || socket.on('error', ignore))
-      if (asksFirst) outgoing.once('continue', () => outgoing.end(body))
-      else outgoing.end(body)
-    })
+  private connect(node: Address, onread: OnReadOpts): Socket {
+    const { host, port, socketPath, via } = node
+    if (socketPath) return net.connect({ path: socketPath, onread })
+    const plain = { host, port, lookup, onread }
+    if (!node.tls) return net.connect(plain)
+
+    const options: ConnectionOptions = { ...plain, secureContext: this.secureContext, servername: net.isIP(host) ? undefined : host }
+    // Nodes often share one certificate, for the name that leads to them all.
+    if (via) options.checkServerIdentity = (name, cert) => tls.checkServerIdentity(via, cert) && tls.checkServerIdentity(name, cert)
+    return tls.connect(options)
   }
 }
 
-function ignore(): void {}
+/** Proxies route by it, and some know a name only without its usual port. */
+function hostHeader(node: Address): string {
+  const name = node.host.includes(':') ? `[${node.host}]` : node.host
+  return node.port === (node.tls ? 443 : 80) ? name : `${name}:${node.port}`
+}
