@@ -12,6 +12,7 @@ from dataclasses import KW_ONLY, dataclass, field
 from datetime import datetime, timedelta
 
 from . import _tracing
+from ._bodies import to_json
 from ._errors import InvalidMessageError, InvalidRequestError
 from ._message import KEY_HEADER
 
@@ -118,7 +119,7 @@ def _content(message: Outgoing) -> tuple[bytes, dict[str, str]]:
     elif isinstance(message.value, str):
         body = _utf8(message.value)
     else:
-        body = _json(message.value)
+        body = to_json(message.value)
         headers["content-type"] = "application/json"
 
     given = dict(message.headers or {})
@@ -134,13 +135,6 @@ def _content(message: Outgoing) -> tuple[bytes, dict[str, str]]:
     if not body and "ce-specversion" not in headers:
         raise InvalidMessageError("the message is empty: publish at least one byte")
     return body, headers
-
-
-def _json(value: object) -> bytes:
-    try:
-        return json.dumps(value, allow_nan=False, ensure_ascii=False, separators=(",", ":")).encode()
-    except (TypeError, ValueError, RecursionError) as error:
-        raise InvalidMessageError(f"the value is not JSON ({error}): convert it, or pass str or bytes") from None
 
 
 def _utf8(text: str) -> bytes:
