@@ -13,7 +13,15 @@ const KINDS = {
   invalid: bruit.InvalidRequestError,
 }
 
+const FAILURES = {
+  fail: ({ text }) => new Error(text),
+  reject: ({ text }) => new bruit.Reject(text),
+  retry: ({ text, after_ms, count }) => new bruit.Retry({ reason: text ?? undefined, after: after_ms, count: count ?? true }),
+  wrapped: ({ text }) => new Error('request failed', { cause: new Error(text) }),
+}
+
 const jobs = []
+let options
 let client
 let worker
 
@@ -30,24 +38,29 @@ function hold(message) {
 
 const commands = {
   connect({ nodes, token_file, timeout_ms }) {
-    client = new bruit.Client({ nodes, tokenFile: token_file ?? undefined, timeout: timeout_ms })
+    options = { nodes, tokenFile: token_file ?? undefined, timeout: timeout_ms }
+    client = new bruit.Client(options)
     return 'http'
   },
-  publish: ({ topic, body, headers, delay_ms }) => client.publish(topic, body, { headers, delay: delay_ms ?? undefined }),
+  publish({ topic, body, headers, delay_ms, key, fresh }) {
+    const publisher = fresh ? new bruit.Client(options) : client
+    return publisher.publish(topic, body, { headers, delay: delay_ms ?? undefined, key: key ?? undefined })
+  },
   async publish_many({ topic, bodies }) {
     await client.publishMany(topic, bodies)
   },
   async declare({ topic, channel, policies }) {
-    await client.declare(`${topic}/${channel}`, policies)
+    await client.declare(channel ? `${topic}/${channel}` : topic, policies)
   },
-  work({ topic, channel, concurrency, lease_ms }) {
-    worker = bruit.worker(`${topic}/${channel}`, { client, concurrency, lease: lease_ms, stopTimeout: Infinity }, hold)
+  work({ topic, channel, concurrency, lease_ms, timeout_ms }) {
+    const times = { lease: lease_ms, timeout: timeout_ms ?? undefined, stopTimeout: Infinity }
+    worker = bruit.worker(`${topic}/${channel}`, { client, concurrency, ...times }, hold)
     return worker.start()
   },
-  finish({ job, how, text }) {
+  finish({ job, how, ...details }) {
     const { resolve, reject } = jobs[job - 1]
     if (how === 'ack') resolve()
-    else reject(how === 'reject' ? new bruit.Reject(text) : new Error(text))
+    else reject(FAILURES[how](details))
   },
   stop: () => worker.stop(),
 }

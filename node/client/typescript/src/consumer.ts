@@ -1,12 +1,14 @@
 // One run of a worker, from its start to its stop: pulls as many messages as it has free slots, and runs the handler.
 
-import { nextTurn, sleep } from './builtins.js'
-import type { Connection } from './connection.js'
+import { Abandoned } from './abandoned.js'
+import { asyncHooks, nextTurn, sleep } from './builtins.js'
+import type { Connection, Query } from './connection.js'
 import { after } from './duration.js'
 import { BruitError } from './errors.js'
 import { BATCH_MAX, Leases } from './leases.js'
 import { Message, type RawMessage } from './message.js'
 import { type Queue, reported } from './queue.js'
+import { delayForSeat, hasSuspects, leaveSeat, type Seat, takeSeat } from './suspects.js'
 import { traceJob } from './tracing.js'
 
 /** A worker's options, checked and with their defaults. Times are in milliseconds. */
@@ -17,17 +19,24 @@ export interface Settings {
   lease: number
   timeout: number
   stopTimeout: number
+  isolate: boolean
+  maxAbandoned: number
+  exitWhenStuck: number
   /** How long an idle pull waits. A stop lets it end, since hanging up would cost a message on its way an attempt. */
   longPoll: number
   handler: (message: Message) => unknown
   report: (error: unknown, message?: Message) => void
 }
 
-type Pulled = { messages: (RawMessage & { receipt: string })[]; defaults?: Record<string, string> }
+type Delivery = RawMessage & { receipt: string; unanswered?: boolean }
+type Pulled = { messages: Delivery[]; defaults?: Record<string, string> }
 
 interface Job {
   receipt: string
   message: Message
+  /** Of a suspect. */
+  seat?: Seat
+  hasStarted: boolean
   timer?: NodeJS.Timeout
 }
 
@@ -36,20 +45,40 @@ const SHORT_POLL = 50
 /** Longer than a node holds an ack for an absent owner, since messages whose response nobody reads lose an attempt. */
 const PULL_TIMEOUT = 11_000
 const PULLS_MAX = 4
+/** While a suspect runs, this pause comes before each pull that would have waited at the node. */
+const WARY_PAUSE = 200
 /** Of pulls that fail in a row, so about twice a minute. */
 const REPORT_EVERY = 60
 /** Fewer failures are an ordinary failover. */
 const REPORT_AFTER = PULLS_MAX + 2
+/** How long acks are gathered while the jobs of a pull start. */
+const GATHER = 20
+/** After a job has blocked the event loop for so long, requests get a pause. One on a new connection needs several turns. */
+const BLOCKED = 100
+const PAUSE = 10
+
+/** Those of the process that have not stopped. */
+const consumers = new Set<Consumer>()
 
 export class Consumer {
   /** Resolves once a node has accepted the worker. */
   readonly started: Promise<void>
   readonly stopped: Promise<void>
+  /** Why it has stopped by itself. */
+  failure?: BruitError
   private readonly leases: Leases
+  private readonly abandoned: Abandoned
+  /** The stores of each `AsyncLocalStorage` at the worker's start. */
+  private readonly context = new asyncHooks.AsyncResource('bruit.worker')
   private readonly stopping = new AbortController()
+  /** Each has a slot and a lease, whether it has started or not. */
   private readonly jobs = new Set<Job>()
-  /** Receipts of finished jobs, which leave in this turn of the event loop. */
+  /** Those that wait only for their turn of the event loop. */
+  private readonly ready: Job[] = []
+  /** Receipts of finished jobs, which leave with the next `dispatch`. */
   private readonly acks: string[] = []
+  /** The requests of pulls that have no response yet. */
+  private readonly open = new Set<Promise<Pulled>>()
   private pulls = 0
   /** Slots that are kept for the pulls in flight. */
   private reserved = 0
@@ -63,8 +92,18 @@ export class Consumer {
     private readonly settings: Settings,
   ) {
     this.leases = new Leases(connection, settings.queue, settings.lease, settings.report)
+    const giveUp = (error: BruitError) => {
+      this.failure = error
+      this.stop()
+    }
+    this.abandoned = new Abandoned(settings, () => this.wake(), giveUp)
+    consumers.add(this)
     this.started = this.start()
     this.stopped = this.started.catch(() => this.stop()).then(() => this.run())
+  }
+
+  static async allStopped(): Promise<void> {
+    for (const { stopped } of consumers) await stopped
   }
 
   stop(): void {
@@ -76,6 +115,10 @@ export class Consumer {
 
   get isBusy(): boolean {
     return this.jobs.size > 0
+  }
+
+  get isStuck(): boolean {
+    return this.abandoned.isFull && !this.isBusy
   }
 
   private get isStopping(): boolean {
@@ -96,7 +139,7 @@ export class Consumer {
         if (key in policies) continue
         console.warn(`bruit: ${name}: the default ${key}='${value}' applies, although this worker does not name it. Declaring it as null removes it`)
       }
-      this.accept(pulled)
+      await this.accept(pulled)
     } catch (error) {
       if (!this.isStopping) throw error
     }
@@ -104,22 +147,44 @@ export class Consumer {
 
   private async run(): Promise<void> {
     for (;;) {
+      while (this.ready.length > 0) await this.startReady()
       this.dispatch()
-      if (this.isStopping && this.pulls === 0 && this.jobs.size === 0) break
+      const isIdle = this.pulls === 0 && this.jobs.size === 0
+      this.abandoned.review(isIdle && !this.isStopping)
+      if (isIdle && this.isStopping) break
       await new Promise<void>((resolve) => (this.wake = resolve))
       // Jobs that end in the same turn of the event loop share a request.
-      await nextTurn()
+      if (this.ready.length === 0) await nextTurn()
     }
     clearTimeout(this.stopTimer)
     await this.leases.close()
+    consumers.delete(this)
+  }
+
+  /** One job in each turn of the event loop. Otherwise the times for which they block it would add up, and outlast their leases. */
+  private async startReady(): Promise<void> {
+    let dispatchedAt = performance.now()
+    while (this.ready.length > 0) {
+      // A handler may stop its worker.
+      if (this.isStopping) return this.giveBack(this.ready.splice(0))
+      const began = performance.now()
+      this.begin(this.ready.shift()!)
+      await nextTurn()
+
+      const now = performance.now()
+      if (now - dispatchedAt < GATHER || this.ready.length === 0) continue
+      this.dispatch()
+      dispatchedAt = now
+      if (now - began > BLOCKED) await sleep(PAUSE)
+    }
   }
 
   /** A finished job frees a slot, so its ack usually rides on the pull that fills it again. No ack waits for a pull. */
   private dispatch(): void {
     if (this.failures > 0) this.leases.ack(this.acks.splice(0))
-    while (!this.isStopping && this.pulls < (this.acks.length > 0 ? PULLS_MAX : 1)) {
+    while (!this.isStopping && !this.abandoned.isFull && this.pulls < (this.acks.length > 0 ? PULLS_MAX : 1)) {
       const count = Math.min(this.settings.concurrency - this.jobs.size - this.reserved, BATCH_MAX)
-      if (count === 0) break
+      if (count <= 0) break
       void this.pull(count, this.acks.splice(0, BATCH_MAX))
     }
     this.leases.ack(this.acks.splice(0))
@@ -128,25 +193,37 @@ export class Consumer {
   private async pull(count: number, acks: string[]): Promise<void> {
     const { queue, lease, longPoll } = this.settings
     const isLong = acks.length === 0
-    const wait = isLong ? longPoll : Math.min(longPoll, SHORT_POLL)
+    // A suspect may block the event loop before it kills the process. A waiting pull would take the other suspects meanwhile.
+    const isWary = hasSuspects()
+    const wait = isWary ? 0 : Math.min(longPoll, isLong ? Infinity : SHORT_POLL)
     const query = { ...queue, n: count, wait: `${wait}ms`, lease: `${lease}ms`, ack: acks.join() || undefined }
     this.pulls++
     this.reserved += count
+    if (isWary && isLong) await sleep(WARY_PAUSE)
     try {
-      const options = { once: true, timeout: PULL_TIMEOUT, nodeTimeout: PULL_TIMEOUT }
       const began = performance.now()
-      const pulled = await this.connection.call<Pulled>('/pull', query, options)
+      const pulled = await this.request(query, acks)
       this.failures = 0
-      this.accept(pulled)
+      await this.accept(pulled)
       // A node that is stopping ends pulls at once.
       if (isLong && pulled.messages.length === 0 && performance.now() - began < wait / 10) await sleep(SHORT_POLL)
     } catch (error) {
-      this.leases.ack(acks)
       if (!this.isStopping) await this.backOff(error)
     }
     this.pulls--
     this.reserved -= count
     this.wake()
+  }
+
+  private async request(query: Query, acks: string[]): Promise<Pulled> {
+    const request = this.connection.call<Pulled>('/pull', query, { once: true, timeout: PULL_TIMEOUT, nodeTimeout: PULL_TIMEOUT })
+    if (acks.length > 0) this.leases.ackWith(request, acks)
+    this.open.add(request)
+    try {
+      return await request
+    } finally {
+      this.open.delete(request)
+    }
   }
 
   /** Outages and refusals are waited out: a node may come back, and a token may be renewed. */
@@ -155,21 +232,58 @@ export class Consumer {
     await sleep(Math.min(10 * 2 ** this.failures, 500) * (0.5 + Math.random()))
   }
 
-  private accept({ messages }: Pulled): void {
-    const unseen = []
+  private async accept({ messages }: Pulled): Promise<void> {
+    if (this.isStopping) return this.leases.giveBack(messages.map(({ receipt }) => receipt))
+    const { isolate, concurrency } = this.settings
+    const suspects: Job[] = []
+    const ordinary: Job[] = []
+    const unseated: string[] = []
     for (const raw of messages) {
-      // A handler may stop its worker.
-      if (this.isStopping) unseen.push(raw.receipt)
-      else void this.work({ receipt: raw.receipt, message: new Message(raw) })
+      const isSuspect = isolate && raw.unanswered
+      const seat = isSuspect ? takeSeat(raw.attempts, concurrency) : undefined
+      if (seat) suspects.push(this.hold(raw, seat))
+      else if (isSuspect) unseated.push(raw.receipt)
+      else ordinary.push(this.hold(raw))
     }
-    this.leases.giveBack(unseen)
+
+    // A crash costs an attempt of each message that the node believes to be here, so it has to know better before a job starts.
+    if (unseated.length > 0) {
+      this.leases.giveBack(unseated, delayForSeat())
+      await this.leases.confirmed()
+    }
+    if (suspects.length > 0) await Promise.all([...consumers].map((consumer) => consumer.prepareForSuspect()))
+    this.ready.push(...suspects, ...ordinary)
+  }
+
+  /** Resolves once the pulls that were waiting have ended, and the node has all answers. */
+  private async prepareForSuspect(): Promise<void> {
+    await Promise.allSettled(this.open)
+    // In which those pulls give back what has no seat.
+    await nextTurn()
+    this.leases.ack(this.acks.splice(0))
+    await this.leases.confirmed()
+  }
+
+  private hold(raw: Delivery, seat?: Seat): Job {
+    const job = { receipt: raw.receipt, message: new Message(raw), seat, hasStarted: false }
+    this.jobs.add(job)
+    this.leases.hold(job.receipt, job.message)
+    return job
+  }
+
+  private begin(job: Job): void {
+    // Its lease was lost while it waited, so another worker may have it.
+    if (!this.leases.holds(job.receipt)) return this.giveBack([job])
+    const { timeout } = this.settings
+    job.hasStarted = true
+    if (timeout < Infinity) job.timer = after(timeout, () => this.timeOut(job, working))
+    // A copy for each job, since `enterWith` changes the context that it is called in.
+    const context = this.context.runInAsyncScope(() => new asyncHooks.AsyncResource('bruit.job'))
+    const working = context.runInAsyncScope(() => this.work(job))
   }
 
   private async work(job: Job): Promise<void> {
-    const { queue, handler, timeout } = this.settings
-    this.jobs.add(job)
-    this.leases.hold(job.receipt, job.message)
-    if (timeout < Infinity) job.timer = after(timeout, () => this.timeOut(job))
+    const { queue, handler } = this.settings
     try {
       await traceJob(queue, job.message, () => handler(job.message))
       // Also if the lease is lost: a late ack counts unless another worker has the message.
@@ -179,22 +293,27 @@ export class Consumer {
     }
   }
 
-  /** A promise cannot be killed. Its slot is freed all the same, or hanging handlers would stop the worker. */
-  private timeOut(job: Job): void {
+  /** A promise cannot be killed. Its slot is freed all the same, or one hanging handler would stop the worker. */
+  private timeOut(job: Job, working: Promise<void>): void {
     const error = new BruitError(`the job exceeded its timeout of ${this.settings.timeout} ms`)
     this.fail(job, error)
     job.message.abort(error)
+    this.abandoned.add(working)
   }
 
   /** A deploy is not the message's fault, so this uses no attempt. */
   private interrupt(): void {
     const error = new BruitError('the worker stopped before the job was done, which uses no attempt: raise stopTimeout')
-    this.leases.giveBack([...this.jobs].map(({ receipt }) => receipt))
-    for (const job of this.jobs) {
-      this.end(job)
+    const running = [...this.jobs].filter(({ hasStarted }) => hasStarted)
+    this.giveBack([...this.jobs])
+    for (const job of running) {
       job.message.abort(error)
       this.settings.report(error, job.message)
     }
+  }
+
+  private giveBack(jobs: Job[]): void {
+    this.leases.giveBack(jobs.filter((job) => this.end(job)).map(({ receipt }) => receipt))
   }
 
   private fail(job: Job, error: unknown): void {
@@ -207,6 +326,7 @@ export class Consumer {
   private end(job: Job): boolean {
     if (!this.jobs.delete(job)) return false
     clearTimeout(job.timer)
+    if (job.seat) leaveSeat(job.seat)
     this.leases.release(job.receipt)
     this.wake()
     return true

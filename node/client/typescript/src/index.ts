@@ -13,4 +13,5 @@ export {
 export { Message } from './message.js'
 export type { BatchOptions, PublishOptions } from './outgoing.js'
 export type { ChannelPolicies, Declared, TopicPolicies } from './queue.js'
-export { type Handler, Worker, worker, type WorkerOptions } from './worker.js'
+export { Retry, type RetryOptions } from './retry.js'
+export { type Around, type Handler, Worker, worker, type WorkerOptions } from './worker.js'

@@ -1,15 +1,16 @@
 // A worker's pulled messages: keeps their leases alive, and tells the node what became of them.
 
-import { events, util } from './builtins.js'
+import { events } from './builtins.js'
 import type { Connection, Query } from './connection.js'
-import { BruitError, reason, Reject, UnavailableError } from './errors.js'
+import { BruitError, reason, UnavailableError } from './errors.js'
+import { nackFor } from './failure.js'
 import type { Message } from './message.js'
 import type { Queue } from './queue.js'
 
 /** The most messages in a pull, and receipts in a request. */
 export const BATCH_MAX = 100
-/** An error travels in the URL, where a byte may take three. */
-const ERROR_BYTES_MAX = 1500
+/** How a node refuses a delay, with the longest that it allows. */
+const DELAY_REFUSED = /delay=\S+ is out of range: write \S+ to ([\w.]*\w)/
 const NODE_TIMEOUT = 6000
 
 interface Lease {
@@ -43,6 +44,10 @@ export class Leases {
     this.held.set(receipt, { receipt, message, end: performance.now() + this.length, isExtending: false })
   }
 
+  holds(receipt: string): boolean {
+    return this.held.has(receipt)
+  }
+
   release(receipt: string): void {
     this.held.delete(receipt)
   }
@@ -52,29 +57,50 @@ export class Leases {
   }
 
   fail(receipt: string, error: unknown): void {
-    this.answer('/nack', [receipt], { backoff: true, dead: error instanceof Reject || undefined, error: describe(error) })
+    this.answer('/nack', [receipt], nackFor(error))
   }
 
   /** Returns messages without using an attempt. */
-  giveBack(receipts: string[]): void {
-    this.answer('/nack', receipts, { unseen: true })
+  giveBack(receipts: string[], delay?: number): void {
+    this.answer('/nack', receipts, { unseen: true, delay: delay && `${delay}ms` })
   }
 
-  /** Resolves once the node has all answers, or their loss is reported. */
-  async close(): Promise<void> {
-    clearInterval(this.timer)
-    this.closing.abort()
+  /** Notes that a pull carries these acks. If it fails, they are sent on their own. */
+  ackWith(pull: Promise<unknown>, receipts: string[]): void {
+    this.track(pull.catch(() => this.send('/ack', receipts, {})))
+  }
+
+  /** Resolves once the node has all answers so far, or their loss is reported. */
+  async confirmed(): Promise<void> {
     await Promise.all(this.answers)
   }
 
+  async close(): Promise<void> {
+    clearInterval(this.timer)
+    this.closing.abort()
+    await this.confirmed()
+  }
+
   private answer(endpoint: string, receipts: string[], query: Query): void {
-    for (const batch of batches(receipts)) {
-      const answer = this.call(endpoint, batch, query)
-        .catch((cause: unknown) => {
-          this.report(new BruitError(`${batch.length} of its messages may come again: ${reason(cause)}`, { cause }))
-        })
-        .finally(() => this.answers.delete(answer))
-      this.answers.add(answer)
+    if (receipts.length === 0) return
+    for (const batch of batches(receipts)) this.track(this.send(endpoint, batch, query))
+  }
+
+  private track(answer: Promise<unknown>): void {
+    this.answers.add(answer)
+    void answer.then(() => this.answers.delete(answer))
+  }
+
+  private async send(endpoint: string, receipts: string[], query: Query): Promise<void> {
+    try {
+      await this.call(endpoint, receipts, query).catch((cause: unknown) => {
+        const longest = DELAY_REFUSED.exec(reason(cause))?.[1]
+        if (!longest) throw cause
+        this.report(new BruitError(`the delay of a retry is shortened to ${longest}: ${reason(cause)}`, { cause }))
+        return this.call(endpoint, receipts, { ...query, delay: longest })
+      })
+    } catch (cause) {
+      this.report(new BruitError(`${receipts.length} of its messages may come again: ${reason(cause)}`, { cause }))
     }
   }
 
@@ -112,11 +138,4 @@ export class Leases {
 
 export function* batches<T>(items: T[]): Generator<T[]> {
   for (let at = 0; at < items.length; at += BATCH_MAX) yield items.slice(at, at + BATCH_MAX)
-}
-
-/** The node groups errors by their first line. An error's other properties are left out, since they may hold credentials. */
-function describe(error: unknown): string {
-  const { stack } = Object(error) as { stack?: unknown }
-  const shown = error instanceof Reject ? error.message || 'rejected' : (stack ?? error)
-  return Buffer.from(typeof shown === 'string' ? shown : util.inspect(shown, { depth: 0 })).toString('utf8', 0, ERROR_BYTES_MAX)
 }

@@ -2,11 +2,17 @@ import { Client } from './client.js'
 import { Consumer, type Settings } from './consumer.js'
 import { type Duration, milliseconds } from './duration.js'
 import { InvalidRequestError } from './errors.js'
+import { describe, wishIn } from './failure.js'
 import type { Message } from './message.js'
 import { type ChannelPolicies, parseQueue, policyParameters } from './queue.js'
+import { Retry } from './retry.js'
+import { stopOnSignal } from './signals.js'
 
-/** Returning finishes the message. Throwing costs it an attempt, and `Reject` makes it a dead letter. */
+/** Returning finishes the message. Throwing costs it an attempt, `Retry` says when it comes again, and `Reject` makes it a dead letter. */
 export type Handler<T = unknown> = (message: Message<T>) => unknown
+
+/** Wraps a job. `run` calls the handler: return or await its promise. What the hook throws or swallows counts as the job's result. */
+export type Around = (message: Message, run: () => Promise<unknown>) => unknown
 
 /** Policies are declared when the worker starts, which needs the permission `manage`. */
 export interface WorkerOptions extends Omit<ChannelPolicies, 'concurrency' | 'lease'> {
@@ -20,11 +26,19 @@ export interface WorkerOptions extends Omit<ChannelPolicies, 'concurrency' | 'le
   timeout?: Duration
   /** How long running jobs may take once the worker is told to stop. 25 s by default. */
   stopTimeout?: Duration
+  /** Runs around each job, in its context and span, and within its timeout. */
+  around?: Around
+  /** Whether messages whose worker has vanished are tried apart from each other. True by default. */
+  isolate?: boolean
+  /** With so many handlers that run on after their `timeout`, the worker stops pulling. By default `concurrency`, and at least 8. */
+  maxAbandoned?: number
+  /** Makes `run` throw once the worker has had only such handlers for this long. Off by default. */
+  exitWhenStuck?: Duration
   /** Hears of failed jobs, with their message, and of trouble with nodes. By default they go to `console.error`. */
   onError?: (error: unknown, message?: Message) => unknown
 }
 
-const SIGNALS = ['SIGTERM', 'SIGINT'] as const
+const ABANDONED_MIN = 8
 
 /** A handler for the messages of one channel. It does nothing before `run` or `start`. */
 export class Worker<T = unknown> {
@@ -38,16 +52,19 @@ export class Worker<T = unknown> {
     options: WorkerOptions,
     handler: Handler<T>,
   ) {
-    const { client, concurrency = 1, lease = '30s', timeout = Infinity, stopTimeout = '25s', onError, ...policies } = options
+    const { client, concurrency = 1, lease = '30s', timeout = Infinity, stopTimeout = '25s', onError, ...rest } = options
+    const { around, isolate = true, maxAbandoned = Math.max(concurrency, ABANDONED_MIN), exitWhenStuck = Infinity, ...policies } = rest
     if (typeof handler !== 'function') {
       throw new InvalidRequestError('the handler is not a function: write worker(queue, options, handler)')
     }
     if (!Number.isInteger(concurrency) || concurrency < 1) {
       throw new InvalidRequestError(`concurrency is '${concurrency}': write a whole number, 1 or more`)
     }
-    const log = (error: unknown, message?: Message) => {
-      console.error(`bruit: ${queue}:${message ? ` message ${message.id} failed at attempt ${message.attempts}:` : ''}`, error)
+    if (!(maxAbandoned >= 1)) throw new InvalidRequestError(`maxAbandoned is '${maxAbandoned}': write 1 or more, or Infinity`)
+    if (around !== undefined && typeof around !== 'function') {
+      throw new InvalidRequestError('around is not a function: write around: (message, run) => run()')
     }
+    const log = (error: unknown, message?: Message) => logError(queue, error, message)
     const notify = async (error: unknown, message?: Message) => await (onError ?? log)(error, message)
     this.#client = client ?? new Client()
     this.settings = {
@@ -57,8 +74,11 @@ export class Worker<T = unknown> {
       lease: milliseconds('lease', lease, 100),
       timeout: milliseconds('timeout', timeout, 1),
       stopTimeout: milliseconds('stopTimeout', stopTimeout),
+      isolate,
+      maxAbandoned,
+      exitWhenStuck: milliseconds('exitWhenStuck', exitWhenStuck),
       longPoll: 1000,
-      handler: handler as Handler,
+      handler: around ? wrap(handler as Handler, around) : (handler as Handler),
       // A broken onError must not take the worker with it.
       report: (error, message) => void notify(error, message).catch(log),
     }
@@ -66,22 +86,18 @@ export class Worker<T = unknown> {
 
   /** Works until SIGTERM, SIGINT or `stop`, and then finishes the running jobs. A second signal ends the process. */
   async run(): Promise<void> {
-    const consumer = this.#begin()
-    const unlisten = () => SIGNALS.forEach((signal) => process.off(signal, stop))
-    const stop = () => {
-      unlisten()
-      consumer.stop()
-    }
-    for (const signal of SIGNALS) process.on(signal, stop)
+    const consumer = this.#begin(this.settings)
+    stopOnSignal(consumer, this.settings.stopTimeout)
     await consumer.stopped
-    unlisten()
+    if (consumer.failure) throw consumer.failure
     // Throws if a failed start is why it has stopped.
     await consumer.started
   }
 
   /** Works in the background, and leaves signals to the application. Resolves once a node has accepted the worker. */
   async start(): Promise<void> {
-    const consumer = this.#begin()
+    // Nobody would hear that it has given up.
+    const consumer = this.#begin({ ...this.settings, exitWhenStuck: Infinity })
     await consumer.started.catch(async (error: unknown) => {
       await consumer.stopped
       throw error
@@ -94,12 +110,32 @@ export class Worker<T = unknown> {
     await this.#consumer?.stopped
   }
 
-  #begin(): Consumer {
+  #begin(settings: Settings): Consumer {
     if (this.#consumer) throw new InvalidRequestError(`the worker of ${this.queue} is running already: await stop() first`)
-    this.#consumer = new Consumer(this.#client.connection, this.settings)
+    this.#consumer = new Consumer(this.#client.connection, settings)
+    // Not to stdout, which may carry the program's own output. The caller hears of a failed start.
+    const announce = () => console.error(`bruit: ${this.queue}: the worker has started, with concurrency ${settings.concurrency}`)
+    this.#consumer.started.then(announce, () => {})
     void this.#consumer.stopped.then(() => (this.#consumer = undefined))
     return this.#consumer
   }
+}
+
+function wrap(handler: Handler, around: Around): Handler {
+  return (message) => {
+    const run = async () => await handler(message)
+    let running: Promise<unknown> | undefined
+    // A hook that lacks its `return` must not finish a message whose job still runs.
+    return around(message, () => (running = run())) ?? running
+  }
+}
+
+function logError(queue: string, error: unknown, message?: Message): void {
+  if (!message) return console.error(`bruit: ${queue}:`, error)
+  const wish = wishIn(error)
+  const job = `bruit: ${queue}: message ${message.id}`
+  if (wish instanceof Retry) console.error(`${job} asks for a retry at attempt ${message.attempts}:`, describe(wish))
+  else console.error(`${job} failed at attempt ${message.attempts}:`, error)
 }
 
 /** Makes a worker for `TOPIC/CHANNEL`. */

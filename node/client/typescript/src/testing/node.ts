@@ -10,9 +10,11 @@ import type { Query } from '../connection.js'
 import { Consumer } from '../consumer.js'
 import { type Duration, milliseconds } from '../duration.js'
 import { BruitError, reason } from '../errors.js'
+import { wishIn } from '../failure.js'
 import { batches } from '../leases.js'
 import { Message, type RawMessage } from '../message.js'
 import { parseName, parseQueue, type Queue } from '../queue.js'
+import { Retry } from '../retry.js'
 import type { Worker } from '../worker.js'
 import { announce } from './environment.js'
 import { type NodeProcess, startProcess } from './process.js'
@@ -24,7 +26,7 @@ export interface DrainOptions {
   timeout?: Duration
 }
 
-/** `error` is the reason of a `Reject`, or the stack of the last error, cut to 500 bytes. */
+/** `error` is the reason of a `Reject`, or the last error with its causes and stack, cut to 500 bytes. */
 export type DeadLetter<T = unknown> = Message<T> & { error: string }
 
 type Channel = { channel: string; depth: number; in_flight: number }
@@ -68,7 +70,7 @@ export class TestNode {
     const { queue, policies, handler, report } = worker.settings
     const deadline = performance.now() + milliseconds('timeout', timeout)
     const finished = new Set<string>()
-    const failed = new Set<string>()
+    const failures = new Map<string, number>()
     let runs = 0
     let cause: unknown
     let isHopeless = false
@@ -76,15 +78,26 @@ export class TestNode {
       ...worker.settings,
       stopTimeout: 0,
       longPoll: 20,
+      // A suspect that was put off would look like a scheduled message, and stay.
+      isolate: false,
+      maxAbandoned: Infinity,
       async handler(message) {
         runs++
-        await handler(message)
+        try {
+          await handler(message)
+        } catch (error) {
+          throw hurried(error)
+        }
         if (!message.signal.aborted) finished.add(message.id)
       },
       report(error, message) {
         cause = error
-        if (message) failed.add(message.id)
-        isHopeless ||= !policies['max-attempts'] && (message?.attempts ?? 0) >= ATTEMPTS_MAX
+        if (message) {
+          const count = (failures.get(message.id) ?? 0) + 1
+          failures.set(message.id, count)
+          const uncounted = count - message.attempts
+          isHopeless ||= uncounted >= ATTEMPTS_MAX || (!policies['max-attempts'] && message.attempts >= ATTEMPTS_MAX)
+        }
         report(error, message)
       },
     })
@@ -92,7 +105,7 @@ export class TestNode {
     const isEmpty = async () => {
       const before = runs
       const wasIdle = await this.isIdle(queue)
-      for (const ids of batches([...failed])) await this.post('/messages/promote', { ...queue, id: ids.join() })
+      for (const ids of batches([...failures.keys()])) await this.post('/messages/promote', { ...queue, id: ids.join() })
       return wasIdle && (await this.isIdle(queue)) && runs === before && !consumer.isBusy
     }
     const untilEmpty = async () => {
@@ -189,4 +202,10 @@ export class TestNode {
   private get<T>(endpoint: string, query: Query): Promise<T> {
     return this.client.connection.call(endpoint, query, { method: 'GET' })
   }
+}
+
+/** A node cannot promote a retry that uses no attempt, so that gets no delay to begin with. */
+function hurried(error: unknown): unknown {
+  const wish = wishIn(error)
+  return wish instanceof Retry && !wish.count ? new Retry({ after: 0, count: false, reason: wish.message, cause: wish.cause }) : error
 }
