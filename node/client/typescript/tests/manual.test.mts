@@ -8,7 +8,7 @@ import { promisify } from 'node:util'
 import { test } from 'bruit/vitest'
 import { afterAll, beforeAll, expect } from 'vitest'
 
-import { program, received, stats } from './stage.mjs'
+import { program, proxy, received, stats } from './stage.mjs'
 
 // Below this package, so that the examples find Express and vitest.
 const cwd = resolve(mkdtempSync('scratch-'))
@@ -41,8 +41,19 @@ test('the worker finishes what the shop publishes', async ({ bruitNode }) => {
   expect(await received(bruitNode, 'reminders/mail')).toHaveLength(2)
 })
 
-test('a worker runs and stops inside Express', async ({ bruitNode }) => {
-  const { child, exited, says } = program(process.execPath, ['web.js'], { cwd, env: { ...process.env, PORT: '0' } })
+test('two workers run in one process, with a hook and a retry', async ({ bruitNode }) => {
+  await bruitNode.client.publish('orders', { total: 1 }, { headers: { tenant: 'north' } })
+  const { nodes } = await proxy(bruitNode, { before: (_, response) => response.writeHead(429).end() })
+  const { child, exited, says } = program(process.execPath, ['workers.js'], { cwd, env: { ...process.env, CARRIER: `http://${nodes}` } })
+  await says(/Retry: north is over its limit/)
+  await says(/billing: the worker has started/)
+  child.kill()
+  expect(await exited).toBe(0)
+})
+
+test('a worker runs and stops inside Express, also beside signal-exit', async ({ bruitNode }) => {
+  const script = "import('./web.js').then(() => require('signal-exit').onExit(() => {}))"
+  const { child, exited, says } = program(process.execPath, ['--eval', script], { cwd, env: { ...process.env, PORT: '0' } })
   const [, port] = await says(/"port":(\d+)/)
   const headers = { 'content-type': 'application/json' }
   await fetch(`http://127.0.0.1:${port}/orders`, { method: 'POST', headers, body: '{"total":42}' })
