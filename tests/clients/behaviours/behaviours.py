@@ -1,4 +1,4 @@
-"""The behaviours that README.md lists, in its order."""
+"""The group `behaviours` of README.md, in its order: publishing, consuming and failover."""
 
 from __future__ import annotations
 

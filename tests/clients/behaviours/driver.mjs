@@ -52,9 +52,9 @@ const commands = {
   async declare({ topic, channel, policies }) {
     await client.declare(channel ? `${topic}/${channel}` : topic, policies)
   },
-  work({ topic, channel, concurrency, lease_ms, timeout_ms }) {
+  work({ topic, channel, concurrency, lease_ms, timeout_ms, cron }) {
     const times = { lease: lease_ms, timeout: timeout_ms ?? undefined, stopTimeout: Infinity }
-    worker = bruit.worker(`${topic}/${channel}`, { client, concurrency, ...times }, hold)
+    worker = bruit.worker(`${topic}/${channel}`, { client, concurrency, cron, ...times }, hold)
     return worker.start()
   },
   finish({ job, how, ...details }) {

@@ -60,7 +60,8 @@ class Driver:
     def declare(self, topic: str, channel: str | None, policies: dict[str, str]) -> object:
         return self.client.declare(f"{topic}/{channel}" if channel else topic, **policies)
 
-    def work(self, topic: str, channel: str, concurrency: int, lease_ms: int, timeout_ms: int | None = None) -> object:
+    def work(self, topic: str, channel: str, concurrency: int, lease_ms: int, timeout_ms: int | None = None,
+             cron: str | None = None) -> object:
         def handle(message: bruit.Message) -> None:
             self.begin(message).result()
 
@@ -72,7 +73,7 @@ class Driver:
             finished.result()
 
         worker = bruit.worker(f"{topic}/{channel}", client=self.client, concurrency=concurrency, lease=lease_ms / 1000, stop_timeout=600,
-                              timeout=timeout_ms and timeout_ms / 1000)
+                              timeout=timeout_ms and timeout_ms / 1000, cron=cron)
         self.running = worker(handle if IS_SYNC else handle_async).running()
         return (self.running.__enter__ if IS_SYNC else self.running.__aenter__)()
 

@@ -83,17 +83,17 @@ class Driver:
     def publish(self, body: str, **fields: object) -> Any:
         return self.reply(self.start_publish(body, **fields))
 
-    def work(self, concurrency: int = 1) -> None:
-        self.call("work", topic=TOPIC, channel=CHANNEL, concurrency=concurrency, lease_ms=self.lease * 1000)
+    def work(self, concurrency: int = 1, channel: str = CHANNEL, **fields: object) -> None:
+        self.call("work", topic=TOPIC, channel=channel, concurrency=concurrency, lease_ms=self.lease * 1000, **fields)
 
     def job(self, number: int) -> Event:
         """Wait for a delivery. The first has the number 1."""
         self.until(f"job {number} starts", lambda: len(self.jobs) >= number)
         return self.jobs[number - 1]
 
-    def finish(self, job: Event, how: str = "ack", text: str = "") -> None:
+    def finish(self, job: Event, how: str = "ack", text: str = "", **fields: object) -> None:
         self.finished.add(job["job"])
-        self.send("finish", job=job["job"], how=how, text=text)
+        self.send("finish", job=job["job"], how=how, text=text, **fields)
 
     def ack_until(self, what: str, condition: Callable[[], object]) -> None:
         def step() -> object:

@@ -21,23 +21,23 @@ fn passes(command: &mut Command) {
     assert!(ended.status.success(), "{stdout}\n{stderr}");
 }
 
-/// The runner of the behaviours. Further arguments are the command of a driver.
-fn behaviours() -> Command {
+/// The runner of these groups of behaviours, or else of all. Further arguments are the command of a driver.
+fn behaviours(groups: &[&str]) -> Command {
     let mut command = Command::new("python3");
-    command.args(["tests/clients/behaviours/run", "--"]);
+    command.arg("tests/clients/behaviours/run").args(groups).arg("--");
     command
 }
 
 fn python_behaves(style: &str) {
     if !lacks(&[Need::Python]) {
         let python = libraries().join("apps/bin/python");
-        passes(behaviours().arg(python).args(["tests/clients/behaviours/driver.py", style]));
+        passes(behaviours(&[]).arg(python).args(["tests/clients/behaviours/driver.py", style]));
     }
 }
 
 #[test]
 fn the_rust_client_behaves() {
-    passes(behaviours().arg(binary::bruit().with_file_name("behaviour-driver")));
+    passes(behaviours(&["behaviours", "jobs"]).arg(binary::bruit().with_file_name("behaviour-driver")));
 }
 
 #[test]
@@ -54,7 +54,9 @@ fn the_asyncio_client_behaves() {
 fn the_typescript_client_behaves() {
     if !lacks(&[Need::JavaScript]) {
         let modules = libraries().join("typescript/node_modules");
-        passes(behaviours().args(["node", "tests/clients/behaviours/driver.mjs"]).env("NODE_PATH", modules));
+        passes(
+            behaviours(&[]).args(["node", "tests/clients/behaviours/driver.mjs"]).env("NODE_PATH", modules),
+        );
     }
 }
 
@@ -101,7 +103,7 @@ fn changed_tests(language: &str, shared: &str) -> Vec<String> {
 #[test]
 fn the_rust_client_passes_its_released_tests() {
     if has_changed("driver.rs", "tests/clients/behaviours/rust/src/main.rs") {
-        passes(behaviours().arg(binary::bruit().with_file_name("behaviour-driver-40b4e93")));
+        passes(behaviours(&["behaviours"]).arg(binary::bruit().with_file_name("behaviour-driver-40b4e93")));
     }
 }
 
@@ -118,7 +120,7 @@ fn the_python_client_passes_its_released_tests() {
     }
     if has_changed("driver.py", "tests/clients/behaviours/driver.py") {
         for style in ["sync", "asyncio"] {
-            passes(behaviours().arg(&python).args([&format!("{RELEASED}/driver.py"), style]));
+            passes(behaviours(&["behaviours"]).arg(&python).args([&format!("{RELEASED}/driver.py"), style]));
         }
     }
 }
@@ -140,6 +142,10 @@ fn the_typescript_client_passes_its_released_tests() {
     }
     if has_changed("driver.mjs", "tests/clients/behaviours/driver.mjs") {
         let modules = libraries().join("typescript/node_modules");
-        passes(behaviours().args(["node", &format!("{RELEASED}/driver.mjs")]).env("NODE_PATH", modules));
+        passes(
+            behaviours(&["behaviours"])
+                .args(["node", &format!("{RELEASED}/driver.mjs")])
+                .env("NODE_PATH", modules),
+        );
     }
 }

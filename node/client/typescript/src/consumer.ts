@@ -3,11 +3,13 @@
 import { Abandoned } from './abandoned.js'
 import { asyncHooks, nextTurn, sleep } from './builtins.js'
 import type { Connection, Query } from './connection.js'
+import { Cron } from './cron.js'
 import { after } from './duration.js'
 import { BruitError } from './errors.js'
 import { BATCH_MAX, Leases } from './leases.js'
 import { Message, type RawMessage } from './message.js'
 import { type Queue, reported } from './queue.js'
+import type { Schedule } from './schedule.js'
 import { delayForSeat, hasSuspects, leaveSeat, type Seat, takeSeat } from './suspects.js'
 import { traceJob } from './tracing.js'
 
@@ -19,6 +21,7 @@ export interface Settings {
   lease: number
   timeout: number
   stopTimeout: number
+  schedule?: Schedule
   isolate: boolean
   maxAbandoned: number
   exitWhenStuck: number
@@ -68,6 +71,7 @@ export class Consumer {
   failure?: BruitError
   private readonly leases: Leases
   private readonly abandoned: Abandoned
+  private readonly cron?: Cron
   /** The stores of each `AsyncLocalStorage` at the worker's start. */
   private readonly context = new asyncHooks.AsyncResource('bruit.worker')
   private readonly stopping = new AbortController()
@@ -97,6 +101,7 @@ export class Consumer {
       this.stop()
     }
     this.abandoned = new Abandoned(settings, () => this.wake(), giveUp)
+    this.cron = settings.schedule && new Cron(connection, settings.queue, settings.schedule, settings.report, this.stopping.signal)
     consumers.add(this)
     this.started = this.start()
     this.stopped = this.started.catch(() => this.stop()).then(() => this.run())
@@ -132,6 +137,7 @@ export class Consumer {
     try {
       const name = `${queue.topic}/${queue.channel}`
       if (Object.keys(policies).length > 0) reported(name, await this.connection.call('/declare', { ...policies, ...queue }, options))
+      if (this.cron) await this.cron.start()
 
       const headers = { 'bruit-defaults': 'true' }
       const pulled = await this.connection.call<Pulled>('/pull', { ...queue, wait: '1ms', lease: `${lease}ms` }, { ...options, headers })
@@ -239,6 +245,7 @@ export class Consumer {
     const ordinary: Job[] = []
     const unseated: string[] = []
     for (const raw of messages) {
+      if (this.cron && !this.cron.admits(raw, this.leases)) continue
       const isSuspect = isolate && raw.unanswered
       const seat = isSuspect ? takeSeat(raw.attempts, concurrency) : undefined
       if (seat) suspects.push(this.hold(raw, seat))

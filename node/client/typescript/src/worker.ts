@@ -6,6 +6,7 @@ import { describe, wishIn } from './failure.js'
 import type { Message } from './message.js'
 import { type ChannelPolicies, parseQueue, policyParameters } from './queue.js'
 import { Retry } from './retry.js'
+import { Schedule } from './schedule.js'
 import { stopOnSignal } from './signals.js'
 
 /** Returning finishes the message. Throwing costs it an attempt, `Retry` says when it comes again, and `Reject` makes it a dead letter. */
@@ -26,6 +27,10 @@ export interface WorkerOptions extends Omit<ChannelPolicies, 'concurrency' | 'le
   timeout?: Duration
   /** How long running jobs may take once the worker is told to stop. 25 s by default. */
   stopTimeout?: Duration
+  /** Run at these times, such as `'0 3 * * *'`: once, however many workers there are. */
+  cron?: string
+  /** The time zone of `cron`, such as `'Europe/Berlin'`. UTC by default. */
+  zone?: string
   /** Runs around each job, in its context and span, and within its timeout. */
   around?: Around
   /** Whether messages whose worker has vanished are tried apart from each other. True by default. */
@@ -52,7 +57,7 @@ export class Worker<T = unknown> {
     options: WorkerOptions,
     handler: Handler<T>,
   ) {
-    const { client, concurrency = 1, lease = '30s', timeout = Infinity, stopTimeout = '25s', onError, ...rest } = options
+    const { client, concurrency = 1, lease = '30s', timeout = Infinity, stopTimeout = '25s', onError, cron, zone, ...rest } = options
     const { around, isolate = true, maxAbandoned = Math.max(concurrency, ABANDONED_MIN), exitWhenStuck = Infinity, ...policies } = rest
     if (typeof handler !== 'function') {
       throw new InvalidRequestError('the handler is not a function: write worker(queue, options, handler)')
@@ -64,6 +69,9 @@ export class Worker<T = unknown> {
     if (around !== undefined && typeof around !== 'function') {
       throw new InvalidRequestError('around is not a function: write around: (message, run) => run()')
     }
+    if (zone !== undefined && cron === undefined) {
+      throw new InvalidRequestError("zone is the time zone of cron: give that too, or give a node's zone to the client")
+    }
     const log = (error: unknown, message?: Message) => logError(queue, error, message)
     const notify = async (error: unknown, message?: Message) => await (onError ?? log)(error, message)
     this.#client = client ?? new Client()
@@ -74,6 +82,7 @@ export class Worker<T = unknown> {
       lease: milliseconds('lease', lease, 100),
       timeout: milliseconds('timeout', timeout, 1),
       stopTimeout: milliseconds('stopTimeout', stopTimeout),
+      schedule: cron === undefined ? undefined : new Schedule(cron, zone),
       isolate,
       maxAbandoned,
       exitWhenStuck: milliseconds('exitWhenStuck', exitWhenStuck),

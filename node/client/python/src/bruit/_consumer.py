@@ -8,6 +8,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 
 from . import _requests
+from ._cron import Cron
 from ._declared import log_inherited, reported
 from ._errors import BruitError, Reject, StuckError, UnavailableError
 from ._failure import Retry, describe, unwrapped
@@ -46,6 +47,7 @@ class Consumer:
         self._nacks = Pool("bruit-nack")
         self._suspects = suspects()
         self._stopping = threading.Event()
+        self._cron = options.schedule and Cron(transport, options.queue, options.schedule, self._log, self._stopping)
         self._wake = threading.Event()
         self._has_started = False
 
@@ -125,6 +127,8 @@ class Consumer:
             response = self._transport.send(_requests.declare(queue, policies), give_up=self._stopping)
             if overridden := reported(queue, response).overridden:
                 self._log.info("an operator's policies apply instead: %s", overridden)
+        if self._cron:
+            self._cron.start()
 
         self._pull(concurrency, wait=0)
         self._log.info("working at %s with a concurrency of %d", self._transport.nodes.current["other"], concurrency)
@@ -137,6 +141,8 @@ class Consumer:
             self._leases.nack(leases, unseen="true")
             return
 
+        if self._cron:
+            leases = [lease for lease in leases if self._cron.admits(lease, self._leases)]
         if self._options.isolate and any(lease.was_unanswered for lease in leases):
             leases = self._isolate(leases)
         if leases:

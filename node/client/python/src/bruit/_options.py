@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from ._message import Message
 from ._requests import Policy
+from ._schedule import Schedule
 from ._wrapping import Around, Outcome
 
 
@@ -23,6 +24,7 @@ class Options:
     isolate: bool
     max_abandoned: int
     exit_when_stuck: float | None
+    schedule: Schedule | None
     wait: float = 1.0
     """How long a pull waits. A stop waits for it too: hanging up could cost messages on their way an attempt."""
     observe: Callable[[Message, Outcome], None] | None = None

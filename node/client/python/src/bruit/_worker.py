@@ -9,6 +9,7 @@ import threading
 from collections.abc import Callable, Sequence
 from concurrent import futures
 from contextlib import suppress
+from datetime import tzinfo
 from typing import Any, Generic, TypeVar
 
 from ._client import AsyncClient, Client
@@ -17,6 +18,7 @@ from ._errors import InvalidRequestError
 from ._message import Message
 from ._options import Options
 from ._requests import Duration, Policy, queue_names, seconds
+from ._schedule import Schedule
 from ._signals import Signals
 from ._threads import fulfil, start
 from ._wrapping import Around, Handler, is_async
@@ -59,6 +61,8 @@ def worker(
     lease: Duration = 30,
     timeout: Duration | None = None,
     stop_timeout: Duration = 25,
+    cron: str | None = None,
+    zone: str | tzinfo | None = None,
     around: Around | None = None,
     isolate: bool = True,
     max_abandoned: int | None = None,
@@ -74,6 +78,8 @@ def worker(
         lease: How soon a message comes again if this process dies. It is extended while the job runs.
         timeout: How long a job may take before it counts as failed.
         stop_timeout: How long a stop waits for running jobs.
+        cron: Run at these times, such as `"0 3 * * *"`: once, however many workers there are.
+        zone: The time zone of `cron`, such as `"Europe/Berlin"`. By default UTC.
         around: Takes the message, and returns a context manager in which the handler runs.
         isolate: Whether the messages of a worker that has died are tried apart from each other.
         max_abandoned: Pull nothing while so many handlers run beyond `timeout`. By default `concurrency`, at least 8.
@@ -86,6 +92,8 @@ def worker(
         _check_count("max_abandoned", max_abandoned)
     if around is not None and not callable(around):
         raise InvalidRequestError(f"around={around!r} is invalid: pass a function that returns a context manager")
+    if zone is not None and cron is None:
+        raise InvalidRequestError("zone is the time zone of cron: pass that too, or give a node's zone to the client")
 
     options = Options(
         queue=queue,
@@ -94,6 +102,7 @@ def worker(
         timeout=None if timeout is None else seconds("timeout", timeout, least=0.001),
         stop_timeout=seconds("stop_timeout", stop_timeout),
         policies=policies,
+        schedule=None if cron is None else Schedule(cron, zone),
         around=around,
         isolate=isolate,
         max_abandoned=max_abandoned or max(concurrency, ABANDONED_MIN),

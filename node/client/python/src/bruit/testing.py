@@ -112,6 +112,7 @@ class _Drain:
         self._options = replace(
             worker._options,
             wait=POLL,
+            schedule=None,
             stop_timeout=0,
             observe=lambda *it: self._ended.append(it),
             longest_uncounted_delay=POLL,

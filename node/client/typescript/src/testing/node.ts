@@ -78,6 +78,7 @@ export class TestNode {
       ...worker.settings,
       stopTimeout: 0,
       longPoll: 20,
+      schedule: undefined,
       // A suspect that was put off would look like a scheduled message, and stay.
       isolate: false,
       maxAbandoned: Infinity,
