@@ -24,6 +24,7 @@ pub(super) const PAGES: &[Page] = pages![
     "python",
     "typescript",
     "rust",
+    "django",
     "consuming",
     "pull",
     "push",
