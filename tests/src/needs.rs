@@ -17,6 +17,8 @@ pub enum Need {
     Program(&'static str),
     /// The client libraries for Python.
     Python,
+    /// Django with its tasks API, and the server of `PostgreSQL`.
+    Django,
     /// Node.js and its client libraries.
     JavaScript,
     /// Chromium, and what drives it.
@@ -28,7 +30,7 @@ pub enum Need {
 impl Need {
     /// Whether it has to be downloaded.
     const fn is_third_party(self) -> bool {
-        matches!(self, Self::Python | Self::JavaScript | Self::Browser)
+        matches!(self, Self::Python | Self::Django | Self::JavaScript | Self::Browser)
     }
 
     /// What is missing, if anything.
@@ -37,6 +39,9 @@ impl Need {
         let (is_there, name) = match self {
             Self::Program(name) => (is_on_path(name), name),
             Self::Python => (is_installed("py/bin/pip"), "python3-venv"),
+            Self::Django => {
+                (is_installed("django/postgresql/initdb"), "postgresql, and Python 3.12 or micromamba")
+            }
             Self::JavaScript => (is_on_path("node") && is_installed("js/node_modules"), "nodejs and npm"),
             Self::Browser => {
                 let has_programs = is_on_path("chromium") && is_on_path("node");

@@ -69,6 +69,14 @@ fn the_python_package_passes_its_tests() {
 }
 
 #[test]
+fn a_django_site_works_with_gunicorn_and_postgresql() {
+    if !lacks(&[Need::Django]) {
+        let mut python = Command::new(libraries().join("django/bin/python"));
+        passes(python.args(["-m", "pytest", "-q", "tests/clients/django_site"]));
+    }
+}
+
+#[test]
 fn the_typescript_package_passes_its_tests() {
     if !lacks(&[Need::JavaScript, Need::Program("openssl")]) {
         let mut script = Command::new(tree::root().join("tests/clients/typescript"));
