@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 
+from . import _django
 from ._jobs import Jobs
 from ._leases import Lease
 from ._threads import Pool
@@ -22,7 +23,7 @@ class Threads:
         self._handler = handler
         self._jobs = jobs
         self._context = contextvars.copy_context()
-        self._pool = Pool(f"bruit-{handler.queue}")
+        self._pool = Pool(f"bruit-{handler.queue}", at_thread_end=_django.close_connections)
 
     def start(self, leases: Sequence[Lease]) -> None:
         for lease in leases:

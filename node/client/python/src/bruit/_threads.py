@@ -110,10 +110,18 @@ single_flight = per_process(SingleFlight)
 class Pool:
     """Unlike `ThreadPoolExecutor`, it works in `atexit`, and a thread that hangs does not hold up the exit."""
 
-    def __init__(self, name: str, *, limit: int | None = None, idle_max: float | None = None) -> None:
+    def __init__(
+        self,
+        name: str,
+        *,
+        limit: int | None = None,
+        idle_max: float | None = None,
+        at_thread_end: Callable[[], None] = lambda: None,
+    ) -> None:
         self._name = name
         self._limit = limit
         self._idle_max = idle_max
+        self._at_thread_end = at_thread_end
         self._inbox: queue.SimpleQueue[tuple[Callable[[], Any], Callable[[Any], None]] | None] = queue.SimpleQueue()
         self._lock = threading.RLock()
         self._threads = 0
@@ -141,6 +149,7 @@ class Pool:
     def _serve(self) -> None:
         while self._serve_one():
             pass
+        self._at_thread_end()
 
     def _serve_one(self) -> bool:
         try:

@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, null
 from dataclasses import dataclass
 from typing import Any
 
-from . import _tracing
+from . import _django, _tracing
 from ._message import Message
 
 Handler = Callable[[Message], Any]
@@ -32,7 +32,7 @@ class Wrapped:
 
     def call(self, message: Message) -> Outcome:
         try:
-            with _tracing.processing(self.queue, message), _plain(self._hook(message)):
+            with _tracing.processing(self.queue, message), _django.recycling(), _plain(self._hook(message)):
                 _check_done(self.handler(message))
         except BaseException as error:
             return error
@@ -41,13 +41,14 @@ class Wrapped:
     async def call_async(self, message: Message) -> Outcome:
         try:
             with _tracing.processing(self.queue, message):
-                hook = self._hook(message)
-                if isinstance(hook, AbstractAsyncContextManager):
-                    async with hook:
-                        _check_done(await self.handler(message))
-                else:
-                    with _plain(hook):
-                        _check_done(await self.handler(message))
+                async with _django.recycling_async():
+                    hook = self._hook(message)
+                    if isinstance(hook, AbstractAsyncContextManager):
+                        async with hook:
+                            _check_done(await self.handler(message))
+                    else:
+                        with _plain(hook):
+                            _check_done(await self.handler(message))
         except BaseException as error:
             return error
         return None
