@@ -22,6 +22,8 @@ ORDERS = 8
 def test_no_job_fails_after_a_restart_of_the_database(
     node: Node, database: Postgres, programs: Programs, flags: str, max_age: str
 ) -> None:
+    for queue in QUEUES:
+        node.client.declare(queue)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         url = f"http://127.0.0.1:{listener.getsockname()[1]}/order"
         words = [*flags.split(), f"--bind=fd://{listener.fileno()}", "--timeout=0", "--no-control-socket"]
