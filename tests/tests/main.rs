@@ -81,6 +81,7 @@ mod http {
     mod scripts;
     mod shortcut;
     mod stray_input;
+    mod unanswered;
 }
 
 /// Bounds on memory, disk and work.

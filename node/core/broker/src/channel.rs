@@ -224,6 +224,9 @@ impl Channel {
         if limit > 0 && state.waiters.all().len() >= limit {
             return Err(SubscribeError::TooManyConsumers);
         }
+        if client.is_relay() {
+            state.queue.note_link(client.id);
+        }
         state.waiters.join(client);
         self.ranked.store(state.waiters.is_ranked(), Ordering::Relaxed);
         Ok(())

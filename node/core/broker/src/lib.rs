@@ -112,3 +112,5 @@ pub use self::{
     },
     turns::Turns,
 };
+#[doc(hidden)]
+pub use bruit_delivery::queue::unanswered::Suspects;

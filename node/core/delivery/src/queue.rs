@@ -56,9 +56,11 @@ pub mod storage;
 #[cfg(test)]
 mod tests;
 mod turns;
+#[doc(hidden)]
+pub mod unanswered;
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     ops::Range,
 };
 
@@ -87,6 +89,7 @@ use self::{
     source::Source,
     storage::Storage,
     turns::Turns,
+    unanswered::Suspects,
 };
 use crate::{
     pending::Pending,
@@ -145,6 +148,11 @@ pub struct Queue {
     rules: Option<Box<Rules>>,
     /// `None` unless it has the policy `priority` or `fair`.
     sorter: Option<Box<Sorter>>,
+
+    /// The messages whose last attempt was [`unanswered`].
+    suspects: Suspects,
+    /// The clients that stand for other nodes.
+    links: BTreeSet<u64>,
 
     pub storage: Storage,
     /// What the next commit has to write.

@@ -20,7 +20,7 @@ use std::{
     },
 };
 
-use bruit_broker::{Client, NotYours, Output, Signal, Slot, Want};
+use bruit_broker::{Client, Delivery, NotYours, Output, Signal, Slot, Want};
 use bruit_gossip::NodeId;
 use bruit_wire::{
     ChannelName, MessageId, TopicName,
@@ -285,6 +285,17 @@ impl Feed {
         let mut state = self.state.lock();
         let (far_end, inbound) = state.link_of(id)?;
         Some((far_end, inbound.delivery(id.sequence(), client.id)?))
+    }
+
+    /// Note that a message is about to arrive whose last attempt was unanswered.
+    pub(super) fn note_suspect(&self, owner: NodeId, delivery: Delivery) {
+        if let Some(link) = self.state.lock().links.get_mut(&owner) {
+            link.inbound.suspects.insert(delivery);
+        }
+    }
+
+    pub(super) fn is_suspect(&self, id: MessageId, delivery: Delivery) -> bool {
+        self.state.lock().link_of(id).is_some_and(|(_, inbound)| inbound.suspects.contains(delivery))
     }
 
     /// The consumer that holds a message of an owner.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bruit_broker::{Flight, NotYours, Output, Slot, Want};
+use bruit_broker::{Flight, NotYours, Output, Slot, Suspects, Want};
 use bruit_wire::{
     MessageId, nsq,
     relay::{Ask, FINISH_MAX, GiveBack, InvalidRelay},
@@ -37,6 +37,8 @@ pub(super) struct Inbound {
     arrived: VecDeque<Arrived>,
     arrived_count: u64,
     flight: Flight,
+    /// The messages here whose last attempt was unanswered.
+    pub(super) suspects: Suspects,
     /// Finished messages that are not in [`Self::asks`] yet.
     finishing: Option<(u64, u32)>,
     asks: Vec<u8>,
@@ -67,6 +69,7 @@ impl Inbound {
             arrived: VecDeque::new(),
             arrived_count: 0,
             flight: Flight::default(),
+            suspects: Suspects::default(),
             finishing: None,
             asks: Vec::new(),
             finished: 0,
@@ -275,6 +278,11 @@ impl Inbound {
         }
     }
 
+    /// Drop a consumer's deliveries without telling the owner.
+    pub(super) fn forget(&mut self, client: u64) {
+        self.flight.window.extract(0, u64::MAX, |slot| slot.client == client);
+    }
+
     /// Have the owner keep the deliveries for which `wanted` holds without this link, and return them. Each gets `extra` ms on
     /// top of what is left of it.
     pub(super) fn detach(
@@ -318,6 +326,11 @@ impl Inbound {
 
     /// Queue a request to the owner.
     pub(super) fn put(&mut self, ask: Ask) {
+        if let Ask::Requeue { sequence, .. } | Ask::GiveBack { sequence, .. } | Ask::Detach { sequence, .. } =
+            ask
+        {
+            self.suspects.remove(sequence, sequence + 1);
+        }
         self.flush_finished();
         ask.put(&mut self.asks);
     }
@@ -334,6 +347,7 @@ impl Inbound {
     }
 
     fn report_finished(&mut self, sequence: u64, more: u32) {
+        self.suspects.remove(sequence, sequence + u64::from(more));
         match &mut self.finishing {
             Some((first, count)) if *first + u64::from(*count) == sequence && *count + more <= FINISH_MAX => {
                 *count += more

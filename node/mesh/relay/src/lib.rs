@@ -25,6 +25,7 @@ mod owner;
 mod reconcile;
 mod report;
 mod subscription;
+mod suspects;
 
 use std::{
     collections::BTreeMap,

@@ -30,6 +30,7 @@ use super::{
     Origin, Relays,
     feed::{FarEnd, Feed},
     keep_alive::KeepAliveGuard,
+    suspects,
 };
 
 /// How long either end may take for its first message.
@@ -196,6 +197,9 @@ async fn hear(
         feed.advance(relays.broker.clock().now());
         while let Some((tell, head)) = Tell::decode(&input).map_err(io::Error::other)? {
             let Tell::Messages { count, len } = tell else {
+                if let Some(delivery) = suspects::parse(&input[..head]) {
+                    feed.note_suspect(link, delivery);
+                }
                 input.advance(head);
                 match tell {
                     Tell::Closing => stop.by_owner.store(true, Ordering::Relaxed),

@@ -16,7 +16,7 @@ use bruit_gossip::NodeId;
 use bruit_wire::{
     ChannelName, nsq,
     peer::{LEASES, SIDECAR},
-    relay::{Ask, FINISH_MAX, GiveBack, OPEN_MAX, Open, Tell},
+    relay::{Ask, FINISH_MAX, OPEN_MAX, Open, Tell},
 };
 use bytes::{Buf, Bytes, BytesMut};
 use parking_lot::Mutex;
@@ -30,6 +30,7 @@ use super::{
     guests::{Guest, Visit},
     inbound::GRACE,
     link::STEP,
+    suspects,
 };
 
 /// Maximum bytes of messages taken from the channel at once.
@@ -243,7 +244,7 @@ impl<'a> Host<'a> {
                 let delay = delay.min(millis(self.relays.limits.max_retry_delay()));
                 if self.visit.channel.requeue(client, sequence, delay).is_err() {
                     // Too many messages are deferred already: deliver this one again at once.
-                    let _ = self.visit.channel.give_back(client, sequence, GiveBack::Lost);
+                    let _ = self.visit.channel.requeue(client, sequence, 0);
                 }
             }
             Ask::Touch { sequence, timeout } => {
@@ -297,6 +298,10 @@ impl<'a> Host<'a> {
                 let (Ok(count), Ok(len)) = (count, len) else {
                     return Err(io::ErrorKind::InvalidData.into());
                 };
+                if send.version() >= LEASES {
+                    let marks = suspects::tells(&frames, |it| self.visit.channel.follows_unanswered(it));
+                    chunks.extend((!marks.is_empty()).then(|| marks.into()));
+                }
                 chunks.push(bytes_of(Tell::Messages { count, len }).into());
                 chunks.extend(frames.drain(..));
                 self.relays.count_out(from, u64::from(count));

@@ -6,8 +6,8 @@ use std::{
 };
 
 use bruit_broker::{
-    Channel, Client, NotYours, Output, Refused, RequeueError, Slot, SubscribeError, Ticket, Topic, WaitState,
-    Want,
+    Channel, Client, Delivery, NotYours, Output, Refused, RequeueError, Slot, SubscribeError, Ticket, Topic,
+    WaitState, Want,
 };
 use bruit_gossip::NodeId;
 use bruit_wire::{ChannelName, MessageId, TopicName, peer::SIDECAR, relay::GiveBack};
@@ -107,6 +107,9 @@ impl Subscription {
     /// Take the consumer off its channel. Messages that it had in flight are delivered again at once.
     pub fn leave(&self) {
         if let Some(feed) = &self.feed {
+            if self.relays.broker.is_handing_over() {
+                feed.leave_to_closing(&self.client);
+            }
             self.relays.leave(feed, &self.client);
         }
         self.relays.broker.leave(&self.topic, &self.channel, &self.client);
@@ -210,6 +213,16 @@ impl Subscription {
         }
         let (far_end, slot) = self.feed.as_ref()?.delivery(&self.client, id)?;
         Some((far_end.owner, slot.delivered))
+    }
+
+    /// Whether the client has a message whose attempt before this one has ended without an answer.
+    #[doc(hidden)]
+    pub fn follows_unanswered(&self, id: MessageId, attempts: u16) -> bool {
+        let delivery = Delivery { sequence: id.sequence(), attempts };
+        if self.is_own(id) {
+            return self.channel.follows_unanswered(delivery);
+        }
+        self.feed.as_ref().is_some_and(|feed| feed.is_suspect(id, delivery))
     }
 
     /// Whether any consumer of this node has a message that came over a link from `owner`.

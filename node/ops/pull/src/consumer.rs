@@ -214,10 +214,14 @@ impl PullConsumer {
             && self.subscription.delivery(receipt.id) == Some((receipt.owner, receipt.delivered))
     }
 
+    pub(crate) fn follows_unanswered(&self, receipt: &Receipt) -> bool {
+        self.subscription.follows_unanswered(receipt.id, receipt.attempts)
+    }
+
     /// This and the next two return whether the consumer still had the message.
     fn requeue(&self, id: MessageId, delay: u64) -> bool {
         // If too many messages are deferred already, this one is delivered again at once.
-        self.subscription.requeue(id, delay).is_ok() || self.give_back(id, GiveBack::Lost)
+        self.subscription.requeue(id, delay).is_ok() || self.subscription.requeue(id, 0).is_ok()
     }
 
     fn give_back(&self, id: MessageId, how: GiveBack) -> bool {

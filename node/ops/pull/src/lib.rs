@@ -270,6 +270,13 @@ impl Pulls {
         self.consumer(queue, via).is_some_and(|consumer| consumer.holds(receipt))
     }
 
+    /// Whether the last attempt at a message that was just pulled has ended without an answer.
+    #[doc(hidden)]
+    pub fn follows_unanswered(&self, queue: &Queue, receipt: &Receipt) -> bool {
+        receipt.attempts > 1
+            && self.consumer(queue, Via::Pull).is_some_and(|it| it.follows_unanswered(receipt))
+    }
+
     /// Whether this node has issued a receipt since it started. Otherwise its lease may have ended before its time.
     pub fn has_issued(&self, receipt: &Receipt) -> bool {
         self.issuer.has_issued(receipt)

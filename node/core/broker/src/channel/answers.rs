@@ -4,7 +4,7 @@ use std::sync::{Arc, atomic::Ordering};
 
 use bruit_delivery::{
     client::Client,
-    queue::RequeueError,
+    queue::{RequeueError, leases::Delivery},
     window::{NotYours, Slot},
 };
 use bruit_wire::relay::GiveBack;
@@ -52,6 +52,12 @@ impl Channel {
     /// The delivery of a message, if the client holds it.
     pub fn delivery(&self, client: &Client, sequence: u64) -> Option<Slot> {
         self.state.lock().queue.flight.window.owned(sequence, client.id).ok().copied()
+    }
+
+    /// Whether the attempt before this one has ended without an answer.
+    #[doc(hidden)]
+    pub fn follows_unanswered(&self, delivery: Delivery) -> bool {
+        self.state.lock().queue.follows_unanswered(delivery)
     }
 
     /// The messages that the client holds.

@@ -83,8 +83,10 @@ impl Queue {
     pub fn release(&mut self, client: u64, tail: &Tail) -> u64 {
         let lost = self.flight.window.extract(0, u64::MAX, |slot| slot.client == client);
         for (sequence, slot) in &lost {
+            self.note_silence(*sequence, slot);
             self.retry_or_fail(*sequence, slot.attempts, Cause::ConnectionLost, tail);
         }
+        self.links.remove(&client);
         lost.len() as u64
     }
 
@@ -102,6 +104,9 @@ impl Queue {
     ) -> Result<(), NotYours> {
         let slot = self.flight.window.take(sequence, client)?;
         self.timeout_count += u64::from(how == GiveBack::TimedOut);
+        if matches!(how, GiveBack::Lost | GiveBack::TimedOut) {
+            self.note_unanswered(sequence, &slot);
+        }
         match how {
             GiveBack::Postponed(delay) if self.can_defer() => {
                 self.postpone(now.node + u64::from(delay), sequence, slot.attempts - 1)
@@ -126,6 +131,7 @@ impl Queue {
         for (sequence, slot) in self.flight.expire(now.node) {
             self.timeout_count += 1;
             *lost.entry(slot.client).or_default() += 1;
+            self.note_silence(sequence, &slot);
             self.back_off_or_fail(now, sequence, slot.attempts, Cause::TimedOut, tail);
         }
 

@@ -22,6 +22,7 @@ impl Queue {
         self.deferred.clear();
         self.parked.clear();
         self.release_keys(0, u64::MAX);
+        self.suspects.remove(0, u64::MAX);
         self.redeliveries.clear();
         self.failed = Failed::default();
 
@@ -46,6 +47,7 @@ impl Queue {
         self.deferred.retain(|key, _| key.sequence >= end);
         self.parked = self.parked.split_off(&end);
         self.release_keys(0, end);
+        self.suspects.remove(0, end);
         let dropped = RangeSet::from_iter([(0, end)]);
         self.requeued.take(&dropped);
         self.redeliveries.finish(&dropped);

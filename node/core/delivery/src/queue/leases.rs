@@ -158,8 +158,12 @@ impl Queue {
                 let _ = self.flight.touch(now.node, sequence, NOBODY, lease, LEASE_MAX as u32);
                 return self.journal_lease(now, sequence);
             }
-            Outcome::Requeue { delay } if self.requeue(now, sequence, NOBODY, delay, tail).is_ok() => return,
-            Outcome::Requeue { .. } => GiveBack::Lost,
+            Outcome::Requeue { delay } => {
+                if self.requeue(now, sequence, NOBODY, delay, tail).is_err() {
+                    let _ = self.requeue(now, sequence, NOBODY, 0, tail);
+                }
+                return;
+            }
             Outcome::Reject { .. } => GiveBack::Rejected,
             Outcome::Unseen => GiveBack::Unseen,
             Outcome::Postpone { delay } => GiveBack::Postponed(delay),

@@ -134,6 +134,7 @@ impl Queue {
     /// Finish messages that were delivered, requeued, deferred or awaiting redelivery, or make dead letters of them.
     pub(super) fn complete_range(&mut self, first: u64, end: u64, attempts: u16, cause: Option<Cause>) {
         self.release_keys(first, end);
+        self.suspects.remove(first, end);
         if let Some(cause) = cause {
             self.failed.add(first, end, attempts, cause);
             return;

@@ -114,6 +114,12 @@ impl Feed {
         state.balance();
     }
 
+    /// Have a consumer's messages go back with the end of their links. It is this node that leaves, so their owners must not hear
+    /// that the consumer has vanished.
+    pub(crate) fn leave_to_closing(&self, client: &Client) {
+        self.state.lock().links.values_mut().for_each(|link| link.inbound.forget(client.id));
+    }
+
     /// Have a link take no more messages, and detach the leases of workers. If it `parks`, detach the deliveries of NSQ's
     /// consumers too; otherwise the owner delivers those again.
     pub(crate) fn begin_closing(&self, now: u64, owner: NodeId, parks: bool) {

@@ -28,13 +28,22 @@ const DEFAULTS: &str = "bruit-defaults";
 
 #[derive(Serialize)]
 struct Pulled {
-    messages: Vec<Message>,
+    messages: Vec<PulledMessage>,
     #[serde(skip_serializing_if = "Option::is_none")]
     terms: Option<Terms>,
     #[serde(skip_serializing_if = "Option::is_none")]
     acked: Option<Settled>,
     #[serde(skip_serializing_if = "Option::is_none")]
     defaults: Option<BTreeMap<String, String>>,
+}
+
+#[derive(Serialize)]
+struct PulledMessage {
+    #[serde(flatten)]
+    message: Message,
+    /// Whether its last attempt has ended without an answer.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    unanswered: bool,
 }
 
 /// `POST /pull?topic=&channel=&n=&wait=&lease=&ack=`
@@ -76,7 +85,7 @@ pub(crate) async fn pull(call: Call) -> Answer {
     };
     state.watch.callers.note_leases(&caller, &queue, &leased, pull.lease);
 
-    let messages = leased.iter().filter_map(|leased| message(&queue, leased)).collect();
+    let messages = leased.iter().filter_map(|leased| message(&state, &queue, leased)).collect();
     let mut json = Vec::with_capacity(leased.iter().map(|leased| leased.frame.len() + JSON_OVERHEAD).sum());
     serde_json::to_writer(&mut json, &Pulled { messages, terms, acked, defaults })
         .map_err(|_| ApiError::internal())?;
@@ -96,11 +105,14 @@ fn terms(state: &HttpState, queue: &Queue) -> Terms {
     }
 }
 
-fn message(queue: &Queue, Leased { frame, receipt }: &Leased) -> Option<Message> {
+fn message(state: &HttpState, queue: &Queue, Leased { frame, receipt }: &Leased) -> Option<PulledMessage> {
     let mut message = Message::new(&MessageView::parse_frame(frame)?, usize::MAX);
     // Workers need not test for it.
     message.headers.get_or_insert_default();
-    Some(Message { attempts: receipt.attempts, receipt: Some(receipt.to_text(queue)), ..message })
+    Some(PulledMessage {
+        message: Message { attempts: receipt.attempts, receipt: Some(receipt.to_text(queue)), ..message },
+        unanswered: state.pulls.follows_unanswered(queue, receipt),
+    })
 }
 
 fn count(query: &Query) -> Result<u64, ApiError> {
