@@ -356,3 +356,30 @@ fn the_errors_of_dead_letters_name_an_owner_that_is_away() {
     let errors = mesh[0].http().get("/messages/errors?topic=orders&channel=c.dead").json();
     assert_eq!(errors["missing"][0]["node"], json!(away));
 }
+
+#[test]
+fn a_message_is_found_by_its_whole_key() {
+    let mesh = Mesh::start(2);
+    let keyed = [("order-95", "a"), ("order-9", "b"), (TRACE, "c"), (&TRACE[..16], "d")];
+    for (key, body) in keyed {
+        ask(mesh[0].http(), "", "POST /publish?topic=orders", &format!("Idempotency-Key: {key}\r\n"), body);
+    }
+    for (key, body) in keyed {
+        assert_eq!(bodies(&found(&mesh[1], &["orders", key])), [body]);
+    }
+}
+
+#[test]
+fn skip_says_why_it_leaves_a_running_job() {
+    let node = Node::start();
+    node.client().publish_all("orders", &["hung", "waiting"]);
+    take(&node, "c", "worker");
+    for (text, is_left) in [("hung", true), ("waiting", false)] {
+        let ended = asked(&node, &["skip", "orders/c", "--contains", text, "--yes"]);
+        assert_eq!(
+            (ended.code, ended.stderr.contains("in flight are not skipped")),
+            (Some(0), is_left),
+            "{ended:?}"
+        );
+    }
+}

@@ -43,7 +43,7 @@ pub(crate) struct FindArgs {
     /// The topic, with * for any characters
     #[arg(value_name = "TOPICS")]
     pattern: String,
-    /// A condition as for --only, the id of a message or of a trace, or else a text in the body
+    /// A condition as for --only, the id of a message or of a trace, or else a message's key or a text in its body
     #[arg(value_name = "WHAT")]
     sought: Option<String>,
     #[command(flatten)]

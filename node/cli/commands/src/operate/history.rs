@@ -340,7 +340,20 @@ pub(crate) async fn skip(args: &SkipArgs) -> anyhow::Result<ExitCode> {
         );
     }
     let http = args.node.http();
-    drop_selected(&http, &args.channel, &selection, args.dry_run, args.yes).await
+    let code = drop_selected(&http, &args.channel, &selection, args.dry_run, args.yes).await?;
+    if let Some(id) = first_in_flight(&http, &args.channel, &selection).await {
+        remark!(
+            "bruit: messages in flight are not skipped, such as {id}: pause the channel, stop their consumer, and skip them once they are back"
+        );
+    }
+    Ok(code)
+}
+
+/// The id of a selected message that a consumer has. It is only for a remark, so a refusal does not matter.
+async fn first_in_flight(http: &Http, channel: &QueueName, selection: &Selection) -> Option<String> {
+    let target = format!("/messages?{}&state=in-flight&n=1{}", channel.query(), selection.query());
+    let found = http.json_if_known(&target).await.ok()??;
+    found["messages"][0]["id"].as_str().map(table::printable)
 }
 
 /// Drop messages of a channel, after saying how many and since when. `yes` answers the question in advance.
