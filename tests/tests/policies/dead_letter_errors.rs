@@ -115,3 +115,53 @@ fn a_topic_of_that_name_stays_its_users() {
     node.wait_for("t", "c.dead", "depth", 1);
     assert_eq!(said(&node, &["dead", "t/c", "-o", "table"]), "1  (no error text)\n");
 }
+
+#[test]
+fn a_redrive_takes_one_status_and_leaves_the_others() {
+    let node = Node::start();
+    for (order, status) in [(401, 404), (402, 503), (403, 503)] {
+        node.client().publish("t", "x");
+        let verb = format!("/nack?dead=true&error=order+{order}+failed+with+status+code+{status}");
+        answer(&node, &verb, &[pull_one(&node, "")]);
+    }
+    let rest = "1  order 401 failed with status code 404\n";
+    wait_for_groups(&node, &format!("2  order 402 failed with status code 503\n{rest}"));
+    said(&node, &["dead", "redrive", "t/c", "--error", "order 7 failed with status code 503"]);
+    wait_for_groups(&node, rest);
+}
+
+#[test]
+fn a_letter_says_that_its_worker_vanished_and_not_what_an_earlier_one_said() {
+    let mesh = Mesh::start_with(2, &Options::new().arg("--policy=t/c: max-attempts=1"));
+    let node = &mesh[1];
+    mesh[0].client().publish("t", "x");
+    answer(node, "/nack?error=earlier", &[pull_one(node, "")]);
+    wait_for_groups(node, "1  earlier\n");
+
+    said(node, &["dead", "redrive", "t/c"]);
+    node.consumer("t", "c", 1).message();
+    wait_for_groups(node, "1  the worker vanished: the connection to it was lost without an answer\n");
+
+    said(node, &["dead", "redrive", "t/c", "--error", "vanished"]);
+    answer(node, "/extend?lease=0", &[pull_one(node, "")]);
+    let text = "the worker vanished or hung: its lease ran out without an answer";
+    wait_for_groups(node, &format!("1  {text}\n"));
+    let letter = node.http().get("/messages?topic=t&channel=c.dead").json()["messages"][0].take();
+    assert_eq!([&letter["died"], &letter["error"]], ["timed out", text]);
+    assert!(asked(node, &["find", "t", "x", "-o", "table"]).stdout.contains(text));
+
+    said(node, &["channel", "create", "failures/c"]);
+    said(node, &["policy", "set", "t/c", "dead-to=failures"]);
+    let moved = node.http().post("/pull?topic=failures&channel=c&wait=60s", "").json();
+    assert_eq!(moved["messages"][0]["headers"]["bruit.dead-error"], text);
+}
+
+#[test]
+fn the_error_of_an_uncounted_retry_explains_no_death() {
+    let node = Options::new().arg("--policy=t/c: max-attempts=1").start();
+    node.client().publish("t", "x");
+    for verb in ["/nack?unseen=true&error=busy", "/nack"] {
+        answer(&node, verb, &[pull_one(&node, "")]);
+    }
+    wait_for_groups(&node, "1  (no error text)\n");
+}

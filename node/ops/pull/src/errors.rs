@@ -64,11 +64,9 @@ impl ErrorLog {
 
     /// Record why a delivery has failed. That makes a dead letter if the worker `rejects` the message, or had its last attempt.
     pub fn record(&self, queue: &Queue, receipt: &Receipt, rejects: bool, error: &str) {
-        let (topic, channel) = (queue.topic.to_string(), queue.channel.to_string());
-        let max = self.broker.policies().max_attempts(&topic, &channel);
+        let max = self.broker.policies().max_attempts(queue.topic.as_str(), queue.channel.as_str());
         let dies = rejects || (max.is_reached(receipt.attempts) && !max.drop);
-        let (message, at_ms) = (receipt.owners_id().to_string(), self.broker.clock().wall());
-        let failure = Failure { topic, channel, message, at_ms, error: shortened(error) };
+        let failure = self.failure(queue, receipt, error);
         if !dies || bruit_broker::dead_letter_channel(&queue.topic, &queue.channel).is_none() {
             return self.remember(queue, failure);
         }
@@ -78,6 +76,22 @@ impl ErrorLog {
         }
         unwritten.extend(serde_json::to_vec(&failure).ok());
         self.recorded.notify_one();
+    }
+
+    /// Record why a message was given back without using an attempt. It cannot die of that, so this must explain no dead letter.
+    #[doc(hidden)]
+    pub fn record_unseen(&self, queue: &Queue, receipt: &Receipt, error: &str) {
+        self.remember(queue, self.failure(queue, receipt, error));
+    }
+
+    fn failure(&self, queue: &Queue, receipt: &Receipt, error: &str) -> Failure {
+        Failure {
+            topic: queue.topic.to_string(),
+            channel: queue.channel.to_string(),
+            message: receipt.owners_id().to_string(),
+            at_ms: self.broker.clock().wall(),
+            error: shortened(error),
+        }
     }
 
     fn remember(&self, queue: &Queue, failure: Failure) {

@@ -49,6 +49,9 @@ pub(crate) struct Promoted {
     pub(crate) scheduled: RangeSet,
 }
 
+/// Why a message became a dead letter, and when, in ms since 1970.
+type Death = (Cause, u64);
+
 impl Channel {
     /// Finish all messages in `ranges` that have reached the channel, whoever has them, and return how many there were.
     /// A consumer that has one is refused when it answers. The journal is told with the next commit, as of any FIN.
@@ -325,11 +328,26 @@ impl Channel {
     /// The dead letters in this channel, as ranges. Those that a consumer has failed at come with the time of their death, in ms
     /// since 1970.
     pub fn dead_letters(&self) -> Vec<(u64, u64, Option<u64>)> {
+        let failed_at = |(cause, at)| (cause == Cause::Requeued).then_some(at);
+        let letters = self.dead_letters_with_causes().into_iter();
+        letters.map(|(range, death)| (range.start, range.end, death.and_then(failed_at))).collect()
+    }
+
+    /// The same with the cause and the time of each death, where those are known.
+    #[doc(hidden)]
+    pub fn dead_letters_with_causes(&self) -> Vec<(std::ops::Range<u64>, Option<Death>)> {
         let holding = self.holding();
-        let failed_at = |due| QueuedAt::decode(due).death().filter(|(cause, _)| *cause == Cause::Requeued);
         let ranges = holding.ranges(None, u64::MAX);
         let parts = ranges.iter().flat_map(|(first, end)| holding.since.parts(first, end));
-        parts.map(|(first, end, due)| (first, end, due.and_then(failed_at).map(|(_, at)| at))).collect()
+        parts
+            .map(|(first, end, due)| (first..end, due.and_then(|due| QueuedAt::decode(due).death())))
+            .collect()
+    }
+
+    /// Why and when one dead letter of this channel has died.
+    #[doc(hidden)]
+    pub fn death(&self, sequence: u64) -> Option<Death> {
+        QueuedAt::decode(self.state.lock().queue.since().at(sequence)?).death()
     }
 
     /// Whether the channel was deleted.

@@ -3,14 +3,18 @@
 //! The node that has seen a failure has its text, and the node that serves the message has the dead letter. So every node
 //! reports both, and the one that was asked joins them.
 
+mod kind;
+mod vanished;
+
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
     time::Duration,
 };
 
 use bruit_access::http_client::escaped;
-use bruit_broker::{ERRORS, dead_letter_channel, source_channel};
+use bruit_broker::{Cause, Channel, ERRORS, dead_letter_channel, source_channel};
 use bruit_cluster::ask::{Answers, INTERACTIVE, Missing, Request, SCAN, Who};
 use bruit_gossip::{Capability, NodeId};
 use bruit_parts::NodeParts;
@@ -19,6 +23,9 @@ use bruit_pull::{Failure, Queue};
 use bruit_wire::{ChannelName, MessageId};
 use serde::{Deserialize, Serialize};
 
+pub use self::kind::error_kind;
+use self::vanished::Vanished;
+pub(super) use self::vanished::vanished_text;
 use super::reach::{MessagesError, Reach, name_earlier_releases};
 use crate::queues::Queues;
 
@@ -27,6 +34,8 @@ use crate::queues::Queues;
 const NEAR_MS: u64 = 5 * 60_000;
 /// Most texts that one node reports, and roughly most bytes of them.
 const TEXTS_MAX: (usize, usize) = (100_000, 6 << 20);
+/// Most ranges of unanswered letters that it reports. The others count as unexplained.
+const VANISHED_MAX: usize = 20_000;
 
 /// By message id: when it failed last, in ms since the epoch, and how.
 pub type LastErrors = BTreeMap<String, (u64, String)>;
@@ -38,6 +47,9 @@ pub struct Part {
     texts: LastErrors,
     /// Dead letters: what their ids begin with, their numbers from and to, and when a consumer failed at them, if one did.
     dead: Vec<(u16, u64, u64, Option<u64>)>,
+    /// Those whose last delivery was unanswered. Any text that a node has of them is of an earlier attempt.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    vanished: Vec<Vanished>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -49,7 +61,7 @@ pub struct ErrorGroups {
     pub missing: Vec<Missing>,
 }
 
-/// Messages whose errors have the same [`headline`], apart from numbers.
+/// Messages whose errors have the same [`headline`], apart from numbers that are no HTTP status.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct ErrorGroup {
     /// That line, of one of them.
@@ -105,6 +117,8 @@ impl Queues {
         let dead = &Queue { topic: source.topic.clone(), channel: dead };
         let others =
             self.node.mesh.request(who, &ErrorsRequest { queue: dead, ids: Some(ids) }, timeout).await.nodes;
+        let mut vanished = vanished_among(&self.node, dead, ids.iter().map(String::as_str));
+        vanished.extend(others.iter().flat_map(|node| node.value.vanished.iter().cloned()));
         let mut texts = Vec::from_iter(others.into_iter().flat_map(|node| node.value.texts));
 
         let wanted = BTreeSet::from_iter(ids);
@@ -117,7 +131,7 @@ impl Queues {
             tracing::debug!("cannot read the errors of {source}: {error}");
         }
         texts.sort_by_key(|(_, (at_ms, _))| *at_ms);
-        texts.into_iter().collect()
+        texts.into_iter().chain(vanished.into_iter().flat_map(Vanished::texts).take(TEXTS_MAX.0)).collect()
     }
 }
 
@@ -169,21 +183,48 @@ pub async fn part(node: &NodeParts, dead: &Queue, ids: Option<&str>) -> Result<P
     kept.make_contiguous().sort_by_key(|failure| failure.at_ms);
     let mut part = Part {
         texts: kept.into_iter().map(|it| (it.message, (it.at_ms, it.error))).collect(),
-        dead: Vec::new(),
+        ..Part::default()
     };
 
-    let topics = node.broker.topics_named(dead.topic.as_str());
-    for topic in topics.iter().filter(|topic| ids.is_none() && node.replication.answers_for(topic)) {
-        let tag = topic.key().owner().map_or(node.broker.tag(), |owner| NodeId::new(owner).tag());
-        let letters = topic.channel(dead.channel.as_str()).map(|channel| channel.dead_letters());
-        part.dead.extend(letters.into_iter().flatten().map(|(first, end, at)| (tag, first, end, at)));
+    if let Some(wanted) = wanted {
+        return Ok(Part { vanished: vanished_among(node, dead, wanted.into_iter()), ..part });
+    }
+    for (tag, channel) in served(node, dead) {
+        for (numbers, death) in channel.dead_letters_with_causes() {
+            let failed_ms = death.filter(|(cause, _)| *cause == Cause::Requeued).map(|(_, at_ms)| at_ms);
+            part.dead.push((tag, numbers.start, numbers.end, failed_ms));
+            if part.vanished.len() < VANISHED_MAX {
+                part.vanished.extend(Vanished::new(tag, numbers, death));
+            }
+        }
     }
     Ok(part)
 }
 
+/// The parts of a channel that this node answers for, each with what its ids begin with.
+fn served(node: &NodeParts, queue: &Queue) -> Vec<(u16, Arc<Channel>)> {
+    let mut topics = node.broker.topics_named(queue.topic.as_str());
+    topics.retain(|topic| node.replication.answers_for(topic));
+    let parts = topics.iter().filter_map(|topic| {
+        let tag = topic.key().owner().map_or(node.broker.tag(), |owner| NodeId::new(owner).tag());
+        Some((tag, topic.channel(queue.channel.as_str())?))
+    });
+    parts.collect()
+}
+
+fn vanished_among<'a>(node: &NodeParts, dead: &Queue, ids: impl Iterator<Item = &'a str>) -> Vec<Vanished> {
+    let channels = BTreeMap::from_iter(served(node, dead));
+    let vanished = |id: &str| {
+        let id = MessageId::from_hex(id.as_bytes().try_into().ok()?)?;
+        let number = id.sequence();
+        Vanished::new(id.node(), number..number + 1, channels.get(&id.node())?.death(number))
+    };
+    ids.filter_map(vanished).collect()
+}
+
 fn retries_here(node: &NodeParts, queue: &Queue) -> Part {
     let failures = node.pulls.errors.retries(queue).into_iter();
-    Part { texts: failures.map(|it| (it.message, (it.at_ms, it.error))).collect(), dead: Vec::new() }
+    Part { texts: failures.map(|it| (it.message, (it.at_ms, it.error))).collect(), ..Part::default() }
 }
 
 /// The texts of a channel's latest retries, and the nodes that do not respond.
@@ -212,8 +253,10 @@ fn group(parts: Vec<Part>) -> ErrorGroups {
         at.filter(|_| id.sequence() < *end)
     };
 
+    let vanished = Vec::from_iter(parts.iter().flat_map(|part| part.vanished.iter().cloned()));
     let mut texts = latest(parts.into_iter());
     texts.retain(|id, (at_ms, _)| died_ms(id).is_some_and(|died_ms| died_ms.abs_diff(*at_ms) <= NEAR_MS));
+    texts.extend(vanished.into_iter().flat_map(Vanished::texts).take(TEXTS_MAX.0));
     let groups = by_kind(texts);
     let unexplained = total.saturating_sub(groups.iter().map(|group| group.messages).sum());
     ErrorGroups { groups, unexplained, missing: Vec::new() }
@@ -231,12 +274,4 @@ pub(super) fn by_kind(texts: LastErrors) -> Vec<ErrorGroup> {
     let mut groups = Vec::from_iter(groups.into_values());
     groups.sort_by_key(|group| Reverse(group.messages));
     groups
-}
-
-/// What the errors of a group have in common: their [`headline`] without its numbers, except for an HTTP status in front.
-pub fn error_kind(text: &str) -> String {
-    let line = headline(text);
-    let is_status = |word: &&str| word.len() == 3 && word.bytes().all(|byte| byte.is_ascii_digit());
-    let status = line.split(' ').next().filter(is_status).unwrap_or_default();
-    format!("{status}{}", line.replace(|c: char| c.is_ascii_digit(), ""))
 }

@@ -163,8 +163,12 @@ async fn oldest_first(queues: Vec<Queue>) -> Vec<(u64, Queue)> {
     timed
 }
 
-/// Add the application's error to each dead letter that has one.
+/// Add its error to each dead letter that has one.
 async fn explain(queues: &Queues, queue: &bruit_pull::Queue, messages: &mut [At<Message>]) {
+    for At { value: message, .. } in messages.iter_mut() {
+        message.error = message.died.as_deref().and_then(errors::vanished_text).map(str::to_owned);
+    }
+
     let has_failed = |message: &&mut Message| message.died.as_deref() == Some(Cause::Requeued.name());
     let failed = Vec::from_iter(messages.iter_mut().map(|message| &mut message.value).filter(has_failed));
     if !failed.is_empty() {

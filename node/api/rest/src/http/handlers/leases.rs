@@ -76,7 +76,12 @@ async fn settle(call: Call, outcome: Outcome) -> Answer {
     if let Some(error) = call.query.text("error") {
         let rejects = matches!(outcome, Outcome::Reject { .. });
         for (receipt, _) in receipts.iter().zip(&fates).filter(|(_, fate)| **fate == Fate::Done) {
-            pulls.errors.record(&queue, receipt, rejects, &error);
+            match outcome {
+                Outcome::Unseen | Outcome::Postpone { .. } => {
+                    pulls.errors.record_unseen(&queue, receipt, &error)
+                }
+                _ => pulls.errors.record(&queue, receipt, rejects, &error),
+            }
         }
     }
     Ok(reply::json(&for_worker(&queue, &receipts, &fates)))

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     messages::{
-        errors::texts_of,
+        errors::{texts_of, vanished_text},
         reach::{Reach, here, name_earlier_releases},
     },
     queues::Queues,
@@ -127,6 +127,9 @@ async fn explain(queues: &Queues, grant: Option<&Grant>, stories: &mut [Story]) 
     let mut by_channel: BTreeMap<(&str, &str), Vec<_>> = BTreeMap::new();
     for Story { topic, id, channels, .. } in stories {
         for channel in channels {
+            if let State::Dead { died: Some(died), error, .. } = &mut channel.state {
+                *error = vanished_text(died).map(str::to_owned);
+            }
             if let State::Dead { held_in, died: Some(died), died_ms: Some(died_ms), error } =
                 &mut channel.state
                 && died == Cause::Requeued.name()
