@@ -341,3 +341,20 @@ fn a_token_has_to_allow_the_very_channel() {
         assert_eq!(status(&format!("{path}?topic=t&channel="), "worker"), 400, "{path}");
     }
 }
+
+#[test]
+fn extending_a_lease_is_a_workers_last_request() {
+    let node = Node::start();
+    node.client().publish("t", "x");
+    let held = [pull_one(&node, "")];
+    let seen_ms = || {
+        let data = node.http().get("/ui/data?topic=t&channel=c").json();
+        let clients = data["topics"][0]["channels"][0]["clients"].as_array()?;
+        clients.iter().find(|it| it["via"] == "HTTP" && it["taken"] == 1)?["seen_ms"].as_u64()
+    };
+    wait::until("the worker is listed", || seen_ms().is_some());
+    let pulled_ms = seen_ms();
+    wait::until("its extension counts", || {
+        answer(&node, "/extend", &held) == done(1) && seen_ms() > pulled_ms
+    });
+}

@@ -95,10 +95,14 @@ impl Known {
         Some(self.last_number)
     }
 
-    fn answer(&mut self, queue: &Queue, receipts: &[Receipt], outcome: Outcome, now: u64) {
+    fn answer(&mut self, queue: &Queue, receipts: &[Receipt], outcome: Outcome, now: u64, now_ms: u64) {
         let Some(leases) = self.leases.get_mut(queue) else { return };
         for receipt in receipts {
             let Entry::Occupied(mut entry) = leases.entry(*receipt) else { continue };
+            let mut stats = self.stats.get_mut(&entry.get().worker);
+            if let Some(stats) = &mut stats {
+                stats.heard_ms = now_ms;
+            }
             let is_late = entry.get().ends < now;
             if let Outcome::Extend { lease } = outcome
                 && !is_late
@@ -108,7 +112,7 @@ impl Known {
             }
             let lease = entry.remove();
             self.lease_count -= 1;
-            match self.stats.get_mut(&lease.worker) {
+            match stats {
                 Some(stats) if is_late => stats.time_out(),
                 Some(stats) => stats.answer(outcome, now.saturating_sub(lease.taken)),
                 None => {}
@@ -197,7 +201,7 @@ impl Callers {
     pub fn observer(&self) -> Observer {
         let (broker, known) = (Arc::clone(&self.broker), Arc::clone(&self.known));
         Box::new(move |queue, receipts, outcome| {
-            known.lock().answer(queue, receipts, outcome, broker.clock().now())
+            known.lock().answer(queue, receipts, outcome, broker.clock().now(), broker.clock().wall())
         })
     }
 

@@ -35,6 +35,8 @@ impl Ended {
 #[derive(Default)]
 pub(super) struct WorkerStats {
     pub(super) in_flight: u64,
+    /// When it has last answered or extended a lease, in ms since 1970.
+    pub(super) heard_ms: u64,
     /// Up to the last measurement, and since.
     earlier: Ended,
     current: Ended,
@@ -80,6 +82,7 @@ impl WorkerStats {
         let mean_ms = lately.held_ms.checked_div(lately.finished + lately.requeued);
         ClientRow {
             in_flight: self.in_flight,
+            seen_ms: row.seen_ms.max(self.heard_ms),
             finished: all.finished,
             requeued: all.requeued,
             timed_out: Some(all.timed_out),

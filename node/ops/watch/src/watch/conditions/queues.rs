@@ -177,13 +177,7 @@ fn culprit(clients: &[ClientRow]) -> Option<String> {
     let slowest =
         suspects(clients).filter(|client| client.in_flight > 0).max_by_key(|client| takes(client))?;
     let name = slowest.name();
-    let Some(slow) = slowest.takes_ms else {
-        let held = match slowest.in_flight {
-            1 => "a message".to_owned(),
-            held => format!("{} messages", count(held)),
-        };
-        return Some(format!("{name} holds {held} and finishes none."));
-    };
+    let Some(slow) = slowest.takes_ms else { return stuck(clients) };
     let others = suspects(clients).filter(|client| !std::ptr::eq(*client, slowest)).map(takes).max();
     match others {
         Some(others) if slow > SLOW_MS && slow > 10 * others.max(1) => {
@@ -192,6 +186,24 @@ fn culprit(clients: &[ClientRow]) -> Option<String> {
         None if slow > SLOW_MS => Some(format!("{name} takes {} for a message.", span(slow))),
         _ => None,
     }
+}
+
+/// All consumers that hold messages and finish none. To name one of several would send people after the wrong cause.
+fn stuck(clients: &[ClientRow]) -> Option<String> {
+    let stuck = Vec::from_iter(suspects(clients).filter(|it| it.in_flight > 0 && it.takes_ms.is_none()));
+    let held = match stuck.iter().map(|client| client.in_flight).sum::<u64>() {
+        1 => "a message".to_owned(),
+        held => format!("{} messages", count(held)),
+    };
+    Some(match stuck[..] {
+        [] => return None,
+        [one] => format!("{} holds {held} and finishes none.", one.name()),
+        [one, other] => format!("{} and {} hold {held} and finish none.", one.name(), other.name()),
+        // Nodes list only so many clients, so there may be more than these.
+        [one, other, ..] => {
+            format!("{}, {} and others hold messages and finish none.", one.name(), other.name())
+        }
+    })
 }
 
 fn joined(sentence: String, next: Option<String>) -> String {
@@ -272,6 +284,11 @@ mod tests {
         );
         let stuck = told(&with(read_by(falling(), vec![client("a", None)])));
         assert_eq!(stuck, ["orders / invoices falls behind. a holds 5 messages and finishes none."]);
+        let clients = vec![client("a", None), client("b", None), client("c", Some(67))];
+        assert_eq!(
+            told(&with(read_by(falling(), clients))),
+            ["orders / invoices falls behind. a and b hold 10 messages and finish none."]
+        );
     }
 
     #[test]
