@@ -36,6 +36,7 @@ mod clients {
     mod matrix;
     mod nsq_libraries;
     mod own_libraries;
+    mod rust_worker;
     mod sidecar_rotation;
     mod sidecars;
 }

@@ -15,6 +15,7 @@ use tokio::{
 use crate::{
     client::Client,
     error::{Error, ErrorKind},
+    isolation::Isolation,
     nodes::{Nodes, Setup, Spread, TokenSource},
 };
 
@@ -203,12 +204,14 @@ impl Builder {
     /// # Panics
     /// This is called outside of a tokio runtime.
     pub async fn connect(self) -> Result<Client, Error> {
+        // The hosts of a simulation share a process, but no crash. Nor may one run depend on another.
+        let isolation = if self.dial.is_some() { Arc::default() } else { Isolation::of_process() };
         let (name, nodes) = (self.name.clone(), self.start(real::env(Handle::current(), Handle::current()))?);
         let deadline = Instant::now() + nodes.patience();
         loop {
             match nodes.discover().await {
                 Err(why) if why.is_transient() && Instant::now() < deadline => sleep(RETRY).await,
-                found => return found.map(|()| Client::over(nodes, name)),
+                found => return found.map(|()| Client::over(nodes, name, isolation)),
             }
         }
     }

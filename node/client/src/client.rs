@@ -1,6 +1,6 @@
 //! What a program calls.
 
-use std::fmt;
+use std::{fmt, sync::Arc};
 
 use bruit_fetch::escaped;
 use bruit_wire::TopicName;
@@ -11,6 +11,7 @@ use crate::{
     connection::Introduction,
     declared::Declared,
     error::Error,
+    isolation::Isolation,
     message::{KEY, Message},
     nodes::Nodes,
     publisher::{BATCH_BYTES, Publisher},
@@ -26,13 +27,15 @@ const IN_FLIGHT: u64 = 16;
 pub struct Client {
     api: Api,
     publisher: Publisher,
+    isolation: Arc<Isolation>,
 }
 
 impl Client {
-    pub(crate) fn over(nodes: Nodes, name: Option<String>) -> Self {
+    pub(crate) fn over(nodes: Nodes, name: Option<String>, isolation: Arc<Isolation>) -> Self {
         Self {
             publisher: Publisher::start(&nodes, introduction(&nodes, name.as_deref())),
             api: Api { nodes, name },
+            isolation,
         }
     }
 
@@ -139,7 +142,7 @@ impl Client {
 
     /// Prepare a worker for a channel, which is created if it is missing.
     pub fn worker(&self, topic: &str, channel: &str) -> Worker {
-        Worker::new(self.api.clone(), queue_query(topic, Some(channel)))
+        Worker::new(self.api.clone(), queue_query(topic, Some(channel)), Arc::clone(&self.isolation))
     }
 
     /// Consume a channel, which is created if it is missing, with up to 16 messages in flight.

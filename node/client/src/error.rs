@@ -146,6 +146,10 @@ impl Error {
             || self.is_full
     }
 
+    pub(crate) const fn is_bad_request(&self) -> bool {
+        matches!(self.status, Some(400))
+    }
+
     /// Whether a channel has reached its `max-depth`, so that publishes have to wait for its consumers.
     #[must_use]
     pub const fn is_full(&self) -> bool {

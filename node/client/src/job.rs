@@ -8,7 +8,6 @@ use std::{
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bruit_env::Rising;
-use bruit_fetch::escaped;
 use bytes::Bytes;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -16,13 +15,12 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::{
     api::Api,
     error::{Error, ErrorKind},
+    failure::Failure,
     message::KEY,
 };
 
 /// The pause before a request is sent again.
 pub(crate) const PAUSE: Duration = Duration::from_millis(500);
-/// Most characters of an error to send. They go into the URL.
-const ERROR_MAX: usize = 1000;
 
 /// A message for a [`Worker`](crate::Worker)'s handler. Its lease is extended while the handler runs. Clones are cheap.
 #[derive(Clone)]
@@ -33,41 +31,17 @@ struct Leased {
     body: Bytes,
     headers: Vec<(String, Vec<u8>)>,
     attempts: u16,
+    was_unanswered: bool,
     timestamp: SystemTime,
     api: Api,
-    /// The parameters that name its channel and its receipt.
+    /// The parameters that name its channel.
+    queue: String,
     receipt: String,
     lease: Duration,
     /// 1 once the lease has ended.
     losses: Rising,
     /// Set once a node has responded to its ack or nack: whether that has counted.
     settled: OnceLock<bool>,
-}
-
-/// Why a job has failed. `?` converts any error or text into one that is retried.
-#[derive(Debug)]
-pub struct Failure {
-    text: String,
-    /// The parameter of `/nack` that says what becomes of the message.
-    then: String,
-}
-
-impl Failure {
-    /// Make the message a dead letter at once, because no retry can help.
-    pub fn reject(why: impl fmt::Display) -> Self {
-        Self { then: "dead=true&backoff=true".to_owned(), ..why.into() }
-    }
-
-    /// Retry after this time, in place of the channel's backoff.
-    pub fn retry_after(delay: Duration, why: impl fmt::Display) -> Self {
-        Self { then: format!("delay={}ms", delay.as_millis()), ..why.into() }
-    }
-}
-
-impl<E: fmt::Display> From<E> for Failure {
-    fn from(error: E) -> Self {
-        Self { text: format!("{error:#}").chars().take(ERROR_MAX).collect(), then: "backoff=true".to_owned() }
-    }
 }
 
 impl Job {
@@ -87,9 +61,11 @@ impl Job {
             body: text(&message["body"]).or_else(|| base64(&message["body_base64"]))?.into(),
             headers: headers("headers", text).chain(headers("headers_base64", base64)).collect(),
             attempts: message["attempts"].as_u64()?.try_into().ok()?,
+            was_unanswered: message["unanswered"] == true,
             timestamp: UNIX_EPOCH + Duration::from_nanos(message["timestamp"].as_u64().unwrap_or(0)),
             api: api.clone(),
-            receipt: format!("{queue}&receipt={}", message["receipt"].as_str()?),
+            queue: queue.to_owned(),
+            receipt: message["receipt"].as_str()?.to_owned(),
             lease,
             losses: Rising::default(),
             settled: OnceLock::new(),
@@ -117,6 +93,12 @@ impl Job {
     #[must_use]
     pub fn attempts(&self) -> u16 {
         self.0.attempts
+    }
+
+    /// Whether its last attempt has ended without an answer, as when its worker died.
+    #[must_use]
+    pub fn was_unanswered(&self) -> bool {
+        self.0.was_unanswered
     }
 
     /// When it was published.
@@ -155,18 +137,34 @@ impl Job {
         self.settle("/ack?").await
     }
 
-    pub(crate) async fn nack(&self, Failure { text, then }: &Failure) -> Result<(), Error> {
-        self.settle(&format!("/nack?{then}&error={}&", escaped(text))).await
+    pub(crate) async fn nack(&self, failure: &Failure) -> Result<(), Error> {
+        let settled = self.settle(&format!("/nack?{}&", failure.query())).await;
+        // Otherwise its lease would run out, as if this worker had died.
+        if let Err(refusal) = &settled
+            && refusal.is_bad_request()
+            && let Some(plain) = failure.without_delay(refusal)
+        {
+            tracing::error!(
+                "message {} counts as failed, because its delay was refused: {refusal}",
+                self.id()
+            );
+            return self.settle(&format!("/nack?{}&", plain.query())).await;
+        }
+        settled
     }
 
-    pub(crate) async fn give_back(&self) -> Result<(), Error> {
-        self.settle("/nack?unseen=true&").await
+    /// Give back jobs of one pull that no handler has seen, in one request.
+    pub(crate) async fn give_back(jobs: &[Self], delay: Duration) -> Result<(), Error> {
+        let Some(first) = jobs.first() else { return Ok(()) };
+        let receipts = Vec::from_iter(jobs.iter().map(|job| job.0.receipt.as_str())).join(",");
+        let request = format!("/nack?unseen=true&delay={}ms&", delay.as_millis());
+        first.send(&request, &receipts, Instant::now() + first.0.lease).await.map(drop)
     }
 
     async fn settle(&self, request: &str) -> Result<(), Error> {
         let has_counted = match self.0.settled.get() {
             Some(has_counted) => *has_counted,
-            None => self.send(request, Instant::now() + self.0.lease).await?,
+            None => self.send(request, &self.0.receipt, Instant::now() + self.0.lease).await?,
         };
         let lost = || Error::new(ErrorKind::Lost, format!("the lease of message {} has ended", self.id()));
         self.0.settled.get_or_init(|| has_counted).then_some(()).ok_or_else(lost)
@@ -180,7 +178,8 @@ impl Job {
         loop {
             sleep(lease / 3).await;
             let (asked, end) = (Instant::now(), extended + lease);
-            let outcome = timeout_at(end.max(asked + lease / 3), self.send(&request, end)).await;
+            let outcome =
+                timeout_at(end.max(asked + lease / 3), self.send(&request, &self.0.receipt, end)).await;
             match outcome {
                 _ if self.0.settled.get().is_some() => return,
                 Ok(Ok(true)) => extended = asked,
@@ -192,12 +191,12 @@ impl Job {
         }
     }
 
-    /// Send the receipt with a request, and again until a node responds or the `deadline` has passed. Return whether it has counted.
-    async fn send(&self, request: &str, deadline: Instant) -> Result<bool, Error> {
+    /// Send receipts with a request, and again until a node responds or the `deadline` has passed. Return whether one has counted.
+    async fn send(&self, request: &str, receipts: &str, deadline: Instant) -> Result<bool, Error> {
         loop {
-            match self.0.api.post(&format!("{request}{}", self.0.receipt)).await {
+            match self.0.api.post(&format!("{request}{}&receipt={receipts}", self.0.queue)).await {
                 Err(why) if why.is_transient() && Instant::now() < deadline => sleep(PAUSE).await,
-                response => return Ok(response?["done"] == 1),
+                response => return Ok(response?["done"].as_u64() > Some(0)),
             }
         }
     }

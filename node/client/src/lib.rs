@@ -34,6 +34,8 @@ pub mod connection;
 mod declared;
 mod delivery;
 mod error;
+mod failure;
+mod isolation;
 mod job;
 mod message;
 #[doc(hidden)]
@@ -50,7 +52,8 @@ pub use self::{
     declared::{Declared, MissingNode},
     delivery::Delivery,
     error::{Error, ErrorKind},
-    job::{Failure, Job},
+    failure::{Failure, with_causes},
+    job::Job,
     message::Message,
     subscription::Subscription,
     worker::Worker,

@@ -6,6 +6,7 @@
 //! **Invariant:** a worker has no more leases than it has places for jobs, and a place is free once its job's answer is confirmed.
 
 use std::{
+    convert::Infallible,
     future::pending,
     pin::pin,
     sync::{
@@ -28,7 +29,9 @@ use crate::{
     api::{Api, post},
     declared::policies,
     error::{Error, ErrorKind},
-    job::{Failure, Job, PAUSE},
+    failure::Failure,
+    isolation::{Isolation, Place},
+    job::{Job, PAUSE},
 };
 
 const LEASE: Duration = Duration::from_secs(30);
@@ -56,11 +59,16 @@ pub struct Worker {
     concurrency: usize,
     lease: Duration,
     timeout: Duration,
+    isolation: Arc<Isolation>,
+    isolates: bool,
 }
 
+/// A job that may start. A suspect has a place.
+type Admitted<'a> = (Job, Option<Place<'a>>);
+
 impl Worker {
-    pub(crate) const fn new(api: Api, queue: Result<String, Error>) -> Self {
-        Self { api, queue, concurrency: 1, lease: LEASE, timeout: Duration::MAX }
+    pub(crate) const fn new(api: Api, queue: Result<String, Error>, isolation: Arc<Isolation>) -> Self {
+        Self { api, queue, concurrency: 1, lease: LEASE, timeout: Duration::MAX, isolation, isolates: true }
     }
 
     /// Run up to so many jobs at a time. The default is 1.
@@ -76,6 +84,12 @@ impl Worker {
     /// Cancel a handler that runs for longer, which uses an attempt. By default there is no limit.
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
+    }
+
+    /// Whether to keep messages apart whose last attempt [was unanswered](Job::was_unanswered), so that one that kills the process
+    /// does not use up the attempts of the others. The default is true.
+    pub fn isolate(self, isolates: bool) -> Self {
+        Self { isolates, ..self }
     }
 
     /// Run each job in a task of its own, and wait while there is no node. `Ok` finishes the message. An error or a panic uses an
@@ -102,6 +116,9 @@ impl Worker {
     where
         F: Future<Output = Result<(), Failure>> + Send + 'static,
     {
+        if let Ok(queue) = &self.queue {
+            tracing::info!("working on {queue}, up to {} at a time", self.concurrency);
+        }
         let handler = Arc::new(handler);
         let mut stop = pin!(stop.map(drop));
         let mut running = FuturesUnordered::new();
@@ -125,14 +142,14 @@ impl Worker {
 
         let give_back = async {
             if let Ok(Some(Ok(jobs))) = timeout(2 * WAIT, pulls.next()).await {
-                join_all(jobs.iter().map(Job::give_back)).await;
+                self.give_back(&Vec::from_iter(jobs.into_iter().map(|(job, _)| job)), Duration::ZERO).await;
             }
         };
         tokio::join!(biased; give_back, running.collect::<()>());
         outcome
     }
 
-    async fn pull(&self, room: usize, has_pulled: &AtomicBool) -> Result<Vec<Job>, Error> {
+    async fn pull(&self, room: usize, has_pulled: &AtomicBool) -> Result<Vec<Admitted<'_>>, Error> {
         let queue = self.queue.as_ref().map_err(Error::clone)?;
         let count = room.min(BATCH_MAX);
         let target =
@@ -157,16 +174,66 @@ impl Worker {
         let parse = |messages: &Vec<_>| {
             messages.iter().map(|it| Job::parse(it, &self.api, queue, self.lease)).collect()
         };
-        response["messages"]
+        let jobs = response["messages"]
             .as_array()
             .and_then(parse)
-            .ok_or_else(|| Error::new(ErrorKind::Foreign, "the response has no messages"))
+            .ok_or_else(|| Error::new(ErrorKind::Foreign, "the response has no messages"))?;
+        Ok(self.admit(jobs).await)
     }
 
-    async fn work<F>(&self, job: Job, handler: Arc<impl Fn(Job) -> F + Send + Sync + 'static>)
-    where
+    /// Give back the suspects that find no room. That comes before any job starts, since a crash would cost them an attempt.
+    async fn admit(&self, jobs: Vec<Job>) -> Vec<Admitted<'_>> {
+        let (mut admitted, mut surplus) = (Vec::new(), Vec::new());
+        for job in jobs {
+            if !(self.isolates && job.was_unanswered()) {
+                admitted.push((job, None));
+            } else if let Some(place) = self.isolation.admit(job.attempts(), self.concurrency) {
+                admitted.push((job, Some(place)));
+            } else {
+                surplus.push(job);
+            }
+        }
+
+        if !surplus.is_empty() {
+            let keeping = Vec::from_iter(admitted.iter().map(|(job, _)| job.keep()));
+            select! {
+                biased;
+                () = self.give_back(&surplus, self.isolation.delay()) => {}
+                () = join_all(keeping).then(|_| pending()) => {}
+            }
+        }
+        admitted
+    }
+
+    async fn give_back(&self, jobs: &[Job], delay: Duration) {
+        let _answering = self.isolation.answering();
+        let mut given = Job::give_back(jobs, delay).await;
+        if given.as_ref().is_err_and(Error::is_bad_request) {
+            // The nodes' `--max-req-timeout` is shorter. Without a pause, the next pull would bring them back at once.
+            given = Job::give_back(jobs, Duration::ZERO).await;
+            sleep(PAUSE).await;
+        }
+        if let Err(why) = given {
+            tracing::warn!("{} messages may use an attempt without having run: {why}", jobs.len());
+        }
+    }
+
+    async fn work<F>(
+        &self,
+        (job, place): Admitted<'_>,
+        handler: Arc<impl Fn(Job) -> F + Send + Sync + 'static>,
+    ) where
         F: Future<Output = Result<(), Failure>> + Send + 'static,
     {
+        let mut keeping = Box::pin(job.keep().then(|()| pending::<Infallible>()));
+        if place.is_some() {
+            select! {
+                biased;
+                () = self.isolation.answers_confirmed() => {}
+                never = &mut keeping => match never {},
+            }
+        }
+
         // In another task, a handler that panics or computes does not keep leases from being extended.
         let (mut sender, result) = oneshot::channel();
         let given = job.clone();
@@ -183,9 +250,10 @@ impl Worker {
                 Ok(result) => result.unwrap_or_else(|_| Err("the handler has panicked".into())),
                 Err(_) => Err(format!("the handler has timed out after {:?}", self.timeout).into()),
             },
-            never = job.keep().then(|()| pending()) => never,
+            never = keeping => match never {},
         };
 
+        let _answering = self.isolation.answering();
         let settled = match &result {
             Ok(()) => job.ack().await,
             Err(failure) => job.nack(failure).await,

@@ -6,11 +6,12 @@
 )]
 
 use std::{
+    fmt, io,
     sync::{Arc, OnceLock},
     time::{Duration, UNIX_EPOCH},
 };
 
-use bruit_client::{Builder, Client, Error, ErrorKind, Failure, Job, Message};
+use bruit_client::{Builder, Client, Error, ErrorKind, Failure, Job, Message, with_causes};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::{
@@ -21,17 +22,34 @@ use tokio::{
 
 #[derive(Default)]
 struct Driver {
-    client: OnceLock<Client>,
+    /// The client, and the command that has made it.
+    client: OnceLock<(Client, Value)>,
     worker: Mutex<Option<JoinHandle<Result<(), Error>>>>,
     stop: Notify,
     /// By its number, what hands a job its command `finish`.
     jobs: Mutex<Vec<Option<oneshot::Sender<Value>>>>,
 }
 
-fn main() -> std::io::Result<()> {
+/// An error that does not print its cause.
+#[derive(Debug)]
+struct RequestFailed(io::Error);
+
+impl fmt::Display for RequestFailed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("request failed")
+    }
+}
+
+impl std::error::Error for RequestFailed {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        Some(&self.0)
+    }
+}
+
+fn main() -> io::Result<()> {
     let runtime = Runtime::new()?;
     let driver = Arc::new(Driver::default());
-    for line in std::io::stdin().lines() {
+    for line in io::stdin().lines() {
         let command: Value = serde_json::from_str(&line?)?;
         let driver = Arc::clone(&driver);
         runtime.spawn(async move {
@@ -49,21 +67,29 @@ fn main() -> std::io::Result<()> {
 
 impl Driver {
     async fn obey(self: Arc<Self>, command: &Value) -> Result<Value, Error> {
-        let Some(client) = self.client.get() else {
+        let Some((client, connect)) = self.client.get() else {
             let client = builder(command).connect().await?;
-            self.client.get_or_init(|| client);
+            self.client.get_or_init(|| (client, command.clone()));
             return Ok("http".into());
         };
         let (topic, channel) = (text(&command["topic"]), text(&command["channel"]));
         match text(&command["do"]) {
+            "publish" if command["fresh"] == true => {
+                let fresh = builder(connect).connect().await?;
+                return Ok(fresh.publish_with_id(topic, message(command)).await?.into());
+            }
             "publish" => return Ok(client.publish_with_id(topic, message(command)).await?.into()),
             "publish_many" => client.publish_all(topic, texts(&command["bodies"])).await?,
+            "declare" if command["channel"].is_null() => {
+                client.declare(topic, &pairs(&command["policies"])).await?
+            }
             "declare" => client.declare(&format!("{topic}/{channel}"), &pairs(&command["policies"])).await?,
             "work" => {
                 let worker = client
                     .worker(topic, channel)
                     .concurrency(number(&command["concurrency"]))
-                    .lease(time(&command["lease_ms"]));
+                    .lease(time(&command["lease_ms"]))
+                    .timeout(command["timeout_ms"].as_u64().map_or(Duration::MAX, Duration::from_millis));
                 let (stopping, handling) = (Arc::clone(&self), Arc::clone(&self));
                 let stop = async move { stopping.stop.notified().await };
                 *self.worker.lock() =
@@ -71,7 +97,8 @@ impl Driver {
             }
             "finish" => {
                 let job = self.jobs.lock()[number(&command["job"]) - 1].take().expect("the job runs");
-                job.send(command.clone()).expect("the job runs");
+                // A handler that has timed out is cancelled.
+                let _ = job.send(command.clone());
             }
             _ => {
                 self.stop.notify_one();
@@ -108,6 +135,11 @@ impl Driver {
         match text(&finish["how"]) {
             "ack" => Ok(()),
             "reject" => Err(Failure::reject(text(&finish["text"]))),
+            "retry" if finish["count"] == false => {
+                Err(Failure::postpone(time(&finish["after_ms"]), text(&finish["text"])))
+            }
+            "retry" => Err(Failure::retry_after(time(&finish["after_ms"]), text(&finish["text"]))),
+            "wrapped" => Err(with_causes(RequestFailed(io::Error::other(text(&finish["text"])))).into()),
             _ => Err(text(&finish["text"]).into()),
         }
     }
@@ -130,6 +162,7 @@ fn message(command: &Value) -> Message {
     let headers = pairs(&command["headers"]).into_iter();
     let message = headers
         .fold(Message::from(text(&command["body"])), |message, (name, value)| message.header(name, value));
+    let message = command["key"].as_str().into_iter().fold(message, Message::key);
     if command["delay_ms"].is_null() { message } else { message.delay(time(&command["delay_ms"])) }
 }
 
