@@ -23,6 +23,7 @@
 //!           129 4 u16 | serial u32                         confirmed
 //!           130 0 u16                                      idle
 //!           131 8 u16 | priority i64                       priority
+//!           132 10 u16 | sequence u64 | attempts u16       unanswered; `bruit-relay` reads and writes it
 //! ```
 //!
 //! Codes from 128 on are followed by a length u16 and that many bytes. A node skips those that it does not know,
