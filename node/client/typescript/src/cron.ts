@@ -98,8 +98,10 @@ export class Cron {
     const { topic } = this.queue
     const declare = (query: Query) => this.connection.call<Declared>('/declare', query, { signal: this.stopping })
     this.refuseOther((await declare({ topic })).inherited)
-    const { overridden, kept } = await declare({ topic, ...TOPIC_POLICIES })
-    this.refuseOther({ ...kept, ...overridden })
+    let declared = await declare({ topic, ...TOPIC_POLICIES })
+    // Somebody has removed the default, and no other has replaced it. Nodes of 0.4.0 refuse `force`, and keep nothing.
+    if (declared.kept) declared = await declare({ topic, ...TOPIC_POLICIES, force: true })
+    this.refuseOther(declared.overridden)
     await declare(this.queue)
   }
 
