@@ -25,6 +25,7 @@ pub(super) const PAGES: &[Page] = pages![
     "typescript",
     "rust",
     "django",
+    "celery",
     "consuming",
     "pull",
     "push",
