@@ -9,6 +9,7 @@ import pytest
 from conftest import QUEUE, TIMEOUT, Programs, received, until
 
 import bruit
+from bruit._leases import Leases
 from bruit._requests import Request, names
 from bruit.testing import Node
 
@@ -65,6 +66,24 @@ def test_the_workers_of_a_process_share_the_room(bruit_node: Node, deaths: int, 
         assert len(attempts) == 2 + at_once
         release.set()
         until(lambda: attempts.count(deaths + 1) == 4)
+
+
+def test_no_pull_waits_beside_a_suspect(bruit_node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    """If that held the GIL until its crash, what the pull takes could not go back."""
+    release, waits, pull = threading.Event(), [], Leases.pull
+
+    def record(leases: Leases, room: int, wait: float, give_up: threading.Event) -> object:
+        waits.append(wait)
+        return pull(leases, room, wait, give_up)
+
+    monkeypatch.setattr(Leases, "pull", record)
+    bruit_node.client.publish("orders", 1)
+    vanish_with(bruit_node, QUEUE, 1)
+    with bruit.worker(QUEUE, concurrency=2, stop_timeout=0)(lambda _: release.wait()).running():
+        until(lambda: len(waits) >= 3)
+        assert not any(waits)
+        release.set()
+        until(lambda: any(waits))
 
 
 def test_jobs_that_block_the_loop_do_not_add_up(bruit_node: Node) -> None:

@@ -24,6 +24,8 @@ from ._wrapping import Handler, Outcome, Wrapped, is_async
 
 # All in seconds. After a pull that has failed:
 PAUSE = 1.0
+# After an empty pull, while a suspect runs:
+SUSPECT_POLL = 0.2
 # Between two looks at the time:
 SHORTEST_TICK = 0.005
 LONGEST_TICK = 0.25
@@ -114,7 +116,11 @@ class Consumer:
 
         while room := self._jobs.wait_for_room():
             try:
-                self._pull(room, self._options.wait)
+                # A suspect may hold the GIL until it dies. A waiting pull would take the others in meanwhile.
+                if not self._suspects.are_running:
+                    self._pull(room, self._options.wait)
+                elif not self._pull(room, wait=0):
+                    self._stopping.wait(SUSPECT_POLL)
             except BruitError as error:
                 if not self._stopping.is_set():
                     self._log.warning("cannot pull, and will try again: %s", error)
@@ -135,11 +141,14 @@ class Consumer:
         named = {key.replace("_", "-") for key in policies}
         log_inherited(queue, {key: it for key, it in (self._leases.defaults or {}).items() if key not in named})
 
-    def _pull(self, room: int, wait: float) -> None:
+    def _pull(self, room: int, wait: float) -> bool:
+        """Return whether any message has come."""
         leases = self._leases.pull(room, wait, self._stopping)
-        if leases and (self._stopping.is_set() or self._jobs.is_at_bound):
+        if not leases:
+            return False
+        if self._stopping.is_set() or self._jobs.is_at_bound:
             self._leases.nack(leases, unseen="true")
-            return
+            return True
 
         if self._cron:
             leases = [lease for lease in leases if self._cron.admits(lease, self._leases)]
@@ -148,6 +157,7 @@ class Consumer:
         if leases:
             self._jobs.add(leases)
             self._handlers.start(leases)
+        return True
 
     def _isolate(self, leases: list[Lease]) -> list[Lease]:
         """Return those that may start, once a crash can cost nothing to other suspects or to finished jobs."""

@@ -27,6 +27,10 @@ class Suspects:
         self.neighbours: set[Leases] = set()
         """Those of all running workers, whose unconfirmed acks a crash would lose."""
 
+    @property
+    def are_running(self) -> bool:
+        return bool(self._running)
+
     def admit(self, lease: Lease, concurrency: int) -> bool:
         share = Fraction(1, math.ceil(concurrency / ROUNDS) if lease.message.attempts <= 2 else 1)
         with self._lock:
