@@ -32,7 +32,7 @@ test.for([
 ])('a signal lets the job finish %s', async ([, more], { bruitNode }) => {
   await bruitNode.client.publish('orders', 1)
   const { child, exited, says } = program(process.execPath, ['--eval', WORKER + more])
-  await says(/working/)
+  await says(/^working$/m)
   child.kill()
   await says(/stopping/)
   child.stdin.end()
@@ -46,7 +46,7 @@ test('a signal to the group of npm start lets the job finish', async ({ bruitNod
   writeFileSync(`${cwd}/package.json`, JSON.stringify({ scripts: { start: 'cd "$PACKAGE" && exec node --eval "$WORKER"' } }))
   const env = { ...process.env, WORKER, PACKAGE: process.cwd() }
   const { child, says } = program('npm', ['start', '--no-update-notifier'], { cwd, env, detached: true })
-  await says(/working/)
+  await says(/^working$/m)
   process.kill(-child.pid!)
   await says(/stopping/)
   child.stdin.end()
@@ -57,7 +57,7 @@ test('a signal to the group of npm start lets the job finish', async ({ bruitNod
 test('a later signal ends the process, and signal-exit hears of it', async ({ bruitNode }) => {
   await bruitNode.client.publish('orders', 1)
   const { child, exited, says } = program(process.execPath, ['--eval', SIGNAL_EXIT + WORKER])
-  await says(/working/)
+  await says(/^working$/m)
   insist(() => child.kill())
   expect([143, 'SIGTERM']).toContain(await exited)
   await says(/cleaned up/)

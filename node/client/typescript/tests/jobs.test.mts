@@ -67,18 +67,18 @@ test.for([
   await expect.poll(() => attempts.filter((count) => count === times + 1)).toHaveLength(8)
 })
 
-test('the node has all answers before a suspect starts', async ({ bruitNode }) => {
+test('the node has all acks before a suspect starts', async ({ bruitNode }) => {
   await suspects(bruitNode, 4)
-  let [sent, confirmed] = [0, 0]
-  const answers = ({ pathname, searchParams }: URL) => pathname.endsWith('ack') || searchParams.has('ack')
+  let confirmed = 0
+  const acks = ({ pathname, searchParams }: URL) => searchParams.get(pathname === '/ack' ? 'receipt' : 'ack')?.split(',').length ?? 0
   const { nodes } = await proxy(bruitNode, {
-    before: (url) => answers(url) && sleep(50, sent++),
-    after: (url) => answers(url) && confirmed++,
+    before: (url) => acks(url) > 0 && sleep(400),
+    after: (url) => (confirmed += acks(url)),
   })
-  const unconfirmed: number[] = []
-  await started(worker(QUEUE, { client: new Client({ nodes }), concurrency: 8 }, () => unconfirmed.push(sent - confirmed)))
-  await expect.poll(() => unconfirmed).toHaveLength(4)
-  expect(unconfirmed).toEqual([0, 0, 0, 0])
+  const seen: number[] = []
+  await started(worker(QUEUE, { client: new Client({ nodes }), concurrency: 8 }, () => seen.push(confirmed)))
+  await expect.poll(() => seen).toHaveLength(4)
+  expect(seen).toEqual([0, 1, 2, 3])
 })
 
 test('between jobs that block, timers run and acks leave', async ({ bruitNode }) => {
