@@ -49,7 +49,7 @@ def test_typed_values_arrive_as_plain_json_and_can_be_read_back(bruit_node: Node
     assert Customer.model_validate_json(second.body) == customer
 
 
-@pytest.mark.parametrize(("value", "why"), [(datetime(2027, 1, 2), "no time zone"), (Order, "type"), (Customer, "type")])
+@pytest.mark.parametrize(("value", "why"), [(datetime(2027, 1, 2), "time zone"), (Order, "type"), (Customer, "type")])
 def test_what_would_be_misread_is_refused(value: object, why: str) -> None:
     with pytest.raises(bruit.InvalidMessageError, match=why):
         bruit.Client().publish("orders", [value])
