@@ -32,9 +32,9 @@ def stop(driver: Driver) -> None:
     driver.ack_until("it has stopped", lambda: stopping in driver.replies)
 
 
-def wait_for_each_run(every: int, *drivers: Driver) -> None:
-    until("there is a run", lambda: runs(*drivers))
-    expected = range(runs(*drivers)[0], int(time.time()) + 2 * every, every)
+def wait_for_each_run(every: int, *drivers: Driver, since: float = 0) -> None:
+    first = until("there is a run", lambda: [it for it in runs(*drivers) if it > since])[0]
+    expected = range(first, int(time.time()) + 2 * every, every)
     until("each time has had its run", lambda: set(expected) <= set(runs(*drivers)))
     same([it for it in runs(*drivers) if expected[0] <= it <= expected[-1]], list(expected))
 
@@ -58,10 +58,11 @@ def cron(stage: Stage) -> None:
 def cron_changes(stage: Stage) -> None:
     stage.start()
     old, new = working(stage, "0-58/2 * * * * *"), working(stage, "1-59/2 * * * * *")
+    both_run = time.time()
     new.job(2)
     stop(old)
-    wait_for_each_run(2, new)
-    same(({it % 2 for it in runs(old)} - {0}, {it % 2 for it in runs(new)}), (set(), {1}))
+    wait_for_each_run(2, new, since=both_run)
+    same([it for it in runs(old) if it % 2], [])
 
 
 @behaviour
@@ -72,12 +73,12 @@ def cron_missed(stage: Stage) -> None:
     same(stage.count("deferred_count"), 1)
 
     driver = stage.driver()
-    for body, minute in (("outdated", "30"), ("missed", "00")):
+    for body, minute in (("of an earlier schedule", "30"), ("missed", "00")):
         driver.publish(body, headers={"cron-run": f"{CHANNEL}@2020-01-01T{hour:02}:{minute}:00Z"})
     driver.publish("by hand")
     driver.work(cron=f"0 {hour} * * *")
     driver.ack_until("only the next run is left", lambda: stage.count("depth", "in_flight_count", "deferred_count") == 1)
-    same(driver.bodies(), ["by hand", "missed"])
+    same(driver.bodies(), ["by hand", "missed", "of an earlier schedule"])
 
 
 @behaviour

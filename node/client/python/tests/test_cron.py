@@ -6,6 +6,7 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
+from conftest import received, until
 
 import bruit
 from bruit._schedule import Schedule
@@ -43,3 +44,14 @@ def test_a_drain_runs_what_the_test_has_published_and_schedules_nothing(bruit_no
     bruit_node.promote("reports")
     bruit_node.drain(render)
     assert [run.json() for run in runs] == [{"due": "2027-01-02T00:00:00Z"}]
+
+
+def test_the_last_run_of_an_old_schedule_is_skipped(
+    bruit_node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("bruit._cron.DEPLOY_GRACE", timedelta.min)
+    runs: list[bruit.Message] = []
+    with bruit.worker("reports/render", cron="@yearly")(runs.append).running():
+        bruit_node.client.publish("reports", "old", headers={"cron-run": "render@2100-06-01T00:00:00Z"})
+        until(lambda: "is skipped" in caplog.text)
+    assert runs + received(bruit_node, "reports/render") == []

@@ -25,6 +25,8 @@ const LONGEST_SLEEP = 30_000
 const PAUSE = 1000
 
 export class Cron {
+  private readonly started = Date.now()
+
   constructor(
     private readonly connection: Connection,
     private readonly queue: Queue,
@@ -50,8 +52,8 @@ export class Cron {
     const late = Date.now() - due
     if (channel !== this.queue.channel) {
       leases.ack([receipt])
-    } else if (attempts > 1 || this.schedule.has(due)) {
-      // A run that has begun is completed, whatever has become of its schedule.
+    } else if (attempts > 1 || due < this.started || this.schedule.has(due)) {
+      // This schedule says nothing about a run that has begun, or an earlier one that was missed or redriven.
       return true
     } else if (late < DEPLOY_GRACE) {
       leases.giveBack([receipt], Math.max(Math.round(late / 10), PAUSE))

@@ -5,9 +5,10 @@ import { join } from 'node:path'
 
 import { InvalidRequestError, worker } from 'bruit'
 import { test } from 'bruit/vitest'
-import { expect } from 'vitest'
+import { expect, onTestFinished, vi } from 'vitest'
 
 import { Schedule } from '../dist/schedule.js'
+import { received, started } from './stage.mjs'
 
 const root = join(process.env.MANUAL ?? '../../manual/typescript.md', '../../..')
 // Each has a name, an expression, a zone, and consecutive runs in UTC.
@@ -39,4 +40,18 @@ test('a drain runs what the test has published, and schedules nothing', async ({
   await bruitNode.promote('reports')
   await bruitNode.drain(render)
   expect(runs).toEqual([{ due: '1970-01-01T00:00:00.000Z' }])
+})
+
+test('the last run of an old schedule is skipped', async ({ bruitNode }) => {
+  const runs: unknown[] = []
+  const log = vi.spyOn(console, 'error').mockImplementation(() => {})
+  onTestFinished(() => void vi.restoreAllMocks())
+  const render = await started(worker('reports/render', { cron: '@yearly' }, (message) => runs.push(message)))
+
+  const due = new Date(Date.now() + 60_000).toISOString().replace(/\d\d\.\d+/, '30')
+  vi.spyOn(Date, 'now').mockReturnValue(Date.parse(due) + 3_600_000)
+  await bruitNode.client.publish('reports', 'old', { headers: { 'cron-run': `render@${due}` } })
+  await expect.poll(() => log.mock.calls.join()).toContain('is skipped')
+  await render.stop()
+  expect([...runs, ...(await received(bruitNode, 'reports/render'))]).toEqual([])
 })

@@ -40,6 +40,7 @@ class Cron:
         self._schedule = schedule
         self._log = log
         self._stopping = stopping
+        self._started = _now()
 
     def start(self) -> None:
         """Only the first run can fail, so that a missing permission shows at once."""
@@ -56,8 +57,8 @@ class Cron:
         channel, _, time = lease.message.headers.get(RUN_HEADER, "").partition("@")
         try:
             due = datetime.strptime(time, TIME_FORMAT).replace(tzinfo=timezone.utc)
-            # A run that has begun is completed, whatever has become of its schedule.
-            is_wanted = lease.message.attempts > 1 or self._schedule.has(due)
+            # This schedule says nothing about a run that has begun, or an earlier one that was missed or redriven.
+            is_wanted = lease.message.attempts > 1 or due < self._started or self._schedule.has(due)
         except (ValueError, OverflowError, InvalidRequestError):
             return True
 
