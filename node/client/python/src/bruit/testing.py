@@ -3,26 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-import time
-from dataclasses import replace
+from contextlib import suppress
 from typing import Any
 
 from ._client import AsyncClient, Client
+from ._drain import Drain
 from ._errors import InvalidRequestError
-from ._failure import describe
 from ._message import Message, parse_message
 from ._process import NodeProcess
-from ._requests import Request, batches, names, queue_names
-from ._worker import Running, Worker, is_in_event_loop
-from ._wrapping import Outcome
+from ._requests import Request, names, queue_names
+from ._spelling import refuse_misspelt
+from ._threads import now, sleep
+from ._worker import Worker, is_in_event_loop
 
 __all__ = ["Node"]
 
 # With history, messages can be delivered twice, and a channel also gets what the test has published before it existed.
 FLAGS = ("--policy=*: keep=1h", "--policy=*/*: start=first", "--min-free-disk=0")
-POLL = 0.01
-# Without `max_attempts`, a message that has failed so often would go on for ever.
-HOPELESS = 25
 
 
 class Node:
@@ -76,94 +73,63 @@ class Node:
 
         With `retrying`, scheduled messages stay.
         """
-        # A channel that `drain` creates later needs the same promotion, but not of later messages. The node tells
-        # them apart by the millisecond, hence the gap on either side.
-        until_ms = time.time_ns() // 10**6 + 2
-        time.sleep(0.004)
+        topics = self.client._call(Request("/topics", {}, method="GET"))["topics"]
+        for each in [name] if name else topics:
+            query = names(each)
+            topic = query["topic"]
+            refuse_misspelt(topic, topics)
+            if topic not in topics:
+                continue
+            queues = [f"{topic}/{it['channel_name']}" for it in _channels(self.client._call(_stats(names(topic))))]
+            refuse_misspelt(each, [topic, *queues])
 
-        for each in [name] if name else self.client._call(Request("/topics", {}, method="GET"))["topics"]:
-            query = {**names(each), "to": str(until_ms)}
+            # A channel that `drain` creates later needs the same promotion, but not of later messages.
             if retrying:
                 query["retrying"] = "true"
-            else:
+            elif until_ms := self._time_after_last(topic):
+                query["to"] = str(until_ms)
                 self._promotions.append(query)
-            if _channels(self.client._call(_stats(names(each)))):
+            if queues and each in (topic, *queues):
                 self.client._call(Request("/messages/promote", query))
 
-    def drain(self, worker: Worker[Any], *, twice: bool = False, timeout: float = 60) -> None:
-        """Run a worker against this node until its queue is empty. Retries do not wait, and scheduled messages stay.
+    def drain(self, worker: Worker[Any], *others: Worker[Any], twice: bool = False, timeout: float = 60) -> None:
+        """Run workers against this node until all their queues are empty.
 
-        With `twice`, each message that it has finished is then delivered again.
+        Retries do not wait, and scheduled messages stay. With `twice`, each finished message is then delivered again,
+        and has to be finished again.
         """
+        __tracebackhide__ = True
         if is_in_event_loop():
             raise InvalidRequestError("drain() would block the event loop: write `await drain_async()`")
-        asyncio.run(self.drain_async(worker, twice=twice, timeout=timeout))
 
-    async def drain_async(self, worker: Worker[Any], *, twice: bool = False, timeout: float = 60) -> None:
+        async def run() -> None:
+            # freezegun would stop the timers of async handlers. uvloop refuses this, and does not need it.
+            with suppress(AttributeError):
+                asyncio.get_running_loop().time = now  # type: ignore[method-assign]
+            await self.drain_async(worker, *others, twice=twice, timeout=timeout)
+
+        try:
+            asyncio.run(run())
+        except AssertionError as failure:
+            # The test's line and the handler's error matter, and not the frames between them.
+            raise failure.with_traceback(None) from failure.__cause__
+
+    async def drain_async(
+        self, worker: Worker[Any], *others: Worker[Any], twice: bool = False, timeout: float = 60
+    ) -> None:
         """`drain` for an async test. An async handler runs on the test's event loop."""
-        await _Drain(self._async_client, worker, timeout).run(self._promotions, twice)
+        __tracebackhide__ = True
+        try:
+            await Drain(self._async_client, (worker, *others), timeout).run(self._promotions, twice)
+        except AssertionError as failure:
+            raise failure.with_traceback(None) from failure.__cause__
 
-
-class _Drain:
-    def __init__(self, client: AsyncClient, worker: Worker[Any], timeout: float) -> None:
-        self._client = client
-        self._handler = worker.handler
-        self._ended: list[tuple[Message, Outcome]] = []
-        self._options = replace(
-            worker._options,
-            wait=POLL,
-            schedule=None,
-            stop_timeout=0,
-            observe=lambda *it: self._ended.append(it),
-            longest_uncounted_delay=POLL,
-        )
-        self._names = names(self._options.queue)
-        self._deadline = time.monotonic() + timeout
-
-    async def run(self, promotions: list[dict[str, str]], twice: bool) -> None:
-        running = Running(self._handler, self._options, self._client)
-        async with running:
-            for query in promotions:
-                if all(query.get(key, name) == name for key, name in self._names.items()):
-                    await self._client._call(Request("/messages/promote", query | self._names))
-            await self._until_empty(running)
-            if twice:
-                for ids in batches([message.id for message, error in self._ended if error is None]):
-                    # A replay gives a promoted message its schedule back.
-                    for path in ("/messages/give", "/messages/promote"):
-                        await self._client._call(Request(path, {**self._names, "id": ",".join(ids)}))
-                await self._until_empty(running)
-
-    async def _until_empty(self, running: Running) -> None:
-        while True:
-            ended = len(self._ended)
-            is_busy = await self._hurry_retries() or await self._has_messages() or running._consumer.is_busy
-            # A job that has ended between those questions may have left a retry behind.
-            if not is_busy and ended == len(self._ended):
-                return
-            if time.monotonic() > self._deadline:
-                raise AssertionError(f"{self._options.queue} is not empty in time: does a handler hang?")
-            await asyncio.sleep(POLL)
-
-    async def _hurry_retries(self) -> bool:
-        """Promote the messages that have failed, and return whether any of them is unfinished."""
-        failed = {message.id: (message, error) for message, error in self._ended if error is not None}
-        for message, error in failed.values():
-            if message.attempts >= HOPELESS and not self._options.policies.get("max_attempts"):
-                raise AssertionError(f"message {message.id} keeps failing, without max_attempts: {describe(error)}")
-
-        is_retrying = False
-        for ids in batches(list(failed)):
-            query = {**self._names, "id": ",".join(ids)}
-            listed = await self._client._call(Request("/messages", {**query, "n": str(len(ids))}, method="GET"))
-            if any(message["state"] != "done" for message in listed["messages"]):
-                is_retrying = True
-                await self._client._call(Request("/messages/promote", query))
-        return is_retrying
-
-    async def _has_messages(self) -> bool:
-        stats = await self._client._call(_stats(self._names))
-        return any(channel["depth"] or channel["in_flight_count"] for channel in _channels(stats))
+    def _time_after_last(self, topic: str) -> int | None:
+        """A time between the topic's last message and its next. It comes from the node: a test may set the date."""
+        last = self.client._call(Request("/mesh/messages", {"topic": topic, "last": "1"}, method="GET"))["messages"]
+        # Times are whole milliseconds, hence the gap on either side.
+        sleep(0.004)
+        return last[0]["timestamp"] // 10**6 + 2 if last else None
 
 
 def _stats(queue: dict[str, str]) -> Request:
