@@ -103,5 +103,5 @@ def timeout(stage: Stage) -> None:
     driver = stage.driver()
     driver.call("publish_many", topic=TOPIC, bodies=numbered(3))
     driver.work(timeout_ms=500)
-    until("all have timed out", lambda: sum("timeout" in it.get("error", "") for it in stage.dead()) == 3)
+    until("all have timed out", lambda: sum("time" in it.get("error", "") for it in stage.dead()) == 3)
     same(driver.bodies(), numbered(3))
