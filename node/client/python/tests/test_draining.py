@@ -47,7 +47,16 @@ def test_a_retry_may_finish_a_repeat(bruit_node: Node) -> None:
     assert divisors == []
 
 
-def test_a_misspelt_name_is_an_error_and_an_unused_one_is_not(bruit_node: Node) -> None:
+def test_a_similar_name_is_only_a_warning_by_default(bruit_node: Node, caplog: pytest.LogCaptureFixture) -> None:
+    bruit_node.client.publish("cart", 1)
+    bruit_node.promote("chart")
+    assert "spelling" in caplog.text
+
+
+def test_a_misspelt_name_is_an_error_and_an_unused_one_is_not(
+    bruit_node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("BRUIT_STRICT_NAMES", "1")
     bruit_node.client.declare(QUEUE)
     for name in ("ordres", "orderrs/billing", "orders/biling"):
         with pytest.raises(bruit.InvalidRequestError, match="spelling"):

@@ -7,7 +7,7 @@ import { afterEach, expect, vi } from 'vitest'
 
 import { QUEUE, received, startNode } from './stage.mjs'
 
-afterEach(() => void vi.useRealTimers())
+afterEach(() => void vi.useRealTimers().unstubAllEnvs())
 
 async function rates(node: TestNode): Promise<string[]> {
   const response = await fetch(`http://${node.address}/policies?topic=orders&channel=billing`)
@@ -37,6 +37,8 @@ test('a retry may finish a repeat', async ({ bruitNode }) => {
 
 test('a misspelt name is an error, and an unused one is not', async ({ bruitNode }) => {
   await bruitNode.client.declare(QUEUE, {})
+  await expect(bruitNode.promote('ordres')).resolves.not.toThrow()
+  vi.stubEnv('BRUIT_STRICT_NAMES', '1')
   for (const name of ['ordres', 'orderrs/billing', 'orders/biling']) await expect(bruitNode.promote(name)).rejects.toThrow('spelling')
   await expect(received(bruitNode, 'ordres/billing')).rejects.toThrow('ordres is not in use, but orders is')
 

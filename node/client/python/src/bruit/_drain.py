@@ -14,7 +14,7 @@ from ._failure import describe
 from ._message import Message
 from ._rate import RateLimit
 from ._requests import Request, batches, names
-from ._spelling import refuse_misspelt
+from ._spelling import check_name
 from ._threads import now, sleep, spawn
 from ._worker import Running, Worker
 from ._wrapping import Outcome
@@ -52,7 +52,7 @@ class Drain:
             # Only now, since one worker may publish to the topic of another.
             unused = created - {queue.names["topic"] for queue in self._queues if queue.ended}
             for topic in unused:
-                refuse_misspelt(topic, await self._topics() - created)
+                check_name(topic, await self._topics() - created)
 
             if twice:
                 # All choose first, or what a repeat publishes would be repeated in some runs only.

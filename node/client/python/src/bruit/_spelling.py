@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 import re
+import logging
+import os
 from collections.abc import Collection
 
 from ._errors import InvalidRequestError
 
 
-def refuse_misspelt(name: str, known: Collection[str]) -> None:
+def check_name(name: str, known: Collection[str]) -> None:
     if name in known:
         return
     for other in known:
         if name in _slips(other) or other in _slips(name):
-            raise InvalidRequestError(f"{name} is not in use, but {other} is: correct the spelling, or declare both")
+            text = f"{name} is not in use, but {other} is: correct the spelling, or declare both"
+            # It is a guess: `cart` and `chart` may both be meant.
+            if os.environ.get("BRUIT_STRICT_NAMES") == "1":
+                raise InvalidRequestError(text)
+            logging.getLogger("bruit").warning(text)
 
 
 def _slips(name: str) -> set[str]:

@@ -12,7 +12,7 @@ from ._errors import InvalidRequestError
 from ._message import Message, parse_message
 from ._process import NodeProcess
 from ._requests import Request, names, queue_names
-from ._spelling import refuse_misspelt
+from ._spelling import check_name
 from ._threads import now, sleep
 from ._worker import Worker, is_in_event_loop
 
@@ -77,11 +77,11 @@ class Node:
         for each in [name] if name else topics:
             query = names(each)
             topic = query["topic"]
-            refuse_misspelt(topic, topics)
+            check_name(topic, topics)
             if topic not in topics:
                 continue
             queues = [f"{topic}/{it['channel_name']}" for it in _channels(self.client._call(_stats(names(topic))))]
-            refuse_misspelt(each, [topic, *queues])
+            check_name(each, [topic, *queues])
 
             # A channel that `drain` creates later needs the same promotion, but not of later messages.
             if retrying:

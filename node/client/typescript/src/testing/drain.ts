@@ -12,7 +12,7 @@ import { Retry } from '../retry.js'
 import type { Worker } from '../worker.js'
 import { type Api, now } from './api.js'
 import { RateLimit } from './rate.js'
-import { refuseMisspelt } from './spelling.js'
+import { checkName } from './spelling.js'
 
 type Failure = { message: Message; error: unknown }
 
@@ -81,7 +81,7 @@ export class Drain {
     const created = this.queues.map(({ names }) => names.topic).filter((topic) => !earlier.includes(topic))
     for (const topic of created) {
       if (this.queues.some(({ names, events }) => names.topic === topic && events > 0)) continue
-      refuseMisspelt(topic, (await this.api.topicNames()).filter((it) => !created.includes(it)))
+      checkName(topic, (await this.api.topicNames()).filter((it) => !created.includes(it)))
     }
   }
 }

@@ -16,7 +16,7 @@ import { Api, TIMEOUT } from './api.js'
 import { Drain } from './drain.js'
 import { announce } from './environment.js'
 import { type NodeProcess, startProcess } from './process.js'
-import { refuseMisspelt } from './spelling.js'
+import { checkName } from './spelling.js'
 
 export interface DrainOptions {
   /** Then deliver each finished message again, as if its ack was lost, and fail unless it is finished again. */
@@ -69,10 +69,10 @@ export class TestNode {
     const topics = await this.api.topicNames()
     for (const each of name ? [name] : topics) {
       const { topic, channel } = parseName(each)
-      refuseMisspelt(topic, topics)
+      checkName(topic, topics)
       if (!topics.includes(topic)) continue
       const channels = await this.api.channels(topic)
-      if (channel) refuseMisspelt(each, channels.map((it) => `${topic}/${it}`))
+      if (channel) checkName(each, channels.map((it) => `${topic}/${it}`))
 
       // A channel that `drain` creates later needs this promotion too, but not of later messages.
       const to = retrying ? undefined : await this.timeAfterLast(topic)

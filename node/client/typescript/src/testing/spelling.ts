@@ -2,10 +2,14 @@
 
 import { InvalidRequestError } from '../errors.js'
 
-export function refuseMisspelt(name: string, known: readonly string[]): void {
+export function checkName(name: string, known: readonly string[]): void {
   if (known.includes(name)) return
   const other = known.find((it) => slips(it).has(name) || slips(name).has(it))
-  if (other) throw new InvalidRequestError(`${name} is not in use, but ${other} is: correct the spelling, or declare both`)
+  if (!other) return
+  const text = `${name} is not in use, but ${other} is: correct the spelling, or declare both`
+  // It is a guess: `cart` and `chart` may both be meant.
+  if (process.env.BRUIT_STRICT_NAMES === '1') throw new InvalidRequestError(text)
+  console.warn(`bruit: ${text}`)
 }
 
 /** A letter left out or two swapped, inside a word. Real names differ at its ends: `charge` and `charged`. */
