@@ -41,7 +41,9 @@ pub(super) fn read(
             // Kubernetes gives every pod variables such as BRUIT_PORT when a service is called bruit.
             let is_of_kubernetes = name.starts_with("BRUIT_PORT") || name.starts_with("BRUIT_SERVICE_");
             // These are for commands and clients that ask a node.
-            if !is_of_kubernetes && !["BRUIT_BIN", "BRUIT_NODE", "BRUIT_NODES", "BRUIT_TOKEN"].contains(&name)
+            if !is_of_kubernetes
+                && !["BRUIT_BIN", "BRUIT_NODE", "BRUIT_NODES", "BRUIT_STRICT_NAMES", "BRUIT_TOKEN"]
+                    .contains(&name)
             {
                 warnings.push(format!(
                     "{name} is not a setting and has no effect; `bruit config show` lists them"
