@@ -2,7 +2,6 @@
 
 import asyncio
 import threading
-from collections.abc import Iterator
 
 import bruit
 import pytest
@@ -16,10 +15,8 @@ QUEUE = "jobs/work"
 
 
 @pytest.fixture(autouse=True)
-def jobs(node: Node, database: Postgres) -> Iterator[None]:
+def jobs(node: Node, database: Postgres) -> None:
     node.client.publish_many("jobs", [0, 1, 2])
-    yield
-    asyncio.run(sync_to_async(connections.close_all)())
 
 
 def select(expression: str) -> object:
@@ -32,9 +29,8 @@ def failed(node: Node) -> list[int]:
     return [letter.json() for letter in node.dead(QUEUE)]
 
 
-@pytest.mark.parametrize("is_async", [False, True])
-@pytest.mark.parametrize(("max_age", "expected"), [(0, 3), (None, 1)])
-def test_connections_last_as_long_as_the_settings_say(
+@pytest.mark.parametrize(("is_async", "max_age", "expected"), [(False, 0, 3), (False, None, 1), (True, None, 3)])
+def test_connections_last_as_long_as_the_settings_and_their_thread_allow(
     node: Node, monkeypatch: pytest.MonkeyPatch, is_async: bool, max_age: int | None, expected: int
 ) -> None:
     monkeypatch.setitem(connection.settings_dict, "CONN_MAX_AGE", max_age)
@@ -47,8 +43,7 @@ def test_connections_last_as_long_as_the_settings_say(
 
     node.drain(bruit.worker(QUEUE)(sync_to_async(work) if is_async else work))
     assert len(sessions) == expected
-    if not is_async:
-        until(lambda: all(session.closed for session in sessions.values()))
+    until(lambda: all(session.closed for session in sessions.values()))
 
 
 def test_a_broken_connection_is_replaced_while_another_async_job_runs(
@@ -93,14 +88,34 @@ def test_async_jobs_neither_close_the_cursor_of_another_nor_wait_for_its_query(n
     assert failed(node) == []
 
 
-def test_a_transaction_that_a_job_leaves_open_does_not_swallow_later_jobs(node: Node) -> None:
-    @bruit.worker(QUEUE, max_attempts=1)
+def test_an_async_job_that_waits_for_a_row_fails_alone_and_counts_as_abandoned(
+    node: Node, caplog: pytest.LogCaptureFixture
+) -> None:
+    orders = Order.objects.bulk_create(Order() for _ in range(3))
+
+    @bruit.worker(QUEUE, concurrency=3, timeout=3, max_attempts=1, max_abandoned=1)
+    async def work(message: bruit.Message) -> None:
+        await orders[message.json()].asave()
+
+    async def work_until_stuck() -> None:
+        async with work.running():
+            await asyncio.to_thread(until, lambda: "no other jobs left" in caplog.text or len(failed(node)) > 1)
+
+    # The loop ends after the transaction, since it waits for the job.
+    with asyncio.Runner() as runner, transaction.atomic():
+        orders[0].save()
+        runner.run(work_until_stuck())
+    assert failed(node) == [0]
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_transaction_that_a_job_leaves_open_does_not_swallow_later_jobs(node: Node, is_async: bool) -> None:
     def work(message: bruit.Message) -> None:
         if message.json() == 0:
             transaction.atomic().__enter__()
         Order.objects.create()
 
-    node.drain(work)
+    node.drain(bruit.worker(QUEUE, max_attempts=1)(sync_to_async(work) if is_async else work))
     assert (Order.objects.count(), failed(node)) == (2, [0])
 
 

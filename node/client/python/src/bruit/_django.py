@@ -23,11 +23,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("bruit")
 
-# The running async jobs of all workers. They share the thread of `sync_to_async`, and so its connections.
-_async_jobs: set[object] = set()
-# What waits for that thread, by event loop and `only_broken`.
-_queued: dict[tuple[asyncio.AbstractEventLoop, bool], asyncio.Task[None]] = {}
-
 
 def recycling() -> AbstractContextManager[None]:
     """Goes around a plain handler, on its thread."""
@@ -57,10 +52,14 @@ def _recycling() -> Iterator[None]:
     _recycle_thread()
     try:
         yield
-        if any(connection.in_atomic_block for connection in _own_connections()):
-            raise RuntimeError("the job has left a transaction open, so its work is rolled back")
+        _check_committed()
     finally:
         _recycle_thread()
+
+
+def _check_committed() -> None:
+    if any(connection.in_atomic_block for connection in _own_connections()):
+        raise RuntimeError("the job has left a transaction open, so its work is rolled back")
 
 
 def _recycle_thread() -> None:
@@ -71,58 +70,31 @@ def _recycle_thread() -> None:
                 del sys.modules["django.db"].connections[connection.alias]
                 connection.close()
             else:
-                _recycle(connection, only_broken=False)
+                connection.close_if_unusable_or_obsolete()
 
 
 @asynccontextmanager
 async def _recycling_async() -> AsyncIterator[None]:
-    job = object()
-    _queue_recycling()
-    _async_jobs.add(job)
-    try:
-        await asyncio.sleep(0)  # The recycling gets in line before the job's first query.
-        yield
-    finally:
-        _async_jobs.remove(job)
-        _queue_recycling()
+    """Gives the job its own thread for `sync_to_async`, so that a query that waits holds up no other job."""
+    from asgiref.sync import SyncToAsync, ThreadSensitiveContext, sync_to_async
 
-
-def _queue_recycling() -> None:
-    """The shared thread works in order, so no job has to wait for this, behind the slow query of another."""
-    loop = asyncio.get_running_loop()
-    # A running job may be reading from a cursor, as with `aiterator()`.
-    only_broken = bool(_async_jobs)
-    key = (loop, only_broken)
-    if key not in _queued or _queued[key].done():
-        _queued[key] = loop.create_task(_recycle_shared_thread(only_broken))
-
-
-async def _recycle_shared_thread(only_broken: bool) -> None:
-    from asgiref.sync import sync_to_async
-
-    def recycle() -> None:
-        for connection in _own_connections():
-            # In an async `TestCase`, this is the test's own thread, inside its transaction.
-            if not connection.in_atomic_block:
-                with _logging_errors():
-                    _recycle(connection, only_broken)
-
-    key = (asyncio.get_running_loop(), only_broken)
-    try:
-        with _logging_errors():
-            await sync_to_async(recycle)()
-    finally:
-        del _queued[key]
-
-
-def _recycle(connection: Connection, only_broken: bool) -> None:
-    if not only_broken:
-        connection.close_if_unusable_or_obsolete()
-    elif connection.connection is not None:
-        connection.health_check_done = False
-        if connection.errors_occurred and not connection.is_usable():
-            connection.close()
-        connection.errors_occurred = False
+    async with ThreadSensitiveContext() as context:
+        # The first call makes the thread. Under `async_to_sync`, as in an async `TestCase`, none does: calls go to the
+        # caller's thread, whose connections are not ours to close.
+        threads = SyncToAsync.context_to_thread_executor
+        try:
+            yield
+            if context in threads:
+                await sync_to_async(_check_committed)()
+        finally:
+            if context in threads:
+                # This waits behind a query that has outlasted the timeout, and so long the job counts as abandoned.
+                closing = asyncio.create_task(sync_to_async(close_connections)())
+                try:
+                    await asyncio.shield(closing)
+                finally:
+                    # Also if the timeout comes only now: an older asgiref would block the loop to wait for the thread.
+                    await closing
 
 
 def _own_connections() -> list[Connection]:
