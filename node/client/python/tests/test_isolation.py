@@ -172,6 +172,7 @@ def test_a_stuck_worker_can_exit(bruit_node: Node, programs: Programs, kind: str
     bruit_node.client.publish("orders", "a")
     assert programs.start(sys.executable, "-c", STUCK.format(0.1, kind)).wait(TIMEOUT) == 1
     assert "StuckError" in programs.log()
+    assert "exit_when_stuck can" not in programs.log()
 
 
 def test_a_stuck_worker_obeys_a_signal(bruit_node: Node, programs: Programs) -> None:
@@ -180,3 +181,51 @@ def test_a_stuck_worker_obeys_a_signal(bruit_node: Node, programs: Programs) -> 
     programs.wait_for("no other jobs left")
     process.terminate()
     assert process.wait(TIMEOUT) == 0
+
+
+IN_A_THREAD = """
+import asyncio, concurrent.futures, time, bruit
+
+def pool(message):
+    with concurrent.futures.ThreadPoolExecutor() as threads:
+        threads.submit(time.sleep, 600)
+
+async def to_thread(message):
+    await asyncio.to_thread(time.sleep, 600)
+
+bruit.worker("orders/billing", timeout=0.5, max_abandoned=1, exit_when_stuck={})({}).run()
+"""
+
+
+@pytest.mark.parametrize(("handler", "patience"), [("pool", 0), ("to_thread", 0), ("to_thread", None)])
+def test_the_thread_of_a_stuck_handler_does_not_keep_the_process(
+    bruit_node: Node, programs: Programs, handler: str, patience: int | None
+) -> None:
+    bruit_node.client.publish("orders", "a")
+    process = programs.start(sys.executable, "-c", IN_A_THREAD.format(patience, handler))
+    programs.wait_for("no other jobs left")
+    if patience is None:
+        process.terminate()
+    assert process.wait(TIMEOUT) == 1
+
+
+CLEANING_UP = """
+import atexit, time, bruit, bruit._exit
+
+def clean_up():
+    time.sleep(1.2)
+    print("clean")
+
+bruit._exit.GRACE = 1
+atexit.register(clean_up)
+try:
+    bruit.worker("orders/billing", timeout=0.05, max_abandoned=1, exit_when_stuck=0)(lambda _: time.sleep(600)).run()
+except bruit.StuckError:
+    clean_up()
+"""
+
+
+def test_a_program_may_take_its_time_after_a_stuck_worker(bruit_node: Node, programs: Programs) -> None:
+    bruit_node.client.publish("orders", "a")
+    programs.run(sys.executable, "-c", CLEANING_UP)
+    assert programs.log().count("clean\n") == 2

@@ -58,8 +58,12 @@ class Consumer:
         return self._jobs.slots_taken > 0
 
     @property
+    def has_abandoned(self) -> bool:
+        return bool(self._jobs.abandoned)
+
+    @property
     def has_abandoned_tasks(self) -> bool:
-        return isinstance(self._handlers, Tasks) and bool(self._jobs.abandoned)
+        return isinstance(self._handlers, Tasks) and self.has_abandoned
 
     def run(self, on_start: Callable[[], None]) -> None:
         """Work until `stop`. Requests fail it only at the start, so that a wrong address or token shows at once."""
@@ -220,7 +224,7 @@ class BoundWatch:
 
     FREE = "enough handlers have returned, so the worker pulls again"
     PAUSED = "max_abandoned handlers have timed out and still run, so the worker pulls nothing until one returns"
-    STUCK = f"{PAUSED}. It has no other jobs left; exit_when_stuck can end it"
+    STUCK = f"{PAUSED}. It has no other jobs left"
 
     def __init__(self, jobs: Jobs, options: Options, log: Log) -> None:
         self._jobs = jobs
@@ -242,5 +246,6 @@ class BoundWatch:
             return False
         if state != self._told:
             self._told = state
-            self._log.warning(state)
+            needs_advice = state == self.STUCK and self._patience is None
+            self._log.warning(f"{state}; exit_when_stuck can end it" if needs_advice else state)
         return state == self.STUCK and self._patience is not None and lasted >= self._patience

@@ -8,13 +8,15 @@ from __future__ import annotations
 import asyncio
 import contextvars
 from collections.abc import Sequence
+from concurrent import futures
 from contextlib import suppress
 from functools import partial
 
 from . import _django
+from ._executor import track_calls
 from ._jobs import Jobs
 from ._leases import Lease
-from ._threads import Pool
+from ._threads import Pool, spawn
 from ._wrapping import Outcome, Wrapped
 
 
@@ -68,9 +70,14 @@ class Tasks:
             self._loop.call_soon(self._spawn, later)
 
     async def _handle(self, lease: Lease) -> None:
+        calls = track_calls()
         outcome = await self._handler.call_async(lease.message) if self._jobs.begin(lease) else None
-        # Not in a callback, before which the next job might block the loop.
-        self._jobs.returned(lease, outcome)
+        if calls and lease in self._jobs.abandoned:
+            # It stays abandoned while its threads run, even if the loop ends.
+            spawn(partial(futures.wait, calls.copy())).add_done_callback(lambda _: self._jobs.returned(lease, outcome))
+        else:
+            # Not in a callback, before which the next job might block the loop.
+            self._jobs.returned(lease, outcome)
 
     def _forget(self, lease: Lease) -> None:
         # A task that is cancelled before its first step runs none of its code.

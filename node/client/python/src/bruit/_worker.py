@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import sys
 import threading
 from collections.abc import Callable, Sequence
 from concurrent import futures
-from contextlib import suppress
 from datetime import tzinfo
 from typing import Any, Generic, TypeVar
 
+from . import _exit
 from ._client import AsyncClient, Client
 from ._consumer import Consumer
 from ._errors import InvalidRequestError
+from ._executor import TrackingExecutor
 from ._message import Message
 from ._options import Options
 from ._requests import Duration, Policy, queue_names, seconds
@@ -27,8 +26,6 @@ R = TypeVar("R")
 
 # The least default of `max_abandoned`.
 ABANDONED_MIN = 8
-# Seconds that `run()` waits for an event loop with abandoned handlers, after its workers have ended.
-LOOP_GRACE = 3.0
 # Python handles a signal that has hit another thread only when the main one wakes.
 SIGNAL_POLL = 0.25
 
@@ -209,10 +206,15 @@ class _Group:
         finally:
             self.stop()
             self._wait()
-        self._raise_failure()
+        self._finish()
 
     def run_with_loop(self) -> None:
+        # Abandoned jobs must not use up the threads before they reach their bound.
+        options = [each._options for each in self._workers if is_async(each.handler)]
+        executor = TrackingExecutor(spare_threads=sum(each.max_abandoned for each in options if each.timeout))
+
         async def main() -> None:
+            asyncio.get_running_loop().set_default_executor(executor)
             try:
                 self._start()
                 start("bruit-exit", self._exit_if_loop_hangs)
@@ -225,7 +227,7 @@ class _Group:
             asyncio.run(main())
         finally:
             self._loop_has_ended.set()
-        self._raise_failure()
+        self._finish()
 
     def stop(self) -> None:
         self._is_stopping = True
@@ -250,16 +252,18 @@ class _Group:
         while not ends.done():
             await asyncio.wait([ends], timeout=SIGNAL_POLL)
 
-    def _raise_failure(self) -> None:
+    def _has_abandoned(self) -> bool:
+        return any(each._consumer.has_abandoned for each in self._runs)
+
+    def _finish(self) -> None:
+        if self._has_abandoned():
+            _exit.limit_wait_for_threads(self._has_abandoned)
         for each in self._runs:
             each._ended.result()
 
     def _exit_if_loop_hangs(self) -> None:
-        """A handler that blocks the loop, or ignores its cancellation, would never let `run()` return."""
+        """`run()` cannot return while a handler blocks the loop or its executor, or ignores its cancellation."""
         self._wait()
-        if self._loop_has_ended.wait(LOOP_GRACE) or not any(each._consumer.has_abandoned_tasks for each in self._runs):
-            return
-        with suppress(OSError, ValueError):
-            print("bruit: exiting, since handlers that have timed out hold the event loop", file=sys.stderr, flush=True)
-            sys.stdout.flush()
-        os._exit(1)
+        has_ended = self._loop_has_ended.wait(_exit.GRACE)
+        if not has_ended and any(each._consumer.has_abandoned_tasks for each in self._runs):
+            _exit.force("the event loop")
