@@ -111,6 +111,11 @@ export class Consumer {
     for (const { stopped } of consumers) await stopped
   }
 
+  static stopAll(): Promise<unknown> {
+    for (const consumer of consumers) consumer.stop()
+    return Promise.all([...consumers].map(({ stopped }) => stopped))
+  }
+
   stop(): void {
     if (this.isStopping) return
     this.stopping.abort()

@@ -37,7 +37,7 @@ export interface WorkerOptions extends Omit<ChannelPolicies, 'concurrency' | 'le
   isolate?: boolean
   /** With so many handlers that run on after their `timeout`, the worker stops pulling. By default `concurrency`, and at least 8. */
   maxAbandoned?: number
-  /** Makes `run` throw once the worker has had only such handlers for this long. Off by default. */
+  /** Once the worker has had only such handlers for this long, `run` stops all workers of the process and throws. Off by default. */
   exitWhenStuck?: Duration
   /** Hears of failed jobs, with their message, and of trouble with nodes. By default they go to `console.error`. */
   onError?: (error: unknown, message?: Message) => unknown
@@ -98,7 +98,11 @@ export class Worker<T = unknown> {
     const consumer = this.#begin(this.settings)
     stopOnSignal(consumer, this.settings.stopTimeout)
     await consumer.stopped
-    if (consumer.failure) throw consumer.failure
+    if (consumer.failure) {
+      // The error is meant to end the process, which would cost the jobs of its other workers an attempt.
+      await Consumer.stopAll()
+      throw consumer.failure
+    }
     // Throws if a failed start is why it has stopped.
     await consumer.started
   }

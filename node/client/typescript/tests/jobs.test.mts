@@ -177,3 +177,21 @@ test.for(['a signal', 'exitWhenStuck'])('a stuck worker exits after %s', async (
   if (how === 'a signal') child.kill()
   expect(await exited).toBe(how === 'a signal' ? 0 : 1)
 })
+
+test('a stuck worker lets the others finish their jobs before it throws', async ({ bruitNode }) => {
+  await bruitNode.client.publish('orders', 1)
+  const script = `
+    const { Client, worker } = require('bruit')
+    const { setTimeout: sleep } = require('node:timers/promises')
+    let isStuck = false
+    const onError = (error) => (isStuck ||= /is stuck/.test(error))
+    const stuck = worker('hangs/a', { timeout: 5, maxAbandoned: 1, exitWhenStuck: 0, onError }, () => sleep(1e9))
+    const healthy = worker('${QUEUE}', async () => {
+      await new Client().publish('hangs', 1)
+      while (!isStuck) await sleep(10)
+      await sleep(500)
+    })
+    Promise.all([stuck.run(), healthy.run()])`
+  expect(await program(process.execPath, ['--eval', script]).exited).toBe(1)
+  expect(await stats(bruitNode)).toMatchObject({ depth: 0, in_flight_count: 0 })
+})
