@@ -1,14 +1,16 @@
 import json
 import re
+import threading
 import uuid
 from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
 from conftest import QUEUE, Programs, received, until
 
 import bruit
-from bruit._nodes import parse_address
+from bruit._nodes import Address, Nodes, parse_address
 from bruit._process import find_binary
 from bruit.testing import Node
 
@@ -50,6 +52,49 @@ def test_a_client_returns_to_its_first_node(bruit_node: Node, unused_address: st
         flags = [f"--node={first.address}", f"--http-address={unused_address}", "--tcp-address=127.0.0.1:0"]
         programs.start(find_binary(), "sidecar", *flags)
         until(lambda: client.publish("orders", "b") and received(first))
+
+
+def test_a_call_tries_all_nodes_before_another_address_of_one() -> None:
+    proxy = parse_address("https://localhost:1")
+    nodes = Nodes([proxy], discovers=True, zone=None, spread=None)
+    others = [{"id": str(port), "host": "127.0.0.1", "https_port": port} for port in (2, 3, 4)]
+    nodes.learn(proxy, {"others": others, "reached": "indirectly"})
+    # With a certificate that has both the proxy's name and its own, each node is there twice.
+    for node in nodes.named:
+        nodes.admit(node)
+    nodes.move_on("publish", proxy)
+
+    tried: list[Address] = []
+    for _ in nodes.all:
+        tried.append(nodes.next_after("publish", tried))
+        nodes.move_on("publish", tried[-1])
+    assert sorted(node.port for node in tried[:4]) == [1, 2, 3, 4]
+    assert set(tried) == set(nodes.all)
+
+
+@pytest.mark.parametrize(
+    ("status", "page", "said"),
+    [
+        (301, "", "301 Moved Permanently, to https://localhost/publish"),
+        (400, "<html>\n<title>400 Not for\nthis port</title><body>", "400 Not for this port"),
+        (403, "not from here\n", "403 not from here"),
+    ],
+)
+def test_the_refusal_of_a_proxy_has_its_address_and_reason(status: int, page: str, said: str) -> None:
+    class Proxy(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            self.rfile.read(int(self.headers["Content-Length"]))
+            self.send_response(status)
+            if status == 301:
+                self.send_header("Location", f"https://localhost{self.path}")
+            self.end_headers()
+            self.wfile.write(page.encode())
+
+    with HTTPServer(("127.0.0.1", 0), Proxy) as server:
+        threading.Thread(target=server.handle_request, daemon=True).start()
+        url = f"http://127.0.0.1:{server.server_port}"
+        with pytest.raises(bruit.BruitError, match=f"^{url}: HTTP status {said}(:|$)"):
+            bruit.Client(url).publish("orders", "a")
 
 
 def test_the_port_for_nsq_is_no_node(bruit_node: Node) -> None:
@@ -127,6 +172,8 @@ def test_tls_checks_both_sides(programs: Programs, unused_address: str) -> None:
             bruit.Client(url, ca_file=cert, timeout=0.3).publish("orders", "a")
         with pytest.raises(bruit.InvalidRequestError, match="https://"):
             node.client.publish("orders", "a")
+        with pytest.raises(bruit.UnavailableError, match="write https://"):
+            bruit.Client(unused_address, timeout=2).publish("orders", "a")
 
 
 def test_a_sidecar_on_a_unix_socket_serves_everything(bruit_node: Node, programs: Programs) -> None:

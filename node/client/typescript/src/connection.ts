@@ -54,6 +54,8 @@ interface CallOptions extends Partial<Pick<Request, 'method' | 'headers' | 'body
 /** The part of a call's time that one node gets. A silent one must leave time for another. */
 const NODE_SHARE = 0.4
 const DISCOVER_TIMEOUT = 3000
+/** How much of a proxy's page is quoted. */
+const QUOTE_MAX = 200
 const UNTRUSTED = /CERT|UNABLE_TO_VERIFY|^ERR_SSL|^EPROTO$/
 
 export class Connection {
@@ -90,7 +92,7 @@ export class Connection {
       const node = this.nodes.nextAfter(traffic, failures)
       try {
         const result = interpret(node, await this.send(node, { method, path, headers, body, timeout: nodeTimeout }, deadline))
-        if (failures.size > 0 && this.nodes.placeOf(node) === 0) this.nodes.current[traffic] = node
+        if (failures.size > 0 && this.nodes.placeOf(node) >= 0) this.nodes.current[traffic] = node
         this.nodes.hasPublished ||= traffic === 'publish'
         await this.discovery.afterSuccess(node)
         return result as T
@@ -144,9 +146,14 @@ function encode(query: Query): string {
 }
 
 /** Throws a `BruitError` if every node would refuse the request, and any other error if it is worth another attempt. */
-function interpret(node: Address, { status, headers, text }: Response): unknown {
-  if (status === 200) return JSON.parse(text)
-  const said = [explanation(text), headers.get('x-bruit-hint')].filter(Boolean).join(': ')
+function interpret(node: Address, response: Response): unknown {
+  const { status, headers, text } = response
+  const document = parsed(text)
+  if (status === 200) {
+    if (document === undefined) throw new Error('what responds there is not bruit')
+    return document
+  }
+  const said = [document?.message ?? summary(response), headers.get('x-bruit-hint')].filter(Boolean).join(': ')
   if (headers.get('x-bruit-refused') === 'full') {
     throw new QueueFullError(`${said}. Publish again later, add workers, or raise max-depth`)
   }
@@ -160,13 +167,20 @@ function interpret(node: Address, { status, headers, text }: Response): unknown 
   throw new InvalidRequestError(`${node.url} refuses the request with ${status}: ${said}`)
 }
 
-function explanation(text: string): string {
+function parsed(text: string): { message?: string } | undefined {
   try {
-    return (JSON.parse(text) as { message: string }).message
+    return JSON.parse(text) as { message?: string }
   } catch {
-    // A proxy's page.
-    return text.slice(0, 200)
+    return undefined
   }
+}
+
+/** A proxy's response, in one line. */
+function summary({ status, headers, text }: Response): string {
+  const words = /^\s*</.test(text) ? (/<title>([^<]*)/i.exec(text)?.[1] ?? 'a web page') : text
+  const why = words.trim().slice(0, QUOTE_MAX).replace(/\s+/g, ' ').replace(new RegExp(`^${status} `), '')
+  const target = headers.get('location')?.split('?')[0]?.slice(0, QUOTE_MAX)
+  return [why, target && `to ${target}`].filter(Boolean).join(', ')
 }
 
 function isUntrusted(error: unknown): boolean {

@@ -96,10 +96,20 @@ export class Nodes {
     return this.all.findIndex((node) => node.url === url)
   }
 
-  /** The node for a call's next try. If this host is cut off, each remote one would take a whole timeout. */
+  /** The node for a call's next try. There is time for only three silent ones, so none should come twice. */
   nextAfter(traffic: Traffic, tried: ReadonlyMap<string, unknown>): Address {
-    const best = this.all[0]!
-    return tried.size > 0 && !tried.has(best.url) && LOOPBACK.includes(best.host) ? best : this.current[traffic]
+    const current = this.current[traffic]
+    if (tried.size === 0) return current
+
+    const { all, entrances } = this
+    const place = this.placeOf(current)
+    // If this host is cut off, each remote node would take a whole timeout.
+    const local = all.slice(0, 1).filter(({ host }) => LOOPBACK.includes(host))
+    const untried = [...local, ...all.slice(place), ...all.slice(0, place)].filter(({ url }) => !tried.has(url))
+    // A node may be known both as configured and by its own address.
+    const identity = (url: string) => entrances.get(url)?.id ?? url
+    const failed = [...tried.keys()].map(identity)
+    return untried.find(({ url }) => !failed.includes(identity(url))) ?? untried[0] ?? current
   }
 
   failed(traffic: Traffic, node: Address): void {

@@ -38,6 +38,27 @@ test('a client returns to its first node', async ({ bruitNode }) => {
   await expect.poll(publish, { interval: 500 }).toContain('/publish')
 })
 
+test('a call tries all nodes before another address of one', async ({ bruitNode }) => {
+  const alias = await proxy(bruitNode, { before: (_, response) => response.writeHead(503).end() })
+  const entrance = { id: 'same', host: '127.0.0.1', http_port: Number(alias.nodes.split(':')[1]) }
+  const entrances = JSON.stringify({ node: entrance, others: [entrance] })
+  const first = await proxy(bruitNode, { before: (url, response) => response.writeHead(url.pathname === '/publish' ? 503 : 200).end(entrances) })
+  // With a zone, the first call waits for the entrances.
+  const client = new Client({ nodes: [first.nodes, alias.nodes, bruitNode.address], zone: 'a' })
+  for (const order of [1, 2]) await client.publish('orders', order)
+  expect(alias.urls.map((url) => url.pathname)).not.toContain('/publish')
+})
+
+test.for([
+  [301, '<html>\n<title>301 Moved</title><body>', '301: Moved, to https://localhost/publish'],
+  [403, 'not from\nhere\n', 'not from here. Check'],
+  [200, '<html>maintenance</html>', 'is not bruit'],
+] as const)('the page of a proxy with status %i becomes one line', async ([status, page, said], { bruitNode }) => {
+  const headers = status === 301 ? { location: 'https://localhost/publish?topic=orders' } : {}
+  const { nodes } = await proxy(bruitNode, { before: (_, response) => response.writeHead(status, headers).end(page) })
+  await expect(new Client({ nodes, timeout: '2s' }).publish('orders', 1)).rejects.toThrow(new RegExp(`${nodes}.*${said}`))
+})
+
 test('a worker without a node fails at its start, and may be started again', async () => {
   const nodes = `${folder()}/socket`
   const bill = worker(QUEUE, { client: new Client({ nodes, timeout: 50 }) }, () => {})
@@ -80,6 +101,8 @@ test('TLS checks both sides, also at a node that was discovered', async () => {
   for (const wrong of [{ caFile: undefined }, { nodes: `https://${first.https}` }, { certFile: undefined, keyFile: undefined }]) {
     await expect(new Client({ ...options, ...wrong }).publish('orders', 1)).rejects.toThrow('Check caFile and certFile')
   }
+
+  await expect(new Client({ nodes: first.https, timeout: '2s' }).publish('orders', 1)).rejects.toThrow('write https://')
 
   let client!: Client
   const discovered = async () => {

@@ -22,6 +22,8 @@ READ_SIZE = 1 << 16
 SLICE = 0.25
 STATUS = re.compile(r"HTTP/1\.([01]) ([0-9]{3})")
 WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
+# How a TLS server begins its response to plain text.
+TLS_ALERT = b"\x15\x03"
 NOT_HTTP = "what responds there does not speak HTTP"
 
 
@@ -89,6 +91,11 @@ class Connection:
             self._wait(or_writable=True)
 
     def _head(self) -> tuple[int, dict[str, str]]:
+        while len(self._buffer) < len(TLS_ALERT):
+            self._read(HEAD_MAX)
+        if self._buffer.startswith(TLS_ALERT):
+            raise ConnectionError("that port speaks TLS, so write https://")
+
         first, *lines = self._until(b"\r\n\r\n").split("\r\n")
         if not (status := STATUS.match(first)):
             raise ConnectionError(NOT_HTTP)

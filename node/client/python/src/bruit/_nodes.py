@@ -93,9 +93,23 @@ class Nodes:
         return self.discovers and (may_spread or bool(self.zone))
 
     def next_after(self, traffic: Traffic, tried: Collection[Address]) -> Address:
-        """The node for a request's next try. If this host is cut off, each remote one would take a whole timeout."""
-        best = self.all[0]
-        return best if tried and best not in tried and best.host in LOOPBACK else self.current[traffic]
+        """The node for a request's next try. There is time for only three silent ones, so none should come twice."""
+        current = self.current[traffic]
+        if not tried:
+            return current
+
+        ranked = self.all
+        place = ranked.index(current) if current in ranked else 0
+        # If this host is cut off, each remote node would take a whole timeout.
+        local = ranked[:1] if ranked[0].host in LOOPBACK else []
+        untried = [node for node in local + ranked[place:] + ranked[:place] if node not in tried]
+        others = [node for node in untried if not any(self._is_same(node, failed) for failed in tried)]
+        return (others or untried or [current])[0]
+
+    def _is_same(self, one: Address, other: Address) -> bool:
+        """A node may be known as a seed, by its own address, and under each name in its certificate."""
+        one_id, other_id = (self._entrances.get(node, {}).get("id") for node in (one, other))
+        return str(one) == str(other) or (one_id is not None and one_id == other_id)
 
     def move_on(self, traffic: Traffic, failed: Address) -> None:
         # Requests that fail together must move on by one node, not by one each.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import random
+import re
 import ssl
 import threading
 from collections.abc import Callable, Mapping
@@ -12,6 +13,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from http import HTTPStatus
 from typing import Any
 from urllib.parse import quote
 
@@ -25,6 +27,7 @@ from ._errors import (
     QueueFullError,
     UnavailableError,
 )
+from ._http import Reply
 from ._nodes import Address, Nodes, Traffic
 from ._requests import Request
 from ._threads import halt_if_forked, is_done_within, now, per_process, single_flight, sleep, spawn
@@ -38,6 +41,9 @@ LONGEST_REFRESH_PAUSE = 30.0
 # Seconds that a named node has to respond, and that a request waits for those that stay silent.
 PROBE_TIMEOUT = 3.0
 PROBE_WAIT = 0.5
+# How much of a proxy's page is searched for its reason, and how much is quoted.
+PAGE_MAX = 4096
+QUOTE_MAX = 200
 
 # For changes to any `Nodes`.
 _lock = per_process(lambda: threading.RLock())
@@ -73,7 +79,7 @@ class Transport:
                 failures.setdefault(node, failure)
                 self._fail_over(traffic, node, deadline - now())
             else:
-                if failures and node == self.nodes.all[0]:
+                if failures:
                     with _lock():
                         self.nodes.move_to(traffic, node)
                 if traffic == "publish":
@@ -123,7 +129,7 @@ class Transport:
 
         document = _json_object(reply.body)
         if reply.status != 200:
-            raise _refusal(request, reply.status, reply.headers, document or {})
+            raise _refusal(node, request, reply, document or {})
         if document is None:
             raise UnavailableError("what responds there is not bruit")
         return document
@@ -231,8 +237,23 @@ def _json_object(body: bytes) -> Response | None:
     return document if isinstance(document, dict) else None
 
 
-def _refusal(request: Request, status: int, headers: Mapping[str, str], document: Response) -> BruitError:
-    said = str(document.get("message", f"HTTP status {status}"))
+def _summary(reply: Reply) -> str:
+    """A proxy's response, in one line."""
+    page = reply.body[:PAGE_MAX].decode(errors="replace").strip()
+    if page.startswith("<"):
+        title = re.search(r"<title>([^<]*)", page, re.IGNORECASE)
+        page = title[1] if title else ""
+    why = " ".join(page.split()).removeprefix(f"{reply.status} ")[:QUOTE_MAX]
+    with suppress(ValueError):
+        why = why or HTTPStatus(reply.status).phrase
+    if location := reply.headers.get("location"):
+        why += f", to {location.partition('?')[0][:QUOTE_MAX]}"
+    return f"HTTP status {reply.status} {why}".rstrip()
+
+
+def _refusal(node: Address, request: Request, reply: Reply, document: Response) -> BruitError:
+    status, headers = reply.status, reply.headers
+    said = str(document.get("message") or _summary(reply))
     if hint := headers.get("x-bruit-hint"):
         said += f" ({hint})"
 
@@ -243,6 +264,9 @@ def _refusal(request: Request, status: int, headers: Mapping[str, str], document
     if said.startswith(('there is no parameter "ack"', 'there is no parameter "backoff"')):
         # During an upgrade, another node may do.
         return UnavailableError("it is older than 0.4.0")
+
+    if "message" not in document:
+        said = f"{node}: {said}"
     if "https_port" in document:
         return InvalidRequestError(f"the node requires TLS: write https://HOST:{document['https_port']}")
     if status in (401, 403):

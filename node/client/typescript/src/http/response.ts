@@ -16,6 +16,8 @@ const HEAD_BYTES_MAX = 64 * 1024
 /** Just below the longest string of V8. */
 const BODY_BYTES_MAX = 500 * 1024 * 1024
 const STATUS_LINE = /^HTTP\/1\.([01]) (\d{3})(?: |$)/
+/** The first byte of what a TLS server responds to plain text. */
+const TLS_ALERT = 0x15
 const NOTHING: Buffer = Buffer.alloc(0)
 
 export class ResponseReader {
@@ -41,6 +43,7 @@ export class ResponseReader {
   }
 
   private *response(): Reading<Response> {
+    if (this.unread[0] === TLS_ALERT) throw new Error('that port speaks TLS, so write https://')
     let response: Response
     do {
       response = parseHead(yield* this.textUntil('\r\n\r\n'))
