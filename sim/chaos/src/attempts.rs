@@ -1,6 +1,7 @@
 //! What publishers have sent, whether or not they got an answer, and what the policies `only`, `order` and `dedupe` make of it. Pure.
 //!
-//! Bodies and headers are not kept, so those policies are tried on a message as it passes.
+//! The plan's policies are tried on a message as it passes. Bodies and headers are kept only for those that the user's
+//! program may declare later.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,10 +10,13 @@ use std::{
     sync::Arc,
 };
 
-use bruit_policy::{Dedupe, Only, Order, Sort};
-use bruit_wire::nsq::Content;
+use bruit_policy::{Dedupe, Only, Order, Policies, Policy, Sort};
+use bruit_wire::nsq::{Content, Headers};
 
 use crate::plan::Plan;
+
+/// Most bytes of a topic's messages that are kept.
+const KEPT_MAX: usize = 64 << 20;
 
 /// The attempts to publish to one topic.
 pub(crate) struct Attempts {
@@ -29,6 +33,19 @@ pub(crate) struct Attempts {
     all: BTreeMap<Attempt, Marks>,
     /// The attempts that have the same key, in the order in which they were sent.
     by_key: BTreeMap<u64, Vec<Attempt>>,
+    /// Each attempt with its header block and its body. `None` unless those are all.
+    kept: Option<Vec<Kept>>,
+    kept_bytes: usize,
+    /// The program's policies that were tried on all attempts.
+    adopted: Vec<Policy>,
+    /// Whether the topic has got messages that are not among the attempts.
+    has_unread: bool,
+}
+
+struct Kept {
+    attempt: Attempt,
+    headers: Vec<u8>,
+    body: Vec<u8>,
 }
 
 /// One message in one publish.
@@ -43,6 +60,12 @@ pub(crate) struct Attempt {
 pub(crate) struct DedupeKey {
     pub(crate) hash: u64,
     pub(crate) within_ms: u64,
+}
+
+impl DedupeKey {
+    fn of(dedupe: &Dedupe, content: Content<'_>) -> Option<Self> {
+        Some(Self { hash: fingerprint(&dedupe.key.read(content)?), within_ms: dedupe.within })
+    }
 }
 
 /// What a send to a FIFO queue says about its message.
@@ -95,15 +118,60 @@ impl Attempts {
             dedupes: dedupes.into_iter().flatten().collect(),
             all: BTreeMap::new(),
             by_key: BTreeMap::new(),
+            kept: plan.tests_program().then(Vec::new),
+            kept_bytes: 0,
+            adopted: Vec::new(),
+            has_unread: false,
+        }
+    }
+
+    /// Try an `only` or a `dedupe` of the user's program on the attempts so far, and on all that follow.
+    pub(crate) fn adopt(&mut self, topic: &str, policy: &Policy) {
+        let is_new = policy.matches_topic(topic) && !self.adopted.contains(policy);
+        let Some(kept) = self.kept.as_ref().filter(|_| is_new) else { return };
+        let only = policy.only();
+        let dedupe = Policies::new(std::iter::once(policy.clone())).dedupe(topic);
+
+        for Kept { attempt, headers, body } in kept {
+            let content = Content { headers: Headers::stored(headers), body };
+            let marks = self.all.entry(*attempt).or_default();
+            if only.as_ref().is_some_and(|only| !only.fits(content)) {
+                marks.rejected_by.push(self.filters.len());
+            }
+            if let Some(key) = dedupe.as_ref().and_then(|dedupe| DedupeKey::of(dedupe, content)) {
+                marks.possible_keys.push(key);
+                let same = self.by_key.entry(key.hash).or_default();
+                same.insert(same.partition_point(|other| other.sent <= attempt.sent), *attempt);
+            }
+        }
+        self.filters.extend(only.map(|only| (policy.value.clone(), only)));
+        self.dedupes.extend(dedupe);
+        self.adopted.push(policy.clone());
+    }
+
+    /// Whether it is known which messages a policy of the user's program may drop.
+    pub(crate) fn follows(&self, policy: &Policy) -> bool {
+        self.adopted.contains(policy) && !self.has_unread
+    }
+
+    pub(crate) const fn note_unread(&mut self) {
+        self.has_unread = true;
+    }
+
+    fn keep(&mut self, attempt: Attempt, Content { headers, body }: Content<'_>) {
+        let Some(kept) = &mut self.kept else { return };
+        kept.push(Kept { attempt, headers: headers.as_bytes().to_vec(), body: body.to_vec() });
+        self.kept_bytes += size_of::<Kept>() + headers.as_bytes().len() + body.len();
+        if self.kept_bytes > KEPT_MAX {
+            self.kept = None;
         }
     }
 
     /// Record a message, and return its fingerprint. It is deferred by `defer` ms.
     pub(crate) fn add(&mut self, content: Content<'_>, fifo: Option<FifoKeys>, sent: u64, defer: u64) -> u64 {
         let attempt = Attempt { body: fingerprint(content.body), sent };
-        let read = |dedupe: &Arc<Dedupe>| {
-            Some(DedupeKey { hash: fingerprint(&dedupe.key.read(content)?), within_ms: dedupe.within })
-        };
+        self.keep(attempt, content);
+        let read = |dedupe: &Arc<Dedupe>| DedupeKey::of(dedupe, content);
         let keys = fifo.map_or_else(|| self.dedupes.iter().filter_map(read).collect(), |it| vec![it.dedupe]);
         let key = fifo
             .map(|it| it.dedupe)
@@ -115,7 +183,8 @@ impl Attempts {
         let marks = self.all.entry(attempt).or_default();
         marks.defer = defer;
         marks.key = key;
-        marks.possible_keys = keys;
+        // Equal bodies of one millisecond share their marks, and may differ in a header.
+        marks.possible_keys.extend(keys);
         marks.group = fifo.map(|it| it.group);
         if defer == 0 {
             marks.lines = self.orders.iter().map(|(_, order)| order.key_hash(content)).collect();

@@ -1,15 +1,20 @@
 //! Looks at the consumers once the faults are over. It gives them the time to notice a dead host, and sees whether they
 //! have come back and answer heartbeats.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, pin::pin, process::ExitStatus, time::Duration};
 
 use bruit_env::exit::Exiting;
 use bruit_wire::{human::span, show_duration};
-use tokio::{select, time::timeout};
+use tokio::{
+    select,
+    time::{Instant, timeout},
+};
 
 use crate::{
     board::{Board, Client, Conditions},
     conduct::{Moment, Probe, time_to_notice},
+    outside::Sigterm,
+    program::{GRACE_PERIOD, Program},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -81,6 +86,7 @@ impl<'a> Examiner<'a> {
     /// Record how the consumers of other processes are connected now, and `tell` if that takes long.
     pub async fn examine(self, cut_short: &Exiting, tell: fn(&str)) {
         if !cut_short.is_told() {
+            self.board.ledger.lock().outside.is_service = true;
             self.record_connections();
             select! {
                 biased;
@@ -88,6 +94,51 @@ impl<'a> Examiner<'a> {
                 () = self.probe(tell) => {}
             }
         }
+    }
+
+    /// Wait until a worker that a fault has stopped pulls again. While it starts, it cannot be expected to handle SIGTERM.
+    pub(crate) async fn wait_for_restart(self, cut_short: &Exiting) {
+        let is_starting = || {
+            let outside = &self.board.ledger.lock().outside;
+            !outside.pulled.is_empty() && outside.last_pull.is_none()
+        };
+        let began = Instant::now();
+        while is_starting() && began.elapsed() < self.board.plan.settle {
+            if timeout(POLL_INTERVAL, cut_short.told()).await.is_ok() {
+                return;
+            }
+        }
+    }
+
+    /// [Terminate](Program::terminate) the program, and record how it takes that.
+    #[doc(hidden)]
+    pub async fn terminate(self, program: &Program) -> Option<ExitStatus> {
+        if !program.is_running() {
+            return program.terminate().await;
+        }
+        let halfway = self.board.clock() + GRACE_PERIOD.as_millis() as u64 / 2;
+        let mut ending = pin!(program.terminate());
+        // Its connections have to be looked at before it is killed.
+        let (goes_on, status) = match timeout(GRACE_PERIOD.saturating_sub(POLL_INTERVAL), &mut ending).await {
+            Ok(status) => (false, status),
+            Err(_) => (self.is_idle_subscriber(), ending.await),
+        };
+
+        let outside = &mut self.board.ledger.lock().outside;
+        outside.sigterm = outside.sigterm.max(match status {
+            Some(_) => Sigterm::Exited,
+            None if goes_on || outside.last_pull > Some(halfway) => Sigterm::Ignored,
+            None => Sigterm::Slow,
+        });
+        status
+    }
+
+    /// Whether the program is ready for messages over NSQ's protocol, and has none to finish.
+    fn is_idle_subscriber(self) -> bool {
+        let is_ready =
+            self.board.now.lock().clients.values().any(|it| it.manner.is_outside && it.manner.is_ready);
+        let ledger = self.board.ledger.lock();
+        is_ready && ledger.channels.values().flat_map(BTreeMap::values).all(|it| it.finished.is_some())
     }
 
     /// Record that the program has opened its log of work for writing.

@@ -354,7 +354,7 @@ impl Fault {
                 "An OK is lost. Publish again: the message then comes twice, under two ids."
             }
             (Kind::Disconnect, _) => {
-                "Messages that were just finished come again. Remember what is done, by a key in the body."
+                "Messages that were just finished come again. Remember what is done, by a key."
             }
             (Kind::Delay, _) => "Raise RDY, and wait longer than a round trip.",
             (Kind::SlowDisk, _) => "OK is late. Allow 5 s for a publish.",

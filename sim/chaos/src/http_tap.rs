@@ -13,18 +13,23 @@ use percent_encoding::percent_decode_str;
 
 use crate::{
     board::{Board, Client},
+    conduct::OUTSIDER,
     evidence::Unanswered,
     exchange::Exchange,
     fault::Queue,
     leased::Leased,
-    ledger::{Id, Ledger, Party, Publish},
-    operations::{Operation, PolicyChange, Subscription, Verb},
+    ledger::{Id, Ledger, Party, Publish, Setback},
+    operations::{Operation, Subscription, Verb},
+    outside::KEY_HEADER,
     sqs::{
         Call,
         tap::{Asked, Recorder},
     },
     tap::Tap,
 };
+
+/// The characters of a handler's error that are kept.
+const ERROR_MAX: usize = 120;
 
 /// The tap of one HTTP connection, whichever side asks.
 pub(crate) struct HttpTap {
@@ -35,6 +40,8 @@ pub(crate) struct HttpTap {
     is_push: bool,
     exchange: Exchange,
     awaited: Option<Awaited>,
+    /// The topic and the key of each message that the user's program is publishing.
+    keys: Vec<(String, String)>,
 }
 
 /// A request whose answer matters.
@@ -66,12 +73,14 @@ impl HttpTap {
             is_push,
             exchange: Exchange::default(),
             awaited: None,
+            keys: Vec::new(),
         }
     }
 
     /// Follow a client's request. Return whether it finishes a message.
     fn request(&mut self, request: &Request<Vec<u8>>) -> bool {
         self.awaited = None;
+        self.keys.clear();
         let Some(topic) = parameter(request, "topic").filter(|_| request.method() == Method::POST) else {
             self.set_policy(request);
             return Call::of(request).is_some_and(|call| self.call(&call));
@@ -80,9 +89,12 @@ impl HttpTap {
         match (request.uri().path(), queue) {
             ("/pub" | "/publish", _) => self.publish(&topic, &[only_entry(request)]),
             ("/publish/batch", _) => self.publish(&topic, &batch::parse(request.body()).unwrap_or_default()),
+            ("/mpub", _) => self.board.ledger.lock().attempts_at(&self.board.plan, &topic).note_unread(),
+            ("/nack", Some(queue)) if self.is_of_program() => self.nack(&queue, request),
             ("/declare", queue) => self.declare(&topic, queue, request),
             ("/pull", Some(queue)) => {
                 self.consumes(&queue);
+                self.note_pull(&queue);
                 let receipts = parameter(request, "ack").filter(|receipts| !receipts.is_empty());
                 let finishes = receipts.inspect(|receipts| self.ack(&queue, receipts)).is_some();
                 self.awaited = Some(Awaited::Pull { queue, sent: self.board.clock() });
@@ -111,7 +123,40 @@ impl HttpTap {
         false
     }
 
+    fn is_of_program(&self) -> bool {
+        self.party.client == OUTSIDER && self.board.plan.tests_program()
+    }
+
+    fn note_pull(&self, queue: &str) {
+        if self.is_of_program() {
+            let now = self.board.clock();
+            let outside = &mut self.board.ledger.lock().outside;
+            outside.pulled.insert(queue.to_owned());
+            outside.last_pull = Some(now);
+        }
+    }
+
+    /// Record the keys under which the user's program publishes.
+    fn note_keys(&mut self, topic: &str, entries: &[Entry]) {
+        let (plan, now) = (&self.board.plan, self.board.clock());
+        let mut ledger = self.board.ledger.lock();
+        for entry in entries {
+            if let Some(key) = entry.content().headers.get(KEY_HEADER) {
+                let name = (topic.to_owned(), String::from_utf8_lossy(key).into_owned());
+                ledger.outside.try_publish(name.clone(), now);
+                self.keys.push(name);
+            }
+            // Such a message is not owed, but `dedupe` may drop another as its repeat.
+            if deferral(entry, 0).is_none() || entry.body.is_empty() {
+                ledger.attempts_at(plan, plan.destination(topic)).add(entry.content(), None, now, 0);
+            }
+        }
+    }
+
     fn publish(&mut self, topic: &str, entries: &[Entry]) {
+        if self.is_of_program() {
+            self.note_keys(topic, entries);
+        }
         let topic = self.board.plan.destination(topic).to_owned();
         let sent = self.board.clock();
         let record = |entry: &Entry| {
@@ -145,7 +190,36 @@ impl HttpTap {
     fn ack(&self, queue: &str, receipts: &str) {
         let now = self.board.clock();
         let mut ledger = self.board.ledger.lock();
-        receipts.split(',').for_each(|receipt| ledger.acked(queue, receipt.trim(), &self.party, now));
+        let receipts = receipts.split(',').map(str::trim);
+        for lost in ledger.outside.ack(queue, receipts.clone()) {
+            if let Some(id) = ledger.receipts.get(lost).copied() {
+                ledger.note_setback(queue, &id, Setback::LostAck, now);
+            }
+        }
+        receipts.for_each(|receipt| ledger.acked(queue, receipt, &self.party, now));
+    }
+
+    fn nack(&self, queue: &str, request: &Request<Vec<u8>>) {
+        let value = |key| parameter(request, key).unwrap_or_default();
+        let error =
+            String::from_iter(value("error").chars().take_while(|it| !it.is_control()).take(ERROR_MAX));
+        let delay_ms = parse_duration(&value("delay")).unwrap_or_default().as_millis() as u64;
+
+        let now = self.board.clock();
+        let mut ledger = self.board.ledger.lock();
+        for receipt in value("receipt").split(',').map(str::trim) {
+            // A nack that is sent again is no further failure.
+            let is_first = ledger.outside.leases.remove(receipt).is_some();
+            let Some(id) = ledger.receipts.get(receipt).copied().filter(|_| is_first) else { continue };
+            let setback = if value("dead") == "true" {
+                Setback::Rejected(error.clone())
+            } else if value("unseen") == "true" {
+                Setback::Returned { delay_ms }
+            } else {
+                Setback::Failed { error: error.clone(), delay_ms }
+            };
+            ledger.note_setback(queue, &id, setback, now);
+        }
     }
 
     fn operate(&mut self, verb: Verb, queue: &str) {
@@ -167,7 +241,7 @@ impl HttpTap {
     fn note_policy(&self, typed: Policy) {
         if let Ok(policy) = typed.typed() {
             let sent = self.board.clock();
-            self.board.ledger.lock().policies.push(PolicyChange::new(policy, sent));
+            self.board.ledger.lock().note_policy(policy, sent);
         }
     }
 
@@ -206,6 +280,9 @@ impl HttpTap {
         let (now, status) = (self.board.clock(), answer.status());
         let json = || serde_json::from_slice::<serde_json::Value>(answer.body()).unwrap_or_default();
         let mut ledger = self.board.ledger.lock();
+        for name in self.keys.drain(..) {
+            ledger.outside.publishes.entry(name).and_modify(|tries| tries.has_ok |= status.is_success());
+        }
         match self.awaited.take() {
             Some(Awaited::Publish { topic, publishes }) if status.is_success() => {
                 for publish in publishes {
@@ -229,6 +306,10 @@ impl HttpTap {
                 ledger.subscribed(&self.board.plan, &queue, Subscription { node, sent, answered: now });
                 for leased in Leased::pulled(&json()).unwrap_or_default() {
                     leased.record(&mut ledger, &queue, &self.party, now);
+                    if self.is_of_program() {
+                        ledger.outside.received += 1;
+                        ledger.outside.leases.insert(leased.receipt.clone(), queue.clone());
+                    }
                     ledger.receipts.insert(leased.receipt, leased.id);
                 }
             }
@@ -239,6 +320,14 @@ impl HttpTap {
                     ledger.finished(&queue, &id, &self.party, now);
                 }
                 return !has_failed;
+            }
+            Some(Awaited::Push { queue, id }) if status.is_server_error() && self.is_of_program() => {
+                ledger.note_setback(
+                    &queue,
+                    &id,
+                    Setback::Failed { error: status.to_string(), delay_ms: 0 },
+                    now,
+                );
             }
             _ => {}
         }
@@ -270,6 +359,13 @@ impl Tap for HttpTap {
             self.exchange.asked(bytes).into_iter().for_each(|request| self.push(request));
         } else if let Some(answer) = self.exchange.answered(bytes) {
             self.answer(&answer);
+        }
+    }
+
+    fn accepted_topic(&self, bytes: &[u8]) -> Option<String> {
+        match self.awaited.as_ref().filter(|_| bytes.starts_with(b"HTTP/1.1 200"))? {
+            Awaited::Publish { topic, .. } | Awaited::Sqs(Asked::Send { topic, .. }) => Some(topic.clone()),
+            _ => None,
         }
     }
 

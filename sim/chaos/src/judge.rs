@@ -2,6 +2,9 @@
 
 mod conduct;
 mod copies;
+mod coverage;
+mod failures;
+mod jobs;
 mod work;
 
 use bruit_wire::human::{bytes, counted, grouped};
@@ -12,6 +15,7 @@ use crate::{
     loss::{self, Loss},
     plan::Plan,
     report::{ChannelReport, Report, Series},
+    story,
     waits::{Axis, Waits, catch_ups, recovery},
 };
 
@@ -59,7 +63,12 @@ pub(crate) fn report(plan: &Plan, seed: u64, ledger: &Ledger, now: u64, done: &s
     report.judge_copies(&run);
     report.events.sort_by_key(|event| event.at_ms);
     report.judge_conduct(&run);
-    report.judge_work(&run, done);
+    let log = work::Log::parse(done);
+    report.judge_work(&run, &log);
+    if plan.tests_program() {
+        report.judge_failures(&run);
+        report.judge_coverage(&run, &log);
+    }
     report.judge_figures(plan);
     report.verdict = verdict(plan, &report, ledger);
     report
@@ -82,6 +91,11 @@ fn verdict(plan: &Plan, report: &Report, ledger: &Ledger) -> String {
 }
 
 impl Report {
+    /// Tell what has happened to the messages of one job, unless an earlier finding has an example.
+    fn illustrate(&mut self, run: &Run<'_>, queue: &str, job: &[&Delivered]) {
+        self.example.get_or_insert_with(|| story::of_job(run.ledger, queue, job));
+    }
+
     fn judge_figures(&mut self, plan: &Plan) {
         if self.published == 0 && self.channels.values().all(|channel| channel.published == 0) {
             let hint = if plan.is_simulated() {
@@ -116,7 +130,12 @@ impl Report {
             left: backlog.left * bundle,
             ..ChannelReport::default()
         };
-        let left = loss::waiting(run.plan, ledger, queue);
+        let mut left = loss::waiting(run.plan, ledger, queue);
+        if backlog.scheduled > 0 {
+            left.retain(|it| it.sent.saturating_add(it.defer) <= run.now);
+            self.notes
+                .push(format!("{queue}: {} scheduled for later", counted(backlog.scheduled, "message")));
+        }
         if backlog.is_behind || (backlog.is_paused && backlog.left > 0) {
             self.judge_backlog(run, queue, backlog);
         }
@@ -179,6 +198,9 @@ impl Report {
                 "Its consumers have not reconnected; some libraries wait a minute (bruit help consuming)",
                 true,
             ),
+            _ if backlog.is_at_rate && ledger.policies_of(queue).any(|it| it.policy.key == "rate") => {
+                ("The rate that the program has declared holds them back", false)
+            }
             _ => (full_line.as_deref().unwrap_or(slow_consumers), true),
         };
         let text = format!("{queue}: {} left. {why}", counted(backlog.left * self.bundle, "message"));

@@ -7,7 +7,10 @@ use bruit_wire::nsq::{Headers, MessageView};
 use http::Request;
 use serde::Deserialize;
 
-use crate::ledger::{Id, Ledger, Party, fingerprint};
+use crate::{
+    ledger::{Id, Ledger, Party, fingerprint},
+    outside::KEY_HEADER,
+};
 
 /// The header that a plan's producers over HTTP give each message. Its value follows from the body.
 pub(crate) const CHECK_HEADER: &str = "check";
@@ -22,6 +25,7 @@ pub(crate) struct Leased {
     timestamp: i64,
     attempts: u16,
     check: Option<String>,
+    key: Option<String>,
     body: Vec<u8>,
     /// Empty if it was pushed.
     pub(crate) receipt: String,
@@ -46,6 +50,7 @@ impl Leased {
                 timestamp: pulled.timestamp,
                 attempts: pulled.attempts,
                 check: pulled.headers.remove(CHECK_HEADER),
+                key: pulled.headers.remove(KEY_HEADER),
                 body: pulled
                     .body
                     .map(String::into_bytes)
@@ -65,6 +70,7 @@ impl Leased {
             timestamp: header("timestamp")?.parse().ok()?,
             attempts: header("attempts")?.parse().ok()?,
             check: header(&format!("header-{CHECK_HEADER}")).map(str::to_owned),
+            key: header(&format!("header-{KEY_HEADER}")).map(str::to_owned),
             body,
             receipt: String::new(),
         };
@@ -79,6 +85,9 @@ impl Leased {
     /// Record its delivery, and whether it still has the header with which it was published.
     pub(crate) fn record(&self, ledger: &mut Ledger, queue: &str, party: &Arc<Party>, now: u64) {
         ledger.delivered(queue, &self.view(), party, now);
+        if let Some(key) = &self.key {
+            ledger.note_key(queue, &self.id, key.as_bytes());
+        }
         if ledger.with_header.contains(&fingerprint(&self.body))
             && self.check != Some(check_value(&self.body))
         {

@@ -6,6 +6,7 @@ use std::{
     sync::Arc,
 };
 
+use bruit_policy::Policy;
 use bruit_wire::nsq::MessageView;
 use serde::Serialize;
 
@@ -17,6 +18,7 @@ use crate::{
     evidence::{Evidence, News, Refusal},
     fault::{Fault, Kind},
     operations::{Operation, PolicyChange, REJOIN_MS, Subscription, Verb},
+    outside::{KEY_HEADER, Outside},
     plan::{Plan, topic_of},
 };
 
@@ -71,6 +73,9 @@ pub(crate) struct Ledger {
     pub(crate) subscriptions: BTreeMap<String, Vec<Subscription>>,
     pub(crate) policies: Vec<PolicyChange>,
     pub(crate) conduct: Conduct,
+    pub(crate) outside: Outside,
+    /// How many messages each of the plan's producers has taken up, by its name.
+    pub(crate) produced: BTreeMap<String, usize>,
     pub(crate) events: Vec<Event>,
     /// Times, and how many unfinished messages were on one disk only.
     pub(crate) on_one_disk: Vec<(u64, u64)>,
@@ -114,6 +119,25 @@ pub(crate) struct Delivered {
     /// The time and the attempt at which a consumer first sent FIN, whether or not that reached the node.
     pub(crate) finished: Option<(u64, u16)>,
     pub(crate) steps: Vec<Step>,
+    /// Its idempotency key, if a consumer was shown one.
+    pub(crate) key: Option<String>,
+    /// When and why deliveries to the user's program have not finished it.
+    pub(crate) setbacks: Vec<(u64, Setback)>,
+}
+
+/// `delay_ms` is 0 unless a nack has named one.
+pub(crate) enum Setback {
+    LostAck,
+    Failed {
+        error: String,
+        delay_ms: u64,
+    },
+    /// The program has made it a dead letter on purpose.
+    Rejected(String),
+    /// It went back without using an attempt.
+    Returned {
+        delay_ms: u64,
+    },
 }
 
 /// A delivery, or without an attempt, a FIN.
@@ -161,6 +185,10 @@ pub(crate) struct Backlog {
     pub(crate) is_paused: bool,
     /// Whether some of them wait in the topic.
     pub(crate) is_held_back: bool,
+    /// Whether the policy `rate` holds them back.
+    pub(crate) is_at_rate: bool,
+    /// How many of them are due too late for the run to wait.
+    pub(crate) scheduled: u64,
     pub(crate) dead: u64,
     pub(crate) consumers: u64,
 }
@@ -247,7 +275,33 @@ impl Ledger {
     }
 
     pub(crate) fn attempts_at(&mut self, plan: &Plan, topic: &str) -> &mut Attempts {
-        self.attempts.entry(topic.to_owned()).or_insert_with(|| Attempts::new(topic, plan))
+        self.attempts.entry(topic.to_owned()).or_insert_with(|| {
+            let mut attempts = Attempts::new(topic, plan);
+            self.policies.iter().for_each(|it| attempts.adopt(topic, &it.policy));
+            attempts
+        })
+    }
+
+    /// Record a policy that a client has set or declared.
+    pub(crate) fn note_policy(&mut self, policy: Policy, sent: u64) {
+        for (topic, attempts) in &mut self.attempts {
+            attempts.adopt(topic, &policy);
+        }
+        self.policies.push(PolicyChange::new(policy, sent));
+    }
+
+    pub(crate) fn note_key(&mut self, queue: &str, id: &Id, key: &[u8]) {
+        let id = &self.aliases.first(queue, id);
+        if let Some(message) = self.channel(queue).get_mut(id) {
+            message.key = Some(String::from_utf8_lossy(key).into_owned());
+        }
+    }
+
+    pub(crate) fn note_setback(&mut self, queue: &str, id: &Id, setback: Setback, now: u64) {
+        let id = &self.aliases.first(queue, id);
+        if let Some(message) = self.channel(queue).get_mut(id).filter(|it| it.setbacks.len() < STEPS_MAX) {
+            message.setbacks.push((now, setback));
+        }
     }
 
     pub(crate) fn acknowledge(&mut self, topic: String, publish: Publish) {
@@ -299,6 +353,9 @@ impl Ledger {
         let is_first_repeat = !known.steps.is_empty() && !std::mem::replace(&mut known.repeated, true);
         known.attempts = attempts;
         known.step(step);
+        if let Some(key) = message.headers.get(KEY_HEADER) {
+            self.note_key(queue, id, key);
+        }
         if is_first_repeat && self.repeats.len() < LISTED_MAX {
             let text =
                 |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(BODY_MAX)]).into_owned();
@@ -371,6 +428,15 @@ impl Delivered {
     /// The place of its first delivery among all of the run.
     pub(crate) fn place(&self) -> u64 {
         self.steps.first().map_or(0, |step| step.place)
+    }
+
+    /// Whether the user's program has asked to get it again only after the time that a plan has to settle.
+    pub(crate) fn is_put_off(&self, plan: &Plan) -> bool {
+        matches!(
+            self.setbacks.last(),
+            Some((_, Setback::Failed { delay_ms, .. } | Setback::Returned { delay_ms }))
+                if u128::from(*delay_ms) >= plan.settle.as_millis().max(1)
+        )
     }
 
     fn step(&mut self, step: Step) {

@@ -1,6 +1,6 @@
 //! Lists the messages that the nodes still have in a channel, a page at a time, without consuming them.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bruit_access::http_client::escaped;
@@ -42,8 +42,22 @@ pub(crate) fn bodies(page: &Value) -> Vec<u64> {
     unfinished.filter_map(body).map(|body| fingerprint(&body)).collect()
 }
 
+/// An unfinished message. Times are milliseconds since 1970.
+pub(crate) struct Leftover {
+    pub(crate) id: Id,
+    body: u64,
+    pub(crate) published: u64,
+    /// `None` unless it is deferred.
+    pub(crate) due: Option<u64>,
+}
+
 async fn unfinished(target: &str, get: &impl AsyncFn(String) -> Option<Value>) -> Option<Vec<(Id, u64)>> {
-    let (mut found, mut from_ms, mut size) = (BTreeSet::new(), None, PAGE_MAX);
+    Some(all(target, get).await?.iter().map(|it| (it.id, it.body)).collect())
+}
+
+/// The unfinished messages on all pages of a `target`.
+pub(crate) async fn all(target: &str, get: &impl AsyncFn(String) -> Option<Value>) -> Option<Vec<Leftover>> {
+    let (mut found, mut from_ms, mut size) = (BTreeMap::new(), None, PAGE_MAX);
     for _ in 0..PAGES_MAX {
         let from = from_ms.map(|ms| format!("&from={ms}")).unwrap_or_default();
         let page = get(format!("{target}&n={size}{from}")).await?;
@@ -58,10 +72,16 @@ async fn unfinished(target: &str, get: &impl AsyncFn(String) -> Option<Value>) -
         }
 
         for (message, body) in messages.iter().zip(&bodies).filter(|(it, _)| it["state"] != "done") {
-            found.insert((text(&message["id"]).as_bytes().try_into().ok()?, fingerprint(body)));
+            let leftover = Leftover {
+                id: text(&message["id"]).as_bytes().try_into().ok()?,
+                body: fingerprint(body),
+                published: number(&message["timestamp"]) / 1_000_000,
+                due: message["due_ms"].as_u64(),
+            };
+            found.insert((leftover.id, leftover.body), leftover);
         }
         if messages.len() < size {
-            return Some(found.into_iter().collect());
+            return Some(found.into_values().collect());
         }
 
         // The next page begins with the last millisecond of this one. A page of one millisecond leads nowhere.

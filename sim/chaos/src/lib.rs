@@ -13,7 +13,7 @@
 //! and [`render`] writes it out.
 //!
 //! A connection's [`passage`] through the fault proxy also notes the [`conduct`] of its consumer, and the [`examiner`] completes
-//! that once the faults are over.
+//! that once the faults are over. What the user's program holds, and which of its acks are lost, is in [`outside`].
 //!
 //! **Invariants:** faults affect only what this process started. During a run, only [`real`], [`socket`], [`binary`] and
 //! [`program`] touch the operating system.
@@ -54,6 +54,7 @@ mod message;
 mod nemesis;
 mod observer;
 mod operations;
+mod outside;
 mod passage;
 mod plan;
 mod posting;

@@ -4,7 +4,8 @@
 use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use bruit_wire::nsq::{self, FrameType, MessageView};
+use bruit_access::http_client::escaped;
+use bruit_wire::nsq::{self, Content, FrameType, HeaderBlock, MessageView};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::{
@@ -22,7 +23,8 @@ use crate::{
     link::arrival,
     message::{Message, TIMEOUT, publish_timeout, requeue_ms},
     observer::Observer,
-    plan::{Consumer, Producer, Protocol},
+    outside::KEY_HEADER,
+    plan::{Consumer, KEY_BYTES, Producer, Protocol},
     posting::post_all,
     pulling::pull_at,
     sqs_client::{receive_at, send_all},
@@ -48,6 +50,8 @@ struct Outbox {
     /// Those that have failed, or are repeated on purpose.
     again: BTreeSet<usize>,
     next: usize,
+    /// The bytes that a key adds to each message.
+    key_bytes: usize,
     /// The latest message that was picked to be repeated. It waits for the next pick, so that faults can come in between.
     picked: Option<usize>,
     /// Those that were picked before it.
@@ -69,7 +73,7 @@ impl Outbox {
             let number = self.again.pop_first().unwrap_or(self.next);
             self.next = self.next.max(number + 1);
             let body = body(producer, number);
-            bytes += body.len() + 4;
+            bytes += body.len() + 4 + self.key_bytes;
             numbers.push(number);
             bodies.push(body.into_bytes());
         }
@@ -105,7 +109,14 @@ async fn produce_steadily(board: Arc<Board>, mut producer: Producer, began: Inst
     producer.batch = producer.batch.div_ceil(board.plan.bundle() as usize);
     let per_ms = producer.per_second / board.plan.bundle() as f64 / 1000.0;
     let next = (missed.as_millis() as f64 * per_ms) as usize;
-    let (outbox, nodes) = (Mutex::new(Outbox { next, ..Outbox::default() }), board.plan.nodes.len());
+    // A program may still have the keys of an earlier run in its database.
+    let run = board.ledger.lock().began.unwrap_or(0);
+    let key_prefix =
+        board.plan.sends_keys(&producer).then(|| format!("{}-{run:x}-", escaped(&producer.name)));
+    let key_prefix = key_prefix.as_deref();
+    let key_bytes = key_prefix.map_or(0, |_| producer.name.len() + KEY_BYTES);
+    let (outbox, nodes) =
+        (Mutex::new(Outbox { next, key_bytes, ..Outbox::default() }), board.plan.nodes.len());
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     // This lock is fair, so the nodes that are ready get equal shares.
@@ -113,6 +124,7 @@ async fn produce_steadily(board: Arc<Board>, mut producer: Producer, began: Inst
     let (board, producer, outbox) = (&board, &producer, &outbox);
     let publish_at = |node: usize| async move {
         let (mut publisher, mut is_connected) = (Publisher::new(board, &producer.name, node), false);
+        publisher.has_headers = key_prefix.is_some();
         loop {
             if producer.beside.is_some() && !is_connected {
                 Observer::new(board).await_readiness(node).await;
@@ -124,11 +136,18 @@ async fn produce_steadily(board: Arc<Board>, mut producer: Producer, began: Inst
                     outbox.lock().take(producer, (began.elapsed().as_millis() as f64 * per_ms) as usize);
             }
             drop(ticks);
+            let taken = outbox.lock().next;
+            board.ledger.lock().produced.insert(producer.name.clone(), taken);
             let attempted = began.elapsed();
             let outcome = match producer.protocol {
-                Protocol::Nsq => publisher.publish(&producer.via, &bodies, producer.defer).await,
+                Protocol::Nsq => {
+                    if let Some(prefix) = key_prefix {
+                        add_keys(prefix, &numbers, &mut bodies);
+                    }
+                    publisher.publish(&producer.via, &bodies, producer.defer).await
+                }
                 Protocol::Sqs => send_all(board, producer, node, &numbers, &bodies).await,
-                _ => post_all(board, producer, node, &numbers, &bodies).await,
+                _ => post_all(board, producer, node, &numbers, &bodies, key_prefix).await,
             };
             is_connected = outcome.is_ok();
             // A repeat is late on purpose.
@@ -148,6 +167,15 @@ async fn produce_steadily(board: Arc<Board>, mut producer: Producer, began: Inst
     };
     join_all(producer.beside.clone().unwrap_or_else(|| (0..nodes).collect()).into_iter().map(publish_at))
         .await;
+}
+
+/// Put a header block with its key before each body.
+fn add_keys(prefix: &str, numbers: &[usize], bodies: &mut [Vec<u8>]) {
+    for (number, body) in numbers.iter().zip(bodies) {
+        let mut block = HeaderBlock::default();
+        block.add_unchecked(KEY_HEADER, format!("{prefix}{number}").as_bytes());
+        *body = Content { headers: block.headers(), body }.to_published();
+    }
 }
 
 fn body(producer: &Producer, number: usize) -> String {
@@ -171,16 +199,30 @@ pub(crate) struct Publisher {
     name: String,
     node: usize,
     connection: Option<Connection>,
+    /// Whether its bodies begin with a header block.
+    has_headers: bool,
 }
 
 impl Publisher {
     pub(crate) fn new(board: &Arc<Board>, name: &str, node: usize) -> Self {
-        Self { board: Arc::clone(board), name: name.to_owned(), node, connection: None }
+        Self { board: Arc::clone(board), name: name.to_owned(), node, connection: None, has_headers: false }
+    }
+
+    async fn connect(&self) -> Result<Connection> {
+        let mut connection = Connection::open(&self.board, self.node, &self.name)?;
+        if self.has_headers {
+            nsq::put_identify(&mut connection.out, br#"{"feature_negotiation":true,"headers":true}"#);
+            let granted: serde_json::Value = serde_json::from_slice(&connection.next(TIMEOUT).await?.1)?;
+            ensure!(granted["headers"] == true, "the node takes no headers");
+        }
+        Ok(connection)
     }
 
     pub(crate) async fn publish(&mut self, topic: &str, bodies: &[Vec<u8>], defer: Duration) -> Result<()> {
-        let open = || Connection::open(&self.board, self.node, &self.name);
-        let mut connection = self.connection.take().map_or_else(open, Ok)?;
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => self.connect().await?,
+        };
         let commands = if defer.is_zero() {
             nsq::put_multi_publish(&mut connection.out, topic, bodies.iter().map(Vec::as_slice));
             1

@@ -252,8 +252,15 @@ pub(crate) fn obstacle(plan: &Plan, ledger: &Ledger, queue: &str) -> Option<Reas
     }
     // No client is told how deep a channel is at each node and moment.
     let drops_oldest = |it: &Policy| it.key == "max-depth" && it.value.ends_with("drop");
-    // Only the plan's were tried on the messages as they passed.
-    let reads_messages = |it: &Policy| matches!(it.key.as_str(), "only" | "dedupe");
+    // A client's policy has to be tried on every message of the topic, and those that a route brings pass no fault proxy.
+    let route = format!("route:{}", topic_of(queue));
+    let is_followed = |policy: &Policy| {
+        let mut all =
+            plan.policies.iter().chain(plan.changes()).chain(ledger.policies.iter().map(|it| &it.policy));
+        ledger.attempts.get(topic_of(queue)).is_some_and(|it| it.follows(policy))
+            && !all.any(|it| it.key == route)
+    };
+    let reads_messages = |it: &Policy| matches!(it.key.as_str(), "only" | "dedupe") && !is_followed(it);
 
     [queue, &format!("{queue}{DEAD_SUFFIX}")].into_iter().find_map(|queue| {
         let mut later = ledger.policies_of(queue).map(|it| &it.policy);

@@ -6,6 +6,7 @@ mod disks;
 mod drain;
 mod expire;
 mod images;
+mod moments;
 mod outage;
 mod policies;
 mod queues;
@@ -75,6 +76,8 @@ pub struct Nemesis {
     violations: parking_lot::Mutex<Violations>,
     /// Nodes start one at a time, so that each finds those before it.
     starting: Mutex<()>,
+    /// Kills of the program wait for their moments one at a time.
+    aiming: Mutex<()>,
     /// The idle publishers of a test.
     publishers: parking_lot::Mutex<Vec<Publisher>>,
 }
@@ -92,6 +95,7 @@ impl Nemesis {
             notes,
             violations,
             starting,
+            aiming: Mutex::default(),
             publishers,
         }
     }
@@ -162,7 +166,12 @@ impl Nemesis {
         }
         let _producers =
             JoinSet::from_iter(plan.producers.iter().map(|it| load::produce(Arc::clone(board), it.clone())));
-        self.inflict_all(&Stage { program, cut_short, tell, began, end: began + plan.length }).await
+        self.inflict_all(&Stage { program, cut_short, tell, began, end: began + plan.length }).await?;
+
+        let outside = &mut board.ledger.lock().outside;
+        outside.acks_to_lose.clear();
+        outside.oks_to_lose.clear();
+        Ok(())
     }
 
     /// Carry out all faults. Return once the plan has ended, and all its nodes are running.
@@ -206,6 +215,7 @@ impl Nemesis {
     pub async fn settle(&self, cut_short: &Exiting) -> Result<()> {
         let now = self.board.clock();
         self.board.ledger.lock().ended = Some(now);
+        self.examiner().wait_for_restart(cut_short).await;
         self.examiner().wait_for_stranded(cut_short).await;
         let observer = Observer::new(&self.board);
         observer.compare_policies(cut_short).await?;
@@ -230,7 +240,8 @@ impl Nemesis {
                 "the program exited while the plan was still publishing. Does it reconnect?",
             );
         }
-        if !plan.is_simulated() && self.board.now.lock().met.is_empty() {
+        let was_struck = self.board.ledger.lock().outside.was_struck;
+        if !plan.is_simulated() && !was_struck && self.board.now.lock().met.is_empty() {
             // A test suite that has come to its end is judged by its exit code, and a plan without faults has missed none.
             if ended_early && plan.producers.is_empty() {
                 report.notes.push("the program ended before a fault met it: repeat its tests, or write a plan with earlier faults".to_owned());

@@ -26,6 +26,7 @@ use crate::{
     http_tap::HttpTap,
     ledger::Party,
     link::CHUNK,
+    observer::Observer,
     plan::Protocol,
     socket::Socket,
     tap::{NsqTap, Tap},
@@ -170,6 +171,9 @@ impl Passage {
             self.heard(unsent.is_empty());
             self.unblocked().await;
             let has_fin = self.tap.lock().read_from_client(unsent);
+            if has_fin && self.protocol == Protocol::Http {
+                self.lose_acks(unsent);
+            }
             if has_fin && self.spend_cut_at_fin() {
                 return Ok(());
             }
@@ -179,6 +183,25 @@ impl Passage {
                 return pending().await;
             }
         }
+    }
+
+    /// Take the acks that a fault loses out of a request, and have their messages come again.
+    fn lose_acks(&self, request: &mut Vec<u8>) {
+        if let Some(rest) = self.board.ledger.lock().outside.without_lost_acks(request) {
+            request.clear();
+            request.extend(rest);
+        }
+        let ending = std::mem::take(&mut self.board.ledger.lock().outside.ending);
+        if !ending.is_empty() {
+            self.board.spawn(Observer::new(&self.board).end_leases(ending));
+        }
+    }
+
+    /// The worst moment for a producer to lose its connection: its publish is stored, and it never hears so.
+    fn loses_ok(&self, answer: &[u8]) -> bool {
+        let topic = self.tap.lock().accepted_topic(answer);
+        topic.is_some_and(|topic| self.board.ledger.lock().outside.loses_ok(&topic))
+            || self.client(|it| it.cut.is_some() && it.consumes.is_none() && !it.publishes.is_empty())
     }
 
     /// Whether a `disconnect` waits for the FIN or ack that the client has just sent.
@@ -231,10 +254,7 @@ impl Passage {
                 sleep(delay).await;
             }
             self.unblocked().await;
-            // The worst moment for a producer to lose its connection: its publish is stored, and it never hears so.
-            let loses_ok =
-                self.client(|it| it.cut.is_some() && it.consumes.is_none() && !it.publishes.is_empty());
-            if read? == 0 || loses_ok {
+            if read? == 0 || self.loses_ok(&chunk) {
                 return Ok(());
             }
 

@@ -18,6 +18,7 @@ use crate::{
     leased::{CHECK_HEADER, check_value},
     ledger::fingerprint,
     message::publish_timeout,
+    outside::KEY_HEADER,
     plan::Producer,
 };
 
@@ -28,6 +29,7 @@ pub(crate) async fn post_all(
     node: usize,
     numbers: &[usize],
     bodies: &[Vec<u8>],
+    key_prefix: Option<&str>,
 ) -> Result<()> {
     let mut conn = FaultProxy::connect_http(board, node, &producer.name)?;
     let patience = publish_timeout(&board.plan, &producer.topic);
@@ -38,8 +40,9 @@ pub(crate) async fn post_all(
         }
         let due_s = (board.env.wall_ms() + producer.defer.as_millis() as u64).div_ceil(1000);
         let schedule = if producer.defer.is_zero() { String::new() } else { format!("&at={due_s}") };
-        let keys =
+        let mut keys =
             String::from_iter(producer.keys.iter().filter_map(|key| key.header_line(&producer.name, number)));
+        keys.extend(key_prefix.map(|prefix| format!("{KEY_HEADER}: {prefix}{number}\r\n")));
         let head = format!(
             "POST /publish?topic={}{schedule} HTTP/1.1\r\nHost: localhost\r\n{keys}Bruit-Header-{CHECK_HEADER}: {}\r\nContent-Length: {}\r\n\r\n",
             escaped(&producer.via),

@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::time::{Instant, sleep};
 
 /// How long the program has to exit after SIGTERM.
-const GRACE_PERIOD: Duration = Duration::from_secs(10);
+pub(crate) const GRACE_PERIOD: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A program that faults can stop and start. Dropping it kills it.
@@ -73,6 +73,10 @@ impl Program {
     /// Whether it ever had to be killed after a SIGTERM.
     pub fn has_ignored_sigterm(&self) -> bool {
         self.has_ignored_sigterm.load(Relaxed)
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        self.running.lock().as_mut().is_some_and(|group| group.status().is_none())
     }
 
     pub(crate) fn kill(&self) {

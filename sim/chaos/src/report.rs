@@ -59,6 +59,11 @@ pub struct Report {
     pub checks: Tally,
     /// What deserves a look, but fails nothing.
     pub notes: Vec<String>,
+    /// The properties of the user's program that the run has put to the test, and the others, each with the reason.
+    pub(crate) tested: Vec<&'static str>,
+    pub(crate) not_tested: BTreeMap<&'static str, &'static str>,
+    /// The story of one message behind the findings.
+    pub(crate) example: Option<String>,
     /// What happened, in a sentence, if the run passed.
     #[serde(skip)]
     pub(crate) verdict: String,

@@ -36,7 +36,7 @@ fn faults(plan: &Plan, seed: u64) -> Vec<Fault> {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut faults = plan.faults.clone();
     if let Some(intensity) = plan.random {
-        let mut drawn = draw(intensity, plan.length, &mut rng);
+        let mut drawn = draw(intensity, plan, &mut rng);
         aim_at_first_node(plan, intensity, &mut drawn);
         if intensity == Intensity::Rough {
             drawn.extend(lost_answers(plan, &drawn));
@@ -70,9 +70,14 @@ fn aim_at_first_node(plan: &Plan, intensity: Intensity, drawn: &mut [Fault]) {
     let kinds: &[Kind] = match intensity {
         Intensity::Mild => &[Kind::Restart],
         Intensity::Rough => &[Kind::Kill, Kind::PowerOff],
+        Intensity::Jobs => &[Kind::Kill],
     };
     for kind in kinds {
-        let Some(first) = drawn.iter_mut().find(|fault| fault.kind == *kind) else { continue };
+        let Some(first) =
+            drawn.iter_mut().find(|fault| fault.kind == *kind && fault.target == Target::AnyNode)
+        else {
+            continue;
+        };
         let aimed = Fault { name: plan.nodes[0].0.clone(), target: Target::Nodes(vec![0]), ..first.clone() };
         if !plan.faults.iter().any(|written| aimed.clashes_with(written)) {
             *first = aimed;
@@ -99,10 +104,12 @@ fn is_thorough(deck: &[(Kind, bool)]) -> bool {
 }
 
 /// Deal from a shuffled deck, so that every kind comes before any comes twice. No fault outlasts two gaps.
-fn draw(intensity: Intensity, length: Duration, rng: &mut StdRng) -> Vec<Fault> {
+fn draw(intensity: Intensity, plan: &Plan, rng: &mut StdRng) -> Vec<Fault> {
+    let length = plan.length;
     let (kinds, gap) = match intensity {
         Intensity::Mild => (&DECK[..3], 10..=20),
         Intensity::Rough => (&DECK[..], 4..=8),
+        Intensity::Jobs => return round_of_jobs(plan, rng),
     };
     let (mut faults, mut at) = (Vec::new(), Duration::ZERO);
     loop {
@@ -134,6 +141,34 @@ fn draw(intensity: Intensity, length: Duration, rng: &mut StdRng) -> Vec<Fault> 
     }
 }
 
+/// The faults of `jobs`. The seed only shifts them a little, since their order matters: the backlog after the full disks
+/// keeps a worker busy while it is killed.
+fn round_of_jobs(plan: &Plan, rng: &mut StdRng) -> Vec<Fault> {
+    let all = Target::Nodes((0..plan.nodes.len()).collect());
+    let round = [
+        (1000, Kind::Disconnect, "consumers", Target::Consumers(None), 0),
+        (1000, Kind::Disconnect, "producers", Target::Producers(None), 0),
+        // Longer than the 15 s for which bruit's clients retry, so that the program sees a publish fail.
+        (2500, Kind::FillDisk, "all", all, 17),
+        (20_000, Kind::Disconnect, "consumers", Target::Consumers(None), 0),
+        (20_000, Kind::Disconnect, "producers", Target::Producers(None), 0),
+        (22_500, Kind::Kill, "program", Target::Program, 0),
+        (24_500, Kind::Kill, "program", Target::Program, 0),
+        (26_500, Kind::Kill, "program", Target::Program, 0),
+        (28_000, Kind::Kill, "any", Target::AnyNode, 1),
+    ];
+    let has_program = matches!(plan.mode, Mode::Real { has_program: true, .. } | Mode::Test);
+    let mut faults = Vec::new();
+    for (at_ms, kind, name, target, seconds) in round {
+        let at = Duration::from_millis(at_ms + 100 * rng.random_range(0..5_u64));
+        if at < plan.length && (has_program || target != Target::Program) {
+            let lasts = Duration::from_secs(seconds).min(plan.length - at);
+            faults.push(Fault { lasts, ..Fault::new(at, kind, name, target) });
+        }
+    }
+    faults
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -145,7 +180,7 @@ mod tests {
 
     #[test]
     fn a_seed_draws_faults_that_can_be_written_down_and_overlap_no_more_than_promised() {
-        for (name, at_once) in [("'mild'", 1), ("'rough'", 2)] {
+        for (name, at_once) in [("'mild'", 1), ("'rough'", 2), ("'jobs'", 2)] {
             for seed in 0..100 {
                 let drawn = faults(&plan(name), seed);
                 assert!(drawn.len() >= 2);

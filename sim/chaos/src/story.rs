@@ -3,7 +3,8 @@
 use bruit_wire::human::{counted, span};
 
 use crate::{
-    ledger::{Event, Id, Ledger, Publish, Step},
+    conduct::OUTSIDER,
+    ledger::{Delivered, Event, Id, Ledger, Publish, Setback, Step},
     loss::{self, Loss},
     plan::Plan,
     report::clock,
@@ -12,6 +13,8 @@ use crate::{
 
 /// The characters of a body that a story quotes.
 const QUOTED_MAX: usize = 60;
+/// The events that the story of a job has, besides the faults.
+const EVENTS_MAX: usize = 8;
 
 /// Tell of the message with the id `subject`, or of one that stands for the figure `subject`.
 pub(crate) fn tell(plan: &Plan, ledger: &Ledger, subject: &str) -> Option<String> {
@@ -82,6 +85,47 @@ fn delivered(plan: &Plan, ledger: &Ledger, queue: &str, id: &Id) -> Option<Strin
     let body = body.map(|it| format!(", {:?}", String::from_iter(it.body.trim().chars().take(QUOTED_MAX))));
     let until = events.iter().map(|event| event.at_ms).max()?;
     Some(write(&format!("Message {id} of {queue}{}", body.unwrap_or_default()), events, ledger, until))
+}
+
+/// Tell what the user's program has done with a job, which has several messages if its publish was retried.
+pub(crate) fn of_job(ledger: &Ledger, queue: &str, job: &[&Delivered]) -> String {
+    let mut events = Vec::new();
+    for (number, message) in job.iter().take(2).enumerate() {
+        let id = String::from_utf8_lossy(&message.id);
+        let (stored, it) =
+            if number == 0 { ("it is stored", "it") } else { ("a duplicate is stored", "the duplicate") };
+        events.push(Event { at_ms: message.published, text: format!("{stored} as {id}") });
+        for Step { at, party, attempt, .. } in &message.steps {
+            let who = if party.client == OUTSIDER { "the program" } else { &party.client };
+            let text = match attempt {
+                Some(attempt) => format!("{who} gets {it}, attempt {attempt}"),
+                None => format!("{who} finishes {it}"),
+            };
+            events.push(Event { at_ms: *at, text });
+        }
+        for (at, setback) in &message.setbacks {
+            let text = match setback {
+                Setback::LostAck => "the ack is lost".to_owned(),
+                Setback::Rejected(error) => format!("the program rejects {it}: {error}"),
+                Setback::Failed { error, .. } => format!("the program fails at {it}: {error}"),
+                Setback::Returned { .. } => format!("the program gives {it} back"),
+            };
+            events.push(Event { at_ms: *at, text: text.trim_end_matches(": ").to_owned() });
+        }
+    }
+    events.sort_by_key(|event| event.at_ms);
+    events.truncate(EVENTS_MAX);
+
+    // A kill just after the last ack explains why work is missing.
+    let last = events.last().map_or(0, |event| event.at_ms);
+    let until = ledger.outside.stops.iter().copied().find(|stop| (last..last + 1000).contains(stop));
+    let key = job.first().and_then(|it| it.key.as_ref()).map(|key| format!(", with the key {key:?}"));
+    write(
+        &format!("One such message of {queue}{}", key.unwrap_or_default()),
+        events,
+        ledger,
+        until.unwrap_or(last),
+    )
 }
 
 fn published(Publish { party, sent, answered, .. }: &Publish) -> Event {

@@ -9,9 +9,10 @@ use bruit_wire::nsq::{
 
 use crate::{
     board::{Board, Client},
+    conduct::OUTSIDER,
     evidence::Unanswered,
     holding::Holding,
-    ledger::{Party, Publish},
+    ledger::{Party, Publish, Setback},
     operations::Subscription,
 };
 
@@ -28,6 +29,9 @@ pub(crate) trait Tap: Send {
 
     /// Whether the node's next byte begins a frame of NSQ's protocol.
     fn is_between_frames(&self) -> bool;
+
+    /// The topic whose publish these next bytes of the node accept, if they do.
+    fn accepted_topic(&self, bytes: &[u8]) -> Option<String>;
 }
 
 /// The tap of a connection that speaks NSQ's protocol.
@@ -127,6 +131,11 @@ impl NsqTap {
             }
             Command::Requeue { id, delay_ms } => {
                 let (now, longest) = (self.board.clock(), self.config().limits.max_req_timeout);
+                if self.party.client == OUTSIDER {
+                    // Libraries name a delay for every failure, so it does not say that a job was put off.
+                    let setback = Setback::Failed { error: String::new(), delay_ms: 0 };
+                    self.board.ledger.lock().note_setback(&self.queue, id, setback, now);
+                }
                 self.holding.answer(
                     &mut self.board.ledger.lock(),
                     id,
@@ -145,10 +154,10 @@ impl NsqTap {
         let mut ledger = self.board.ledger.lock();
         let attempts = ledger.attempts_at(&self.board.plan, topic);
         let bodies = bodies.into_iter().map(|bytes| match Content::published(bytes) {
-            Ok(content) if self.has_headers => content.body,
-            _ => bytes,
+            Ok(content) if self.has_headers => content,
+            _ => bytes.into(),
         });
-        let bodies = Vec::from_iter(bodies.map(|body| attempts.add(body.into(), None, sent, defer)));
+        let bodies = Vec::from_iter(bodies.map(|content| attempts.add(content, None, sent, defer)));
         if let Some(evidence) = ledger.evidence.as_mut().filter(|_| bodies.len() > 1) {
             evidence.batches.entry(topic.to_owned()).or_default().push(bodies.clone());
         }
@@ -227,6 +236,13 @@ impl Tap for NsqTap {
             }
         }
         has_fin
+    }
+
+    fn accepted_topic(&self, bytes: &[u8]) -> Option<String> {
+        match self.awaited.front()? {
+            Awaited::Publish { topic, .. } if bytes.ends_with(b"\0OK") => Some(topic.clone()),
+            _ => None,
+        }
     }
 
     fn is_between_frames(&self) -> bool {

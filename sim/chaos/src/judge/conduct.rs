@@ -65,7 +65,7 @@ impl Report {
         }
     }
 
-    fn remark(&mut self, fails: bool, text: String) {
+    pub(super) fn remark(&mut self, fails: bool, text: String) {
         if fails { self.fail("program", &text) } else { self.notes.push(text) }
     }
 }

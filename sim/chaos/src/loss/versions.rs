@@ -50,9 +50,11 @@ pub(super) struct Versions<'a> {
 impl Versions<'_> {
     /// All filters that a `topic/channel` may have had.
     pub(super) fn filters(&self, queue: &str) -> Vec<Filter> {
+        let lasting = |value| Filter { conditions: vec![value], until: u64::MAX, heard_by: u64::MAX };
+        let of_program = self.ledger.policies_of(queue).filter(|it| it.policy.key == "only");
+        let of_program = of_program.map(|it| lasting(it.policy.value.clone()));
         if self.plan.changes_of(queue, "only").next().is_none() {
-            let lasting = |value| Filter { conditions: vec![value], until: u64::MAX, heard_by: u64::MAX };
-            return Vec::from_iter(self.plan.policy(queue, "only").map(lasting));
+            return of_program.chain(self.plan.policy(queue, "only").map(lasting)).collect();
         }
 
         let all = self.of(queue, "only");
@@ -65,7 +67,7 @@ impl Versions<'_> {
                 heard_by: end.map_or(u64::MAX, |end| self.ledger.heard_by(end)),
             }
         };
-        all.iter().enumerate().map(filter).collect()
+        all.iter().enumerate().map(filter).chain(of_program).collect()
     }
 
     /// Until when the route from `source` to `topic` may have been missing. `None` if it never was.

@@ -96,6 +96,7 @@ impl Nemesis {
             strike.fault.detail = Detail::Plain;
         }
         self.await_operation(&mut strike).await;
+        self.aim_kill(&mut strike).await;
 
         let harm = strike.fault.kind.harms_disk().then(|| self.safety.harm(strike.fault.kind));
         self.post(&strike);
@@ -175,6 +176,7 @@ impl Nemesis {
         let [at, end] = [fault.at, fault.at + fault.lasts].map(|time| time.as_millis() as u64);
         self.board.ledger.lock().faults.insert(*position, (fault.clone(), end));
         self.board.ledger.lock().note(at, fault.to_string());
+        let awaited = self.arm_disconnect(fault);
         let met = self.board.change(|now| {
             now.faults.insert(*position, fault.clone());
             let mut hit = 0;
@@ -183,6 +185,9 @@ impl Nemesis {
                     client.cut = Some(if hit % 2 == 0 { Cut::AtFin } else { Cut::AtDelivery });
                 }
                 hit += 1;
+            }
+            if let Some(request) = awaited.filter(|_| hit == 0) {
+                return format!(": at {request}\n      {}", fault.advice());
             }
             let is_used = |node| now.connected_at.get(node).is_some_and(|at| at.elapsed() < BETWEEN_REQUESTS);
             let whom = match (hit, &fault.target) {
@@ -200,12 +205,7 @@ impl Nemesis {
     async fn inflict(&self, strike: &Strike<'_>, held: Held<'_>) -> Result<()> {
         let fault = &strike.fault;
         if let Some(program) = strike.stage.program.filter(|_| fault.target == Target::Program) {
-            if fault.kind == Kind::Restart {
-                program.terminate().await;
-            }
-            program.kill();
-            self.endure(strike).await;
-            return program.start();
+            return self.replace(program, strike).await;
         }
         match (fault.kind, &fault.target) {
             (_, Target::Queue(_)) => self.operate(strike).await,

@@ -3,7 +3,11 @@
 //! A message that was neither delivered nor is left counts as lost. So a response that lacks a count is an error, and one that
 //! lacks a live node marks the result as partial.
 
-use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    time::Duration,
+};
 
 use anyhow::{Context, Result};
 use bruit_env::exit::Exiting;
@@ -14,7 +18,8 @@ use tokio::time::{Instant, sleep};
 
 use super::{Observer, POLL_INTERVAL};
 use crate::{
-    ledger::Backlog,
+    fault::Queue,
+    ledger::{Backlog, Id},
     leftovers,
     loss::{self, Loss, Reason},
 };
@@ -48,6 +53,8 @@ struct Channel {
     consumers: u64,
     paused: bool,
     oldest_ms: Option<u64>,
+    /// The policy that holds its messages back.
+    held_back: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -68,6 +75,7 @@ impl Observer {
     pub(crate) async fn settle(&self, cut_short: &Exiting) -> Result<()> {
         let (node, began) = (self.running().first().context("no node is running")?.1, Instant::now());
         let interval = self.board.plan.overloaded_line().map_or(POLL_INTERVAL, |_| SPARING_INTERVAL);
+        let mut scheduled = BTreeMap::new();
         loop {
             sleep(interval).await;
             let whole = self.until(node, "/nodes", |nodes| self.is_whole(nodes));
@@ -75,7 +83,17 @@ impl Observer {
             let since_ms = began.elapsed().as_millis() as u64;
             let queues = self.ask(Method::GET, node, "/mesh/queues").await?;
             let queues = Queues::deserialize(queues).context("a node lists its queues in an unknown form")?;
-            let backlogs = backlogs(&queues, since_ms);
+            let mut backlogs = backlogs(&queues, since_ms);
+            if self.board.plan.tests_program() {
+                for queue in with_deferred(&queues) {
+                    scheduled.entry(queue).or_default();
+                }
+                for (queue, ids) in &mut scheduled {
+                    if let Some(backlog) = backlogs.get_mut(queue) {
+                        self.leave_out_scheduled(node, queue, backlog, ids).await;
+                    }
+                }
+            }
             let is_done = queues.missing.is_empty() && backlogs.values().all(|it| !it.is_behind);
             // Nodes whose disks are gone stay on the list as down or away. Any other that is missing may have messages.
             let is_partial = !queues.missing.iter().all(Missing::is_away)
@@ -92,6 +110,35 @@ impl Observer {
                 }
                 sleep(Duration::from_secs(1)).await;
             }
+        }
+    }
+
+    /// A channel is not behind with the jobs that are `scheduled` for later, even if they fall due while others are awaited.
+    async fn leave_out_scheduled(
+        &self,
+        node: SocketAddr,
+        queue: &str,
+        backlog: &mut Backlog,
+        scheduled: &mut BTreeSet<Id>,
+    ) {
+        let get = async |target: String| self.page(node, &target).await;
+        let target = format!("/messages?{}", Queue::named(queue).query());
+        let Some(left) = leftovers::all(&target, &get).await else { return };
+
+        let (plan, ledger) = (&self.board.plan, self.board.ledger.lock());
+        let ended = ledger.ended.unwrap_or(0);
+        // The other half of the time is for the work.
+        let horizon = ended + plan.settle.as_millis() as u64 / 2;
+        let late = left.iter().filter(|it| it.due.is_some_and(|due| ledger.clock(due) > horizon));
+        // A retry is owed however long its backoff is, unless the program has chosen its time.
+        let late = late.filter(|it| ledger.message(queue, &it.id).is_none_or(|it| it.is_put_off(plan)));
+        scheduled.extend(late.map(|it| it.id));
+
+        backlog.scheduled = left.iter().filter(|it| scheduled.contains(&it.id)).count() as u64;
+        // A list that is shorter than the count says nothing of the others.
+        if left.len() as u64 >= backlog.left {
+            backlog.is_behind =
+                left.iter().any(|it| !scheduled.contains(&it.id) && ledger.clock(it.published) <= ended);
         }
     }
 
@@ -130,6 +177,13 @@ impl Observer {
     }
 }
 
+/// Each `topic/channel` that has deferred messages.
+fn with_deferred(queues: &Queues) -> impl Iterator<Item = String> {
+    queues.topics.iter().flat_map(|Topic { topic, channels, .. }| {
+        channels.iter().filter(|it| it.deferred > 0).map(move |it| format!("{topic}/{}", it.channel))
+    })
+}
+
 /// Read `/mesh/queues`, `since_ms` after the faults ended.
 fn backlogs(queues: &Queues, since_ms: u64) -> BTreeMap<String, Backlog> {
     let mut backlogs: BTreeMap<String, Backlog> = BTreeMap::new();
@@ -147,6 +201,7 @@ fn backlogs(queues: &Queues, since_ms: u64) -> BTreeMap<String, Backlog> {
             backlog.is_behind = left > 0 && channel.oldest_ms.is_none_or(|age| age + 100 >= since_ms);
             backlog.is_paused = topic.paused || channel.paused;
             backlog.is_held_back = topic.depth > 0;
+            backlog.is_at_rate = channel.held_back.as_ref().is_some_and(|policy| policy.contains("rate="));
             backlog.consumers = channel.consumers;
         }
     }

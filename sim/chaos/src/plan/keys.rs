@@ -3,6 +3,8 @@
 use bruit_policy::Key;
 use serde_json::{Value, json};
 
+use crate::outside::KEY_HEADER;
+
 #[derive(Debug, Clone)]
 pub(crate) struct MessageKey {
     key: Key,
@@ -24,6 +26,10 @@ impl MessageKey {
             _ if values == "unique" => Ok(Self { key, values: None }),
             _ => Err("write the number of its values, or \"unique\"".to_owned()),
         }
+    }
+
+    pub(super) fn is_idempotency_key(&self) -> bool {
+        matches!(&self.key, Key::Header(name) if name.eq_ignore_ascii_case(KEY_HEADER))
     }
 
     fn value(&self, producer: &str, number: usize) -> String {

@@ -29,6 +29,9 @@ use crate::{
 /// The keys that a plan has besides `topics` and `policies`, separated by spaces.
 pub const KEYS: &str = "length settle seed faults expect audit nodes regions round_trips hosts settings producers consumers readers";
 
+/// The bytes that a key adds to a message at most, besides the name of its producer.
+pub(crate) const KEY_BYTES: usize = 80;
+
 /// A checked plan.
 #[derive(Debug, Clone, Default)]
 pub struct Plan {
@@ -96,6 +99,8 @@ pub enum Mode {
 pub(crate) enum Intensity {
     Mild,
     Rough,
+    /// One round of all that a job and a publish have to survive.
+    Jobs,
 }
 
 /// How a client and a node talk.
@@ -289,6 +294,21 @@ impl Plan {
 
     pub(crate) const fn is_simulated(&self) -> bool {
         !matches!(self.mode, Mode::Real { .. })
+    }
+
+    /// Whether the run is about a program of the user, which may also be started by hand.
+    pub(crate) fn tests_program(&self) -> bool {
+        matches!(self.mode, Mode::Real { has_program, .. } if has_program || self.consumers.is_empty())
+    }
+
+    /// Whether a producer gives each message an idempotency key, as bruit's clients do. Only the user's program reads it.
+    pub(crate) fn sends_keys(&self, producer: &Producer) -> bool {
+        let longest = producer.bodies.iter().map(String::len).max().unwrap_or(producer.size);
+        let needed = longest + producer.name.len() + KEY_BYTES;
+        self.tests_program()
+            && self.binaries().next().is_none()
+            && !producer.keys.iter().any(keys::MessageKey::is_idempotency_key)
+            && (0..self.nodes.len()).all(|node| needed <= self.config_of(node).limits.max_msg_size)
     }
 
     /// The policies that decide for a `topic/channel`, one for each key.

@@ -50,16 +50,18 @@ struct Reader<'a> {
 }
 
 impl Plan {
-    /// Read the plan at `path`. `mild` and `rough` are built in.
+    /// Read the plan at `path`. `mild`, `rough` and `jobs` are built in.
     ///
     /// # Errors
     /// All its problems, each with its line.
     pub fn load(path: &Path, mode: Mode) -> Result<Self, SettingsError> {
         let text = match path.to_str() {
             Some(built_in @ ("mild" | "rough")) => Ok(format!("faults = {built_in:?}")),
+            // A file of that name comes first.
+            Some("jobs") => text::read(path, PLAN_MAX).or_else(|_| Ok("faults = \"jobs\"".to_owned())),
             _ => text::read(path, PLAN_MAX),
         };
-        let hint = if mode == Mode::Simulation { "" } else { "; name a plan file, mild or rough" };
+        let hint = if mode == Mode::Simulation { "" } else { "; name a plan file, mild, rough or jobs" };
         let unreadable =
             |error| SettingsError(vec![format!("cannot read {}: {error}{hint}", path.display())]);
         Self::parse(&text.map_err(unreadable)?, path, mode)
@@ -98,8 +100,12 @@ impl<'a> Reader<'a> {
     fn read(&mut self, root: &'a Value<'a>) {
         let top = self.table(Some(root), &format!("{KEYS} topics policies"));
         let part = |key| top.get(key).copied();
-        self.plan.length = self.field(&top, "length", time).unwrap_or(Duration::from_secs(60));
-        self.plan.settle = self.field(&top, "settle", time).unwrap_or(Duration::from_secs(30));
+        // `jobs` ends with a kill, after which a lease of 30 s may have to run out.
+        let is_of_jobs =
+            part("faults").map_or(&[][..], items).iter().any(|it| it.get_ref().as_str() == Some("jobs"));
+        let (length, settle) = if is_of_jobs { (30, 60) } else { (60, 30) };
+        self.plan.length = self.field(&top, "length", time).unwrap_or(Duration::from_secs(length));
+        self.plan.settle = self.field(&top, "settle", time).unwrap_or(Duration::from_secs(settle));
         self.plan.names_settle = top.contains_key("settle");
         self.plan.seed = self.field(&top, "seed", number(0..=u64::MAX));
         (self.plan.is_audited, self.plan.is_inspected) = self.field(&top, "audit", audit).unwrap_or_default();

@@ -1,6 +1,9 @@
 //! A report as text, Markdown, JUnit, JSON, or a page. Pure.
 
-use std::{collections::BTreeSet, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use bruit_wire::human::{bytes, counted, span};
 use serde_json::json;
@@ -43,7 +46,7 @@ impl Report {
             let cells = row.iter().enumerate().map(|(column, cell)| format!("{cell:0$}", width(column)));
             text += &format!("{}\n", String::from_iter(cells).trim_end());
         }
-        text + "\n" + &self.remarks().join("\n") + "\n"
+        text + "\n" + &self.remarks().join("\n") + "\n" + self.example().unwrap_or_default()
     }
 
     /// What happened, a line for each event.
@@ -104,8 +107,28 @@ impl Report {
         let mut remarks = self.notes.clone();
         remarks.extend(self.disk());
         remarks.extend(self.traffic());
+        remarks.extend(self.coverage());
         remarks.extend(self.outcome());
         remarks
+    }
+
+    /// What the run has tested of the user's program, and what not.
+    #[doc(hidden)]
+    pub fn coverage(&self) -> Vec<String> {
+        let mut by_reason = BTreeMap::<&str, Vec<&str>>::new();
+        for (property, reason) in &self.not_tested {
+            by_reason.entry(reason).or_default().push(property);
+        }
+        let tested = (!self.tested.is_empty()).then(|| format!("tested: {}", self.tested.join(", ")));
+        let others =
+            by_reason.iter().map(|(reason, all)| format!("not tested: {} ({reason})", all.join(", ")));
+        tested.into_iter().chain(others).collect()
+    }
+
+    /// What has happened to one message that the program got wrong.
+    #[doc(hidden)]
+    pub fn example(&self) -> Option<&str> {
+        self.example.as_deref()
     }
 
     fn outcome(&self) -> Vec<String> {
@@ -252,13 +275,13 @@ impl Report {
         });
         let mut report = json!(self);
         // Pages are passed around, so they contain no message bodies.
-        for bodies in ["/repeated_messages", "/compared/repeated_messages"] {
+        for bodies in ["/example", "/repeated_messages", "/compared/repeated_messages"] {
             report.pointer_mut(bodies).map(serde_json::Value::take);
         }
         let data = json!({
             "report": report,
             "headline": self.headline(),
-            "lead": ([self.outcome(), self.notes.clone()].concat()),
+            "lead": ([self.outcome(), self.notes.clone(), self.coverage()].concat()),
             "figures": figures,
             "waits": Vec::from_iter(self.channels.values().map(|it| Figure::LongestWait.show(it.longest_wait_ms))),
             "disk": self.disk(),

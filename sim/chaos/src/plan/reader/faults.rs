@@ -11,12 +11,13 @@ impl<'a> Reader<'a> {
         let mut lines = Vec::new();
         for value in values {
             match self.text_of(value) {
-                text @ ("mild" | "rough") if self.plan.binaries().next().is_some() => {
+                text @ ("mild" | "rough" | "jobs") if self.plan.binaries().next().is_some() => {
                     let problem = "draws faults that a node from another binary cannot have: list the faults";
                     self.complain(value, format!("{text} {problem}"));
                 }
                 "mild" => self.plan.random = Some(Intensity::Mild),
                 "rough" => self.plan.random = Some(Intensity::Rough),
+                "jobs" => self.plan.random = Some(Intensity::Jobs),
                 text => match self.fault(text) {
                     Ok(fault) => {
                         self.plan.faults.push(fault);

@@ -39,7 +39,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Chaos testing (bruit help chaos)")]
 pub(super) struct ChaosArgs {
-    /// Inject faults: rough (the default), mild, or those of a plan file
+    /// Inject faults: rough (the default), mild, jobs, or those of a plan file
     #[arg(long = "chaos", id = "chaos", value_name = "PLAN", num_args = 0..=1, default_missing_value = "rough")]
     pub(super) plan: Option<PathBuf>,
     /// Draw the same faults as an earlier run
@@ -150,16 +150,11 @@ async fn exercise(
         played = play => played?,
         never = watch => never,
     };
-    let status = async { program.as_ref()?.terminate().await }.await;
+    let status = async { nemesis.examiner().terminate(program.as_ref()?).await }.await;
     if done.was_opened() {
         nemesis.examiner().note_opened_log();
     }
     let mut report = nemesis.report(&done.read()?, exited && was_cut);
-
-    if program.as_ref().is_some_and(Program::has_ignored_sigterm) {
-        let note = "the program ignored SIGTERM, and was killed after 10 s. Have it finish its jobs and exit, or each deploy repeats them";
-        report.notes.push(note.to_owned());
-    }
 
     // Work on the plan's messages speaks for itself. A program that brings its own may be a test suite, which only its exit
     // code can judge.
@@ -204,7 +199,13 @@ fn show(report: &Report, code: Option<u8>) {
         count(report.on_one_disk),
         span(report.caught_up_ms)
     ));
-    report.notes.iter().chain(&report.traffic()).chain(&report.findings).for_each(|line| say(line));
+    report.notes.iter().chain(&report.traffic()).chain(&report.coverage()).for_each(|line| say(line));
+    if !report.findings.is_empty() {
+        say(&format!("\n{}", report.findings.join("\n")));
+    }
+    if let Some(example) = report.example() {
+        say(example.trim_end());
+    }
     match code {
         Some(code) => say(&format!("failed: the program exited with code {code}")),
         None => say(if report.findings.is_empty() { "passed" } else { "failed" }),

@@ -1,0 +1,110 @@
+//! Which properties of the user's program a run has put to the test. It goes by what happened, not by the plan. Pure.
+
+use super::{
+    Run,
+    jobs::{self, Job},
+    work::{Log, times},
+};
+use crate::{outside::Sigterm, report::Report};
+
+/// bruit's clients retry a publish for 15 s, with pauses of up to a second. Only then does the program learn of it.
+const RETRIED_MS: u64 = 15_000;
+
+/// Something that can happen to a job.
+struct Trial {
+    name: &'static str,
+    /// Whether it has, given the times at which the program was stopped.
+    has_met: fn(&Job<'_>, &[u64]) -> bool,
+    /// Whether work that is logged as `idempotent` passes it unseen.
+    is_of_repeats: bool,
+    missed: &'static str,
+}
+
+const TRIALS: [Trial; 4] = [
+    Trial {
+        name: "redelivery",
+        has_met: |job, _| job.iter().any(|it| jobs::came_back(it)),
+        is_of_repeats: true,
+        missed: "no finished message came again",
+    },
+    Trial {
+        name: "duplicate publish",
+        has_met: |job, _| job.iter().filter(|it| jobs::deliveries(it).next().is_some()).count() > 1,
+        is_of_repeats: true,
+        missed: "no message is known to have come under two ids",
+    },
+    Trial {
+        name: "repeat after restart",
+        has_met: is_repeated_after_stop,
+        is_of_repeats: true,
+        missed: "no new process got a finished message",
+    },
+    Trial {
+        name: "interrupted job",
+        has_met: is_interrupted,
+        is_of_repeats: false,
+        missed: "the program was not stopped during a job",
+    },
+];
+
+impl Report {
+    pub(super) fn judge_coverage(&mut self, run: &Run<'_>, log: &Log<'_>) {
+        let outside = &run.ledger.outside;
+        let logged = Vec::from_iter(log.work.iter().map(|(queue, work)| (work, jobs::of(run, queue))));
+        for trial in TRIALS {
+            let checked = logged.iter().flat_map(|(work, jobs)| {
+                jobs.iter().filter(|job| !trial.is_of_repeats || job.iter().any(|it| times(work, it) > 0))
+            });
+            let checked = Vec::from_iter(checked);
+            let why_not = if logged.is_empty() {
+                "CHAOS_DONE_FILE has no record of the work"
+            } else if checked.is_empty() {
+                "no work is logged that must not be repeated"
+            } else {
+                trial.missed
+            };
+            self.cover(trial.name, checked.iter().any(|job| (trial.has_met)(job, &outside.stops)), why_not);
+        }
+
+        let mut logged =
+            outside.publishes.iter().filter(|((topic, _), _)| log.published.contains_key(topic.as_str()));
+        // One try without an `OK` may just have been under way when the program ended.
+        let has_failed =
+            logged.any(|(_, it)| (!it.has_ok && it.count > 1) || it.last > it.first + RETRIED_MS);
+        let why_not = if log.published.is_empty() {
+            "CHAOS_DONE_FILE has no record of publishes"
+        } else {
+            "none was given up, or refused for 15 s"
+        };
+        self.cover("failed publish", has_failed, why_not);
+        self.cover("SIGTERM", outside.sigterm != Sigterm::NotSent, "none was sent");
+    }
+
+    fn cover(&mut self, property: &'static str, is_tested: bool, why_not: &'static str) {
+        if is_tested {
+            self.tested.push(property);
+        } else {
+            self.not_tested.insert(property, why_not);
+        }
+    }
+}
+
+fn is_repeated_after_stop(job: &Job<'_>, stops: &[u64]) -> bool {
+    stops.iter().any(|stop| {
+        job.iter().flat_map(|it| jobs::finishes(it)).any(|step| step.at <= *stop)
+            && job.iter().flat_map(|it| jobs::deliveries(it)).any(|step| step.at > *stop)
+    })
+}
+
+fn is_interrupted(job: &Job<'_>, stops: &[u64]) -> bool {
+    job.iter().any(|message| {
+        stops.iter().any(|stop| {
+            let Some(got) = jobs::deliveries(message).filter(|it| it.at <= *stop).last() else {
+                return false;
+            };
+            let mut answers =
+                jobs::finishes(message).map(|it| it.at).chain(message.setbacks.iter().map(|it| it.0));
+            !answers.any(|at| (got.at..=*stop).contains(&at))
+        })
+    })
+}

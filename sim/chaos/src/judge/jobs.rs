@@ -1,0 +1,83 @@
+//! Puts together the messages of a channel that stand for the same job. Pure.
+//!
+//! A publish that is retried may be stored twice, under two ids. Equal bodies alone do not show that, since they may be
+//! published on purpose. It takes the same key too, or a producer of the plan that has meant to send the body once.
+
+use std::collections::BTreeMap;
+
+use super::Run;
+use crate::{
+    conduct::OUTSIDER,
+    ledger::{Delivered, Id, Step, fingerprint},
+    plan::topic_of,
+};
+
+/// The messages of one job, in the order of their first deliveries.
+pub(super) type Job<'a> = Vec<&'a Delivered>;
+
+/// What tells jobs with equal bodies apart.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Identity<'a> {
+    Body,
+    Key(&'a str),
+    Id(Id),
+}
+
+/// The jobs that a channel has delivered, the earliest first.
+pub(super) fn of<'a>(run: &Run<'a>, queue: &str) -> Vec<Job<'a>> {
+    let meant = times_meant(run, queue);
+    let mut jobs = BTreeMap::<_, Job<'a>>::new();
+    for message in run.ledger.channels.get(queue).into_iter().flat_map(BTreeMap::values) {
+        let identity = match &message.key {
+            _ if meant.get(&message.body) == Some(&1) => Identity::Body,
+            Some(key) => Identity::Key(key),
+            None => Identity::Id(message.id),
+        };
+        jobs.entry((message.body, identity)).or_default().push(message);
+    }
+    let mut jobs = Vec::from_iter(jobs.into_values());
+    for job in &mut jobs {
+        job.sort_by_key(|message| message.place());
+    }
+    jobs.sort_by_key(|job| job[0].place());
+    jobs
+}
+
+/// How often the plan's producers have meant to send each body. Lines of a file that others send too are left out.
+fn times_meant(Run { plan, ledger, .. }: &Run<'_>, queue: &str) -> BTreeMap<u64, usize> {
+    let mut meant = BTreeMap::new();
+    for producer in plan.producers.iter().filter(|it| it.topic == topic_of(queue)) {
+        let sent = ledger.produced.get(&producer.name).copied().unwrap_or(0);
+        for (line, body) in producer.bodies.iter().enumerate().take(sent) {
+            *meant.entry(fingerprint(body.as_bytes())).or_default() +=
+                (sent - line).div_ceil(producer.bodies.len());
+        }
+    }
+    for publish in ledger.publishes(queue) {
+        match plan.producers.iter().find(|it| it.name == publish.party.client) {
+            Some(it) if it.bodies.is_empty() => meant.extend(publish.bodies.iter().map(|body| (*body, 1))),
+            Some(_) => {}
+            None => {
+                for body in &publish.bodies {
+                    meant.remove(body);
+                }
+            }
+        }
+    }
+    meant
+}
+
+/// The deliveries of a message to the user's program.
+pub(super) fn deliveries(message: &Delivered) -> impl Iterator<Item = &Step> {
+    message.steps.iter().filter(|step| step.attempt.is_some() && step.party.client == OUTSIDER)
+}
+
+/// The program's FINs and acks for it.
+pub(super) fn finishes(message: &Delivered) -> impl Iterator<Item = &Step> {
+    message.steps.iter().filter(|step| step.attempt.is_none() && step.party.client == OUTSIDER)
+}
+
+/// Whether the program has got a message again that it had finished.
+pub(super) fn came_back(message: &Delivered) -> bool {
+    finishes(message).next().is_some_and(|first| deliveries(message).any(|it| it.place > first.place))
+}
