@@ -281,7 +281,11 @@ impl HttpTap {
         let json = || serde_json::from_slice::<serde_json::Value>(answer.body()).unwrap_or_default();
         let mut ledger = self.board.ledger.lock();
         for name in self.keys.drain(..) {
-            ledger.outside.publishes.entry(name).and_modify(|tries| tries.has_ok |= status.is_success());
+            ledger
+                .outside
+                .publishes
+                .entry(name)
+                .and_modify(|tries| tries.oks += u64::from(status.is_success()));
         }
         match self.awaited.take() {
             Some(Awaited::Publish { topic, publishes }) if status.is_success() => {

@@ -7,9 +7,12 @@ mod failures;
 mod jobs;
 mod work;
 
+use std::time::Duration;
+
 use bruit_wire::human::{bytes, counted, grouped};
 
 use crate::{
+    fault::{Fault, Target},
     figure::Figure,
     ledger::{Backlog, Delivered, Event, Ledger},
     loss::{self, Loss},
@@ -45,7 +48,7 @@ pub(crate) fn report(plan: &Plan, seed: u64, ledger: &Ledger, now: u64, done: &s
         length_ms,
         nodes: plan.nodes.iter().map(|(name, _)| name.clone()).collect(),
         bundle,
-        faults: ledger.faults.values().map(|(fault, _)| fault.line()).collect(),
+        faults: ledger.faults.values().map(|(fault, _)| line(plan, fault)).collect(),
         published: ledger.acknowledged.values().flatten().map(|it| it.bodies.len() as u64 * bundle).sum(),
         refused: ledger.refused,
         slowest_publish_ms: ledger.slowest_publish,
@@ -72,6 +75,16 @@ pub(crate) fn report(plan: &Plan, seed: u64, ledger: &Ledger, now: u64, done: &s
     report.judge_figures(plan);
     report.verdict = verdict(plan, &report, ledger);
     report
+}
+
+/// A fault as a line that the plan would take. A kill of the program may have waited beyond the plan's end.
+fn line(plan: &Plan, fault: &Fault) -> String {
+    let last = plan.length.saturating_sub(Duration::from_millis(1));
+    if fault.target == Target::Program && fault.at > last {
+        Fault { at: last, ..fault.clone() }.line()
+    } else {
+        fault.line()
+    }
 }
 
 fn verdict(plan: &Plan, report: &Report, ledger: &Ledger) -> String {

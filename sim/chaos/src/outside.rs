@@ -18,6 +18,8 @@ pub(crate) struct Outside {
     pub(crate) last_pull: Option<u64>,
     /// How many messages its pulls have brought.
     pub(crate) received: u64,
+    /// How many it has acknowledged.
+    pub(crate) acked: usize,
     /// The channel of each receipt for which no node has got an answer.
     pub(crate) leases: BTreeMap<String, String>,
     /// The channels whose next ack is to be lost.
@@ -63,7 +65,7 @@ pub(crate) struct Tries {
     pub(crate) first: u64,
     pub(crate) last: u64,
     pub(crate) count: u64,
-    pub(crate) has_ok: bool,
+    pub(crate) oks: u64,
 }
 
 impl Outside {
@@ -71,6 +73,7 @@ impl Outside {
     pub(crate) fn ack<'a>(&mut self, queue: &str, receipts: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
         let fresh = receipts.filter(|it| !self.lost.contains(*it) && self.leases.remove(*it).is_some());
         let fresh = Vec::from_iter(fresh);
+        self.acked += fresh.len();
         if fresh.is_empty() {
             return fresh;
         }
@@ -95,8 +98,7 @@ impl Outside {
     }
 
     pub(crate) fn try_publish(&mut self, name: (String, String), now: u64) {
-        let tries =
-            self.publishes.entry(name).or_insert(Tries { first: now, last: now, count: 0, has_ok: false });
+        let tries = self.publishes.entry(name).or_insert(Tries { first: now, last: now, count: 0, oks: 0 });
         tries.last = now;
         tries.count += 1;
     }

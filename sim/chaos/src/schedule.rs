@@ -151,10 +151,11 @@ fn round_of_jobs(plan: &Plan, rng: &mut StdRng) -> Vec<Fault> {
         // Longer than the 15 s for which bruit's clients retry, so that the program sees a publish fail.
         (2500, Kind::FillDisk, "all", all, 17),
         (20_000, Kind::Disconnect, "consumers", Target::Consumers(None), 0),
-        (20_000, Kind::Disconnect, "producers", Target::Producers(None), 0),
-        (22_500, Kind::Kill, "program", Target::Program, 0),
-        (24_500, Kind::Kill, "program", Target::Program, 0),
-        (26_500, Kind::Kill, "program", Target::Program, 0),
+        (21_500, Kind::Kill, "program", Target::Program, 0),
+        (23_500, Kind::Kill, "program", Target::Program, 0),
+        (25_500, Kind::Kill, "program", Target::Program, 0),
+        // Not earlier: a duplicate of the whole backlog would make up for the jobs that a program drops at a kill.
+        (26_500, Kind::Disconnect, "producers", Target::Producers(None), 0),
         (28_000, Kind::Kill, "any", Target::AnyNode, 1),
     ];
     let has_program = matches!(plan.mode, Mode::Real { has_program: true, .. } | Mode::Test);

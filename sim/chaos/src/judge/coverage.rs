@@ -70,7 +70,7 @@ impl Report {
             outside.publishes.iter().filter(|((topic, _), _)| log.published.contains_key(topic.as_str()));
         // One try without an `OK` may just have been under way when the program ended.
         let has_failed =
-            logged.any(|(_, it)| (!it.has_ok && it.count > 1) || it.last > it.first + RETRIED_MS);
+            logged.any(|(_, it)| (it.oks == 0 && it.count > 1) || it.last > it.first + RETRIED_MS);
         let why_not = if log.published.is_empty() {
             "CHAOS_DONE_FILE has no record of publishes"
         } else {

@@ -26,12 +26,20 @@ enum Identity<'a> {
 /// The jobs that a channel has delivered, the earliest first.
 pub(super) fn of<'a>(run: &Run<'a>, queue: &str) -> Vec<Job<'a>> {
     let meant = times_meant(run, queue);
+    // What the program publishes again after an `OK` is no retry. A job may send itself on, with its headers.
+    let is_reused = |key: &String| {
+        run.ledger
+            .outside
+            .publishes
+            .get(&(topic_of(queue).to_owned(), key.clone()))
+            .is_some_and(|it| it.oks > 1)
+    };
     let mut jobs = BTreeMap::<_, Job<'a>>::new();
     for message in run.ledger.channels.get(queue).into_iter().flat_map(BTreeMap::values) {
         let identity = match &message.key {
             _ if meant.get(&message.body) == Some(&1) => Identity::Body,
-            Some(key) => Identity::Key(key),
-            None => Identity::Id(message.id),
+            Some(key) if !is_reused(key) => Identity::Key(key),
+            _ => Identity::Id(message.id),
         };
         jobs.entry((message.body, identity)).or_default().push(message);
     }

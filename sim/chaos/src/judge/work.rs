@@ -195,7 +195,7 @@ impl Report {
             self.refuse_line(topic, key);
         }
         let failed =
-            Vec::from_iter(keys.iter().filter_map(|key| Some((key, tries(key).filter(|it| !it.has_ok)?))));
+            Vec::from_iter(keys.iter().filter_map(|key| Some((key, tries(key).filter(|it| it.oks == 0)?))));
         if let Some((key, Tries { first, last, count, .. })) = failed.first() {
             let finding = format!(
                 "{topic}: {} logged as published without an OK, such as {key}, after {} from {} to {}. Wait for each \

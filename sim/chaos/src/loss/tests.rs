@@ -262,6 +262,30 @@ fn a_filter_excuses_only_what_does_not_pass_it_and_only_in_its_channel() {
 }
 
 #[test]
+fn a_policy_of_the_program_excuses_only_what_it_drops_even_if_it_comes_late() {
+    for (pattern, key, value) in
+        [(BILLING, "only", "body = a|first,b|other"), ("orders", "dedupe", "1s by upto:|")]
+    {
+        let mut scene = Scene::new("");
+        scene.plan.mode = crate::plan::Mode::Real { nodes: 3, has_program: true };
+        for (now, body) in [(1, "a|first"), (2, "a|early"), (3, "b|other"), (4, "a|late")] {
+            scene.now = now;
+            scene.publish(body);
+            if now == 2 {
+                let policy = Policy { pattern: pattern.into(), key: key.into(), value: value.into() };
+                scene.ledger.note_policy(policy, now);
+            }
+        }
+        scene.deliver(BILLING, "a|first");
+        scene.finish(BILLING, "a|first");
+        assert_eq!(lost_times(&mut scene, BILLING), [3], "{key}");
+
+        scene.ledger.attempts_at(&scene.plan, "orders").note_unread();
+        assert_eq!(lost(&scene, BILLING), Err(Reason::Policy(key.to_owned())));
+    }
+}
+
+#[test]
 fn a_repeat_is_excused_only_within_the_window_and_if_the_first_is_accounted_for() {
     let mut scene = Scene::new("policies.orders.dedupe = '1s by upto:|'");
     for (now, body) in [(0, "a|first"), (5, "b|other"), (1000, "a|repeat"), (1001, "a|late")] {

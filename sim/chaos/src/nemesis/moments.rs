@@ -6,19 +6,24 @@ use anyhow::Result;
 use rand::RngExt;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Nemesis, strike::Strike};
+use super::{
+    Nemesis,
+    strike::{Skipped, Strike},
+};
 use crate::{
     fault::{Fault, Kind, Target},
     observer::Observer,
     outside::{Outside, Redelivery},
+    plan::Intensity,
     program::Program,
 };
 
-/// How long a kill waits for an ack, perhaps from a program that is still starting, and then for a delivery.
-const ACK_WAIT: Duration = Duration::from_secs(5);
-const DELIVERY_WAIT: Duration = Duration::from_secs(1);
-/// It stops waiting so long before the plan ends.
-const LAST_CHANCE: Duration = Duration::from_millis(200);
+/// How long beyond the end of `jobs` its kills wait for the program to start.
+const START_WAIT: Duration = Duration::from_secs(30);
+/// How long a kill waits for each ack or delivery.
+const MOMENT_WAIT: Duration = Duration::from_secs(2);
+/// How long an ack takes to reach its node.
+const ACK_TRANSIT: Duration = Duration::from_millis(15);
 /// How long a node may take to notice that a connection has closed.
 const HANG_UP: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -45,11 +50,12 @@ impl Nemesis {
         awaited
     }
 
-    /// Hold the kill of a program that pulls back, until it has finished one job in vain and has just begun another.
-    pub(super) async fn aim_kill(&self, strike: &mut Strike<'_>) {
+    /// Hold the kill of a program that pulls back, until it has finished one job in vain and has got another.
+    /// Kills take turns to strike during that job, and just after an ack.
+    pub(super) async fn aim_kill(&self, strike: &mut Strike<'_>) -> Result<(), Skipped> {
         let pulled = self.board.ledger.lock().outside.pulled.clone();
         if strike.fault.kind != Kind::Kill || strike.fault.target != Target::Program || pulled.is_empty() {
-            return;
+            return Ok(());
         }
         let _turn = self.aiming.lock().await;
         let lost = {
@@ -57,21 +63,37 @@ impl Nemesis {
             outside.acks_to_lose.extend(pulled.into_iter().map(|queue| (queue, Redelivery::AfterKill)));
             outside.lost.len()
         };
-        self.await_program(strike, ACK_WAIT, |outside| outside.lost.len() > lost).await;
+        self.await_program(strike, |outside| outside.lost.len() > lost).await;
 
+        let acked = self.board.ledger.lock().outside.acked;
         let received = self.board.ledger.lock().outside.received;
-        self.await_program(strike, DELIVERY_WAIT, |outside| outside.received > received).await;
-        let into_job_ms = self.dice(&strike.fault).random_range(10..=60);
-        sleep(Duration::from_millis(into_job_ms)).await;
+        self.await_program(strike, |outside| outside.received > received).await;
+        let stops = self.board.ledger.lock().outside.stops.len();
+        if stops.is_multiple_of(2) {
+            let into_job_ms = self.dice(&strike.fault).random_range(20..=70);
+            sleep(Duration::from_millis(into_job_ms)).await;
+        } else {
+            self.await_program(strike, |outside| outside.acked > acked).await;
+            sleep(ACK_TRANSIT).await;
+        }
 
         self.board.ledger.lock().outside.acks_to_lose.retain(|_, it| *it == Redelivery::AtOnce);
-        // If the plan has just ended, the kill keeps its time and strikes all the same.
-        let _ = strike.postpone(self.board.clock());
+        if strike.stage.cut_short.is_told() {
+            return Err("the run has ended".to_owned());
+        }
+        strike.fault.at = Duration::from_millis(self.board.clock()).max(strike.fault.at);
+        Ok(())
     }
 
-    async fn await_program(&self, strike: &Strike<'_>, longest: Duration, holds: impl Fn(&Outside) -> bool) {
-        let deadline = (Instant::now() + longest).min(strike.stage.end - LAST_CHANCE);
-        while Instant::now() < deadline && !holds(&self.board.ledger.lock().outside) {
+    async fn await_program(&self, strike: &Strike<'_>, holds: impl Fn(&Outside) -> bool) {
+        // `jobs` would test little of a program that is slow to start, so it may overrun. Other plans keep their length.
+        let may_overrun = self.board.plan.random == Some(Intensity::Jobs);
+        let latest = if may_overrun { strike.stage.end + START_WAIT } else { strike.stage.end };
+        let mut deadline = Instant::now() + MOMENT_WAIT;
+        while Instant::now() < deadline.min(latest) && !holds(&self.board.ledger.lock().outside) {
+            if may_overrun && self.board.ledger.lock().outside.last_pull.is_none() {
+                deadline = Instant::now() + MOMENT_WAIT;
+            }
             if timeout(POLL_INTERVAL, strike.stage.cut_short.told()).await.is_ok() {
                 return;
             }

@@ -96,7 +96,6 @@ impl Nemesis {
             strike.fault.detail = Detail::Plain;
         }
         self.await_operation(&mut strike).await;
-        self.aim_kill(&mut strike).await;
 
         let harm = strike.fault.kind.harms_disk().then(|| self.safety.harm(strike.fault.kind));
         self.post(&strike);
@@ -124,6 +123,7 @@ impl Nemesis {
             held
         };
         self.check(&strike.fault)?;
+        self.aim_kill(strike).await?;
         Ok(held)
     }
 
