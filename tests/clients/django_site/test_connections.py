@@ -1,6 +1,7 @@
 """What plain workers do with Django's connections."""
 
 import asyncio
+import sys
 import threading
 
 import bruit
@@ -44,6 +45,21 @@ def test_connections_last_as_long_as_the_settings_and_their_thread_allow(
     node.drain(bruit.worker(QUEUE)(sync_to_async(work) if is_async else work))
     assert len(sessions) == expected
     until(lambda: all(session.closed for session in sessions.values()))
+
+
+def test_without_the_app_async_jobs_share_a_connection_until_it_breaks(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delitem(sys.modules, "bruit.django")
+    sessions = []
+
+    def work(message: bruit.Message) -> None:
+        sessions.append(select("pg_backend_pid()"))
+        if message.json() == 1:
+            select("pg_terminate_backend(pg_backend_pid())")
+
+    node.drain(bruit.worker(QUEUE, max_attempts=1)(sync_to_async(work)))
+    asyncio.run(sync_to_async(connections.close_all)())
+    assert failed(node) == [1]
+    assert sessions[0] == sessions[1] != sessions[2]
 
 
 def test_a_broken_connection_is_replaced_while_another_async_job_runs(

@@ -31,7 +31,10 @@ def recycling() -> AbstractContextManager[None]:
 
 def recycling_async() -> AbstractAsyncContextManager[None]:
     """Goes around an async handler, in its task."""
-    return _recycling_async() if _is_configured() else nullcontext()
+    if not _is_configured():
+        return nullcontext()
+    # A project without our app may count on one connection for all its async jobs.
+    return _with_own_thread() if "bruit.django" in sys.modules else _with_shared_thread()
 
 
 def close_connections() -> None:
@@ -74,7 +77,26 @@ def _recycle_thread() -> None:
 
 
 @asynccontextmanager
-async def _recycling_async() -> AsyncIterator[None]:
+async def _with_shared_thread() -> AsyncIterator[None]:
+    """Closes only broken connections, since another job may be reading from a cursor."""
+    from asgiref.sync import sync_to_async
+
+    try:
+        yield
+    except Exception:
+        await sync_to_async(_close_broken)()
+        raise
+
+
+def _close_broken() -> None:
+    for connection in _own_connections():
+        with _logging_errors():
+            if connection.errors_occurred and not connection.in_atomic_block and not connection.is_usable():
+                connection.close()
+
+
+@asynccontextmanager
+async def _with_own_thread() -> AsyncIterator[None]:
     """Gives the job its own thread for `sync_to_async`, so that a query that waits holds up no other job."""
     from asgiref.sync import SyncToAsync, ThreadSensitiveContext, sync_to_async
 
