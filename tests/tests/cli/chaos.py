@@ -5,8 +5,10 @@ import re
 import socket
 import sys
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 
 from harness import BRUIT, LIBRARIES, ROOT, Case
+from verdicts import LANGUAGES, ORDERS as BODIES, PRODUCER, TOPICS, mistake
 
 MANUAL = (ROOT / "node/manual/chaos.md").read_text()
 ORDERS, KILL_PROGRAM, *_ = re.findall(r"```toml\n(.*?)```", MANUAL, re.S)
@@ -130,10 +132,18 @@ class Conduct(Chaos):
         self.catches("idles", plan)
         quiet = ["--", "env", "CHAOS_DONE_FILE=/dev/null", *worker("correct")[1:]]
         self.assertIn("the work was not checked", self.play(plan, *quiet))
+        self.assertEqual(self.report()["tested"], ["SIGTERM"])
+        self.assertIn("no record of the work", self.report()["not_tested"]["redelivery"])
 
     def test_a_retried_publish_is_the_same_work(self):
         plan = orders("4s", *(f"{at}s disconnect producers" for at in (1, 2, 3)))
         self.catches("by-id", plan)
+
+    def test_so_is_a_line_of_a_file_unless_it_is_sent_again_on_purpose(self):
+        plan = orders("3s", "1s disconnect producers") + 'file = "orders.jsonl"'
+        for lines, code in [(10_000, 5), (1, 0)]:
+            (self.dir / "orders.jsonl").write_text("".join(f'{{"number": {n}}}\n' for n in range(lines)))
+            self.play(plan, *worker("by-id"), code=code)
 
     def test_a_consumer_that_stays_with_a_dead_host_is_named(self):
         # It is busy, and its last FINs must not earn it a reset.
@@ -202,6 +212,24 @@ for target in [
         plan = orders("7s", *(f"{at}s disconnect billing" for at in range(1, 7)))
         for said in self.play_both_ways("forgets", plan, 5):
             self.assertIn("worked on twice, such as", said)
+
+
+class OwnClients(Chaos):
+    def test_one_seed_of_a_few_programs(self):
+        # Without the wrong ones that only a kill at the right moment catches.
+        runs = [("by-id", "typescript", 1), ("always-fails", "python", 1), ("fails-on-repeat", "typescript", 1)]
+        runs += [("scheduled", "python", 1), ("only", "typescript", 2)]
+        with ThreadPoolExecutor(len(runs)) as pool:
+            mistakes = "".join(filter(None, pool.map(lambda run: mistake(*run), runs)))
+        self.assertFalse(mistakes, mistakes)
+
+    def test_a_lost_ack_stays_lost_and_the_report_tells_of_it(self):
+        (self.dir / "orders.jsonl").write_text("\n".join(map(json.dumps, BODIES)))
+        plan = f'length = "6s"\nfaults = ["1s disconnect billing", "3s disconnect billing"]\n{TOPICS}{PRODUCER}'
+        said = self.play(plan, "--", *LANGUAGES["python"], "forgets", "file", code=5)
+        self.assertRegex(said, r"(?s)worked on twice.*with the key.*the ack is lost.*gets it, attempt 2")
+        self.assertIn("redelivery", self.report()["tested"])
+        self.assertIn("repeat after restart", self.report()["not_tested"])
 
 
 class Allowed(Chaos):

@@ -36,6 +36,11 @@ fn chaos_follows_workers_over_http() {
 }
 
 #[test]
+fn chaos_judges_programs_on_our_own_clients() {
+    python(&["cli/chaos.py", "OwnClients"], CHAOS);
+}
+
+#[test]
 fn chaos_raises_no_false_alarm() {
     python(&["cli/chaos.py", "Allowed"], CHAOS);
 }
