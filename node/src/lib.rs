@@ -5,6 +5,7 @@
 //! the broker's commit loop, and goes out through [`bruit_clients`] again. The [`bruit_cluster`] finds other nodes and tells them
 //! what this node holds; messages of other nodes come through the [`bruit_relay`].
 
+mod buffer;
 mod client_port;
 mod data;
 mod embedded;
@@ -16,6 +17,8 @@ mod running;
 mod scope;
 mod storage;
 
+#[doc(hidden)]
+pub use self::buffer::open_buffer;
 pub use self::{
     data::DataError,
     embedded::Embedded,

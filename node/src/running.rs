@@ -122,7 +122,8 @@ fn run_boxed<'a>(
         loop {
             let scope = Scope::default();
             let (mut node, mut says) =
-                start(config.clone(), address, &options, scope.enclose(env.clone())).await?;
+                start(config.clone(), address, &options, scope.enclose(env.clone()), Clients::OverSockets)
+                    .await?;
             if let Some(mesh) = says.mesh.as_ref().filter(|_| address.is_change) {
                 tracing::info!("gossip: listening on {} (UDP)", mesh.gossip);
             }
@@ -199,11 +200,18 @@ fn keep_ports(config: &mut Config, ready: &Ready) {
     }
 }
 
+/// How clients reach a node.
+#[derive(Clone, Copy)]
+pub(crate) enum Clients {
+    OverSockets,
+    InProcess,
+}
+
 /// A running node, with what is needed to stop it.
-struct Running {
+pub(crate) struct Running {
     deliveries: Deliveries,
-    queues: Arc<Queues>,
-    tasks: Tasks,
+    pub(crate) queues: Arc<Queues>,
+    pub(crate) tasks: Tasks,
     /// Resolve when the HTTP listeners have ended.
     served: Vec<oneshot::Receiver<()>>,
     /// Resolve when the tasks of the mesh have ended.
@@ -217,22 +225,23 @@ struct Running {
     /// Resolves once the node was asked to retire, and has nothing left that others lack.
     retired: oneshot::Receiver<()>,
     /// Answers other nodes while it is kept.
-    _peers: Arc<http::App>,
+    pub(crate) app: Arc<http::App>,
 }
 
 /// Assemble a node, starting with the parts that others depend on.
-async fn start(
+pub(crate) async fn start(
     mut config: Config,
     address: Choice,
     options: &Options,
     env: Env,
+    clients: Clients,
 ) -> Result<(Running, Ready), RunError> {
     let began = Instant::now();
     address.apply(&mut config);
     let mut data = data::open(&env, &config.data_path).await?;
     let ((exit, exiting), (mesh_exit, mesh_exiting)) = (exit::channel(), exit::channel());
     let auth = Auth::open(&config.auth, config.tls.root_ca.as_deref(), &env, exiting.clone()).await?;
-    let (tcp, tcp_address) = listen_to_clients(&config, &env).await?;
+    let (tcp, tcp_address) = listen_to_clients(&config, &env, clients).await?;
     let acceptor = TlsAcceptor::open(&config.tls, &env).await?;
     let http = http::Listeners::bind(&config, &env, acceptor.as_ref()).await?;
     let (http_address, https_address) = (http.http_address(), http.https_address());
@@ -322,7 +331,7 @@ async fn start(
         commit_exit,
         data,
         retired,
-        _peers: peers,
+        app: peers,
     };
     Ok((node, says))
 }
@@ -355,7 +364,7 @@ async fn serve_http(
 impl Running {
     /// Hand over what consumers have and stop whatever brings messages in, then the mesh, then the commit loop, so that everything received is written,
     /// copied and answered. `died` means that the commit loop has already ended because of a bug.
-    async fn stop(self, died: bool) -> Result<DataDirectory, RunError> {
+    pub(crate) async fn stop(self, died: bool) -> Result<DataDirectory, RunError> {
         let Self {
             deliveries,
             queues,
@@ -368,7 +377,7 @@ impl Running {
             data,
             retired: _,
             exiting: _,
-            _peers,
+            app: _app,
         } = self;
         let homes = &queues.node().homes;
         if !died {
@@ -499,11 +508,12 @@ fn warn_of_open_http(config: &Config, http: Option<SocketAddr>, mesh: Option<&Me
 async fn listen_to_clients(
     config: &Config,
     env: &Env,
+    clients: Clients,
 ) -> Result<(Option<Box<dyn Listener>>, SocketAddr), RunError> {
     let address = Address::either(config.sockets.tcp.clone(), config.tcp_address);
-    let tcp = match config.role {
-        Role::Node => Some(listen(env, address, "tcp").await?),
-        Role::Lookup => None,
+    let tcp = match (config.role, clients) {
+        (Role::Node, Clients::OverSockets) => Some(listen(env, address, "tcp").await?),
+        (Role::Lookup, _) | (_, Clients::InProcess) => None,
     };
     let bound = tcp.as_ref().and_then(|listener| listener.local_addr().ok());
     Ok((tcp, bound.unwrap_or(SocketAddr::new(config.tcp_address.ip(), 0))))

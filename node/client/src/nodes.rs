@@ -237,6 +237,15 @@ impl Nodes {
     /// # Errors
     /// No node has answered in time.
     pub async fn ask(&self, request: &Request<Bytes>) -> Result<Response<Bytes>> {
+        self.ask_slowly(request, Duration::ZERO).await
+    }
+
+    /// The same for a request that may fill the line while it is `sending`. A probe would fail behind it, so none is made until then.
+    ///
+    /// # Errors
+    /// As [`ask`](Self::ask).
+    #[doc(hidden)]
+    pub async fn ask_slowly(&self, request: &Request<Bytes>, sending: Duration) -> Result<Response<Bytes>> {
         let traffic = Traffic::of(request);
         let attempt = |node: Arc<Node>| async move {
             let answer = match self.send_with_current_token(&node, request).await {
@@ -257,7 +266,7 @@ impl Nodes {
             }
             Attempt::Final(Ok(answer))
         };
-        self.insist(traffic, Instant::now() + self.patience(), attempt).await
+        self.insist(traffic, Instant::now() + self.patience(), sending, attempt).await
     }
 
     /// Send a request once more if the token was renewed, and the old one revoked, while it waited.
@@ -298,7 +307,7 @@ impl Nodes {
         introduction: &Introduction,
         deadline: Instant,
     ) -> Result<(Connection, Arc<Node>)> {
-        self.insist(Traffic::Connection, deadline, |node| async move {
+        self.insist(Traffic::Connection, deadline, Duration::ZERO, |node| async move {
             match self.open(&node, introduction.clone()).await {
                 Ok(connection) => Attempt::Final(Ok((connection, node))),
                 Err(error) if traffic::is_share_used(&error) => Attempt::Full(Err(error)),
@@ -337,6 +346,7 @@ impl Nodes {
         &self,
         traffic: Traffic,
         deadline: Instant,
+        sending: Duration,
         attempt: impl Fn(Arc<Node>) -> F,
     ) -> Result<T> {
         let _ = timeout_at(deadline, self.discover_once()).await;
@@ -348,6 +358,9 @@ impl Nodes {
                 }
                 // The last hope gets all the time that is left.
                 let silent = async {
+                    if !sending.is_zero() {
+                        sleep(sending).await;
+                    }
                     let mut why = self.until_unanswered(&node).await;
                     while !self.shared.has_other(&node) && Instant::now() < deadline {
                         why = self.until_unanswered(&node).await;

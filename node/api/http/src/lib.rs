@@ -13,6 +13,8 @@ pub mod extension;
 pub mod front;
 pub mod guard;
 pub mod listen;
+#[doc(hidden)]
+pub mod local;
 pub mod origin;
 mod overflow;
 pub mod own;

@@ -25,6 +25,7 @@ use bruit_http::{
     reply::{self, Answer, ApiError},
     sidecar,
 };
+use bruit_wire::human::counted;
 use bytes::Bytes;
 use http::{
     HeaderMap, HeaderValue, Method, StatusCode,
@@ -34,7 +35,13 @@ use http::{
 use serde_json::json;
 use tokio::time::{Instant, timeout};
 
-use crate::{OUTPUT_MAX, Settings, metrics::Metrics, presence::Presence, sqs};
+use crate::{
+    OUTPUT_MAX, Settings,
+    buffer::{Backlog, Buffer},
+    metrics::Metrics,
+    presence::{Presence, Trouble},
+    sqs,
+};
 
 /// The POSTs that are passed on beside SQS's. None does harm if a node gets it twice, apart from a repeated message.
 const PASSED: [&str; 14] = [
@@ -67,6 +74,7 @@ pub(crate) struct Front {
     nodes: Nodes,
     presence: Arc<Presence>,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) buffer: Option<Arc<Buffer>>,
     settings: Settings,
     /// For NSQ's protocol and for HTTP.
     ports: [u16; 2],
@@ -86,6 +94,7 @@ impl Front {
         presence: Arc<Presence>,
         metrics: Arc<Metrics>,
         ports: [u16; 2],
+        buffer: Option<Arc<Buffer>>,
     ) -> Self {
         let limits =
             Limits { max_http_bodies: BODIES_MAX, max_body_size: settings.body_max, ..Limits::default() };
@@ -93,6 +102,7 @@ impl Front {
             nodes: nodes.clone(),
             presence,
             metrics,
+            buffer,
             settings: settings.clone(),
             ports,
             bodies: Bodies::new(&limits),
@@ -117,14 +127,18 @@ impl Front {
         match path {
             "/ping" => Some(reply::bare_text(StatusCode::OK, "OK")),
             // A restart would mend nothing.
-            "/health/live" => Some(self.health(false)),
-            "/health/ready" | "/health/startup" => Some(self.health(true)),
+            "/health/live" => Some(health(None)),
+            // Nor would it empty a full buffer.
+            "/health/startup" if self.buffer.is_some() => Some(health(None)),
+            "/health/ready" | "/health/startup" => Some(health(self.trouble())),
+            "/health/empty" => Some(health(self.buffer.as_deref().and_then(left_in))),
             _ => None,
         }
     }
 
     fn metrics_page(&self) -> Response {
-        reply::metrics(self.metrics.text(&self.nodes, self.presence.trouble().is_none()))
+        let buffer = self.buffer.as_deref().map(Buffer::status);
+        reply::metrics(self.metrics.text(&self.nodes, self.trouble().is_none(), buffer.as_ref()))
     }
 
     async fn route(&self, request: Request) -> Answer {
@@ -134,6 +148,9 @@ impl Front {
             return Ok(response);
         }
         self.refuse_pages(&request)?;
+        if let Some(buffer) = self.buffer.as_ref().filter(|_| path.starts_with("/buffer")) {
+            return buffer.inspect(request, body).await;
+        }
         match (method, path) {
             (&Method::GET, "/metrics") => Ok(self.metrics_page()),
             (&Method::GET, "/info") => Ok(reply::json(&self.describe(&request))),
@@ -152,11 +169,12 @@ impl Front {
         }
     }
 
-    fn health(&self, needs_node: bool) -> Response {
-        let trouble = self.presence.trouble().filter(|_| needs_node);
-        let status = if trouble.is_some() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
-        let reasons = Vec::from_iter(trouble.map(|it| json!({ "code": it.code, "message": it.message })));
-        (status, reply::json(&json!({ "ok": reasons.is_empty(), "reasons": reasons }))).into_response()
+    /// Why the sidecar is not ready.
+    fn trouble(&self) -> Option<Trouble> {
+        match &self.buffer {
+            Some(buffer) => buffer.obstacle().map(|why| Trouble { code: "buffer", message: why.to_string() }),
+            None => self.presence.trouble(),
+        }
     }
 
     /// Any site can have a browser on this host send requests here, and each would get the token.
@@ -214,6 +232,9 @@ impl Front {
     }
 
     async fn pass_on(&self, mut request: Parts, body: Body) -> Answer {
+        if let Some(buffer) = self.buffer.as_ref().filter(|_| Buffer::takes_request(&request)) {
+            return Ok(buffer.publish(request, body).await);
+        }
         let body = self.bodies.take(&request.headers, body, self.settings.body_max, "BODY_TOO_BIG").await?;
         let takes_messages = matches!(request.uri.path(), "/pull" | "/read")
             || request.method == Method::GET
@@ -240,6 +261,29 @@ impl Front {
         self.unread.fetch_add(body.len(), Relaxed);
         Ok(Response::from_parts(head, Bytes::from_owner(Unread(body, Arc::clone(&self.unread))).into()))
     }
+}
+
+fn health(trouble: Option<Trouble>) -> Response {
+    let status = if trouble.is_some() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
+    let reasons = Vec::from_iter(trouble.map(|it| json!({ "code": it.code, "message": it.message })));
+    (status, reply::json(&json!({ "ok": reasons.is_empty(), "reasons": reasons }))).into_response()
+}
+
+/// What would be lost with the buffer's disk.
+fn left_in(buffer: &Buffer) -> Option<Trouble> {
+    let status = buffer.status();
+    let Backlog { messages, dead_letters, hold, .. } = status.all;
+    if messages == 0 {
+        let message =
+            format!("the buffer has {}: see `bruit dead --buffer`", counted(dead_letters, "dead letter"));
+        return (dead_letters > 0).then_some(Trouble { code: "dead_letters", message });
+    }
+    let hold = hold.or_else(|| status.topics.into_values().find_map(|topic| topic.hold));
+    let why = hold.map(|hold| format!(": {}", hold.message)).unwrap_or_default();
+    Some(Trouble {
+        code: "waiting",
+        message: format!("the buffer has {}{why}", counted(messages, "message")),
+    })
 }
 
 fn is_token_unknown(answer: &http::Response<Bytes>) -> bool {

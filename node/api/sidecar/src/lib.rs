@@ -1,11 +1,13 @@
 //! `bruit sidecar`: what an application uses of a node, on loopback, by a process that is no member of the mesh.
 //!
-//! It has a token, and no secret, disk or gossip. [`nsq`] and [`http`] pass the application's requests on to whichever node
+//! It has a token, and no secret or gossip. [`nsq`] and [`http`] pass the application's requests on to whichever node
 //! [`Nodes`] chooses, [`source`] feeds the node's own code for pushing, and [`presence`] says whether all that can work.
 //!
-//! **Invariants:** a success is a node's success, since nothing is kept here. No right is checked here, so a changed sidecar gains
-//! nothing.
+//! **Invariants:** a success is a node's success, unless a `buffer` has synced the publish. No right is checked here, so a changed
+//! sidecar gains nothing.
 
+#[doc(hidden)]
+pub mod buffer;
 mod framing;
 mod http;
 mod metrics;
@@ -25,9 +27,12 @@ use bruit_env::{
 pub use bruit_http::listen::{Address, ListenError, listen};
 use bruit_http::serve::{Prelude, serve_with};
 use bruit_push::{Pushes, Setup};
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout},
+};
 
-use self::{metrics::Metrics, presence::Presence, source::Remote};
+use self::{buffer::Buffer, metrics::Metrics, presence::Presence, source::Remote};
 
 /// Most connections of applications on each port, and most open pushes.
 pub const CONNECTIONS_MAX: u32 = 1_000;
@@ -69,9 +74,26 @@ impl Sidecar {
         tcp: Box<dyn Listener>,
         http: Box<dyn Listener>,
     ) -> Self {
+        Self::start_with(settings, env, nodes, tcp, http, None)
+    }
+
+    /// The same, with publishes going into a `buffer`. [`stop`](Self::stop) closes that.
+    #[doc(hidden)]
+    pub fn start_with(
+        settings: &Settings,
+        env: &Env,
+        nodes: &Nodes,
+        tcp: Box<dyn Listener>,
+        http: Box<dyn Listener>,
+        buffer: Option<Arc<Buffer>>,
+    ) -> Self {
         let (exit, exiting) = exit::channel();
         let presence = Arc::new(Presence::new(nodes, &settings.name));
-        env.spawn_until(&exiting, Arc::clone(&presence).keep());
+        if buffer.is_some() {
+            env.spawn_until(&exiting, Arc::clone(&presence).check_over_http());
+        } else {
+            env.spawn_until(&exiting, Arc::clone(&presence).keep());
+        }
 
         let setup = Setup {
             targets: &settings.push,
@@ -87,7 +109,8 @@ impl Sidecar {
         let metrics = Arc::new(Metrics::new(Arc::clone(&pushes)));
 
         let ports = [&tcp, &http].map(|listener| listener.local_addr().map_or(0, |address| address.port()));
-        let front = Arc::new(http::Front::new(settings, nodes, presence, Arc::clone(&metrics), ports));
+        let front =
+            Arc::new(http::Front::new(settings, nodes, presence, Arc::clone(&metrics), ports, buffer));
         let serving = Arc::clone(&front);
         let service = Arc::new(move |request| Arc::clone(&serving).answer(request));
         let served =
@@ -119,12 +142,17 @@ impl Sidecar {
         self.front.metrics.files.lock().insert(kind, files);
     }
 
-    /// Wait up to `patience` for open pushes, and then briefly for open requests.
+    /// Wait up to `patience` for open pushes and for the buffer, and briefly for open requests.
     pub async fn stop(self, patience: Duration) {
+        let began = Instant::now();
         // Everything else goes on meanwhile: a running job may publish its result.
         let _ = timeout(patience.saturating_add(LAST_ANSWERS), self.pushes.stop(patience)).await;
         self.exit.tell();
         let _ = timeout(LAST_ANSWERS, self.served).await;
+        if let Some(buffer) = &self.front.buffer {
+            buffer.flush(patience.saturating_sub(began.elapsed())).await;
+            buffer.close().await;
+        }
     }
 }
 

@@ -15,7 +15,10 @@ use http::StatusCode;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use crate::CONNECTIONS_MAX;
+use crate::{CONNECTIONS_MAX, buffer::Status};
+
+/// Most topics of the buffer that have series of their own.
+const TOPICS_MAX: usize = 1_000;
 
 /// The count and the total time, by endpoint and status.
 type Requests = BTreeMap<(&'static str, StatusCode), (u64, Duration)>;
@@ -49,10 +52,11 @@ impl Metrics {
         *time += took;
     }
 
-    pub(crate) fn text(&self, nodes: &Nodes, is_ready: bool) -> String {
+    pub(crate) fn text(&self, nodes: &Nodes, is_ready: bool, buffer: Option<&Status>) -> String {
         let mut page = Page::default();
         page.family("build_info", "The version.").sample(&[("version", BRUIT_VERSION)], 1);
-        page.family("ready", "1 if it can use a node, else 0.").sample(&[], u8::from(is_ready));
+        page.family("ready", "1 if it can use a node or store in its buffer, else 0.")
+            .sample(&[], u8::from(is_ready));
         page.family("node_info", "The node that gets the next publish.");
         if let Some(node) = nodes.in_use() {
             page.sample(&[("address", &node.server().endpoint.to_string())], 1);
@@ -75,7 +79,38 @@ impl Metrics {
             page.sample(&[("endpoint", endpoint), ("status", status.as_str())], time.as_secs_f64());
         }
         put_pushes(&mut page, &self.pushes.figures());
+        if let Some(status) = buffer {
+            put_buffer(&mut page, status);
+        }
         page.text
+    }
+}
+
+fn put_buffer(page: &mut Page, status: &Status) {
+    let Status { all, topics, .. } = status;
+    let seconds = |ms| Duration::from_millis(ms).as_secs_f64();
+    page.family("buffer_messages", "Messages that wait for the mesh.").sample(&[], all.messages);
+    page.family("buffer_dead_letters", "Messages that the mesh has rejected.").sample(&[], all.dead_letters);
+    page.family("buffer_bytes", "What both take of the limit.").sample(&[], all.bytes);
+    page.family("buffer_limit_bytes", "The size at which publishes are refused.")
+        .sample(&[], status.limit_bytes);
+    page.family("buffer_oldest_age_seconds", "How long the oldest message has waited.")
+        .sample(&[], seconds(all.oldest_age_ms.unwrap_or(0)));
+    page.family("buffer_forwarded_total", "Messages that the mesh has taken.").sample(&[], status.forwarded);
+    page.family("buffer_last_success_age_seconds", "How long ago it took the last one.");
+    if let Some(age) = status.last_success_age_ms {
+        page.sample(&[], seconds(age));
+    }
+
+    page.family("buffer_topic_messages", "Messages of one topic that wait for the mesh.");
+    for (topic, backlog) in topics.iter().take(TOPICS_MAX) {
+        page.sample(&[("topic", topic.as_str())], backlog.messages);
+    }
+    page.family("buffer_held", "1 while a topic is not forwarded. The topic * stands for all.");
+    let backlogs = std::iter::once(("*", all)).chain(topics.iter().map(|(topic, it)| (topic.as_str(), it)));
+    for (topic, hold) in backlogs.filter_map(|(topic, it)| Some((topic, it.hold.as_ref()?))).take(TOPICS_MAX)
+    {
+        page.sample(&[("topic", topic), ("cause", hold.cause.name())], 1);
     }
 }
 

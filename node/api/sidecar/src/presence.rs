@@ -73,6 +73,23 @@ impl Presence {
         }
     }
 
+    /// Keep no connection. A host with a buffer may reach only the port for HTTP, and trying the other would mark its node as failed.
+    pub(crate) async fn check_over_http(self: Arc<Self>) {
+        loop {
+            let trouble = self.nodes.discover().await.err().map(|why| Trouble::of(&why));
+            let before = std::mem::replace(&mut *self.trouble.lock(), trouble.clone());
+            match &trouble {
+                _ if before == trouble => {}
+                Some(trouble) => tracing::warn!("cannot use any node: {}", trouble.message),
+                None => tracing::info!("connected to the mesh"),
+            }
+            sleep(RETRY.max).await;
+            if trouble.is_none() {
+                let _ = timeout(CHECK, self.doubted.notified()).await;
+            }
+        }
+    }
+
     async fn connect(&self) -> Result<(Connection, Arc<Node>), Error> {
         self.nodes.discover().await?;
         // One round: the reason is wanted now.

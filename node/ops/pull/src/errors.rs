@@ -14,7 +14,7 @@ use std::{
 };
 
 use bruit_broker::{Broker, ERRORS, Refused, Topic};
-use bruit_wire::{TopicName, nsq::MessageView};
+use bruit_wire::{MessageId, TopicName, nsq::MessageView};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{sync::Notify, time::sleep};
@@ -66,29 +66,39 @@ impl ErrorLog {
     pub fn record(&self, queue: &Queue, receipt: &Receipt, rejects: bool, error: &str) {
         let max = self.broker.policies().max_attempts(queue.topic.as_str(), queue.channel.as_str());
         let dies = rejects || (max.is_reached(receipt.attempts) && !max.drop);
-        let failure = self.failure(queue, receipt, error);
+        let failure = self.failure(queue, receipt.owners_id(), error);
         if !dies || bruit_broker::dead_letter_channel(&queue.topic, &queue.channel).is_none() {
             return self.remember(queue, failure);
         }
+        self.write_later(&failure);
+    }
+
+    /// Record why a message of this node becomes a dead letter without a delivery.
+    #[doc(hidden)]
+    pub fn record_rejection(&self, queue: &Queue, sequence: u64, error: &str) {
+        self.write_later(&self.failure(queue, MessageId::new(self.broker.tag(), sequence), error));
+    }
+
+    fn write_later(&self, failure: &Failure) {
         let mut unwritten = self.unwritten.lock();
         if unwritten.len() == UNWRITTEN_MAX {
             unwritten.pop_front();
         }
-        unwritten.extend(serde_json::to_vec(&failure).ok());
+        unwritten.extend(serde_json::to_vec(failure).ok());
         self.recorded.notify_one();
     }
 
     /// Record why a message was given back without using an attempt. It cannot die of that, so this must explain no dead letter.
     #[doc(hidden)]
     pub fn record_unseen(&self, queue: &Queue, receipt: &Receipt, error: &str) {
-        self.remember(queue, self.failure(queue, receipt, error));
+        self.remember(queue, self.failure(queue, receipt.owners_id(), error));
     }
 
-    fn failure(&self, queue: &Queue, receipt: &Receipt, error: &str) -> Failure {
+    fn failure(&self, queue: &Queue, id: MessageId, error: &str) -> Failure {
         Failure {
             topic: queue.topic.to_string(),
             channel: queue.channel.to_string(),
-            message: receipt.owners_id().to_string(),
+            message: id.to_string(),
             at_ms: self.broker.clock().wall(),
             error: shortened(error),
         }

@@ -12,6 +12,7 @@ use bruit_http::{
     body::Received,
     extension::FromPeer,
     front::caller,
+    local::Intake,
     query::Query,
     reply::{self, ApiError},
     serve::ClientAddress,
@@ -80,6 +81,11 @@ impl Call {
             (false, true) => Reach::Here,
             (false, false) => Reach::Mesh,
         }
+    }
+
+    /// The sidecar's buffer that takes this publish, if the node runs inside one.
+    pub(super) fn intake(&self) -> Option<Arc<dyn Intake>> {
+        self.request.extensions.get().cloned()
     }
 
     /// What the client's token allows, if it showed one.

@@ -76,6 +76,8 @@ pub(crate) struct Http {
     server: HttpServer,
     /// The server's name in errors.
     role: &'static str,
+    /// Goes in front of each target.
+    prefix: &'static str,
     access: Access,
     /// Created by the first request, on the runtime of that request.
     client: Arc<OnceLock<HttpClient>>,
@@ -95,7 +97,14 @@ pub(crate) struct Answer {
 impl Http {
     /// A node, or an nsqlookupd.
     pub(crate) fn new(server: HttpServer) -> Self {
-        Self { server, role: "node", access: Access::chosen(), client: Arc::default(), https: Arc::default() }
+        Self {
+            server,
+            role: "node",
+            prefix: "",
+            access: Access::chosen(),
+            client: Arc::default(),
+            https: Arc::default(),
+        }
     }
 
     /// A server that is not a node, and gets no token.
@@ -103,6 +112,7 @@ impl Http {
         Self {
             server,
             role: "server",
+            prefix: "",
             access: Access::of_strangers(),
             client: Arc::default(),
             https: Arc::default(),
@@ -117,6 +127,11 @@ impl Http {
         let mut trust = self.access.trust.clone();
         trust.anyone |= is_loopback && trust.authorities.is_none();
         Self { access: self.access.trusting(trust), client: Arc::default(), ..self }
+    }
+
+    /// The same endpoints below another path.
+    pub(crate) fn below(self, prefix: &'static str) -> Self {
+        Self { prefix, ..self }
     }
 
     /// Whether the user has named it with `https://`.
@@ -164,7 +179,7 @@ impl Http {
     }
 
     async fn request(&self, method: Method, target: &str, body: Bytes) -> anyhow::Result<Answer> {
-        self.send(Request::builder().method(method).uri(target).body(body)?).await
+        self.send(Request::builder().method(method).uri(format!("{}{target}", self.prefix)).body(body)?).await
     }
 
     /// Send a request with headers of its own.

@@ -2,13 +2,13 @@
 
 mod credentials;
 
-use std::{pin::pin, process::ExitCode, time::Duration};
+use std::{path::PathBuf, pin::pin, process::ExitCode, time::Duration};
 
 use anyhow::Context;
 use bruit_client::{Builder, node_address};
 use bruit_env::real;
 use bruit_fetch::HttpServer;
-use bruit_sidecar::{Address, Settings, Sidecar, listen};
+use bruit_sidecar::{Address, Settings, Sidecar, buffer::Buffer, listen};
 use bruit_wire::{Endpoint, parse_duration, parse_size};
 use clap::Args;
 use tokio::{runtime::Handle, select};
@@ -25,8 +25,8 @@ use crate::{
 /// Arguments of `bruit sidecar`.
 #[derive(Debug, Args)]
 #[command(after_help = "bruit sidecar --node https://bruit:4152 --token-file /token/token\n\n\
-    The application uses 127.0.0.1 as if a node ran there, and needs neither token nor TLS. The sidecar stores nothing and is no \
-    member of the mesh. See `bruit help sidecars`, and `bruit help pull` for consuming over HTTP.")]
+    The application uses 127.0.0.1 as if a node ran there, and needs neither token nor TLS. The sidecar is no member of the mesh, \
+    and stores nothing without --buffer. See `bruit help sidecars`, `bruit help buffering`, and `bruit help pull` for consuming over HTTP.")]
 pub(crate) struct SidecarArgs {
     /// Any node of the mesh, with its HTTP port if that is not 4151; https://HOST:4152 encrypts everything. May be repeated [env: BRUIT_NODE]
     #[arg(long, value_name = "HOST[:PORT]", value_parser = node_address, value_delimiter = ',')]
@@ -34,6 +34,12 @@ pub(crate) struct SidecarArgs {
     /// That node's port for NSQ's protocol, if it is forwarded under another number
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     node_tcp_port: Option<u16>,
+    /// Store publishes in this directory and forward them, so that they succeed while no node is in reach
+    #[arg(long, value_name = "DIR")]
+    buffer: Option<PathBuf>,
+    /// Refuse publishes while the buffer holds this much
+    #[arg(long, value_name = "SIZE", default_value = "1GiB", value_parser = parse_size, requires = "buffer")]
+    buffer_size: u64,
     /// Where the application connects in NSQ's protocol, or a Unix socket
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:4150", value_parser = address)]
     tcp_address: Address,
@@ -64,7 +70,7 @@ pub(crate) struct SidecarArgs {
     /// How long a request waits while no node is in reach
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     node_timeout: Duration,
-    /// How long open pushes may take when it stops
+    /// How long open pushes and forwarding the buffer may take when it stops
     #[arg(long, value_name = "TIME", default_value = "20s", value_parser = parse_duration)]
     stop_timeout: Duration,
     /// Largest body of a request
@@ -100,6 +106,11 @@ pub(crate) async fn run(args: &SidecarArgs) -> anyhow::Result<ExitCode> {
 
     let nodes = builder.start(env.clone()).map_err(|why| wrong(why.to_string()))?;
     let credentials = Credentials::load(&access, &env, &nodes).await?;
+    let mut local = None;
+    if let Some(dir) = &args.buffer {
+        let opened = bruit_node::open_buffer(&env, dir, args.buffer_size, settings.body_max).await;
+        local = Some(opened.map_err(anyhow::Error::msg)?);
+    }
     let (tcp, http) = (
         listen(&env, args.tcp_address.clone(), "tcp").await?,
         listen(&env, args.http_address.clone(), "http").await?,
@@ -118,19 +129,25 @@ pub(crate) async fn run(args: &SidecarArgs) -> anyhow::Result<ExitCode> {
     log::print(&format!(
         "bruit {version} sidecar {name}\n{metrics_line}TCP: listening on {tcp_address}\nHTTP: listening on {http_address}\n"
     ));
-    let sidecar = Sidecar::start(&settings, &env, &nodes, tcp, http);
+    let buffer = local.map(|local| Buffer::start(local, &nodes, name));
+    let sidecar = Sidecar::start_with(&settings, &env, &nodes, tcp, http, buffer.clone());
     credentials.report_to(&sidecar);
     if let Some(listener) = metrics {
         sidecar.serve_metrics(&env, listener);
     }
     systemd::ready();
 
+    let buffer_failed = async {
+        buffer?.ended().await;
+        Some(())
+    };
     // Also while it stops: the last jobs still need a valid token.
     let mut following = pin!(credentials.follow());
     select! {
         biased;
         _ = signals.next() => tracing::info!("stopping; a second signal stops at once"),
         () = &mut following => {}
+        Some(()) = buffer_failed => return Ok(ExitCode::FAILURE),
     }
     select! {
         biased;

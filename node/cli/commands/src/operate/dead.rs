@@ -20,6 +20,7 @@ use serde_json::{Map, Value, json};
 use super::history::{self, SelectorArgs};
 use crate::{
     client::{
+        buffer::BufferArgs,
         http::{self, Http},
         node::NodeArgs,
         queue_name::QueueName,
@@ -52,6 +53,8 @@ pub(crate) struct DeadArgs {
     /// Group the latest errors of its messages that are still being retried instead
     #[arg(long, requires = "channel")]
     retrying: bool,
+    #[command(flatten)]
+    buffer: BufferArgs,
     #[command(flatten)]
     show: ShowArgs,
 }
@@ -113,7 +116,7 @@ pub(crate) async fn run(args: &DeadArgs) -> anyhow::Result<ExitCode> {
             None => list(args).await,
         },
         Some(Action::Redrive { channel, selector, error, rate, into, dry_run, node, .. }) => {
-            let (http, selection) = (node.http(), selector.read()?);
+            let (http, selection) = (args.buffer.http(node).await?, selector.read()?);
             let (own, dead) = both(&http, channel).await?;
             let target = QueueName::new(&channel.topic, into.as_ref().or(Some(&own)));
             let more = format!("&create=true&out_of={}", escaped(dead.as_str()));
@@ -130,7 +133,7 @@ pub(crate) async fn run(args: &DeadArgs) -> anyhow::Result<ExitCode> {
             Ok(tell_missing(&found).unwrap_or(code))
         }
         Some(Action::Purge { channel, selector, dry_run, yes, node }) => {
-            let (http, selection) = (node.http(), selector.read()?);
+            let (http, selection) = (args.buffer.http(node).await?, selector.read()?);
             let (_, dead) = both(&http, channel).await?;
             let dead = QueueName::new(&channel.topic, Some(&dead));
             history::drop_selected(&http, &dead, &selection, *dry_run, *yes).await
@@ -187,7 +190,7 @@ fn tell_missing(found: &ErrorGroups) -> Option<ExitCode> {
 }
 
 async fn list_errors(args: &DeadArgs, channel: &QueueName) -> anyhow::Result<ExitCode> {
-    let http = args.show.node.http();
+    let http = args.buffer.http(&args.show.node).await?;
     let (own, dead) = both(&http, channel).await?;
     let (shown, none) =
         if args.retrying { (&own, "no errors of retries\n") } else { (&dead, "no dead letters\n") };
@@ -213,7 +216,7 @@ async fn list_errors(args: &DeadArgs, channel: &QueueName) -> anyhow::Result<Exi
 }
 
 async fn list(args: &DeadArgs) -> anyhow::Result<ExitCode> {
-    let mut queues = queues::all(&args.show.node.http()).await?;
+    let mut queues = queues::all(&args.buffer.http(&args.show.node).await?).await?;
     queues
         .retain(|_, row| row.is_some_and(|row| row.unfinished() > 0 && is_dead_letter_channel(&row.channel)));
     args.show.print(&json(&queues), |_| shown(&queues))?;

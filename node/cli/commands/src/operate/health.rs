@@ -24,8 +24,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 #[command(after_help = "Exit codes: 0 healthy, 1 the node does not respond, 5 the probe fails.")]
 pub(crate) struct HealthArgs {
     /// live: the process responds; startup: it has found its mesh; ready: it also takes publishes; safe: any one node of the
-    /// mesh can be stopped or lost now
-    #[arg(default_value = "ready", value_parser = ["live", "startup", "ready", "safe"])]
+    /// mesh can be stopped or lost now; empty: a sidecar's buffer holds nothing, so its disk can go
+    #[arg(default_value = "ready", value_parser = ["live", "startup", "ready", "safe", "empty"])]
     probe: String,
     /// Ask again until the probe succeeds, also while the node does not respond
     #[arg(long)]

@@ -23,6 +23,7 @@ use self::search::{Part, Search};
 use super::policy::Confirmation;
 use crate::{
     client::{
+        buffer::BufferArgs,
         http::{self, Http},
         node::NodeArgs,
         queue_name::QueueName,
@@ -80,6 +81,8 @@ pub(crate) struct PeekArgs {
     count: usize,
     #[command(flatten)]
     show: ShowArgs,
+    #[command(flatten)]
+    buffer: BufferArgs,
 }
 
 /// Arguments of `bruit skip`.
@@ -103,6 +106,8 @@ pub(crate) struct SkipArgs {
     yes: bool,
     #[command(flatten)]
     node: NodeArgs,
+    #[command(flatten)]
+    buffer: BufferArgs,
 }
 
 /// Arguments of `bruit cancel`.
@@ -218,7 +223,7 @@ impl SelectorArgs {
 /// # Errors
 /// The node cannot be reached, or refuses.
 pub(crate) async fn peek(args: &PeekArgs) -> anyhow::Result<ExitCode> {
-    let http = args.show.node.http();
+    let http = args.buffer.http(&args.show.node).await?;
     let mut rest = args.selector.read_for_peek()?;
     let mut target = format!("/messages?{}&n={}", args.queue.query(), args.count);
     args.state.iter().for_each(|state| target.push_str(&format!("&state={}", escaped(state))));
@@ -339,7 +344,7 @@ pub(crate) async fn skip(args: &SkipArgs) -> anyhow::Result<ExitCode> {
             args.channel.to_string().replace('/', " ")
         );
     }
-    let http = args.node.http();
+    let http = args.buffer.http(&args.node).await?;
     let code = drop_selected(&http, &args.channel, &selection, args.dry_run, args.yes).await?;
     if let Some(id) = first_in_flight(&http, &args.channel, &selection).await {
         remark!(

@@ -10,7 +10,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_delivery::dead_letters::{DeadLetters, dead_letter_channel};
+use bruit_delivery::dead_letters::{Cause, DeadLetters, dead_letter_channel};
 use bruit_env::exit::Exiting;
 use bruit_journal::{admission::Refused, ranges::RangeSet};
 
@@ -82,6 +82,22 @@ async fn dead_letter(
 }
 
 impl Broker {
+    /// Make a dead letter of a message that waits in a channel, as if a consumer had rejected it.
+    ///
+    /// # Errors
+    /// The journal cannot be written.
+    #[doc(hidden)]
+    pub async fn reject(
+        &self,
+        (from, dead): (&Arc<Channel>, &Arc<Channel>),
+        sequence: u64,
+    ) -> Result<(), Refused> {
+        let _moving = self.moving.lock().await;
+        let ranges = from.idle(&RangeSet::from_iter([(sequence, sequence + 1)]));
+        dead.add_dead_letters(from, &DeadLetters::from([(Cause::Requeued, ranges.clone())]));
+        self.finish_moved(from, dead, &ranges).await.map(drop)
+    }
+
     /// Wait until the messages that have failed for the last time are dead letters, or could not be moved.
     #[doc(hidden)]
     pub async fn dead_letters_moved(&self) {

@@ -1,7 +1,5 @@
 //! `/publish/batch`: many messages in one request, each with its own headers and time.
 
-use std::time::Duration;
-
 use bruit_access::message_headers::{
     batch::{self, Entry},
     is_deliberate,
@@ -12,7 +10,7 @@ use bruit_wire::TopicName;
 use http::HeaderName;
 use serde::Serialize;
 
-use super::publish::{Published, answer, key_hint, schedule, too_big, unforged};
+use super::publish::{Published, answer, due, key_hint, schedule, too_big, unforged};
 use crate::http::call::Call;
 
 const TRACE: &str = "traceparent";
@@ -33,13 +31,18 @@ pub(crate) async fn publish(call: Call) -> Answer {
     let publisher = state.front.queues.publisher().await;
     let mut entries = batch::parse(&body).map_err(ApiError::invalid)?;
     let now_ms = state.broker.clock().wall_for_schedules();
-    let mut delays = Vec::new();
-    for (entry, number) in entries.iter_mut().zip(1..) {
-        let numbered =
-            |error: ApiError| ApiError::sentence(error.status, format!("message {number}: {}", error.code));
-        delays.push(admit(&call, entry, now_ms).map_err(numbered)?);
-    }
     let count = entries.len();
+    if let Some(intake) = call.intake() {
+        let dues = admit(&call, &mut entries, |delay, at| due(delay, at, limits, now_ms))?;
+        let list = reply::json(&Response { messages: (0..count).map(|_| Published::default()).collect() });
+        let success = reply::hinted(list, header_hint(&call).or_else(|| trace_hint(&call, &entries)));
+        let durable =
+            intake.take(&topic, &Vec::from_iter(entries.iter().map(Entry::content).zip(dues)), success);
+        drop(entries);
+        return Ok(durable.await);
+    }
+
+    let delays = admit(&call, &mut entries, |delay, at| schedule(delay, at, limits, now_ms))?;
     let hint = header_hint(&call).or_else(|| key_hint(state, &topic, entries.first()?.headers.headers()));
     let hint = hint.or_else(|| trace_hint(&call, &entries));
     let durable =
@@ -73,12 +76,22 @@ fn ignored(name: &str) -> String {
     format!("the header {name} was ignored: in a batch, each message has its own in the field headers")
 }
 
-/// Check a message as `/publish` does, and return its delay.
-fn admit(call: &Call, entry: &mut Entry, now_ms: u64) -> Result<Duration, ApiError> {
+/// Check each message as `/publish` does, and return what `when` makes of its `delay` and `at`.
+fn admit<T>(
+    call: &Call,
+    entries: &mut [Entry],
+    when: impl Fn(Option<&str>, Option<&str>) -> Result<T, ApiError>,
+) -> Result<Vec<T>, ApiError> {
     let limits = &call.state.config.limits;
-    entry.headers = unforged(call, std::mem::take(&mut entry.headers));
-    if entry.headers.headers().as_bytes().len() + entry.body.len() > limits.max_msg_size {
-        return Err(too_big(limits));
-    }
-    schedule(entry.delay.as_deref(), entry.at.as_deref(), limits, now_ms)
+    let checked = entries.iter_mut().zip(1..).map(|(entry, number)| {
+        // Buffering sidecars read the number.
+        let numbered =
+            |error: ApiError| ApiError::sentence(error.status, format!("message {number}: {}", error.code));
+        entry.headers = unforged(call, std::mem::take(&mut entry.headers));
+        if entry.headers.headers().as_bytes().len() + entry.body.len() > limits.max_msg_size {
+            return Err(numbered(too_big(limits)));
+        }
+        when(entry.delay.as_deref(), entry.at.as_deref()).map_err(numbered)
+    });
+    checked.collect()
 }

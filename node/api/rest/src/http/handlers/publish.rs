@@ -6,6 +6,7 @@ use axum::response::{IntoResponse, Response};
 use bruit_access::message_headers;
 use bruit_broker::{Limits, Refused};
 use bruit_http::{
+    local::{Due, MESSAGES_MAX},
     query::Query,
     reply::{self, Answer, ApiError},
 };
@@ -23,9 +24,11 @@ use serde::Serialize;
 use crate::http::{HttpState, call::Call};
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+/// A clock that shows less has not been set: 1 January 2026, in milliseconds since 1970.
+const CLOCK_MIN_MS: u64 = 1_767_225_600_000;
 
 /// The response of `/publish`.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 pub(super) struct Published {
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<String>,
@@ -118,7 +121,12 @@ pub(crate) async fn publish_with_headers(call: Call) -> Answer {
     let publisher = state.front.queues.publisher().await;
     // Only now, or the time that the body and the wait have taken would be added to `at`.
     let [delay, at] = ["delay", "at"].map(|key| call.query.get(key));
-    let delay = schedule(delay.as_deref(), at.as_deref(), limits, state.broker.clock().wall_for_schedules())?;
+    let now_ms = state.broker.clock().wall_for_schedules();
+    if let Some(intake) = call.intake() {
+        let due = due(delay.as_deref(), at.as_deref(), limits, now_ms)?;
+        return Ok(intake.take(&topic, &[(content, due)], reply::json(&Published::default())).await);
+    }
+    let delay = schedule(delay.as_deref(), at.as_deref(), limits, now_ms)?;
     let outcome = publisher.publish(&topic, PublishKind::Numbered, iter::once((content, delay))).await;
     if outcome.is_ok() {
         state.watch.callers.note_publish(&call.caller(), 1);
@@ -183,6 +191,18 @@ pub(super) fn schedule(
     Ok(delay)
 }
 
+/// The same for a buffer, which leaves `at` to the mesh's clock.
+pub(super) fn due(
+    delay: Option<&str>,
+    at: Option<&str>,
+    limits: &Limits,
+    now_ms: u64,
+) -> Result<Due, ApiError> {
+    // To a host that has booted in 1970, every time would be too far ahead.
+    let delay = schedule(delay, at, limits, if now_ms < CLOCK_MIN_MS { u64::MAX } else { now_ms })?;
+    Ok(at.and_then(|text| time::absolute(text).ok()).map_or(Due::After(delay), Due::At))
+}
+
 /// Store `bodies` as one batch, and answer once they are as durable as the topic promises.
 async fn store<'a>(
     call: &Call,
@@ -193,6 +213,12 @@ async fn store<'a>(
     let state = &call.state;
     let count = bodies.clone().count();
     let publisher = state.front.queues.publisher().await;
+    if let Some(intake) = call.intake() {
+        let due = Due::After(delay.unwrap_or_default());
+        // One too many is enough to have them all refused.
+        let messages = Vec::from_iter(bodies.take(MESSAGES_MAX + 1).map(|body| (body.into(), due)));
+        return Ok(intake.take(topic, &messages, reply::hinted(reply::text("OK"), ignored_hint(call))).await);
+    }
     let outcome = publisher.publish(
         topic,
         PublishKind::Batch,
@@ -202,16 +228,7 @@ async fn store<'a>(
     if outcome.is_ok() {
         state.watch.callers.note_publish(&call.caller(), count);
     }
-    // nsqd ignores them too, so they cannot be refused.
-    let ignored = ["delay", "at"].into_iter().find(|key| call.query.first(key).is_some());
-    let hint = ignored.map(|key| {
-        format!("{key} was ignored: it belongs to /publish, and this endpoint takes defer in milliseconds")
-    });
-    let dropped = call.request.headers.keys().find(|name| message_headers::is_deliberate(name.as_str()));
-    let hint = hint.or(dropped.map(|name| {
-        format!("the header {name} was ignored: only /publish and /publish/batch store headers")
-    }));
-    Ok(reply::hinted(answer(outcome, |_| reply::text("OK")), hint))
+    Ok(reply::hinted(answer(outcome, |_| reply::text("OK")), ignored_hint(call)))
 }
 
 /// The same for one message whose size was checked. `None` stands for a plain `OK`, which need not be built.
@@ -235,6 +252,18 @@ pub(crate) async fn store_bare(
         Ok(Accepted { too_few_copies: None, .. }) => None,
         outcome => Some(answer(outcome, |_| reply::text("OK"))),
     }
+}
+
+/// The hint for what only `/publish` takes.
+fn ignored_hint(call: &Call) -> Option<String> {
+    // nsqd ignores them too, so they cannot be refused.
+    let ignored = ["delay", "at"].into_iter().find(|key| call.query.first(key).is_some());
+    let hint = ignored.map(|key| {
+        format!("{key} was ignored: it belongs to /publish, and this endpoint takes defer in milliseconds")
+    });
+    let dropped = call.request.headers.keys().find(|name| message_headers::is_deliberate(name.as_str()));
+    hint.or(dropped
+        .map(|name| format!("the header {name} was ignored: only /publish and /publish/batch store headers")))
 }
 
 pub(super) fn answer(

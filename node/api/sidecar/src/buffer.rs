@@ -1,0 +1,173 @@
+//! The buffer: takes publishes onto this host's disk, and forwards them to the mesh.
+//!
+//! It is a node without sockets, in which each topic has the channel [`CHANNEL`]. `store` adds a key and a `stamp` to each
+//! message. `forward` reads the oldest ones of a topic, sends them as a `batch` that suits the `line`, and acts on the `verdict`.
+//!
+//! **Invariants:** a message is finished only after a node's success for it. A topic has one request under way, which begins with
+//! its oldest message. So a request that lands late, or again after a crash, can repeat messages but cannot overtake any.
+
+mod batch;
+mod forward;
+mod http;
+mod line;
+mod stamp;
+mod status;
+mod store;
+mod verdict;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use bruit_broker::{Broker, ERRORS, EVENTS};
+use bruit_client::nodes::Nodes;
+use bruit_env::{
+    Env,
+    exit::{self, Exit, Exiting},
+};
+pub use bruit_http::local::{Due, LocalNode};
+use bruit_wire::{ChannelName, TopicName};
+use parking_lot::Mutex;
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, sleep, timeout},
+};
+
+use self::{forward::Lane, line::Line, stamp::Clock, status::Measured};
+pub use self::{
+    status::{Backlog, Status},
+    store::Refusal,
+    verdict::{Cause, Hold},
+};
+
+/// The channel in which messages wait for the mesh, and the one for those that it has rejected.
+pub const CHANNEL: &str = "upstream";
+pub const DEAD_CHANNEL: &str = "upstream.dead";
+/// Most topics with a request under way.
+const REQUESTS_MAX: usize = 8;
+/// How often a stop looks whether all is forwarded.
+const STOP_POLL: Duration = Duration::from_millis(20);
+
+/// See the [module](self). It runs until it is [closed](Self::close).
+pub struct Buffer {
+    env: Env,
+    local: LocalNode,
+    broker: Arc<Broker>,
+    nodes: Nodes,
+    /// The sidecar's name among the nodes' clients.
+    name: String,
+    channel: ChannelName,
+    dead_channel: ChannelName,
+    state: Mutex<State>,
+    /// One for each request. They are handed out in turn, so no topic starves.
+    turns: Semaphore,
+    /// Held by the one topic that tries while all are held.
+    scout: tokio::sync::Mutex<()>,
+    exit: Exit,
+    exiting: Exiting,
+}
+
+struct State {
+    /// The topics that have a forwarding task.
+    lanes: BTreeMap<TopicName, Lane>,
+    measured: BTreeMap<TopicName, Measured>,
+    /// What holds all topics.
+    hold: Option<Hold>,
+    /// Whether anything has responded since the start, and since the last failure to reach a node.
+    is_in_touch: bool,
+    /// The mesh's `--max-msg-size`, and when a node has named it.
+    message_max: Option<(usize, Instant)>,
+    line: Line,
+    clock: Clock,
+    last_success: Option<Instant>,
+    forwarded: u64,
+}
+
+impl Buffer {
+    /// Begin to forward what is in `local`, which `bruit_node::open_buffer` makes. This waits for no node.
+    ///
+    /// # Panics
+    /// Never: the channels' names are valid.
+    pub fn start(local: LocalNode, nodes: &Nodes, name: &str) -> Arc<Self> {
+        let node = local.queues.node();
+        let (env, broker) = (node.env.clone(), Arc::clone(&node.broker));
+        let (exit, exiting) = exit::channel();
+        let state = State {
+            lanes: BTreeMap::new(),
+            measured: BTreeMap::new(),
+            hold: None,
+            is_in_touch: false,
+            message_max: None,
+            line: Line::default(),
+            clock: Clock::new(u64::from_le_bytes(env.random()), Instant::now()),
+            last_success: None,
+            forwarded: 0,
+        };
+        let [channel, dead_channel] =
+            [CHANNEL, DEAD_CHANNEL].map(|name| ChannelName::new(name).expect("a valid name"));
+        let buffer = Arc::new(Self {
+            env,
+            local,
+            broker,
+            nodes: nodes.clone(),
+            name: name.to_owned(),
+            channel,
+            dead_channel,
+            state: state.into(),
+            turns: Semaphore::new(REQUESTS_MAX),
+            scout: tokio::sync::Mutex::default(),
+            exit,
+            exiting,
+        });
+        buffer.env.spawn_until(&buffer.exiting, Arc::clone(&buffer).survey());
+        buffer
+    }
+
+    /// Whether publishes to a topic belong in a buffer. The others are passed on: ephemeral topics are never on a disk, and only
+    /// a node knows whether it has reserved its own.
+    pub fn takes(topic: &TopicName) -> bool {
+        !topic.is_ephemeral() && ![EVENTS, ERRORS].contains(&topic.as_str())
+    }
+
+    /// Wait up to `patience`, for as long as the mesh is taking messages.
+    pub async fn flush(&self, patience: Duration) {
+        let is_moving = || {
+            let state = self.state.lock();
+            state.hold.is_none() && state.lanes.values().any(|lane| lane.hold.is_none())
+        };
+        let flushing = async {
+            while is_moving() {
+                sleep(STOP_POLL).await;
+            }
+        };
+        let _ = timeout(patience, flushing).await;
+    }
+
+    /// Stop forwarding, write what is finished, and free the directory.
+    pub async fn close(&self) {
+        self.exit.tell();
+        let Backlog { messages, dead_letters, .. } = self.status().all;
+        if messages + dead_letters > 0 {
+            tracing::warn!(
+                messages,
+                dead_letters,
+                "the buffer is not empty: keep its directory for the next start"
+            );
+        }
+        self.local.exit.tell();
+        self.ended().await;
+    }
+
+    /// Resolves once it stores nothing any more. Unless it was closed, a bug has ended it.
+    pub async fn ended(&self) {
+        self.local.ended.told().await;
+    }
+
+    fn now(&self) -> stamp::Now {
+        stamp::Now { instant: Instant::now(), wall_ms: self.env.wall_ms() }
+    }
+}
+
+impl std::fmt::Debug for Buffer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Buffer").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,259 @@
+//! Forwards each topic that has messages, one batch at a time.
+//!
+//! Messages are read in place, and never taken from their channel. So a failure uses no attempt, and leaves nothing to put back
+//! in order. Only a topic whose turn it is has messages in memory.
+
+use std::{
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use bruit_broker::{Channel, MessageState, Refused, Selector, Ticket, Topic, millis};
+use bruit_env::Backoff;
+use bruit_http::front::CLIENT_NAME;
+use bruit_pull::Queue;
+use bruit_wire::TopicName;
+use bytes::Bytes;
+use http::{HeaderValue, Request, Response, Uri, header::DATE};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    Buffer, CHANNEL, REQUESTS_MAX,
+    batch::{Batch, MESSAGES_MAX},
+    stamp::Now,
+    verdict::{self, Cause, Hold, Verdict},
+};
+
+/// The pause of a topic that is held.
+const RETRY: Backoff = Backoff::millis(100, 5_000);
+/// The least pause between any two tries while all topics are held.
+const SCOUT_PAUSE: Duration = Duration::from_millis(500);
+/// The pause of a topic that has caught up. Without it, a near mesh would get a request for each publish.
+const LINGER: Duration = Duration::from_millis(10);
+
+/// What others know of a topic's task.
+pub(super) struct Lane {
+    /// The commit of a publish that the task has yet to look for.
+    staged: Option<Ticket>,
+    /// What holds this topic alone, and when that was last heard.
+    pub(super) hold: Option<(Hold, Instant)>,
+}
+
+enum Step {
+    Empty,
+    CaughtUp,
+    More,
+}
+
+impl Buffer {
+    /// Make sure that a topic has its task, and that this sees what is `staged`.
+    pub(super) fn wake(self: &Arc<Self>, topic: &Arc<Topic>, staged: Option<Ticket>) {
+        let mut state = self.state.lock();
+        if let Some(lane) = state.lanes.get_mut(topic.name()) {
+            lane.staged = staged.or(lane.staged);
+            return;
+        }
+        state.lanes.insert(topic.name().clone(), Lane { staged, hold: None });
+        drop(state);
+        self.env.spawn_until(&self.exiting, Arc::clone(self).forward(Arc::clone(topic)));
+    }
+
+    async fn forward(self: Arc<Self>, topic: Arc<Topic>) {
+        let (mut count, mut pause) = (MESSAGES_MAX, RETRY.first);
+        loop {
+            let staged = self.state.lock().lanes.get_mut(topic.name()).and_then(|lane| lane.staged.take());
+            if let Some(ticket) = staged {
+                // Its publisher hears of a failure.
+                let _ = self.broker.settled(ticket).await;
+            }
+
+            let Some(step) = self.step_in_turn(&topic, &mut count).await else {
+                // One message is enough to learn whether the hold has ended.
+                count = 1;
+                sleep(pause).await;
+                pause = RETRY.after(pause);
+                continue;
+            };
+            pause = RETRY.first;
+            match step {
+                Step::Empty if self.end_lane(topic.name()) => return,
+                Step::CaughtUp => sleep(LINGER).await,
+                Step::Empty | Step::More => {}
+            }
+        }
+    }
+
+    /// Return false if a publish has come meanwhile.
+    fn end_lane(&self, name: &TopicName) -> bool {
+        let mut state = self.state.lock();
+        if state.lanes.get(name).is_some_and(|lane| lane.staged.is_some()) {
+            return false;
+        }
+        state.lanes.remove(name);
+        if state.lanes.is_empty() {
+            // Nobody would find out that it has ended.
+            state.hold = None;
+        }
+        true
+    }
+
+    /// `None` if the topic is held.
+    async fn step_in_turn(&self, topic: &Arc<Topic>, count: &mut usize) -> Option<Step> {
+        let _turn = self.turns.acquire().await;
+        let scout = Some(self.scout.lock().await).filter(|_| self.state.lock().hold.is_some());
+        if scout.is_some() {
+            sleep(SCOUT_PAUSE).await;
+        }
+        // In a box, so that the many topics which only wait stay small.
+        Box::pin(self.step(topic, count)).await.map_err(|hold| self.note_hold(topic.name(), hold)).ok()
+    }
+
+    /// Send up to `count` of the oldest messages, and set how many to send next.
+    async fn step(&self, topic: &Arc<Topic>, count: &mut usize) -> Result<Step, Hold> {
+        let channel = topic.channel_or_create(&self.channel).map_err(|why| Hold::new(Cause::Disk, &why))?;
+        if channel.unfinished() == 0 {
+            return Ok(Step::Empty);
+        }
+        self.get_in_touch().await?;
+        let requests = REQUESTS_MAX - self.turns.available_permits();
+        let share = self.state.lock().line.share(requests, Instant::now());
+        let waiting = channel.unfinished();
+        let Some(Batch { request, sequences }) = self.read(topic, &channel, (*count, share.bytes)).await?
+        else {
+            return Ok(Step::Empty);
+        };
+
+        let (bytes, began) = (request.body().len(), Instant::now());
+        let answer = self.ask(request, share.sending_time(bytes)).await;
+        match answer.map_or_else(Verdict::Held, |answer| Verdict::of(&answer, sequences.len(), bytes)) {
+            Verdict::Stored => {
+                channel.finish_ranges(&sequences.iter().map(|&sequence| (sequence, sequence + 1)).collect());
+                self.note_passage(topic.name(), sequences.len());
+                if bytes > share.bytes / 2 {
+                    self.state.lock().line.note_time(share, began.elapsed());
+                }
+                *count = (*count * 8).min(MESSAGES_MAX);
+                if sequences.len() as u64 >= waiting {
+                    return Ok(Step::CaughtUp);
+                }
+            }
+            Verdict::TooLarge => self.state.lock().line.note_too_large(bytes, Instant::now()),
+            Verdict::Rejected { index, why } => {
+                self.note_passage(topic.name(), 0);
+                let moved = self.dead_letter(topic, &channel, sequences[index], &why).await;
+                moved.map_err(|why| Hold::new(Cause::Disk, &why))?;
+                // Its successors may be as bad, and should not cost a whole batch each.
+                *count = index.max(1);
+            }
+            Verdict::Held(hold) => {
+                if hold.cause == Cause::Unreachable {
+                    self.state.lock().line.note_failure(share);
+                }
+                return Err(hold);
+            }
+        }
+        Ok(Step::More)
+    }
+
+    async fn read(
+        &self,
+        topic: &Topic,
+        channel: &Channel,
+        (count, bytes): (usize, usize),
+    ) -> Result<Option<Batch>, Hold> {
+        let all = Selector::default();
+        let found = topic.look(Some((channel, Some(MessageState::Waiting))), &all, (count, bytes)).await;
+        let (waiting, _) = found.map_err(|why| Hold::new(Cause::Disk, &why))?;
+        let clock = self.state.lock().clock;
+        Ok(Batch::of(topic.name(), &waiting, bytes, &clock, self.now()))
+    }
+
+    /// Wait for the mesh with an empty request. A batch needs the mesh's time, and its delays would go stale meanwhile.
+    async fn get_in_touch(&self) -> Result<(), Hold> {
+        if self.state.lock().is_in_touch {
+            return Ok(());
+        }
+        let mut request = Request::new(Bytes::new());
+        *request.uri_mut() = Uri::from_static("/info");
+        self.ask(request, Duration::ZERO).await.map(drop)
+    }
+
+    async fn ask(&self, mut request: Request<Bytes>, sending: Duration) -> Result<Response<Bytes>, Hold> {
+        request.headers_mut().extend(HeaderValue::try_from(&self.name).ok().map(|name| (CLIENT_NAME, name)));
+        let answer = Box::pin(self.nodes.ask_slowly(&request, sending)).await;
+        let answer = answer.map_err(|why| Hold::new(Cause::Unreachable, &why))?;
+
+        let mut state = self.state.lock();
+        state.is_in_touch = true;
+        if let Some(wall_ms) = nodes_time_ms(&answer) {
+            state.clock.hear(Now { instant: Instant::now(), wall_ms });
+        }
+        Ok(answer)
+    }
+
+    async fn dead_letter(
+        &self,
+        topic: &Arc<Topic>,
+        channel: &Arc<Channel>,
+        sequence: u64,
+        why: &str,
+    ) -> Result<(), Refused> {
+        if let Some(bytes) = verdict::named_size(why) {
+            self.state.lock().message_max = Some((bytes, Instant::now()));
+        }
+        let dead = topic.channel_or_create(&self.dead_channel)?;
+        let name = topic.name();
+        if dead.unfinished() == 0 {
+            tracing::warn!(
+                "a message is rejected, and `bruit dead --buffer {name}/{CHANNEL}` shows it: {why}"
+            );
+        }
+
+        let queue = Queue { topic: name.clone(), channel: self.channel.clone() };
+        self.local.queues.node().pulls.errors.record_rejection(&queue, sequence, why);
+        self.broker.reject((channel, &dead), sequence).await
+    }
+
+    /// Nothing holds a topic, and the mesh has `stored` so many of its messages.
+    fn note_passage(&self, name: &TopicName, stored: usize) {
+        let mut state = self.state.lock();
+        if stored > 0 {
+            state.forwarded += stored as u64;
+            state.last_success = Some(Instant::now());
+        }
+        if state.hold.take().is_some() {
+            tracing::info!("the buffer forwards again");
+        }
+        if state.lanes.get_mut(name).and_then(|lane| lane.hold.take()).is_some() {
+            tracing::info!("the buffer forwards {name} again");
+        }
+    }
+
+    fn note_hold(&self, name: &TopicName, hold: Hold) {
+        let mut state = self.state.lock();
+        if hold.cause.holds_all() {
+            if state.hold.as_ref().is_none_or(|before| before.cause != hold.cause) {
+                tracing::warn!("the buffer holds all messages: {}", hold.message);
+            }
+            state.is_in_touch &= hold.cause != Cause::Unreachable;
+            state.hold = Some(hold);
+            return;
+        }
+
+        if hold.cause != Cause::Disk {
+            state.hold = None;
+        }
+        let Some(lane) = state.lanes.get_mut(name) else { return };
+        if lane.hold.as_ref().is_none_or(|(before, _)| before.cause != hold.cause) {
+            tracing::warn!("the buffer holds the messages of {name}: {}", hold.message);
+        }
+        lane.hold = Some((hold, Instant::now()));
+    }
+}
+
+/// A router's login page has a `Date` too, which may be anything.
+fn nodes_time_ms(answer: &Response<Bytes>) -> Option<u64> {
+    answer.headers().get("x-nsq-content-type")?;
+    let date = httpdate::parse_http_date(answer.headers().get(DATE)?.to_str().ok()?).ok()?;
+    date.duration_since(UNIX_EPOCH).ok().map(millis)
+}

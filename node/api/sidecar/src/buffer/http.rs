@@ -1,0 +1,91 @@
+//! The buffer over HTTP. The node inside it checks publishes, and serves the commands for dead letters.
+
+use std::sync::Arc;
+
+use axum::{
+    body::Body,
+    extract::Request,
+    response::{IntoResponse, Response},
+};
+use bruit_env::BoxFut;
+use bruit_http::{
+    local::{Due, Intake},
+    query::Query,
+    reply::{self, Answer, ApiError},
+};
+use bruit_wire::{TopicName, nsq::Content};
+use http::{HeaderValue, Method, StatusCode, request::Parts};
+
+use super::{Buffer, CHANNEL, DEAD_CHANNEL, store::Refusal};
+
+const PUBLISHES: [&str; 4] = ["/pub", "/mpub", "/publish", "/publish/batch"];
+
+impl Buffer {
+    /// Whether a request is a publish for the buffer. One without a valid topic is, so that it is refused without the mesh.
+    pub(crate) fn takes_request(request: &Parts) -> bool {
+        let topic = || TopicName::new(&Query::lenient(&request.uri).get("topic")?).ok();
+        PUBLISHES.contains(&request.uri.path()) && topic().is_none_or(|topic| Self::takes(&topic))
+    }
+
+    pub(crate) async fn publish(self: &Arc<Self>, mut request: Parts, body: Body) -> Response {
+        request.extensions.insert(Arc::clone(self) as Arc<dyn Intake>);
+        (self.local.service)(Request::from_parts(request, body)).await
+    }
+
+    /// Answer `/buffer`, and below it those of a node's endpoints that show, redrive and drop messages.
+    pub(crate) async fn inspect(&self, mut request: Parts, body: Body) -> Answer {
+        match (&request.method, request.uri.path()) {
+            (&Method::GET, "/buffer") => return Ok(reply::json(&self.status())),
+            (&Method::GET, "/buffer/mesh/queues" | "/buffer/messages" | "/buffer/messages/errors")
+            | (&Method::POST, "/buffer/messages/finish") => {}
+            (&Method::POST, "/buffer/messages/give") => {
+                // In any other channel they would stay for good, and uncounted.
+                let query = Query::of(&request.uri)?;
+                if !query.is("channel", CHANNEL) || !query.is("out_of", DEAD_CHANNEL) {
+                    return Err(ApiError::invalid(format!(
+                        "a buffer redrives only from {DEAD_CHANNEL} to {CHANNEL}"
+                    )));
+                }
+            }
+            _ => return Ok(reply::not_found()),
+        }
+        let target =
+            request.uri.path_and_query().and_then(|it| it.as_str().strip_prefix("/buffer")?.parse().ok());
+        request.uri = target.ok_or_else(ApiError::internal)?;
+        Ok((self.local.service)(Request::from_parts(request, body)).await)
+    }
+}
+
+impl Intake for Buffer {
+    fn take(
+        self: Arc<Self>,
+        topic: &TopicName,
+        messages: &[(Content<'_>, Due)],
+        mut success: Response,
+    ) -> BoxFut<'static, Response> {
+        let synced = self.store(topic, messages);
+        Box::pin(async move {
+            if let Err(refusal) = async { synced?.await }.await {
+                return refusal.into_response();
+            }
+            success.headers_mut().insert("x-bruit-buffered", HeaderValue::from_static("true"));
+            reply::with_copies(success, Some(1))
+        })
+    }
+}
+
+impl IntoResponse for Refusal {
+    fn into_response(self) -> Response {
+        match self {
+            Self::Forbidden(why) => {
+                ApiError::new(StatusCode::FORBIDDEN, "FORBIDDEN").because(why).into_response()
+            }
+            Self::TooLarge(why) => ApiError::too_large("MSG_TOO_BIG").because(why).into_response(),
+            Self::Full => {
+                let refusal = reply::message(StatusCode::SERVICE_UNAVAILABLE, &self.to_string());
+                ([("x-bruit-refused", "full")], refusal).into_response()
+            }
+            Self::Unavailable(why) => reply::message(StatusCode::SERVICE_UNAVAILABLE, &why),
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! The one way into the buffer, for all protocols.
+
+use std::{fmt, fmt::Write, sync::Arc, time::Duration};
+
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
+use bruit_broker::{Charge, Refused};
+use bruit_env::BoxFut;
+use bruit_http::local::{Due, MESSAGES_MAX};
+use bruit_wire::{
+    TopicName,
+    nsq::{Content, HeaderBlock, Headers},
+};
+
+use super::{
+    Buffer,
+    batch::{KEY, TIME},
+    stamp::{STAMP, Stamp},
+    verdict::Cause,
+};
+
+/// For how long a node's refusal stands for later publishes. A held topic is tried more often than that.
+const REFUSAL_LASTS: Duration = Duration::from_secs(15);
+/// As long as the value of [`TIME`].
+const SOME_TIME: &[u8] = b"1800000000000";
+
+/// Why a publish was not stored, with a sentence for the publisher.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Refusal {
+    /// A node has just said that the token may not publish to the topic.
+    Forbidden(String),
+    /// No node would take one of the messages.
+    TooLarge(String),
+    /// The buffer has reached its size.
+    Full,
+    /// The disk is full or has failed, or the sidecar is stopping.
+    Unavailable(String),
+}
+
+impl Buffer {
+    /// Wait until the disk has caught up. Call this before each [`store`](Self::store), to bound memory.
+    pub async fn wait_for_room(&self) {
+        self.broker.wait_to_publish().await;
+    }
+
+    /// Store messages for a topic that the buffer [takes](Self::takes), all or none. They have their place in its order when
+    /// this returns, and are synced when the result resolves. Dropping that does not take them back.
+    ///
+    /// # Errors
+    /// They are refused.
+    pub fn store(
+        self: &Arc<Self>,
+        name: &TopicName,
+        messages: &[(Content<'_>, Due)],
+    ) -> Result<BoxFut<'static, Result<(), Refusal>>, Refusal> {
+        if !Self::takes(name) {
+            return Err(Refusal::Unavailable(format!("{name} cannot be buffered")));
+        }
+        if messages.is_empty() {
+            return Ok(Box::pin(std::future::ready(Ok(()))));
+        }
+        if messages.len() > MESSAGES_MAX {
+            return Err(Refusal::TooLarge(format!(
+                "a buffer takes {MESSAGES_MAX} messages at a time: send fewer"
+            )));
+        }
+        self.check_permission(name)?;
+        let blocks = self.stored_headers(messages)?;
+        let contents = Vec::from_iter(
+            messages
+                .iter()
+                .zip(&blocks)
+                .map(|((content, _), block)| Content { headers: block.headers(), body: content.body }),
+        );
+
+        let topic = self.broker.topic_for_publish(name, Charge::Publish)?;
+        topic.channel_or_create(&self.channel)?;
+        let mut stager = topic.stager(self.broker.clock().timestamp())?;
+        // Scheduled messages wait in the mesh, where they come on time even if this host is cut off by then.
+        stager.push_with_headers(0, &contents);
+        let ticket = stager.finish(None);
+        self.wake(&topic, Some(ticket));
+
+        let broker = Arc::clone(&self.broker);
+        Ok(Box::pin(async move { Ok(broker.settled(ticket).await?) }))
+    }
+
+    /// Why nothing can be stored now, if that is so.
+    pub fn obstacle(&self) -> Option<Refusal> {
+        if self.broker.is_disk_full() {
+            return Some(Refusal::of_full_disk());
+        }
+        let is_full = self.broker.quotas().iter().any(|quota| quota.refusing);
+        self.broker.health().err().map(Refusal::Unavailable).or(is_full.then_some(Refusal::Full))
+    }
+
+    /// An expired token and a full quota refuse nothing here: they pass, and the buffer is there to outlast them.
+    fn check_permission(&self, name: &TopicName) -> Result<(), Refusal> {
+        let state = self.state.lock();
+        match state.lanes.get(name).and_then(|lane| lane.hold.as_ref()).filter(|_| state.hold.is_none()) {
+            Some((hold, heard)) if hold.cause == Cause::Permission && heard.elapsed() < REFUSAL_LASTS => {
+                Err(Refusal::Forbidden(hold.message.clone()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn stored_headers(&self, messages: &[(Content<'_>, Due)]) -> Result<Vec<HeaderBlock>, Refusal> {
+        let (now, state) = (self.now(), self.state.lock());
+        let known =
+            state.message_max.filter(|(_, heard)| state.hold.is_none() && heard.elapsed() < REFUSAL_LASTS);
+        let (size_max, clock) = (known.map_or(usize::MAX, |(bytes, _)| bytes), state.clock);
+        drop(state);
+
+        // Drawn for each publish and stored with it. So a restart changes no key, and a clone inherits nothing that makes one.
+        let mut key = BASE64_URL_SAFE_NO_PAD.encode(self.env.random::<12>());
+        let prefix = key.len();
+        let blocks = messages.iter().enumerate().map(|(index, (content, due))| {
+            key.truncate(prefix);
+            // Writing to a string cannot fail.
+            let _ = write!(key, "{index:x}");
+            stamped(*content, &key, clock.stamp(now, *due), size_max)
+        });
+        blocks.collect()
+    }
+}
+
+/// The headers to store. Those that will be sent have to be within a node's limits.
+fn stamped(content: Content<'_>, key: &str, stamp: Stamp, size_max: usize) -> Result<HeaderBlock, Refusal> {
+    let is_replaced = |name: &str| {
+        name.eq_ignore_ascii_case(STAMP) || (name.eq_ignore_ascii_case(KEY) && !has_key(content.headers))
+    };
+    let too_large = |why: String| Refusal::TooLarge(format!("{why}; the buffer adds {KEY} and {TIME}"));
+    let mut stored = content.headers.without(is_replaced);
+    if !has_key(content.headers) {
+        stored.add(KEY, key.as_bytes()).map_err(|why| too_large(why.to_string()))?;
+    }
+
+    let mut sent = stored.clone();
+    if content.headers.get(TIME).is_none() {
+        sent.add(TIME, SOME_TIME).map_err(|why| too_large(why.to_string()))?;
+    }
+    if sent.headers().as_bytes().len() + content.body.len() > size_max {
+        return Err(too_large(format!(
+            "headers and body may have {size_max} bytes together (--max-msg-size)"
+        )));
+    }
+
+    stored.add_unchecked(STAMP, &stamp.encode());
+    Ok(stored)
+}
+
+fn has_key(headers: Headers<'_>) -> bool {
+    headers.get(KEY).is_some_and(|key| !key.is_empty())
+}
+
+impl Refusal {
+    /// The broker's own sentence names flags that a sidecar lacks.
+    fn of_full_disk() -> Self {
+        Self::Unavailable("the disk of this sidecar's buffer is full: free some space".to_owned())
+    }
+}
+
+impl From<Refused> for Refusal {
+    fn from(refused: Refused) -> Self {
+        match refused {
+            Refused::DiskFull(_) => Self::of_full_disk(),
+            refused if refused.is_full() => Self::Full,
+            refused => Self::Unavailable(refused.to_string()),
+        }
+    }
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Forbidden(why) | Self::TooLarge(why) | Self::Unavailable(why) => why,
+            // Clients know a full queue by "quota" and "is full".
+            Self::Full => {
+                "quota of this sidecar's buffer is full: wait until it has forwarded, or raise --buffer-size"
+            }
+        })
+    }
+}

@@ -1,0 +1,174 @@
+//! What a response to a batch means, and what it concerns. Pure.
+//!
+//! **Invariant:** whatever is not understood holds messages. It neither finishes them nor makes dead letters.
+
+use bruit_client::Error;
+use bytes::Bytes;
+use http::{Response, StatusCode};
+use serde::{Deserialize, Serialize, de::IgnoredAny};
+
+/// A proxy that finds a smaller request too large is broken, and would make dead letters of everything.
+const PROXY_LIMIT_MIN: usize = 16 << 10;
+/// Most characters that are kept of a refusal.
+const TEXT_MAX: usize = 300;
+
+/// Why messages are not forwarded now.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Hold {
+    pub cause: Cause,
+    pub message: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Cause {
+    /// No node responds. This holds all topics.
+    Unreachable,
+    /// The token is unknown or has expired. This holds all topics.
+    Token,
+    /// The token may not publish to the topic.
+    Permission,
+    /// A quota or a channel of the topic is full.
+    Full,
+    /// The buffer's own disk fails.
+    Disk,
+    /// Any other refusal, such as for a home that is away.
+    Other,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// The mesh has all messages.
+    Stored,
+    /// Fewer at a time may pass.
+    TooLarge,
+    /// The message at this index cannot pass, and none was stored.
+    Rejected {
+        index: usize,
+        why: String,
+    },
+    Held(Hold),
+}
+
+#[derive(Default, Deserialize)]
+struct Said {
+    messages: Option<Vec<IgnoredAny>>,
+    message: Option<String>,
+}
+
+impl Cause {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Unreachable => "unreachable",
+            Self::Token => "token",
+            Self::Permission => "permission",
+            Self::Full => "full",
+            Self::Disk => "disk",
+            Self::Other => "other",
+        }
+    }
+
+    pub const fn holds_all(self) -> bool {
+        matches!(self, Self::Unreachable | Self::Token)
+    }
+}
+
+impl Hold {
+    pub(super) fn new(cause: Cause, why: &dyn std::fmt::Display) -> Self {
+        Self { cause, message: why.to_string().chars().take(TEXT_MAX).collect() }
+    }
+}
+
+impl Verdict {
+    /// Judge the response to a request with `count` messages in so many `bytes`.
+    pub(super) fn of(answer: &Response<Bytes>, count: usize, bytes: usize) -> Self {
+        let status = answer.status();
+        let said: Said = serde_json::from_slice(answer.body()).unwrap_or_default();
+        // A server that echoes the request has the right list too.
+        let is_from_node = answer.headers().contains_key("x-nsq-content-type");
+        if is_from_node && status == StatusCode::OK && said.messages.is_some_and(|it| it.len() == count) {
+            return Self::Stored;
+        }
+        let Some(text) = said.message.filter(|_| is_from_node) else {
+            return Self::of_proxy(status, count, bytes);
+        };
+
+        let is_too_large = status == StatusCode::PAYLOAD_TOO_LARGE || text.contains("--max-routed");
+        if (is_too_large || status == StatusCode::BAD_REQUEST)
+            && let Some((index, why)) = named_message(&text).filter(|(index, _)| *index < count)
+        {
+            return Self::Rejected { index, why: why.to_owned() };
+        }
+        let cause = match status {
+            _ if is_too_large && count > 1 => return Self::TooLarge,
+            _ if is_too_large => return Self::Rejected { index: 0, why: text },
+            StatusCode::UNAUTHORIZED => Cause::Token,
+            StatusCode::FORBIDDEN if text == "TLS_REQUIRED" => Cause::Unreachable,
+            StatusCode::FORBIDDEN => Cause::Permission,
+            StatusCode::REQUEST_TIMEOUT => Cause::Unreachable,
+            _ if answer.headers().contains_key("x-bruit-refused") => Cause::Full,
+            _ => Cause::Other,
+        };
+        Self::Held(Hold::new(cause, &Error::of_answer(answer)))
+    }
+
+    fn of_proxy(status: StatusCode, count: usize, bytes: usize) -> Self {
+        let why = format!("something that is no node responds with {status}: check --node, and any proxy");
+        let cause = match status {
+            StatusCode::PAYLOAD_TOO_LARGE if count > 1 => return Self::TooLarge,
+            StatusCode::PAYLOAD_TOO_LARGE if bytes > PROXY_LIMIT_MIN => {
+                return Self::Rejected { index: 0, why: "a proxy finds the message too large".to_owned() };
+            }
+            // A firewall may dislike one topic's content.
+            StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN | StatusCode::PAYLOAD_TOO_LARGE => Cause::Other,
+            _ => Cause::Unreachable,
+        };
+        Self::Held(Hold::new(cause, &why))
+    }
+}
+
+/// Read `message 3: why`, which counts from 1.
+fn named_message(text: &str) -> Option<(usize, &str)> {
+    let (number, why) = text.strip_prefix("message ")?.split_once(": ")?;
+    Some((number.parse::<usize>().ok()?.checked_sub(1)?, why))
+}
+
+/// The mesh's `--max-msg-size`, if a rejection names it.
+pub(super) fn named_size(why: &str) -> Option<usize> {
+    why.strip_prefix("headers and body may have ")?.split(' ').next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn answer(status: u16, is_from_node: bool, body: &'static str) -> Response<Bytes> {
+        let header = if is_from_node { "x-nsq-content-type" } else { "server" };
+        Response::builder().status(status).header(header, "x").body(body.into()).unwrap()
+    }
+
+    #[test]
+    fn what_is_not_clearly_about_a_message_holds_it() {
+        for (status, is_from_node, body) in [
+            (200, false, "<html>Log in to this network</html>"),
+            (200, false, r#"{"messages":[{"body":"an echo"}]}"#),
+            (200, true, r#"{"messages":[]}"#),
+            (400, false, r#"{"message":"message 1: no"}"#),
+            (400, true, r#"{"message":"EOF while parsing"}"#),
+            (400, true, r#"{"message":"message 2: no"}"#),
+            (400, true, r#"{"message":"message 0: no"}"#),
+            (404, true, r#"{"message":"NOT_FOUND"}"#),
+            (413, false, ""),
+        ] {
+            let verdict = Verdict::of(&answer(status, is_from_node, body), 1, 100);
+            assert!(matches!(verdict, Verdict::Held(_)), "{status} {body}: {verdict:?}");
+        }
+    }
+
+    #[test]
+    fn a_proxys_limit_splits_a_batch_down_to_one_message() {
+        let refusal = answer(413, false, "<html>");
+        assert_eq!(Verdict::of(&refusal, 2, 2 << 20), Verdict::TooLarge);
+        assert!(matches!(Verdict::of(&refusal, 1, 2 << 20), Verdict::Rejected { index: 0, .. }));
+    }
+}

@@ -1,0 +1,96 @@
+//! Starts the node in which a sidecar keeps its buffer. It has no sockets and no peers.
+
+use std::{path::Path, sync::Arc};
+
+use bruit_config::{Config, Options, Policy};
+use bruit_env::{Env, exit};
+use bruit_gossip::Identity;
+use bruit_http::local::LocalNode;
+use bruit_policy::QUOTA;
+
+use crate::{
+    data::DataError,
+    error::RunError,
+    running::{Clients, start},
+};
+
+/// The data lies one level down, so that a node which is given the same directory cannot take it for its own.
+const FOLDER: &str = "buffer";
+const SIZE_MIN: u64 = 1 << 20;
+
+/// Open the buffer in `dir`, for `size` bytes of messages and requests of up to `body_max` bytes.
+///
+/// # Errors
+/// A sentence that says why it cannot be used.
+#[doc(hidden)]
+#[bruit_env::compiled_once]
+pub async fn open_buffer(env: &Env, dir: &Path, size: u64, body_max: usize) -> Result<LocalNode, String> {
+    if size < SIZE_MIN {
+        return Err("--buffer-size is too small: write 1MiB or more".to_owned());
+    }
+    let config = config(dir, size, body_max);
+    if is_used(env, dir).await && !is_used(env, &config.data_path).await {
+        return Err(format!(
+            "{} is a node's data directory, whose messages a sidecar does not forward: name another --buffer",
+            dir.display()
+        ));
+    }
+
+    let address = bruit_cluster::first_address(&config, env).await;
+    let started = start(config, address, &Options::default(), env.clone(), Clients::InProcess).await;
+    let (mut node, _) = started.map_err(|error| explain(&error, dir))?;
+    let (queues, app) = (Arc::clone(&node.queues), Arc::clone(&node.app));
+    let ((exit, exiting), (end, ended)) = (exit::channel(), exit::channel());
+    env.spawn.spawn(Box::pin(async move {
+        let died = tokio::select! {
+            biased;
+            _ = &mut node.tasks.committed => true,
+            () = exiting.told() => false,
+        };
+        if let Err(error) = node.stop(died).await {
+            tracing::error!("the buffer has failed: {error}");
+        }
+        end.tell();
+    }));
+    let service = Box::new(move |request| Arc::clone(&app).answer_client(request));
+    Ok(LocalNode { queues, service, size, exit, ended })
+}
+
+async fn is_used(env: &Env, dir: &Path) -> bool {
+    env.disk.list(dir).await.is_ok_and(|files| files.iter().any(|file| file.name == Identity::FILE))
+}
+
+fn config(dir: &Path, size: u64, body_max: usize) -> Config {
+    let quota =
+        Policy { pattern: "*".to_owned(), key: QUOTA.to_owned(), value: format!("{}KiB", size >> 10) };
+    let mut config = Config {
+        data_path: dir.join(FOLDER),
+        http_address: None,
+        https_address: None,
+        events: false,
+        policies: vec![quota],
+        ..Config::default()
+    };
+    config.mesh.gossip_address = None;
+    (config.copies.copies, config.copies.synced) = (1, 1);
+
+    config.journal.segment_size = 16 << 20;
+    config.journal.cache_bytes = 4 << 20;
+    config.journal.min_free_bytes = 64 << 20;
+    config.limits.max_staged = 8 << 20;
+    config.limits.max_http_bodies = 64 << 20;
+
+    // The mesh may allow more than the defaults, and cannot be asked while the host is cut off.
+    (config.limits.max_msg_size, config.limits.max_body_size) = (body_max, body_max);
+    config.limits.max_defer_timeout = config.limits.max_schedule;
+    config
+}
+
+fn explain(error: &RunError, dir: &Path) -> String {
+    match error {
+        RunError::Data(DataError::InUse { .. }) => {
+            format!("{} is in use by another sidecar: stop that one, or name another --buffer", dir.display())
+        }
+        other => other.to_string().replace("--data-path", "--buffer"),
+    }
+}
