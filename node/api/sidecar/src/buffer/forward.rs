@@ -39,6 +39,12 @@ pub(super) struct Lane {
     pub(super) hold: Option<(Hold, Instant)>,
 }
 
+/// Bounds on a topic's next batch, from what has become of its earlier ones.
+struct Most {
+    messages: usize,
+    bytes: usize,
+}
+
 enum Step {
     Empty,
     CaughtUp,
@@ -59,7 +65,7 @@ impl Buffer {
     }
 
     async fn forward(self: Arc<Self>, topic: Arc<Topic>) {
-        let (mut count, mut pause) = (MESSAGES_MAX, RETRY.first);
+        let (mut most, mut pause) = (Most { messages: MESSAGES_MAX, bytes: usize::MAX }, RETRY.first);
         loop {
             let staged = self.state.lock().lanes.get_mut(topic.name()).and_then(|lane| lane.staged.take());
             if let Some(ticket) = staged {
@@ -67,9 +73,9 @@ impl Buffer {
                 let _ = self.broker.settled(ticket).await;
             }
 
-            let Some(step) = self.step_in_turn(&topic, &mut count).await else {
+            let Some(step) = self.step_in_turn(&topic, &mut most).await else {
                 // One message is enough to learn whether the hold has ended.
-                count = 1;
+                most = Most { messages: 1, bytes: usize::MAX };
                 sleep(pause).await;
                 pause = RETRY.after(pause);
                 continue;
@@ -98,28 +104,27 @@ impl Buffer {
     }
 
     /// `None` if the topic is held.
-    async fn step_in_turn(&self, topic: &Arc<Topic>, count: &mut usize) -> Option<Step> {
+    async fn step_in_turn(&self, topic: &Arc<Topic>, most: &mut Most) -> Option<Step> {
         let _turn = self.turns.acquire().await;
         let scout = Some(self.scout.lock().await).filter(|_| self.state.lock().hold.is_some());
         if scout.is_some() {
             sleep(SCOUT_PAUSE).await;
         }
         // In a box, so that the many topics which only wait stay small.
-        Box::pin(self.step(topic, count)).await.map_err(|hold| self.note_hold(topic.name(), hold)).ok()
+        Box::pin(self.step(topic, most)).await.map_err(|hold| self.note_hold(topic.name(), hold)).ok()
     }
 
-    /// Send up to `count` of the oldest messages, and set how many to send next.
-    async fn step(&self, topic: &Arc<Topic>, count: &mut usize) -> Result<Step, Hold> {
+    /// Send the oldest messages, and set the bounds for the next ones.
+    async fn step(&self, topic: &Arc<Topic>, most: &mut Most) -> Result<Step, Hold> {
         let channel = topic.channel_or_create(&self.channel).map_err(|why| Hold::new(Cause::Disk, &why))?;
         if channel.unfinished() == 0 {
             return Ok(Step::Empty);
         }
-        self.get_in_touch().await?;
+        self.reach_mesh().await?;
         let requests = REQUESTS_MAX - self.turns.available_permits();
-        let share = self.state.lock().line.share(requests, Instant::now());
-        let waiting = channel.unfinished();
-        let Some(Batch { request, sequences }) = self.read(topic, &channel, (*count, share.bytes)).await?
-        else {
+        let share = self.state.lock().line.share(requests);
+        let (waiting, room) = (channel.unfinished(), (most.messages, share.bytes.min(most.bytes)));
+        let Some(Batch { request, sequences }) = self.read(topic, &channel, room).await? else {
             return Ok(Step::Empty);
         };
 
@@ -132,18 +137,18 @@ impl Buffer {
                 if bytes > share.bytes / 2 {
                     self.state.lock().line.note_time(share, began.elapsed());
                 }
-                *count = (*count * 8).min(MESSAGES_MAX);
+                most.messages = (most.messages * 8).min(MESSAGES_MAX);
                 if sequences.len() as u64 >= waiting {
                     return Ok(Step::CaughtUp);
                 }
             }
-            Verdict::TooLarge => self.state.lock().line.note_too_large(bytes, Instant::now()),
+            Verdict::TooLarge => most.bytes = bytes / 2,
             Verdict::Rejected { index, why } => {
                 self.note_passage(topic.name(), 0);
                 let moved = self.dead_letter(topic, &channel, sequences[index], &why).await;
                 moved.map_err(|why| Hold::new(Cause::Disk, &why))?;
                 // Its successors may be as bad, and should not cost a whole batch each.
-                *count = index.max(1);
+                most.messages = index.max(1);
             }
             Verdict::Held(hold) => {
                 if hold.cause == Cause::Unreachable {
@@ -169,7 +174,7 @@ impl Buffer {
     }
 
     /// Wait for the mesh with an empty request. A batch needs the mesh's time, and its delays would go stale meanwhile.
-    async fn get_in_touch(&self) -> Result<(), Hold> {
+    async fn reach_mesh(&self) -> Result<(), Hold> {
         if self.state.lock().is_in_touch {
             return Ok(());
         }

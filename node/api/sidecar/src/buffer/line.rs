@@ -2,21 +2,15 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 /// Bounds on the bytes of all requests under way. nginx takes 1 MiB by default.
 const WINDOW_MIN: usize = 16 << 10;
 const WINDOW_MAX: usize = 1_000_000;
 /// A full request should take between this and twice as long.
 const TARGET: Duration = Duration::from_secs(1);
-/// After this long, a size that was too large is tried again.
-const CEILING_LASTS: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
 pub(super) struct Line {
     window: usize,
-    /// Half of a request that was too large, and when that was.
-    ceiling: Option<(usize, Instant)>,
 }
 
 /// One request's part of the line.
@@ -29,15 +23,13 @@ pub(super) struct Share {
 
 impl Default for Line {
     fn default() -> Self {
-        Self { window: 4 * WINDOW_MIN, ceiling: None }
+        Self { window: 4 * WINDOW_MIN }
     }
 }
 
 impl Line {
-    pub(super) fn share(&self, requests: usize, now: Instant) -> Share {
-        let ceiling = self.ceiling.filter(|(_, since)| now - *since < CEILING_LASTS);
-        let bytes = (self.window / requests.max(1)).min(ceiling.map_or(usize::MAX, |(bytes, _)| bytes));
-        Share { bytes, window: self.window }
+    pub(super) fn share(&self, requests: usize) -> Share {
+        Share { bytes: self.window / requests.max(1), window: self.window }
     }
 
     /// A request that filled its share has succeeded.
@@ -52,10 +44,6 @@ impl Line {
     /// A request got no response, perhaps because the line has become thinner.
     pub(super) fn note_failure(&mut self, share: Share) {
         self.window = (share.window / 4).max(WINDOW_MIN);
-    }
-
-    pub(super) const fn note_too_large(&mut self, bytes: usize, now: Instant) {
-        self.ceiling = Some((bytes / 2, now));
     }
 }
 
@@ -72,21 +60,13 @@ mod tests {
 
     #[test]
     fn requests_settle_at_a_second_or_two_of_the_line() {
-        let (mut line, now) = (Line::default(), Instant::now());
+        let mut line = Line::default();
         for per_second in [250_000, 20_000, 400_000] {
             for _ in 0..8 {
-                let share = line.share(1, now);
+                let share = line.share(1);
                 line.note_time(share, Duration::from_millis((share.bytes * 1000 / per_second) as u64));
             }
-            assert!((per_second..=2 * per_second).contains(&line.share(1, now).bytes), "{line:?}");
+            assert!((per_second..=2 * per_second).contains(&line.share(1).bytes), "{line:?}");
         }
-    }
-
-    #[test]
-    fn a_ceiling_ends_by_itself() {
-        let (mut line, now) = (Line::default(), Instant::now());
-        line.note_too_large(10_000, now);
-        assert_eq!(line.share(1, now).bytes, 5_000);
-        assert_eq!(line.share(1, now + CEILING_LASTS).bytes, line.window);
     }
 }

@@ -93,14 +93,15 @@ impl Verdict {
             return Self::of_proxy(status, count, bytes);
         };
 
-        let is_too_large = status == StatusCode::PAYLOAD_TOO_LARGE || text.contains("--max-routed");
+        let is_too_large = status == StatusCode::PAYLOAD_TOO_LARGE;
+        let fans_out_too_far = text.contains("would copy this publish to more than");
         if (is_too_large || status == StatusCode::BAD_REQUEST)
             && let Some((index, why)) = named_message(&text).filter(|(index, _)| *index < count)
         {
             return Self::Rejected { index, why: why.to_owned() };
         }
         let cause = match status {
-            _ if is_too_large && count > 1 => return Self::TooLarge,
+            _ if (is_too_large || fans_out_too_far) && count > 1 => return Self::TooLarge,
             _ if is_too_large => return Self::Rejected { index: 0, why: text },
             StatusCode::UNAUTHORIZED => Cause::Token,
             StatusCode::FORBIDDEN if text == "TLS_REQUIRED" => Cause::Unreachable,

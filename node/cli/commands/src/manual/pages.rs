@@ -51,6 +51,7 @@ pub(super) const PAGES: &[Page] = pages![
     "deploying",
     "kubernetes",
     "sidecars",
+    "buffering",
     "replication",
     "sizing",
     "security",
