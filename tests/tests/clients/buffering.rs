@@ -261,3 +261,15 @@ fn a_directory_of_somebody_else_is_refused() {
     node.kill();
     assert!(intruder.data_path(node.data_path()).start_refused().1.contains("a node's data directory"));
 }
+
+#[test]
+fn a_buffer_does_not_pass_for_a_node() {
+    let dirs = [tempdir().unwrap(), tempdir().unwrap()];
+    let other = ready(cut_off(&dirs[0]));
+    assert_eq!(ask(other.http(), "", "GET /health/ready", "Bruit-Mesh-Of: 1\r\n", "").status, 503);
+
+    let sidecar = ready(buffered(beside(&other), &dirs[1]));
+    sidecar.http().post_ok("/pub?topic=t", "x");
+    wait_for(&sidecar, "/topics/t/hold/cause", "other");
+    assert_eq!(status(&other)["messages"], 0);
+}

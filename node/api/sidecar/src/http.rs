@@ -144,6 +144,9 @@ impl Front {
     async fn route(&self, request: Request) -> Answer {
         let (request, body) = request.into_parts();
         let (method, path) = (&request.method, request.uri.path());
+        if self.buffer.is_some() {
+            Buffer::refuse_strays(&request)?;
+        }
         if let Some(response) = self.probe(path) {
             return Ok(response);
         }

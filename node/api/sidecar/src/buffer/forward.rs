@@ -24,6 +24,8 @@ use super::{
     verdict::{self, Cause, Hold, Verdict},
 };
 
+/// Marks a buffer's requests, so that no buffer takes them.
+pub(super) const FORWARDED: &str = "bruit-forwarded";
 /// The pause of a topic that is held.
 const RETRY: Backoff = Backoff::millis(100, 5_000);
 /// The least pause between any two tries while all topics are held.
@@ -185,6 +187,7 @@ impl Buffer {
 
     async fn ask(&self, mut request: Request<Bytes>, sending: Duration) -> Result<Response<Bytes>, Hold> {
         request.headers_mut().extend(HeaderValue::try_from(&self.name).ok().map(|name| (CLIENT_NAME, name)));
+        request.headers_mut().insert(FORWARDED, HeaderValue::from_static("true"));
         let answer = Box::pin(self.nodes.ask_slowly(&request, sending)).await;
         let answer = answer.map_err(|why| Hold::new(Cause::Unreachable, &why))?;
 

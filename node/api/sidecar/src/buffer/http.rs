@@ -16,11 +16,20 @@ use bruit_http::{
 use bruit_wire::{TopicName, nsq::Content};
 use http::{HeaderValue, Method, StatusCode, request::Parts};
 
-use super::{Buffer, CHANNEL, DEAD_CHANNEL, store::Refusal};
+use super::{Buffer, CHANNEL, DEAD_CHANNEL, forward::FORWARDED, store::Refusal};
 
 const PUBLISHES: [&str; 4] = ["/pub", "/mpub", "/publish", "/publish/batch"];
 
 impl Buffer {
+    /// Refuse what is meant for a node, probes included. One behind a proxy may name `127.0.0.1:4151` as its address, and the
+    /// buffer would forward to itself.
+    pub(crate) fn refuse_strays(request: &Parts) -> Result<(), ApiError> {
+        if request.headers.contains_key("bruit-mesh-of") || request.headers.contains_key(FORWARDED) {
+            return Err(ApiError::unavailable("this is a sidecar with a buffer: name a node of the mesh"));
+        }
+        Ok(())
+    }
+
     /// Whether a request is a publish for the buffer. One without a valid topic is, so that it is refused without the mesh.
     pub(crate) fn takes_request(request: &Parts) -> bool {
         let topic = || TopicName::new(&Query::lenient(&request.uri).get("topic")?).ok();
