@@ -266,7 +266,7 @@ fn a_directory_of_somebody_else_is_refused() {
 fn a_buffer_does_not_pass_for_a_node() {
     let dirs = [tempdir().unwrap(), tempdir().unwrap()];
     let other = ready(cut_off(&dirs[0]));
-    assert_eq!(ask(other.http(), "", "GET /health/ready", "Bruit-Mesh-Of: 1\r\n", "").status, 503);
+    assert_eq!(ask(other.http(), "", "GET /health/ready", "Bruit-Mesh-Of: 1\r\n", "").status, 502);
 
     let sidecar = ready(buffered(beside(&other), &dirs[1]));
     sidecar.http().post_ok("/pub?topic=t", "x");

@@ -144,8 +144,8 @@ impl Front {
     async fn route(&self, request: Request) -> Answer {
         let (request, body) = request.into_parts();
         let (method, path) = (&request.method, request.uri.path());
-        if self.buffer.is_some() {
-            Buffer::refuse_strays(&request)?;
+        if let Some(refusal) = self.buffer.as_ref().and_then(|_| Buffer::refuse_stray(&request)) {
+            return Ok(refusal);
         }
         if let Some(response) = self.probe(path) {
             return Ok(response);

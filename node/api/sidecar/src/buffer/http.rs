@@ -23,11 +23,13 @@ const PUBLISHES: [&str; 4] = ["/pub", "/mpub", "/publish", "/publish/batch"];
 impl Buffer {
     /// Refuse what is meant for a node, probes included. One behind a proxy may name `127.0.0.1:4151` as its address, and the
     /// buffer would forward to itself.
-    pub(crate) fn refuse_strays(request: &Parts) -> Result<(), ApiError> {
-        if request.headers.contains_key("bruit-mesh-of") || request.headers.contains_key(FORWARDED) {
-            return Err(ApiError::unavailable("this is a sidecar with a buffer: name a node of the mesh"));
+    pub(crate) fn refuse_stray(request: &Parts) -> Option<Response> {
+        const WHY: &str = "this is a sidecar with a buffer: name a node of the mesh";
+        if request.headers.contains_key("bruit-mesh-of") {
+            // As a proxy without a node would, so that clients never count this address as one that has responded.
+            return Some(reply::bare_text(StatusCode::BAD_GATEWAY, WHY));
         }
-        Ok(())
+        request.headers.contains_key(FORWARDED).then(|| reply::message(StatusCode::SERVICE_UNAVAILABLE, WHY))
     }
 
     /// Whether a request is a publish for the buffer. One without a valid topic is, so that it is refused without the mesh.
