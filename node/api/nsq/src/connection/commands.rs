@@ -22,6 +22,8 @@ use crate::{outbox::refused, session::Identified};
 
 /// Most bytes of publishes staged under one lock.
 const GROUP_MAX: usize = 256 * 1024;
+/// The end of a `REQ` that asks for a dead letter.
+const DEAD: &[u8] = b" dead\n";
 
 /// Publishes to one topic that were read together.
 struct Group {
@@ -64,6 +66,12 @@ impl Connection {
                 {
                     at += consumed;
                     self.give_back(id).unwrap_or_else(|error| self.fail(&error));
+                }
+                Ok(Decoded::Command { command: Command::Requeue { id, delay_ms }, consumed })
+                    if self.session.has_headers && bytes[..at + consumed].ends_with(DEAD) =>
+                {
+                    at += consumed;
+                    self.reject(id, delay_ms).unwrap_or_else(|error| self.fail(&error));
                 }
                 Ok(Decoded::Command { command: Command::Auth { secret }, consumed })
                     if bytes[at..].starts_with(b"REAUTH") =>
@@ -367,6 +375,12 @@ impl Connection {
         let failed = |error: RequeueError| ClientError::requeue_failed(id, &error.to_string());
         let (subscription, id) = self.subscribed(id).map_err(|error| failed(error.into()))?;
         subscription.requeue(id, delay).map_err(failed)
+    }
+
+    /// Make a message a dead letter, or requeue it if its channel can have none.
+    fn reject(&self, id: &[u8; 16], delay: u64) -> Result<(), ClientError> {
+        let is_dead = self.subscribed(id).is_ok_and(|(subscription, id)| subscription.reject(id));
+        if is_dead { Ok(()) } else { self.requeue(id, delay) }
     }
 
     fn give_back(&self, id: &[u8; 16]) -> Result<(), ClientError> {
