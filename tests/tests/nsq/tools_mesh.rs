@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use bruit_tests::{
-    Mesh, Node,
-    command::{bruit, started},
+    Mesh, Node, Options,
+    command::{Running, bruit, said, started},
+    teams::guarded,
     wait,
 };
 
@@ -79,6 +80,60 @@ fn to_mesh_refuses_to_publish_to_the_node_that_it_reads_from() {
     ]);
     assert_eq!(ended.code, Some(1), "{ended:?}");
     assert!(ended.stderr.contains("127.0.0.1:1 is both source and destination"), "{ended:?}");
+}
+
+/// A tool that is ended with its test.
+struct Tool(Running);
+
+impl Drop for Tool {
+    fn drop(&mut self) {
+        self.0.signal("KILL");
+    }
+}
+
+/// Start `to-mesh` such that whatever it delays does not come within the test.
+fn unforgiving(from: &Node, to: &[&Node], flags: &[&str]) -> Tool {
+    let mut more = vec![format!("--nsqd-tcp-address={}", from.tcp_address())];
+    more.extend(to.iter().map(|node| format!("--destination-nsqd-tcp-address={}", node.tcp_address())));
+    let delays = ["default_requeue_delay", "backoff_multiplier", "max_backoff_duration"];
+    more.extend(delays.map(|option| format!("--consumer-opt={option},1h")));
+    Tool(started(&[&["to-mesh", "--channel=c"], flags].concat(), &more))
+}
+
+#[test]
+fn to_mesh_holds_only_the_topic_that_is_refused() {
+    let (options, _folder) = guarded(Options::new());
+    let (from, to) = (Node::start(), options.start());
+    let _tool =
+        unforgiving(&from, &[&to], &["--topic=shop.a", "--topic=pay.a", "--producer-opt=auth_secret,shop"]);
+    from.client().publish("pay.a", "forbidden");
+    from.wait_for("pay.a", "c", "deferred_count", 1);
+    from.client().publish_all("shop.a", &["allowed"; 50]);
+    from.wait_for("shop.a", "c", "message_count", 50);
+    from.wait_until_done("shop.a", "c");
+    from.wait_for("pay.a", "c", "deferred_count", 1);
+}
+
+#[test]
+fn to_mesh_makes_a_dead_letter_of_an_invalid_message_and_goes_on() {
+    let (from, to) = (Node::start(), Options::new().arg("--max-msg-size=100").start());
+    said(&from, &["policy", "set", "ordered/c", "order=all"]);
+    let _tool = unforgiving(&from, &[&to], &["--topic=plain", "--topic=ordered"]);
+    let large = "x".repeat(101);
+    for topic in ["plain", "ordered"] {
+        from.client().publish_all(topic, &["1", &large, "2", &large, "3"]);
+        to.consumer(topic, "c", 5).collect(["1", "2", "3"]);
+        assert_eq!(count(&to, topic), 3);
+        from.wait_for(topic, "c.dead", "depth", 2);
+    }
+}
+
+#[test]
+fn to_mesh_takes_a_large_message_to_the_destination_that_allows_it() {
+    let (from, strict, to) = (Node::start(), Options::new().arg("--max-msg-size=100").start(), Node::start());
+    let _tool = unforgiving(&from, &[&strict, &to], &["--topic=t"]);
+    from.client().publish_all("t", &[[b'x'; 101]; 4]);
+    wait::until("all have arrived", || count(&to, "t") == 4);
 }
 
 #[test]

@@ -70,7 +70,7 @@ impl Upstreams {
     }
 
     /// Choose the destinations of the next message.
-    fn choose(&self) -> Vec<usize> {
+    pub(super) fn choose(&self) -> Vec<usize> {
         let mut state = self.state.lock();
         let count = state.each.len();
         if count == 0 || self.mode == Mode::Multicast {
@@ -98,7 +98,7 @@ impl Upstreams {
     }
 
     /// Record whether a message to the destination at `place` succeeded, and how long it took.
-    fn note(&self, place: usize, succeeded: bool, took: Duration) {
+    pub(super) fn note(&self, place: usize, succeeded: bool, took: Duration) {
         let mut state = self.state.lock();
         let Some(one) = state.each.get_mut(place) else { return };
         if succeeded {

@@ -29,6 +29,8 @@ pub(super) struct Shared {
     pub(super) introduction: Introduction,
     pub(super) messages: mpsc::UnboundedSender<Message>,
     pub(super) pace: Arc<Pace>,
+    /// Whether a failed message pauses only its own topic.
+    pub(super) pauses_by_topic: bool,
 }
 
 /// A connection's entry in [`Pace`], removed on drop.
@@ -57,7 +59,8 @@ pub(super) async fn run(address: &Endpoint, topic: &TopicName, shared: &Shared) 
     }
     let (answers, mut answered) = mpsc::unbounded_channel();
     let pace = &shared.pace;
-    let place = PaceEntry { pace, number: pace.join() };
+    let group = shared.pauses_by_topic.then(|| topic.clone());
+    let place = PaceEntry { pace, number: pace.join(group.clone()) };
     let (mut ready, mut in_flight, mut most) = (0, 0_u64, 0);
     let mut follow = |client: &mut Connection, most: &mut u64| {
         let share = pace.share(place.number).min(READY_MAX);
@@ -87,7 +90,9 @@ pub(super) async fn run(address: &Endpoint, topic: &TopicName, shared: &Shared) 
                         bail!("the node delivers more than was asked for");
                     }
                     let (topic, answers, pace) = (topic.clone(), answers.clone(), Arc::clone(pace));
-                    let message = Message { topic, headers, body, answer_by, id, attempts, answers, pace };
+                    let group = group.clone();
+                    let message =
+                        Message { topic, headers, body, answer_by, id, attempts, answers, pace, group };
                     if shared.messages.send(message).is_err() {
                         return close(client, answered).await;
                     }
@@ -128,6 +133,11 @@ async fn close(mut client: Connection, mut answered: mpsc::UnboundedReceiver<Ans
 fn put(client: &mut Connection, answer: Answer, in_flight: &mut u64) {
     match answer {
         Answer::Finish(id) => nsq::put_finish(client.out(), &id),
+        Answer::Reject(id, delay) => {
+            // A server that does not know the last parameter ignores it.
+            let parameters = format!(" {} dead\n", delay.as_millis());
+            client.out().extend([&b"REQ "[..], &id, parameters.as_bytes()].concat());
+        }
         Answer::Requeue(id, delay) => {
             nsq::put_requeue(client.out(), &id, u64::try_from(delay.as_millis()).unwrap_or(u64::MAX));
         }

@@ -28,7 +28,11 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use self::{discovery::Discovery, pace::Pace, retries::Retries};
+use self::{
+    discovery::Discovery,
+    pace::{Group, Pace},
+    retries::Retries,
+};
 pub(crate) use self::{forward::forward, targets::Targets};
 use crate::client::{
     self, Introduction, Options,
@@ -204,12 +208,14 @@ pub(crate) struct Message {
     attempts: u16,
     answers: mpsc::UnboundedSender<Answer>,
     pace: Arc<Pace>,
+    group: Group,
 }
 
 #[derive(Debug)]
 enum Answer {
     Finish([u8; 16]),
     Requeue([u8; 16], Duration),
+    Reject([u8; 16], Duration),
 }
 
 impl Consumer {
@@ -237,8 +243,14 @@ impl Consumer {
         let (messages, incoming) = mpsc::unbounded_channel();
         let (topics, wanted) = mpsc::unbounded_channel();
         let pace = Arc::new(Pace::new(from.max_in_flight()?, behaviour.turns).with(Retries::of(&options)));
-        let shared =
-            connection::Shared { channel: channel.clone(), introduction, messages, pace: Arc::clone(&pace) };
+        let shared = connection::Shared {
+            channel: channel.clone(),
+            introduction,
+            messages,
+            pace: Arc::clone(&pace),
+            // Nodes have permissions and quotas for each topic.
+            pauses_by_topic: !from.targets.is_empty(),
+        };
         let running = Handle::current().spawn(discovery::run(from.places(&behaviour).await?, shared, wanted));
         Ok(Self { incoming, topics, running, pace })
     }
@@ -278,14 +290,20 @@ impl Consumer {
 impl Message {
     /// Finish the message.
     pub(crate) fn finish(self) {
-        self.pace.succeeded();
+        self.pace.succeeded(&self.group);
         // If the connection is gone, the message has already gone back.
         let _ = self.answers.send(Answer::Finish(self.id));
     }
 
-    /// Have the message delivered again after `delay`, and slow down all others for a while.
+    /// Make the message a dead letter. Where there can be none, it is delivered again after `delay`. No other is slowed down.
+    pub(crate) fn reject(self, delay: Duration) {
+        let delay = self.pace.retries.delay(delay, self.attempts);
+        let _ = self.answers.send(Answer::Reject(self.id, delay));
+    }
+
+    /// Have the message delivered again after `delay`, and slow down others for a while.
     pub(crate) fn requeue(self, delay: Duration) {
-        self.pace.failed();
+        self.pace.failed(&self.group);
         let delay = self.pace.retries.delay(delay, self.attempts);
         let _ = self.answers.send(Answer::Requeue(self.id, delay));
     }

@@ -2,11 +2,12 @@
 //!
 //! The total is divided among the connections; if there are more connections than messages, they take turns. A
 //! failed message pauses all deliveries. Then single messages must succeed, one for each failure, before the full
-//! rate resumes. NSQ's own library does the same.
+//! rate resumes. NSQ's own library does the same. A consumer may have that apply to each topic by itself.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use bruit_env::Rising;
+use bruit_wire::TopicName;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -14,6 +15,9 @@ use super::retries::Retries;
 
 /// The greatest RDY that every node accepts.
 pub(super) const READY_MAX: u64 = 2500;
+
+/// The connections that pause together: those of one topic, or all.
+pub(super) type Group = Option<TopicName>;
 
 /// See the module.
 #[derive(Debug)]
@@ -30,11 +34,17 @@ pub(crate) struct Pace {
 #[derive(Debug, Default)]
 struct Shares {
     max_in_flight: u64,
-    connections: BTreeSet<u64>,
+    connections: BTreeMap<u64, Group>,
     next: u64,
     /// Rises whenever other connections get their turn.
     turn: u64,
-    /// How many single messages must succeed before the full rate resumes; 0 at the full rate.
+    /// The groups that are not at the full rate.
+    backoffs: BTreeMap<Group, Backoff>,
+}
+
+#[derive(Debug, Default)]
+struct Backoff {
+    /// How many single messages must succeed before the full rate resumes.
     level: u32,
     /// The end of the current pause.
     until: Option<Instant>,
@@ -63,11 +73,11 @@ impl Pace {
     }
 
     /// Add a connection, and return its number.
-    pub(super) fn join(&self) -> u64 {
+    pub(super) fn join(&self, group: Group) -> u64 {
         let mut state = self.state.lock();
         let number = state.next;
         state.next += 1;
-        state.connections.insert(number);
+        state.connections.insert(number, group);
         drop(state);
         self.changed();
         number
@@ -83,16 +93,23 @@ impl Pace {
     pub(super) fn share(&self, number: u64) -> u64 {
         let state = self.state.lock();
         let count = state.connections.len() as u64;
-        let Some(place) = state.connections.iter().position(|known| *known == number) else { return 0 };
-        let place = place as u64;
-        if state.until.is_some() {
-            return 0;
-        }
-        let turn = state.turn % count;
-        if state.level > 0 {
-            return u64::from(place == turn);
-        }
         let most = state.max_in_flight;
+        let Some(group) = state.connections.get(&number) else { return 0 };
+        if let Some(backoff) = state.backoffs.get(group) {
+            if backoff.until.is_some() {
+                return 0;
+            }
+            let mut members = state.connections.iter().filter(|(_, other)| *other == group);
+            let size = members.clone().count() as u64;
+            // Otherwise there is no message to spare for this group, and it has to wait for its usual turn.
+            if size == count || most >= count {
+                let chosen = members.nth((state.turn % size) as usize);
+                return u64::from(chosen.is_some_and(|(chosen, _)| *chosen == number));
+            }
+        }
+
+        let place = state.connections.range(..number).count() as u64;
+        let turn = state.turn % count;
         match most / count {
             0 if !self.turns => u64::from(most > 0),
             0 => {
@@ -110,44 +127,48 @@ impl Pace {
     }
 
     /// Record a finished message.
-    pub(super) fn succeeded(&self) {
+    pub(super) fn succeeded(&self, group: &Group) {
         let mut state = self.state.lock();
         // During a pause, messages that were already in flight say nothing about the next ones.
-        if state.level == 0 || state.until.is_some() {
-            return;
-        }
-        state.level -= 1;
-        if state.level > 0 {
-            state.until = Some(Instant::now() + self.retries.pause(state.level));
+        let Some(backoff) = state.backoffs.get_mut(group).filter(|it| it.until.is_none()) else { return };
+        backoff.level -= 1;
+        if backoff.level > 0 {
+            backoff.until = Some(Instant::now() + self.retries.pause(backoff.level));
+        } else {
+            state.backoffs.remove(group);
         }
         drop(state);
         self.changed();
     }
 
     /// Record a failed message.
-    pub(super) fn failed(&self) {
-        let mut state = self.state.lock();
-        if state.until.is_some() || !self.retries.backs_off() {
+    pub(super) fn failed(&self, group: &Group) {
+        if !self.retries.backs_off() {
             return;
         }
-        state.level = (state.level + 1).min(16);
-        state.until = Some(Instant::now() + self.retries.pause(state.level));
+        let mut state = self.state.lock();
+        let backoff = state.backoffs.entry(group.clone()).or_default();
+        if backoff.until.is_some() {
+            return;
+        }
+        backoff.level = (backoff.level + 1).min(16);
+        backoff.until = Some(Instant::now() + self.retries.pause(backoff.level));
         drop(state);
         self.changed();
     }
 
-    /// End a pause that is over and, if `turns`, give other connections their turn. Return when the current pause
+    /// End the pauses that are over and, if `turns`, give other connections their turn. Return when the next pause
     /// ends.
     pub(super) fn tick(&self, turns: bool) -> Option<Instant> {
         let mut state = self.state.lock();
         if turns {
             state.turn += 1;
         }
-        let ends = state.until.is_some_and(|until| until <= Instant::now());
-        if ends {
-            state.until = None;
+        let mut ends = false;
+        for backoff in state.backoffs.values_mut() {
+            ends |= backoff.until.take_if(|until| *until <= Instant::now()).is_some();
         }
-        let until = state.until;
+        let until = state.backoffs.values().filter_map(|backoff| backoff.until).min();
         drop(state);
         if turns || ends {
             self.changed();
@@ -172,20 +193,20 @@ impl Pace {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::{collections::BTreeSet, time::Duration};
 
     use super::*;
 
     #[test]
     fn what_may_be_under_way_is_divided_and_never_more() {
         let pace = Pace::new(7, true);
-        let numbers: Vec<u64> = (0..3).map(|_| pace.join()).collect();
+        let numbers: Vec<u64> = (0..3).map(|_| pace.join(None)).collect();
         let shares = |pace: &Pace| numbers.iter().map(|number| pace.share(*number)).collect::<Vec<_>>();
         assert_eq!(shares(&pace), [3, 2, 2]);
         pace.leave(numbers[1]);
         assert_eq!(shares(&pace), [4, 0, 3]);
         let few = Pace::new(2, true);
-        let many: Vec<u64> = (0..5).map(|_| few.join()).collect();
+        let many: Vec<u64> = (0..5).map(|_| few.join(None)).collect();
         let mut served = BTreeSet::new();
         for _ in 0..5 {
             let turn: Vec<u64> = many.iter().copied().filter(|number| few.share(*number) == 1).collect();
@@ -200,7 +221,7 @@ mod tests {
     #[test]
     fn who_wants_a_few_messages_and_no_more_asks_everybody_for_one() {
         let pace = Pace::new(200, false);
-        let numbers: Vec<u64> = (0..3).map(|_| pace.join()).collect();
+        let numbers: Vec<u64> = (0..3).map(|_| pace.join(None)).collect();
         let shares = || numbers.iter().map(|number| pace.share(*number)).collect::<Vec<_>>();
         pace.limit(4);
         assert_eq!(shares(), [2, 1, 1]);
@@ -213,16 +234,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn failures_stop_all_and_single_successes_open_the_way_again() {
         let pace = Pace::new(10, true);
-        let (one, other) = (pace.join(), pace.join());
+        let (one, other) = (pace.join(None), pace.join(None));
         let shares = || (pace.share(one), pace.share(other));
-        pace.failed();
-        pace.failed();
+        pace.failed(&None);
+        pace.failed(&None);
         assert_eq!(shares(), (0, 0));
         let until = pace.tick(false).unwrap();
         tokio::time::sleep_until(until).await;
         assert_eq!(pace.tick(false), None);
         assert_eq!(shares(), (1, 0), "one is tried");
-        pace.failed();
+        pace.failed(&None);
         let longer = pace.tick(false).unwrap() - Instant::now();
         assert!(longer > Duration::from_secs(1), "{longer:?}");
         tokio::time::sleep(longer).await;
@@ -233,7 +254,7 @@ mod tests {
                 tokio::time::sleep_until(until).await;
                 pace.tick(false);
             }
-            pace.succeeded();
+            pace.succeeded(&None);
             assert_eq!(shares(), expected);
         }
     }

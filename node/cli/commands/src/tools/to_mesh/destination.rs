@@ -1,4 +1,5 @@
-//! A node to publish to. A lost connection is made again.
+//! A topic at a node to publish to. It has a connection of its own, since a node ends one with every refusal. A lost connection is
+//! made again.
 
 use std::collections::VecDeque;
 
@@ -12,121 +13,145 @@ use tokio::{
     runtime::Handle,
     select,
     sync::{mpsc, oneshot},
-    time::sleep,
+    time::timeout,
 };
 
 use crate::client::{Connection, Introduction, Reply};
 
 /// How long to wait before reconnecting, at first and at most.
 const BACKOFF: Backoff = Backoff::millis(100, 10_000);
-/// Once this many bytes are unsent, no more messages are taken.
+/// Once this many bytes are unsent, no more messages are written.
 const UNSENT_MAX: usize = 4 << 20;
+
+/// Why a message was not acknowledged.
+pub(super) enum Failure {
+    /// This node will never take it.
+    Invalid(String),
+    /// Nothing says that the message is at fault.
+    Other(String),
+}
 
 /// A message, and the channel for its outcome.
 struct Request {
-    topic: TopicName,
     headers: Bytes,
     body: Bytes,
-    done: oneshot::Sender<Result<(), String>>,
+    done: oneshot::Sender<Result<(), Failure>>,
 }
 
 /// See the module.
 pub(super) struct Destination(mpsc::UnboundedSender<Request>);
 
+/// The task behind a [`Destination`].
+struct Sender {
+    topic: TopicName,
+    requests: mpsc::UnboundedReceiver<Request>,
+    /// Those that are taken and have no response yet, oldest first.
+    open: VecDeque<Request>,
+    has_warned: bool,
+}
+
 impl Destination {
     /// Connect to the node at `address`. Call this on a runtime.
-    pub(super) fn start(address: &Endpoint, introduction: &Introduction) -> Self {
-        let (sender, requests) = mpsc::unbounded_channel();
-        Handle::current().spawn(keep(address.clone(), introduction.clone(), requests));
-        Self(sender)
+    pub(super) fn start(address: &Endpoint, topic: &TopicName, introduction: &Introduction) -> Self {
+        let (queue, requests) = mpsc::unbounded_channel();
+        let sender = Sender { topic: topic.clone(), requests, open: VecDeque::new(), has_warned: false };
+        Handle::current().spawn(sender.keep(address.clone(), introduction.clone()));
+        Self(queue)
     }
 
     /// Publish a message, and return once the node has acknowledged it.
-    ///
-    /// # Errors
-    /// Why the message was not acknowledged.
-    pub(super) async fn publish(&self, topic: TopicName, headers: Bytes, body: Bytes) -> Result<(), String> {
+    pub(super) async fn publish(&self, headers: Bytes, body: Bytes) -> Result<(), Failure> {
         let (done, outcome) = oneshot::channel();
-        if self.0.send(Request { topic, headers, body, done }).is_err() {
-            return Err("the command ends".to_owned());
-        }
-        outcome.await.unwrap_or_else(|_| Err("the connection was lost before the response".to_owned()))
+        drop(self.0.send(Request { headers, body, done }));
+        outcome.await.unwrap_or_else(|_| Err(Failure::Other("the command ends".to_owned())))
     }
 }
 
-/// Keep a connection until the [`Destination`] is dropped. While there is no connection, messages are refused.
-async fn keep(address: Endpoint, introduction: Introduction, mut requests: mpsc::UnboundedReceiver<Request>) {
-    let mut delay = BACKOFF.first;
-    loop {
-        let why = match introduction.connect(&address).await {
-            Ok(client) => {
-                delay = BACKOFF.first;
-                match publish(client, &mut requests).await {
-                    Ok(()) => return,
-                    Err(error) => error.to_string(),
+impl Request {
+    fn end(self, outcome: Result<(), Failure>) {
+        // The receiver is gone if the command is ending.
+        drop(self.done.send(outcome));
+    }
+}
+
+impl Sender {
+    /// Keep a connection until the [`Destination`] is dropped. While none can be made, messages are refused.
+    async fn keep(mut self, address: Endpoint, introduction: Introduction) {
+        let mut delay = BACKOFF.first;
+        while !self.requests.is_closed() {
+            let ended = match introduction.connect(&address).await {
+                Ok(client) => {
+                    delay = BACKOFF.first;
+                    self.publish(client).await
+                }
+                Err(error) => Err(error),
+            };
+            if let Err(error) = ended {
+                let _ = timeout(delay, self.refuse(&error.to_string())).await;
+                delay = BACKOFF.after(delay);
+            }
+        }
+    }
+
+    async fn refuse(&mut self, why: &str) {
+        let refuse = |request: Request| request.end(Err(Failure::Other(why.to_owned())));
+        self.open.drain(..).for_each(refuse);
+        while let Some(request) = self.requests.recv().await {
+            refuse(request);
+        }
+    }
+
+    /// Publish in order, until the [`Destination`] is dropped or a message is invalid. The node has read nothing behind such a
+    /// message, so the rest stays open for the next connection.
+    async fn publish(&mut self, mut client: Connection) -> anyhow::Result<()> {
+        let mut sent = 0;
+        loop {
+            while let Some(reply) = client.take()? {
+                let outcome = match reply {
+                    Reply::Ok if sent > 0 => Ok(()),
+                    Reply::Error(text) if sent > 0 && is_about_message(&text) => Err(Failure::Invalid(text)),
+                    Reply::Error(text) => anyhow::bail!("the node refuses: {text}"),
+                    other => anyhow::bail!("the node responds to a publish with {other:?}"),
+                };
+                let is_closed = outcome.is_err();
+                self.open.pop_front().expect("what was sent is open").end(outcome);
+                sent -= 1;
+                if is_closed {
+                    return Ok(());
                 }
             }
-            Err(error) => error.to_string(),
-        };
-        let over = sleep(delay);
-        delay = BACKOFF.after(delay);
-        tokio::pin!(over);
-        loop {
+            while sent < self.open.len() && client.unsent() < UNSENT_MAX {
+                self.put(sent, &mut client);
+                sent += 1;
+            }
             select! {
                 biased;
-                () = &mut over => break,
-                request = requests.recv() => match request {
-                    // The receiver is gone if the command is ending.
-                    Some(request) => drop(request.done.send(Err(why.clone()))),
-                    None => return,
+                request = self.requests.recv() => match request {
+                    Some(request) => self.open.push_back(request),
+                    None => return Ok(()),
                 },
+                moved = client.progress() => moved?,
             }
         }
+    }
+
+    /// Write the open request at `place`.
+    fn put(&mut self, place: usize, client: &mut Connection) {
+        let Request { headers, body, .. } = &self.open[place];
+        let content = Content { headers: Headers::stored(headers), body };
+        if client.has_headers {
+            return nsq::put_publish(client.out(), self.topic.as_str(), &content.to_published());
+        }
+        if !content.headers.is_empty() && !std::mem::replace(&mut self.has_warned, true) {
+            remark!(
+                "bruit: a destination is an nsqd or an earlier release, and gets messages without their headers"
+            );
+        }
+        nsq::put_publish(client.out(), self.topic.as_str(), body);
     }
 }
 
-/// Publish the wanted messages in order, until the [`Destination`] is dropped.
-async fn publish(
-    mut client: Connection,
-    requests: &mut mpsc::UnboundedReceiver<Request>,
-) -> anyhow::Result<()> {
-    let mut waiting: VecDeque<oneshot::Sender<Result<(), String>>> = VecDeque::new();
-    let mut has_warned = false;
-    loop {
-        while let Some(reply) = client.take()? {
-            let outcome = match reply {
-                Reply::Ok => Ok(()),
-                Reply::Error(text) => Err(text),
-                other => anyhow::bail!("the node responds to a publish with {other:?}"),
-            };
-            let refused = outcome.clone().err();
-            if let Some(done) = waiting.pop_front() {
-                let _ = done.send(outcome);
-            }
-            // Every publish error ends the connection.
-            if let Some(text) = refused {
-                anyhow::bail!("the node refuses: {text}");
-            }
-        }
-        let has_room = client.unsent() < UNSENT_MAX;
-        select! {
-            biased;
-            request = requests.recv(), if has_room => match request {
-                Some(Request { topic, headers, body, done }) => {
-                    let content = Content { headers: Headers::stored(&headers), body: &body };
-                    if client.has_headers {
-                        nsq::put_publish(client.out(), topic.as_str(), &content.to_published());
-                    } else {
-                        if !content.headers.is_empty() && !std::mem::replace(&mut has_warned, true) {
-                            remark!("bruit: a destination is an nsqd or an earlier release, and gets messages without their headers");
-                        }
-                        nsq::put_publish(client.out(), topic.as_str(), &body);
-                    }
-                    waiting.push_back(done);
-                }
-                None => return Ok(()),
-            },
-            moved = client.progress() => moved?,
-        }
-    }
+/// Whether an error blames the message itself. One that was too slow to arrive gets the same code.
+fn is_about_message(error: &str) -> bool {
+    error.starts_with("E_BAD_MESSAGE ") && !error.contains("failed to read")
 }

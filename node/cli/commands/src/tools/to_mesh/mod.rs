@@ -4,14 +4,16 @@
 mod destination;
 mod filter;
 
-use std::{process::ExitCode, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, process::ExitCode, sync::Arc, time::Duration};
 
 use anyhow::bail;
 use bruit_wire::{ChannelName, Endpoint, TopicName};
+use bytes::Bytes;
 use clap::Args;
+use tokio::time::Instant;
 
 use self::{
-    destination::Destination,
+    destination::{Destination, Failure},
     filter::{Filter, Verdict},
 };
 use super::{
@@ -24,7 +26,8 @@ use crate::client::{self, Introduction, Options};
 #[derive(Debug, Args)]
 #[command(
     after_help = "A message is finished once a destination has acknowledged it. Otherwise it is delivered \
-    again, and the command slows down for a while.\nA node that you name as the source gives only the messages \
+    again, and its topic slows down for a while. One that is too large or invalid for every destination \
+    becomes a dead letter at the source.\nA node that you name as the source gives only the messages \
     that it has itself. --lookupd-http-address reads from all nodes of a mesh except the destinations.\nAt the \
     destination, every channel of the topic gets the messages.\nSIGTERM and SIGINT end the command once \
     everything sent is acknowledged."
@@ -69,12 +72,9 @@ pub(crate) async fn run(args: &ToMeshArgs) -> anyhow::Result<ExitCode> {
     }
     let introduction = Introduction::new(concat!("nsq_to_nsq/", env!("CARGO_PKG_VERSION")));
     let introduction = introduction.with(&Options::of_producer(&args.producer_opt)?)?.with_headers();
-    let destinations = args.destination_nsqd_tcp_address.iter();
-    let destinations: Vec<Destination> =
-        destinations.map(|address| Destination::start(address, &introduction)).collect();
+    let topics = args.destination_topic.as_ref().map_or(&args.topics[..], std::slice::from_ref);
     let publisher = Arc::new(Publisher {
-        upstreams: Upstreams::new(args.mode, destinations.len()),
-        destinations,
+        pools: topics.iter().map(|topic| (topic.clone(), Pool::start(args, topic, &introduction))).collect(),
         filter: args.filter.clone(),
         topic: args.destination_topic.clone(),
         requeued_for: args.from.requeue_delay()?,
@@ -90,8 +90,8 @@ pub(crate) async fn run(args: &ToMeshArgs) -> anyhow::Result<ExitCode> {
 
 /// The destinations, and the choice of messages for them.
 struct Publisher {
-    destinations: Vec<Destination>,
-    upstreams: Upstreams,
+    /// By the topic to publish to.
+    pools: BTreeMap<TopicName, Pool>,
     filter: Filter,
     topic: Option<TopicName>,
     requeued_for: Duration,
@@ -105,14 +105,49 @@ impl Publisher {
             Verdict::Drop => return message.finish(),
             Verdict::Retry => return message.requeue(self.requeued_for),
         };
-        let topic = self.topic.as_ref().unwrap_or(&message.topic).clone();
-        let publish = |place: usize| {
-            self.destinations[place].publish(topic.clone(), message.headers.clone(), body.clone())
-        };
-        if self.upstreams.deliver(publish).await {
-            message.finish()
-        } else {
-            message.requeue(self.requeued_for)
+        let topic = self.topic.as_ref().unwrap_or(&message.topic);
+        match self.pools[topic].publish(&message.headers, &body).await {
+            Ok(()) => message.finish(),
+            Err(Failure::Invalid(why)) => {
+                remark!("bruit: a message of {} is invalid, and stays at the source: {why}", message.topic);
+                message.reject(self.requeued_for);
+            }
+            Err(Failure::Other(why)) => {
+                remark!("bruit: a message was not taken, and is delivered again: {why}");
+                message.requeue(self.requeued_for);
+            }
         }
+    }
+}
+
+/// The destinations of one topic. A node that refuses it stays in use for the others.
+struct Pool {
+    destinations: Vec<Destination>,
+    upstreams: Upstreams,
+}
+
+impl Pool {
+    fn start(args: &ToMeshArgs, topic: &TopicName, introduction: &Introduction) -> Self {
+        let addresses = &args.destination_nsqd_tcp_address;
+        Self {
+            destinations: addresses.iter().map(|it| Destination::start(it, topic, introduction)).collect(),
+            upstreams: Upstreams::new(args.mode, addresses.len()),
+        }
+    }
+
+    /// Publish at the destination whose turn it is. Their limits may differ, so a message is invalid only if no other takes it.
+    async fn publish(&self, headers: &Bytes, body: &Bytes) -> Result<(), Failure> {
+        let (chosen, began) = (self.upstreams.choose()[0], Instant::now());
+        let outcome = self.destinations[chosen].publish(headers.clone(), body.clone()).await;
+        if !matches!(outcome, Err(Failure::Invalid(_))) {
+            self.upstreams.note(chosen, outcome.is_ok(), began.elapsed());
+            return outcome;
+        }
+        for other in self.destinations[..chosen].iter().chain(&self.destinations[chosen + 1..]) {
+            if other.publish(headers.clone(), body.clone()).await.is_ok() {
+                return Ok(());
+            }
+        }
+        outcome
     }
 }
