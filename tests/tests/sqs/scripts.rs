@@ -43,6 +43,16 @@ fn sqs_dead_letters_in_the_query_protocol() {
 }
 
 #[test]
+fn sqs_at_a_buffer_in_json() {
+    sqs(&["sqs/buffered.py"], false);
+}
+
+#[test]
+fn sqs_at_a_buffer_in_the_query_protocol() {
+    sqs(&["sqs/buffered.py"], true);
+}
+
+#[test]
 fn sqs_signatures() {
     sqs(&["sqs/api.py", "Signatures"], false);
 }

@@ -6,7 +6,7 @@ use bruit_broker::Limits;
 use tokio::time::Instant;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Due {
+pub enum Due {
     /// Send a heartbeat.
     Heartbeat,
     /// The client has been silent for too long.
@@ -16,7 +16,7 @@ pub(super) enum Due {
 }
 
 #[derive(Debug)]
-pub(super) struct Deadlines {
+pub struct Deadlines {
     /// Time between two heartbeats. `None` turns off everything except `command_timeout`.
     interval: Option<Duration>,
     next_heartbeat: Instant,
@@ -34,7 +34,7 @@ pub(super) struct Deadlines {
 
 impl Deadlines {
     /// The deadlines of a connection that was just accepted.
-    pub(super) fn new(now: Instant, interval: Duration, limits: &Limits) -> Self {
+    pub fn new(now: Instant, interval: Duration, limits: &Limits) -> Self {
         Self {
             interval: Some(interval),
             next_heartbeat: now + interval,
@@ -47,31 +47,31 @@ impl Deadlines {
     }
 
     /// Start waiting for commands: the client has chosen its protocol.
-    pub(super) fn opened(&mut self, now: Instant) {
+    pub fn opened(&mut self, now: Instant) {
         self.waiting_since = now;
         self.time_limit = self.interval.unwrap_or_default() * 2;
     }
 
     /// Set the interval that the client has negotiated.
-    pub(super) fn set_interval(&mut self, now: Instant, interval: Option<Duration>) {
+    pub fn set_interval(&mut self, now: Instant, interval: Option<Duration>) {
         self.interval = interval;
         self.next_heartbeat = now + interval.unwrap_or_default();
         self.opened(now);
     }
 
     /// Record that a whole command has arrived.
-    pub(super) const fn command(&mut self, now: Instant) {
+    pub const fn command(&mut self, now: Instant) {
         self.waiting_since = now;
         self.begun_since = None;
     }
 
     /// Record whether a command is incomplete. Receiving more of it does not extend its deadline.
-    pub(super) fn begun(&mut self, now: Instant, in_part: bool) {
+    pub fn begun(&mut self, now: Instant, in_part: bool) {
         self.begun_since = if in_part { self.begun_since.or(Some(now)) } else { None };
     }
 
     /// Record whether output waits, and whether some was written just before.
-    pub(super) fn output(&mut self, now: Instant, waits: bool, progressed: bool) {
+    pub fn output(&mut self, now: Instant, waits: bool, progressed: bool) {
         if !waits {
             self.stuck_since = None;
         } else if progressed || self.stuck_since.is_none() {
@@ -80,7 +80,7 @@ impl Deadlines {
     }
 
     /// When to call [`Self::due`] next. `None` for a client without heartbeats, between commands.
-    pub(super) fn next(&self) -> Option<Instant> {
+    pub fn next(&self) -> Option<Instant> {
         let Some(interval) = self.interval else { return self.command_due() };
         let silent = self.waiting_since + self.time_limit;
         let stuck = self.stuck_since.map(|since| since + interval);
@@ -92,7 +92,7 @@ impl Deadlines {
     }
 
     /// What is due at `now`.
-    pub(super) fn due(&mut self, now: Instant) -> Option<Due> {
+    pub fn due(&mut self, now: Instant) -> Option<Due> {
         let Some(interval) = self.interval else {
             return self.command_due().filter(|due| now >= *due).map(|_| Due::Silent);
         };

@@ -5,11 +5,14 @@
 //! [`listener`] accepts it.
 
 mod connection;
-mod deadlines;
+#[doc(hidden)]
+pub mod deadlines;
 mod listener;
 mod outbox;
 mod session;
 
+#[doc(hidden)]
+pub use self::session::{Identified, Session};
 pub use self::{
     connection::Parts,
     listener::{serve, serve_routed},

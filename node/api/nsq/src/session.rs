@@ -62,12 +62,13 @@ const DEFLATE_LEVEL: u32 = 6;
 pub(super) const STRANGER_BODY_MAX: usize = 64 * 1024;
 
 #[derive(Debug)]
-pub(super) struct Session {
+#[doc(hidden)]
+pub struct Session {
     facts: Arc<ServerFacts>,
     /// What the decoder accepts at the moment.
-    pub(super) rules: Rules,
+    pub rules: Rules,
     /// Time between two heartbeats; `None` if the client wants none.
-    pub(super) heartbeat: Option<Duration>,
+    pub heartbeat: Option<Duration>,
     /// How long the client may take for a message.
     pub(super) msg_timeout: Duration,
     /// Percentage of messages that the client wants; 0 means all.
@@ -75,7 +76,7 @@ pub(super) struct Session {
     /// Whether the client also gets the messages of other nodes.
     pub(super) relays: bool,
     /// Whether the client sends and receives headers.
-    pub(super) has_headers: bool,
+    pub has_headers: bool,
     /// Whether the client may replace its token with REAUTH.
     pub(super) has_reauth: bool,
     /// The client's last RDY.
@@ -101,15 +102,16 @@ impl Granted {
 
 /// The outcome of an IDENTIFY.
 #[derive(Debug)]
-pub(super) struct Identified {
+#[doc(hidden)]
+pub struct Identified {
     pub(super) identify: Identify,
     /// Body of the response frame. The granted layers begin after that frame.
-    pub(super) reply: Vec<u8>,
+    pub reply: Vec<u8>,
     pub(super) granted: Granted,
 }
 
 impl Session {
-    pub(super) fn new(facts: Arc<ServerFacts>) -> Self {
+    pub fn new(facts: Arc<ServerFacts>) -> Self {
         let limits = &facts.limits;
         let stranger = if facts.requires_auth() { STRANGER_BODY_MAX } else { usize::MAX };
         let rules = Rules {
@@ -154,7 +156,7 @@ impl Session {
         self.rules = self.trusting_rules();
     }
 
-    pub(super) fn subscribed(&mut self) {
+    pub fn subscribed(&mut self) {
         self.rules.phase = Phase::Subscribed;
     }
 
@@ -175,7 +177,7 @@ impl Session {
     }
 
     /// Stop deliveries, because the client is about to hang up.
-    pub(super) fn close(&mut self) {
+    pub fn close(&mut self) {
         self.rules.phase = Phase::Closing;
         self.ready = 0;
     }
@@ -184,7 +186,7 @@ impl Session {
     ///
     /// # Errors
     /// A fatal error for the client.
-    pub(super) fn identify(&mut self, body: &[u8]) -> Result<Identified, ClientError> {
+    pub fn identify(&mut self, body: &[u8]) -> Result<Identified, ClientError> {
         let (identify, mesh_of) = Identify::parse_with_mesh(body, &self.identify_limits())?;
         if mesh_of.as_ref().is_some_and(|id| !self.facts.is_member(id)) {
             return Err(ClientError::other_mesh());

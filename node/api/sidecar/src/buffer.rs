@@ -10,6 +10,8 @@ mod batch;
 mod forward;
 mod http;
 mod line;
+mod sqs;
+mod sqs_batch;
 mod stamp;
 mod status;
 mod store;
@@ -159,6 +161,16 @@ impl Buffer {
     /// Resolves once it stores nothing any more. Unless it was closed, a bug has ended it.
     pub async fn ended(&self) {
         self.local.ended.told().await;
+    }
+
+    /// The bounds on what applications may send.
+    pub(crate) fn limits(&self) -> &bruit_config::Limits {
+        &self.local.queues.node().config.limits
+    }
+
+    /// Count a connection's incomplete commands. Return whether all together hold too many bytes.
+    pub(crate) fn track_unfinished_input(&self, before: usize, now: usize) -> bool {
+        self.broker.track_unfinished_input(before, now)
     }
 
     fn now(&self) -> stamp::Now {

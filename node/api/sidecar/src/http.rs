@@ -25,6 +25,7 @@ use bruit_http::{
     reply::{self, Answer, ApiError},
     sidecar,
 };
+use bruit_sqs::buffered::Intake;
 use bruit_wire::human::counted;
 use bytes::Bytes;
 use http::{
@@ -69,6 +70,8 @@ const OF_CONNECTION: [&str; 7] =
 const BODIES_MAX: usize = 64 << 20;
 /// How long a request waits for a new token after the old one has ceased to work. A changed file takes two seconds to be read.
 const TOKEN_WAIT: Duration = Duration::from_secs(4);
+/// How long GetQueueUrl waits for a node if there is a buffer.
+const URL_WAIT: Duration = Duration::from_secs(3);
 
 pub(crate) struct Front {
     nodes: Nodes,
@@ -234,11 +237,31 @@ impl Front {
         Ok(answer)
     }
 
-    async fn pass_on(&self, mut request: Parts, body: Body) -> Answer {
+    async fn pass_on(&self, request: Parts, body: Body) -> Answer {
         if let Some(buffer) = self.buffer.as_ref().filter(|_| Buffer::takes_request(&request)) {
             return Ok(buffer.publish(request, body).await);
         }
         let body = self.bodies.take(&request.headers, body, self.settings.body_max, "BODY_TOO_BIG").await?;
+        let Some(buffer) = self.buffer.as_ref().filter(|_| is_for_sqs(&request)) else {
+            return self.pass_to_node(request, body).await;
+        };
+        match buffer.read_sqs(&request, &body) {
+            Some(Intake::Sends(sends)) => Ok(buffer.send(sends).await),
+            Some(Intake::Url(assumed)) => Ok(self.queue_url(request, body).await.unwrap_or(assumed)),
+            Some(Intake::Invalid(refusal)) => Ok(refusal),
+            None => self.pass_to_node(request, body).await,
+        }
+    }
+
+    /// A node's response to GetQueueUrl, if one says soon whether the queue exists. Programs ask that before they send.
+    async fn queue_url(&self, request: Parts, body: Received) -> Option<Response> {
+        self.nodes.in_use()?;
+        let answer = timeout(URL_WAIT, self.pass_to_node(request, body)).await.ok()?.ok()?;
+        let is_of_node = answer.headers().contains_key("x-amzn-requestid");
+        (is_of_node && matches!(answer.status(), StatusCode::OK | StatusCode::BAD_REQUEST)).then_some(answer)
+    }
+
+    async fn pass_to_node(&self, mut request: Parts, body: Received) -> Answer {
         let takes_messages = matches!(request.uri.path(), "/pull" | "/read")
             || request.method == Method::GET
             || is_for_sqs(&request);

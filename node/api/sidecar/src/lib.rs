@@ -117,7 +117,15 @@ impl Sidecar {
             serve_with(http, Prelude::None, service, env.requests(), exiting.clone(), CONNECTIONS_MAX);
         env.spawn_until(
             &exiting,
-            nsq::serve(tcp, env.clone(), nodes.clone(), settings.name.clone(), metrics, exiting.clone()),
+            nsq::serve(
+                tcp,
+                env.clone(),
+                nodes.clone(),
+                settings.name.clone(),
+                metrics,
+                front.buffer.clone(),
+                exiting.clone(),
+            ),
         );
 
         Self { pushes, served, front, exit, exiting }

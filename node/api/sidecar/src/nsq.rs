@@ -3,6 +3,10 @@
 //! Only the beginning is understood. The sidecar makes the application's IDENTIFY its own, adds TLS and AUTH, and answers as a node
 //! without those would. From then on it copies bytes, so a connection ends with its node, and the client connects again.
 //! When the token changes, it puts a REAUTH between two commands.
+//!
+//! With a buffer, [`buffered`] stands before all this, and lets only those commands through that need a node.
+
+mod buffered;
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -18,10 +22,11 @@ use serde_json::{Map, Value};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     select,
+    sync::OwnedSemaphorePermit,
     time::{Instant, sleep, timeout},
 };
 
-use crate::{CONNECTIONS_MAX, framing::Framing, metrics::Metrics};
+use crate::{CONNECTIONS_MAX, buffer::Buffer, framing::Framing, metrics::Metrics};
 
 /// Largest body of an IDENTIFY, bytes.
 const IDENTIFY_MAX: usize = 64 << 10;
@@ -44,14 +49,50 @@ enum Beginning {
     Refused(&'static str),
 }
 
+/// What an application has sent first.
+struct Opening {
+    /// The fields of its IDENTIFY, if it begins with one.
+    asked: Option<Map<String, Value>>,
+    /// The bytes of the magic and that command.
+    len: usize,
+    /// All that was read, those bytes included.
+    input: BytesMut,
+}
+
+/// What all connections share.
+struct Port {
+    env: Env,
+    nodes: Nodes,
+    name: String,
+    exit: Exiting,
+    terms: buffered::KnownTerms,
+}
+
+/// A connection counts against the limit until all its tasks have ended.
+type Place = Arc<OwnedSemaphorePermit>;
+
+impl Port {
+    fn spawn(&self, place: Place, task: impl Future<Output = io::Result<()>> + Send + 'static) {
+        let task = Box::pin(task);
+        self.env.spawn_until(&self.exit, async move {
+            if let Err(error) = task.await {
+                tracing::debug!("a connection of the application has ended: {error}");
+            }
+            drop(place);
+        });
+    }
+}
+
 pub(crate) async fn serve(
     mut listener: Box<dyn Listener>,
     env: Env,
     nodes: Nodes,
     name: String,
     metrics: Arc<Metrics>,
+    buffer: Option<Arc<Buffer>>,
     exit: Exiting,
 ) {
+    let port = Arc::new(Port { env, nodes, name, exit, terms: buffered::KnownTerms::default() });
     let failures = LogThrottle::default();
     loop {
         let accepted = listener.accept().await.map_err(|error| error.to_string()).and_then(|(conn, _)| {
@@ -60,13 +101,15 @@ pub(crate) async fn serve(
         });
         match accepted {
             Ok((conn, place)) => {
-                let (nodes, name) = (nodes.clone(), name.clone());
-                env.spawn_until(&exit, async move {
-                    if let Err(error) = pass_on(conn, &nodes, &name).await {
-                        tracing::debug!("a connection of the application has ended: {error}");
+                let (shared, place) = (Arc::clone(&port), Arc::new(place));
+                match buffer.clone() {
+                    Some(buffer) => {
+                        port.spawn(Arc::clone(&place), buffered::serve(conn, shared, buffer, place))
                     }
-                    drop(place);
-                });
+                    None => {
+                        port.spawn(place, async move { pass_on(conn, &shared.nodes, &shared.name).await })
+                    }
+                }
             }
             Err(why) => {
                 if let Some(count) = failures.due() {
@@ -79,20 +122,8 @@ pub(crate) async fn serve(
 }
 
 async fn pass_on(mut application: Conn, nodes: &Nodes, name: &str) -> io::Result<()> {
-    let mut input = BytesMut::new();
-    let (asked, taken) = match timeout(FIRST_COMMAND, read_beginning(&mut application, &mut input)).await {
-        // Only a node tells its id. The client may be this very sidecar, if its node's port has the same number as its own.
-        Ok(Ok(Beginning::Identify(fields, _))) if fields.contains_key("mesh_of") => {
-            let why = "E_OTHER_MESH IDENTIFY this port leads to a sidecar, and not to the node that named it";
-            return say(&mut application, FrameType::Error, why).await;
-        }
-        Ok(Ok(Beginning::Identify(fields, len))) => (Some(fields), len),
-        Ok(Ok(Beginning::Refused(why))) => return say(&mut application, FrameType::Error, why).await,
-        Ok(Err(error)) => return Err(error),
-        _ if input.starts_with(&MAGIC_V2) => (None, MAGIC_V2.len()),
-        _ => return Err(io::ErrorKind::TimedOut.into()),
-    };
-    input.advance(taken);
+    let Some(Opening { asked, len, mut input }) = begin(&mut application).await? else { return Ok(()) };
+    input.advance(len);
 
     let introduction = introduction(asked.clone().unwrap_or_default(), name, nodes.zone());
     // Before the token is first shown, so that no change is missed.
@@ -122,6 +153,26 @@ async fn pass_on(mut application: Conn, nodes: &Nodes, name: &str) -> io::Result
     // A node that drains takes connections, and closes them at each publish.
     nodes.is_ready(&node).await;
     ended
+}
+
+/// `None` if the application was refused.
+async fn begin(application: &mut Conn) -> io::Result<Option<Opening>> {
+    let mut input = BytesMut::new();
+    let (asked, len) = match timeout(FIRST_COMMAND, read_beginning(application, &mut input)).await {
+        // Only a node tells its id. The client may be this very sidecar, if its node's port has the same number as its own.
+        Ok(Ok(Beginning::Identify(fields, _))) if fields.contains_key("mesh_of") => {
+            let why = "E_OTHER_MESH IDENTIFY this port leads to a sidecar, and not to the node that named it";
+            return say(application, FrameType::Error, why).await.map(|()| None);
+        }
+        Ok(Ok(Beginning::Identify(fields, len))) => (Some(fields), len),
+        Ok(Ok(Beginning::Refused(why))) => {
+            return say(application, FrameType::Error, why).await.map(|()| None);
+        }
+        Ok(Err(error)) => return Err(error),
+        _ if input.starts_with(&MAGIC_V2) => (None, MAGIC_V2.len()),
+        _ => return Err(io::ErrorKind::TimedOut.into()),
+    };
+    Ok(Some(Opening { asked, len, input }))
 }
 
 async fn read_beginning(application: &mut Conn, input: &mut BytesMut) -> io::Result<Beginning> {

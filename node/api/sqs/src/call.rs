@@ -43,7 +43,7 @@ pub(crate) struct Call {
 }
 
 /// Writes the answer to one request.
-#[derive(Clone, Copy)]
+#[derive(Debug, Clone, Copy)]
 pub(crate) struct Writer {
     pub(crate) protocol: Protocol,
     pub(crate) action: &'static str,
@@ -87,9 +87,7 @@ impl Call {
 
     /// The queue that the parameter `QueueUrl` names, or else the request's path. It need not exist.
     pub(crate) fn queue(&self, url: Option<&str>) -> Result<QueueName> {
-        let path = Some(self.request.uri.path()).filter(|path| *path != "/");
-        let url = url.filter(|url| !url.is_empty()).or(path).ok_or_else(|| Error::missing("QueueUrl"))?;
-        QueueName::of_url(url).ok_or_else(Error::no_queue)
+        queue_of(&self.request, url)
     }
 
     pub(crate) fn require(&self, right: Right<'_>) -> Result<()> {
@@ -153,11 +151,10 @@ impl Call {
 
     /// A queue's URL, with the host by which the client has reached this node.
     pub(crate) fn url_of(&self, name: &QueueName) -> String {
-        // A thousand URLs repeat it, so it must not be longer than any host is.
         let of_sidecar = self.header(sidecar::HOST);
-        let host = of_sidecar.or_else(|| self.header(HOST)).filter(|host| host.len() <= 261);
+        let host = of_sidecar.or_else(|| self.header(HOST));
         let scheme = if of_sidecar.is_some() { "http" } else { scheme(&self.request) };
-        format!("{scheme}://{}/{ACCOUNT}/{name}", host.unwrap_or("localhost"))
+        queue_url(scheme, host, name)
     }
 
     /// Who makes a change. The URL lacks its query, where a signature would let others repeat the request.
@@ -184,6 +181,19 @@ impl Call {
     }
 }
 
+/// See [`Call::queue`].
+pub(crate) fn queue_of(request: &Parts, url: Option<&str>) -> Result<QueueName> {
+    let path = Some(request.uri.path()).filter(|path| *path != "/");
+    let url = url.filter(|url| !url.is_empty()).or(path).ok_or_else(|| Error::missing("QueueUrl"))?;
+    QueueName::of_url(url).ok_or_else(Error::no_queue)
+}
+
+pub(crate) fn queue_url(scheme: &str, host: Option<&str>, name: &QueueName) -> String {
+    // A thousand URLs repeat it, so it must not be longer than any host is.
+    let host = host.filter(|host| host.len() <= 261);
+    format!("{scheme}://{}/{ACCOUNT}/{name}", host.unwrap_or("localhost"))
+}
+
 impl Writer {
     pub(crate) fn answer(&self, api: &Api, answer: &impl Serialize) -> Response {
         self.response(api.front.output(self.protocol.write(self.action, answer, &self.request_id)))
@@ -204,7 +214,7 @@ impl Writer {
         response
     }
 
-    fn response(&self, body: Body) -> Response {
+    pub(crate) fn response(&self, body: Body) -> Response {
         let mut response = Response::new(body);
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(self.protocol.content_type()));
         if let Ok(id) = HeaderValue::from_str(&self.request_id) {

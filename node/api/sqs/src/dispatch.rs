@@ -137,7 +137,7 @@ impl Extension for Api {
     }
 }
 
-fn json_action(headers: &HeaderMap) -> Option<&str> {
+pub(crate) fn json_action(headers: &HeaderMap) -> Option<&str> {
     headers.get(TARGET)?.to_str().ok()?.strip_prefix(TARGET_PREFIX)
 }
 

@@ -14,6 +14,8 @@
 mod access;
 mod api;
 mod attributes;
+#[doc(hidden)]
+pub mod buffered;
 mod call;
 mod catalogue;
 mod checksum;

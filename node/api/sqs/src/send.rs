@@ -5,7 +5,7 @@ use std::time::Duration;
 use bruit_gossip::{Deletion, Name, View};
 use bruit_http::reply::with_copies;
 use bruit_wire::nsq::HeaderBlock;
-use http::HeaderName;
+use http::{HeaderName, request::Parts};
 use ring::digest::{SHA256, digest};
 use serde::Serialize;
 
@@ -31,9 +31,9 @@ const TRACE_HEADER: HeaderName = HeaderName::from_static("x-amzn-trace-id");
 const TRACE_HEADER_MAX: usize = 256;
 
 #[derive(Serialize)]
-struct Sent {
+pub(crate) struct Sent {
     #[serde(rename = "MessageId")]
-    id: Option<Uuid>,
+    pub(crate) id: Option<Uuid>,
     #[serde(rename = "MD5OfMessageBody")]
     of_body: Md5,
     #[serde(rename = "MD5OfMessageAttributes", skip_serializing_if = "Option::is_none")]
@@ -45,7 +45,7 @@ struct Sent {
 }
 
 /// What decides about the messages of one request.
-struct Rules<'a> {
+pub(crate) struct Rules<'a> {
     name: &'a QueueName,
     options: Options,
     max_size: usize,
@@ -53,7 +53,7 @@ struct Rules<'a> {
     deletion: Option<Deletion>,
     sender: Option<&'a str>,
     /// For messages that name no trace of their own.
-    trace: Option<&'a str>,
+    pub(crate) trace: Option<&'a str>,
 }
 
 /// SendMessage
@@ -75,14 +75,8 @@ pub(crate) async fn batch(mut call: Call) -> Answer {
     let request: BatchRequest<SendRequest> = call.read()?;
     let name = catalogue::named(&call, request.queue_url.as_deref(), |name| Right::Send(name)).await?;
     complete_fifo(&call, &name).await?;
-    let (rules, entries) = (Rules::of(&call, &name), request.checked(|entry| entry.id.take())?);
-    entries.iter().try_for_each(|(_, entry)| rules.check_fifo(entry))?;
-    let size: usize = entries.iter().map(|(_, entry)| size_as_sent(entry)).sum();
-    if size > MESSAGE_MAX {
-        let why =
-            format!("Batch requests cannot be longer than {MESSAGE_MAX} bytes. You have sent {size} bytes.");
-        return Err(Kind::BatchRequestTooLong.because(why));
-    }
+    let rules = Rules::of(&call, &name);
+    let entries = rules.entries(request)?;
 
     let (mut messages, mut outcomes) = (Vec::with_capacity(entries.len()), Vec::with_capacity(entries.len()));
     for (id, entry) in entries {
@@ -104,7 +98,7 @@ pub(crate) async fn batch(mut call: Call) -> Answer {
 }
 
 /// The size of a message that has not been checked yet.
-fn size_as_sent(request: &SendRequest) -> usize {
+pub(crate) fn size_as_sent(request: &SendRequest) -> usize {
     let len = |text: &Option<String>| text.as_ref().map_or(0, String::len);
     let attributes = request.message_attributes.0.items.iter().map(|(name, value)| {
         let decoded =
@@ -139,12 +133,32 @@ impl<'a> Rules<'a> {
             max_size,
             deletion: name.is_fifo().then(|| deletion_within_topic(&node.mesh.view(), name)).flatten(),
             sender: call.known().and_then(|identity| identity.access_key.as_deref()),
-            trace: call.header(TRACE_HEADER).filter(|trace| (1..=TRACE_HEADER_MAX).contains(&trace.len())),
+            trace: trace_of(&call.request),
         }
     }
 
+    /// The rules for a queue of which only the name is known.
+    pub(crate) fn of_any_queue(request: &'a Parts, name: &'a QueueName) -> Self {
+        let (options, trace) = (Options::most_lenient(), trace_of(request));
+        Self { name, options, max_size: MESSAGE_MAX, deletion: None, sender: None, trace }
+    }
+
+    /// The entries with their ids, unless the batch fails as a whole.
+    pub(crate) fn entries(&self, request: BatchRequest<SendRequest>) -> Result<Vec<(String, SendRequest)>> {
+        let entries = request.checked(|entry| entry.id.take())?;
+        entries.iter().try_for_each(|(_, entry)| self.check_fifo(entry))?;
+        let size: usize = entries.iter().map(|(_, entry)| size_as_sent(entry)).sum();
+        if size > MESSAGE_MAX {
+            let why = format!(
+                "Batch requests cannot be longer than {MESSAGE_MAX} bytes. You have sent {size} bytes."
+            );
+            return Err(Kind::BatchRequestTooLong.because(why));
+        }
+        Ok(entries)
+    }
+
     /// What fails a whole batch if one entry has it.
-    fn check_fifo(&self, request: &SendRequest) -> Result<()> {
+    pub(crate) fn check_fifo(&self, request: &SendRequest) -> Result<()> {
         if !self.name.is_fifo() {
             return Ok(());
         }
@@ -157,7 +171,7 @@ impl<'a> Rules<'a> {
     }
 
     /// Check a message, and return it with its answer, which has no id yet.
-    fn prepare(&self, request: SendRequest) -> Result<(Outgoing, Sent)> {
+    pub(crate) fn prepare(&self, request: SendRequest) -> Result<(Outgoing, Sent)> {
         let body = required(&request.message_body, "MessageBody")?;
         if content::text(body.as_bytes()).is_none() {
             return Err(Kind::InvalidMessageContents.because(
@@ -216,6 +230,15 @@ impl<'a> Rules<'a> {
         block.add_unchecked(DEDUPE, (key + &id).as_bytes());
         Ok(())
     }
+}
+
+fn trace_of(request: &Parts) -> Option<&str> {
+    request
+        .headers
+        .get(TRACE_HEADER)?
+        .to_str()
+        .ok()
+        .filter(|trace| (1..=TRACE_HEADER_MAX).contains(&trace.len()))
 }
 
 /// The last deletion of a queue, if its topic has outlived that. The topic remembers the ids of the deleted queue, so those of

@@ -77,7 +77,15 @@ pub(crate) struct Redrive {
 
 impl Options {
     pub(crate) fn of(policies: &Policies, name: &QueueName) -> Self {
-        let text = policies.text(name.topic(), name.channel(), OPTIONS).unwrap_or_default();
+        Self::parse(policies.text(name.topic(), name.channel(), OPTIONS).unwrap_or_default())
+    }
+
+    /// Those under which no send is refused that some queue would take.
+    pub(crate) fn most_lenient() -> Self {
+        Self { dedupes_by_content: true, ..Self::parse("") }
+    }
+
+    fn parse(text: &str) -> Self {
         let value = |key| word(text, key);
         let number = |key, range: RangeInclusive<u64>| {
             value(key)?.parse().ok().filter(|number| range.contains(number))

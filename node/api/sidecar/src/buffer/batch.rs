@@ -18,6 +18,8 @@ pub(super) const KEY: &str = "idempotency-key";
 /// When the sidecar took the message, in milliseconds since 1970. It cannot be the timestamp: nodes decide by that what has
 /// expired, and what came before a channel was created or emptied.
 pub(super) const TIME: &str = "bruit.time";
+/// Marks a send of SQS, and has its parameters. No publisher can forge it, since their headers have no colon.
+pub(super) const SEND: &str = "sqs:send";
 /// Most messages that a node takes in one request.
 pub(super) const MESSAGES_MAX: usize = 1000;
 
@@ -57,11 +59,14 @@ impl Batch {
         let mut sequences = Vec::new();
         for Seen { sequence, frame, .. } in waiting {
             let (before, is_first) = (json.len(), sequences.is_empty());
+            let message = MessageView::parse_frame(frame)?;
             if !is_first {
+                if message.headers.get(SEND).is_some() {
+                    break;
+                }
                 json.push(b',');
             }
-            serde_json::to_writer(&mut json, &Entry::of(&MessageView::parse_frame(frame)?, clock, now))
-                .ok()?;
+            serde_json::to_writer(&mut json, &Entry::of(&message, clock, now)).ok()?;
             if json.len() + END.len() > bytes && !is_first {
                 json.truncate(before);
                 break;

@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     Buffer, CHANNEL, REQUESTS_MAX,
     batch::{Batch, MESSAGES_MAX},
+    sqs_batch::{self, ENTRIES_MAX, Entries},
     stamp::Now,
     verdict::{self, Cause, Hold, Verdict},
 };
@@ -126,22 +127,37 @@ impl Buffer {
         let requests = REQUESTS_MAX - self.turns.available_permits();
         let share = self.state.lock().line.share(requests);
         let (waiting, room) = (channel.unfinished(), (most.messages, share.bytes.min(most.bytes)));
-        let Some(Batch { request, sequences }) = self.read(topic, &channel, room).await? else {
+        let Some((Batch { request, sequences }, sends)) = self.read(topic, &channel, room).await? else {
             return Ok(Step::Empty);
         };
 
         let (bytes, began) = (request.body().len(), Instant::now());
         let answer = self.ask(request, share.sending_time(bytes)).await;
-        match answer.map_or_else(Verdict::Held, |answer| Verdict::of(&answer, sequences.len(), bytes)) {
+        let verdict = answer.map_or_else(Verdict::Held, |answer| {
+            let of_sqs = sends.as_ref().and_then(|sends| sends.verdict(&answer));
+            of_sqs.unwrap_or_else(|| Verdict::of(&answer, sequences.len(), bytes))
+        });
+        match verdict {
             Verdict::Stored => {
                 channel.finish_ranges(&sequences.iter().map(|&sequence| (sequence, sequence + 1)).collect());
                 self.note_passage(topic.name(), sequences.len());
                 if bytes > share.bytes / 2 {
                     self.state.lock().line.note_time(share, began.elapsed());
                 }
-                most.messages = (most.messages * 8).min(MESSAGES_MAX);
+                most.messages =
+                    (most.messages * 8).min(if sends.is_some() { ENTRIES_MAX } else { MESSAGES_MAX });
                 if sequences.len() as u64 >= waiting {
                     return Ok(Step::CaughtUp);
+                }
+            }
+            Verdict::StoredExcept(rejected) => {
+                let stored =
+                    sequences.iter().filter(|it| rejected.iter().all(|(index, _)| sequences[*index] != **it));
+                channel.finish_ranges(&stored.map(|&sequence| (sequence, sequence + 1)).collect());
+                self.note_passage(topic.name(), sequences.len() - rejected.len());
+                for (index, why) in rejected {
+                    let moved = self.dead_letter(topic, &channel, sequences[index], &why).await;
+                    moved.map_err(|why| Hold::new(Cause::Disk, &why))?;
                 }
             }
             Verdict::TooLarge => most.bytes = bytes / 2,
@@ -167,12 +183,15 @@ impl Buffer {
         topic: &Topic,
         channel: &Channel,
         (count, bytes): (usize, usize),
-    ) -> Result<Option<Batch>, Hold> {
+    ) -> Result<Option<(Batch, Option<Entries>)>, Hold> {
         let all = Selector::default();
         let found = topic.look(Some((channel, Some(MessageState::Waiting))), &all, (count, bytes)).await;
         let (waiting, _) = found.map_err(|why| Hold::new(Cause::Disk, &why))?;
         let clock = self.state.lock().clock;
-        Ok(Batch::of(topic.name(), &waiting, bytes, &clock, self.now()))
+        if let Some((batch, sends)) = sqs_batch::batch(&waiting, bytes, &clock, self.now()) {
+            return Ok(Some((batch, Some(sends))));
+        }
+        Ok(Batch::of(topic.name(), &waiting, bytes, &clock, self.now()).map(|batch| (batch, None)))
     }
 
     /// Wait for the mesh with an empty request. A batch needs the mesh's time, and its delays would go stale meanwhile.

@@ -72,17 +72,22 @@ impl Intake for Buffer {
         self: Arc<Self>,
         topic: &TopicName,
         messages: &[(Content<'_>, Due)],
-        mut success: Response,
+        success: Response,
     ) -> BoxFut<'static, Response> {
         let synced = self.store(topic, messages);
         Box::pin(async move {
             if let Err(refusal) = async { synced?.await }.await {
                 return refusal.into_response();
             }
-            success.headers_mut().insert("x-bruit-buffered", HeaderValue::from_static("true"));
-            reply::with_copies(success, Some(1))
+            as_buffered(success)
         })
     }
+}
+
+/// Say that the messages are only on this disk.
+pub(super) fn as_buffered(mut success: Response) -> Response {
+    success.headers_mut().insert("x-bruit-buffered", HeaderValue::from_static("true"));
+    reply::with_copies(success, Some(1))
 }
 
 impl IntoResponse for Refusal {

@@ -15,7 +15,7 @@ use super::{
     Buffer,
     batch::{KEY, TIME},
     stamp::{STAMP, Stamp},
-    verdict::Cause,
+    verdict::{Cause, Hold},
 };
 
 /// For how long a node's refusal stands for later publishes. A held topic is tried more often than that.
@@ -71,12 +71,20 @@ impl Buffer {
                 .zip(&blocks)
                 .map(|((content, _), block)| Content { headers: block.headers(), body: content.body }),
         );
+        self.stage(name, &contents)
+    }
 
+    /// Hand messages to the broker that have all their headers.
+    pub(super) fn stage(
+        self: &Arc<Self>,
+        name: &TopicName,
+        contents: &[Content<'_>],
+    ) -> Result<BoxFut<'static, Result<(), Refusal>>, Refusal> {
         let topic = self.broker.topic_for_publish(name, Charge::Publish)?;
         topic.channel_or_create(&self.channel)?;
         let mut stager = topic.stager(self.broker.clock().timestamp())?;
         // Scheduled messages wait in the mesh, where they come on time even if this host is cut off by then.
-        stager.push_with_headers(0, &contents);
+        stager.push_with_headers(0, contents);
         let ticket = stager.finish(None);
         self.wake(&topic, Some(ticket));
 
@@ -94,14 +102,18 @@ impl Buffer {
     }
 
     /// An expired token and a full quota refuse nothing here: they pass, and the buffer is there to outlast them.
-    fn check_permission(&self, name: &TopicName) -> Result<(), Refusal> {
-        let state = self.state.lock();
-        match state.lanes.get(name).and_then(|lane| lane.hold.as_ref()).filter(|_| state.hold.is_none()) {
-            Some((hold, heard)) if hold.cause == Cause::Permission && heard.elapsed() < REFUSAL_LASTS => {
-                Err(Refusal::Forbidden(hold.message.clone()))
-            }
+    pub(super) fn check_permission(&self, name: &TopicName) -> Result<(), Refusal> {
+        match self.recent_hold(name) {
+            Some(Hold { cause: Cause::Permission, message }) => Err(Refusal::Forbidden(message)),
             _ => Ok(()),
         }
+    }
+
+    /// Why a node has just refused this topic, unless all are held by now.
+    pub(super) fn recent_hold(&self, name: &TopicName) -> Option<Hold> {
+        let state = self.state.lock();
+        let (hold, heard) = state.lanes.get(name)?.hold.as_ref()?;
+        (state.hold.is_none() && heard.elapsed() < REFUSAL_LASTS).then(|| hold.clone())
     }
 
     fn stored_headers(&self, messages: &[(Content<'_>, Due)]) -> Result<Vec<HeaderBlock>, Refusal> {

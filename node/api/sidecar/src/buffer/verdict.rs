@@ -40,6 +40,8 @@ pub enum Cause {
 pub(super) enum Verdict {
     /// The mesh has all messages.
     Stored,
+    /// It has all but those at these indexes, which cannot pass.
+    StoredExcept(Vec<(usize, String)>),
     /// Fewer at a time may pass.
     TooLarge,
     /// The message at this index cannot pass, and none was stored.

@@ -1,0 +1,133 @@
+//! Repeats stored sends of SQS as a SendMessageBatch, and judges the response. Pure.
+//!
+//! `/publish/batch` takes more messages at a time. But it knows neither whether their queue exists, nor its delay and its rules
+//! for deduplication.
+
+use bruit_broker::Seen;
+use bruit_wire::nsq::MessageView;
+use bytes::Bytes;
+use http::{Request, Response, StatusCode, header::CONTENT_TYPE};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+use super::{
+    batch::{Batch, KEY, SEND, TIME},
+    stamp::{Clock, Now, STAMP, Stamp},
+    verdict::{Cause, Hold, Verdict},
+};
+
+/// Most entries of a SendMessageBatch.
+pub(super) const ENTRIES_MAX: usize = 10;
+pub(super) const NO_QUEUE: &str = "AWS.SimpleQueueService.NonExistentQueue";
+
+/// The value of the header [`SEND`], in JSON. Later releases have to read this.
+#[derive(Serialize, Deserialize)]
+pub(super) struct StoredSend {
+    pub(super) queue: String,
+    pub(super) entry: Map<String, Value>,
+    pub(super) spare_attributes: usize,
+}
+
+/// What was sent, as far as the response refers to it.
+pub(super) struct Entries {
+    ids: Vec<Value>,
+    first_without_deduplication_id: Option<usize>,
+}
+
+/// The sends to one queue with which the `waiting` messages begin, within `bytes` unless it is only one.
+pub(super) fn batch(waiting: &[Seen], bytes: usize, clock: &Clock, now: Now) -> Option<(Batch, Entries)> {
+    let (mut queue, mut entries, mut sequences, mut size) = (None, Vec::new(), Vec::new(), 0);
+    for Seen { sequence, frame, .. } in waiting.iter().take(ENTRIES_MAX) {
+        let Some((its_queue, entry)) = entry(frame, clock, now) else { break };
+        size += entry.to_string().len();
+        if queue.as_ref().is_some_and(|queue| *queue != its_queue || size > bytes) {
+            break;
+        }
+        queue = Some(its_queue);
+        entries.push(entry);
+        sequences.push(*sequence);
+    }
+
+    let sent = Entries {
+        ids: entries.iter().map(|entry| entry["Id"].clone()).collect(),
+        first_without_deduplication_id: entries
+            .iter()
+            .position(|entry| entry["MessageDeduplicationId"].is_null()),
+    };
+    let url = format!("/000000000000/{}", queue?);
+    let request = request("SendMessageBatch", &json!({ "QueueUrl": url, "Entries": entries }));
+    Some((Batch { request, sequences }, sent))
+}
+
+/// The queue and the entry of a stored message, if it is a send.
+fn entry(frame: &[u8], clock: &Clock, now: Now) -> Option<(String, Value)> {
+    let message = MessageView::parse_frame(frame)?;
+    let StoredSend { queue, mut entry, spare_attributes } =
+        serde_json::from_slice(message.headers.get(SEND)?).ok()?;
+    let age_ms = clock.age_ms(Stamp::decode(message.headers.get(STAMP)?)?, now);
+    if let Some(delay) = entry.get_mut("DelaySeconds") {
+        *delay = delay.as_u64()?.saturating_sub(age_ms / 1000).into();
+    }
+    entry.insert("MessageBody".to_owned(), str::from_utf8(message.body).ok()?.into());
+
+    let time = clock.time_ms(now).saturating_sub(age_ms).to_string();
+    let added = [(KEY, entry.get("Id")?.clone()), (TIME, time.into())];
+    let attributes = entry.entry("MessageAttributes").or_insert_with(|| json!({})).as_object_mut()?;
+    for (name, value) in added.into_iter().take(spare_attributes) {
+        if !attributes.keys().any(|own| own.eq_ignore_ascii_case(name)) {
+            attributes.insert(name.to_owned(), json!({ "DataType": "String", "StringValue": value }));
+        }
+    }
+    Some((queue, entry.into()))
+}
+
+pub(super) fn request(action: &'static str, parameters: &Value) -> Request<Bytes> {
+    Request::post("/")
+        .header("x-amz-target", format!("AmazonSQS.{action}"))
+        .header(CONTENT_TYPE, "application/x-amz-json-1.0")
+        .body(parameters.to_string().into())
+        .expect("an action is a word")
+}
+
+pub(super) fn error_code(answer: &Response<Bytes>) -> Option<&str> {
+    answer.headers().get("x-amzn-query-error")?.to_str().ok()?.split(';').next()
+}
+
+impl Entries {
+    /// `None` if the response is not SQS's.
+    pub(super) fn verdict(&self, answer: &Response<Bytes>) -> Option<Verdict> {
+        let said: Value = serde_json::from_slice(answer.body()).ok()?;
+        if answer.status() == StatusCode::OK {
+            return self.verdict_on_each(said["Successful"].as_array()?, said["Failed"].as_array()?);
+        }
+
+        let (code, why) = (error_code(answer)?, said["message"].as_str()?);
+        let cause = match (code, self.first_without_deduplication_id) {
+            // The one flaw of a message that fails its whole batch, and that only its queue can tell.
+            ("InvalidParameterValue", Some(index)) if why.contains("ContentBasedDeduplication") => {
+                return Some(Verdict::Rejected { index, why: why.to_owned() });
+            }
+            ("InvalidClientTokenId" | "MissingAuthenticationToken", _) => Cause::Token,
+            ("AccessDenied", _) => Cause::Permission,
+            _ if why.contains(" is full") => Cause::Full,
+            _ => Cause::Other,
+        };
+        Some(Verdict::Held(Hold::new(cause, &format_args!("{code}: {why}"))))
+    }
+
+    fn verdict_on_each(&self, successful: &[Value], failed: &[Value]) -> Option<Verdict> {
+        let mut rejected = Vec::new();
+        for (index, id) in self.ids.iter().enumerate() {
+            if successful.iter().any(|entry| entry["Id"] == *id) {
+                continue;
+            }
+            let failure = failed.iter().find(|entry| entry["Id"] == *id)?;
+            let why = failure["Message"].as_str()?;
+            if failure["SenderFault"] != true {
+                return Some(Verdict::Held(Hold::new(Cause::Other, &why)));
+            }
+            rejected.push((index, why.to_owned()));
+        }
+        Some(if rejected.is_empty() { Verdict::Stored } else { Verdict::StoredExcept(rejected) })
+    }
+}
