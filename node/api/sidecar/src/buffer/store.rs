@@ -1,6 +1,6 @@
 //! The one way into the buffer, for all protocols.
 
-use std::{fmt, fmt::Write, sync::Arc, time::Duration};
+use std::{fmt, fmt::Write, ops::Range, sync::Arc, time::Duration};
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use bruit_broker::{Charge, Refused};
@@ -22,6 +22,8 @@ use super::{
 const REFUSAL_LASTS: Duration = Duration::from_secs(15);
 /// As long as the value of [`TIME`].
 const SOME_TIME: &[u8] = b"1800000000000";
+/// More than the bytes of [`KEY`] and [`TIME`] with their values.
+const ADDED_MAX: usize = 128;
 
 /// Why a publish was not stored, with a sentence for the publisher.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,13 +66,11 @@ impl Buffer {
             )));
         }
         self.check_permission(name)?;
-        let blocks = self.stored_headers(messages)?;
-        let contents = Vec::from_iter(
-            messages
-                .iter()
-                .zip(&blocks)
-                .map(|((content, _), block)| Content { headers: block.headers(), body: content.body }),
-        );
+        let (blocks, ranges) = self.stored_headers(messages)?;
+        let contents = Vec::from_iter(messages.iter().zip(ranges).map(|((content, _), range)| Content {
+            headers: Headers::stored(&blocks.headers().as_bytes()[range]),
+            body: content.body,
+        }));
         self.stage(name, &contents)
     }
 
@@ -116,7 +116,11 @@ impl Buffer {
         (state.hold.is_none() && heard.elapsed() < REFUSAL_LASTS).then(|| hold.clone())
     }
 
-    fn stored_headers(&self, messages: &[(Content<'_>, Due)]) -> Result<Vec<HeaderBlock>, Refusal> {
+    /// The headers of all messages in one allocation, and where each has its own.
+    fn stored_headers(
+        &self,
+        messages: &[(Content<'_>, Due)],
+    ) -> Result<(HeaderBlock, Vec<Range<usize>>), Refusal> {
         let (now, state) = (self.now(), self.state.lock());
         let known =
             state.message_max.filter(|(_, heard)| state.hold.is_none() && heard.elapsed() < REFUSAL_LASTS);
@@ -126,13 +130,27 @@ impl Buffer {
         // Drawn for each publish and stored with it. So a restart changes no key, and a clone inherits nothing that makes one.
         let mut key = BASE64_URL_SAFE_NO_PAD.encode(self.env.random::<12>());
         let prefix = key.len();
-        let blocks = messages.iter().enumerate().map(|(index, (content, due))| {
+        let (mut blocks, mut ranges) = (HeaderBlock::default(), Vec::with_capacity(messages.len()));
+        let usual_stamp = clock.stamp(now, Due::NOW).encode();
+        for (index, (content, due)) in messages.iter().enumerate() {
             key.truncate(prefix);
             // Writing to a string cannot fail.
             let _ = write!(key, "{index:x}");
-            stamped(*content, &key, clock.stamp(now, *due), size_max)
-        });
-        blocks.collect()
+            let start = blocks.headers().as_bytes().len();
+            // Most messages have nothing to check.
+            if content.headers.as_bytes().is_empty()
+                && *due == Due::NOW
+                && content.body.len() + ADDED_MAX <= size_max
+            {
+                blocks.add_unchecked(KEY, key.as_bytes());
+                blocks.add_unchecked(STAMP, &usual_stamp);
+            } else {
+                let block = stamped(*content, &key, clock.stamp(now, *due), size_max)?;
+                block.headers().iter().for_each(|(name, value)| blocks.add_unchecked(name, value));
+            }
+            ranges.push(start..blocks.headers().as_bytes().len());
+        }
+        Ok((blocks, ranges))
     }
 }
 
