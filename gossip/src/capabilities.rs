@@ -55,6 +55,9 @@ pub enum Capability {
     /// It tells the others how long ago it has changed a policy, and goes by what they tell it.
     #[doc(hidden)]
     Ages = 22,
+    /// It takes the reports of buffering sidecars, and shares them with other nodes.
+    #[doc(hidden)]
+    Buffers = 23,
 }
 
 /// A set of capabilities. It may contain some that this version does not know.
@@ -91,7 +94,8 @@ impl Capabilities {
         .with(Capability::Alternatives)
         .with(Capability::RetryPromotion)
         .with(Capability::ReadBack)
-        .with(Capability::Ages);
+        .with(Capability::Ages)
+        .with(Capability::Buffers);
 
     /// What a node without a note can do at least. Its release may write none, or the note is still on its way.
     pub(crate) fn of_release(version: &str) -> Self {

@@ -124,3 +124,18 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: b, instance: a}
             exp_annotations: {summary: "a does not answer."}
+  # Two nodes know of the same silent sidecars. Another sidecar is behind only briefly.
+  - interval: 1m
+    input_series:
+      - {series: 'bruit_buffers{job="b",instance="a",state="ok"}', values: 7x20}
+      - {series: 'bruit_buffers{job="b",instance="a",state="behind"}', values: 0x12 1x3 0x3}
+      - {series: 'bruit_buffers{job="b",instance="a",state="silent"}', values: 2x20}
+      - {series: 'bruit_buffers{job="b",instance="c",state="silent"}', values: 2x20}
+      - {series: 'bruit_condition_fails{job="b",instance="a",condition="buffers"}', values: 1x20}
+    alert_rule_test:
+      - {alertname: BruitConditionFails, eval_time: 15m}
+      - alertname: BruitBufferInTrouble
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: b, state: silent}
+            exp_annotations: {summary: "Buffering sidecars in the state silent: 2. `bruit doctor` names them."}

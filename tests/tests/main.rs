@@ -122,6 +122,7 @@ mod mesh {
 
 /// Stats, events, probes, `bruit doctor` and the web UI.
 mod monitoring {
+    mod buffers;
     mod debug_bundle;
     mod doctor;
     mod doctor_agreement;

@@ -25,6 +25,8 @@ const FIXED: &[(&str, &str)] = &[
     ("topics that the [routes](routes.md) of a message reach", "table::TARGETS_MAX"),
     ("all copies that routes make of one publish", "config::ROUTED_MAX bytes"),
     ("publishes on their way to homes", "node::UNANSWERED_MAX bytes"),
+    ("buffering sidecars that the mesh lists, for each team", "table::TEAM_BUFFERS_MAX"),
+    ("those of all teams", "table::BUFFERS_MAX"),
     ("messages of a channel that wait behind others of their key", "key_order::BEHIND_MAX"),
     ("those of a channel of an `#ephemeral` topic", "key_order::BEHIND_IN_MEMORY_MAX"),
     ("publishes waiting for a sync, all topics", "config::STAGED_MAX bytes"),

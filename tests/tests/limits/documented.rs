@@ -189,6 +189,11 @@ const TESTS: &[(&str, &str)] = &[
     ("links to other nodes", "node/cli/commands/src/daemon/dev/nodes.rs::limits_on_links_are_named"),
     ("links from other nodes", "node/cli/commands/src/daemon/dev/nodes.rs::limits_on_links_are_named"),
     ("TCP connections with other nodes", "mesh::trunks::a_node_that_takes_no_tcp"),
+    (
+        "buffering sidecars that the mesh lists, for each team",
+        "node/ops/watch/src/watch/buffers/table.rs::teams_at_their_limits",
+    ),
+    ("those of all teams", "node/ops/watch/src/watch/buffers/table.rs::teams_at_their_limits"),
     ("old nsqds that register at a node", "nsq::registration::noise_ends_its_own_connection"),
     ("names that they register", "nsq::registration::an_nsqd_registers_as_many_names"),
     (

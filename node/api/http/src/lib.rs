@@ -7,6 +7,8 @@
 //! [`serve`] and [`overflow`], bodies in [`body`], and long answers in [`expensive`].
 
 pub mod body;
+#[doc(hidden)]
+pub mod buffer_report;
 pub mod cookie;
 pub mod expensive;
 pub mod extension;

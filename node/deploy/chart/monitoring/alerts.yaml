@@ -30,8 +30,8 @@ groups:
         annotations:
           summary: "Messages are lost or cannot be delivered: the condition {{ $labels.condition }} fails. See `bruit doctor`."
       - alert: BruitConditionFails
-        # All other conditions, also those of later releases, except where a rule below names the queue.
-        expr: max by (job, condition) (bruit_condition_fails{condition!~"accounted|served|disks|consumers|dead_letters"}) == 1
+        # All other conditions, also those of later releases, except where a rule below says more.
+        expr: max by (job, condition) (bruit_condition_fails{condition!~"accounted|served|disks|consumers|dead_letters|buffers"}) == 1
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -84,6 +84,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.topic }}/{{ $labels.channel }} has dead letters. See `bruit dead`."
+      - alert: BruitBufferInTrouble
+        expr: max by (job, state) (bruit_buffers{state!="ok"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Buffering sidecars in the state {{ $labels.state }}: {{ $value }}. `bruit doctor` names them."
       - alert: BruitMetricsOmitted
         expr: bruit_metrics_omitted_series > 0
         for: 15m

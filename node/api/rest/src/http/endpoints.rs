@@ -14,9 +14,9 @@ use super::{
     HttpState,
     app::App,
     handlers::{
-        batch, change, dismiss, entrances, errors, events, find, history, info, keys, leases, lookup, mesh,
-        names, nodes, options, ping, policies, probes, publish, pull, queues, read, routes, stats, tail,
-        unauthorized, usage,
+        batch, buffers, change, dismiss, entrances, errors, events, find, history, info, keys, leases,
+        lookup, mesh, names, nodes, options, ping, policies, probes, publish, pull, queues, read, routes,
+        stats, tail, unauthorized, usage,
     },
     openapi,
     parameters::{Parameter, flag, list, number, optional_number, text},
@@ -252,7 +252,10 @@ fn bruit() -> Vec<Route> {
         post("/mesh/join", Admin, mesh::join).takes(&[text("peer")]),
         post("/mesh/leave", Admin, mesh::leave).takes(&[flag("for_good"), flag("if_safe")]),
         post("/mesh/forget", Admin, mesh::forget).takes(&[text("node")]),
-        post("/mesh/dismiss", Admin, dismiss::dismiss).takes(&[text("node")]),
+        post("/mesh/dismiss", Admin, dismiss::dismiss).or_own(Own::Listed).takes(&[text("node")]),
+        get("/mesh/buffers", Read, buffers::list).or_own(Own::Listed).takes(&[]),
+        // It names no topic, so any valid token will do. `Token` would ask for none where reading is open.
+        post("/mesh/buffers", Publish, buffers::report).takes(&[]),
         get("/mesh/drain", Read, mesh::handover).at_any_node(),
         post("/mesh/drain", Admin, mesh::drain).takes(&[flag("cancel")]).at_any_node(),
         get("/mesh/settings", Read, mesh::settings).at_any_node(),
@@ -277,6 +280,7 @@ mod tests {
                 path if probes::is_probe(path) => Anyone,
                 "/info" | "/openapi.json" | "/mesh/entrances" => Token,
                 "/pub" | "/mpub" | "/publish" | "/publish/batch" => Publish,
+                "/mesh/buffers" if route.method == "POST" => Publish,
                 "/lookup" => LookUp,
                 "/messages" | "/messages/find" | "/messages/errors" | "/mesh/messages" | "/pull" | "/ack"
                 | "/nack" | "/extend" | "/read" => Consume,

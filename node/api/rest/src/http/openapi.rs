@@ -14,7 +14,8 @@ const MANUAL: &str = include_str!("../../../../manual/http.md");
 const COMPONENTS: &str = include_str!("openapi.json");
 
 /// The schema of each answer that has one. Other answers are described by the manual alone.
-const ANSWERS: [(&str, &str); 18] = [
+const ANSWERS: [(&str, &str); 19] = [
+    ("/mesh/buffers", "Buffers"),
     ("/declare", "Declared"),
     ("/publish/batch", "PublishedBatch"),
     ("/publish", "Published"),
@@ -60,7 +61,7 @@ fn operation(route: &Route, components: &Value) -> Value {
     let (names, summary) = row_of(route).unwrap_or_default();
     let mut parameters =
         Vec::from_iter(names.iter().map(|name| parameter(route, name, &components["parameters"])));
-    let names_client = route.right == Right::Publish || route.path == "/pull";
+    let names_client = publishes(route) || route.path == "/pull";
     let kept = KEPT_HEADERS.into_iter().filter(|_| route.path == "/publish");
     for name in kept.chain(names_client.then_some("Bruit-Client")) {
         let description = &components["headers"][name];
@@ -89,11 +90,21 @@ fn operation(route: &Route, components: &Value) -> Value {
                 json!({ "schema": { "type": "object", "additionalProperties": true } });
         }
         operation["requestBody"] = json!({ "required": true, "content": content });
-    } else if route.path == "/publish/batch" {
-        let content = json!({ "application/json": { "schema": { "$ref": "#/components/schemas/Batch" } } });
+    } else if route.path == "/publish/batch" || is_report(route) {
+        let schema =
+            format!("#/components/schemas/{}", if is_report(route) { "BufferReport" } else { "Batch" });
+        let content = json!({ "application/json": { "schema": { "$ref": schema } } });
         operation["requestBody"] = json!({ "required": true, "content": content });
     }
     operation
+}
+
+fn is_report(route: &Route) -> bool {
+    route.path == "/mesh/buffers" && !route.method.is_safe()
+}
+
+fn publishes(route: &Route) -> bool {
+    route.right == Right::Publish && !is_report(route)
 }
 
 fn responses(route: &Route, descriptions: &Value) -> Value {
@@ -105,8 +116,9 @@ fn responses(route: &Route, descriptions: &Value) -> Value {
         Value::from(Map::from_iter(names.iter().chain(&["X-Bruit-Hint"]).map(header)))
     };
     let schema = ANSWERS.iter().find(|(path, _)| *path == route.path).map(|(_, schema)| *schema);
+    let schema = if is_report(route) { Some("BufferAccepted") } else { schema };
 
-    let copies: &[&str] = if route.right == Right::Publish { &["X-Bruit-Copies"] } else { &[] };
+    let copies: &[&str] = if publishes(route) { &["X-Bruit-Copies"] } else { &[] };
     let mut success = json!({ "description": "Success", "headers": headers(copies) });
     if let Some(schema) = schema {
         success["content"] = of_schema(schema);

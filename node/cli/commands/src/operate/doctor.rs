@@ -50,7 +50,7 @@ pub(crate) struct DoctorArgs {
     #[arg(short, long)]
     verbose: bool,
     /// End the finding about lost messages or damaged records of this node, by name or id. That gives up its messages in
-    /// unreadable blocks
+    /// unreadable blocks. It also takes the id of a buffering sidecar that is gone for good
     #[arg(long, value_name = "NODE", conflicts_with_all = ["verbose", "output"])]
     dismiss: Option<String>,
     #[command(flatten)]
@@ -169,7 +169,9 @@ fn sentence(mark: char, finding: &Finding) -> String {
     let since = finding.for_ms.map(|ms| format!(" ({})", span(ms))).unwrap_or_default();
     let mut text = printable(&format!("{mark} {} {}{since}", finding.what, finding.says)) + "\n";
     if let Some(id) = finding.at.last().filter(|_| finding.dismissible) {
-        text += &format!("  This stays until you run: bruit doctor --dismiss {}\n", printable(id));
+        let when =
+            if finding.condition == "buffers" { "If it is gone for good," } else { "This stays until you" };
+        text += &format!("  {when} run: bruit doctor --dismiss {}\n", printable(id));
     }
     text
 }

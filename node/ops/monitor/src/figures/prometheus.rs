@@ -13,6 +13,7 @@ use bruit_push::PushFigures;
 use bruit_relay::{PeerReport, RelayReport};
 use bruit_replication::ReplicationReport;
 use bruit_watch::watch::{
+    buffers::{BufferRow, BufferState},
     findings::{Condition, State},
     team::Team,
 };
@@ -31,6 +32,7 @@ pub fn render(sources: &NodeParts, topic: Option<String>) -> String {
     copies(&mut out, &node.copies);
     pushes(&mut out, &sources.watch.pushes.figures());
     conditions(&mut out, &sources.watch.here().conditions);
+    buffers(&mut out, &sources.watch.buffers(None));
     quotas(&mut out, &sources.broker.quotas());
     certificates(&mut out, sources);
     if let Some(decisions) = node.auth {
@@ -54,6 +56,7 @@ pub fn render_for(team: &Team, sources: &NodeParts, topic: Option<String>) -> St
     let mut here = sources.watch.here();
     here.diagnose_for(team, &sources.config.alarms);
     conditions(&mut out, &here.conditions);
+    buffers(&mut out, &sources.watch.buffers(Some(&team.owner())));
     let mut own = sources.broker.quotas();
     own.retain(|quota| team.owns(&quota.pattern, ""));
     quotas(&mut out, &own);
@@ -70,6 +73,12 @@ fn conditions(out: &mut Exposition, conditions: &[Condition]) {
     let help = "1 for each condition of `bruit doctor` that this node finds broken, else 0.";
     out.gauge("condition_fails", help)
         .by("condition", conditions.iter().map(|it| (&it.name, u8::from(it.state == State::Fails))));
+}
+
+fn buffers(out: &mut Exposition, rows: &[BufferRow]) {
+    let count = |state| rows.iter().filter(|row| row.state == state).count();
+    out.gauge("buffers", "Buffering sidecars of the whole mesh, by state.")
+        .by("state", BufferState::LISTED.map(|state| (state.name(), count(state))));
 }
 
 fn quotas(out: &mut Exposition, all: &[QuotaUsage]) {

@@ -3,6 +3,7 @@
 //! `bruit doctor`, the web UI and `/health/safe` check the list against the reports of all nodes. Events and `/metrics` check
 //! it against [what one node knows](super::Watch::here). None of them has a rule of its own.
 
+mod buffers;
 mod messages;
 mod nodes;
 mod notes;
@@ -23,7 +24,7 @@ use super::{
 type Check = fn(&Snapshot, &mut Outcome);
 
 /// Each condition's name, what it promises, and its check. The names are in metrics and JSON, so they stay.
-const CONDITIONS: [(&str, &str, Check); 16] = [
+const CONDITIONS: [(&str, &str, Check); 17] = [
     ("nodes", "every node is there and responds", nodes::present),
     ("accounted", "every node that has held messages is accounted for", messages::accounted),
     ("served", "every unfinished message is served by a node", messages::served),
@@ -40,6 +41,7 @@ const CONDITIONS: [(&str, &str, Check); 16] = [
     ("guards", "no node admits everybody while others ask for tokens", nodes::guards),
     ("secrets", "tokens and certificates are current, and all nodes have the same tokens", secrets::current),
     ("room", "no quota is nearly used up, and no full channel stops its topic", room::left),
+    ("buffers", "every buffering sidecar reports, and forwards its messages in time", buffers::forwarding),
 ];
 
 /// The kinds of finding during which no further node should be stopped.

@@ -39,6 +39,7 @@ impl Watch {
                 drops_headers: view.lacks(id, Capability::Headers),
                 ignores: self.ignored_by(view, id),
                 homeless: if why.is_empty() { Vec::new() } else { self.homes_of(view, id) },
+                buffers: if id == view.me() { self.troubled_buffers() } else { Vec::new() },
                 ..row
             })
         });

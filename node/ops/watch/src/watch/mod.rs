@@ -7,9 +7,12 @@
 //! `vanished` and `restores` account for it,
 //! and `incidents` remembers what was lost. `membership` and
 //! `problems` turn what changes into events. [`callers`] lists the clients that keep no connection, with their `worker_stats`.
+//! `buffers` keeps the reports of buffering sidecars.
 //! [`team`] says what a team's token may see of all this, and `team_snapshot` applies that.
 
 mod active;
+#[doc(hidden)]
+pub mod buffers;
 pub mod callers;
 pub mod charts;
 mod clones;
@@ -93,6 +96,7 @@ pub struct Watch {
     troubled: Mutex<BTreeSet<String>>,
     pub events: Arc<EventLog>,
     pub callers: Callers,
+    buffers: buffers::Buffers,
     /// Channels that were unread or had new dead letters before the restart, by number.
     inherited: Mutex<BTreeSet<u64>>,
     neighbours: Mutex<BTreeMap<NodeId, Neighbour>>,
@@ -130,6 +134,7 @@ impl Watch {
             troubled: Mutex::default(),
             events: EventLog::start(env, config, broker, mesh, exit.clone()),
             callers: Callers::new(broker, config.alarms.failing),
+            buffers: buffers::Buffers::default(),
             inherited: Mutex::default(),
             neighbours: Mutex::default(),
             onsets: Mutex::default(),
@@ -154,6 +159,8 @@ impl Watch {
             () = self.follow_vanished() => {}
             () = self.clear_dead_sidecars() => {}
             () = self.follow_restores() => {}
+            () = self.save_buffers() => {}
+            () = self.share_buffers() => {}
         }
     }
 

@@ -60,10 +60,11 @@ impl Problems {
         let (host, now_ms, view) = (watch.events.name(None), watch.now_ms(), watch.mesh.view());
         let me = view.me().to_string();
         let Snapshot { findings, pending, .. } = watch.here();
-        // Members that go down and incidents have events of their own.
+        // Members that go down and incidents have events of their own. Sidecars have none, or any token could fill the log.
         let events = |findings: Vec<Finding>| {
-            let lasting =
-                findings.into_iter().filter(|finding| finding.kind != "down" && !finding.dismissible);
+            let lasting = findings
+                .into_iter()
+                .filter(|it| it.kind != "down" && !it.dismissible && it.condition != "buffers");
             BTreeMap::from_iter(
                 lasting.map(|finding| began(finding, &me, &host)).map(|event| (key(&event), event)),
             )

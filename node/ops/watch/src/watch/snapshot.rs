@@ -11,6 +11,7 @@ use bruit_replication::ReplicationReport;
 use serde::{Deserialize, Serialize};
 
 use super::{
+    buffers::BufferRow,
     charts::{ChartRange, STEP_MS},
     collect::DEAD_LETTER_QUEUES_MAX,
     findings::{Condition, Finding},
@@ -157,6 +158,9 @@ pub struct NodeRow {
     /// Whether it is away, and has a topic that no replica stands in for.
     #[serde(skip)]
     pub(crate) is_unserved: bool,
+    /// The buffering sidecars of the whole mesh that are in trouble, if this is the node that was asked.
+    #[serde(skip)]
+    pub(crate) buffers: Vec<BufferRow>,
     /// What it holds of the topic that is shown.
     pub topic: Option<TopicRow>,
     /// Messages that it was last known to hold, if it is gone.

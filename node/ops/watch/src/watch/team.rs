@@ -9,6 +9,7 @@ use bruit_access::http_client::escaped;
 use bruit_wire::auth::Grant;
 
 use super::{
+    buffers::Owner,
     findings::Finding,
     rows::{ClientRow, TopicRow},
 };
@@ -49,6 +50,12 @@ impl Team {
     /// Read the parameter `team` of another node's request.
     pub fn parse(parameter: &str) -> Option<Self> {
         Grant::parse(parameter.as_bytes()).ok().map(|grant| Self(Arc::new(grant)))
+    }
+
+    /// Whose buffering sidecars it sees.
+    #[doc(hidden)]
+    pub fn owner(&self) -> Owner {
+        Owner::of(&self.0)
     }
 
     /// Whether it manages some channel of a topic, and so sees what is published there.
@@ -121,6 +128,8 @@ impl Team {
         let [screen, topic, channel] = [0, 1, 2].map(|part| finding.at.get(part).map_or("", String::as_str));
         match screen {
             "topics" | "letters" => self.owns(topic, channel).then_some(finding),
+            // These are made from its own sidecars alone.
+            "clients" if finding.condition == "buffers" => Some(finding),
             "mesh" if OF_OWN_QUEUES.contains(&finding.kind.as_str()) => Some(finding),
             "mesh" => {
                 let (_, says) = OF_NODES.into_iter().find(|(kind, _)| *kind == finding.kind)?;

@@ -14,7 +14,7 @@ use super::{
 };
 
 /// The conditions that are listed for a team also while it has no finding about them.
-const CONDITIONS: [&str; 6] = ["nodes", "disks", "publishes", "consumers", "dead_letters", "room"];
+const CONDITIONS: [&str; 7] = ["nodes", "disks", "publishes", "consumers", "dead_letters", "room", "buffers"];
 
 impl NodeReport {
     /// Leave only the team's queues, clients and events. [`Snapshot::diagnose_for`] removes what is about the node.
@@ -53,7 +53,9 @@ impl Snapshot {
     /// [restricted](NodeReport::restrict) before they are summed.
     pub fn diagnose_for(&mut self, team: &Team, alarms: &Alarms) {
         let refusals = self.refusals_by_shared_quotas(team);
+        let owner = team.owner();
         for node in self.nodes.iter_mut().chain(&mut self.stopped) {
+            node.buffers.retain(|row| row.owner == owner);
             node.figures.tight_quotas.retain(|quota| team.owns(&quota.pattern, ""));
             node.homeless.retain(|topic| team.sees(topic));
             for pushes in [&mut node.figures.paused_pushes, &mut node.figures.failing_pushes] {

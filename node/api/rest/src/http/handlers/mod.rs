@@ -1,6 +1,7 @@
 //! What each endpoint does, by subject. [`endpoints`](super::endpoints) says which path leads where.
 
 pub(super) mod batch;
+pub(super) mod buffers;
 pub(super) mod change;
 pub(super) mod directory;
 pub(super) mod dismiss;

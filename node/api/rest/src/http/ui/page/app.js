@@ -28,7 +28,7 @@ const places = {
   topics: { name: 'Topics', key: 't', screens: [topics, topic, channel], ofTeams: true },
   find: { name: 'Find', key: 'f', screens: [find, find, find], ofTeams: true },
   letters: { name: 'Dead letters', key: 'd', screens: [deadLetters, null, deadLetters], ofTeams: true },
-  clients: { name: 'Clients', key: 'c', screens: [clients], ofTeams: true },
+  clients: { name: 'Clients', key: 'c', screens: [clients, clients], ofTeams: true },
   policies: { name: 'Policies', key: 'p', screens: [policies], ofTeams: true },
   mesh: { name: 'Mesh', key: 'm', screens: [mesh, node] },
   activity: { name: 'Activity', key: 'a', screens: [activity], ofTeams: true },

@@ -135,6 +135,19 @@ export const forgetting = (tools, node) =>
     },
   })
 
+export const dismissingBuffer = (tools, { id, name }) =>
+  confirm({
+    ...tools,
+    title: `Dismiss the sidecar ${name}?`,
+    says: 'Do this if its host is gone for good. Nothing is deleted from its buffer, and it is listed again if it reports.',
+    command: `bruit doctor --dismiss ${id}`,
+    doing: 'Dismiss',
+    act: async () => {
+      await post('mesh/dismiss', { node: id })
+      return `The sidecar ${name} is dismissed.`
+    },
+  })
+
 export const dismissing = (tools, { what, says, at: [, node] }) =>
   confirm({
     ...tools,

@@ -1,8 +1,8 @@
-import { closing } from '../dialogs.js'
+import { closing, dismissingBuffer } from '../dialogs.js'
 import { h } from '../dom.js'
-import { count, rate, span } from '../format.js'
+import { bytes, count, rate, span } from '../format.js'
 import { aside } from '../live.js'
-import { badge, button, heading, isForWorkers, link, listing, mayAdminister, nodeLink, wire } from '../parts.js'
+import { badge, button, findings, heading, isForWorkers, link, listing, may, mayAdminister, nodeLink, wire } from '../parts.js'
 
 const distinct = (all, key) => [...new Set(all.map((one) => one[key]).filter(Boolean))].toSorted().join(', ')
 
@@ -10,7 +10,7 @@ const distinct = (all, key) => [...new Set(all.map((one) => one[key]).filter(Boo
 export const clients = {
   ask: () => ({ clients: 1 }),
 
-  draw(data, state, set, _, tools) {
+  draw(data, state, set, [chosen], tools) {
     const groups = [...Map.groupBy(data.clients.filter((client) => !isForWorkers(client)), (client) => `${client.identity} ${client.host}`)]
     const sum = (all, value) => all.reduce((total, one) => total + value(one), 0)
     const rows = groups
@@ -19,6 +19,8 @@ export const clients = {
     const open = rows.find((row) => row.id === state.group) ?? rows[0]
     return [
       heading('Clients'),
+      findings(data.findings.filter(({ at }) => at[0] === 'clients' && at[1] === chosen)),
+      buffers(aside('../mesh/buffers', set).said?.buffers ?? [], chosen, data, set, tools),
       !data.who.team && unauthorized(aside('../mesh/unauthorized', set).said),
       listing({
         label: 'Clients by host',
@@ -45,6 +47,37 @@ export const clients = {
       open && connections(open.all, data, set, tools),
     ]
   },
+}
+
+const bufferStates = { stopped: ['bad', 'Stopped'], silent: ['warn', 'Silent'], refused: ['bad', 'Refused'], behind: ['warn', 'Behind'], dead_letters: ['warn', 'Dead letters'] }
+/** Beyond this many rows, only sidecars in trouble are listed. */
+const BUFFERS_LISTED = 50
+
+/** The sidecars that buffer publishes, the worst first. */
+function buffers(all, chosen, data, set, tools) {
+  if (all.length === 0) return null
+  const rows = all.filter((row, at) => at < BUFFERS_LISTED || row.state !== 'ok')
+  const dismiss = (row) => button('Dismiss…', () => set({ dialog: dismissingBuffer(tools, row) }), { ...may(data), class: 'plain' })
+  return listing({
+    title: 'Buffering sidecars',
+    note: 'as they last reported',
+    foot: rows.length < all.length && `${count(all.length - rows.length)} more are OK`,
+    id: (row) => row.id,
+    rows,
+    current: chosen,
+    columns: [
+      { name: 'Host', cell: (row) => h('b', { title: row.id }, row.name) },
+      rows.some((row) => row.team) && { name: 'Team', small: true, cell: (row) => row.team },
+      { name: 'State', cell: ({ state }) => (bufferStates[state] ? badge(...bufferStates[state]) : h('span.soft', 'OK')) },
+      rows.some((row) => row.contents.refusal) && { name: 'Why', small: true, cell: (row) => h('span.soft.wrapped', row.contents.refusal) },
+      { name: 'Waiting', number: true, cell: ({ contents }) => count(contents.waiting) },
+      { name: 'Oldest', number: true, small: true, cell: ({ contents }) => contents.waiting > 0 && span(contents.oldest_ms / 1000) },
+      { name: 'Dead', number: true, small: true, cell: ({ contents }) => contents.dead_letters > 0 && count(contents.dead_letters) },
+      { name: 'Buffer', number: true, small: true, cell: ({ contents }) => `${bytes(contents.bytes)} of ${bytes(contents.limit_bytes)}` },
+      { name: 'Reported', number: true, small: true, cell: (row) => `${span(row.ago_ms / 1000)} ago` },
+      { name: h('span.hidden', 'Do'), number: true, cell: (row) => ['stopped', 'silent'].includes(row.state) && dismiss(row) },
+    ].filter(Boolean),
+  })
 }
 
 /** Those who are let in only because tokens are optional. */
