@@ -33,6 +33,7 @@ mod cli {
 /// Client libraries, bruit's own and those of others, and sidecars.
 mod clients {
     mod buffered_nsq;
+    mod buffer_reports;
     mod buffering;
     mod library_endpoints;
     mod matrix;

@@ -12,6 +12,7 @@ mod http;
 mod line;
 mod sqs;
 mod sqs_batch;
+pub(crate) mod reporter;
 mod stamp;
 mod status;
 mod store;
@@ -141,6 +142,16 @@ impl Buffer {
             }
         };
         let _ = timeout(patience, flushing).await;
+    }
+
+    /// Wait up to `patience` until no message is left, also while topics are held.
+    pub async fn drain(&self, patience: Duration) {
+        let draining = async {
+            while self.status().all.messages > 0 {
+                sleep(5 * STOP_POLL).await;
+            }
+        };
+        let _ = timeout(patience, draining).await;
     }
 
     /// Stop forwarding, write what is finished, and free the directory.

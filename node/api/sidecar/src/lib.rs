@@ -32,7 +32,12 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use self::{buffer::Buffer, metrics::Metrics, presence::Presence, source::Remote};
+use self::{
+    buffer::{Buffer, reporter::Reporter},
+    metrics::Metrics,
+    presence::Presence,
+    source::Remote,
+};
 
 /// Most connections of applications on each port, and most open pushes.
 pub const CONNECTIONS_MAX: u32 = 1_000;
@@ -61,6 +66,7 @@ pub struct Sidecar {
     pushes: Arc<Pushes>,
     served: oneshot::Receiver<()>,
     front: Arc<http::Front>,
+    reporter: Option<Reporter>,
     exit: Exit,
     exiting: Exiting,
 }
@@ -128,7 +134,8 @@ impl Sidecar {
             ),
         );
 
-        Self { pushes, served, front, exit, exiting }
+        let reporter = front.buffer.as_ref().map(Reporter::start);
+        Self { pushes, served, front, reporter, exit, exiting }
     }
 
     /// Serve `/metrics` and the probes on a further listener, and nothing else. Other hosts may reach that one.
@@ -152,13 +159,26 @@ impl Sidecar {
 
     /// Wait up to `patience` for open pushes and for the buffer, and briefly for open requests.
     pub async fn stop(self, patience: Duration) {
+        self.stop_with(patience, false).await;
+    }
+
+    /// The same. If it `drains`, it also waits for a mesh that is out of reach or refuses messages.
+    #[doc(hidden)]
+    pub async fn stop_with(self, patience: Duration, drains: bool) {
         let began = Instant::now();
         // Everything else goes on meanwhile: a running job may publish its result.
         let _ = timeout(patience.saturating_add(LAST_ANSWERS), self.pushes.stop(patience)).await;
         self.exit.tell();
         let _ = timeout(LAST_ANSWERS, self.served).await;
         if let Some(buffer) = &self.front.buffer {
-            buffer.flush(patience.saturating_sub(began.elapsed())).await;
+            let left = patience.saturating_sub(began.elapsed());
+            match drains {
+                true => buffer.drain(left).await,
+                false => buffer.flush(left).await,
+            }
+            if let Some(reporter) = self.reporter {
+                reporter.stop().await;
+            }
             buffer.close().await;
         }
     }

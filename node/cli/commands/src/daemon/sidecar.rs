@@ -40,6 +40,9 @@ pub(crate) struct SidecarArgs {
     /// Refuse publishes while the buffer holds this much
     #[arg(long, value_name = "SIZE", default_value = "1GiB", value_parser = parse_size, requires = "buffer")]
     buffer_size: u64,
+    /// When it stops, wait for an empty buffer even while the mesh is out of reach or refuses, up to --stop-timeout
+    #[arg(long, requires = "buffer")]
+    drain_on_stop: bool,
     /// Where the application connects in NSQ's protocol, or a Unix socket
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:4150", value_parser = address)]
     tcp_address: Address,
@@ -151,7 +154,7 @@ pub(crate) async fn run(args: &SidecarArgs) -> anyhow::Result<ExitCode> {
     }
     select! {
         biased;
-        () = sidecar.stop(args.stop_timeout) => Ok(ExitCode::SUCCESS),
+        () = sidecar.stop_with(args.stop_timeout, args.drain_on_stop) => Ok(ExitCode::SUCCESS),
         code = signals.next() => Ok(ExitCode::from(code as u8)),
         () = following => Ok(ExitCode::FAILURE),
     }

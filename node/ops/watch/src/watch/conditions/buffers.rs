@@ -52,7 +52,7 @@ fn finding(row: &BufferRow) -> Finding {
             let (lag, used, limit) = (span(*oldest_ms), bytes(*used), bytes(*limit_bytes));
             format!("is {lag} behind, with {held} in its buffer: {used} of {limit}.")
         }
-        _ => format!("has {held} in its buffer. Run `bruit dead` on that host."),
+        _ => format!("has {held} in its buffer. Run `bruit dead --buffer` on that host."),
     };
     let is_stuck = matches!(row.state, BufferState::Stopped | BufferState::Refused);
     let team = row.owner.identity().map(|it| format!(" ({it})")).unwrap_or_default();
