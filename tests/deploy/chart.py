@@ -165,6 +165,34 @@ class Manual(unittest.TestCase):
                 self.assertEqual(pod["metadata"]["annotations"], values["podAnnotations"])
 
 
+class Buffer(unittest.TestCase):
+    def deployment(self, *values: str) -> dict:
+        flags = [f"--set=app.{value}" for value in ["tokenSecretName=shop", "buffer.enabled=true", *values]]
+        return render(SIDECAR, *flags)["Deployment/queue-app"]["spec"]
+
+    def test_a_pod_waits_for_a_buffer_that_goes_with_it(self) -> None:
+        pod = self.deployment()["template"]
+        self.assertIn({"name": "bruit-buffer", "emptyDir": {}}, pod["spec"]["volumes"])
+        self.assertIn({"name": "bruit-buffer", "mountPath": "/buffer"}, node(pod)["volumeMounts"])
+        self.assertEqual(node(pod)["args"][-4:], ["--buffer=/buffer", "--buffer-size=1GiB", "--drain-on-stop", "--stop-timeout=290s"])
+        for value in ["podSpec.terminationGracePeriodSeconds=60", "sidecarArgs={--stop-timeout=50s}"]:
+            self.assertEqual(node(self.deployment(value)["template"])["args"][-2:], ["--drain-on-stop", "--stop-timeout=50s"])
+
+    def test_a_claim_passes_from_one_pod_to_the_next(self) -> None:
+        claim = "buffer.volume.persistentVolumeClaim.claimName=own"
+        spec = self.deployment(claim)
+        self.assertIn({"name": "bruit-buffer", "persistentVolumeClaim": {"claimName": "own"}}, spec["template"]["spec"]["volumes"])
+        self.assertEqual(spec["strategy"]["rollingUpdate"]["maxSurge"], 0)
+        self.assertNotIn("--drain-on-stop", node(spec["template"])["args"])
+        with self.assertRaisesRegex(AssertionError, "only one pod"):
+            self.deployment(claim, "replicas=2")
+
+    def test_it_needs_a_token_and_earlier_values_have_none(self) -> None:
+        self.assertNotIn("buffer", json.dumps(self.deployment("buffer=null")))
+        with self.assertRaisesRegex(AssertionError, "needs app.tokenSecretName"):
+            self.deployment("tokenSecretName=")
+
+
 class ClusterNames(unittest.TestCase):
     def beside(self, installed: Release, values: dict, *flags: str, name: str = "queue") -> Release:
         answers = api(installed.values())

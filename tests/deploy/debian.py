@@ -83,6 +83,18 @@ def retire():
     print("SIGUSR2 left it stopped; started by hand:", unit("StatusText"))
 
 
+def sidecar() -> None:
+    assert host("systemctl show bruit-sidecar --value -p ActiveState -p UnitFileState").split() == ["inactive", "disabled"]
+    host("echo secret > token; echo '127.0.0.1 hub' >> /etc/hosts")
+    follow("buffering", "systemd and Kubernetes")
+    assert host("curl -sd sale '127.0.0.1:4151/pub?topic=offline'") == "OK"
+    before = host("systemctl show bruit-sidecar -p MainPID")
+    host("dpkg -i next.deb")
+    assert host("systemctl show bruit-sidecar -p MainPID") != before and unit("ActiveState") == "inactive"
+    assert '"messages":1,' in host("curl -s 127.0.0.1:4151/buffer")
+    print("the sidecar took a publish without a mesh, and kept it through an upgrade")
+
+
 def remove_and_purge():
     host("apt-get remove -y bruit; test -e /var/lib/bruit/node; test -e /etc/bruit/bruit.toml")
     assert unit("ActiveState") == "inactive"
@@ -104,7 +116,7 @@ machine = Process("systemd-nspawn -D root --boot --private-network --register=no
 init = child(machine, "systemd")
 until("it has booted", lambda: host("systemctl is-system-running", check=False) in ("running", "degraded"))
 try:
-    for step in [install, upgrade_back_up_and_restore, late_network, watchdog, retire, remove_and_purge, tarball]:
+    for step in [install, upgrade_back_up_and_restore, late_network, watchdog, retire, sidecar, remove_and_purge, tarball]:
         step()
 except AssertionError:
     print(host("journalctl -u bruit -n 40"))

@@ -51,7 +51,13 @@ app:
   # For `bruit sidecar`: whether it uses TLS, with the authority in that Secret's key `ca.crt`, and more flags.
   tls: false
   sidecarArgs: []
-  # Its buffers take up to 192Mi while the application or the mesh is slow.
+  # For `bruit sidecar`: store publishes in the pod, and forward them. See `bruit help buffering`.
+  buffer:
+    enabled: false
+    size: 1GiB
+    # By default an emptyDir, which goes with the pod. One pod can use `persistentVolumeClaim: {claimName: NAME}`.
+    volume: {}
+  # Requests and responses take up to 192Mi while the application or the mesh is slow.
   sidecarResources:
     requests: {cpu: 10m, memory: 32Mi}
     limits: {memory: 512Mi}

@@ -39,6 +39,7 @@ def generated(bruit, stage):
 def service():
     return {
         "lib/systemd/system/bruit.service": read("systemd/bruit.service"),
+        "lib/systemd/system/bruit-sidecar.service": read("systemd/bruit-sidecar.service"),
         "lib/sysusers.d/bruit.conf": read("systemd/sysusers.conf"),
         "lib/tmpfiles.d/bruit.conf": read("systemd/tmpfiles.conf"),
         "share/bruit/bruit.toml": read("systemd/bruit.toml"),

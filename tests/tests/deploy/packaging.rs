@@ -3,15 +3,17 @@
 use std::{env, fs, process::Command, sync::LazyLock};
 
 use bruit_tests::{
-    Node, binary,
+    Node, Options, binary,
     command::{Ended, bruit, run},
     deploy_tools,
     needs::{is_left_to_all, skip},
+    sidecars::{beside, ready},
     tree,
 };
 use serde_json::{Value, json};
 
 const UNIT: &str = "node/deploy/systemd/bruit.service";
+const SIDECAR_UNIT: &str = "node/deploy/systemd/bruit-sidecar.service";
 const ALERTS: &str = "node/deploy/chart/monitoring/alerts.yaml";
 const DASHBOARD: &str = "node/deploy/chart/monitoring/dashboard.json";
 
@@ -52,7 +54,7 @@ fn python(file: &str) {
 
 #[test]
 fn the_unit_does_not_wait_for_the_network() {
-    let unit = tree::text(UNIT);
+    let unit = tree::text(UNIT) + &tree::text(SIDECAR_UNIT);
     assert!(unit.lines().all(|line| line.starts_with('#') || !line.contains("network-online")), "{unit}");
 }
 
@@ -61,11 +63,13 @@ fn the_unit_is_valid_and_hardened() {
     if lacks(&["systemd-analyze"]) {
         return;
     }
-    let unit =
-        tree::text(UNIT).replace("ExecStart=bruit", &format!("ExecStart={}", binary::bruit().display()));
-    let complaints = check("systemd-analyze verify --man=no $1", "bruit.service", &unit);
-    assert!(!complaints.contains("bruit"), "{complaints}");
-    check("systemd-analyze security --offline=yes --threshold=20 $1", "bruit.service", &unit);
+    for file in [UNIT, SIDECAR_UNIT] {
+        let unit =
+            tree::text(file).replace("ExecStart=bruit", &format!("ExecStart={}", binary::bruit().display()));
+        let complaints = check("systemd-analyze verify --man=no $1", "bruit.service", &unit);
+        assert!(!complaints.contains("bruit"), "{complaints}");
+        check("systemd-analyze security --offline=yes --threshold=20 $1", "bruit.service", &unit);
+    }
     let settings = tree::root().join("node/deploy/systemd/bruit.toml");
     let shown = bruit(&["config", "show", "--config", settings.to_str().unwrap()]);
     assert_eq!((shown.code, shown.stderr.as_str()), (Some(0), ""));
@@ -161,6 +165,27 @@ fn the_chart_fits_the_schema_of_kubernetes_and_the_flags_of_a_node() {
         ["config", "show"].into_iter().chain(items.filter(|item| item.starts_with("--"))).collect();
     let shown = bruit(&words);
     assert!(shown.stdout.contains("[fd00::5]:4161") && shown.stdout.contains(" 2MiB "), "{shown:?}");
+}
+
+#[test]
+fn the_chart_with_a_buffer_fits_the_schema_and_the_flags_of_a_sidecar() {
+    if lacks(&["helm", "kubernetes-validate"]) {
+        return;
+    }
+    let values = json!({ "mode": "sidecar", "app": {
+        "tokenSecretName": "shop",
+        "buffer": { "enabled": true, "size": 20_000_000 },
+        "podSpec": { "containers": [{ "name": "app", "image": "app" }] },
+    } });
+    let rendered = check(&format!("{RENDER} -s templates/sidecar.yaml"), "values.yaml", &values.to_string());
+    check("kubernetes-validate --strict $1", "all.yaml", &rendered);
+
+    let (node, dir) = (Node::start(), tempfile::tempdir().unwrap());
+    let items = rendered.lines().filter_map(|line| line.trim().strip_prefix("- --"));
+    let flags = items.filter(|flag| !flag.starts_with("node=") && !flag.starts_with("token-file="));
+    let here = |flag: &str| format!("--{}", flag.replace("/buffer", dir.path().to_str().unwrap()));
+    let sidecar = ready(flags.map(here).fold(beside(&node), Options::arg));
+    assert_eq!(sidecar.http().get("/buffer").json()["limit_bytes"], 20_000_000);
 }
 
 #[test]

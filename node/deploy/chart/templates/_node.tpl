@@ -166,6 +166,19 @@ args:
   {{- if .root.Values.monitoring.prometheus }}
   - --metrics-address=0.0.0.0:{{ $metricsPort }}
   {{- end }}
+  {{- if .buffer.enabled }}
+  - --buffer=/buffer
+  {{- $size := .buffer.size | default "1GiB" }}
+  - --buffer-size={{ kindIs "string" $size | ternary $size (int64 $size) }}
+  {{- /* A preStop hook would be too early: it runs while the application may still publish. */}}
+  {{- if not (hasKey (.buffer.volume | default dict) "persistentVolumeClaim") }}
+  - --drain-on-stop
+  {{- if not (regexMatch "(^| )--stop-timeout" (join " " $app.sidecarArgs)) }}
+  {{- /* The rest is for its last report. */}}
+  - --stop-timeout={{ max 1 (sub (int .grace) 10) }}s
+  {{- end }}
+  {{- end }}
+  {{- end }}
   {{- range .push }}
   - {{ printf "--push=%s" . | quote }}
   {{- end }}
@@ -195,6 +208,9 @@ resources: {{ $app.sidecarResources | default (dict "requests" (dict "cpu" "10m"
 securityContext: {{ toJson .member.securityContext }}
 volumeMounts:
   - {name: bruit-token, mountPath: /token, readOnly: true}
+  {{- if .buffer.enabled }}
+  - {name: bruit-buffer, mountPath: /buffer}
+  {{- end }}
 {{- end }}
 
 {{/* What the pods of all modes share. It ends with the volumes, so that a mode can add its own. */}}

@@ -19,10 +19,18 @@
 {{- $_ := unset $sidecar "readinessProbe" }}
 {{- $pod := include "bruit.pod" . | fromYaml }}
 {{- $volumes := append $pod.volumes (dict "name" "bruit-data" "emptyDir" dict) }}
+{{- $buffer := .Values.app.buffer | default dict }}
+{{- $grace := $app.terminationGracePeriodSeconds | default .Values.terminationGracePeriodSeconds }}
 {{- with .Values.app.tokenSecretName }}
-{{- $sidecar = include "bruit.tokenSidecar" (dict "root" $ "push" $push "member" $sidecar) | fromYaml }}
+{{- $sidecar = include "bruit.tokenSidecar" (dict "root" $ "push" $push "member" $sidecar "buffer" $buffer "grace" $grace) | fromYaml }}
 {{- /* None of the nodes' volumes: extraVolumes has everybody's tokens, and the key of their certificate. */}}
 {{- $volumes = list (dict "name" "bruit-token" "secret" (dict "secretName" . "defaultMode" 288)) }}
+{{- end }}
+{{- $hasClaim := and $buffer.enabled (hasKey ($buffer.volume | default dict) "persistentVolumeClaim") }}
+{{- if $buffer.enabled }}
+{{- $_ := required "app.buffer needs app.tokenSecretName: a member has a disk already" .Values.app.tokenSecretName }}
+{{- if and $hasClaim (gt (int .Values.app.replicas) 1) }}{{ fail "only one pod can use the claim in app.buffer.volume" }}{{ end }}
+{{- $volumes = append $volumes (set (deepCopy ($buffer.volume | default (dict "emptyDir" dict))) "name" "bruit-buffer") }}
 {{- end }}
 {{- $_ := set $app "initContainers" (prepend ($app.initContainers | default list) $sidecar) }}
 {{- $_ := set $app "volumes" (concat (initial $volumes) ($app.volumes | default list) (list (last $volumes))) }}
@@ -35,6 +43,10 @@ spec:
   {{- /* 0 is a value too. */}}
   {{- if not (kindIs "invalid" .Values.app.replicas) }}
   replicas: {{ .Values.app.replicas }}
+  {{- end }}
+  {{- if $hasClaim }}
+  {{- /* The next pod cannot get ready while this one has the buffer. */}}
+  strategy: {rollingUpdate: {maxSurge: 0, maxUnavailable: 1}}
   {{- end }}
   selector:
     matchLabels: {{- include "bruit.labels" . | nindent 6 }}
