@@ -10,7 +10,6 @@
 //!
 //! A mesh without such sidecars sends and writes nothing.
 
-mod row;
 mod table;
 
 use std::{collections::BTreeMap, time::Duration};
@@ -25,8 +24,8 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-pub use self::row::{BufferRow, BufferState, Contents, Owner};
 use self::table::Table;
+pub use super::buffer_row::{BufferRow, BufferState, Contents, Owner};
 use super::{Watch, members::keeps_copies};
 
 /// Where sidecars post their reports, and nodes their rows.

@@ -12,6 +12,8 @@
 
 mod active;
 #[doc(hidden)]
+mod buffer_row;
+#[doc(hidden)]
 pub mod buffers;
 pub mod callers;
 pub mod charts;

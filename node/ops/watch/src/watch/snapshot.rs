@@ -11,7 +11,7 @@ use bruit_replication::ReplicationReport;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    buffers::BufferRow,
+    buffer_row::BufferRow,
     charts::{ChartRange, STEP_MS},
     collect::DEAD_LETTER_QUEUES_MAX,
     findings::{Condition, Finding},

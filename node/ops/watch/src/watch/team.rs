@@ -9,7 +9,7 @@ use bruit_access::http_client::escaped;
 use bruit_wire::auth::Grant;
 
 use super::{
-    buffers::Owner,
+    buffer_row::Owner,
     findings::Finding,
     rows::{ClientRow, TopicRow},
 };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::row::{BufferRow, BufferState, Owner};
+use crate::watch::buffer_row::{BufferRow, BufferState, Owner};
 
 /// Most rows of one [`Share`], and of all.
 const TEAM_BUFFERS_MAX: usize = 2_000;

@@ -6,7 +6,7 @@ use bruit_wire::human::{bytes, counted, span};
 
 use super::Outcome;
 use crate::watch::{
-    buffers::{BufferRow, BufferState, Contents},
+    buffer_row::{BufferRow, BufferState, Contents},
     findings::{Finding, Severity},
     snapshot::Snapshot,
 };
