@@ -32,8 +32,8 @@ mod cli {
 
 /// Client libraries, bruit's own and those of others, and sidecars.
 mod clients {
-    mod buffered_nsq;
     mod buffer_reports;
+    mod buffered_nsq;
     mod buffering;
     mod library_endpoints;
     mod matrix;
