@@ -203,6 +203,7 @@ impl Connection {
             // The application is not silent: it is made to wait.
             self.deadlines.command(now);
         }
+        self.deadlines.output(now, self.outbox.waits_for_socket(), false);
         match self.deadlines.due(now) {
             Some(Due::Heartbeat) => self.outbox.push_ahead(&HEARTBEAT_FRAME),
             Some(Due::Silent | Due::Stuck) => return Err(io::ErrorKind::TimedOut.into()),
