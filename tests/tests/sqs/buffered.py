@@ -11,6 +11,7 @@ ATTRIBUTES = {
     "N": {"DataType": "Binary", "BinaryValue": b"\0\xff"},
     "longer-than-headers-may-be": {"DataType": "String", "StringValue": "x" * 20_000},
 }
+TOKENS = 'tokens = [{ token = "shop", authorizations = [{ topic = "^q$", permissions = ["publish", "subscribe", "manage"] }] }]'
 TRACE = {"AWSTraceHeader": {"DataType": "String", "StringValue": "Root=1"}}
 
 
@@ -24,9 +25,9 @@ class Buffered(SqsCase):
         self.hub = self.node()
         self.direct = client(self.hub)
 
-    def sidecar(self) -> tuple[Process, Any]:
+    def sidecar(self, *flags: str) -> tuple[Process, Any]:
         ports = ["--tcp-address=127.0.0.1:0", "--http-address=127.0.0.1:0"]
-        sidecar = self.start(BRUIT, "sidecar", f"--node={self.hub.http}", "--buffer=buffer", *ports)
+        sidecar = self.start(BRUIT, "sidecar", f"--node={self.hub.http}", "--buffer=buffer", *ports, *flags)
         sidecar.http = sidecar.address()
         return sidecar, client(sidecar)
 
@@ -84,6 +85,21 @@ class Buffered(SqsCase):
         queue = Queue(sqs, "q", {})
         queue.send("late")
         self.assertEqual(bodies(queue.take(2)), ["early", "late"])
+
+    def test_a_wrong_token_holds_all_queues_and_a_missing_permission_one(self) -> None:
+        (self.dir / "tokens.toml").write_text(TOKENS)
+        (self.dir / "token").write_text("expired")
+        self.hub = self.node("--auth-tokens-file=tokens.toml", "--http-auth=all", data="guarded")
+        sidecar, sqs = self.sidecar("--token-file=token")
+        Queue(sqs, "forbidden").send("kept")
+        sidecar.says("holds all messages: InvalidClientTokenId")
+        sqs.send_message(QueueUrl=sqs.get_queue_url(QueueName="q")["QueueUrl"], MessageBody="allowed")
+
+        (self.dir / "token").write_text("shop")
+        sidecar.says("holds the messages of forbidden")
+        self.refused("AccessDenied", Queue(sqs, "forbidden").send, "refused")
+        self.assertEqual(bodies(Queue(sqs, "q", {}).take(1)), ["allowed"])
+        until("only the forbidden one waits", lambda: sidecar.get("/buffer")["messages"] == 1)
 
     def test_what_only_the_queue_refuses_becomes_a_dead_letter(self) -> None:
         queue, fifo = Queue(self.direct, "q", {"MaximumMessageSize": "1024"}), Queue(self.direct, "f.fifo", FIFO)
