@@ -63,7 +63,8 @@ struct Process {
 impl Node {
     pub(crate) fn new(position: usize, config: Config, host: Box<dyn Host>, board: Arc<Board>) -> Self {
         board.now.lock().tcp_ports.insert(config.tcp_address.port(), position);
-        board.now.lock().http_ports.extend(config.http_address.map(|address| (address.port(), position)));
+        let http_port = config.broadcast_http_port.or(config.http_address.map(|address| address.port()));
+        board.now.lock().http_ports.extend(http_port.map(|port| (port, position)));
         let options = board.plan.options_of(position).clone();
         Self { position, config, options, board, host, process: None }
     }
