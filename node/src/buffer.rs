@@ -23,12 +23,28 @@ const SIZE_MIN: u64 = 1 << 20;
 /// # Errors
 /// A sentence that says why it cannot be used.
 #[doc(hidden)]
-#[bruit_env::compiled_once]
 pub async fn open_buffer(env: &Env, dir: &Path, size: u64, body_max: usize) -> Result<LocalNode, String> {
+    open_buffer_with(env, dir, size, body_max, None).await
+}
+
+/// The same with another `segment_size`, for disks that are simulated in memory.
+///
+/// # Errors
+/// As [`open_buffer`].
+#[doc(hidden)]
+#[bruit_env::compiled_once]
+pub async fn open_buffer_with(
+    env: &Env,
+    dir: &Path,
+    size: u64,
+    body_max: usize,
+    segment_size: Option<u64>,
+) -> Result<LocalNode, String> {
     if size < SIZE_MIN {
         return Err("--buffer-size is too small: write 1MiB or more".to_owned());
     }
-    let config = config(dir, size, body_max);
+    let mut config = config(dir, size, body_max);
+    config.journal.segment_size = segment_size.unwrap_or(config.journal.segment_size);
     if is_used(env, dir).await && !is_used(env, &config.data_path).await {
         return Err(format!(
             "{} is a node's data directory, whose messages a sidecar does not forward: name another --buffer",

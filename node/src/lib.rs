@@ -18,7 +18,7 @@ mod scope;
 mod storage;
 
 #[doc(hidden)]
-pub use self::buffer::open_buffer;
+pub use self::buffer::{open_buffer, open_buffer_with};
 pub use self::{
     data::DataError,
     embedded::Embedded,

@@ -19,10 +19,10 @@ use crate::{
     bit_rate::BitRate,
     conduct::Manner,
     fault::{Detail, Fault, Kind, Target},
-    ledger::{Id, Ledger},
+    ledger::{Id, Ledger, fingerprint},
     line::{Direction, Lines},
     message::Message,
-    plan::{Plan, topic_of},
+    plan::{Plan, Producer, topic_of},
     sidecars::Sidecars,
     traffic::Meter,
 };
@@ -105,6 +105,8 @@ pub(crate) struct Addresses {
 #[derive(Default)]
 pub(crate) struct Client {
     pub(crate) node: usize,
+    /// The producer whose buffer has opened it.
+    pub(crate) buffer: Option<String>,
     /// Its `topic/channel`.
     pub(crate) consumes: Option<String>,
     pub(crate) publishes: BTreeSet<String>,
@@ -146,6 +148,29 @@ impl Board {
     /// Milliseconds since the plan began.
     pub(crate) fn clock(&self) -> u64 {
         self.ledger.lock().clock(self.env.wall_ms())
+    }
+
+    /// Await a producer's `publish` of these bodies. No tap sees one that goes to a buffer, so that is recorded here.
+    pub(crate) async fn publishing<T, E>(
+        &self,
+        producer: &Producer,
+        bodies: &[Vec<u8>],
+        publish: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        if producer.buffer.is_none() {
+            return publish.await;
+        }
+        let (name, bodies) = (&producer.name, Vec::from_iter(bodies.iter().map(|body| fingerprint(body))));
+        self.ledger.lock().buffers.entry(name.clone()).or_default().note_sent(&bodies);
+
+        let outcome = publish.await;
+        if outcome.is_ok() {
+            let now = self.clock();
+            self.ledger.lock().buffers.entry(name.clone()).or_default().note_accepted(&bodies, now);
+        } else if self.sidecars.lock().buffer_of(name).is_some_and(|it| it.obstacle().is_some()) {
+            self.ledger.lock().refused += 1;
+        }
+        outcome
     }
 
     /// How long a packet between two nodes takes now.
@@ -259,11 +284,17 @@ impl Conditions {
         !is_cut && !self.is_dark(from) && !self.is_dark(to)
     }
 
+    /// Whether the buffer of a producer reaches no node.
+    pub(crate) fn cuts_off_buffer(&self, producer: &str) -> bool {
+        self.faults.values().any(|fault| fault.kind == Kind::Partition && fault.hits_buffer_of(producer))
+    }
+
     /// Whether nothing passes on a connection. Clients stay on the side of their node when nodes are partitioned.
     pub(crate) fn is_blocked(&self, connection: u64) -> bool {
         self.on_client(connection).any(|fault| match fault.kind {
             Kind::Partition => fault.nodes().is_empty(),
-            kind => matches!(kind, Kind::PowerOff | Kind::Destroy),
+            // A buffer runs on until the disk operation that its power cut is aimed at.
+            kind => matches!(kind, Kind::PowerOff | Kind::Destroy) && !fault.nodes().is_empty(),
         })
     }
 
@@ -287,6 +318,7 @@ impl Client {
             Target::Producers(topic) => {
                 self.publishes.iter().any(|it| topic.as_ref().is_none_or(|topic| it == topic))
             }
+            Target::Buffer(producer) => self.buffer.as_ref() == Some(producer),
             Target::Queue(queue) => match (&self.consumes, &queue.channel) {
                 (Some(consumed), Some(_)) => *consumed == fault.name,
                 (Some(consumed), None) => topic_of(consumed) == queue.topic,

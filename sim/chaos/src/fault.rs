@@ -38,6 +38,8 @@ pub(crate) enum Target {
     Consumers(Option<String>),
     /// The producers of a topic, or all producers.
     Producers(Option<String>),
+    /// The buffering sidecar of the producer with this name.
+    Buffer(String),
     /// The user's program.
     Program,
     /// A topic or a channel itself.
@@ -142,6 +144,15 @@ impl Kind {
             Target::Nodes(_) => true,
             // Whether a plan with these makes sense must not depend on the seed.
             Target::AnyNode => !matches!(self, Self::Add | Self::Restore),
+            Target::Buffer(_) => matches!(
+                self,
+                Self::Restart
+                    | Self::Kill
+                    | Self::PowerOff
+                    | Self::Partition
+                    | Self::Disconnect
+                    | Self::Delay
+            ),
             Target::Program => matches!(self, Self::Restart | Self::Kill),
             Target::Consumers(_) | Target::Producers(_) if matches!(self, Self::Restart | Self::Kill) => true,
             Target::Consumers(_) | Target::Producers(_) => {
@@ -244,6 +255,10 @@ impl Fault {
         matches!(&self.target, Target::Producers(name) if name.as_ref().is_none_or(|name| name == topic))
     }
 
+    pub(crate) fn hits_buffer_of(&self, producer: &str) -> bool {
+        matches!(&self.target, Target::Buffer(name) if name == producer)
+    }
+
     /// The fault as the end of a sentence: "b loses power".
     pub(crate) fn clause(&self, is_of_region: bool) -> String {
         let what = match self.kind {
@@ -335,6 +350,10 @@ impl Fault {
             return variant.advice();
         }
         match (self.kind, &self.target) {
+            (Kind::Restart | Kind::Kill | Kind::PowerOff, Target::Buffer(_)) => {
+                "Publish again whatever had no OK. The last messages may be forwarded twice."
+            }
+            (_, Target::Buffer(_)) => "Publishing goes on. Messages arrive late, and some of them twice.",
             (Kind::Restart | Kind::Kill, Target::Program | Target::Consumers(_)) => {
                 "Finish a message only after its work is done."
             }

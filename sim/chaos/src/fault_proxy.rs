@@ -54,6 +54,9 @@ impl FaultProxy {
             async move {
                 // Without this, a loop that reconnects at once would stop the clock.
                 sleep(Duration::from_millis(1)).await;
+                if let Some(board) = &board {
+                    board.until(|now| !now.cuts_off_buffer(&name)).await;
+                }
                 let fault_proxy = board
                     .and_then(|board| Self::at_port(board, port))
                     .ok_or(io::ErrorKind::ConnectionRefused)?;
@@ -73,6 +76,10 @@ impl FaultProxy {
 
     fn connect_with(&self, name: &str, unread_max: usize) -> io::Result<Conn> {
         let Self { board, node, is_http } = self;
+        if board.plan.has_buffer(name) {
+            let (near, far) = pipe();
+            return board.sidecars.lock().connect_buffering(name, *is_http, far).map(|()| near);
+        }
         // A sidecar whose only address is that of a node which the plan has yet to add could not find the mesh.
         if !board.plan.has_sidecar(name) || board.now.lock().absent.contains(node) {
             return self.open(name, unread_max);
@@ -99,7 +106,7 @@ impl FaultProxy {
 
     /// Let a `client` through. One in another process comes with its `socket`.
     pub(crate) fn attach(&self, client: Conn, name: &str, socket: Option<Socket>) {
-        let number = self.board.change(|now| self.admit(now, socket.is_some()));
+        let number = self.board.change(|now| self.admit(now, name, socket.is_some()));
         let protocol = if self.is_http { Protocol::Http } else { Protocol::Nsq };
         let (fault_proxy, passage) =
             (self.clone(), Passage::new(Arc::clone(&self.board), number, name, protocol, socket));
@@ -112,14 +119,15 @@ impl FaultProxy {
     /// Let a node through to an `application` that it pushes to. Return the node's end.
     pub(crate) fn lead_out(board: &Arc<Board>, node: usize, application: Conn, name: &str) -> Conn {
         let fault_proxy = Self { board: Arc::clone(board), node, is_http: true };
-        let (number, (theirs, near)) = (board.change(|now| fault_proxy.admit(now, false)), pipe());
+        let (number, (theirs, near)) = (board.change(|now| fault_proxy.admit(now, name, false)), pipe());
         let passage = Passage::new(Arc::clone(board), number, name, Protocol::Push, None);
         board.spawn(passage.run(application, async { Ok(near) }));
         theirs
     }
 
-    fn admit(&self, now: &mut Conditions, is_outside: bool) -> u64 {
-        let mut client = Client { node: self.node, ..Client::default() };
+    fn admit(&self, now: &mut Conditions, name: &str, is_outside: bool) -> u64 {
+        let buffer = self.board.plan.has_buffer(name).then(|| name.to_owned());
+        let mut client = Client { node: self.node, buffer, ..Client::default() };
         client.manner.is_outside = is_outside;
         now.met.extend(
             now.faults.iter().filter(|(_, fault)| client.is_hit_by(fault)).map(|(position, _)| position),

@@ -398,8 +398,11 @@ impl Drop for HttpTap {
 
 /// For how long a publish is deferred, in milliseconds. `None` if that is not understood.
 fn deferral(entry: &Entry, wall_ms: u64) -> Option<u64> {
-    if let Some(seconds) = &entry.at {
-        return Some((u64::from(seconds.parse::<u32>().ok()?) * 1000).saturating_sub(wall_ms));
+    if let Some(at) = &entry.at {
+        // Nodes know milliseconds by their 13 digits.
+        let due_ms =
+            if at.len() == 13 { at.parse().ok()? } else { u64::from(at.parse::<u32>().ok()?) * 1000 };
+        return Some(due_ms.saturating_sub(wall_ms));
     }
     entry.delay.as_ref().map_or(Some(0), |delay| Some(parse_duration(delay).ok()?.as_millis() as u64))
 }

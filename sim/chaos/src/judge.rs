@@ -1,5 +1,6 @@
 //! Turns the ledger into figures and findings. Pure.
 
+mod buffers;
 mod conduct;
 mod copies;
 mod coverage;
@@ -63,6 +64,7 @@ pub(crate) fn report(plan: &Plan, seed: u64, ledger: &Ledger, now: u64, done: &s
     for queue in &loss::channels(plan, ledger) {
         report.judge_channel(&run, queue);
     }
+    report.judge_buffers(&run);
     report.judge_copies(&run);
     report.events.sort_by_key(|event| event.at_ms);
     report.judge_conduct(&run);

@@ -14,12 +14,13 @@ pub use crate::attempts::fingerprint;
 use crate::{
     aliases::Aliases,
     attempts::Attempts,
+    buffered::Buffered,
     conduct::Conduct,
     evidence::{Evidence, News, Refusal},
     fault::{Fault, Kind},
     operations::{Operation, PolicyChange, REJOIN_MS, Subscription, Verb},
     outside::{KEY_HEADER, Outside},
-    plan::{Plan, topic_of},
+    plan::{Plan, Producer, topic_of},
 };
 
 /// Most repeated messages that are listed, and the bytes of each body that are kept. The rest are only counted.
@@ -43,6 +44,8 @@ pub(crate) struct Ledger {
     pub(crate) attempts: BTreeMap<String, Attempts>,
     /// The publishes that got `OK`, by topic.
     pub(crate) acknowledged: BTreeMap<String, Vec<Publish>>,
+    /// What buffers have told their producers, by the names of those.
+    pub(crate) buffers: BTreeMap<String, Buffered>,
     /// Publish commands that got an error.
     pub(crate) refused: u64,
     /// The nodes whose last answer to a publish was an error.
@@ -404,6 +407,12 @@ impl Ledger {
     pub(crate) fn messages(&self, queue: &str) -> impl Iterator<Item = &Delivered> + use<'_> {
         let displaced = self.displaced.get(queue).into_iter().flatten();
         self.channels.get(queue).into_iter().flat_map(BTreeMap::values).chain(displaced)
+    }
+
+    /// Each body for which a node has given `OK` to a producer's buffer, and when, in that order.
+    pub(crate) fn forwarded(&self, producer: &Producer) -> impl Iterator<Item = (u64, u64)> {
+        let own = self.publishes(&producer.topic).iter().filter(|it| it.party.client == producer.name);
+        own.flat_map(|it| it.bodies.iter().map(|body| (*body, it.answered)))
     }
 
     /// The publishes to the topic of a `topic/channel`.

@@ -26,6 +26,7 @@ mod audit;
 mod binary;
 mod bit_rate;
 mod board;
+mod buffered;
 mod conduct;
 mod damage;
 mod drive;

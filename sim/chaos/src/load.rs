@@ -126,7 +126,7 @@ async fn produce_steadily(board: Arc<Board>, mut producer: Producer, began: Inst
         let (mut publisher, mut is_connected) = (Publisher::new(board, &producer.name, node), false);
         publisher.has_headers = key_prefix.is_some();
         loop {
-            if producer.beside.is_some() && !is_connected {
+            if producer.beside.is_some() && producer.buffer.is_none() && !is_connected {
                 Observer::new(board).await_readiness(node).await;
             }
             let (mut ticks, mut numbers, mut bodies) = (turn.lock().await, Vec::new(), Vec::new());
@@ -141,10 +141,10 @@ async fn produce_steadily(board: Arc<Board>, mut producer: Producer, began: Inst
             let attempted = began.elapsed();
             let outcome = match producer.protocol {
                 Protocol::Nsq => {
-                    if let Some(prefix) = key_prefix {
-                        add_keys(prefix, &numbers, &mut bodies);
-                    }
-                    publisher.publish(&producer.via, &bodies, producer.defer).await
+                    let keyed = key_prefix.map(|prefix| with_keys(prefix, &numbers, &bodies));
+                    let publish =
+                        publisher.publish(&producer.via, keyed.as_ref().unwrap_or(&bodies), producer.defer);
+                    board.publishing(producer, &bodies, publish).await
                 }
                 Protocol::Sqs => send_all(board, producer, node, &numbers, &bodies).await,
                 _ => post_all(board, producer, node, &numbers, &bodies, key_prefix).await,
@@ -165,17 +165,21 @@ async fn produce_steadily(board: Arc<Board>, mut producer: Producer, began: Inst
             }
         }
     };
+    if producer.buffer.is_some() {
+        return publish_at(board.plan.entrance_of(producer)).await;
+    }
     join_all(producer.beside.clone().unwrap_or_else(|| (0..nodes).collect()).into_iter().map(publish_at))
         .await;
 }
 
 /// Put a header block with its key before each body.
-fn add_keys(prefix: &str, numbers: &[usize], bodies: &mut [Vec<u8>]) {
-    for (number, body) in numbers.iter().zip(bodies) {
+fn with_keys(prefix: &str, numbers: &[usize], bodies: &[Vec<u8>]) -> Vec<Vec<u8>> {
+    let keyed = numbers.iter().zip(bodies).map(|(number, body)| {
         let mut block = HeaderBlock::default();
         block.add_unchecked(KEY_HEADER, format!("{prefix}{number}").as_bytes());
-        *body = Content { headers: block.headers(), body }.to_published();
-    }
+        Content { headers: block.headers(), body }.to_published()
+    });
+    keyed.collect()
 }
 
 fn body(producer: &Producer, number: usize) -> String {

@@ -1,6 +1,7 @@
 //! Starts the nodes and the clients of a plan, and carries out its faults.
 
 mod audit;
+mod buffers;
 mod details;
 mod disks;
 mod drain;
@@ -13,7 +14,7 @@ mod queues;
 mod safety;
 mod strike;
 
-use std::{io, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result};
 use bruit_env::{
@@ -33,6 +34,7 @@ use tokio::{
 };
 
 use self::{
+    buffers::BufferHost,
     disks::Disk,
     safety::Safety,
     strike::{Stage, Strike},
@@ -69,6 +71,8 @@ pub struct Nemesis {
     nodes: Vec<Mutex<Node>>,
     /// Their data directories, which faults reach also while they are down.
     disks: Vec<Disk>,
+    /// By the names of their producers.
+    buffers: BTreeMap<String, Mutex<BufferHost>>,
     safety: Safety,
     /// What the report has to say about the faults.
     notes: parking_lot::Mutex<Vec<String>>,
@@ -91,6 +95,7 @@ impl Nemesis {
             seed,
             nodes,
             disks,
+            buffers: BTreeMap::new(),
             safety,
             notes,
             violations,
@@ -147,6 +152,7 @@ impl Nemesis {
     /// A node or the program does not start again.
     #[bruit_env::compiled_once(local)]
     pub async fn run(&self, program: Option<&Program>, cut_short: &Exiting, tell: fn(&str)) -> Result<()> {
+        self.start_buffers().await?;
         let (board, plan, began) = (&self.board, &self.board.plan, Instant::now());
         board.ledger.lock().began = Some(board.env.wall_ms());
         *board.meter.lock() = Meter::default();
@@ -207,12 +213,13 @@ impl Nemesis {
             .context("there is no response")?
     }
 
-    /// Give consumers the plan's time to catch up, unless that is `cut_short`.
+    /// Wait for the buffers, and give consumers the plan's time to catch up, unless that is `cut_short`.
     ///
     /// # Errors
     /// The nodes do not find each other again.
     #[bruit_env::compiled_once(local)]
     pub async fn settle(&self, cut_short: &Exiting) -> Result<()> {
+        self.await_buffers(cut_short).await?;
         let now = self.board.clock();
         self.board.ledger.lock().ended = Some(now);
         self.examiner().wait_for_restart(cut_short).await;
@@ -263,6 +270,7 @@ impl Nemesis {
     /// A node had failed.
     #[bruit_env::compiled_once(local)]
     pub async fn stop(mut self) -> Result<()> {
+        self.kill_buffers().await;
         try_join_all(self.nodes.iter_mut().map(|node| node.get_mut().stop(Kind::Restart))).await.map(drop)
     }
 }

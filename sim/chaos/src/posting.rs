@@ -49,8 +49,13 @@ pub(crate) async fn post_all(
             check_value(body),
             body.len()
         );
-        let status = timeout(patience, ask(&mut conn, &[head.as_bytes(), body].concat())).await??.status();
-        ensure!(status.is_success(), "the node responds with {status}");
+        let publish = async {
+            let status =
+                timeout(patience, ask(&mut conn, &[head.as_bytes(), body].concat())).await??.status();
+            ensure!(status.is_success(), "the node responds with {status}");
+            Ok(())
+        };
+        board.publishing(producer, std::slice::from_ref(body), publish).await?;
     }
     Ok(())
 }

@@ -77,6 +77,17 @@ pub async fn start(
         nemesis.add(config, Box::new(host)).await?;
         ports.push(Ports { tcp, http });
     }
+    nemesis.add_buffers(|name| {
+        let directory = TempDir::with_prefix("bruit-buffer-")?;
+        let data = directory.path().to_owned();
+        let host = Threads {
+            name: name.to_owned(),
+            data: data.clone(),
+            running: None,
+            _borrowed: Some((directory, None)),
+        };
+        Ok((Box::new(host), data))
+    })?;
     Ok((nemesis, ports))
 }
 
@@ -88,8 +99,8 @@ struct Threads {
     _borrowed: Option<Borrowed>,
 }
 
-/// The directory of a clone, and the port that it announces. Nobody listens there, so no client reaches it.
-type Borrowed = (TempDir, HeldPort);
+/// The directory of a buffer or a clone, and the port that a clone announces. Nobody listens there, so no client reaches it.
+type Borrowed = (TempDir, Option<HeldPort>);
 
 impl Threads {
     fn new(config: &Config, _borrowed: Option<Borrowed>) -> Self {
@@ -127,7 +138,7 @@ impl Host for Threads {
         config.data_path = directory.path().join("data");
         config.tcp_address = reservation.address;
         config.broadcast_http_port = Some(config.tcp_address.port());
-        Ok(Box::new(Self::new(config, Some((directory, reservation)))))
+        Ok(Box::new(Self::new(config, Some((directory, Some(reservation))))))
     }
 }
 

@@ -6,22 +6,24 @@ use std::{
     collections::{BTreeMap, btree_map::Entry},
     io,
     net::{Ipv4Addr, SocketAddr},
+    sync::{Arc, Weak},
 };
 
-use bruit_client::Builder;
+use bruit_client::{Builder, nodes::Nodes};
 use bruit_env::{BoxFut, Conn, Env, Listener};
-use bruit_sidecar::{Settings, Sidecar};
+use bruit_sidecar::{Settings, Sidecar, buffer::Buffer};
 use tokio::sync::mpsc;
 
-/// The running sidecars, by the name of their client and the node that they were given.
 #[derive(Default)]
-pub(crate) struct Sidecars(BTreeMap<(String, usize), Pod>);
-
-struct Pod {
-    /// For NSQ's protocol and for HTTP.
-    doors: [mpsc::UnboundedSender<Conn>; 2],
-    _sidecar: Sidecar,
+pub(crate) struct Sidecars {
+    /// Those without a buffer, by the name of their client and the node that they were given.
+    plain: BTreeMap<(String, usize), (Doors, Sidecar)>,
+    /// The latest process of each of the others, by its producer. Its host owns it.
+    buffering: BTreeMap<String, (Doors, Weak<Buffer>)>,
 }
+
+/// The ways into a sidecar, for NSQ's protocol and for HTTP.
+pub(crate) struct Doors([mpsc::UnboundedSender<Conn>; 2]);
 
 /// Hands out the connections that are put in.
 struct Door(mpsc::UnboundedReceiver<Conn>);
@@ -36,17 +38,33 @@ impl Sidecars {
         builder: Builder,
         conn: Conn,
     ) -> io::Result<()> {
-        let pod = match self.0.entry((name.to_owned(), node)) {
-            Entry::Occupied(pod) => pod.into_mut(),
-            Entry::Vacant(place) => place.insert(Pod::start(env, name, builder)?),
+        let (doors, _) = match self.plain.entry((name.to_owned(), node)) {
+            Entry::Occupied(running) => running.into_mut(),
+            Entry::Vacant(place) => {
+                let nodes = builder.start(env.clone()).map_err(io::Error::other)?;
+                place.insert(Doors::open(env, name, &nodes, None))
+            }
         };
-        pod.doors[usize::from(is_http)].send(conn).map_err(|_| io::ErrorKind::ConnectionRefused.into())
+        doors.enter(is_http, conn)
+    }
+
+    pub(crate) fn add_buffering(&mut self, producer: &str, doors: Doors, buffer: Weak<Buffer>) {
+        self.buffering.insert(producer.to_owned(), (doors, buffer));
+    }
+
+    pub(crate) fn connect_buffering(&self, producer: &str, is_http: bool, conn: Conn) -> io::Result<()> {
+        let (doors, _) = self.buffering.get(producer).ok_or(io::ErrorKind::ConnectionRefused)?;
+        doors.enter(is_http, conn)
+    }
+
+    pub(crate) fn buffer_of(&self, producer: &str) -> Option<Arc<Buffer>> {
+        self.buffering.get(producer)?.1.upgrade()
     }
 }
 
-impl Pod {
-    fn start(env: &Env, name: &str, builder: Builder) -> io::Result<Self> {
-        let nodes = builder.start(env.clone()).map_err(io::Error::other)?;
+impl Doors {
+    /// Start a sidecar.
+    pub(crate) fn open(env: &Env, name: &str, nodes: &Nodes, buffer: Option<Arc<Buffer>>) -> (Self, Sidecar) {
         let settings = Settings {
             name: name.to_owned(),
             push: Vec::new(),
@@ -55,8 +73,19 @@ impl Pod {
             takes_any_host: true,
         };
         let ((tcp, at_tcp), (http, at_http)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
-        let sidecar = Sidecar::start(&settings, env, &nodes, Box::new(Door(at_tcp)), Box::new(Door(at_http)));
-        Ok(Self { doors: [tcp, http], _sidecar: sidecar })
+        let sidecar = Sidecar::start_with(
+            &settings,
+            env,
+            nodes,
+            Box::new(Door(at_tcp)),
+            Box::new(Door(at_http)),
+            buffer,
+        );
+        (Self([tcp, http]), sidecar)
+    }
+
+    fn enter(&self, is_http: bool, conn: Conn) -> io::Result<()> {
+        self.0[usize::from(is_http)].send(conn).map_err(|_| io::ErrorKind::ConnectionRefused.into())
     }
 }
 

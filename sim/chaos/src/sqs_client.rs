@@ -100,7 +100,7 @@ pub(crate) async fn send_all(
         } else if !producer.defer.is_zero() {
             message["DelaySeconds"] = producer.defer.as_secs().into();
         }
-        client.call("SendMessage", message).await?;
+        board.publishing(producer, std::slice::from_ref(body), client.call("SendMessage", message)).await?;
     }
     Ok(())
 }

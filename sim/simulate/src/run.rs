@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use crate::{
-    host::{SimHost, World, place},
+    host::{DATA, SimHost, World, place},
     inspection::Inspection,
     mesh::Mesh,
 };
@@ -130,6 +130,10 @@ async fn start(plan: &Plan, seed: u64, world: &Arc<World>) -> Result<(Nemesis, V
         disks.push(host.disk.clone());
         nemesis.add(place(config, position, scale), Box::new(host)).await?;
     }
+    nemesis.add_buffers(|name| {
+        let dice = dice.fork(bruit_chaos::fingerprint(name.as_bytes()));
+        Ok((Box::new(SimHost::new(world, &format!("{name}.buffer"), dice, None)), DATA.into()))
+    })?;
     nemesis.prepare().await?;
 
     // Each seed's faults meet the nodes' timers in another phase.

@@ -5,6 +5,7 @@
 //! [`leases`], [`pace`], [`progress`], [`queue`], [`read`] and [`removed`] judge afterwards what the nodes said and did. What looks wrong passes only with an [`Excuse`],
 //! for which they ask the [`schedule`] of faults.
 
+mod buffers;
 mod changes;
 mod conduct;
 mod disks;
@@ -112,6 +113,12 @@ pub(crate) enum Check {
     Paused,
     /// The mesh counts the messages that a channel has.
     Counts,
+    /// A buffer forwards messages in the order in which it has acknowledged them.
+    BufferOrder,
+    /// It gives each a key of its own, which stays the same.
+    BufferKeys,
+    /// It forwards whenever nothing hinders it.
+    BufferProgress,
 }
 
 impl Check {
@@ -156,6 +163,9 @@ impl Check {
             Self::Ready => "ready",
             Self::Paused => "paused",
             Self::Counts => "counts",
+            Self::BufferOrder => "buffer_order",
+            Self::BufferKeys => "buffer_keys",
+            Self::BufferProgress => "buffer_progress",
         }
     }
 }
@@ -218,6 +228,7 @@ impl Report {
             queue::judge(&schedule, queue, &mut violations);
             progress::judge(&schedule, queue, &mut violations);
         }
+        buffers::judge(&schedule, &mut violations);
         changes::judge(&schedule, &mut violations);
         read::judge(&schedule, &mut violations);
 

@@ -185,7 +185,9 @@ impl Fault {
                 self.asked = Some(asked.ok_or_else(|| format!("{node} is not one of the plan's nodes"))?);
             }
             ("when", "safe") if is_of_nodes => self.when_safe = true,
-            ("with", words) if is_of_nodes => {
+            ("with", words)
+                if is_of_nodes || (matches!(self.target, Target::Buffer(_)) && self.kind.stops()) =>
+            {
                 if let Some(aim) = Aim::parse(words).filter(|_| self.kind == Kind::Damage) {
                     self.aim = aim;
                     return Ok(true);

@@ -10,7 +10,7 @@ use tokio::{
 
 use super::{Nemesis, strike::Strike};
 use crate::{
-    fault::{Detail, Kind, Rate},
+    fault::{Detail, Kind, Rate, Target},
     host::Node,
 };
 
@@ -20,6 +20,9 @@ impl Nemesis {
     /// If a crash is aimed at a disk operation, wait until one of its nodes is in the middle of that. The fault begins then.
     pub(super) async fn await_operation(&self, strike: &mut Strike<'_>) {
         let detail @ Detail::Operation(_) = &strike.fault.detail else { return };
+        if matches!(strike.fault.target, Target::Buffer(_)) {
+            return;
+        }
         let nodes = self.present(&strike.fault);
         nodes.iter().for_each(|node| self.disks[*node].drive.arm(detail, Duration::ZERO));
         strike.stage.within_plan(self.until_struck(&nodes, detail)).await;

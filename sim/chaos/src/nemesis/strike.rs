@@ -191,7 +191,7 @@ impl Nemesis {
             }
             let is_used = |node| now.connected_at.get(node).is_some_and(|at| at.elapsed() < BETWEEN_REQUESTS);
             let whom = match (hit, &fault.target) {
-                (_, Target::Program) => String::new(),
+                (_, Target::Program | Target::Buffer(_)) => String::new(),
                 (0, _) if fault.nodes().iter().any(is_used) => ": between two requests".to_owned(),
                 (0, _) => return ": met nobody".to_owned(),
                 _ => format!(": {}", counted(hit, "connection")),
@@ -209,6 +209,9 @@ impl Nemesis {
         }
         match (fault.kind, &fault.target) {
             (_, Target::Queue(_)) => self.operate(strike).await,
+            (kind, Target::Buffer(producer)) if kind.stops() => {
+                self.interrupt_buffer(producer, strike).await?
+            }
             (Kind::Restart, Target::Nodes(_)) => self.restart_in_turn(strike, held).await?,
             (Kind::Drain, _) => self.drain(strike).await?,
             (Kind::Add, _) => self.join(strike).await?,

@@ -1,5 +1,6 @@
 //! The plan: a mesh, its load, what fails when, and what the user expects.
 
+mod buffers;
 mod changes;
 mod features;
 mod keys;
@@ -136,6 +137,8 @@ pub(crate) struct Producer {
     pub(crate) beside: Option<Vec<usize>>,
     /// Whether it reaches the nodes through sidecars.
     pub(crate) has_sidecar: bool,
+    /// The size of its buffer, if it has one sidecar that buffers.
+    pub(crate) buffer: Option<u64>,
 }
 
 #[derive(Debug, Clone)]

@@ -329,8 +329,10 @@ impl<'a> Reader<'a> {
     }
 
     fn producer(&mut self, name: &str, value: &'a Value<'a>, topics: &Table<'a>) {
-        let table =
-            self.table(Some(value), "topic rate size file defer at protocol repeats via sidecar keys batch");
+        let table = self.table(
+            Some(value),
+            "topic rate size file defer at protocol repeats via sidecar buffer keys batch",
+        );
         let topic = table.get("topic").map_or("", |topic| self.text_of(topic)).to_owned();
         if !topics.contains_key(topic.as_str()) {
             self.complain(value, format!("{name} needs a topic that the plan has under [topics]"));
@@ -394,12 +396,17 @@ impl<'a> Reader<'a> {
         };
         let via = self.field(&table, "via", entrance).unwrap_or_else(|| topic.clone());
         let has_sidecar = self.field(&table, "sidecar", switch).unwrap_or(false);
+        let buffer = self.field(&table, "buffer", super::buffers::size);
+        if buffer.is_some() {
+            self.name(value, &format!("{name}.buffer"), Target::Buffer(name.to_owned()));
+        }
         let keys = self.keys(&table, protocol);
         let batch = self.field(&table, "batch", number(1..=1000)).unwrap_or(1) as usize;
         self.plan.producers.push(Producer {
             batch,
             keys,
             has_sidecar,
+            buffer,
             via,
             repeats,
             protocol,

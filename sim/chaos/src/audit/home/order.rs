@@ -1,6 +1,6 @@
 //! The check `order`: a message is not delivered before the channel is done with the earlier ones of its key.
 //!
-//! One message is earlier than another if its `OK` came before the other was first sent, or if one connection has had both
+//! One message is earlier than another if its `OK` came before the other was first sent, or if one connection or buffer has had both
 //! acknowledged in that order. Clients do not see a channel give a message up, so it counts as not done with only if a
 //! consumer gets it or finishes it afterwards. One that never comes is a matter for `lost`.
 
@@ -57,6 +57,7 @@ pub(in crate::audit) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut 
     let Some(ordering) = schedule.ordering(queue).filter(spans_nodes) else { return };
     let arrivals = arrivals(schedule, queue, attempts, &ordering);
     let followers = Followers::new(&arrivals);
+    let in_buffers = followers_in_buffers(schedule, &arrivals);
 
     // Going backwards, this is the first to arrive of those that follow on the same connection.
     let mut on_connection = BTreeMap::new();
@@ -66,6 +67,7 @@ pub(in crate::audit) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut 
 
         let next = on_connection.entry((Arc::as_ptr(&publish.party), earlier.line)).or_insert(None);
         let later = first_to_arrive(*next, followers.sent_after(earlier.line, publish.answered));
+        let later = first_to_arrive(later, in_buffers.get(&body).copied());
         // An attempt before this one may have given the message an earlier place.
         if earlier.first_sent == publish.sent {
             *next = first_to_arrive(*next, Some(earlier.earliest));
@@ -116,6 +118,23 @@ fn first_acknowledgements<'a>(schedule: &Schedule<'a>, queue: &str) -> Vec<(u64,
     let publishes = schedule.ledger.publishes(queue).iter();
     let bodies = publishes.flat_map(|publish| publish.bodies.iter().map(move |body| (*body, publish)));
     bodies.filter(|(body, _)| known.insert(*body)).collect()
+}
+
+/// By body: the first to arrive of the messages of its line that its buffer has acknowledged after it.
+fn followers_in_buffers<'a>(
+    schedule: &Schedule<'_>,
+    arrivals: &BTreeMap<u64, Arrival<'a>>,
+) -> BTreeMap<u64, &'a Delivered> {
+    let mut followers = BTreeMap::new();
+    for buffered in schedule.ledger.buffers.values() {
+        let mut leaders: BTreeMap<Line, Option<&Delivered>> = BTreeMap::new();
+        for arrival in buffered.in_order().iter().rev().filter_map(|it| arrivals.get(&it.body)) {
+            let leader = leaders.entry(arrival.line).or_default();
+            followers.extend(leader.map(|later| (arrival.earliest.body, later)));
+            *leader = first_to_arrive(*leader, Some(arrival.earliest));
+        }
+    }
+    followers
 }
 
 fn first_to_arrive<'a>(one: Option<&'a Delivered>, other: Option<&'a Delivered>) -> Option<&'a Delivered> {
