@@ -17,6 +17,8 @@ pub(crate) enum Size {
     Storage,
     /// See [`narrow`](crate::narrow).
     Narrow,
+    /// See [`buffers`](crate::buffers).
+    Buffers,
 }
 
 /// The one kind of request that some plans are about. They make it for every channel, and have only two kinds of faults.

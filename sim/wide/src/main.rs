@@ -6,6 +6,7 @@
 //!
 //! **Invariant:** no plan takes a disk before the mesh has said that it can go, so every loss is the nodes' fault.
 
+mod buffers;
 mod changes;
 mod clones;
 mod combined;
@@ -49,6 +50,9 @@ struct Cli {
     /// Draw tiny plans about changes to channels, routes and policies that a node hears of late.
     #[arg(long, conflicts_with_all = ["file", "short", "storage"])]
     narrow: bool,
+    /// Draw only plans whose producers have buffering sidecars, which crash, lose power and are cut off.
+    #[arg(long, conflicts_with_all = ["file", "short", "storage", "narrow", "older"])]
+    buffers: bool,
     /// Put every plan on slow links: far regions, a thin line, or both.
     #[arg(long, conflicts_with_all = ["file", "storage", "narrow", "older"])]
     slow_links: bool,
@@ -88,6 +92,7 @@ fn run(cli: &Cli) -> Result<bool> {
         (true, ..) => Size::Short,
         (_, true, _) => Size::Storage,
         (.., true) => Size::Narrow,
+        _ if cli.buffers => Size::Buffers,
         _ => Size::Full,
     };
     if let Some(hosts) = cli.print {

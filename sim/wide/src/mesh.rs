@@ -9,6 +9,7 @@ use clap::ValueEnum;
 
 pub(crate) use crate::faults::Size;
 use crate::{
+    buffers,
     changes::Changes,
     clones, combined, damaged,
     faults::{self, Focus, Targets},
@@ -64,6 +65,9 @@ pub(crate) fn draw_on(seed: u64, size: Size, hosts: Hosts, has_slow_links: bool)
 pub(crate) fn draw(seed: u64, size: Size, hosts: Hosts, older: Option<&Path>) -> String {
     if size == Size::Narrow {
         return narrow::draw(seed);
+    }
+    if size == Size::Buffers {
+        return buffers::draw(seed);
     }
     if size == Size::Storage {
         return match seed % 4 {
@@ -125,9 +129,11 @@ pub(crate) fn draw(seed: u64, size: Size, hosts: Hosts, older: Option<&Path>) ->
     let faults = String::from_iter(faults.iter().map(|line| format!("    {line:?},\n")));
     let rest = draft.lines.join("\n");
     let audit = !is_mixed;
-    format!(
+    let text = format!(
         "seed = {seed}\nlength = \"{length_s}s\"\nfaults = [\n{faults}]\nsettle = \"10m\"\naudit = {audit}\n{rest}\n"
-    )
+    );
+    let has_buffers = size == Size::Full && !is_mixed && !draft.is_large() && dice.fork(15).chance(150);
+    if has_buffers { buffers::add(&text, seed, length_s * 1000) } else { text }
 }
 
 impl Draft {
@@ -157,8 +163,8 @@ impl Draft {
     /// How long the faults go on. A run costs about its length times its nodes, and only a long one outlasts their slowest timers.
     fn length_s(&mut self) -> u64 {
         match (self.size, self.is_large()) {
-            (Size::Short | Size::Storage | Size::Narrow, true) => 10,
-            (Size::Short | Size::Storage | Size::Narrow, false) => 30,
+            (Size::Short | Size::Storage | Size::Narrow | Size::Buffers, true) => 10,
+            (Size::Short | Size::Storage | Size::Narrow | Size::Buffers, false) => 30,
             _ if self.hosts == Hosts::Real => 150,
             (Size::Full, true) => 40,
             _ if self.targets.focus.is_some() => 60,

@@ -36,7 +36,7 @@ struct Run {
 struct Totals {
     /// Short plans take no disk, so they cannot reach all paths.
     is_short: bool,
-    /// Narrow ones are not meant to draw all pairs.
+    /// Narrow ones, and those about buffers, are not meant to draw all pairs.
     is_narrow: bool,
     runs: u64,
     failed: u64,
@@ -49,8 +49,11 @@ struct Totals {
 
 /// Return whether every run has passed, and every path was reached.
 pub(crate) fn run(seeds: &Seeds, count: u64, size: Size, has_slow_links: bool) -> Result<bool> {
-    let mut totals =
-        Totals { is_short: size != Size::Full, is_narrow: size == Size::Narrow, ..Totals::default() };
+    let mut totals = Totals {
+        is_short: size != Size::Full,
+        is_narrow: matches!(size, Size::Narrow | Size::Buffers),
+        ..Totals::default()
+    };
     let simulate = |seed| simulate(seed, size, has_slow_links);
     seeds.each(count, simulate, |run| {
         for (_, finding) in &run.findings {
@@ -116,7 +119,7 @@ impl Totals {
                 let first = Vec::from_iter(seeds.iter().take(NAMED).map(u64::to_string)).join(" ");
                 text += &format!("{:5}  {check:15} {first}\n", seeds.len());
             }
-            text += "shrink one: cargo run --bin bruit-wide -- [--short|--storage|--narrow] [--slow-links] --seed SEED --check CHECK --out FOLDER\n";
+            text += "shrink one: cargo run --bin bruit-wide -- [--short|--storage|--narrow|--buffers] [--slow-links] --seed SEED --check CHECK --out FOLDER\n";
         }
         text.extend(
             self.missed().iter().map(|path| format!("FAILED: no seed has reached this path: {path}\n")),
