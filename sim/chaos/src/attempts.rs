@@ -232,6 +232,11 @@ impl Attempts {
         self.all.get(&attempt)?.key
     }
 
+    /// The hashes of all keys of an attempt. One request may have a body twice, under different keys.
+    pub(crate) fn keys_of(&self, attempt: Attempt) -> impl Iterator<Item = u64> {
+        self.all.get(&attempt).into_iter().flat_map(|it| &it.possible_keys).map(|key| key.hash)
+    }
+
     /// The same number for all messages that have to come one after the other. `None` for one that waits for no other.
     pub(crate) fn line(&self, attempt: Attempt, ordering: &Ordering) -> Option<u64> {
         let marks = self.all.get(&attempt)?;

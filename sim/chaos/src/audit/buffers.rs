@@ -86,9 +86,8 @@ fn keys(schedule: &Schedule<'_>, producer: &Producer, buffered: &Buffered, found
         let mut keys = BTreeSet::new();
         for attempt in attempts.of(body) {
             found.judge(Check::BufferKeys, 1);
-            let key = attempts.dedupe_key(attempt);
-            keys.extend(key.map(|it| it.hash));
-            let flaw = match key {
+            keys.extend(attempts.keys_of(attempt));
+            let flaw = match attempts.dedupe_key(attempt) {
                 None => "without a key",
                 _ if keys.len() > sends => "again under a new key",
                 _ if attempts.may_repeat(attempt, |other| other.body != body) => "under the key of another",

@@ -3,7 +3,7 @@
 //! A publish without an answer may be stored at any time, so the time between two messages is that between the time stamps
 //! that consumers see.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bruit_policy::Dedupe;
 use bruit_wire::{MessageId, human::span};
@@ -51,11 +51,20 @@ pub(in crate::audit) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut 
     let mut in_order = Vec::from_iter(schedule.ledger.messages(queue));
     in_order.sort_by_key(|message| message.published);
     let mut latest: BTreeMap<u64, &Delivered> = BTreeMap::new();
+    let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
     for message in in_order {
         let is_promised = |it: &Attempt| asks_for_home || attempts.line(*it, &Ordering::Group).is_some();
         let first = attempts.of(message.body).next().filter(is_promised);
         let Some(key) = first.and_then(|first| attempts.dedupe_key(first)) else { continue };
         found.judge(Check::Once, 1);
+
+        // A producer that got no `OK` from its buffer publishes again, and that is another message with another key.
+        let keys = BTreeSet::from_iter(attempts.of(message.body).flat_map(|it| attempts.keys_of(it)));
+        let count = counts.entry(message.body).or_default();
+        *count += 1;
+        if (2..=keys.len()).contains(count) {
+            continue;
+        }
 
         let Some(twin) = latest.insert(key.hash, message) else { continue };
         let apart_ms = message.published - twin.published;
