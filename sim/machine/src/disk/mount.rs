@@ -159,7 +159,9 @@ impl Disk for Mount {
 
     fn create_dir_all<'a>(&'a self, dir: &'a Path) -> BoxFut<'a, io::Result<()>> {
         self.quick(Op::MakeDir(dir), move |state| {
+            let missing = dir.ancestors().take_while(|above| !state.names.is_dir(above)).count();
             state.names.make_dir(dir);
+            dir.ancestors().skip(1).take(missing).for_each(|above| state.names.sync_dir(above));
             Ok(())
         })
     }
