@@ -180,8 +180,8 @@ impl Attempts {
             self.by_key.entry(hash).or_default().push(attempt);
         }
 
-        let marks = self.all.entry(attempt).or_default();
-        marks.defer = defer;
+        let marks = self.all.entry(attempt).or_insert_with(|| Marks { defer, ..Marks::default() });
+        marks.defer = marks.defer.min(defer);
         marks.key = key;
         // Equal bodies of one millisecond share their marks, and may differ in a header.
         marks.possible_keys.extend(keys);
