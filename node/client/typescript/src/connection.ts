@@ -162,7 +162,8 @@ function interpret(node: Address, response: Response): unknown {
   if (/^there is no parameter "(ack|backoff)"/.test(said)) throw new Error('it is older than 0.4.0')
   if (status === 413) throw new InvalidMessageError(`too large: ${said}. Publish less at a time`)
   if (status === 401 || status === 403) {
-    throw new PermissionDeniedError(`${node.url} denies access: ${said}. Check token, tokenFile or BRUIT_TOKEN`)
+    const advice = "Check token, tokenFile or BRUIT_TOKEN. Behind a sidecar, only the sidecar's token counts: check its --token-file"
+    throw new PermissionDeniedError(`${node.url} denies access: ${said}. ${advice}`)
   }
   throw new InvalidRequestError(`${node.url} refuses the request with ${status}: ${said}`)
 }
@@ -192,6 +193,6 @@ function unavailable(endpoint: string, failures: Map<string, unknown>): Unavaila
   const tried = [...failures].map(([url, error]) => `${url}: ${reason(error)}`).join('; ')
   const advice = errors.some(isUntrusted)
     ? 'Check caFile and certFile, and that this is the port for HTTPS'
-    : 'Check that a node runs there, or name another in nodes or BRUIT_NODE'
+    : 'Check that a node runs there, or name another in nodes or BRUIT_NODE. A sidecar that runs may be cut off, or have its token refused: see its log'
   return new UnavailableError(`no node took ${endpoint} (${tried}). ${advice}`, { cause: errors.at(-1) })
 }

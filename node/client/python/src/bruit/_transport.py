@@ -97,7 +97,8 @@ class Transport:
         reasons = "; ".join(f"{node}: {why}" for node, why in failures.items()) or "too many requests are waiting"
         raise UnavailableError(
             f"no node has served {request.path} ({reasons}). "
-            "Check that one is running, and that BRUIT_NODE or Client(nodes) names its HTTP port"
+            "Check that one is running, and that BRUIT_NODE or Client(nodes) names its HTTP port. "
+            "A sidecar that runs may be cut off, or have its token refused: see its log"
         )
 
     def _authorized(self, node: Address, request: Request, token: str, timeout: float) -> Response:
@@ -270,7 +271,10 @@ def _refusal(node: Address, request: Request, reply: Reply, document: Response) 
     if "https_port" in document:
         return InvalidRequestError(f"the node requires TLS: write https://HOST:{document['https_port']}")
     if status in (401, 403):
-        return PermissionDeniedError(f"{said}: set BRUIT_TOKEN or Client(token=) to a token that allows {request.path}")
+        return PermissionDeniedError(
+            f"{said}: set BRUIT_TOKEN or Client(token=) to a token that allows {request.path}. "
+            "Behind a sidecar, only the sidecar's token counts: check its --token-file"
+        )
     if status == 413:
         return InvalidMessageError(f"{said}: publish less at a time")
     if status == 404:
