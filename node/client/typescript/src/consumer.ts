@@ -10,6 +10,7 @@ import { BATCH_MAX, Leases } from './leases.js'
 import { Message, type RawMessage } from './message.js'
 import { type Queue, reported } from './queue.js'
 import type { Schedule } from './schedule.js'
+import { keepTrying, START_GRACE, tryOnce } from './starting.js'
 import { delayForSeat, hasSuspects, leaveSeat, type Seat, takeSeat } from './suspects.js'
 import { traceJob } from './tracing.js'
 
@@ -23,6 +24,7 @@ export interface Settings {
   stopTimeout: number
   schedule?: Schedule
   isolate: boolean
+  failFast: boolean
   maxAbandoned: number
   exitWhenStuck: number
   /** How long an idle pull waits. A stop lets it end, since hanging up would cost a message on its way an attempt. */
@@ -64,11 +66,13 @@ const PAUSE = 10
 const consumers = new Set<Consumer>()
 
 export class Consumer {
-  /** Resolves once a node has accepted the worker. */
+  /** Resolves once a node has accepted the worker, or a stop has ended its start. */
   readonly started: Promise<void>
   readonly stopped: Promise<void>
   /** Why it has stopped by itself. */
   failure?: BruitError
+  /** Whether a node has responded to its first pull. */
+  hasPulled = false
   private readonly leases: Leases
   private readonly abandoned: Abandoned
   private readonly cron?: Cron
@@ -103,7 +107,7 @@ export class Consumer {
     this.abandoned = new Abandoned(settings, () => this.wake(), giveUp)
     this.cron = settings.schedule && new Cron(connection, settings.queue, settings.schedule, settings.report, this.stopping.signal)
     consumers.add(this)
-    this.started = this.start()
+    this.started = settings.failFast ? this.start() : this.startInBackground()
     this.stopped = this.started.catch(() => this.stop()).then(() => this.run())
   }
 
@@ -135,17 +139,30 @@ export class Consumer {
     return this.stopping.signal.aborted
   }
 
-  /** Unlike later pulls, the first one throws, so a program with a wrong address or token fails at its start. */
+  /** A sidecar that is cut off holds a request for seconds, so a stop does not wait it out. What it brings still goes back. */
+  private async startInBackground(): Promise<void> {
+    const starting = this.start()
+    const stopping = new Promise((resolve) => this.stopping.signal.addEventListener('abort', resolve))
+    await Promise.race([starting, stopping.then(() => sleep(START_GRACE, undefined, { ref: false }))])
+    if (this.hasPulled) await starting
+  }
+
+  /** Under `failFast` it throws, unlike later pulls, so a program with a wrong address or token fails at its start. */
   private async start(): Promise<void> {
-    const { queue, policies, lease } = this.settings
-    const options = { signal: this.stopping.signal }
+    const { queue, policies, lease, failFast, report } = this.settings
+    const { connection, cron } = this
+    const { signal } = this.stopping
+    const step = <T>(work: () => Promise<T>) => (failFast ? tryOnce(work) : keepTrying(work, signal, report))
     try {
       const name = `${queue.topic}/${queue.channel}`
-      if (Object.keys(policies).length > 0) reported(name, await this.connection.call('/declare', { ...policies, ...queue }, options))
-      if (this.cron) await this.cron.start()
+      if (Object.keys(policies).length > 0) {
+        await step(async () => reported(name, await connection.call('/declare', { ...policies, ...queue }, { signal })))
+      }
+      if (cron) await step(() => cron.start())
 
       const headers = { 'bruit-defaults': 'true' }
-      const pulled = await this.connection.call<Pulled>('/pull', { ...queue, wait: '1ms', lease: `${lease}ms` }, { ...options, headers })
+      const pulled = await step(() => connection.call<Pulled>('/pull', { ...queue, wait: '1ms', lease: `${lease}ms` }, { signal, headers }))
+      this.hasPulled = true
       for (const [key, value] of Object.entries(pulled.defaults ?? {})) {
         if (key in policies) continue
         console.warn(`bruit: ${name}: the default ${key}='${value}' applies, although this worker does not name it. Declaring it as null removes it`)

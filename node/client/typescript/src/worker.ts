@@ -39,6 +39,8 @@ export interface WorkerOptions extends Omit<ChannelPolicies, 'concurrency' | 'le
   maxAbandoned?: number
   /** Once the worker has had only such handlers for this long, `run` stops all workers of the process and throws. Off by default. */
   exitWhenStuck?: Duration
+  /** Whether the start waits for a node, and can fail. If not, the worker keeps trying in the background. True by default. */
+  failFast?: boolean
   /** Hears of failed jobs, with their message, and of trouble with nodes. By default they go to `console.error`. */
   onError?: (error: unknown, message?: Message) => unknown
 }
@@ -57,7 +59,7 @@ export class Worker<T = unknown> {
     options: WorkerOptions,
     handler: Handler<T>,
   ) {
-    const { client, concurrency = 1, lease = '30s', timeout = Infinity, stopTimeout = '25s', onError, cron, zone, ...rest } = options
+    const { client, concurrency = 1, lease = '30s', timeout = Infinity, stopTimeout = '25s', onError, cron, zone, failFast = true, ...rest } = options
     const { around, isolate = true, maxAbandoned = Math.max(concurrency, ABANDONED_MIN), exitWhenStuck = Infinity, ...policies } = rest
     if (typeof handler !== 'function') {
       throw new InvalidRequestError('the handler is not a function: write worker(queue, options, handler)')
@@ -84,6 +86,7 @@ export class Worker<T = unknown> {
       stopTimeout: milliseconds('stopTimeout', stopTimeout),
       schedule: cron === undefined ? undefined : new Schedule(cron, zone),
       isolate,
+      failFast,
       maxAbandoned,
       exitWhenStuck: milliseconds('exitWhenStuck', exitWhenStuck),
       longPoll: 1000,
@@ -107,10 +110,11 @@ export class Worker<T = unknown> {
     await consumer.started
   }
 
-  /** Works in the background, and leaves signals to the application. Resolves once a node has accepted the worker. */
+  /** Works in the background, and leaves signals to the application. Resolves once a node has accepted the worker, or at once without `failFast`. */
   async start(): Promise<void> {
     // Nobody would hear that it has given up.
     const consumer = this.#begin({ ...this.settings, exitWhenStuck: Infinity })
+    if (!this.settings.failFast) return
     await consumer.started.catch(async (error: unknown) => {
       await consumer.stopped
       throw error
@@ -125,12 +129,13 @@ export class Worker<T = unknown> {
 
   #begin(settings: Settings): Consumer {
     if (this.#consumer) throw new InvalidRequestError(`the worker of ${this.queue} is running already: await stop() first`)
-    this.#consumer = new Consumer(this.#client.connection, settings)
+    const consumer = new Consumer(this.#client.connection, settings)
+    this.#consumer = consumer
     // Not to stdout, which may carry the program's own output. The caller hears of a failed start.
     const announce = () => console.error(`bruit: ${this.queue}: the worker has started, with concurrency ${settings.concurrency}`)
-    this.#consumer.started.then(announce, () => {})
-    void this.#consumer.stopped.then(() => (this.#consumer = undefined))
-    return this.#consumer
+    consumer.started.then(() => consumer.hasPulled && announce(), () => {})
+    void consumer.stopped.then(() => (this.#consumer = undefined))
+    return consumer
   }
 }
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import threading
 from collections.abc import Callable
@@ -10,7 +11,7 @@ from concurrent.futures import Future
 from . import _requests
 from ._cron import Cron
 from ._declared import log_inherited, reported
-from ._errors import BruitError, Reject, StuckError, UnavailableError
+from ._errors import BruitError, PermissionDeniedError, Reject, StuckError, UnavailableError
 from ._failure import Retry, describe, unwrapped
 from ._handlers import Tasks, Threads
 from ._jobs import Interrupted, Jobs
@@ -33,6 +34,11 @@ LONGEST_TICK = 0.25
 CANCEL_GRACE = 0.5
 # Before a retry that names no time and uses no attempt:
 UNCOUNTED_DELAY = 1.0
+# Without `fail_fast`. Between two tries to start, at most, and between two lines about them:
+LONGEST_START_PAUSE = 5.0
+START_LOG_PAUSE = 60.0
+# For the response to such a try, after a stop:
+START_GRACE = 1.0
 
 
 class Consumer:
@@ -52,6 +58,7 @@ class Consumer:
         self._cron = options.schedule and Cron(transport, options.queue, options.schedule, self._log, self._stopping)
         self._wake = threading.Event()
         self._has_started = False
+        self._stopped_at = math.inf
 
     @property
     def is_busy(self) -> bool:
@@ -66,7 +73,7 @@ class Consumer:
         return isinstance(self._handlers, Tasks) and self.has_abandoned
 
     def run(self, on_start: Callable[[], None]) -> None:
-        """Work until `stop`. Requests fail it only at the start, so that a wrong address or token shows at once."""
+        """Work until `stop`. Requests fail it only at the start, and only under `fail_fast`."""
         pulling: Future[None] = Future()
         pulling.add_done_callback(lambda _: self.stop())
         self._suspects.neighbours.add(self._leases)
@@ -74,7 +81,8 @@ class Consumer:
             with self._leases:
                 start("bruit-pull", lambda: fulfil(pulling, lambda: self._keep_pulling(on_start)))
                 self._watch(pulling)
-            pulling.result()
+            if pulling.done():
+                pulling.result()
         except Exception as error:
             if self._has_started:
                 # Inside a server, nobody would look until it stops.
@@ -87,6 +95,7 @@ class Consumer:
             self._log.close()
 
     def stop(self) -> None:
+        self._stopped_at = min(self._stopped_at, now())
         self._stopping.set()
         self._jobs.stop()
         self._wake.set()
@@ -94,7 +103,7 @@ class Consumer:
     def _watch(self, pulling: Future[None]) -> None:
         pid, bound = os.getpid(), BoundWatch(self._jobs, self._options, self._log)
         is_stuck = False
-        while not pulling.done() or self.is_busy:
+        while not (pulling.done() or self._has_given_up_start()) or self.is_busy:
             self._wake.wait(min(max(self._jobs.time_to_deadline(), SHORTEST_TICK), LONGEST_TICK))
             self._wake.clear()
             halt_if_forked(pid)
@@ -109,14 +118,20 @@ class Consumer:
         if is_stuck:
             raise StuckError(f"{self._options.queue}: only handlers that have timed out are left: restart the process")
 
+    def _has_given_up_start(self) -> bool:
+        """A sidecar that is cut off holds a request for seconds. What a late response brings still goes back."""
+        has_pulled = self._leases.defaults is not None
+        return not self._options.fail_fast and not has_pulled and now() > self._stopped_at + START_GRACE
+
     def _keep_pulling(self, on_start: Callable[[], None]) -> None:
-        try:
-            self._start()
-        except UnavailableError:
-            if not self._stopping.is_set():
-                raise
+        steps = [self._declare, *([self._cron.start] if self._cron else []), self._pull_first]
+        if self._options.fail_fast:
+            self._start_or_fail(steps)
         self._has_started = True
         on_start()
+        if not self._options.fail_fast:
+            for step in steps:
+                self._keep_trying(step)
 
         while room := self._jobs.wait_for_room():
             try:
@@ -130,17 +145,42 @@ class Consumer:
                     self._log.warning("cannot pull, and will try again: %s", error)
                     self._stopping.wait(PAUSE)
 
-    def _start(self) -> None:
-        queue, policies, concurrency = self._options.queue, self._options.policies, self._options.concurrency
+    def _start_or_fail(self, steps: list[Callable[[], None]]) -> None:
+        try:
+            for step in steps:
+                step()
+        except (UnavailableError, PermissionDeniedError) as error:
+            if isinstance(error, UnavailableError) and self._stopping.is_set():
+                return
+            error.args = (f"{error}. With fail_fast=False, the worker starts anyway and keeps trying",)
+            raise
+
+    def _keep_trying(self, step: Callable[[], None]) -> None:
+        """No refusal is final: a token may be renewed, and a 404 may be a proxy's."""
+        pause, log_at = PAUSE, now()
+        while not self._stopping.is_set():
+            try:
+                return step()
+            except BruitError as error:
+                if now() >= log_at and not self._stopping.is_set():
+                    self._log.warning("cannot start yet, and will keep trying: %s", error)
+                    log_at = now() + START_LOG_PAUSE
+            self._stopping.wait(pause)
+            pause = min(2 * pause, LONGEST_START_PAUSE)
+
+    def _declare(self) -> None:
+        queue, policies = self._options.queue, self._options.policies
         # Declaring needs the permission `manage`, and a pull creates the channel too.
         if policies:
             response = self._transport.send(_requests.declare(queue, policies), give_up=self._stopping)
             if overridden := reported(queue, response).overridden:
                 self._log.info("an operator's policies apply instead: %s", overridden)
-        if self._cron:
-            self._cron.start()
 
+    def _pull_first(self) -> None:
+        queue, policies, concurrency = self._options.queue, self._options.policies, self._options.concurrency
         self._pull(concurrency, wait=0)
+        if self._stopping.is_set() and not self._options.fail_fast:
+            return
         self._log.info("working at %s with a concurrency of %d", self._transport.nodes.current["other"], concurrency)
         named = {key.replace("_", "-") for key in policies}
         log_inherited(queue, {key: it for key, it in (self._leases.defaults or {}).items() if key not in named})

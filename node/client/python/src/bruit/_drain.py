@@ -151,6 +151,7 @@ class _Queue:
             worker._options,
             wait=POLL,
             schedule=None,
+            fail_fast=True,
             stop_timeout=0,
             observe=self._observe,
             longest_uncounted_delay=POLL,

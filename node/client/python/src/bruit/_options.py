@@ -25,6 +25,7 @@ class Options:
     max_abandoned: int
     exit_when_stuck: float | None
     schedule: Schedule | None
+    fail_fast: bool
     wait: float = 1.0
     """How long a pull waits. A stop waits for it too: hanging up could cost messages on their way an attempt."""
     observe: Callable[[Message, Outcome], None] | None = None

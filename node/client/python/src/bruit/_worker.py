@@ -64,6 +64,7 @@ def worker(
     isolate: bool = True,
     max_abandoned: int | None = None,
     exit_when_stuck: Duration | None = None,
+    fail_fast: bool = True,
     **policies: Policy,
 ) -> Callable[[Callable[[Message], R]], Worker[R]]:
     """Make a worker of a function, plain or async. A message is finished when it returns, and retried if it raises.
@@ -81,6 +82,7 @@ def worker(
         isolate: Whether the messages of a worker that has died are tried apart from each other.
         max_abandoned: Pull nothing while so many handlers run beyond `timeout`. By default `concurrency`, at least 8.
         exit_when_stuck: End with `StuckError` after so long at that bound without another job.
+        fail_fast: Whether the start waits for a node, and can fail. If not, the worker keeps trying in the background.
         policies: Declared at the start, such as `max_attempts=3` or `backoff="1s 10m"`. `None` removes one.
     """
     queue_names(queue)
@@ -102,6 +104,7 @@ def worker(
         schedule=None if cron is None else Schedule(cron, zone),
         around=around,
         isolate=isolate,
+        fail_fast=fail_fast,
         max_abandoned=max_abandoned or max(concurrency, ABANDONED_MIN),
         exit_when_stuck=None if exit_when_stuck is None else seconds("exit_when_stuck", exit_when_stuck),
     )
@@ -114,7 +117,7 @@ def _check_count(option: str, count: int) -> None:
 
 
 class Running:
-    """One run of a worker. Entering waits until it has reached a node, and leaving until its jobs are finished."""
+    """One run of a worker. Entering waits for a node under `fail_fast`, and leaving until its jobs are finished."""
 
     def __init__(self, handler: Handler, options: Options, client: Client | AsyncClient) -> None:
         self._handler = handler

@@ -117,6 +117,7 @@ class DrainedQueue {
         stopTimeout: 0,
         longPoll: 20,
         schedule: undefined,
+        failFast: true,
         // A suspect that was put off would look like a scheduled message, and stay.
         isolate: false,
         maxAbandoned: Infinity,
