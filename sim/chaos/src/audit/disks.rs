@@ -24,7 +24,7 @@ use crate::{
     attempts::Attempt,
     evidence::News,
     excuse::{Excuse, first_excuse},
-    fault::{Fault, Kind},
+    fault::{Api, Fault, Kind},
     loss::{self, Terms},
     operations::{Operation, Verb},
     plan::topic_of,
@@ -409,7 +409,19 @@ fn check_acknowledgement(
     let attempt = Attempt { body, sent: publish.sent };
     let deletes_it = |it: &Operation| {
         let is_meanwhile = it.sent <= publish.answered && it.ended() >= publish.sent;
-        it.verb == Verb::Delete && it.topic == topic && it.channel.is_none() && is_meanwhile
+        // DeleteQueue takes a topic along with its only channel.
+        let is_last_queue = || {
+            plan.channels.iter().all(|queue| topic_of(queue) != topic || it.is_about(queue))
+                && schedule.any(&(it.sent..=it.sent), |fault| {
+                    fault.steps().any(|step| {
+                        step.kind == Kind::Delete && step.over == Api::Sqs && it.is_about(&step.name)
+                    })
+                })
+        };
+        it.verb == Verb::Delete
+            && it.topic == topic
+            && is_meanwhile
+            && (it.channel.is_none() || is_last_queue())
     };
     let period = publish.sent..=publish.answered;
     let owners = schedule.possible_owners(topic, &publish.party.node, &period);
