@@ -489,3 +489,17 @@ fn an_added_node_is_a_stranger_only_while_it_is_cut_off_from_all_since_its_start
     assert!(!is_stranger("1s partition n3 for 1m"));
     assert!(!is_stranger("1s partition n3 from n1 for 3m"));
 }
+
+#[test]
+fn a_deleted_channel_excuses_one_disk_only_if_sqs_takes_its_topic_along() {
+    let is_accused = |over, channels| {
+        let mut scene = Scene::audited("faults = '10s delete orders/billing for 1s'");
+        scene.plan.channels.truncate(channels);
+        scene.ledger.faults.values_mut().for_each(|(fault, _)| fault.over = over);
+        scene.now = 10_000;
+        scene.operate(Verb::Delete, "orders/billing");
+        audit_in(scene, Fixed(ONE, OPEN), 1, vec![]).contains(&Check::CalmCopies)
+    };
+    assert!(!is_accused(Api::Sqs, 1));
+    assert!(is_accused(Api::Sqs, 2) && is_accused(Api::Http, 1));
+}

@@ -119,3 +119,18 @@ fn the_count_is_exact_while_nothing_moves() {
     assert!(is_wrong(65_000, 0) && is_wrong(65_000, 2) && is_wrong(75_000, 1));
     assert!(!is_wrong(65_000, 1) && !is_wrong(70_000, 0) && !is_wrong(70_000, 1) && !is_wrong(75_000, 0));
 }
+
+#[test]
+fn a_body_that_one_request_has_twice_is_due_at_the_earlier_time() {
+    let is_early = |at| {
+        let mut scene = scene("");
+        for defer in [5_000, 10_000] {
+            scene.defer = defer;
+            scene.publish("a");
+        }
+        scene.now = at;
+        scene.deliver(BILLING, "a");
+        fails(&scene, Check::Early)
+    };
+    assert_eq!([64_900, 65_000].map(is_early), [true, false]);
+}

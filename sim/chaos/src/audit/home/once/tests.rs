@@ -1,5 +1,7 @@
 use std::collections::BTreeSet;
 
+use bruit_wire::nsq::{Content, HeaderBlock};
+
 use super::*;
 use crate::scene::{HOME, Scene};
 
@@ -161,4 +163,21 @@ fn a_key_survives_a_change_of_the_window_but_not_of_its_source() {
         |value: &str| passes(&repeated(&format!("faults = '40s set orders with dedupe={value}'"), true));
     assert!(!after("1h by upto:-") && !after("18s by upto:-"));
     assert!(after("10s by upto:-") && after("1h by body") && after(""));
+}
+
+#[test]
+fn a_body_gives_one_message_for_each_of_its_keys() {
+    let with = |keys: &[&str]| {
+        let mut scene = Scene::audited(&format!("{HOME}\npolicies.orders.dedupe = '20s by header:key'"));
+        for (key, digit) in keys.iter().zip(b'1'..) {
+            scene.now += 1000;
+            let mut block = HeaderBlock::default();
+            block.add_unchecked("key", key.as_bytes());
+            let content = Content { headers: block.headers(), body: b"a" };
+            scene.ledger.attempts_at(&scene.plan, "orders").add(content, None, scene.now, 0);
+            scene.deliver_as(BILLING, "a", &[digit; 16]);
+        }
+        passes(&scene)
+    };
+    assert_eq!([with(&["x", "y"]), with(&["x", "x"]), with(&["x", "y", "y"])], [true, false, false]);
 }
