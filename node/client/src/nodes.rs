@@ -20,7 +20,7 @@ mod traffic;
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -56,6 +56,8 @@ const SILENCE: Duration = Duration::from_millis(1_500);
 const PROBE: Bounds = Bounds { connect: SILENCE, answer: SILENCE, body_max: 64 << 10 };
 /// A request may wait for messages for a minute.
 const REQUEST: Bounds = Bounds { connect: SILENCE, answer: Duration::from_secs(90), body_max: 256 << 20 };
+/// The least time to connect, and to answer, on a slow line. With TLS, a first answer takes up to three round trips.
+const SLOW_LINE: Duration = Duration::from_secs(8);
 /// The pause after all nodes were tried in vain.
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -90,6 +92,7 @@ struct Shared {
     token_changes: Reload,
     zone: Option<String>,
     patience: Duration,
+    allows_slow_line: AtomicBool,
     choice: Mutex<Choice>,
     /// Set once requests need not wait for the choice of a node.
     has_chosen: OnceCell<()>,
@@ -134,6 +137,7 @@ impl Nodes {
             zone,
             patience,
             token_changes: Reload::default(),
+            allows_slow_line: AtomicBool::new(false),
             choice: choice.into(),
             has_chosen: OnceCell::new_with((!waits_for_choice).then_some(())),
             failovers: AtomicU64::new(0),
@@ -162,6 +166,12 @@ impl Nodes {
         let asking = async { outcome = Some(Box::pin(discovery::refresh(&self.shared)).await) };
         self.shared.has_chosen.get_or_init(|| asking).await;
         outcome
+    }
+
+    /// Give nodes longer to answer from now on, at the price of a later failover.
+    #[doc(hidden)]
+    pub fn allow_slow_line(&self) {
+        self.shared.allows_slow_line.store(true, Relaxed);
     }
 
     /// Show another token from now on.
@@ -501,8 +511,12 @@ impl Shared {
         token: Option<String>,
         node: &Node,
         mut request: Request<Bytes>,
-        bounds: Bounds,
+        mut bounds: Bounds,
     ) -> Result<Response<Bytes>> {
+        if self.allows_slow_line.load(Relaxed) {
+            bounds.connect = bounds.connect.max(SLOW_LINE);
+            bounds.answer = bounds.answer.max(SLOW_LINE);
+        }
         // Proxies refuse a POST without a length, and hyper names none for an empty body.
         if request.method() == Method::POST && request.body().is_empty() {
             request.headers_mut().insert(CONTENT_LENGTH, 0.into());

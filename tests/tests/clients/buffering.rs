@@ -1,13 +1,14 @@
 //! `bruit sidecar --buffer`, with publishes over HTTP.
 
-use std::{fs, time::Duration};
+use std::{fs, sync::Mutex, time::Duration};
 
 use bruit_tests::{
     Node, Options,
     command::{asked, said},
+    health::doctor_says,
     messages::numbers,
     metrics::figure,
-    push::{App, accepts},
+    push::{Answer, App, accepts},
     sidecars::{beside, ready, sidecar_of, token_file},
     teams::{ask, guarded},
     wait,
@@ -244,6 +245,69 @@ fn a_rejected_message_is_a_dead_letter_that_can_be_redriven() {
     said(&sidecar, &["dead", "redrive", "--buffer", "t/upstream", "--rate=5/s"]);
     said(&sidecar, &["health", "empty", "--wait"]);
     assert_eq!(bodies(&node), [large]);
+}
+
+#[test]
+fn a_buffer_full_of_dead_letters_says_so_beside_a_held_topic() {
+    let (dir, node) = (tempdir().unwrap(), Options::new().arg("--warn-after=0s").start());
+    said(&node, &["policy", "set", "held", "quota=1MiB"]);
+    wait::until("it is full", || node.http().post("/pub?topic=held", "x".repeat(600_000)).status == 503);
+    let sidecar = ready(buffered(beside(&node), &dir).arg("--buffer-size=1MiB"));
+    sidecar.http().post_ok("/pub?topic=held", "x");
+    wait_for(&sidecar, "/topics/held/hold/cause", "full");
+    sidecar.http().post_ok("/pub?topic=t", "x".repeat(1_100_000));
+
+    let publish = || sidecar.http().post("/pub?topic=t", "x");
+    wait::until("it names the remedy", || publish().outcome().1.contains("bruit dead --buffer"));
+    doctor_says(&node, 5, "`bruit dead --buffer`, or raise --buffer-size; held: ");
+    assert!(asked(&sidecar, &["doctor"]).stderr.contains("bruit health empty"));
+    said(&sidecar, &["dead", "purge", "--buffer", "t/upstream", "--yes"]);
+    wait::until("there is room", || publish().status == 200);
+}
+
+/// A node's response to a batch of one message.
+fn as_node(is_in_time: bool) -> Answer {
+    let (status, body) = if is_in_time {
+        (200, json!({ "messages": [{}] }))
+    } else {
+        (408, json!({ "message": "REQUEST_TIMEOUT" }))
+    };
+    (status, "X-NSQ-Content-Type: nsq; version=1.0\r\n", body.to_string())
+}
+
+#[test]
+fn a_far_node_does_not_pass_for_a_dead_one() {
+    let (dir, node) = (tempdir().unwrap(), Node::start());
+    let entrances = node.http().get("/mesh/entrances").outcome().1;
+    let far = App::start(move |_| {
+        wait::pause(Duration::from_millis(3_200));
+        (200, "", entrances.clone())
+    });
+    let sidecar = ready(buffered(sidecar_of(&far.address.to_string()), &dir));
+    wait::until("it is connected", || sidecar.log().contains("connected to the mesh"));
+}
+
+#[test]
+fn large_messages_take_turns_and_one_that_is_too_slow_holds_only_its_topic() {
+    let (dir, line) = (tempdir().unwrap(), Mutex::new(()));
+    let node = App::start(move |request| {
+        if !request["path"].starts_with("/publish") {
+            return as_node(true);
+        }
+        let alone = line.try_lock();
+        wait::pause(Duration::from_millis(300));
+        as_node(alone.is_ok() && !request["path"].ends_with("=slow"))
+    });
+    let sidecar = ready(buffered(sidecar_of(&node.address.to_string()), &dir));
+    for topic in ["a", "b", "c"] {
+        sidecar.http().post_ok(&format!("/pub?topic={topic}"), "x".repeat(600_000));
+    }
+    wait_for(&sidecar, "/forwarded", 3);
+    assert_eq!(node.all("path").iter().filter(|it| it.starts_with("/publish")).count(), 3);
+
+    sidecar.http().post_ok("/pub?topic=slow", "x");
+    wait_for(&sidecar, "/topics/slow/hold/cause", "other");
+    assert_eq!(status(&sidecar)["hold"], Value::Null);
 }
 
 #[test]

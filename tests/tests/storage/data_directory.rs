@@ -16,6 +16,7 @@ use bruit_tests::{
     data_directory::{damage, data_files, flip, segments, written_offset},
     events, load,
     needs::skip,
+    sidecars::beside,
     texts, tree, wait,
 };
 
@@ -147,6 +148,21 @@ fn a_full_disk_refuses_publishes_and_recovers_by_itself() {
     assert_eq!(node.http().get("/ping").outcome(), (200, "OK".to_owned()));
     assert_eq!(consumer.message().text(), "after");
     node.crash();
+    assert_eq!(node.consumer("t", "c", 1).message().text(), "after");
+}
+
+#[test]
+fn a_buffer_on_a_full_disk_refuses_publishes_and_recovers_by_itself() {
+    let Some(mount) = Mount::new("size=60m") else { return };
+    let node = Node::start();
+    let sidecar = beside(&node).arg(format!("--buffer={}", mount.path().display())).start();
+    let publish = |body| sidecar.http().post("/pub?topic=t", body).outcome();
+    wait::until("it is not ready", || sidecar.http().get("/health/ready").status == 503);
+    let (status, why) = publish("refused");
+    assert!(status == 503 && why.contains("the disk of this sidecar's buffer is full"), "{why}");
+
+    mount.remount("size=256m");
+    wait::until("there is room", || publish("after").0 == 200);
     assert_eq!(node.consumer("t", "c", 1).message().text(), "after");
 }
 

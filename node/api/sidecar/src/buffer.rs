@@ -30,7 +30,7 @@ pub use bruit_http::local::{Due, LocalNode};
 use bruit_wire::{ChannelName, TopicName};
 use parking_lot::Mutex;
 use tokio::{
-    sync::Semaphore,
+    sync::{RwLock, Semaphore},
     time::{Instant, sleep, timeout},
 };
 
@@ -62,6 +62,8 @@ pub struct Buffer {
     state: Mutex<State>,
     /// One for each request. They are handed out in turn, so no topic starves.
     turns: Semaphore,
+    /// Shared by the requests under way, unless one needs the line alone. It is handed out in turn too.
+    line_use: RwLock<()>,
     /// Held by the one topic that tries while all are held.
     scout: tokio::sync::Mutex<()>,
     exit: Exit,
@@ -72,6 +74,8 @@ struct State {
     /// The topics that have a forwarding task.
     lanes: BTreeMap<TopicName, Lane>,
     measured: BTreeMap<TopicName, Measured>,
+    /// As of the last survey.
+    has_dead_letters: bool,
     /// What holds all topics.
     hold: Option<Hold>,
     /// Whether anything has responded since the start, and since the last failure to reach a node.
@@ -90,12 +94,15 @@ impl Buffer {
     /// # Panics
     /// Never: the channels' names are valid.
     pub fn start(local: LocalNode, nodes: &Nodes, name: &str) -> Arc<Self> {
+        // No publisher waits for a failover.
+        nodes.allow_slow_line();
         let node = local.queues.node();
         let (env, broker) = (node.env.clone(), Arc::clone(&node.broker));
         let (exit, exiting) = exit::channel();
         let state = State {
             lanes: BTreeMap::new(),
             measured: BTreeMap::new(),
+            has_dead_letters: false,
             hold: None,
             is_in_touch: false,
             message_max: None,
@@ -116,6 +123,7 @@ impl Buffer {
             dead_channel,
             state: state.into(),
             turns: Semaphore::new(REQUESTS_MAX),
+            line_use: RwLock::default(),
             scout: tokio::sync::Mutex::default(),
             exit,
             exiting,

@@ -77,7 +77,7 @@ struct Cli {
 enum Command {
     /// Run a node
     Serve(serve::ServeArgs),
-    /// Serve an application on loopback, with a token and without a disk
+    /// Serve an application on loopback, with a token and an optional buffer
     Sidecar(sidecar::SidecarArgs),
     /// Run a node with nsqd's command line, as a link named nsqd does
     Nsqd(serve::ServeArgs),

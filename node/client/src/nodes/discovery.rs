@@ -1,6 +1,9 @@
 //! Learns of other nodes from those that are known, and notices when a failed one is back.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use bruit_fetch::{Bounds, escaped};
 use bruit_wire::{
@@ -12,7 +15,7 @@ use http::StatusCode;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use super::{Node, PROBE, Shared, get, traffic::Traffic};
+use super::{Node, PROBE, SILENCE, Shared, get, traffic::Traffic};
 use crate::error::{Error, ErrorKind, Result};
 
 /// How often the mesh is asked while all is well, and while some node has failed.
@@ -58,7 +61,13 @@ pub(super) async fn refresh(shared: &Shared) -> Result<()> {
         let Err(why) = ask(shared, &node).await else {
             // One of the others may be the node to use, which has to be known before the first publish.
             if shared.zone.is_some() || shared.choice.lock().is_spreading {
-                probe(shared, is_untried).await;
+                let probing = probe(shared, is_untried);
+                if shared.allows_slow_line.load(Relaxed) {
+                    // Their addresses may lead nowhere from here. `tend` gives them the full time, while no request waits.
+                    let _ = timeout(SILENCE, probing).await;
+                } else {
+                    probing.await;
+                }
             }
             return Ok(());
         };

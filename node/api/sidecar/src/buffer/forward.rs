@@ -14,7 +14,7 @@ use bruit_http::front::CLIENT_NAME;
 use bruit_pull::Queue;
 use bruit_wire::TopicName;
 use bytes::Bytes;
-use http::{HeaderValue, Request, Response, Uri, header::DATE};
+use http::{HeaderValue, Request, Response, StatusCode, Uri, header::DATE};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -124,15 +124,28 @@ impl Buffer {
             return Ok(Step::Empty);
         }
         self.reach_mesh().await?;
+        let shared_use = self.line_use.read().await;
         let requests = REQUESTS_MAX - self.turns.available_permits();
         let share = self.state.lock().line.share(requests);
         let (waiting, room) = (channel.unfinished(), (most.messages, share.bytes.min(most.bytes)));
-        let Some((Batch { request, sequences }, sends)) = self.read(topic, &channel, room).await? else {
+        let mut batch = self.read(topic, &channel, room).await?;
+        let _sole_use =
+            if batch.as_ref().is_some_and(|(it, _)| share.needs_whole_line(it.request.body().len())) {
+                // It is read again after the wait, which counts towards its delay.
+                drop((batch, shared_use));
+                let sole_use = self.line_use.write().await;
+                batch = self.read(topic, &channel, room).await?;
+                Some(sole_use)
+            } else {
+                None
+            };
+        let Some((Batch { request, sequences }, sends)) = batch else {
             return Ok(Step::Empty);
         };
 
         let (bytes, began) = (request.body().len(), Instant::now());
         let answer = self.ask(request, share.sending_time(bytes)).await;
+        let was_too_slow = answer.as_ref().is_ok_and(|it| it.status() == StatusCode::REQUEST_TIMEOUT);
         let verdict = answer.map_or_else(Verdict::Held, |answer| {
             let of_sqs = sends.as_ref().and_then(|sends| sends.verdict(&answer));
             of_sqs.unwrap_or_else(|| Verdict::of(&answer, sequences.len(), bytes))
@@ -169,7 +182,7 @@ impl Buffer {
                 most.messages = index.max(1);
             }
             Verdict::Held(hold) => {
-                if hold.cause == Cause::Unreachable {
+                if hold.cause == Cause::Unreachable || was_too_slow {
                     self.state.lock().line.note_failure(share);
                 }
                 return Err(hold);

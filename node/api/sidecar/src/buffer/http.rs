@@ -97,7 +97,7 @@ impl IntoResponse for Refusal {
                 ApiError::new(StatusCode::FORBIDDEN, "FORBIDDEN").because(why).into_response()
             }
             Self::TooLarge(why) => ApiError::too_large("MSG_TOO_BIG").because(why).into_response(),
-            Self::Full => {
+            Self::Full { .. } => {
                 let refusal = reply::message(StatusCode::SERVICE_UNAVAILABLE, &self.to_string());
                 ([("x-bruit-refused", "full")], refusal).into_response()
             }

@@ -48,6 +48,11 @@ impl Line {
 }
 
 impl Share {
+    /// Whether a request is beyond the window. Side by side, several such might all miss a node's deadline, again and again.
+    pub(super) const fn needs_whole_line(self, bytes: usize) -> bool {
+        bytes > self.window
+    }
+
     /// How long sending so many bytes may take. One message may be many windows, and each failure gives it longer.
     pub(super) fn sending_time(self, bytes: usize) -> Duration {
         2 * TARGET * u32::try_from(bytes.div_ceil(self.window)).unwrap_or(u32::MAX)

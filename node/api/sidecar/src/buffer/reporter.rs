@@ -146,13 +146,13 @@ fn contents(Status { all, limit_bytes, refusing, topics, .. }: &Status) -> Conte
     let is_refusal = |hold: &&Hold| !matches!(hold.cause, Cause::Unreachable | Cause::Token);
     let mut held =
         topics.iter().filter_map(|(topic, it)| Some((topic, it.hold.as_ref().filter(is_refusal)?)));
-    let mut refusal = match (held.next(), held.count()) {
-        (Some((topic, hold)), 0) => format!("{topic}: {}", hold.message),
-        (Some((topic, hold)), more) => format!("{topic} and {more} more: {}", hold.message),
-        (None, _) => {
-            refusing.as_ref().map(|why| format!("it cannot store publishes: {why}")).unwrap_or_default()
-        }
-    };
+    let of_mesh = held.next().map(|(topic, hold)| match held.count() {
+        0 => format!("{topic}: {}", hold.message),
+        more => format!("{topic} and {more} more: {}", hold.message),
+    });
+    // The worse one first, since the end may be cut off.
+    let own = refusing.as_ref().map(|why| format!("it cannot store publishes: {why}"));
+    let mut refusal = Vec::from_iter(own.into_iter().chain(of_mesh)).join("; ");
     cut(&mut refusal, REFUSAL_MAX);
     Contents {
         waiting: all.messages,

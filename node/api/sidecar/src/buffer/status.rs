@@ -102,7 +102,9 @@ impl Buffer {
     pub(super) async fn survey(self: Arc<Self>) {
         loop {
             let (mut measured, mut pause) = (BTreeMap::new(), INTERVAL);
-            for (topic, backlog) in Vec::from_iter(self.backlogs()) {
+            let backlogs = Vec::from_iter(self.backlogs());
+            self.state.lock().has_dead_letters = backlogs.iter().any(|(_, it)| it.dead_letters > 0);
+            for (topic, backlog) in backlogs {
                 if backlog.messages > 0 {
                     self.wake(&topic, None);
                 }

@@ -33,7 +33,7 @@ pub enum Refusal {
     /// No node would take one of the messages.
     TooLarge(String),
     /// The buffer has reached its size.
-    Full,
+    Full { has_dead_letters: bool },
     /// The disk is full or has failed, or the sidecar is stopping.
     Unavailable(String),
 }
@@ -80,16 +80,29 @@ impl Buffer {
         name: &TopicName,
         contents: &[Content<'_>],
     ) -> Result<BoxFut<'static, Result<(), Refusal>>, Refusal> {
-        let topic = self.broker.topic_for_publish(name, Charge::Publish)?;
-        topic.channel_or_create(&self.channel)?;
-        let mut stager = topic.stager(self.broker.clock().timestamp())?;
+        let refusal = |why| self.refusal(&why);
+        let topic = self.broker.topic_for_publish(name, Charge::Publish).map_err(refusal)?;
+        topic.channel_or_create(&self.channel).map_err(refusal)?;
+        let mut stager = topic.stager(self.broker.clock().timestamp()).map_err(refusal)?;
         // Scheduled messages wait in the mesh, where they come on time even if this host is cut off by then.
         stager.push_with_headers(0, contents);
         let ticket = stager.finish(None);
         self.wake(&topic, Some(ticket));
 
-        let broker = Arc::clone(&self.broker);
-        Ok(Box::pin(async move { Ok(broker.settled(ticket).await?) }))
+        let buffer = Arc::clone(self);
+        Ok(Box::pin(async move { buffer.broker.settled(ticket).await.map_err(|why| buffer.refusal(&why)) }))
+    }
+
+    fn refusal(&self, refused: &Refused) -> Refusal {
+        match refused {
+            Refused::DiskFull(_) => Refusal::of_full_disk(),
+            _ if refused.is_full() => self.full(),
+            _ => Refusal::Unavailable(refused.to_string()),
+        }
+    }
+
+    fn full(&self) -> Refusal {
+        Refusal::Full { has_dead_letters: self.state.lock().has_dead_letters }
     }
 
     /// Why nothing can be stored now, if that is so.
@@ -98,7 +111,7 @@ impl Buffer {
             return Some(Refusal::of_full_disk());
         }
         let is_full = self.broker.quotas().iter().any(|quota| quota.refusing);
-        self.broker.health().err().map(Refusal::Unavailable).or(is_full.then_some(Refusal::Full))
+        self.broker.health().err().map(Refusal::Unavailable).or_else(|| is_full.then(|| self.full()))
     }
 
     /// An expired token and a full quota refuse nothing here: they pass, and the buffer is there to outlast them.
@@ -190,22 +203,15 @@ impl Refusal {
     }
 }
 
-impl From<Refused> for Refusal {
-    fn from(refused: Refused) -> Self {
-        match refused {
-            Refused::DiskFull(_) => Self::of_full_disk(),
-            refused if refused.is_full() => Self::Full,
-            refused => Self::Unavailable(refused.to_string()),
-        }
-    }
-}
-
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Forbidden(why) | Self::TooLarge(why) | Self::Unavailable(why) => why,
             // Clients know a full queue by "quota" and "is full".
-            Self::Full => {
+Self::Full { has_dead_letters: true } => {
+"quota of this sidecar's buffer is full, and its dead letters count: see `bruit dead --buffer`, or raise --buffer-size"
+}
+Self::Full { has_dead_letters: false } => {
                 "quota of this sidecar's buffer is full: wait until it has forwarded, or raise --buffer-size"
             }
         })

@@ -108,7 +108,6 @@ impl Verdict {
             StatusCode::UNAUTHORIZED => Cause::Token,
             StatusCode::FORBIDDEN if text == "TLS_REQUIRED" => Cause::Unreachable,
             StatusCode::FORBIDDEN => Cause::Permission,
-            StatusCode::REQUEST_TIMEOUT => Cause::Unreachable,
             _ if answer.headers().contains_key("x-bruit-refused") => Cause::Full,
             _ => Cause::Other,
         };
@@ -122,8 +121,11 @@ impl Verdict {
             StatusCode::PAYLOAD_TOO_LARGE if bytes > PROXY_LIMIT_MIN => {
                 return Self::Rejected { index: 0, why: "a proxy finds the message too large".to_owned() };
             }
-            // A firewall may dislike one topic's content.
-            StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN | StatusCode::PAYLOAD_TOO_LARGE => Cause::Other,
+            // A firewall may dislike one topic's content, and one topic's message may take too long.
+            StatusCode::BAD_REQUEST
+            | StatusCode::FORBIDDEN
+            | StatusCode::REQUEST_TIMEOUT
+            | StatusCode::PAYLOAD_TOO_LARGE => Cause::Other,
             _ => Cause::Unreachable,
         };
         Self::Held(Hold::new(cause, &why))

@@ -329,6 +329,12 @@ impl Answer {
 
     /// A sentence that says why the node refused.
     pub(crate) fn refusal(&self) -> anyhow::Error {
+        if self.status == 404 && self.hint.as_ref().is_some_and(|it| it.starts_with("a sidecar takes")) {
+            return anyhow!(
+                "{} is a sidecar: name a node with --node. For a sidecar's buffer, see `bruit health empty` or GET /buffer",
+                self.from
+            );
+        }
         let hint = match self.status {
             404 => {
                 ": is it a node of bruit, and a recent one? If an nsqd has that port, name the node with --node"
