@@ -1,5 +1,7 @@
 //! Requests to the nodes' HTTP API.
 
+use std::sync::Arc;
+
 use bruit_fetch::escaped;
 use bruit_wire::{ChannelName, InvalidName, TopicName};
 use bytes::Bytes;
@@ -9,6 +11,7 @@ use serde_json::Value;
 use crate::{
     error::{Error, ErrorKind, Result},
     nodes::Nodes,
+    turns::Turns,
 };
 
 #[derive(Debug, Clone)]
@@ -16,6 +19,7 @@ pub(crate) struct Api {
     pub(crate) nodes: Nodes,
     /// The client's name among the nodes' clients.
     pub(crate) name: Option<String>,
+    pub(crate) turns: Arc<Turns>,
 }
 
 impl Api {
@@ -30,6 +34,10 @@ impl Api {
         }
         serde_json::from_slice(response.body())
             .map_err(|_| Error::new(ErrorKind::Foreign, "the response is not a node's JSON"))
+    }
+
+    pub(crate) async fn publish(&self, request: Request<Bytes>) -> Result<Value> {
+        self.turns.run(self.nodes.patience(), Box::pin(self.call(request))).await
     }
 
     pub(crate) async fn post(&self, target: &str) -> Result<Value> {

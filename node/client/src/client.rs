@@ -34,7 +34,7 @@ impl Client {
     pub(crate) fn over(nodes: Nodes, name: Option<String>, isolation: Arc<Isolation>) -> Self {
         Self {
             publisher: Publisher::start(&nodes, introduction(&nodes, name.as_deref())),
-            api: Api { nodes, name },
+            api: Api { nodes, name, turns: Arc::default() },
             isolation,
         }
     }
@@ -72,7 +72,7 @@ impl Client {
             message = message.key(format!("{:032x}", self.api.nodes.random()));
         }
         message.check()?;
-        let response = self.api.call(message.request(&named(topic)?)?).await?;
+        let response = self.api.publish(message.request(&named(topic)?)?).await?;
         Ok(response["id"].as_str().map(str::to_owned))
     }
 
@@ -109,7 +109,7 @@ impl Client {
     }
 
     async fn schedule(&self, topic: &TopicName, message: &Message) -> Result<(), Error> {
-        Box::pin(self.api.call(message.request(topic)?)).await.map(drop)
+        Box::pin(self.api.publish(message.request(topic)?)).await.map(drop)
     }
 
     /// Create `TOPIC` or `TOPIC/CHANNEL` with default policies, such as `("max-attempts", "3")`. An operator's policies override

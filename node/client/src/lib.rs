@@ -42,6 +42,7 @@ mod message;
 pub mod nodes;
 mod publisher;
 mod subscription;
+mod turns;
 mod worker;
 
 #[doc(hidden)]
