@@ -165,9 +165,11 @@ fn pynsq_and_nsqjs_publish_while_cut_off() {
     const PYNSQ: &str = "
 import nsq, os, sys, tornado.ioloop
 writer = nsq.Writer(['127.0.0.1:' + sys.argv[1]])
-def send() -> None:
-    writer.mpub('t', [b'pynsq'], lambda _, response: response == b'OK' and os._exit(0))
-tornado.ioloop.PeriodicCallback(send, 200).start()
+def send(_: object = None, response: object = None) -> None:
+    if response == b'OK':
+        os._exit(0)
+    tornado.ioloop.IOLoop.current().call_later(0.2, writer.mpub, 't', [b'pynsq'], send)
+send()
 nsq.run()";
     const NSQJS: &str = "
 const writer = new (require('nsqjs').Writer)('127.0.0.1', Number(process.argv[1]), { deflate: true });
