@@ -239,6 +239,8 @@ fn a_preview_names_a_stopped_node_whose_messages_it_cannot_count() {
     mesh[1].http().post_ok("/channel/create?topic=t&channel=c", "");
     mesh[1].client().publish_all("t", &["1", "2", "3"]);
     mesh[0].wait_for_channel_name("t", "c");
+    // A name spreads sooner than who holds it, and the preview goes by the latter.
+    mesh.wait_for_producers("t", &[1]);
     let id = mesh[1].id();
     mesh[1].terminate();
     mesh[0].wait_for_state(&id, "left");
