@@ -102,6 +102,7 @@ impl Mesh {
             return;
         }
 
+        self.flush_news(now);
         // SWIM alone would only say that the node is down. The news goes out at once, since no later packet will carry it.
         self.tell(NewsId::Left(self.me.id), Item::Left(self.me).to_bytes());
         // In a small mesh, foca's packets use up nearly all tellings, and may all be redirected to one member that has just gone.

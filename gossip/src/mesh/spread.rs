@@ -22,6 +22,8 @@ use crate::{
 
 /// How many bursts of gossip may follow each other at once, and their interval in the long run.
 const BURSTS: u32 = 4;
+/// Most packets of news that a leaving node sends to a member.
+const LAST_PACKETS_MAX: usize = 16;
 const BURST_EVERY: Duration = Duration::from_millis(50);
 /// How many differences make a node act even while news is still spreading.
 const DIFFERENT_MAX: u32 = 3;
@@ -470,6 +472,18 @@ impl Mesh {
         }
         if self.foca.updates_backlog() > 0 || !self.news.is_empty() {
             self.timers.set_no_later(Due::Gossip, now.elapsed + self.pace.gossip());
+        }
+    }
+
+    /// Send the news that still waits for its turn. Nobody can ask a node that has left, and the others would take it for
+    /// one without its latest topics.
+    pub(super) fn flush_news(&mut self, now: Now) {
+        self.take_news(now);
+        for _ in 0..LAST_PACKETS_MAX {
+            let Some(datagram) = self.news.has_untold().then(|| self.pack_news()).flatten() else { return };
+            for to in self.some_trusted(FANOUT) {
+                self.send(to, datagram.clone());
+            }
         }
     }
 

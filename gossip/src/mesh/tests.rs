@@ -407,6 +407,20 @@ fn who_leaves_is_known_to_have_left_and_may_come_back() {
 }
 
 #[test]
+fn the_topics_that_a_node_got_just_before_it_left_are_known() {
+    let mut net = Net::of(3);
+    // More changes than are sent at once, and than fit into one packet.
+    let topics = Vec::from_iter((0..30).map(|number| format!("{number:060}")));
+    topics.iter().for_each(|topic| net.input(address(1), created(topic)));
+    net.input(address(1), Input::Leave);
+    net.run(ms(1_000));
+
+    let now = net.clock();
+    let view = net.node(0).view(now).unwrap();
+    assert_eq!(topics.iter().filter(|topic| view.absent(topic, None).count() == 1).count(), topics.len());
+}
+
+#[test]
 fn who_comes_back_finds_out_that_the_others_have_left() {
     let mut net = Net::of(3);
     for node in [2, 1, 0] {
