@@ -239,8 +239,6 @@ fn a_preview_names_a_stopped_node_whose_messages_it_cannot_count() {
     mesh[1].http().post_ok("/channel/create?topic=t&channel=c", "");
     mesh[1].client().publish_all("t", &["1", "2", "3"]);
     mesh[0].wait_for_channel_name("t", "c");
-    // A name spreads sooner than who holds it, and the preview goes by the latter.
-    mesh.wait_for_producers("t", &[1]);
     let id = mesh[1].id();
     mesh[1].terminate();
     mesh[0].wait_for_state(&id, "left");
@@ -250,5 +248,6 @@ fn a_preview_names_a_stopped_node_whose_messages_it_cannot_count() {
         let ended = preview(pattern);
         assert!(ended.code == Some(4) && ended.stdout.matches("did not respond").count() == 1, "{ended:?}");
     }
-    assert_eq!(preview("other/c").code, Some(0));
+    let other = preview("other/c");
+    assert!(other.code == Some(0) && other.stderr.contains("1 absent node had no such topic"), "{other:?}");
 }

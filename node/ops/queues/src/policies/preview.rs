@@ -85,6 +85,7 @@ impl Queues {
             answers.nodes.into_iter().for_each(|theirs| report.add(theirs.value));
             let missing = self.away_with_topics_of(&setting).into_iter().chain(answers.missing);
             report.missing = BTreeMap::from_iter(missing.map(|it| (it.at.node, it))).into_values().collect();
+            report.notes.extend(self.note_on_unasked(&setting, &report.missing));
         }
         withhold_bodies(viewer, &setting, &mut report);
         if let Some(trial) = setting.policy().filter(|it| !is_route(&it.key)).as_ref().and_then(Trial::of) {
@@ -122,6 +123,26 @@ impl Queues {
         let topics = view.topics();
         let matching = topics.iter().filter(|topic| policy.matches_topic(topic.as_str()));
         matching.flat_map(|topic| mesh.away(Who::Messages(topic.as_str(), None))).collect()
+    }
+
+    /// Say that other nodes are away too, and that no replica has answered for them. A node can go before gossip has told of
+    /// its latest topics, so they may have messages to lose. They are not `missing`, which would fail every dry run of a
+    /// script while any node is away.
+    fn note_on_unasked(&self, setting: &Setting, missing: &[Missing]) -> Option<String> {
+        let mesh = &self.node.mesh;
+        let view = mesh.view();
+        let away = view.members().iter().filter(|it| !it.is_live() && !mesh.has_retired(&it.peer));
+        let unasked = away
+            .map(|member| member.peer.id)
+            .filter(|id| *id != mesh.node_id() && missing.iter().all(|it| it.at.node != *id))
+            .filter(|id| view.orphaned_replicas(*id).next().is_none())
+            .count();
+
+        let can_drop = ["expire", "max-depth", "keep", "only"].contains(&plain_key(&setting.key));
+        (can_drop && unasked > 0).then(|| {
+            let nodes = counted(unasked as u64, "absent node");
+            format!("{nodes} had no such topic when last heard from; what was published there since is not counted")
+        })
     }
 
     async fn preview_for_peer(&self, typed: &Setting) -> Result<Losses, Error> {
