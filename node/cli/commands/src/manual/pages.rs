@@ -67,6 +67,7 @@ pub(super) const PAGES: &[Page] = pages![
     "troubleshooting",
     "settings",
     "http",
+    "protocol",
     "limits"
 ];
 
