@@ -226,7 +226,7 @@ pub enum Input<'a> {
         /// Those that are back, or have nothing left.
         others: Vec<NodeId>,
     },
-    /// A user hides a producer of a topic from lookups for a while (PROTOCOL.md, "Lookups").
+    /// A user hides a producer of a topic from lookups for a while (protocol.md, "Lookups").
     Tombstone {
         /// The topic.
         topic: TopicName,

@@ -413,16 +413,16 @@ fn every_paper_that_is_cited_exists() {
 
 #[test]
 fn every_section_of_the_protocols_that_is_cited_exists() {
-    let paper = tree::text("wire/PROTOCOL.md");
+    let paper = tree::text("node/manual/protocol.md");
     let mut citations = 0;
     for (path, text) in tree::sources("") {
         // A citation may contain a line break.
         let text = text.replace("\n//! ", " ").replace("\n    /// ", " ").replace("\n/// ", " ");
-        for rest in text.split(concat!("PROTOCOL", ".md, \"")).skip(1) {
+        for rest in text.split(concat!("protocol", ".md, \"")).skip(1) {
             let section = rest.split('"').next().unwrap_or_default();
             assert!(
                 paper.contains(&format!("\n## {section}\n")),
-                "{path}: wire/PROTOCOL.md has no section {section:?}"
+                "{path}: node/manual/protocol.md has no section {section:?}"
             );
             citations += 1;
         }

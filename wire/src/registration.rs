@@ -1,4 +1,4 @@
-//! Protocol V1, in which a classic nsqd tells an nsqlookupd what it holds (PROTOCOL.md, "Registration").
+//! Protocol V1, in which a classic nsqd tells an nsqlookupd what it holds (protocol.md, "Registration").
 //!
 //! Commands are lines; only IDENTIFY has a body. An answer is a length and that many bytes, without a type: an
 //! error is recognised by how it begins. [`decode`] is the lookup's side; [`put_identify`] and the functions after

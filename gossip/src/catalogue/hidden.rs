@@ -8,7 +8,7 @@ use bruit_wire::TopicName;
 use super::Catalogue;
 use crate::{NodeId, Now, stamp::Stamp};
 
-/// How long a producer stays hidden from lookups (PROTOCOL.md, "Lookups").
+/// How long a producer stays hidden from lookups (protocol.md, "Lookups").
 const HIDDEN_FOR: Duration = Duration::from_secs(45);
 /// How long a hidden producer is remembered, so that a late copy does not hide it again.
 const HIDE_REMEMBERED_FOR: Duration = Duration::from_secs(5 * 60);

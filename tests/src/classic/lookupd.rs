@@ -144,7 +144,7 @@ fn serve(
     });
 }
 
-/// Serve one producer in protocol V1 (PROTOCOL.md, "Registration").
+/// Serve one producer in protocol V1 (protocol.md, "Registration").
 fn register(number: u64, stream: TcpStream, state: &Mutex<State>, http_port: u16) {
     let mut reader = BufReader::new(stream.try_clone().expect("a socket can be cloned"));
     let mut magic = [0; 4];
@@ -215,7 +215,7 @@ fn obey(
     Some("OK".to_owned())
 }
 
-/// Answer one `GET /lookup`, `/channels` or `/topics` (PROTOCOL.md, "Lookups").
+/// Answer one `GET /lookup`, `/channels` or `/topics` (protocol.md, "Lookups").
 fn answer(stream: TcpStream, state: &Mutex<State>) {
     let mut reader = BufReader::new(stream.try_clone().expect("a socket can be cloned"));
     let (mut request, mut line) = (String::new(), String::new());

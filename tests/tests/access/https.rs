@@ -1,4 +1,4 @@
-//! HTTPS, and what plain HTTP does when TLS is required (PROTOCOL.md, "TLS and compression").
+//! HTTPS, and what plain HTTP does when TLS is required (protocol.md, "TLS and compression").
 
 #![expect(clippy::disallowed_types, reason = "a client is outside of the node: its sockets are real")]
 

@@ -1,4 +1,4 @@
-//! TLS over TCP: the handshake, client certificates, and what is refused without it (PROTOCOL.md, "TLS and
+//! TLS over TCP: the handshake, client certificates, and what is refused without it (protocol.md, "TLS and
 //! compression").
 
 use bruit_tests::{

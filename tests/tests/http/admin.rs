@@ -1,4 +1,4 @@
-//! Topic, channel, config and debug endpoints, and general HTTP behaviour (PROTOCOL.md, "HTTP").
+//! Topic, channel, config and debug endpoints, and general HTTP behaviour (protocol.md, "HTTP").
 
 use bruit_tests::{
     Node, Options, Reply,

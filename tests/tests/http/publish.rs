@@ -1,4 +1,4 @@
-//! `/pub` and `/mpub`: bodies, limits, and errors (PROTOCOL.md, "HTTP").
+//! `/pub` and `/mpub`: bodies, limits, and errors (protocol.md, "HTTP").
 
 use std::io::Write;
 

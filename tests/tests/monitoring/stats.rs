@@ -1,4 +1,4 @@
-//! `/stats` as JSON and as text (PROTOCOL.md, "Figures"), without anything that would crash nsqadmin.
+//! `/stats` as JSON and as text (protocol.md, "Stats"), without anything that would crash nsqadmin.
 
 use bruit_tests::{Client, Node, wait};
 use serde_json::{Value, json};

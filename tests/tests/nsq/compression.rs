@@ -1,4 +1,4 @@
-//! Snappy and deflate: the exact bytes, and the effect of damaged or malicious ones (PROTOCOL.md, "TLS and
+//! Snappy and deflate: the exact bytes, and the effect of damaged or malicious ones (protocol.md, "TLS and
 //! compression").
 
 use std::io::Write as _;

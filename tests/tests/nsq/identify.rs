@@ -1,4 +1,4 @@
-//! IDENTIFY: what is granted, what is refused, and how forgiving the JSON is (PROTOCOL.md, "IDENTIFY").
+//! IDENTIFY: what is granted, what is refused, and how forgiving the JSON is (protocol.md, "IDENTIFY").
 
 use bruit_tests::{FrameKind, Node, Options, command, frame_bytes};
 

@@ -1,4 +1,4 @@
-//! The exact API of nsqlookupd on one node (PROTOCOL.md, "Lookups"), and bruit's own endpoints beside it.
+//! The exact API of nsqlookupd on one node (protocol.md, "Lookups"), and bruit's own endpoints beside it.
 
 use bruit_tests::{Http, Mesh, Node, Options, Reply};
 use serde_json::{Value, json};

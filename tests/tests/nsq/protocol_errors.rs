@@ -1,5 +1,5 @@
 //! Every error of the TCP protocol that a client can provoke: its exact bytes, and whether the connection survives
-//! it (PROTOCOL.md, "Errors").
+//! it (protocol.md, "Errors").
 
 use bruit_tests::{Client, FrameKind, Node, Options, command, frame_bytes, multi_publish};
 

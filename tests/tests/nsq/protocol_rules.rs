@@ -1,4 +1,4 @@
-//! Rules of `wire/PROTOCOL.md` that hold across commands, checked from outside and byte by byte.
+//! Rules of `node/manual/protocol.md` that hold across commands, checked from outside and byte by byte.
 
 use bruit_tests::{
     Client,

@@ -1,4 +1,4 @@
-//! Classic nsqds that register at a node in protocol V1 (PROTOCOL.md, "Registration").
+//! Classic nsqds that register at a node in protocol V1 (protocol.md, "Registration").
 
 use std::collections::BTreeSet;
 

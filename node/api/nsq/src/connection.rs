@@ -406,7 +406,7 @@ impl Connection {
         let room = if self.broker.is_output_tight() { OUTPUT_TIGHT } else { OUTPUT_MAX };
         let rate = self.session.sample_rate;
         let sampler = &mut self.sampler;
-        // Off by one as in nsqd: rate r passes r + 1 of a hundred (PROTOCOL.md, "Delivery").
+        // Off by one as in nsqd: rate r passes r + 1 of a hundred (protocol.md, "Delivery").
         let mut sample = || next_random(sampler) % 100 <= u64::from(rate);
         let want = Want {
             whole_keys: false,

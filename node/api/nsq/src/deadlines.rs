@@ -1,4 +1,4 @@
-//! When to send a heartbeat, and when to give up a connection (PROTOCOL.md, "Heartbeats"). Pure.
+//! When to send a heartbeat, and when to give up a connection (protocol.md, "Heartbeats"). Pure.
 
 use std::time::Duration;
 

@@ -167,7 +167,7 @@ impl Session {
         }
     }
 
-    /// The number that `/stats` shows for the state (PROTOCOL.md, "Client states").
+    /// The number that `/stats` shows for the state (protocol.md, "Client states").
     pub(super) const fn state(&self) -> u8 {
         match self.rules.phase {
             Phase::Init | Phase::Insecure => 0,

@@ -248,7 +248,7 @@ impl Topic {
     }
 
     /// Find the channel `name`, or create it. The first channel of a topic gets the messages published before,
-    /// later ones only those that follow (PROTOCOL.md, "Topics and channels").
+    /// later ones only those that follow (protocol.md, "Topics and channels").
     ///
     /// # Errors
     /// The topic is being deleted, or has reached its limit of channels.

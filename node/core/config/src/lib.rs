@@ -408,7 +408,7 @@ pub struct Ports {
     pub http: u16,
 }
 
-/// Where figures are sent by UDP, and how (PROTOCOL.md, "statsd").
+/// Where figures are sent by UDP, and how (protocol.md, "statsd").
 #[derive(Debug, Clone)]
 pub struct StatsdConfig {
     /// Address of statsd; `None` sends nothing.

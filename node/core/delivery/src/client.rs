@@ -81,7 +81,7 @@ pub struct Identity {
     pub url: String,
 }
 
-/// A connection as `/stats` shows it (PROTOCOL.md, "Figures").
+/// A connection as `/stats` shows it (protocol.md, "Stats").
 #[derive(Debug, Clone)]
 pub struct ClientStats {
     /// Never reused while the node runs.

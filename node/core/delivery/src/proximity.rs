@@ -1,4 +1,4 @@
-//! How near a consumer is (PROTOCOL.md, "Delivery"). Pure.
+//! How near a consumer is (protocol.md, "Delivery"). Pure.
 
 /// Where a node is.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

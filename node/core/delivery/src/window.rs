@@ -48,7 +48,7 @@ pub struct Window {
     used: u64,
 }
 
-/// Why an answer to a message is refused (PROTOCOL.md, "Errors").
+/// Why an answer to a message is refused (protocol.md, "Errors").
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NotYours {
     /// The message was never delivered, is finished, or timed out.

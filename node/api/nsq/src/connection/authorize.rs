@@ -1,4 +1,4 @@
-//! What a connection may do: its AUTH, and the check of each command that needs it (PROTOCOL.md, "AUTH").
+//! What a connection may do: its AUTH, and the check of each command that needs it (protocol.md, "AUTH").
 
 use std::{
     future::Future,

@@ -1,5 +1,5 @@
 //! Adding the layers that an IDENTIFY was granted. Its answer is sent as before. Then TLS and compression take
-//! over, and each sends `OK` through itself (PROTOCOL.md, "TLS and compression").
+//! over, and each sends `OK` through itself (protocol.md, "TLS and compression").
 
 use std::{pin::Pin, sync::atomic::Ordering, task::Context, time::Duration};
 

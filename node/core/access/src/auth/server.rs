@@ -1,4 +1,4 @@
-//! Asking authorisation servers (PROTOCOL.md, "AUTH").
+//! Asking authorisation servers (protocol.md, "AUTH").
 //!
 //! Servers are neither trusted nor relied on: the time for an answer, its size and the number of open questions
 //! are limited.

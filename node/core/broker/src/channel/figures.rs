@@ -12,7 +12,7 @@ use bruit_delivery::{
 
 use super::{Channel, allowance::Limit};
 
-/// A channel's figures (PROTOCOL.md, "Figures").
+/// A channel's figures (protocol.md, "Stats").
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ChannelStats {
     /// Messages that wait for delivery, without those in flight or deferred.
@@ -57,7 +57,7 @@ pub struct ChannelStats {
     pub behind_keys: u64,
     /// Whether the channel is paused.
     pub paused: bool,
-    /// Deliveries to consumers in the node's zone, in its region, and to all others (PROTOCOL.md, "Delivery").
+    /// Deliveries to consumers in the node's zone, in its region, and to all others (protocol.md, "Delivery").
     pub delivered: [u64; 3],
 }
 

@@ -6,7 +6,7 @@ use bruit_delivery::{latency::Sketch, tail::Hidden};
 
 use super::Topic;
 
-/// A topic's figures (PROTOCOL.md, "Figures").
+/// A topic's figures (protocol.md, "Stats").
 #[derive(Debug, Clone, Copy, Default)]
 pub struct TopicStats {
     /// Messages that no channel sees yet, because the topic is paused or has no channel.

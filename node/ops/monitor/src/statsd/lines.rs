@@ -1,4 +1,4 @@
-//! The lines sent to statsd (PROTOCOL.md, "statsd"), and the datagrams that hold them. Pure.
+//! The lines sent to statsd (protocol.md, "statsd"), and the datagrams that hold them. Pure.
 
 use std::{collections::BTreeMap, fmt::Write};
 

@@ -1,4 +1,4 @@
-//! Figures for statsd, sent by UDP at regular intervals (PROTOCOL.md, "statsd").
+//! Figures for statsd, sent by UDP at regular intervals (protocol.md, "statsd").
 //!
 //! `lines` formats the figures, and the task here sends them. Nothing waits for statsd: what cannot be sent is
 //! dropped.
