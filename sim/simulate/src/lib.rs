@@ -1,7 +1,7 @@
 //! Test your code against a simulated bruit mesh that crashes, stalls and splits.
 //!
 //! [`simulate`] runs a test once for each seed, and gives it a [`Mesh`] to publish to and consume from. A plan file says
-//! which nodes there are and what fails. The crate's README has an example.
+//! which nodes there are and what fails. `bruit help simulating` has an example.
 //!
 //! The nodes are the real ones. They and your test share one thread and tokio's paused clock, so `tokio::time` and
 //! `tokio::sync` work, and waiting takes no time. `tokio::net` does not work: use [`Mesh::host`].

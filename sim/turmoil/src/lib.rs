@@ -1,7 +1,7 @@
 //! bruit nodes as hosts of a [turmoil] simulation.
 //!
 //! [`Mesh`] adds real nodes to your [`turmoil::Sim`]. Your hosts reach them with [`turmoil::net`], at [`TCP_PORT`] and
-//! [`HTTP_PORT`], and turmoil's faults apply to them as to any host. The crate's README has an example.
+//! [`HTTP_PORT`], and turmoil's faults apply to them as to any host. `bruit help simulating` has an example.
 //!
 //! Each node runs on a [`machine`], whose disk outlives its processes. Its sockets ([`net`], [`stream`], [`datagram`])
 //! are turmoil's, and the [`ether`] knows what turmoil does not tell about the hosts. [`place`] gives it its addresses.

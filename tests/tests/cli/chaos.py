@@ -12,7 +12,7 @@ from verdicts import LANGUAGES, ORDERS as BODIES, PRODUCER, TOPICS, mistake
 
 MANUAL = (ROOT / "node/manual/chaos.md").read_text()
 ORDERS, KILL_PROGRAM, *_ = re.findall(r"```toml\n(.*?)```", MANUAL, re.S)
-EVERYTHING = re.search(r"```toml\n(.*?)```", (ROOT / "sim/chaos/README.md").read_text(), re.S)[1]
+EVERYTHING = re.search(r"```toml\n(.*?)```", (ROOT / "node/manual/plans.md").read_text(), re.S)[1]
 KILLING = ORDERS.replace('faults = "rough"', KILL_PROGRAM)
 PYNSQ = ["--", LIBRARIES / "py/bin/python", "-c", re.search(r"```python\n(.*?)```", MANUAL, re.S)[1]]
 NSQJS = ["--", "node", ROOT / "tests/clients/nsqjs_chaos.js"]

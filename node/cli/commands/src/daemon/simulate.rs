@@ -29,7 +29,7 @@ const SHRUNK: &str = "failed.toml";
 /// Arguments of `bruit simulate`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Exits with 5 if an expectation is missed. `bruit help simulating` explains plans and reports."
+    after_help = "Exits with 5 if an expectation is missed. See `bruit help simulating` and `bruit help plans`."
 )]
 pub(crate) struct SimulateArgs {
     /// A plan file, such as `bruit export --plan` writes

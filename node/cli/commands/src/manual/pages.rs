@@ -68,6 +68,8 @@ pub(super) const PAGES: &[Page] = pages![
     "settings",
     "http",
     "protocol",
+    "plans",
+    "reports",
     "limits"
 ];
 
