@@ -68,6 +68,7 @@ pub(super) const PAGES: &[Page] = pages![
     "settings",
     "http",
     "protocol",
+    "clients",
     "plans",
     "reports",
     "limits"
