@@ -24,7 +24,7 @@ pub fn write(folder: &Path, plan: &Plan, verdict: &Verdict) -> io::Result<String
         ["toml", "html"].map(|ending| folder.join(format!("{scenario}-{seed}.{ending}")));
     let text = format!(
         "# From `bruit-sim run --seed {seed} --scenario {scenario}`, which alone repeats that run exactly.\n\
-         # Here the load is steady, all nodes start together, and no client makes trouble or runs errands.\n{}",
+         # Here the load is steady, all nodes start together, and clients only publish and consume.\n{}",
         export::to_toml(plan, *seed, &verdict.history)
     );
     let report = report(plan, export::parsed(&text, &plan_file.display().to_string()), verdict);
