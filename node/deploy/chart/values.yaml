@@ -23,7 +23,7 @@ preStopArgs: []
 # For the pods of all modes. `bruit help kubernetes` has those for Istio and Linkerd.
 podAnnotations: {}
 
-# The request suits a light load. Under a heavy one, request 512Mi. A node fits its buffers to a memory limit: see `bruit help sizing`.
+# The request suits a light load. Under a heavy one, request 512Mi. A node fits its buffers to a memory limit: see `bruit help memory`.
 resources:
   requests: {cpu: 100m, memory: 128Mi}
 nodeSelector: {}

@@ -60,8 +60,7 @@ mod tests {
     #[test]
     fn the_buffers_add_up_to_what_the_manual_says() {
         assert_eq!(ceiling(&Config::default()), 1856 * MIB);
-        assert!(include_str!("../../manual/sizing.md").contains("a ceiling of 1,856 MiB"));
-        assert!(include_str!("../README.md").contains("| **1,856 MiB** |"));
+        assert!(include_str!("../../manual/memory.md").contains("| **1,856 MiB** |"));
         for memory in [128, 256, 512, 1024, 1855] {
             let config = resolve(&[&format!("--max-memory={memory}MiB")], &[]).unwrap().config;
             assert!((memory - 2..=memory + 4).contains(&(ceiling(&config) / MIB)), "{memory}");

@@ -304,7 +304,7 @@ pub(super) static SETTINGS: &[Setting] = &[
     applied!("client-threads", "N", count, One, client_threads,
         "Threads that encrypt and compress for clients, 1 to 256. With 1, the thread that serves them does"),
     applied!("max-memory", "SIZE", Size, One, max_memory,
-        "Memory that the node's buffers shrink to fit (`bruit help sizing`); 0 takes the limit of its cgroup"),
+        "Memory that the node's buffers shrink to fit (`bruit help memory`); 0 takes the limit of its cgroup"),
     applied!("max-connections", "N", count, One, limits.max_connections,
         "Most client connections, shared among tokens; further ones are closed"),
     applied!("max-http-connections", "N", count, One, limits.max_http_connections,

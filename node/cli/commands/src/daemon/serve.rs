@@ -67,7 +67,7 @@ pub(crate) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode
         && settings.fit_to_cgroup(limit)
     {
         tracing::info!(
-            "buffers are fitted to the cgroup's limit of {} MiB (`bruit help sizing`)",
+            "buffers are fitted to the cgroup's limit of {} MiB (`bruit help memory`)",
             limit >> 20
         );
     }
