@@ -6,6 +6,7 @@ import sys
 import zipfile
 from pathlib import Path
 
+import links
 from harness import Process, sh
 from release import SHIP, until
 
@@ -16,6 +17,8 @@ for file in sorted([*SHIP.glob("*.deb"), *SHIP.glob("*.oci.tar")]):
 for arch in ["x86_64", *os.environ.get("RELEASE_ARCHS", "aarch64").split()]:
     name = {"x86_64": "amd64", "aarch64": "arm64"}[arch]
     sh(f"mkdir {name}; tar -xf {SHIP}/*-{name}.tar.gz -C {name} --strip-components=1")
+    sh(f"dpkg-deb -x {SHIP}/bruit_*_{name}.deb deb-{name}; dpkg-deb -x {SHIP}/bruit-nsq_*.deb deb-{name}")
+    assert not (broken := links.broken(Path(name)) + links.broken(Path(f"deb-{name}"))), broken
     sh(f"cd {name}/share; zsh -n zsh/*/_bruit; fish -n fish/*/bruit.fish; gzip -t man/man1/bruit.1.gz")
     crates = {crate["name"] for crate in json.loads(Path(name, "share/doc/bruit/sbom.cdx.json").read_text())["components"]}
     assert "rustls" in crates and "turmoil" not in crates, crates
@@ -42,6 +45,7 @@ for arch in ["x86_64", *os.environ.get("RELEASE_ARCHS", "aarch64").split()]:
 
     layer = json.loads(sh(f"tar -xOf {SHIP}/*-{name}.oci.tar manifest.json"))[0]["Layers"][0]
     sh(f"mkdir {name}/image; tar -xOf {SHIP}/*-{name}.oci.tar {layer} | tar -xz -C {name}/image")
+    assert not (broken := links.broken(Path(name, "image"))), broken
     if emulator:
         sh(f"cp $(command -v {emulator}) {name}/image/usr/bin")
     print(f"{name} runs in its image:", sh(f"chroot {name}/image {emulator} /usr/bin/bruit --version"))

@@ -12,6 +12,8 @@ import tempfile
 import unittest
 from pathlib import Path
 
+import links
+
 ROOT = Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT / "node/deploy/pack"))
 
@@ -50,6 +52,24 @@ class Formats(unittest.TestCase):
         command = re.search("^tar .*", (ROOT / "node/manual/installing.md").read_text(), re.MULTILINE)[0]
         self.sh(command.replace("/usr/local", "local"))
         self.assertEqual(self.sh("ls local/man/man1; stat -c %a local/bin").split(), ["bruit.1.gz", "775"])
+
+    def test_the_packages_link_to_nothing_that_they_lack(self) -> None:
+        documents = PACK["documents"]({"name": "bruit", "version": "1", "license": "MIT"}, [])
+        files = FILES | documents | PACK["service"]() | {"share/man/man1/bruit-sidecar.1.gz": b""}
+        # The image has the documents alone.
+        for name, content in {"tarball": tar(files), "image": tar(documents), "chart": PACK["chart"]("1.0")}.items():
+            self.write("archive", content)
+            self.sh(f"mkdir {name}; tar -xf archive -C {name}")
+        for name, content in PACK["debian"](files, "1.0", "arm64", "A queue."):
+            self.write(name, content)
+            self.sh(f"dpkg-deb -x {name} debian")
+        for name in ["tarball", "image", "chart", "debian"]:
+            self.assertFalse(links.broken(self.dir / name), name)
+
+    def test_links_to_missing_files_and_headings_and_out_of_the_package_are_found(self) -> None:
+        self.write("outside.md")
+        self.write("package/a.md", b"# It's `a`\n[a](#its-a) [b](a.md#b) ![c](c.png) [`d`](../outside.md) `e[0](f)`")
+        self.assertEqual(links.broken(self.dir / "package"), ["a.md: a.md#b", "a.md: c.png", "a.md: ../outside.md"])
 
     def test_the_image_has_a_temporary_directory(self) -> None:
         for library in image.GLIBC:

@@ -16,6 +16,7 @@ import unittest
 import zipfile
 from pathlib import Path
 
+import links
 from harness import BRUIT, LIBRARIES, ROOT, Case, sh
 
 VERSION = re.search(r'(?m)^version = "(.*)"', (ROOT / "Cargo.toml").read_text())[1]
@@ -105,6 +106,13 @@ class FromFiles(Project):
             f"bruit-{VERSION}.tgz",
             f"bruit-linux-{CPU}-{VERSION}.tgz",
         })
+
+    def test_the_packages_link_to_nothing_that_they_lack(self) -> None:
+        for file in self.ship.iterdir():
+            with self.subTest(file.name):
+                root = self.dir / "unpacked" / file.name
+                shutil.unpack_archive(file, root, "zip" if file.suffix == ".whl" else "gztar")
+                self.assertFalse(links.broken(root))
 
     def test_the_client_asks_no_index_for_the_binary(self) -> None:
         wheel = self.ship / f"bruit-{VERSION}-py3-none-any.whl"

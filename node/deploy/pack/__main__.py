@@ -10,6 +10,7 @@ from pathlib import Path
 import crates
 import deb
 import image
+import manual
 from archive import Executable, Link, below, gz, read_tree, tar
 
 DEPLOY = Path(__file__).resolve().parents[1]
@@ -50,7 +51,8 @@ def service():
 
 def documents(bruit, dependencies):
     return below("share/doc/bruit", {
-        **{name: (ROOT / name).read_bytes() for name in ["CHANGELOG.md", "LICENSE-APACHE", "LICENSE-MIT"]},
+        **{name: (ROOT / name).read_bytes() for name in ["LICENSE-APACHE", "LICENSE-MIT"]},
+        **manual.files(),
         "THIRD-PARTY-LICENSES": crates.licences(dependencies),
         "sbom.cdx.json": crates.sbom(bruit, dependencies),
     })

@@ -5,7 +5,7 @@ import io
 import os
 import tarfile
 from dataclasses import dataclass
-from pathlib import PurePosixPath
+from pathlib import Path, PurePosixPath
 
 EPOCH = int(os.environ.get("SOURCE_DATE_EPOCH", 0))
 
@@ -28,7 +28,7 @@ def below(prefix, files):
     return {f"{prefix}/{path}": content for path, content in files.items()}
 
 
-def read_tree(root):
+def read_tree(root: Path) -> dict[str, bytes]:
     return {str(path.relative_to(root)): path.read_bytes() for path in root.rglob("*") if path.is_file()}
 
 
