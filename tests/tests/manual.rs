@@ -255,3 +255,24 @@ fn every_link_between_pages_leads_to_its_heading() {
     }
     assert_eq!(broken, [""; 0]);
 }
+
+#[test]
+fn no_link_leaves_the_manual() {
+    // The binary and the packages have nothing else of the source.
+    let manual = tree::root().join("node/manual").canonicalize().unwrap();
+    let mut outside = Vec::new();
+    for path in tree::files().iter().filter(|path| path.starts_with("node/manual/") && path.ends_with(".md"))
+    {
+        let text = tree::text(path);
+        let files = text.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
+        let is_outside = |file: &&str| {
+            tree::root()
+                .join(path)
+                .with_file_name(file)
+                .canonicalize()
+                .is_ok_and(|it| !it.starts_with(&manual))
+        };
+        outside.extend(files.filter(is_outside).map(|file| format!("{path}: {file}")));
+    }
+    assert_eq!(outside, [""; 0]);
+}
