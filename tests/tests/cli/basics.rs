@@ -254,6 +254,23 @@ fn the_help_begins_with_the_everyday_commands() {
     assert_eq!(bruit(&["help"]).stdout, help);
 }
 
+#[test]
+fn help_answers_a_question_with_commands_that_show_sections() {
+    let run = |line: &str| bruit(&Vec::from_iter(line.split_whitespace().skip(1)));
+    let found = run("bruit help can I keep three xyzzy replicas with --copies ?");
+    assert!(found.code == Some(0) && found.stderr.ends_with("lacks: xyzzy\n"), "{found:?}");
+
+    let command =
+        found.stdout.lines().find(|line| line.ends_with("Replication factor")).expect(&found.stdout);
+    let section = run(command).stdout;
+    assert!(section.starts_with("## Replication factor\n") && !section.contains("\n## "), "{section}");
+    assert_eq!(run("bruit help replication#replication-factor").stdout, section);
+
+    assert!(run("bruit help dlq").stdout.starts_with("# Dead-letter queues"));
+    assert!(run("bruit help --help").stdout.contains("Usage: bruit help"));
+    assert_eq!(run("bruit help xyzzy").code, Some(2));
+}
+
 /// Value and origin of a setting in `config show`.
 fn setting(ended: &Ended, name: &str) -> (serde_json::Value, String) {
     assert_eq!(ended.code, Some(0), "{ended:?}");

@@ -12,6 +12,9 @@ const CODE_MARGIN: usize = 4;
 const GAP: usize = 2;
 /// A last column narrower than this goes below the others.
 const LAST_COLUMN_MIN: usize = 20;
+/// The most that an excerpt shows, and how it ends if there is more.
+const EXCERPT_LINES: usize = 2;
+const CUT: &str = " ...";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Style {
@@ -56,6 +59,20 @@ pub(super) fn lay_out(markdown: &str, width: usize, colour: bool) -> String {
         } else if !line.starts_with("<!--") {
             page.paragraph(line, &mut lines);
         }
+    }
+    page.text
+}
+
+/// The beginning of one line of Markdown, indented and without styles. A table's row reads as a list of its cells.
+pub(super) fn excerpt(markdown: &str, width: usize) -> String {
+    let parts = if markdown.starts_with('|') { cells(markdown) } else { vec![markdown.to_owned()] };
+    let text = Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty())).join("; ");
+    let lines = wrap(&words(&text[marker_len(&text)..]), width.saturating_sub(CODE_MARGIN + CUT.len()));
+
+    let mut page = Page { text: String::new(), width, colour: false };
+    for (number, line) in (1..=EXCERPT_LINES).zip(&lines) {
+        let end = if number == EXCERPT_LINES && lines.len() > number { CUT } else { "" };
+        page.push(CODE_MARGIN, &(page.paint(line) + end));
     }
     page.text
 }
@@ -247,12 +264,20 @@ fn unlink(markdown: &str) -> String {
         match page {
             Some(page) if !page.contains('/') => text.push_str(&format!(" (`bruit help {page}`)")),
             _ if target.starts_with("https://") => text.push_str(&format!(" ({target})")),
-            Some(page) if page.starts_with("../") || page.starts_with("examples/") => {
-                let path = format!("node/manual/{page}.md").replace("manual/../", "").replace("node/../", "");
-                text.push_str(&format!(" (`{path}` in the source)"));
-            }
+            _ if target.starts_with("examples") => text.push_str(&format!(" (`node/manual/{target}`)")),
             _ => {}
         }
+        rest = after;
+    }
+    text + rest
+}
+
+/// Leave only the labels of links.
+pub(super) fn without_links(markdown: &str) -> String {
+    let mut text = String::new();
+    let mut rest = markdown;
+    while let Some((before, label, _, after)) = next_link(rest) {
+        text.extend([before, label]);
         rest = after;
     }
     text + rest
@@ -296,7 +321,13 @@ mod tests {
         let markdown = "See [Mesh](mesh.md#ports), [NSQ](https://nsq.io) and [the code](../src).![A](a.png)";
         let text = "  See Mesh (bruit help mesh), NSQ (https://nsq.io) and the code.\n";
         assert_eq!(lay_out(markdown, 100, false), text);
-        assert_eq!(unlink("[plans](../../sim/README.md#wide)"), "plans (`sim/README.md` in the source)");
+        assert_eq!(unlink("[Go](examples/go)"), "Go (`node/manual/examples/go`)");
+    }
+
+    #[test]
+    fn an_excerpt_is_plain_and_short() {
+        assert_eq!(excerpt("| `a` | | **b** |", 80), "    a; b\n");
+        assert_eq!(excerpt("- one two three four five six", 18), "    one two\n    three four ...\n");
     }
 
     #[test]

@@ -1,11 +1,14 @@
-//! `bruit help`: the help of a command, or a page of the manual.
+//! `bruit help`: the help of a command, a page of the manual, or the sections that answer a question.
 //!
 //! The pages are the Markdown files of `node/manual`, compiled in so that the manual matches the binary. On a
 //! terminal they are laid out and paged; elsewhere they are printed unchanged.
 
+mod index;
 mod layout;
 mod pages;
 mod search;
+mod sections;
+mod vocabulary;
 
 use std::{
     env,
@@ -17,7 +20,12 @@ use anyhow::anyhow;
 use clap::Args;
 
 pub(super) use self::pages::contents;
-use self::pages::page_named;
+use self::{
+    index::Index,
+    pages::page_named,
+    search::{Found, Hit},
+    sections::Section,
+};
 use super::terminal::{exit::USAGE, table};
 
 /// Widest layout; longer lines are hard to read.
@@ -30,8 +38,8 @@ const NO_SUCH_COMMAND: i32 = 127;
 /// Arguments of `bruit help`.
 #[derive(Debug, Args)]
 pub(super) struct HelpArgs {
-    /// A command, a page of the manual, or words to search for; without any, a list of commands and pages
-    #[arg(value_name = "COMMAND|PAGE")]
+    /// A command, a page of the manual, a page and one of its headings, or a question; without any, a list of commands and pages
+    #[arg(value_name = "COMMAND|PAGE|QUESTION", allow_hyphen_values = true)]
     words: Vec<String>,
 }
 
@@ -60,31 +68,52 @@ pub(super) fn run(args: &HelpArgs, mut root: clap::Command) -> anyhow::Result<Ex
     }
 }
 
-/// Show the one page that some words lead to, or list the sections if there are several.
+/// The text of the section that `PAGE HEADING` or `PAGE#ANCHOR` names.
+fn section_named(words: &str) -> Option<String> {
+    let (page, heading) = words.split_once([' ', '#'])?;
+    sections::under_heading(page_named(page)?, heading)
+}
+
+/// Show the page or section that some words name, or list the sections that match them best.
 fn find(words: &str) -> anyhow::Result<ExitCode> {
-    let hits = search::search(words);
-    match hits.first() {
-        None => {
-            remark!(
-                "bruit: {words:?} is neither a command nor in the manual; `bruit help` lists commands and pages"
-            );
-            Ok(ExitCode::from(USAGE))
-        }
-        Some(first) if hits.iter().all(|hit| hit.page.name == first.page.name) => show(first.page.text),
-        Some(_) => table::print(&String::from_iter(
-            hits.iter().map(|hit| format!("bruit help {:<16} {}\n", hit.page.name, hit.heading)),
-        )),
+    if let Some(text) =
+        search::page_about(words).map(|page| page.text.to_owned()).or_else(|| section_named(words))
+    {
+        return show(&text);
     }
+    let Found { hits, unknown } = search::search(&Index::new(), words);
+    if hits.is_empty() {
+        remark!(
+            "bruit: {words:?} is neither a command nor in the manual; `bruit help` lists commands and pages"
+        );
+        return Ok(ExitCode::from(USAGE));
+    }
+    if !unknown.is_empty() {
+        remark!("bruit: searched without these words, which the manual lacks: {}", unknown.join(", "));
+    }
+    let entry =
+        |hit: &Hit| format!("{}\n{}", command_for(&hit.section), layout::excerpt(&hit.excerpt, width()));
+    table::print(&String::from_iter(hits.iter().map(entry)))
+}
+
+/// The command that shows a section. It has nothing that a shell would interpret, so it can be pasted.
+fn command_for(section: &Section) -> String {
+    let mut heading = section.heading.replace('\'', "’");
+    heading.retain(|c| c.is_alphanumeric() || " ’-_,.:/=".contains(c));
+    format!("bruit help {:<16} {heading}", section.page.name)
+}
+
+fn width() -> usize {
+    let columns = rustix::termios::tcgetwinsize(io::stdout()).map_or(0, |size| usize::from(size.ws_col));
+    if columns == 0 { WIDTH } else { columns.min(WIDTH_MAX) }
 }
 
 fn show(markdown: &str) -> anyhow::Result<ExitCode> {
     if !io::stdout().is_terminal() {
         return table::print(markdown);
     }
-    let columns = rustix::termios::tcgetwinsize(io::stdout()).map_or(0, |size| usize::from(size.ws_col));
-    let width = if columns == 0 { WIDTH } else { columns.min(WIDTH_MAX) };
     let plain = env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-    let text = layout::lay_out(markdown, width, !plain);
+    let text = layout::lay_out(markdown, width(), !plain);
     if page(&text)? { Ok(ExitCode::SUCCESS) } else { table::print(&text) }
 }
 
@@ -188,6 +217,15 @@ mod tests {
                     "there is no flag --{name}"
                 );
             }
+        }
+    }
+
+    #[test]
+    fn the_command_that_a_search_prints_shows_that_section() {
+        for section in PAGES.iter().flat_map(sections::sections) {
+            let command = command_for(&section);
+            let text = section_named(command.strip_prefix("bruit help ").unwrap());
+            assert!(text.is_some_and(|text| text.starts_with(section.text)), "{command}");
         }
     }
 

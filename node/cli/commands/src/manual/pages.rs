@@ -102,9 +102,14 @@ fn entry(line: &str) -> Option<(&str, &str)> {
     Some((name, rest.split_once(": ")?.1))
 }
 
+/// What the index says that a page is about.
+pub(super) fn about(page: &Page) -> &'static str {
+    INDEX.lines().filter_map(entry).find(|(name, _)| *name == page.name).map_or("", |(_, about)| about)
+}
+
 /// The list of pages, for the end of `bruit --help`.
 pub(crate) fn contents() -> String {
-    let mut text = "Manual, `bruit help PAGE`; `bruit help WORDS` searches it.\n".to_owned();
+    let mut text = "Manual, `bruit help PAGE`; `bruit help QUESTION` searches it.\n".to_owned();
     for line in INDEX.lines() {
         text.extend(line.strip_prefix("## ").map(|group| format!("\n{group}:\n")));
         text.extend(entry(line).map(|(name, about)| format!("  {name:<16} {about}\n")));

@@ -1,147 +1,254 @@
-//! Finds pages of the manual by the words that people use. Pure.
+//! Ranks the sections of the manual for a question. Pure.
+//!
+//! A question is turned into clues: its words, its pairs of neighbouring words, and names such as `max-attempts`. A section
+//! need not have all of them. It scores for each one that it has, by BM25, and again for those that its best line has
+//! together: the answer is often one row of a long table.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
-use super::pages::{PAGES, Page};
+use super::{
+    index::{Entry, Index, Line},
+    pages::{PAGES, Page},
+    sections::Section,
+    vocabulary::{
+        AMBIGUOUS, PHRASES, SPECIAL_PAGES, SUBJECTS, Term, names, stem, stems, stop_words, synonyms, words,
+    },
+};
 
 /// Most sections that a search lists.
-const HITS_MAX: usize = 20;
+const HITS_MAX: usize = 8;
+/// A section is left out if it has less than this share of the best score.
+const SCORE_SHARE_MIN: f64 = 0.4;
+/// Each word takes a pass over the manual, and somebody may paste a log.
+const WORDS_MAX: usize = 60;
+/// Shorter words have too many neighbours to guess what was meant.
+const TYPO_LETTERS_MIN: usize = 6;
+const PREFIX_LETTERS_MIN: usize = 3;
 
-/// What the subjects of pages are called elsewhere.
-const SYNONYMS: [(&str, &str); 30] = [
-    ("changes", "purge, create queue, delete queue"),
-    ("choosing", "kafka, rabbitmq, redis, amqp, comparison"),
-    ("concepts", "consumer group, pub sub, pubsub, fan out, fanout, glossary"),
-    ("dead-letters", "dlq, dlx, dead letter queue, deadletter, poison message, redrive"),
-    ("event-log", "audit, audit log"),
-    ("filtering", "filter, selector"),
-    ("guarantees", "at least once, data loss, known issues"),
-    ("headers", "tracing, opentelemetry, metadata"),
-    ("history", "retention, ttl, expiry, expiration, rewind"),
-    ("installing", "install, docker"),
-    ("kubernetes", "k8s, helm"),
-    ("mesh", "cluster, clustering, firewall, split brain"),
-    ("metrics", "prometheus, grafana, alerting, observability"),
-    ("operating", "decommission, scale down, remove node"),
-    ("ordering", "order, fifo, dedupe, dedup, deduplication, duplicates, idempotency, partition key"),
-    ("policies", "declare"),
-    ("pull", "worker, ack, nack, long polling"),
-    ("push", "webhook"),
-    ("quotas", "multi tenancy, tenant, vhost, noisy neighbour, noisy neighbor"),
-    ("rate-limits", "rate limiting, throttle, priority, priority queue, max length, qos"),
-    ("reading", "offset, stream, event sourcing"),
-    ("recipes", "cron, rpc, sse, websocket, hpa, exactly once"),
-    ("replication", "ha, high availability, quorum, fsync, persistence, publisher confirms"),
-    ("retries", "backoff, redelivery, visibility timeout"),
-    ("routes", "exchange, binding, routing key"),
-    ("scheduling", "schedule, delay, delayed message, defer"),
-    (
-        "security",
-        "tls, mtls, ssl, auth, authentication, authorization, authorisation, acl, rbac, permission, user",
-    ),
-    ("tutorial", "quickstart, quick start, getting started, go, golang"),
-    ("typescript", "javascript, nodejs, js"),
-    ("upgrading", "upgrade, downgrade, rollback"),
-];
+/// Weights beside that of a word as it was typed, which is 1.
+const SYNONYM: f64 = 0.8;
+const PAIR: f64 = 0.4;
+const IN_ONE_LINE: f64 = 0.7;
+/// Added to the sections of a page if the question has another name for its subject. That is as much as a rare word adds.
+const ON_SUBJECT: f64 = 4.0;
+/// The share of its score that a page for another kind of reader keeps.
+const FOR_OTHERS: f64 = 0.7;
 
-/// A section of a page.
+pub(super) struct Found {
+    /// The best comes first.
+    pub(super) hits: Vec<Hit>,
+    /// The words of the question that did not count, because the manual has nothing like them.
+    pub(super) unknown: Vec<String>,
+}
+
 pub(super) struct Hit {
-    pub(super) page: &'static Page,
-    pub(super) heading: &'static str,
+    pub(super) section: Section,
+    /// The line that matches best, as Markdown without links.
+    pub(super) excerpt: String,
+    score: f64,
 }
 
-/// The page with such a name or synonym. Otherwise those that one of the words names, and the sections that have all words in
-/// their heading, or else in their text.
-pub(super) fn search(query: &str) -> Vec<Hit> {
-    let wanted = words(query);
-    if wanted.is_empty() {
-        return Vec::new();
-    }
-    if let Some(hit) = named(&wanted) {
-        return vec![hit];
+/// The terms that can stand for one part of a question, each with its weight. Only the best match counts.
+struct Clue(Vec<(Term, f64)>);
+
+impl Clue {
+    fn new(index: &Index, terms: impl IntoIterator<Item = (Term, f64)>) -> Self {
+        let weighed = |(term, weight): (Term, f64)| index.rarity(&term).map(|rarity| (term, weight * rarity));
+        Self(terms.into_iter().filter_map(weighed).collect())
     }
 
-    let has_all = |text: &str| {
-        let present = words(text);
-        wanted.iter().all(|word| present.iter().any(|other| other.starts_with(word)))
-    };
-    let mut found = Vec::from_iter(PAGES.iter().flat_map(sections).filter(|(_, text)| has_all(text)));
-    if found.iter().any(|(hit, _)| has_all(hit.heading)) {
-        found.retain(|(hit, _)| has_all(hit.heading));
+    fn of_word(index: &Index, word: &str) -> Self {
+        let term = stem(word);
+        let mut clue = Self::new(index, synonyms(&term).map(|other| (other, SYNONYM)));
+        // "Server" is rare in the manual only because it says "node", so that word is no strong clue.
+        let usual = clue.0.iter().map(|(_, weight)| *weight).fold(f64::INFINITY, f64::min);
+        clue.0.extend(index.rarity(&term).map(|rarity| (term, rarity.midpoint(rarity.min(usual)))));
+        clue
     }
 
-    let mut hits = Vec::from_iter(wanted.chunks(1).filter_map(named));
-    hits.extend(found.into_iter().map(|(hit, _)| hit));
-    let mut seen = BTreeSet::new();
-    hits.retain(|hit| seen.insert((hit.page.name, hit.heading)));
+    fn score(&self, presence: impl Fn(&str) -> f64) -> f64 {
+        self.0.iter().map(|(term, weight)| weight * presence(term)).fold(0.0, f64::max)
+    }
+}
+
+/// The page whose subject has just this name.
+pub(super) fn page_about(subject: &str) -> Option<&'static Page> {
+    let wanted = stems(subject);
+    PAGES.iter().find(|page| other_names(page).chain([page.name]).any(|name| stems(name) == wanted))
+}
+
+fn other_names(page: &Page) -> impl Iterator<Item = &'static str> {
+    SUBJECTS.iter().filter(|(name, _)| *name == page.name).flat_map(|(_, all)| all.split(", "))
+}
+
+pub(super) fn search(index: &Index, question: &str) -> Found {
+    let typed =
+        Vec::from_iter(words(question).into_iter().take(WORDS_MAX).map(|word| corrected(index, word)));
+    let asked = Vec::from_iter(typed.iter().filter(|word| !is_stop_word(word)).cloned());
+    let unknown = asked.iter().filter(|word| !is_known(index, word)).cloned().collect();
+
+    let mut clues = Vec::from_iter(asked.iter().map(|word| Clue::of_word(index, word)));
+    let pairs = asked.windows(2).map(|pair| (stems(&pair.join(" ")).join(" "), PAIR));
+    let whole_names = names(question).take(WORDS_MAX).map(|name| (name, 1.0));
+    clues.extend(pairs.chain(whole_names).map(|term| Clue::new(index, [term])));
+
+    let typed = stems(&typed.join(" "));
+    for (_, ours) in
+        PHRASES.iter().filter(|(phrases, _)| phrases.split(", ").any(|it| has_phrase(&typed, it)))
+    {
+        clues.push(Clue::new(index, ours.split(' ').map(|word| (stems(word).join("-"), SYNONYM))));
+    }
+
+    let biases = BTreeMap::from_iter(PAGES.iter().map(|page| (page.name, Bias::of(page, &typed))));
+    let judge = |entry: &Entry| hit(index, entry, &clues, biases[entry.section.page.name]);
+    let mut hits = Vec::from_iter(index.entries.iter().map(judge).filter(|hit| hit.score > 0.0));
+    hits.sort_by(|a, b| b.score.total_cmp(&a.score));
+    let least = hits.first().map_or(0.0, |best| best.score * SCORE_SHARE_MIN);
+    hits.retain(|hit| hit.score >= least);
     hits.truncate(HITS_MAX);
-    hits
+    Found { hits, unknown }
 }
 
-/// The beginning of the page that has these words as its name, or as a synonym.
-fn named(wanted: &[String]) -> Option<Hit> {
-    let is_named = |page: &&Page| {
-        let synonyms =
-            SYNONYMS.iter().filter(|(name, _)| *name == page.name).flat_map(|(_, all)| all.split(','));
-        synonyms.chain([page.name]).any(|name| words(name) == wanted)
+fn is_stop_word(word: &str) -> bool {
+    stop_words().any(|stop| stop == word)
+}
+
+fn is_known(index: &Index, word: &str) -> bool {
+    let term = stem(word);
+    index.vocabulary().any(|(_, other)| *other == term)
+        || synonyms(&term).next().is_some()
+        || page_about(word).is_some()
+}
+
+/// For a word that the manual lacks, the most common one that begins like it, or differs by a slip of the finger.
+fn corrected(index: &Index, word: String) -> String {
+    if word.len() < PREFIX_LETTERS_MIN || is_stop_word(&word) || is_known(index, &word) {
+        return word;
+    }
+    let is_slip = |other: &str| {
+        word.len() >= TYPO_LETTERS_MIN
+            && other.len().abs_diff(word.len()) <= 1
+            && strsim::osa_distance(&word, other) == 1
     };
-    sections(PAGES.iter().find(is_named)?).into_iter().map(|(hit, _)| hit).next()
+    let near = index.vocabulary().filter(|(other, _)| other.starts_with(&word) || is_slip(other));
+    let best = near
+        .filter_map(|(other, term)| Some((index.rarity(term)?, other)))
+        .min_by(|a, b| a.0.total_cmp(&b.0));
+    best.map_or(word, |(_, other)| other.to_owned())
 }
 
-/// In lower case and in the singular, as far as the ending tells.
-fn words(text: &str) -> Vec<String> {
-    let singular = |word: &str| match (word.strip_suffix("ies"), word.strip_suffix('s')) {
-        (Some(stem), _) => format!("{stem}y"),
-        (_, Some(stem)) if stem.len() > 2 => stem.to_owned(),
-        _ => word.to_owned(),
-    };
-    text.to_lowercase()
-        .split(|c: char| !c.is_alphanumeric())
-        .filter(|word| !word.is_empty())
-        .map(singular)
-        .collect()
+fn has_phrase(typed: &[Term], phrase: &str) -> bool {
+    let terms = stems(phrase);
+    typed.windows(terms.len()).any(|part| part == terms)
 }
 
-/// Each section with its text, the heading included.
-fn sections(page: &'static Page) -> Vec<(Hit, String)> {
-    let mut sections = Vec::new();
-    let mut is_code = false;
-    for line in page.text.lines() {
-        is_code ^= line.starts_with("```");
-        if !is_code && line.starts_with('#') {
-            sections.push((Hit { page, heading: line.trim_start_matches(['#', ' ']) }, String::new()));
-        }
-        if let Some((_, text)) = sections.last_mut() {
-            text.extend([line, "\n"]);
+/// What a question says about a page as a whole.
+#[derive(Clone, Copy)]
+enum Bias {
+    /// It has another name for the page's subject.
+    OnSubject,
+    /// The page is for one kind of reader, and nothing shows that such a reader asks.
+    ForOthers,
+    None,
+}
+
+impl Bias {
+    fn of(page: &Page, typed: &[Term]) -> Self {
+        let is_typed = |phrase: &str| has_phrase(typed, phrase);
+        let signs = SPECIAL_PAGES.iter().find(|(name, _)| *name == page.name).map(|(_, signs)| signs);
+        if other_names(page).filter(|name| !AMBIGUOUS.contains(name)).any(is_typed) {
+            Self::OnSubject
+        } else if signs.is_some_and(|signs| !signs.split(' ').any(is_typed)) {
+            Self::ForOthers
+        } else {
+            Self::None
         }
     }
-    sections
+
+    fn apply(self, score: f64) -> f64 {
+        match self {
+            Self::OnSubject => score + ON_SUBJECT,
+            Self::ForOthers => score * FOR_OTHERS,
+            Self::None => score,
+        }
+    }
+}
+
+fn hit(index: &Index, entry: &Entry, clues: &[Clue], bias: Bias) -> Hit {
+    let in_section: f64 = clues.iter().map(|clue| clue.score(|term| index.prominence(entry, term))).sum();
+    let in_line = |line: &Line| -> f64 {
+        clues.iter().map(|clue| clue.score(|term| line.terms.has(term).into())).sum()
+    };
+    // Of equal lines, `max_by` takes the last.
+    let lines = entry.lines.iter().rev().map(|line| (in_line(line), line.text.as_str()));
+    let (in_best_line, excerpt) = lines.max_by(|a, b| a.0.total_cmp(&b.0)).unwrap_or_default();
+
+    let score = bias.apply(in_section + IN_ONE_LINE * in_best_line);
+    Hit { section: entry.section, excerpt: excerpt.to_owned(), score }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn pages(query: &str) -> Vec<&'static str> {
-        search(query).iter().map(|hit| hit.page.name).collect()
+    fn pages(index: &Index, question: &str) -> Vec<&'static str> {
+        search(index, question).hits.iter().map(|hit| hit.section.page.name).collect()
     }
 
     #[test]
-    fn every_synonym_leads_to_its_page() {
-        for (page, synonyms) in SYNONYMS {
-            synonyms.split(',').for_each(|synonym| assert_eq!(pages(synonym), [page], "{synonym}"));
+    fn every_name_of_a_subject_leads_to_its_page() {
+        let inflected = [
+            ("rate-limits", "Rate limit"),
+            ("retries", "retry"),
+            ("dead-letters", "DLQs"),
+            ("permissions", "permission"),
+        ];
+        for (page, names) in SUBJECTS.iter().chain(&inflected) {
+            for name in names.split(", ") {
+                assert_eq!(page_about(name).map(|page| page.name), Some(*page), "{name}");
+            }
         }
+        assert!(SPECIAL_PAGES.iter().all(|(name, _)| PAGES.iter().any(|page| page.name == *name)));
     }
 
     #[test]
-    fn names_come_before_headings_and_headings_before_text() {
-        assert_eq!(
-            [pages("Rate limit"), pages("retry"), pages("DLQs")],
-            [["rate-limits"], ["retries"], ["dead-letters"]]
-        );
-        assert_eq!(pages("known weakness")[0], "guarantees");
-        assert_eq!(pages("quorum cluster")[..2], ["replication", "mesh"]);
-        assert!(pages("E_REQ_FAILED").contains(&"limits"));
-        assert!(pages("xyzzy").is_empty() && pages("?").is_empty());
+    fn a_question_has_its_answer_among_the_first_three() {
+        let index = Index::new();
+        let questions = [
+            ("How do I run a job every night?", "scheduling"),
+            ("how do I get the return value of a task", "celery"),
+            ("can a job report its progress", "celery"),
+            ("does it work with Django", "django"),
+            ("only enqueue if my postgres transaction commits", "recipes"),
+            ("can the handler choose the delay of a retry", "clients"),
+            ("how do I make a job unique", "celery"),
+            ("how do I run several workers in one process", "python"),
+            ("where do I see the stack trace", "clients"),
+            ("how do I retry all failed jobs", "dead-letters"),
+            ("how do I pause a queue", "tools"),
+            ("what is the maximum message size", "limits"),
+            ("moving over from BullMQ", "celery"),
+            ("can a worker use several processes", "celery"),
+            ("cancel a job I already submitted", "scheduling"),
+            ("which ports do I open in the firewall", "mesh"),
+            ("upgarde with no downtime", "upgrading"),
+            ("kuber", "kubernetes"),
+            ("replaced_after", "plans"),
+            ("E_REQ_FAILED", "protocol"),
+        ];
+        let found = questions.iter().map(|(question, page)| (question, page, pages(&index, question)));
+        let missed =
+            Vec::from_iter(found.filter(|(_, page, found)| !found.iter().take(3).any(|it| it == *page)));
+        assert!(missed.is_empty(), "{missed:?}");
+    }
+
+    #[test]
+    fn words_that_the_manual_lacks_are_named_and_do_not_count() {
+        let index = Index::new();
+        assert_eq!(search(&index, "xyzzy known weaknesses").unknown, ["xyzzy"]);
+        assert_eq!(pages(&index, "xyzzy known weaknesses")[0], "guarantees");
+        for nothing in ["xyzzy", "?", "", "how do I", "消息 İ", &"y".repeat(10_000)] {
+            assert_eq!(pages(&index, nothing), [""; 0], "{nothing}");
+        }
     }
 }

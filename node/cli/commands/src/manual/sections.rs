@@ -1,0 +1,71 @@
+//! A page, cut at its headings. Pure.
+
+use super::{pages::Page, vocabulary::words};
+
+/// A heading with the text up to the next one.
+#[derive(Clone, Copy)]
+pub(super) struct Section {
+    pub(super) page: &'static Page,
+    pub(super) heading: &'static str,
+    /// 1 for the page's title.
+    pub(super) level: usize,
+    /// With the heading's line.
+    pub(super) text: &'static str,
+}
+
+pub(super) fn sections(page: &'static Page) -> Vec<Section> {
+    let mut headings = Vec::new();
+    let (mut offset, mut is_code) = (0, false);
+    for line in page.text.split_inclusive('\n') {
+        is_code ^= line.starts_with("```");
+        if !is_code && line.starts_with('#') {
+            headings.push((offset, line));
+        }
+        offset += line.len();
+    }
+
+    let ends = headings.iter().skip(1).map(|(start, _)| *start).chain([page.text.len()]);
+    let section = |(&(start, line), end): (&(usize, &'static str), usize)| {
+        let heading = line.trim_start_matches('#');
+        Section {
+            page,
+            heading: heading.trim(),
+            level: line.len() - heading.len(),
+            text: &page.text[start..end],
+        }
+    };
+    headings.iter().zip(ends).map(section).collect()
+}
+
+/// The text under a heading, with its subsections. Case and punctuation do not matter, so a link's anchor will do.
+pub(super) fn under_heading(page: &'static Page, heading: &str) -> Option<String> {
+    let wanted = words(heading).concat();
+    let mut rest = sections(page).into_iter().skip_while(|section| words(section.heading).concat() != wanted);
+    let first = rest.next()?;
+    let inner = rest.take_while(|section| section.level > first.level);
+    Some([first].into_iter().chain(inner).map(|section| section.text).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    static PAGE: Page = Page {
+        name: "p",
+        text: "# Title\n## A node's `id`\n```sh\n# comment\n```\n### Inner\ntext\n## Next\n",
+    };
+
+    #[test]
+    fn a_comment_in_code_is_no_heading() {
+        let found = Vec::from_iter(sections(&PAGE).iter().map(|section| (section.level, section.heading)));
+        assert_eq!(found, [(1, "Title"), (2, "A node's `id`"), (3, "Inner"), (2, "Next")]);
+    }
+
+    #[test]
+    fn a_heading_has_its_subsections() {
+        let text = under_heading(&PAGE, "a-nodes-id").unwrap();
+        assert!(text.starts_with("## A node") && text.ends_with("### Inner\ntext\n"), "{text}");
+        assert_eq!(under_heading(&PAGE, "title").unwrap(), PAGE.text);
+        assert_eq!(under_heading(&PAGE, "comment"), None);
+    }
+}
