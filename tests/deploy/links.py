@@ -22,7 +22,7 @@ def targets(file: Path) -> Iterator[str]:
     # A wheel's README is in its METADATA.
     elif file.suffix == ".md" or file.name == "METADATA":
         text = re.sub(r"`[^`\n]*`", "", prose(file))
-        links = re.findall(r"(?m)(?:\]\(|^\[[^]]+\]: +)([^)\s]+)", text)
+        links = re.findall(r"(?m)(?:\]\(|^\[[^]^]+\]: +)([^)\s]+)", text)
         yield from (link for link in links if not re.match(r"[a-z]+:", link))
     elif file.suffix == ".service":
         yield from (f"../../../share/man/man1/{name}.1.gz" for name in re.findall(r"man:(\S+)\(1\)", file.read_text()))
@@ -34,14 +34,10 @@ def targets(file: Path) -> Iterator[str]:
 def broken(root: Path) -> list[str]:
     found = []
     for file in sorted(root.rglob("*")):
-        name = file.relative_to(root)
-        # Bundled dependencies are packed as their authors published them.
-        if "node_modules" in name.parts:
-            continue
         for link in targets(file):
             path, _, anchor = link.partition("#")
             target = (file.parent / path if path else file).resolve()
             is_packed = target.is_relative_to(root.resolve()) and target.exists()
             if not is_packed or (anchor and anchor not in anchors(target)):
-                found.append(f"{name}: {link}")
+                found.append(f"{file.relative_to(root)}: {link}")
     return found
