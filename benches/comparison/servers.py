@@ -1,49 +1,85 @@
-"""The servers that benches/versus compares: how to start them on loopback, and how to give them a queue."""
+"""What a workload needs of a server, and the servers that speak NSQ's protocol. All listen on loopback."""
 
 from __future__ import annotations
 
 import contextlib
 import json
 import re
-import socket
+import subprocess
 import tempfile
 import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from harness import Failed, Mesh, Process, die_with_parent, reserved_port, until
+from harness import BRUIT, ENV, Mesh, Process, bench, die_with_parent, reserved_port
+
+# The name of the topic and of its channel, which is the default of `bruit bench`.
+QUEUE = "bench"
 
 
-class System:
-    """Running servers. They end with the `ExitStack` that they were started with."""
+class Server:
+    """The running nodes of one broker. They end with the `ExitStack` that they were started with."""
 
     protocol = "nsq"
+    # The binary whose `bruit bench` makes the load.
+    client = BRUIT
     nodes: Sequence[Process]
     publish_at: str
     consume_at: str
 
+    @staticmethod
+    def version(program: str) -> str:
+        return subprocess.check_output([program, "--version"], env=ENV, text=True).strip()
+
     def create(self, topic: str, channel: str) -> None:
         self.nodes[0].post_all([f"/topic/create?topic={topic}", f"/channel/create?topic={topic}&channel={channel}"])
+
+    def bench(self, what: str, address: str, **options: object) -> Any:
+        """Run `bruit bench` with these options as flags, and return its report."""
+        flags = [f"--{name.replace('_', '-')}" + ("" if value is True else f"={value}") for name, value in options.items()]
+        if self.protocol in ("nats", "redis"):
+            flags.append(f"--protocol={self.protocol}")
+        return bench(what, f"--nsqd-tcp-address={address}", *(f"--pid={pid}" for pid in self.pids()), *flags, binary=self.client)
+
+    def publish(self, seconds: float, pipeline: int, **shape: object) -> Any:
+        """Like `consume`, this returns a report that has at least `count` and `per_second`."""
+        length = {} if "count" in shape else {"duration": f"{round(1000 * seconds)}ms"}
+        return self.bench("pub", self.publish_at, pipeline=pipeline, **{"connections": 1, **length, **shape})
+
+    def consume(self, count: int, in_flight: int) -> Any:
+        return self.bench("sub", self.consume_at, count=count, rdy=in_flight)
+
+    def clear(self, count: int) -> None:
+        """Remove what was published. Consuming it also checks it."""
+        self.consume(count, 2500)
 
     def backlog(self, topic: str) -> int:
         """Messages whose ack has not been applied."""
         channel = self.nodes[0].channel(topic)
         return int(channel["depth"] + channel["in_flight_count"])
 
-    def lone_oks(self) -> int | None:
-        """Messages that were acknowledged on fewer disks than wanted, where that can happen."""
-        return None
+    def lone_oks(self) -> int:
+        """Messages that were acknowledged on fewer disks than wanted."""
+        return 0
+
+    def pids(self) -> list[int]:
+        return [node.pid for node in self.nodes]
 
     def cpu(self) -> float:
         """Seconds of CPU time of all nodes. Unlike /proc, a process's clock is exact and includes threads that have ended."""
         # This is the id that clock_getcpuclockid(3) returns, which Python lacks.
-        return sum(time.clock_gettime((~node.pid << 3) | 2) for node in self.nodes)
+        return sum(time.clock_gettime((~pid << 3) | 2) for pid in self.pids())
+
+
+def report_of(count: int, began: float) -> dict[str, float]:
+    """The report of a client in Python."""
+    return {"count": count, "per_second": count / (time.monotonic() - began)}
 
 
 def start(stack: contextlib.ExitStack, command: list[str], config: object = None) -> Process:
-    """Run a server in a new folder, which has `config` as config.json."""
-    folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="bruit-versus-"))
+    """Run a program in a new folder, which has `config` as config.json."""
+    folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="bruit-throughput-"))
     if config:
         Path(folder, "config.json").write_text(json.dumps(config, indent=2))
     process = Process(command, folder, preexec_fn=die_with_parent)
@@ -51,25 +87,23 @@ def start(stack: contextlib.ExitStack, command: list[str], config: object = None
     return process
 
 
-class Bruit(System):
+class Bruit(Server):
     """Consumers are at another node than publishers, and at one without a copy, as far as there are such nodes."""
 
-    def __init__(self, stack: contextlib.ExitStack, nodes: int, copies: int) -> None:
-        mesh = stack.enter_context(Mesh(nodes, f"--copies={copies}"))
-        self.nodes, owner = mesh.nodes, mesh.nodes[0]
+    def __init__(self, stack: contextlib.ExitStack, program: str, nodes: int, *flags: str) -> None:
+        self.mesh = stack.enter_context(Mesh(nodes, *flags, binary=program))
+        self.nodes, owner = self.mesh.nodes, self.mesh.nodes[0]
         self.publish_at = self.consume_at = owner.tcp
         if nodes > 1:
             owner.wait_for_copies()
             replicas = [holder["node"] for holder in owner.get("/mesh/copies?nodes=here")["holders"]]
-            self.consume_at = min(mesh.nodes[1:], key=lambda node: node.get("/info")["node_id"] in replicas).tcp
+            self.consume_at = min(self.mesh.nodes[1:], key=lambda node: node.get("/info")["node_id"] in replicas).tcp
 
-    def lone_oks(self) -> int | None:
-        if len(self.nodes) == 1:
-            return None
-        return int(re.findall(r"(?m)^bruit_copies_lone_oks\S* (\d+)", self.nodes[0].get("/metrics"))[0])
+    def lone_oks(self) -> int:
+        return sum(map(int, re.findall(r"(?m)^bruit_copies_lone_oks\S* (\d+)", self.nodes[0].get("/metrics"))))
 
 
-class Nsqd(System):
+class Nsqd(Server):
     def __init__(self, stack: contextlib.ExitStack, program: str, *flags: str) -> None:
         # By default, the last messages of a run would wait 250 ms in a buffer. 25 ms is the least that a client may ask for.
         fixed = ["-tcp-address=127.0.0.1:0", "-http-address=127.0.0.1:0", "-output-buffer-timeout=25ms"]
@@ -77,64 +111,21 @@ class Nsqd(System):
         self.publish_at = self.consume_at = self.nodes[0].address("TCP")
 
 
-class JetStream(System):
-    """Three nodes. Publishers are at the first, which leads every stream and consumer."""
+class Null(Server):
+    """Acknowledges publishes and keeps nothing, which shows the most that the client and the machine can do."""
 
-    protocol = "nats"
-    NAMES = ("first", "second", "third")
+    protocol = "null"
 
-    def __init__(self, stack: contextlib.ExitStack, program: str, **settings: str) -> None:
-        routes = [f"127.0.0.1:{reserved_port()}" for _ in self.NAMES]
-        ports = [reserved_port() for _ in self.NAMES]
-        configs = [
-            {
-                "server_name": name,
-                "listen": f"127.0.0.1:{port}",
-                "jetstream": {"store_dir": "data", **settings},
-                "cluster": {"name": "versus", "listen": route, "routes": [f"nats://{each}" for each in routes]},
-            }
-            for name, port, route in zip(self.NAMES, ports, routes)
-        ]
-        self.nodes = [start(stack, [program, "-c", "config.json"], config) for config in configs]
-        self.port = ports[0]
-        self.publish_at, self.consume_at = f"127.0.0.1:{ports[0]}", f"127.0.0.1:{ports[-1]}"
-        for node in self.nodes:
-            node.says("Server is ready")
-
-    def ask(self, subject: str, body: object = None) -> Any:
-        """The answer of JetStream's API, or None if it refuses or is silent, as during an election."""
-        text = json.dumps(body) if body else ""
-        inbox = f"_INBOX.{time.monotonic_ns()}"
-        with socket.create_connection(("127.0.0.1", self.port), timeout=1) as connection, contextlib.suppress(socket.timeout):
-            connection.sendall(f"CONNECT {{}}\r\nSUB {inbox} 1\r\nPUB $JS.API.{subject} {inbox} {len(text)}\r\n{text}\r\n".encode())
-            with connection.makefile("rb") as lines:
-                for line in lines:
-                    if line.startswith(b"MSG "):
-                        answer = json.loads(lines.read(int(line.split()[-1])))
-                        return None if "error" in answer else answer
-        return None
-
-    def insist(self, subject: str, body: object = None) -> Any:
-        return until(f"JetStream accepts {subject}", lambda: self.ask(subject, body))
+    def __init__(self, stack: contextlib.ExitStack, program: str) -> None:
+        self.publish_at = f"127.0.0.1:{reserved_port()}"
+        self.nodes = [start(stack, [program, "bench", "null", f"--listen={self.publish_at}"])]
+        self.nodes[0].says(self.publish_at)
 
     def create(self, topic: str, channel: str) -> None:
-        stream = {"name": topic, "subjects": [topic], "storage": "file", "retention": "workqueue", "num_replicas": 3}
-        # Only the client's pulls limit what is in flight, so deliveries never wait for acks to be replicated.
-        consumer = {"durable_name": channel, "ack_policy": "explicit", "max_ack_pending": -1}
-        self.insist(f"STREAM.CREATE.{topic}", stream)
-        until("the first node leads the stream", lambda: self.take_lead("STREAM", topic))
-        self.insist(f"CONSUMER.CREATE.{topic}.{channel}", {"stream_name": topic, "config": consumer})
-        until("the first node leads the consumer", lambda: self.take_lead("CONSUMER", f"{topic}.{channel}"))
+        pass
 
-    def take_lead(self, kind: str, name: str) -> bool:
-        """Whether the first node leads. If another does, it is asked to hand over."""
-        leader = self.insist(f"{kind}.INFO.{name}").get("cluster", {}).get("leader")
-        if leader and leader != self.NAMES[0]:
-            self.ask(f"{kind}.LEADER.STEPDOWN.{name}", {"placement": {"preferred": self.NAMES[0]}})
-        return bool(leader == self.NAMES[0])
+    def clear(self, count: int) -> None:
+        pass
 
     def backlog(self, topic: str) -> int:
-        info = self.insist(f"STREAM.INFO.{topic}")
-        if info["cluster"].get("leader") != self.NAMES[0]:
-            raise Failed("JetStream has elected another leader: the machine is too busy to measure on")
-        return int(info["state"]["messages"])
+        return 0
