@@ -97,7 +97,7 @@ class Bruit(Server):
         if nodes > 1:
             owner.wait_for_copies()
             replicas = [holder["node"] for holder in owner.get("/mesh/copies?nodes=here")["holders"]]
-            self.consume_at = min(self.mesh.nodes[1:], key=lambda node: node.get("/info")["node_id"] in replicas).tcp
+            self.consume_at = min(self.mesh.nodes[1:], key=lambda node: node.get("/mesh/members")["node"] in replicas).tcp
 
     def lone_oks(self) -> int:
         return sum(map(int, re.findall(r"(?m)^bruit_copies_lone_oks\S* (\d+)", self.nodes[0].get("/metrics"))))
