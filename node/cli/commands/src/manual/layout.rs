@@ -10,7 +10,7 @@ const MARGIN: usize = 2;
 const CODE_MARGIN: usize = 4;
 /// Space between the columns of a table.
 const GAP: usize = 2;
-/// A last column narrower than this goes below the others.
+/// A last column narrower than this makes the cells go below each other.
 const LAST_COLUMN_MIN: usize = 20;
 /// The most that an excerpt shows, and how it ends if there is more.
 const EXCERPT_LINES: usize = 2;
@@ -117,7 +117,14 @@ impl Page {
         let rows: Vec<Vec<Vec<Word>>> = has_heading.then_some(heading).into_iter().chain(rows).collect();
         match column_widths(&rows, self.width.saturating_sub(MARGIN)) {
             Some(widths) => rows.iter().for_each(|row| self.row(row, &widths)),
-            None => rows.iter().skip(usize::from(has_heading)).for_each(|row| self.stacked_row(row)),
+            None => {
+                // Two columns are a term and its meaning, which needs no label.
+                let labels = rows
+                    .first()
+                    .filter(|first| has_heading && first.len() > 2)
+                    .map_or(&[][..], Vec::as_slice);
+                rows.iter().skip(usize::from(has_heading)).for_each(|row| self.stacked_row(row, labels));
+            }
         }
     }
 
@@ -134,15 +141,19 @@ impl Page {
         }
     }
 
-    /// Put the last cell below the others, for a narrow terminal.
-    fn stacked_row(&mut self, row: &[Vec<Word>]) {
-        let Some((last, others)) = row.split_last() else { return };
-        let others: Vec<String> =
-            others.iter().filter(|cell| !cell.is_empty()).map(|cell| self.paint(cell)).collect();
-        self.push(MARGIN, &others.join("  "));
-        for line in wrap(last, self.width.saturating_sub(2 * MARGIN)) {
-            let line = self.paint(&line);
-            self.push(2 * MARGIN, &line);
+    /// Put the cells below each other, for a narrow terminal. All but the first begin with their column's label.
+    fn stacked_row(&mut self, row: &[Vec<Word>], labels: &[Vec<Word>]) {
+        for (column, cell) in row.iter().enumerate().filter(|(_, cell)| !cell.is_empty()) {
+            let mut text = labels.get(column).filter(|_| column > 0).cloned().unwrap_or_default();
+            if let Some(last) = text.last_mut() {
+                last.push((':', Style::Bold));
+            }
+            text.extend_from_slice(cell);
+
+            let margin = if column == 0 { MARGIN } else { 2 * MARGIN };
+            for line in wrap(&text, self.width.saturating_sub(margin)) {
+                self.push(margin, &self.paint(&line));
+            }
         }
     }
 
@@ -262,7 +273,9 @@ fn unlink(markdown: &str) -> String {
         text.extend(before.strip_suffix('!').map_or([before, label], |before| [before, ""]));
         let page = target.split('#').next().and_then(|file| file.strip_suffix(".md"));
         match page {
-            Some(page) if !page.contains('/') => text.push_str(&format!(" (`bruit help {page}`)")),
+            Some(page) if !page.contains('/') => {
+                text.push_str(&format!(" (`bruit help {}`)", target.replace(".md", "")))
+            }
             _ if target.starts_with("https://") => text.push_str(&format!(" ({target})")),
             _ if target.starts_with("examples") => text.push_str(&format!(" (`node/manual/{target}`)")),
             _ => {}
@@ -314,12 +327,18 @@ mod tests {
         assert_eq!(lay_out(markdown, 38, false), wide);
         let narrow = "  --a-flag\n    what it does, told in a\n    sentence\n  b\n    c\n";
         assert_eq!(lay_out(markdown, 30, false), narrow);
+
+        let three = "| | node | sidecar |\n|---|---|---|\n| has | a secret | a token, and a disk |\n";
+        assert_eq!(
+            lay_out(three, 24, false),
+            "  has\n    node: a secret\n    sidecar: a token,\n    and a disk\n"
+        );
     }
 
     #[test]
     fn links_say_where_they_lead_without_a_browser() {
         let markdown = "See [Mesh](mesh.md#ports), [NSQ](https://nsq.io) and [the code](../src).![A](a.png)";
-        let text = "  See Mesh (bruit help mesh), NSQ (https://nsq.io) and the code.\n";
+        let text = "  See Mesh (bruit help mesh#ports), NSQ (https://nsq.io) and the code.\n";
         assert_eq!(lay_out(markdown, 100, false), text);
         assert_eq!(unlink("[Go](examples/go)"), "Go (`node/manual/examples/go`)");
     }
