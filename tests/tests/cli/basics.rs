@@ -264,9 +264,9 @@ fn help_answers_a_question_with_commands_that_show_sections() {
         found.stdout.lines().find(|line| line.ends_with("Replication factor")).expect(&found.stdout);
     let section = run(command).stdout;
     assert!(section.starts_with("## Replication factor\n") && !section.contains("\n## "), "{section}");
-    assert_eq!(run("bruit help replication#replication-factor").stdout, section);
+    assert_eq!(run("bruit help replication.md#replication-factor").stdout, section);
 
-    assert!(run("bruit help dlq").stdout.starts_with("# Dead-letter queues"));
+    assert!(run("bruit help poison messages").stdout.starts_with("# Dead-letter queues"));
     assert!(run("bruit help --help").stdout.contains("Usage: bruit help"));
     assert_eq!(run("bruit help xyzzy").code, Some(2));
 }

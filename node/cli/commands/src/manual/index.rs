@@ -66,7 +66,12 @@ impl Index {
     }
 
     fn add(&mut self, section: Section) {
-        let lines = section.text.lines().skip(1).filter(|line| !line.is_empty() && !line.starts_with("<!--"));
+        // A table's head would make an excerpt that says nothing.
+        let following = section.text.lines().skip(2).chain([""]);
+        let lines = section.text.lines().skip(1).zip(following).filter(|(_, next)| !next.starts_with("|-"));
+        let is_markup =
+            |line: &str| line.is_empty() || ["<!--", "|-", "```"].iter().any(|it| line.starts_with(it));
+        let lines = lines.map(|(line, _)| line).filter(|line| !is_markup(line));
         let lines = lines.map(without_links).map(|text| Line { terms: self.terms(&text), text }).collect();
         let heading = self.terms(section.heading);
         let subject = self.terms(&format!("{} {}", section.page.name, about(section.page)));

@@ -92,6 +92,8 @@ const FORMER_NAMES: [(&str, &str); 11] = [
 ];
 
 pub(super) fn page_named(name: &str) -> Option<&'static Page> {
+    // As links have it, which a pipe gets unchanged.
+    let name = name.strip_suffix(".md").unwrap_or(name);
     let name = FORMER_NAMES.iter().find(|(former, _)| *former == name).map_or(name, |(_, now)| now);
     PAGES.iter().find(|page| page.name == name)
 }

@@ -96,7 +96,10 @@ pub(super) fn search(index: &Index, question: &str) -> Found {
     for (_, ours) in
         PHRASES.iter().filter(|(phrases, _)| phrases.split(", ").any(|it| has_phrase(&typed, it)))
     {
-        clues.push(Clue::new(index, ours.split(' ').map(|word| (stems(word).join("-"), SYNONYM))));
+        clues.push(Clue::new(
+            index,
+            ours.split(' ').map(|word| (names(word).next().unwrap_or_else(|| stem(word)), SYNONYM)),
+        ));
     }
 
     let biases = BTreeMap::from_iter(PAGES.iter().map(|page| (page.name, Bias::of(page, &typed))));
@@ -145,7 +148,7 @@ fn has_phrase(typed: &[Term], phrase: &str) -> bool {
 /// What a question says about a page as a whole.
 #[derive(Clone, Copy)]
 enum Bias {
-    /// It has another name for the page's subject.
+    /// It begins with the page's name, or has another name for its subject.
     OnSubject,
     /// The page is for one kind of reader, and nothing shows that such a reader asks.
     ForOthers,
@@ -156,7 +159,9 @@ impl Bias {
     fn of(page: &Page, typed: &[Term]) -> Self {
         let is_typed = |phrase: &str| has_phrase(typed, phrase);
         let signs = SPECIAL_PAGES.iter().find(|(name, _)| *name == page.name).map(|(_, signs)| signs);
-        if other_names(page).filter(|name| !AMBIGUOUS.contains(name)).any(is_typed) {
+        if typed.starts_with(&stems(page.name))
+            || other_names(page).filter(|name| !AMBIGUOUS.contains(name)).any(is_typed)
+        {
             Self::OnSubject
         } else if signs.is_some_and(|signs| !signs.split(' ').any(is_typed)) {
             Self::ForOthers

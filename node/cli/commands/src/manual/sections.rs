@@ -37,12 +37,16 @@ pub(super) fn sections(page: &'static Page) -> Vec<Section> {
     headings.iter().zip(ends).map(section).collect()
 }
 
-/// The text under a heading, with its subsections. Case and punctuation do not matter, so a link's anchor will do.
+/// The text under a heading, with its subsections. Case and punctuation do not matter, so a link's anchor will do. So will
+/// the first words, if no other heading begins with them.
 pub(super) fn under_heading(page: &'static Page, heading: &str) -> Option<String> {
-    let wanted = words(heading).concat();
-    let mut rest = sections(page).into_iter().skip_while(|section| words(section.heading).concat() != wanted);
-    let first = rest.next()?;
-    let inner = rest.take_while(|section| section.level > first.level);
+    let (all, wanted) = (sections(page), words(heading));
+    let exact = all.iter().position(|section| words(section.heading).concat() == wanted.concat());
+    let begun = Vec::from_iter((0..all.len()).filter(|at| words(all[*at].heading).starts_with(&wanted)));
+    let start = exact.or_else(|| (begun.len() == 1).then(|| begun[0]))?;
+
+    let (first, rest) = all[start..].split_first()?;
+    let inner = rest.iter().take_while(|section| section.level > first.level);
     Some([first].into_iter().chain(inner).map(|section| section.text).collect())
 }
 
@@ -65,6 +69,7 @@ mod tests {
     fn a_heading_has_its_subsections() {
         let text = under_heading(&PAGE, "a-nodes-id").unwrap();
         assert!(text.starts_with("## A node") && text.ends_with("### Inner\ntext\n"), "{text}");
+        assert_eq!(under_heading(&PAGE, "a node"), Some(text));
         assert_eq!(under_heading(&PAGE, "title").unwrap(), PAGE.text);
         assert_eq!(under_heading(&PAGE, "comment"), None);
     }
