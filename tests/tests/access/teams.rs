@@ -112,6 +112,9 @@ fn a_team_changes_its_own_names_and_no_others() {
     assert_eq!(teams.status("shop", "POST /routes/remove?source=shop.c&target=pay.a"), 403);
     let refusal = teams.ask("shop", "POST /topic/delete?topic=pay.a");
     assert_eq!(refusal.header("x-bruit-hint"), Some("the token lacks the permission manage for pay.a"));
+    let refusal = teams.ask("shop", "POST /publish?topic=%20shop%0A.b");
+    assert_eq!(refusal.status, 403);
+    assert_eq!(refusal.header("x-bruit-hint"), Some(r#"the name " shop\n.b" is invalid"#));
 }
 
 #[test]

@@ -301,8 +301,13 @@ impl Decision {
 #[must_use]
 pub fn lacks(permission: &str, topic: &str, channel: Option<&str>) -> String {
     let names = [Some(topic), channel].into_iter().flatten();
-    let names = names.map(|name| name.chars().filter(char::is_ascii_graphic).take(80).collect::<String>());
-    format!("the token lacks the permission {permission} for {}", Vec::from_iter(names).join("/"))
+    let name = Vec::from_iter(names.map(|name| name.chars().take(80).collect::<String>())).join("/");
+    if name.bytes().all(|byte| byte.is_ascii_graphic()) {
+        format!("the token lacks the permission {permission} for {name}")
+    } else {
+        // The text goes into a header and the log.
+        format!("the name \"{}\" is invalid", name.escape_default())
+    }
 }
 
 /// The decision for a secret that cannot be valid.
