@@ -217,6 +217,10 @@ fn a_team_redrives_its_dead_letters_with_the_commands() {
         assert_eq!(ended.code, Some(0), "{words}: {ended:?}");
     }
     assert!(run("topic pause pay.a").stderr.contains("lacks the permission manage for pay.a"));
+    assert!(run("pub pay.a x").stderr.contains("; the token lacks the permission publish for pay.a"));
+    let address = format!("--nsqd-tcp-address={}", teams.node.tcp_address());
+    let ended = bruit_with(&["pub", "pay.a", "x", &address], &[("BRUIT_TOKEN", "typo")], b"");
+    assert!(ended.stderr.contains("is unknown, or lacks the permission publish for pay.a"), "{ended:?}");
 }
 
 #[test]

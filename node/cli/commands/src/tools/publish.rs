@@ -142,7 +142,7 @@ pub(crate) async fn run(args: &PublishArgs) -> anyhow::Result<ExitCode> {
         Some(address) => address.clone(),
         None => args.node.tcp_address().await?,
     };
-    let client = introduction.connect(&address).await?;
+    let client = introduction.connect(&address).await.map_err(|error| name_permission(error, topic))?;
     if !args.headers.is_empty() && !client.has_headers {
         bail!(
             "the node at {address} is an nsqd or an earlier release, and would lose the headers: upgrade it, or leave out -H"
@@ -171,7 +171,7 @@ pub(crate) async fn run(args: &PublishArgs) -> anyhow::Result<ExitCode> {
     let outcome = select! {
         biased;
         interrupted = tokio::signal::ctrl_c() => interrupted.map(|()| INTERRUPTED).map_err(anyhow::Error::from),
-        outcome = publisher.run(chunks) => outcome.map(|()| 0),
+        outcome = publisher.run(chunks) => outcome.map(|()| 0).map_err(|error| name_permission(error, topic)),
     };
     publisher.bar.finish_and_clear();
     // Whether anybody reads the count must not affect the exit code: a script would publish all of it again.
@@ -191,6 +191,20 @@ pub(crate) async fn run(args: &PublishArgs) -> anyhow::Result<ExitCode> {
         }
         Err(error) => Err(anyhow!("{error:#}{}", publisher.how_to_go_on("\n"))),
     }
+}
+
+/// If the node has refused the token, add the permission that is needed. NSQ's errors do not name it.
+fn name_permission(error: impl Into<anyhow::Error>, topic: &TopicName) -> anyhow::Error {
+    let error: anyhow::Error = error.into();
+    let text = format!("{error:#}");
+    let why = if text.contains("E_UNAUTHORIZED AUTH no authorizations") {
+        "is unknown, or lacks"
+    } else if text.contains("E_UNAUTHORIZED AUTH failed") && text.contains("PUB on ") {
+        "lacks"
+    } else {
+        return error;
+    };
+    anyhow!("{text}; the token {why} the permission publish for {} (bruit help permissions)", topic.as_str())
 }
 
 impl PublishArgs {
