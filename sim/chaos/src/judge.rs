@@ -234,6 +234,9 @@ impl Report {
             return 0;
         };
         let took = recovery(worst, &self.timeline.faults);
+        if worst.end >= run.now {
+            self.still_behind_ms = self.still_behind_ms.max(took);
+        }
         let [first, last] =
             [worst.start, worst.end].map(|at| ((at / run.axis.step_ms) as usize).min(run.axis.steps));
         let peak =

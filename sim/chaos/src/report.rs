@@ -43,6 +43,9 @@ pub struct Report {
     pub longest_wait_ms: u64,
     /// The longest time for which a channel was still behind after a fault had ended.
     pub caught_up_ms: u64,
+    /// The same, among the channels that were behind until the run ended.
+    #[serde(skip)]
+    pub(crate) still_behind_ms: u64,
     pub(crate) fullest_disk: Option<Disk>,
     pub(crate) traffic: Option<Traffic>,
     /// By `topic/channel`.
@@ -154,10 +157,19 @@ impl Report {
         self.channels.values().any(|channel| channel.lost.is_some())
     }
 
+    /// Whether `caught_up_ms` is only a lower bound, because the run ended first.
+    #[doc(hidden)]
+    pub const fn is_still_behind(&self) -> bool {
+        self.still_behind_ms > 0 && self.still_behind_ms == self.caught_up_ms
+    }
+
     /// A value of a figure, as people read it.
     pub(crate) fn show(&self, figure: Figure, value: u64) -> String {
         if figure == Figure::Lost && value == 0 && !self.counts_losses() {
             return "not counted".to_owned();
+        }
+        if figure == Figure::CaughtUp && value == self.caught_up_ms && self.is_still_behind() {
+            return format!("not in {}", figure.show(value));
         }
         figure.show(value)
     }

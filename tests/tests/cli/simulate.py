@@ -43,6 +43,7 @@ class Simulate(Case):
         report = json.loads(report)
         self.assertRegex(said, r"(?s)0:02  power-off b for 20s.*takes over for b1.*0:22  b1 is back.*has caught up")
         self.assertAlmostEqual(max(report["timeline"]["channels"]["orders/billing"]["waiting"]), 80, delta=25)
+        self.assertRegex(said, r"caught up after +\d")
         self.assertAlmostEqual(report["caught_up_ms"], 13_000, delta=6_000)
         self.assertEqual((report["lost"], report["channels"]["orders/billing"]["left"]), (0, 0))
         self.assertEqual(ElementTree.fromstring(junit).attrib, {"name": "plan.toml", "tests": "4", "failures": "0"})
@@ -213,6 +214,11 @@ class Simulate(Case):
         self.assertGreaterEqual(safe, 22_000)
         (caught_up,) = told("2s slow-disk a1 by 2s for 20s", "has caught up")
         self.assertGreaterEqual(caught_up, 20_000)
+
+    def test_a_channel_that_stays_behind_is_not_said_to_have_caught_up(self):
+        said = self.simulate(plan("10s").replace('"100ms"', '"2s"'), code=5)
+        self.assertIn("It does not catch up", said)
+        self.assertRegex(said, r"caught up after +not in \d")
 
     def test_a_killed_producer_publishes_nothing_until_it_is_back(self):
         report = self.report(plan("10s", "2s kill web for 5s"))

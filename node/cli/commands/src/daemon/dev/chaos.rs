@@ -195,8 +195,9 @@ fn show(report: &Report, code: Option<u8>) {
         span(report.longest_wait_ms)
     ));
     say(&format!(
-        "on one disk only: {}; caught up after: {}",
+        "on one disk only: {}; caught up after: {}{}",
         count(report.on_one_disk),
+        if report.is_still_behind() { "not in " } else { "" },
         span(report.caught_up_ms)
     ));
     report.notes.iter().chain(&report.traffic()).chain(&report.coverage()).for_each(|line| say(line));
