@@ -129,6 +129,8 @@ pub(crate) struct DiskAudit {
     replayed: BTreeMap<(String, u64), u64>,
     /// By channel and message: when those are due that it need not deliver, and has not.
     excused: BTreeMap<(String, u64), u64>,
+    /// By channel and body: how often one was delivered that its publisher has sent more than once.
+    resent: BTreeMap<(String, u64), usize>,
     idle_owners: IdleOwners,
 }
 
@@ -148,6 +150,7 @@ impl DiskAudit {
             }
             News::Delivered(queue, body) => {
                 tracing::debug!("audit: {queue} delivers {body:x}");
+                self.note_resent(schedule, &queue, body, now);
                 let Some(message) = self.open.get_mut(&body).filter(|it| it.queues.contains_key(&queue))
                 else {
                     self.note_replayed(schedule, &queue, body, now);
@@ -177,6 +180,20 @@ impl DiskAudit {
         let is_sorted = ["priority", "fair"].iter().any(|key| schedule.plan.policy(queue, key).is_some());
         if now > due + NOTICE_MS || is_sorted {
             self.catching_up.insert(queue.to_owned(), now);
+        }
+    }
+
+    /// A publish that has failed or timed out may be stored all the same, so a publisher's retries can make a backlog of one
+    /// body. It counts once for each time that it was sent, so that repeats excuse nothing.
+    fn note_resent(&mut self, schedule: &Schedule<'_>, queue: &str, body: u64, now: u64) {
+        let attempts = schedule.ledger.attempts.get(topic_of(queue));
+        let Some(attempts) = attempts.filter(|it| it.of(body).nth(1).is_some()) else { return };
+        let deliveries = self.resent.entry((queue.to_owned(), body)).or_default();
+        let attempt = attempts.of(body).nth(*deliveries);
+        *deliveries += 1;
+        if let Some(Attempt { sent, .. }) = attempt {
+            let defer = attempts.deferral(body).map_or(0, |it| it.end() - it.start());
+            self.note_progress(schedule, queue, sent + defer, now);
         }
     }
 

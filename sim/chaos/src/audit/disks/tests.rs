@@ -215,27 +215,45 @@ fn a_message_on_a_healthy_node_has_to_reach_a_consumer_that_is_there() {
     assert_eq!(audit(&plan("kill billing"), Fixed(TWO, OPEN), 0, vec![]), []);
 }
 
+/// The checks that fail if a message waits for two minutes, while its channel delivers other bodies.
+fn checks_beside_deliveries(mut scene: Scene, body_at: fn(u64) -> u64) -> Vec<Check> {
+    scene.now = 10_000;
+    scene.publish("a");
+    let (mut audit, mut found, mut disks) = (DiskAudit::default(), Violations::default(), Fixed(TWO, OPEN));
+    let schedule = Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap();
+    audit.hear(News::Acknowledged("orders".to_owned(), 0), &schedule, &mut disks, scene.now, &mut found);
+    for now in (scene.now..130_000).step_by(INTERVAL_MS as usize) {
+        let delivered = News::Delivered("orders/billing".to_owned(), body_at(now));
+        audit.hear(delivered, &schedule, &mut disks, now, &mut found);
+        audit.look(&schedule, &disks, now, &mut found);
+    }
+    found.checks()
+}
+
 #[test]
 fn consumers_are_not_idle_while_they_get_further_messages_of_a_replay() {
     let checks = |replayed: &str, body_at: fn(u64) -> u64| {
         let mut scene = Scene::audited(WITH_CONSUMER);
         scene.operate(Verb::Replay, replayed);
-        scene.now = 10_000;
-        scene.publish("a");
-        let (mut audit, mut found, mut disks) =
-            (DiskAudit::default(), Violations::default(), Fixed(TWO, OPEN));
-        let schedule = Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap();
-        audit.hear(News::Acknowledged("orders".to_owned(), 0), &schedule, &mut disks, scene.now, &mut found);
-        for now in (scene.now..130_000).step_by(INTERVAL_MS as usize) {
-            let delivered = News::Delivered("orders/billing".to_owned(), body_at(now));
-            audit.hear(delivered, &schedule, &mut disks, now, &mut found);
-            audit.look(&schedule, &disks, now, &mut found);
-        }
-        found.checks()
+        checks_beside_deliveries(scene, body_at)
     };
     assert_eq!(checks("orders/billing", |now| now), []);
     assert_eq!(checks("orders/billing", |_| 1), [Check::Served], "the same one again and again");
     assert_eq!(checks("orders/mail", |now| now), [Check::Served], "the replay of another channel");
+}
+
+#[test]
+fn consumers_are_not_idle_while_they_get_what_a_publisher_has_sent_again() {
+    let checks = |attempts: u64| {
+        let mut scene = Scene::audited(WITH_CONSUMER);
+        for sent in 0..attempts {
+            scene.now = sent;
+            scene.send("retried");
+        }
+        checks_beside_deliveries(scene, |_| fingerprint(b"retried"))
+    };
+    assert_eq!(checks(30), []);
+    assert_eq!(checks(3), [Check::Served], "more often than it was sent");
 }
 
 #[test]
