@@ -55,8 +55,8 @@ struct Message {
     time_limit: u32,
     /// Until it is posted.
     unposted: Option<(Bytes, Option<Place>)>,
-    /// Whether it has waited here for so long that its lease was renewed.
-    has_waited: bool,
+    /// The first [step](Work::steps) that could post it. At any later one, it has waited.
+    first_step: u64,
     /// Once it has failed.
     verdict: Option<Verdict>,
 }
@@ -71,6 +71,8 @@ struct Work<'a> {
     pulling: Option<(usize, BoxFut<'a, Vec<Taken>>)>,
     /// The first pull makes the channel, which has to collect messages also while the application is not well.
     has_pulled: bool,
+    /// How many steps are done.
+    steps: u64,
     open: FuturesUnordered<BoxFut<'a, (Delivery, Verdict)>>,
     settling: FuturesUnordered<BoxFut<'a, ()>>,
 }
@@ -100,6 +102,7 @@ impl Pusher {
             messages: BTreeMap::new(),
             pulling: None,
             has_pulled: false,
+            steps: 0,
             open: FuturesUnordered::new(),
             settling: FuturesUnordered::new(),
         };
@@ -240,6 +243,7 @@ impl<'a> Work<'a> {
             }
             self.carry_out(actions);
         }
+        self.steps += 1;
 
         let wanted = self.breaker.wanted(now).max(usize::from(!self.has_pulled && !is_held));
         self.pulling.take_if(|(count, _)| *count > wanted);
@@ -276,8 +280,7 @@ impl<'a> Work<'a> {
                     self.messages.entry(delivery).and_modify(|message| message.unposted = None);
                 }
                 Action::Renew(delivery) => {
-                    let Some(message) = self.messages.get_mut(&delivery) else { continue };
-                    message.has_waited = true;
+                    let Some(message) = self.messages.get(&delivery) else { continue };
                     renewed.entry(message.time_limit + LEASE_MARGIN).or_default().push(message.receipt);
                 }
             }
@@ -293,7 +296,7 @@ impl<'a> Work<'a> {
         let Some(message) = self.messages.get_mut(&delivery) else { return };
         let Some((frame, place)) = message.unposted.take() else { return };
         // Meanwhile it may have been removed, or have gone to another consumer.
-        if message.has_waited && !pusher.shared.source.holds(&pusher.queue, &message.receipt) {
+        if self.steps > message.first_step && !pusher.shared.source.holds(&pusher.queue, &message.receipt) {
             return self.breaker.withheld(delivery);
         }
         let leased = Leased { frame, receipt: message.receipt };
@@ -360,7 +363,7 @@ impl<'a> Work<'a> {
         let now = Instant::now();
         for Taken { leased: Leased { frame, receipt }, place, time_limit } in taken {
             let unposted = Some((frame, place));
-            let message = Message { receipt, time_limit, unposted, has_waited: false, verdict: None };
+            let message = Message { receipt, time_limit, unposted, first_step: self.steps, verdict: None };
             self.messages.insert(self.breaker.took(receipt.owners_id(), now), message);
         }
     }
