@@ -168,6 +168,7 @@ impl Feed {
         state.links.values_mut().for_each(|link| link.inbound.release(client.id));
         state.parked.values_mut().for_each(|parked| parked.inbound.release(client.id));
         state.balance();
+        state.wake_for_arrived();
         state.consumers.is_empty()
     }
 
@@ -388,7 +389,7 @@ impl Feed {
         if link.distance == 0 {
             state.pacing.note_near_message();
         }
-        state.wake_free(u64::from(count));
+        state.wake_for_arrived();
         Ok(())
     }
 
@@ -559,8 +560,13 @@ impl FeedState {
         }
     }
 
-    /// Wake consumers that together have room for `count` messages, the one with the most room first.
-    fn wake_free(&self, count: u64) {
+    /// Wake consumers that together have room for all messages that have arrived, the one with the most room first. The
+    /// latest alone would not do: a consumer that was woken for earlier ones looks free until it has run.
+    fn wake_for_arrived(&self) {
+        let mut left = self.arrived();
+        if left == 0 {
+            return;
+        }
         let mut free: Vec<(u64, &Arc<Client>)> = self
             .consumers
             .iter()
@@ -568,7 +574,6 @@ impl FeedState {
             .filter(|(free, _)| *free > 0)
             .collect();
         free.sort_by_key(|(free, _)| std::cmp::Reverse(*free));
-        let mut left = count;
         for (room, client) in free {
             client.signal.wake();
             left = left.saturating_sub(room);

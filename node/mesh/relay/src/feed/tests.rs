@@ -1,6 +1,9 @@
 //! A feed against model owners, each with a backlog, a limit, and messages on their way.
 
-use std::time::SystemTime;
+use std::{
+    task::{Context, Wake, Waker},
+    time::SystemTime,
+};
 
 use bruit_delivery::wait_queue::{WaitQueue, WaitState};
 use bruit_wire::{nsq, relay::Ask};
@@ -125,6 +128,48 @@ fn take(feed: &Feed, client: &Client) -> (Handed, Vec<MessageId>) {
 fn outstanding(feed: &Feed) -> u64 {
     let state = feed.state.lock();
     state.outstanding() + state.arrived()
+}
+
+#[derive(Default)]
+struct Wakes(AtomicU64);
+
+impl Wake for Wakes {
+    fn wake(self: Arc<Self>) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// Two sleeping consumers with RDY 1, to whom one message of each owner arrives. Return how many of them were woken.
+fn woken_by_arrivals(owners: u64, then: impl Fn(&Feed, &Client)) -> u64 {
+    let (feed, consumers) = (feed(owners), [client(1, 1), client(2, 1)]);
+    consumers.iter().for_each(|consumer| feed.join(consumer));
+    let mut models =
+        Vec::from_iter((1..=owners).map(|owner| (owner, Model { backlog: 1, ..Model::default() })));
+    for (owner, model) in &mut models {
+        model.turn(&feed, *owner);
+        model.arrive(&feed, *owner);
+    }
+
+    let wakes = Arc::new(Wakes::default());
+    let waker = Waker::from(Arc::clone(&wakes));
+    consumers.iter().for_each(|consumer| consumer.signal.register(&Context::from_waker(&waker)));
+    for (owner, model) in &mut models {
+        model.turn(&feed, *owner);
+        model.arrive(&feed, *owner);
+    }
+    assert_eq!(feed.state.lock().arrived(), owners);
+    then(&feed, &consumers[0]);
+    wakes.0.load(Ordering::Relaxed)
+}
+
+#[test]
+fn messages_that_arrive_together_wake_a_consumer_each() {
+    assert_eq!([1, 2].map(|owners| woken_by_arrivals(owners, |_, _| {})), [1, 2]);
+}
+
+#[test]
+fn another_consumer_is_woken_if_the_first_leaves_without_its_message() {
+    assert_eq!(woken_by_arrivals(1, |feed, first| assert!(!feed.leave(first))), 2);
 }
 
 #[test]
