@@ -22,9 +22,9 @@ use crate::{
 
 /// How many bursts of gossip may follow each other at once, and their interval in the long run.
 const BURSTS: u32 = 4;
+const BURST_EVERY: Duration = Duration::from_millis(50);
 /// Most packets of news that a leaving node sends to a member.
 const LAST_PACKETS_MAX: usize = 16;
-const BURST_EVERY: Duration = Duration::from_millis(50);
 /// How many differences make a node act even while news is still spreading.
 const DIFFERENT_MAX: u32 = 3;
 
