@@ -287,8 +287,12 @@ impl Mesh {
 
     /// Forget a node that is down, or this one once it has left, and tell the others to.
     pub(super) fn forget_for_good(&mut self, now: Now, node: NodeId) {
-        let gone = self.roster.best(node).filter(|entry| !entry.is_active()).map(|entry| entry.peer);
-        let Some(Peer { generation, .. }) = gone.or((node == self.me.id).then_some(self.me)) else { return };
+        let generation = match self.roster.best(node) {
+            // What the roster has of this node are its earlier lives at other addresses.
+            _ if node == self.me.id => self.me.generation,
+            Some(entry) if !entry.is_active() => entry.peer.generation,
+            _ => return,
+        };
         if let Some((key, note)) = self.catalogue.write_off(now, node, generation) {
             self.tell(NewsId::Catalogue(key), Item::Note(&note).to_bytes());
         }

@@ -204,3 +204,23 @@ fn a_ping_cannot_declare_a_live_member_down() {
     }
     assert_eq!(net.alive(0), [0, 1, 2]);
 }
+
+#[test]
+fn a_node_that_has_moved_retires_in_its_present_life() {
+    let mut net = Net::of(3);
+    let earlier = net.nodes.remove(&address(2)).unwrap().mesh.me;
+    let mut moved = setup(2, 2);
+    moved.peer.gossip = address(77);
+    let mesh = Mesh::new(moved, net.clock());
+    net.nodes.insert(address(77), Node { mesh, paused: Duration::ZERO });
+    net.join(77, 0);
+    net.run(ms(10_000));
+    assert!(net.node(77).roster.exactly(&earlier).is_some(), "it has heard of its earlier life");
+
+    net.input(address(77), Input::Retire);
+    net.input(address(77), Input::Leave);
+    net.run(ms(1_000));
+    for node in 0..2 {
+        assert_eq!(net.node(node).others().count(), 1, "node {node}");
+    }
+}
