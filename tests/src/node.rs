@@ -23,8 +23,7 @@ pub struct Options {
     chooses_address: bool,
     args: Vec<String>,
     data_path: Option<PathBuf>,
-    open_files_max: Option<u32>,
-    hostname: Option<String>,
+    wrapper: Vec<String>,
     program: Option<String>,
     variables: Vec<(&'static str, String)>,
 }
@@ -85,14 +84,19 @@ impl Options {
     }
 
     /// Limit the process to `count` open files and sockets.
-    pub fn open_files_max(mut self, count: u32) -> Self {
-        self.open_files_max = Some(count);
-        self
+    pub fn open_files_max(self, count: u32) -> Self {
+        self.through(&["sh", "-c", &format!("ulimit -n {count} && exec \"$0\" \"$@\"")])
     }
 
-    /// Run on a host of this name. That needs namespaces, and does not go with a limit on files.
-    pub fn hostname(mut self, name: &str) -> Self {
-        self.hostname = Some(name.to_owned());
+    /// Run on a host of this name. That needs namespaces.
+    pub fn hostname(self, name: &str) -> Self {
+        let script = "hostname \"$0\" && exec \"$@\"";
+        self.through(&["unshare", "--map-root-user", "--uts", "sh", "-c", script, name])
+    }
+
+    /// Start the binary through a command that keeps the process id. It replaces an earlier one.
+    pub fn through(mut self, wrapper: &[&str]) -> Self {
+        self.wrapper = wrapper.iter().map(ToString::to_string).collect();
         self
     }
 
@@ -366,19 +370,13 @@ impl Process {
             Some(name) => binary::linked(name, data_path.parent().expect("a directory in another")),
             None => binary::bruit().to_owned(),
         };
-        let mut command = match (&options.hostname, options.open_files_max) {
-            (Some(name), _) => {
-                let mut shell = Command::new("unshare");
-                let script = "hostname \"$0\" && exec \"$@\"";
-                shell.args(["--map-root-user", "--uts", "sh", "-c", script, name]).arg(program);
-                shell
+        let mut command = match options.wrapper.split_first() {
+            Some((name, its_args)) => {
+                let mut wrapper = Command::new(name);
+                wrapper.args(its_args).arg(program);
+                wrapper
             }
-            (None, Some(count)) => {
-                let mut shell = Command::new("sh");
-                shell.arg("-c").arg(format!("ulimit -n {count} && exec \"$0\" \"$@\"")).arg(program);
-                shell
-            }
-            (None, None) => Command::new(program),
+            None => Command::new(program),
         };
         command.args(&args).env("NO_COLOR", "1").envs(options.variables.clone());
         binary::hide_own_variables(&mut command);
