@@ -26,13 +26,13 @@ impl Listener for SharedListener {
     }
 }
 
-/// Return a listener to serve until the node is `exiting`. From then until it is `leaving` the mesh, connections are accepted
+/// Return a listener to serve until the node is `exiting`. From then until it has `left` the mesh, connections are accepted
 /// and closed at once, so that clients move on.
 pub(crate) fn keep_open(
     listener: Box<dyn Listener>,
     env: &Env,
     exiting: Exiting,
-    leaving: Exiting,
+    left: Exiting,
 ) -> Box<dyn Listener> {
     let address = listener.local_addr().map_err(|error| error.kind());
     let listener = Arc::new(Mutex::new(listener));
@@ -50,7 +50,7 @@ pub(crate) fn keep_open(
     env.spawn.spawn(Box::pin(async move {
         select! {
             biased;
-            () = leaving.told() => {}
+            () = left.told() => {}
             () = turn_away => {}
         }
     }));

@@ -214,12 +214,14 @@ pub(crate) struct Running {
     pub(crate) tasks: Tasks,
     /// Resolve when the HTTP listeners have ended.
     served: Vec<oneshot::Receiver<()>>,
-    /// Resolve when the tasks of the mesh have ended.
+    /// Resolve when the tasks of the mesh have ended. The first is the one that gossips.
     parted: [oneshot::Receiver<()>; 3],
     exit: Exit,
     exiting: Exiting,
     /// Ends the mesh and replication, which the last publishes still need.
     mesh_exit: Exit,
+    /// Closes the port for clients.
+    port_exit: Exit,
     commit_exit: Exit,
     data: DataDirectory,
     /// Resolves once the node was asked to retire, and has nothing left that others lack.
@@ -240,6 +242,7 @@ pub(crate) async fn start(
     address.apply(&mut config);
     let mut data = data::open(&env, &config.data_path).await?;
     let ((exit, exiting), (mesh_exit, mesh_exiting)) = (exit::channel(), exit::channel());
+    let (port_exit, port_exiting) = exit::channel();
     let auth = Auth::open(&config.auth, config.tls.root_ca.as_deref(), &env, exiting.clone()).await?;
     let (tcp, tcp_address) = listen_to_clients(&config, &env, clients).await?;
     let acceptor = TlsAcceptor::open(&config.tls, &env).await?;
@@ -268,7 +271,7 @@ pub(crate) async fn start(
     warn_of_open_http(&config, http_address.or(lookup_http_address), mesh_ready.as_ref());
     // Before anybody can consume.
     follow_policies(&config, &env, &broker, &mesh, &exiting).await;
-    let replication = Replication::start_with(&config, options, &env, &broker, &mesh, mesh_exiting.clone());
+    let replication = Replication::start_with(&config, options, &env, &broker, &mesh, mesh_exiting);
     let replication = replication.await.map_err(unreadable)?;
     let has_others = mesh_ready.is_some() && (config.mesh.has_seeds() || !replication.is_alone());
     let homes = Homes::start(&config.limits, &env, &broker, &mesh, &replication, &exiting);
@@ -304,7 +307,7 @@ pub(crate) async fn start(
     let parts =
         Parts { broker, relays: Arc::clone(&deliveries.relays), mesh, homes: Arc::clone(&state.homes) };
     let (peers, served) = serve_http(http, state, &exiting).await;
-    if let Some(tcp) = tcp.map(|tcp| client_port::keep_open(tcp, &env, exiting.clone(), mesh_exiting)) {
+    if let Some(tcp) = tcp.map(|tcp| client_port::keep_open(tcp, &env, exiting.clone(), port_exiting)) {
         env.spawn.spawn(Box::pin(serve_routed(tcp, parts, router, facts, env.clone(), exiting.clone())));
     }
     let says = Ready {
@@ -328,6 +331,7 @@ pub(crate) async fn start(
         exit,
         exiting,
         mesh_exit,
+        port_exit,
         commit_exit,
         data,
         retired,
@@ -370,9 +374,10 @@ impl Running {
             queues,
             mut tasks,
             served,
-            parted,
+            parted: [gossiped, parted @ ..],
             exit,
             mesh_exit,
+            port_exit,
             commit_exit,
             data,
             retired: _,
@@ -395,6 +400,9 @@ impl Running {
             };
         homes.parted().await;
         mesh_exit.tell();
+        // Gossip runs on another thread. A peer that found the port closed before the goodbye came would report a crash.
+        let _ = gossiped.await;
+        port_exit.tell();
         // Closed connections put back their messages in flight, so the last checkpoint contains them. The commit
         // loop still runs, so publishers get their answers first.
         let _ = timeout(CLOSING, broker.drained()).await;

@@ -6,6 +6,7 @@ use bruit_tests::{
     Mesh, Node, Options,
     command::{Ended, bruit},
     datagrams::Stranger,
+    needs::{Need, lacks},
     wait,
 };
 
@@ -149,6 +150,30 @@ fn a_node_that_stops_says_so() {
     mesh[2].start_again();
     mesh.wait_until_whole();
     mesh.wait_for_producers("t", &[2]);
+}
+
+#[test]
+#[expect(clippy::disallowed_types, reason = "a peer is outside of the node: its sockets are real")]
+fn a_node_says_that_it_stops_before_its_port_closes() {
+    if lacks(&[Need::Program("strace")]) {
+        return;
+    }
+    let options = Options::new().arg("--copies=1").arg("--events=false").arg("--gossip-profile=wan");
+    let slow_datagrams =
+        ["strace", "-Df", "-o/dev/null", "--trace=sendmsg", "--inject=sendmsg:delay_enter=200ms"];
+    let peer = options.clone().start();
+    let mut node = options.through(&slow_datagrams).join(&peer).start();
+    let id = node.id();
+    peer.wait_for_state(&id, "alive");
+    node.wait_for_state(&peer.id(), "alive");
+
+    // Peers take a closed port for a dead process, so nothing may be left to send by then.
+    node.signal("TERM");
+    wait::until("the port is closed", || {
+        !node.is_running() || std::net::TcpStream::connect(node.tcp_address()).is_err()
+    });
+    node.kill();
+    peer.wait_for_state(&id, "left");
 }
 
 #[test]

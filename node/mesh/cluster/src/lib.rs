@@ -214,7 +214,7 @@ pub struct Started {
     pub ready: Option<MeshReady>,
     /// Names or addresses to announce to clients.
     pub broadcast_addresses: Vec<String>,
-    /// Resolve when the tasks have ended and no longer touch the data directory.
+    /// Resolve when the tasks have ended and no longer touch the data directory. The first one sends the goodbye.
     pub ended: [oneshot::Receiver<()>; 3],
 }
 
