@@ -14,6 +14,7 @@ mod options;
 mod placement;
 mod readers;
 mod replicas;
+mod retirement;
 mod sqs;
 mod traffic;
 mod unlisted;

@@ -70,8 +70,7 @@ impl Membership {
             if now.is_none() {
                 self.retired.insert(*id, watch.events.name_of(known));
             }
-            if let Some((kind, level, what)) = change(known, now, now_ms, || watch.mesh.was_written_off(*id))
-            {
+            if let Some((kind, level, what)) = change(known, now, now_ms, || departure(watch, known)) {
                 let event = Event::new(kind, level, format!("{} {what}", watch.events.name_of(known)));
                 events.push((*id, Event { at_ms: now_ms, subject: id.to_string(), ..event }));
             }
@@ -130,18 +129,43 @@ fn with_stranded(watch: &Watch, subject: NodeId, mut event: Event) -> Event {
     event
 }
 
+/// Why the mesh has dropped a member.
+enum Departure {
+    /// It has said that it has handed over its messages.
+    Retired,
+    /// It has left for good without saying that, or others have given up on it.
+    WrittenOff,
+    /// Another node has its address, or it has been down for too long.
+    Unannounced,
+}
+
+fn departure(watch: &Watch, member: &Member) -> Departure {
+    if watch.mesh.has_retired(&member.peer) {
+        Departure::Retired
+    } else if watch.mesh.was_written_off(member.peer.id) {
+        Departure::WrittenOff
+    } else {
+        Departure::Unannounced
+    }
+}
+
 /// What has happened to a member. `now` is `None` once the mesh has dropped it.
 fn change(
     before: &Member,
     now: Option<&Member>,
     now_ms: u64,
-    is_written_off: impl Fn() -> bool,
+    departure: impl Fn() -> Departure,
 ) -> Option<(&'static str, Level, String)> {
     let lasted = now_ms.saturating_sub(before.since_ms);
-    // A node may say that it leaves just before it says that this is for good.
-    let is_leaving = before.is_live() || (before.state == MemberState::Left && lasted < 1000);
+    let has_left_for_good = || match departure() {
+        // However late that news comes, and also if the node was taken for dead meanwhile.
+        Departure::Retired => true,
+        // A node may say that it leaves just before it says that this is for good.
+        Departure::WrittenOff => before.is_live() || (before.state == MemberState::Left && lasted < 1000),
+        Departure::Unannounced => false,
+    };
     Some(match now {
-        None if is_leaving && is_written_off() => ("node_retired", Level::Info, "was retired".to_owned()),
+        None if has_left_for_good() => ("node_retired", Level::Info, "was retired".to_owned()),
         // Another node has taken its address before anybody missed it.
         None if before.is_live() => ("node_down", Level::Error, "went down".to_owned()),
         Some(now) if now.is_live() != before.is_live() => match now.state {
