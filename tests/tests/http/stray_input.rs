@@ -140,6 +140,8 @@ fn a_request_behind_a_refused_chunked_one_is_answered() {
 #[test]
 fn no_command_panics_when_its_reader_has_gone() {
     let (node, folder) = (Node::start(), tempfile::tempdir().expect("a temporary directory"));
+    // A new node serves before it has a journal to back up.
+    node.client().publish("t", "x");
     let (data, at) =
         (format!("--data-path={}", node.data_path().display()), format!("--node={}", node.http_address()));
     for (words, code) in [

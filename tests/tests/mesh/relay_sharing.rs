@@ -1,8 +1,8 @@
 //! How consumers on several nodes share a channel: RDY, preference, and giving back.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
-use bruit_tests::{Client, Mesh, Node, Options, texts};
+use bruit_tests::{Client, Mesh, Node, Options, texts, wait};
 
 const MOMENT: Duration = Duration::from_millis(50);
 
@@ -22,7 +22,7 @@ fn numbered(name: &str, count: usize) -> Vec<String> {
 fn take_turns(consumers: &mut [Client], count: usize) -> Vec<Vec<String>> {
     let mut got = vec![Vec::new(); consumers.len()];
     let mut total = 0;
-    let time_limit = bruit_tests::wait::Stopwatch::start();
+    let time_limit = wait::Stopwatch::start();
     while total < count {
         for (consumer, got) in consumers.iter_mut().zip(&mut got) {
             while let Some(message) = consumer.message_within(MOMENT) {
@@ -31,7 +31,7 @@ fn take_turns(consumers: &mut [Client], count: usize) -> Vec<Vec<String>> {
                 total += 1;
             }
         }
-        assert!(time_limit.elapsed() < 2 * bruit_tests::wait::TIMEOUT, "{total} of {count} came");
+        assert!(time_limit.elapsed() < 2 * wait::TIMEOUT, "{total} of {count} came");
     }
     got
 }
@@ -264,20 +264,25 @@ fn the_nearest_node_comes_first() {
     mesh.wait_until_whole();
     shared(&mesh);
     // The farthest consumer comes first, so that the order of arrival cannot explain the result.
-    let mut consumers: BTreeMap<usize, Client> =
-        [3, 2, 1].into_iter().map(|place| (place, mesh[place].consumer("t", "c", 10))).collect();
+    let mut consumers = [3, 2, 1].map(|place| mesh[place].consumer("t", "c", 10));
     // A link gets credit only after it has opened, and a node without credit is never preferred.
     mesh[0].wait_for_ready("t", "c", 3);
-    let keys = ["zone_local_msg_count", "region_local_msg_count", "global_msg_count"];
-    for (at, key) in keys.iter().enumerate() {
-        let body = format!("at {at}");
-        mesh[0].client().publish("t", &body);
-        let consumer = consumers.get_mut(&(at + 1)).expect("made above");
-        consumer.collect([&body]);
-        consumer.ready(0);
-        consumer.settle();
-        mesh[0].wait_until_done("t", "c");
-        mesh[0].wait_for("t", "c", key, 1);
+    for (nearest, key) in
+        [(2, "zone_local_msg_count"), (1, "region_local_msg_count"), (0, "global_msg_count")]
+    {
+        let counted = || mesh[0].channel_stats("t", "c").and_then(|stats| stats[key].as_u64()).unwrap_or(0);
+        // On a busy host, a node may count as far for a while. If the nodes took turns, none would get five in a row.
+        wait::until(&format!("five messages in a row add to {key}"), || {
+            (0..5).all(|_| {
+                let before = counted();
+                mesh[0].client().publish("t", "x");
+                let got = take_turns(&mut consumers, 1);
+                mesh[0].wait_until_done("t", "c");
+                got[nearest] == ["x"] && counted() == before + 1
+            })
+        });
+        consumers[nearest].ready(0);
+        consumers[nearest].settle();
     }
 }
 
