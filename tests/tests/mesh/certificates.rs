@@ -57,6 +57,7 @@ fn nodes_with_certificates_of_one_authority_exchange_what_they_know() {
 
 #[test]
 fn a_node_of_another_authority_gets_no_exchange_and_both_say_why() {
+    let began = wait::Stopwatch::start();
     let (ours, theirs) = (Authority::new("ours"), Authority::new("theirs"));
     let first = certified(&ours, "first").start();
     let second = certified(&ours, "second").join(&first).start();
@@ -67,21 +68,22 @@ fn a_node_of_another_authority_gets_no_exchange_and_both_say_why() {
         wait::until("its handshakes fail", || {
             count(other, "handshakes_failed") > 0 && count(other, "exchanges_failed") > 0
         });
-        wait::until("it says why", || says(other));
+        wait::until("it says why", || says(other, began));
         assert_eq!(count(other, "exchanges"), 0, "{}", other.log());
     }
-    wait::until("those whom it asks say why", || says(&first) || says(&second));
+    wait::until("those whom it asks say why", || says(&first, began) || says(&second, began));
     // Meanwhile, the two nodes of one authority go on.
     let holder = BTreeSet::from([first.tcp_address().port()]);
     second.wait_for_producers("t199", &holder);
     wait::until("they exchange", || count(&first, "exchanges") + count(&second, "exchanges") > 0);
 }
 
-fn says(node: &Node) -> bool {
+fn says(node: &Node, began: wait::Stopwatch) -> bool {
     let log = node.log();
-    let lines = log.lines().filter(|line| line.contains("Give both certificates of one CA")).count();
-    assert!(lines <= 1, "it is to be said once, and not with every attempt:\n{log}");
-    lines == 1
+    let lines = log.lines().filter(|line| line.contains("Give both certificates of one CA")).count() as u64;
+    let minutes = began.elapsed().as_secs() / 60;
+    assert!(lines <= 1 + minutes, "it is to be said once a minute, and not with every attempt:\n{log}");
+    lines > 0
 }
 
 #[test]
