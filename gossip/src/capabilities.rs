@@ -58,6 +58,9 @@ pub enum Capability {
     /// It takes the reports of buffering sidecars, and shares them with other nodes.
     #[doc(hidden)]
     Buffers = 23,
+    /// It saves its catalogue when a retiring node asks for that.
+    #[doc(hidden)]
+    Saving = 24,
 }
 
 /// A set of capabilities. It may contain some that this version does not know.
@@ -95,7 +98,8 @@ impl Capabilities {
         .with(Capability::RetryPromotion)
         .with(Capability::ReadBack)
         .with(Capability::Ages)
-        .with(Capability::Buffers);
+        .with(Capability::Buffers)
+        .with(Capability::Saving);
 
     /// What a node without a note can do at least. Its release may write none, or the note is still on its way.
     pub(crate) fn of_release(version: &str) -> Self {

@@ -140,6 +140,7 @@ impl Replication {
     pub async fn prepare_to_leave(&self, then: Then) -> Option<Leaving> {
         if self.broker.is_draining() && !self.mesh.has_left() {
             self.mesh.note_copies_finished(self.finished_without_heir()).await;
+            self.mesh.have_others_save().await;
         }
         Some(self.prepare_leaving.get().filter(|_| !self.mesh.has_left())?(then).await)
     }

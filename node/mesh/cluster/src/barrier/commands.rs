@@ -188,6 +188,13 @@ impl MeshHandle {
         tokio::join!(biased; self.spread(news), self.core.saves.settled_at_first_try());
     }
 
+    /// Have the other nodes save the changes that they have heard of. They take seconds for that unless asked, and meanwhile only
+    /// the node that took a change has it on disk.
+    #[doc(hidden)]
+    pub async fn have_others_save(&self) {
+        Round::save_everywhere(&self.core).await;
+    }
+
     pub(crate) async fn spread(&self, news: Excerpt) -> Vec<Missing> {
         self.await_followers(Round::open(&self.core, &Request::News(news), Instant::now(), |_| true)).await
     }

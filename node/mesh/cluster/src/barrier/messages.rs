@@ -13,6 +13,8 @@ pub(super) enum Request {
     Prepare { name: Name, verb: Verb },
     /// A change that needs no positions, such as a policy. Answered by a [`Reply`]. [Ages](super::ages) may follow.
     News(Excerpt),
+    /// Write the catalogue to disk now. Answered by a [`Reply`] once it is there.
+    Save,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -148,6 +148,10 @@ pub(crate) async fn serve(core: &Arc<Core>, sender: NodeId, mut stream: PeerStre
             }
             Reply::Refused
         }
+        Request::Save => match core.saves.settled_at_first_try().await {
+            true => Reply::Followed(Followed::default()),
+            false => return Err(io::Error::other("the catalogue could not be saved")),
+        },
     };
     stream.send(&reply.encode()).await?;
     stream.finish().await;

@@ -103,6 +103,14 @@ impl Round {
         round
     }
 
+    /// Have the live nodes write their catalogues to disk, and wait for that as for any change.
+    pub(super) async fn save_everywhere(core: &Arc<Core>) {
+        let view = core.view();
+        let mut round = Self::new(core, &Request::Save, Instant::now(), Subject::default());
+        round.invite(|member| member.is_live() && view.can(member.peer.id, Capability::Saving));
+        round.gather(ANSWERED_BY, TRIPS_PER_STEP).await;
+    }
+
     fn new(core: &Arc<Core>, request: &Request, began: Instant, subject: Subject) -> Self {
         let (reporter, reports) = mpsc::unbounded_channel();
         Self {
