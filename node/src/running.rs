@@ -220,8 +220,8 @@ pub(crate) struct Running {
     exiting: Exiting,
     /// Ends the mesh and replication, which the last publishes still need.
     mesh_exit: Exit,
-    /// Closes the port for clients.
-    port_exit: Exit,
+    /// Keeps the port for clients open, if there is one.
+    port_exit: Option<Exit>,
     commit_exit: Exit,
     data: DataDirectory,
     /// Resolves once the node was asked to retire, and has nothing left that others lack.
@@ -242,7 +242,6 @@ pub(crate) async fn start(
     address.apply(&mut config);
     let mut data = data::open(&env, &config.data_path).await?;
     let ((exit, exiting), (mesh_exit, mesh_exiting)) = (exit::channel(), exit::channel());
-    let (port_exit, port_exiting) = exit::channel();
     let auth = Auth::open(&config.auth, config.tls.root_ca.as_deref(), &env, exiting.clone()).await?;
     let (tcp, tcp_address) = listen_to_clients(&config, &env, clients).await?;
     let acceptor = TlsAcceptor::open(&config.tls, &env).await?;
@@ -284,11 +283,11 @@ pub(crate) async fn start(
     let figures = NodeParts {
         started: env.wall.now(),
         started_at: Instant::now(),
-        env: env.clone(),
+        env,
         watch,
         config,
-        broker: Arc::clone(&broker),
-        mesh: mesh.clone(),
+        broker,
+        mesh,
         relays: Arc::clone(&deliveries.relays),
         pulls: Arc::clone(&deliveries.pulls),
         replication,
@@ -302,14 +301,9 @@ pub(crate) async fn start(
     let facts = server_facts(&figures, acceptor);
     let state = HttpState::new(figures, lookups, ports);
     let queues = Arc::clone(&state.as_ref().queues);
-    let router = Arc::clone(&queues.router);
-    router.keep_always(options.keep_routed);
-    let parts =
-        Parts { broker, relays: Arc::clone(&deliveries.relays), mesh, homes: Arc::clone(&state.homes) };
+    queues.router.keep_always(options.keep_routed);
     let (peers, served) = serve_http(http, state, &exiting).await;
-    if let Some(tcp) = tcp.map(|tcp| client_port::keep_open(tcp, &env, exiting.clone(), port_exiting)) {
-        env.spawn.spawn(Box::pin(serve_routed(tcp, parts, router, facts, env.clone(), exiting.clone())));
-    }
+    let port_exit = tcp.map(|tcp| serve_tcp(tcp, &queues, facts, &exiting));
     let says = Ready {
         tcp_address,
         http_address,
@@ -338,6 +332,16 @@ pub(crate) async fn start(
         app: peers,
     };
     Ok((node, says))
+}
+
+/// Serve NSQ's clients until the node exits. Their port stays open while the result is kept.
+fn serve_tcp(tcp: Box<dyn Listener>, queues: &Queues, facts: Arc<ServerFacts>, exiting: &Exiting) -> Exit {
+    let NodeParts { env, broker, relays, mesh, homes, .. } = queues.node().clone();
+    let (port_exit, port_exiting) = exit::channel();
+    let tcp = client_port::keep_open(tcp, &env, exiting.clone(), port_exiting);
+    let (parts, router) = (Parts { broker, relays, mesh, homes }, Arc::clone(&queues.router));
+    env.spawn.spawn(Box::pin(serve_routed(tcp, parts, router, facts, env.clone(), exiting.clone())));
+    port_exit
 }
 
 /// Start the tasks that serve no client.
@@ -402,7 +406,7 @@ impl Running {
         mesh_exit.tell();
         // Gossip runs on another thread. A peer that found the port closed before the goodbye came would report a crash.
         let _ = gossiped.await;
-        port_exit.tell();
+        drop(port_exit);
         // Closed connections put back their messages in flight, so the last checkpoint contains them. The commit
         // loop still runs, so publishers get their answers first.
         let _ = timeout(CLOSING, broker.drained()).await;
