@@ -4,6 +4,7 @@ mod broken_links;
 mod clocks;
 mod distance;
 mod doubts;
+mod first_homes;
 mod late_changes;
 mod late_replicas;
 mod late_routes;

@@ -31,19 +31,11 @@ pub(crate) async fn ask<T: DeserializeOwned>(
         link.input.message_within(&patience).await
     };
     // A node that stops may leave a question unanswered, and its connection open.
-    let gone = async {
-        loop {
-            let shown = node.mesh.views_shown();
-            if !node.mesh.view().serves_itself(other) {
-                return Err(io::Error::other("it has gone"));
-            }
-            node.mesh.view_after(shown).await;
-        }
-    };
+    let gone = node.until_view(|view| !view.serves_itself(other));
     select! {
         biased;
         answer = patience.wait_for(asking) => answer?,
-        gone = gone => gone,
+        () = gone => Err(io::Error::other("it has gone")),
     }
 }
 

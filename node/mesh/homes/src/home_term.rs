@@ -3,7 +3,7 @@
 use std::{borrow::Cow, collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use bruit_broker::{Admit, Charge, Dedupe, Gate, Numbered, Refused, Signal, Staging, Ticket};
-use bruit_gossip::{Deletion, Name, NodeId, View};
+use bruit_gossip::{Deletion, Home, Name, NodeId, View};
 use bruit_wire::{
     TopicName,
     nsq::{Content, HeaderBlock, Headers},
@@ -15,7 +15,7 @@ use crate::{
     batch::{self, Message, Mode},
     keys::{self, Inherited},
     messages::{Place, Stored, Wanted},
-    node::{Node, fit, home_near, is_region_unknown, with_room},
+    node::{Node, fit, home_near, is_region_unknown, is_surely_arbiter, with_room},
     older,
 };
 
@@ -24,6 +24,9 @@ const NEWS_WAIT: Duration = Duration::from_secs(1);
 const NEWS_LOOK: Duration = Duration::from_millis(5);
 /// How long an arbiter waits for gossip about a publisher's region. Its choice lasts for as long as the home runs.
 const REGION_WAIT: Duration = Duration::from_secs(3);
+/// How long a node leaves the first home to another arbiter. That one may need all of [`REGION_WAIT`], and both together must
+/// stay below [`HOME_WAIT`](crate::HOME_WAIT).
+const ARBITER_WAIT: Duration = Duration::from_secs(5);
 /// The pause before a node is asked again for keys that it has not told.
 const ASK_AGAIN: Duration = Duration::from_millis(250);
 
@@ -113,20 +116,21 @@ impl HomeTerms {
     /// If that is another node, the forwarder hears of its term and goes there, as after any move.
     async fn appoint_first_home(&self, topic: &TopicName, forwarder: NodeId) -> Result<(), String> {
         let node = &self.node;
-        let region_known = async {
-            while is_region_unknown(&node.mesh.view(), topic, forwarder) {
-                sleep(NEWS_LOOK).await;
-            }
-        };
+        let has_home = |view: &View| view.home(topic.as_str()).and_then(Home::current).is_some();
+
         // A far home is better than none.
+        let region_known =
+            node.until_view(|view| has_home(view) || !is_region_unknown(view, topic, forwarder));
         let _ = timeout(REGION_WAIT, region_known).await;
+
+        // The forwarder may lack news of a member, which other forwarders ask at this moment. It goes there too once it has that
+        // news. If it never comes, this is a partition, in which each side may have a home.
+        let decided = node.until_view(|view| has_home(view) || is_surely_arbiter(view, topic));
+        let _ = timeout(ARBITER_WAIT, decided).await;
 
         let view = older::current_view(node, topic);
         let is_needed = node.broker.policies().has_home(topic.as_str()) && node.mesh.has_started();
-        if is_needed
-            && !node.is_leaving()
-            && view.home(topic.as_str()).and_then(|home| home.current()).is_none()
-        {
+        if is_needed && !node.is_leaving() && !has_home(&view) {
             let home = home_near(&view, topic, forwarder).unwrap_or(view.me());
             if home == view.me() {
                 // Replicas take over only for a node of which they have something.

@@ -91,6 +91,18 @@ impl Node {
         }
     }
 
+    /// Wait until `holds` is true of the view.
+    pub(crate) async fn until_view(&self, holds: impl Fn(&View) -> bool) {
+        loop {
+            // Read the count before the view, so that no newer view is missed.
+            let shown = self.mesh.views_shown();
+            if holds(&self.mesh.view()) {
+                return;
+            }
+            self.mesh.view_after(shown).await;
+        }
+    }
+
     pub(crate) fn begin_to_leave(&self) {
         self.is_leaving.store(true, Relaxed);
     }
@@ -166,9 +178,16 @@ pub(crate) fn with_room(view: &View) -> impl Iterator<Item = NodeId> {
     fit(view).filter(|node| *node != view.me() && holds_copies(view, *node) && !is_full(view, *node))
 }
 
-/// The node that appoints a topic's first home. It is the same for all publishers and releases, so only one is appointed.
+/// The node that appoints a topic's first home. It is the same for all releases, and for all nodes that know the same of the members.
 pub(crate) fn arbiter(view: &View, topic: &TopicName) -> Option<NodeId> {
     view.chosen_for(topic.as_str(), fit(view))
+}
+
+/// Whether this node is the [`arbiter`], whatever members that have just joined will say about themselves.
+pub(crate) fn is_surely_arbiter(view: &View, topic: &TopicName) -> bool {
+    let undescribed = view.members().iter().filter(|member| member.is_live() && member.about.is_none());
+    let candidates = fit(view).chain(undescribed.map(|member| member.peer.id));
+    view.chosen_for(topic.as_str(), candidates) == Some(view.me())
 }
 
 /// Whether two nodes are labelled with the same region.
