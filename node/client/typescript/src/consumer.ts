@@ -56,8 +56,8 @@ const WARY_PAUSE = 200
 const REPORT_EVERY = 60
 /** Fewer failures are an ordinary failover. */
 const REPORT_AFTER = PULLS_MAX + 2
-/** How long acks are gathered while the jobs of a pull start. */
-const GATHER = 20
+/** How long acks are gathered while the jobs of a pull start. Longer than a busy host pauses a process, or each pause costs a request. */
+const GATHER = 100
 /** After a job has blocked the event loop for so long, requests get a pause. One on a new connection needs several turns. */
 const BLOCKED = 100
 const PAUSE = 10
