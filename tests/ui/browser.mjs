@@ -503,8 +503,6 @@ await step('acts', 'a connection is closed and a node drained from any other', a
   await page.getByRole('button', { name: 'Drain…' }).waitFor()
   await page.goto(`${home}activity`)
   await page.getByText('Drain', { exact: true }).first().waitFor()
-  await page.goto(`${home}mesh`)
-  await page.locator('.events li', { hasText: 'started' }).first().waitFor()
   await page.close()
 })
 
@@ -521,6 +519,8 @@ await step('acts', 'a node that is killed is named, and the page goes on', async
   process.kill(Number(pid), 'SIGKILL')
   await page.getByText(`${nodes.length - 1} of ${nodes.length} nodes responding`).waitFor()
   await page.getByText(/is down\./).waitFor()
+  await page.goto(`${home}mesh`)
+  await page.locator('.events li', { hasText: 'went down' }).first().waitFor()
   await page.close()
 })
 

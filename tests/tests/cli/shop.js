@@ -93,7 +93,7 @@ async function main () {
     workers.push(worker('receipts/mail', quiet, (message) => once('receipts/mail', message)))
   }
   if (kind === 'scheduled') {
-    workers.push(worker('reports/sum', { cron: '*/3 * * * * *', ...quiet }, (message) => once('reports/sum', message)))
+    workers.push(worker('reports/sum', { cron: '*/3 * * * * *', failFast: false, ...quiet }, (message) => once('reports/sum', message)))
   }
   void sell()
 

@@ -124,7 +124,9 @@ def main() -> None:
         client.declare("receipts/mail")
         workers.append(bruit.worker("receipts/mail")(lambda message: once("receipts/mail", message)))
     if KIND == "scheduled":
-        workers.append(bruit.worker("reports/sum", cron="*/3 * * * * *")(lambda message: once("reports/sum", message)))
+        # Its start publishes the first run, and the plan may have filled the disks by then.
+        schedule = bruit.worker("reports/sum", cron="*/3 * * * * *", fail_fast=False)
+        workers.append(schedule(lambda message: once("reports/sum", message)))
     if SOURCE == "own":
         threading.Thread(target=sell, daemon=True).start()
 

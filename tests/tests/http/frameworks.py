@@ -45,7 +45,7 @@ class Story:
         # The old version stops amid a stream of jobs, which must not keep it alive.
         self.until("jobs are done", lambda: len(self.runs()) > 20)
         self.application.terminate()
-        until("the old version has stopped", lambda: self.publish(20) or self.application.poll() is not None)
+        until("the old version has stopped", lambda: self.top_up(20) or self.application.poll() is not None)
         self.work_off()
 
         self.application.stop()
@@ -73,11 +73,16 @@ class Story:
 
     def until(self, what, condition):
         """Wait while the application is kept running, and jobs keep coming."""
-        until(what, lambda: self.supervise() or self.publish(1) or condition())
+        until(what, lambda: self.supervise() or self.top_up(1) or condition())
 
     def work_off(self):
         done = {"depth": 0, "in_flight_count": 0, "deferred_count": 0}
         until("all is finished", lambda: self.supervise() or done.items() <= self.bruit.channel("jobs").items())
+
+    def top_up(self, count):
+        """Keep jobs waiting. Without a limit, the slower the host, the more it would have to work off."""
+        if self.bruit.channel("jobs").get("depth", 0) < 100:
+            self.publish(count)
 
     def publish(self, count):
         names = [f"job-{len(self.published) + number}" for number in range(count)]

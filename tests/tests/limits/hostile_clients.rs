@@ -160,6 +160,8 @@ fn a_consumer_that_never_reads_does_not_stop_the_others() {
 fn a_publisher_that_does_not_read_its_answers_waits_until_it_does() {
     let node = Node::start();
     let mut deaf = node.client();
+    // It could not respond to a heartbeat in the middle of a command, and the flood can take that long.
+    deaf.identify(r#"{"heartbeat_interval":-1}"#);
     let publish = command("PUB flood#ephemeral", b"x");
     let publishes = publish.repeat(1000);
     // The node stops reading from a client that does not read its answers, so the flood comes to a halt.

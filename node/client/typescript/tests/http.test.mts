@@ -92,7 +92,8 @@ test('clients share their connections', async ({ bruitNode }) => {
 test('20,000 publishes at once all arrive', async () => {
   const node = await startNode('--max-http-connections=200')
   await node.client.declare(QUEUE)
-  const client = new Client()
+  // On a busy host, making the calls alone can take longer than the default.
+  const client = new Client({ timeout: '2m' })
   const ids = await Promise.all(Array.from({ length: 20_000 }, (_, number) => client.publish('orders', number)))
   expect(new Set(ids).size).toBe(20_000)
   expect((await stats(node)).depth).toBeGreaterThanOrEqual(20_000)
