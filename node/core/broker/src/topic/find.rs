@@ -62,6 +62,7 @@ impl Topic {
             return Ok(sweep);
         };
 
+        let fits = wanted.matcher();
         let mut turns = Turns::new(wanted.only.as_deref());
         let spans = self.with_tail(|tail| tail.spans_below(end, SPANS_MAX));
         for span in spans.iter().take_while(|span| span.end() > lowest) {
@@ -84,8 +85,7 @@ impl Topic {
                 }
                 sweep.bytes += frame.len();
                 turns.count(frame.len()).await;
-                if (wanted.fits(&message) || is_also_meant(*sequence, &message)) && !take(*sequence, &message)
-                {
+                if (fits(&message) || is_also_meant(*sequence, &message)) && !take(*sequence, &message) {
                     return Ok(sweep);
                 }
             }

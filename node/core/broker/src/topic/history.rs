@@ -7,6 +7,7 @@ use bruit_journal::{LEFT_OUT, ranges::RangeSet};
 use bruit_policy::{Conditions, Keep};
 use bruit_wire::nsq::MessageView;
 use bytes::Bytes;
+use memchr::memmem::Finder;
 
 use super::Topic;
 use crate::{
@@ -70,11 +71,19 @@ pub struct Seen {
 impl Selector {
     /// Whether the message has the time and content that are wanted.
     pub fn fits(&self, message: &MessageView<'_>) -> bool {
-        let at = published_ms(message);
-        self.from_ms <= at
-            && self.to_ms.is_none_or(|to| at < to)
-            && (self.contains.is_empty() || memchr::memmem::find(message.body, &self.contains).is_some())
-            && self.only.as_ref().is_none_or(|only| only.fit(message.content()))
+        self.matcher()(message)
+    }
+
+    /// [`Self::fits`] for many messages. Preparing the search for a text can take longer than searching a body.
+    pub(super) fn matcher(&self) -> impl Fn(&MessageView<'_>) -> bool {
+        let text = (!self.contains.is_empty()).then(|| Finder::new(&self.contains));
+        move |message| {
+            let at = published_ms(message);
+            self.from_ms <= at
+                && self.to_ms.is_none_or(|to| at < to)
+                && text.as_ref().is_none_or(|text| text.find(message.body).is_some())
+                && self.only.as_ref().is_none_or(|only| only.fit(message.content()))
+        }
     }
 
     /// Whether messages have to be read to tell which are meant.
@@ -417,6 +426,7 @@ impl Topic {
     ) -> io::Result<Option<u64>> {
         let mut searched = 0;
         let mut next = 0;
+        let fits = wanted.matcher();
         let mut turns = Turns::new(wanted.only.as_deref());
         let first_from = |from| ranges.overlapping(from, u64::MAX).next().map(|(first, ..)| first);
         while let Some(at) = first_from(next) {
@@ -437,7 +447,7 @@ impl Topic {
                 }
                 searched += frame.len();
                 turns.count(frame.len()).await;
-                if wanted.fits(&message) && !take(*sequence, frame.clone()) {
+                if fits(&message) && !take(*sequence, frame.clone()) {
                     return Ok(None);
                 }
             }
