@@ -1,6 +1,7 @@
 """A job pays only for itself."""
 
 import asyncio
+import decimal
 import sys
 import threading
 from contextvars import ContextVar
@@ -100,8 +101,19 @@ def test_jobs_that_block_the_loop_do_not_add_up(bruit_node: Node) -> None:
     assert (sorted(done), bruit_node.dead(QUEUE)) == (list(range(30)), [])
 
 
-@pytest.mark.parametrize("is_async", [False, True])
-def test_each_job_starts_from_the_context_of_the_workers_start(bruit_node: Node, is_async: bool) -> None:
+def test_plain_jobs_share_nothing_that_a_library_keeps_for_each_thread(bruit_node: Node) -> None:
+    seen = [decimal.getcontext()]
+    bruit_node.client.publish_many("orders", range(4))
+    bruit_node.drain(bruit.worker(QUEUE, concurrency=2)(lambda _: seen.append(decimal.getcontext())))
+    assert len(set(map(id, seen))) == 5
+
+
+@pytest.mark.parametrize(
+    ("is_async", "inherit", "tenant"), [(False, False, None), (False, True, "before"), (True, False, "before")]
+)
+def test_each_job_starts_from_the_same_context(
+    bruit_node: Node, is_async: bool, inherit: bool, tenant: str | None
+) -> None:
     seen = []
 
     def handle(message: bruit.Message) -> None:
@@ -113,8 +125,8 @@ def test_each_job_starts_from_the_context_of_the_workers_start(bruit_node: Node,
 
     TENANT.set("before")
     bruit_node.client.publish_many("orders", range(20))
-    bruit_node.drain(bruit.worker(QUEUE)(handle_async if is_async else handle))
-    assert seen == [("before", seen[0][1])] * 20
+    bruit_node.drain(bruit.worker(QUEUE, inherit_context=inherit)(handle_async if is_async else handle))
+    assert seen == [(tenant, seen[0][1])] * 20
 
 
 HOLDING = """

@@ -51,7 +51,9 @@ class Consumer:
         self._leases = Leases(transport, options.queue, options.lease, self._log)
         self._jobs = Jobs(options, self._conclude)
         wrapped = Wrapped(options.queue, handler, options.around)
-        self._handlers = Tasks(wrapped, self._jobs) if is_async(handler) else Threads(wrapped, self._jobs)
+        self._handlers = (
+            Tasks(wrapped, self._jobs) if is_async(handler) else Threads(wrapped, self._jobs, options.inherit_context)
+        )
         self._nacks = Pool("bruit-nack")
         self._suspects = suspects()
         self._stopping = threading.Event()

@@ -1,6 +1,7 @@
 """Where handlers run: a plain one on threads, an async one on the program's event loop.
 
-Each job gets its own copy of the context in which the worker was started.
+Each job has a context of its own. A task's is a copy of that in which the worker was started. A thread's begins empty:
+a copy is shallow, so threads would share what libraries keep there for each, such as Django's cache connection.
 """
 
 from __future__ import annotations
@@ -21,10 +22,10 @@ from ._wrapping import Outcome, Wrapped
 
 
 class Threads:
-    def __init__(self, handler: Wrapped, jobs: Jobs) -> None:
+    def __init__(self, handler: Wrapped, jobs: Jobs, inherit_context: bool) -> None:
         self._handler = handler
         self._jobs = jobs
-        self._context = contextvars.copy_context()
+        self._context = contextvars.copy_context() if inherit_context else contextvars.Context()
         self._pool = Pool(f"bruit-{handler.queue}", at_thread_end=_django.close_connections)
 
     def start(self, leases: Sequence[Lease]) -> None:

@@ -61,6 +61,7 @@ def worker(
     cron: str | None = None,
     zone: str | tzinfo | None = None,
     around: Around | None = None,
+    inherit_context: bool = False,
     isolate: bool = True,
     max_abandoned: int | None = None,
     exit_when_stuck: Duration | None = None,
@@ -79,6 +80,7 @@ def worker(
         cron: Run at these times, such as `"0 3 * * *"`: once, however many workers there are.
         zone: The time zone of `cron`, such as `"Europe/Berlin"`. By default UTC.
         around: Takes the message, and returns a context manager in which the handler runs.
+        inherit_context: Give a plain handler the context variables of the worker's start, as an async one always has.
         isolate: Whether the messages of a worker that has died are tried apart from each other.
         max_abandoned: Pull nothing while so many handlers run beyond `timeout`. By default `concurrency`, at least 8.
         exit_when_stuck: End with `StuckError` after so long at that bound without another job.
@@ -103,6 +105,7 @@ def worker(
         policies=policies,
         schedule=None if cron is None else Schedule(cron, zone),
         around=around,
+        inherit_context=inherit_context,
         isolate=isolate,
         fail_fast=fail_fast,
         max_abandoned=max_abandoned or max(concurrency, ABANDONED_MIN),

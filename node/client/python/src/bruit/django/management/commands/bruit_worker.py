@@ -39,7 +39,7 @@ class Command(BaseCommand):
 
             _show_log(options["verbosity"])
             close_connections()  # Checks and imports may have opened some, which no job would use.
-            # Jobs inherit the context, where the checks have left cache clients that threads must not share.
+            # Async jobs inherit the context, where the checks have left cache clients that threads must not share.
             contextvars.Context().run(bruit.run, *workers)
         except (ImproperlyConfigured, bruit.BruitError) as error:
             raise CommandError(error) from error
