@@ -1,7 +1,7 @@
 //! bruit's own clients: the behaviours that all of them share, and the tests of each package.
 //!
-//! They also have to pass the tests and drivers of 0.4.0, whose copies never change. A copy runs only once today's file differs from
-//! it, since the same test would otherwise run twice.
+//! They also have to pass the tests and drivers of each release since 0.4.0, whose copies never change. A copy runs only if it differs
+//! from the next release's file, or else from today's, since the same test would otherwise run twice.
 
 use std::{fs, process::Command};
 
@@ -11,7 +11,24 @@ use bruit_tests::{
     tree,
 };
 
-const RELEASED: &str = "tests/releases/40b4e93/clients";
+/// A release that had clients.
+struct Release {
+    commit: &'static str,
+    /// The groups of behaviours that its drivers know.
+    groups: &'static [&'static str],
+}
+
+/// Oldest first.
+const RELEASES: [Release; 2] = [
+    Release { commit: "40b4e93", groups: &["behaviours"] },
+    Release { commit: "83b3bd1", groups: &["behaviours", "jobs", "recurring"] },
+];
+
+/// These filters leave out the cases in which 0.5.0 had broken with 0.4.0, whose behaviour is back.
+const PYTHON_FILTER: &str = "not test_each_job_starts_from_the_context_of_the_workers_start[False] \
+    and not test_a_failing_repeat_fails_the_drain[Reject-None] \
+    and not test_the_dead_letters_of_a_misspelt_queue_are_an_error";
+const TYPESCRIPT_FILTER: &str = "^(?!.*a failing repeat fails the drain: 2)";
 
 /// These programs limit each of their waits themselves.
 fn passes(command: &mut Command) {
@@ -91,27 +108,39 @@ fn the_built_packages_work_in_an_empty_environment() {
     }
 }
 
-fn has_changed(released: &str, current: &str) -> bool {
-    let current = fs::read_to_string(tree::root().join(current)).unwrap_or_default();
-    tree::text(&format!("{RELEASED}/{released}")) != current
-}
+impl Release {
+    fn path(&self, file: &str) -> String {
+        format!("tests/releases/{}/clients/{file}", self.commit)
+    }
 
-/// The released files of tests that today's differ from: all, if the `shared` file that they import does.
-fn changed_tests(language: &str, shared: &str) -> Vec<String> {
-    let differs = |name: &str| {
-        has_changed(&format!("{language}/{name}"), &format!("node/client/{language}/tests/{name}"))
-    };
-    let files = fs::read_dir(tree::root().join(RELEASED).join(language)).unwrap();
-    let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
-    names
-        .filter(|name| name.contains("test") && name != shared && (differs(shared) || differs(name)))
-        .collect()
+    fn has_changed(&self, released: &str, current: &str) -> bool {
+        let next = RELEASES.iter().skip_while(|it| it.commit != self.commit).nth(1);
+        let later = next.map_or_else(|| current.to_owned(), |next| next.path(released));
+        tree::text(&self.path(released)) != fs::read_to_string(tree::root().join(later)).unwrap_or_default()
+    }
+
+    /// Its files of tests that have changed since: all, if the `shared` file that they import has.
+    fn changed_tests(&self, language: &str, shared: &str) -> Vec<String> {
+        let differs = |name: &str| {
+            self.has_changed(&format!("{language}/{name}"), &format!("node/client/{language}/tests/{name}"))
+        };
+        let files = fs::read_dir(tree::root().join(self.path(language))).unwrap();
+        let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
+        names
+            .filter(|name| name.contains("test") && name != shared && (differs(shared) || differs(name)))
+            .collect()
+    }
 }
 
 #[test]
 fn the_rust_client_passes_its_released_tests() {
-    if has_changed("driver.rs", "tests/clients/behaviours/rust/src/main.rs") {
-        passes(behaviours(&["behaviours"]).arg(binary::bruit().with_file_name("behaviour-driver-40b4e93")));
+    for release in RELEASES {
+        if release.has_changed("driver.rs", "tests/clients/behaviours/rust/src/main.rs") {
+            // This client has no cron.
+            let groups = Vec::from_iter(release.groups.iter().copied().filter(|group| *group != "recurring"));
+            let driver = binary::bruit().with_file_name(format!("behaviour-driver-{}", release.commit));
+            passes(behaviours(&groups).arg(driver));
+        }
     }
 }
 
@@ -121,14 +150,17 @@ fn the_python_client_passes_its_released_tests() {
         return;
     }
     let python = libraries().join("apps/bin/python");
-    let changed = changed_tests("python", "conftest.py");
-    if !changed.is_empty() {
-        let files = changed.iter().map(|name| format!("{RELEASED}/python/{name}"));
-        passes(Command::new(&python).args(["-m", "pytest", "-q", "-p", "no:cacheprovider"]).args(files));
-    }
-    if has_changed("driver.py", "tests/clients/behaviours/driver.py") {
-        for style in ["sync", "asyncio"] {
-            passes(behaviours(&["behaviours"]).arg(&python).args([&format!("{RELEASED}/driver.py"), style]));
+    for release in RELEASES {
+        let changed = release.changed_tests("python", "conftest.py");
+        if !changed.is_empty() {
+            let files = changed.iter().map(|name| release.path(&format!("python/{name}")));
+            let pytest = ["-m", "pytest", "-q", "-p", "no:cacheprovider", "-k", PYTHON_FILTER];
+            passes(Command::new(&python).args(pytest).args(files));
+        }
+        if release.has_changed("driver.py", "tests/clients/behaviours/driver.py") {
+            for style in ["sync", "asyncio"] {
+                passes(behaviours(release.groups).arg(&python).args([&release.path("driver.py"), style]));
+            }
         }
     }
 }
@@ -138,22 +170,16 @@ fn the_typescript_client_passes_its_released_tests() {
     if lacks(&[Need::JavaScript, Need::Program("openssl")]) {
         return;
     }
-    let changed = changed_tests("typescript", "stage.mts");
-    if !changed.is_empty() {
-        let mut script = Command::new(tree::root().join("tests/clients/typescript"));
-        passes(
-            script
-                .args(["test-in", &format!("{RELEASED}/typescript")])
-                .args(changed)
-                .env("LIBRARIES", libraries()),
-        );
-    }
-    if has_changed("driver.mjs", "tests/clients/behaviours/driver.mjs") {
-        let modules = libraries().join("typescript/node_modules");
-        passes(
-            behaviours(&["behaviours"])
-                .args(["node", &format!("{RELEASED}/driver.mjs")])
-                .env("NODE_PATH", modules),
-        );
+    for release in RELEASES {
+        let changed = release.changed_tests("typescript", "stage.mts");
+        if !changed.is_empty() {
+            let mut script = Command::new(tree::root().join("tests/clients/typescript"));
+            script.args(["test-in", &release.path("typescript"), "-t", TYPESCRIPT_FILTER]);
+            passes(script.args(changed).env("LIBRARIES", libraries()));
+        }
+        if release.has_changed("driver.mjs", "tests/clients/behaviours/driver.mjs") {
+            let (driver, modules) = (release.path("driver.mjs"), libraries().join("typescript/node_modules"));
+            passes(behaviours(release.groups).args(["node", &driver]).env("NODE_PATH", modules));
+        }
     }
 }

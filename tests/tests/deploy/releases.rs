@@ -18,16 +18,19 @@ use std::{
 
 use bruit_tests::{
     Node, Options, binary,
-    command::{asked, bruit, bruit_started, bruit_with, run},
+    command::{asked, bruit, bruit_started, bruit_with, run, said},
     messages::publish,
     pull::pull_one,
     push::http_server,
-    read_reply, tree, wait,
+    read_reply,
+    sidecars::{beside, ready},
+    tree, wait,
 };
 use flate2::read::GzDecoder;
 use serde_json::Value;
 
-const RELEASES: [&str; 7] = ["3d1ae9f", "b85ef82", "3795c73", "5d12dc6", "8e7a05d", "2e00695", "40b4e93"];
+const RELEASES: [&str; 8] =
+    ["3d1ae9f", "b85ef82", "3795c73", "5d12dc6", "8e7a05d", "2e00695", "40b4e93", "83b3bd1"];
 /// What a node has before each command.
 const UNCHANGED: &str = "billing:3, reports:3, stale";
 
@@ -166,6 +169,45 @@ fn a_directory_of_the_sixth_release_opens_whole() {
 #[test]
 fn a_directory_of_the_seventh_release_opens_whole() {
     opens_whole(RELEASES[6]);
+}
+
+#[test]
+fn a_directory_of_the_eighth_release_opens_whole() {
+    opens_whole(RELEASES[7]);
+}
+
+/// A message and the creation of a channel are damaged. 0.5.0 has started on that without its replica, so its checkpoints mark all
+/// topics as in doubt.
+#[test]
+fn a_damaged_directory_of_the_eighth_release_opens_with_all_that_is_left() {
+    opens_whole("83b3bd1/damaged");
+}
+
+/// Publishes over HTTP, NSQ and SQS wait in it, and two were too large for the mesh. `forwards.txt` is what 0.5.0 delivered of it.
+#[test]
+fn a_buffer_of_the_eighth_release_opens_whole() {
+    let directory = tempfile::tempdir().unwrap();
+    unpack("83b3bd1/buffer", &directory.path().join("buffer"));
+    let node = Node::start();
+    node.http().post_ok("/declare?topic=jobs&channel=sqs", "");
+    let sidecar = ready(beside(&node).arg(format!("--buffer={}", directory.path().display())));
+    let status = || sidecar.http().get("/buffer").json();
+    wait::until("those that wait are forwarded", || status()["forwarded"] == 7);
+    assert_eq!(status()["dead_letters"], 2);
+    assert!(said(&sidecar, &["dead", "--buffer", "t/upstream"]).contains("may have 200 bytes"));
+    said(&sidecar, &["dead", "redrive", "--buffer", "t/upstream", "--yes"]);
+    wait::until("the dead letters are forwarded", || status()["forwarded"] == 9);
+
+    let recorded = lines("83b3bd1/buffer", "forwards.txt");
+    for topic in ["t", "jobs"] {
+        let expected = recorded.iter().filter_map(|line| line.strip_prefix(topic));
+        let expected = Vec::from_iter(expected.map(|json| serde_json::from_str::<Value>(json).unwrap()));
+        let mut found = node.http().get(&format!("/messages?topic={topic}")).json()["messages"].take();
+        for message in found.as_array_mut().unwrap() {
+            message.as_object_mut().unwrap().retain(|key, _| key.starts_with("body") || key == "headers");
+        }
+        assert_eq!(found, Value::Array(expected));
+    }
 }
 
 /// 0.4.0 has regrouped its newest segment into itself, so one stretch has a topic's records out of order. Each of 30 topics got 95

@@ -336,6 +336,7 @@ mod tests {
             include_str!("../../../../tests/releases/8e7a05d/accepts.txt"),
             include_str!("../../../../tests/releases/2e00695/accepts.txt"),
             include_str!("../../../../tests/releases/40b4e93/accepts.txt"),
+            include_str!("../../../../tests/releases/83b3bd1/accepts.txt"),
         ];
         let mut root = command_line();
         root.build();

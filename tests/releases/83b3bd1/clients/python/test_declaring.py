@@ -1,0 +1,30 @@
+import pytest
+from conftest import QUEUE
+
+import bruit
+from bruit._declared import reported
+from bruit.testing import Node
+
+
+def test_going_back_warns_and_takes_force(bruit_node: Node, caplog: pytest.LogCaptureFixture) -> None:
+    client = bruit.Client()
+    client.declare(QUEUE, expire="1m", max_attempts=3)
+    client.declare(QUEUE, expire="1h")
+    old = client.declare(QUEUE, expire="1m", force=False)
+    assert (old.changed, old.kept, old.inherited) == (False, {"expire": "1h"}, {"max-attempts": "3"})
+    assert old.warnings[0] in caplog.text
+    assert client.declare(QUEUE, expire="1m", force=True).changed
+
+
+def test_a_worker_logs_a_default_and_can_remove_it(bruit_node: Node, caplog: pytest.LogCaptureFixture) -> None:
+    for worker in (bruit.worker(QUEUE, only="body = a"), bruit.worker(QUEUE), bruit.worker(QUEUE, only=None)):
+        with worker(print).running():
+            pass
+    assert caplog.text.count("only='body = a' applies") == 1
+    assert not bruit.Client().declare(QUEUE).inherited
+
+
+def test_a_missing_node_is_named(caplog: pytest.LogCaptureFixture) -> None:
+    missing = [{"node": "0" * 16, "host": "h2", "why": "is not running"}]
+    assert reported(QUEUE, {"changed": True, "missing": missing}).missing == missing
+    assert "h2 does not follow" in caplog.text
