@@ -1,8 +1,8 @@
 //! The token file: what it allows, how changes take effect, and what happens after a mistake.
 
-use std::path::Path;
+use std::{io::Write as _, path::Path};
 
-use bruit_tests::{Answer, AuthServer, Client, Node, Options, allowing, command, wait};
+use bruit_tests::{Answer, AuthServer, Client, Node, Options, allowing, command, read_reply, wait};
 
 const TOKENS: &str = r#"
 [[tokens]]
@@ -152,4 +152,77 @@ fn what_the_file_does_not_know_is_asked_of_a_server() {
     let expected = r#"{"identity":"me","identity_url":"http://u","permission_count":1}"#;
     with_secret(&node, "elsewhere").expect_response(expected);
     assert_eq!(server.requests().len(), 1);
+}
+
+fn node_with_server(path: &Path, server: &AuthServer) -> Node {
+    write(path, TOKENS);
+    let options = Options::new().arg(format!("--auth-tokens-file={}", path.display()));
+    options.arg(format!("--auth-http-address={}", server.address())).arg("--http-auth=changes").start()
+}
+
+/// A consumer of `orders/c` with frequent heartbeats.
+fn subscriber(node: &Node) -> Client {
+    let mut client = node.client();
+    client.send(command("IDENTIFY", br#"{"heartbeat_interval":2000}"#));
+    client.expect_ok();
+    client.send(command("AUTH", b"orders-token"));
+    client.expect_response(ORDERS);
+    client.subscribe("orders", "c");
+    client.ready(1);
+    client
+}
+
+#[test]
+fn a_token_that_leaves_the_file_loses_its_subscriptions_beside_a_server() {
+    let denials = [
+        (Answer::Json(allowing(60, "\"publish\"")), r#"E_UNAUTHORIZED AUTH failed for SUB on "orders" "c""#),
+        (Answer::Status(403, String::new()), "E_AUTH_FAILED AUTH failed"),
+    ];
+    for (answer, error) in denials {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let (path, server) = (dir.path().join("tokens.toml"), AuthServer::start(answer));
+        let node = node_with_server(&path, &server);
+        let mut pull = node.http().connect();
+        let head = "HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer orders-token\r\n\r\n";
+        write!(pull, "POST /pull?topic=orders&channel=pulled&wait=50s {head}").expect("the node reads");
+        wait::until("the pull waits", || node.channel_stats("orders", "pulled").is_some());
+        let mut consumer = subscriber(&node);
+
+        write(&path, "tokens = []");
+        consumer.expect_fatal(error);
+        assert_eq!(read_reply(&mut pull).status, 401);
+    }
+}
+
+#[test]
+fn a_token_that_moves_from_the_file_to_a_server_keeps_its_subscription() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (path, server) = (dir.path().join("tokens.toml"), AuthServer::allowing(r#""publish","subscribe""#));
+    let node = node_with_server(&path, &server);
+    let mut consumer = subscriber(&node);
+    write(&path, "tokens = []");
+    wait::until("the server is asked", || {
+        consumer.send("NOP\n");
+        !server.requests().is_empty()
+    });
+    consumer.send(command("PUB orders", b"x"));
+    let frames = [consumer.frame(), consumer.frame()];
+    assert!(frames.iter().any(|frame| frame.body.ends_with(b"x")), "{frames:?}");
+}
+
+#[test]
+fn publishing_does_not_save_a_subscription_that_the_file_has_forbidden() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let path = dir.path().join("tokens.toml");
+    write(&path, TOKENS);
+    let node = node_with(&path);
+    let mut client = with_secret(&node, "orders-token");
+    client.expect_response(ORDERS);
+    client.subscribe("orders", "c");
+
+    write(&path, &TOKENS.replace(r#", "subscribe""#, ""));
+    wait::until("the subscription ends", || {
+        client.send(command("PUB orders", b"x"));
+        client.frame().body.starts_with(b"E_UNAUTHORIZED AUTH failed for SUB")
+    });
 }

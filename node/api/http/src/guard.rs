@@ -141,6 +141,7 @@ impl Guard {
             return Box::pin(std::future::pending());
         };
         let auth = Arc::clone(&self.auth);
+        let mut is_of_file = auth.file_precedes_servers(&secret);
         Box::pin(async move {
             let mut last = None;
             loop {
@@ -148,10 +149,12 @@ impl Guard {
                 if last.as_ref().is_some_and(|decision| auth.is_current(decision)) {
                     continue;
                 }
-                // A server that does not answer has revoked nothing.
                 last = Box::pin(auth.decide(&asker, &secret)).await.ok();
-                if last.as_ref().is_some_and(|decision| !allows(&decision.grant)) {
-                    return;
+                match &last {
+                    Some(decision) if allows(&decision.grant) => is_of_file = decision.is_of_tokens(),
+                    // A server that does not answer has revoked nothing, but neither has it allowed a token that has left the file.
+                    None if !is_of_file => {}
+                    _ => return,
                 }
             }
         })

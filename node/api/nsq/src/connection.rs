@@ -455,8 +455,12 @@ impl Connection {
             match self.deadlines.due(Instant::now()) {
                 None => self.timer.as_mut().reset(next),
                 Some(Due::Heartbeat) => {
-                    if let Some(error) = self.revoked() {
-                        return self.give_up(&error, cx);
+                    if !self.ending && self.review_subscription() {
+                        if self.ending {
+                            return Poll::Ready(self.write(cx).map(|_| End::Linger));
+                        }
+                        // The next turn waits for a server's answer.
+                        cx.waker().wake_by_ref();
                     }
                     self.outbox.send(Bytes::from_static(&nsq::HEARTBEAT_FRAME));
                     if self.write(cx).is_err() {

@@ -294,15 +294,16 @@ impl Connection {
         }
         self.authorization.topic.clear();
         self.authorization.tolerated = None;
-        self.authorization.decision = Some(decision);
+        let was_of_file = self.authorization.decision.replace(decision).is_some_and(|it| it.is_of_tokens());
         self.session.trust();
         let (name, url) = (grant.identity.clone(), grant.identity_url.clone());
         self.client.set_identity(Identity { name, url });
         if first {
             self.reply(FrameType::Response, &grant.to_json());
         }
-        // Its subscription is not requested again. It has to stay listed, and must not pass to a token that does not allow it.
-        let is_checked = self.authorization.is_optional() || self.session.has_reauth;
+        // Its subscription is not requested again. It has to stay listed, and must neither outlast its entry in the file of
+        // tokens nor pass to a token that does not allow it.
+        let is_checked = was_of_file || self.authorization.is_optional() || self.session.has_reauth;
         if let Some(offence) = self.forbidden_subscription().filter(|_| is_checked)
             && let Some(error) = self.judge(offence)
         {
@@ -321,20 +322,20 @@ impl Connection {
         }
     }
 
-    /// The error for the client if the file of tokens no longer allows its subscription. Servers are not asked
-    /// about this again, as in nsqd.
-    pub(super) fn revoked(&mut self) -> Option<ClientError> {
-        self.subscription.as_ref()?;
-        self.authorization.rotate_secret();
-        let (auth, decision) = (self.authorization.auth.as_ref()?, self.authorization.decision.as_ref()?);
-        if !decision.is_of_tokens() || auth.is_current(decision) {
-            return None;
+    /// Decide anew about a subscription if the file of tokens has changed since it allowed that. Return whether it has.
+    ///
+    /// A token that has left the file then needs a server's consent. What a server has allowed is not asked again, as in nsqd.
+    pub(super) fn review_subscription(&mut self) -> bool {
+        let Authorization { auth: Some(auth), decision: Some(decision), asking: None, .. } =
+            &self.authorization
+        else {
+            return false;
+        };
+        let is_stale = self.subscription.is_some() && decision.is_of_tokens() && !auth.is_current(decision);
+        if is_stale {
+            self.ask(false);
         }
-        self.authorization.decision = Some(auth.decide_alone(&self.authorization.secret)?);
-        self.authorization.topic.clear();
-        self.authorization.tolerated = None;
-        let offence = self.forbidden_subscription()?;
-        self.judge(offence)
+        is_stale
     }
 
     fn forbidden_subscription(&self) -> Option<Offence> {

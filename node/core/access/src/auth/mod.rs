@@ -201,6 +201,13 @@ impl Auth {
         }
     }
 
+    /// Whether the file of tokens has `secret`, and servers would be asked once it has not. This counts as no decision.
+    #[doc(hidden)]
+    pub fn file_precedes_servers(&self, secret: &[u8]) -> bool {
+        self.servers.is_some()
+            && self.tokens.as_ref().is_some_and(|tokens| tokens.look_up(secret).0.is_some())
+    }
+
     /// The first token that has an access key. Only the file of tokens has those.
     pub fn signer(&self, access_key: &str) -> Option<Signer> {
         self.signers(access_key).into_iter().next()
