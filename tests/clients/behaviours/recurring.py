@@ -82,6 +82,39 @@ def cron_missed(stage: Stage) -> None:
 
 
 @behaviour
+def cron_removed(stage: Stage) -> None:
+    stage.start()
+    stop(working(stage, f"0 {(time.gmtime().tm_hour + 12) % 24} * * *"))
+    former, follower = stage.driver(), stage.driver()
+    former.work()
+    follower.work(channel="audit")
+
+    for body, channel in (("of another job", "other"), ("its own", CHANNEL)):
+        former.publish(body, headers={"cron-run": f"{channel}@2020-01-01T00:00:00Z"})
+    former.publish("by hand")
+    follower.ack_until("it has got them all", lambda: len(follower.jobs) == 3)
+    former.ack_until("only the next run is left", lambda: stage.count("depth", "in_flight_count", "deferred_count") == 1)
+    same(former.bodies(), ["by hand", "its own"])
+
+
+@behaviour
+def cron_deleted(stage: Stage) -> None:
+    stage.start()
+    driver = working(stage, "*/5 * * * * *")
+
+    def delete_next_run() -> int:
+        """Return when it was due, or 0 if the deletion may not have come between its publish and that time."""
+        until("a run is scheduled", lambda: stage.count("deferred_count"))
+        due = (int(time.time()) // 5 + 1) * 5
+        time.sleep(1)
+        stage.post(f"/topic/delete?topic={TOPIC}")
+        return due if time.time() < due - 1 else 0
+
+    due = until("a scheduled run is deleted", delete_next_run)
+    driver.until("it has run all the same", lambda: due in runs(driver))
+
+
+@behaviour
 def cron_conflict(stage: Stage) -> None:
     stage.start()
     for change in (f"/declare?topic={TOPIC}&dedupe=", f"/policies/set?pattern={TOPIC}&key=dedupe&value="):

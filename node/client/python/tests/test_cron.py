@@ -1,7 +1,8 @@
 """Schedules. The shared behaviours test recurring jobs on a mesh."""
 
+import importlib
 import json
-from datetime import datetime, timedelta
+from datetime import datetime, timedelta, timezone
 from itertools import pairwise
 from pathlib import Path
 
@@ -16,10 +17,11 @@ from bruit.testing import Node
 SCHEDULES = json.loads((Path(__file__).parents[4] / "tests/clients/schedules.json").read_text())
 
 
+@pytest.mark.parametrize("with_pytz", [False, True])
 @pytest.mark.parametrize("case", SCHEDULES, ids=lambda case: case[0])
-def test_workers_agree_on_the_next_run_whenever_they_start(case: list[str]) -> None:
+def test_workers_agree_on_the_next_run_whenever_they_start(case: list[str], with_pytz: bool) -> None:
     _, cron, zone, *runs = case
-    schedule = Schedule(cron, zone)
+    schedule = Schedule(cron, importlib.import_module("pytz").timezone(zone) if with_pytz else zone)
     for time, following in pairwise(datetime.fromisoformat(f"{run}+00:00") for run in runs):
         assert schedule.has(following)
         while time < following:
@@ -55,3 +57,20 @@ def test_the_last_run_of_an_old_schedule_is_skipped(
         bruit_node.client.publish("reports", "old", headers={"cron-run": "render@2100-06-01T00:00:00Z"})
         until(lambda: "is skipped" in caplog.text)
     assert runs + received(bruit_node, "reports/render") == []
+
+
+@pytest.mark.parametrize("order", ["all", None])
+def test_such_a_run_is_skipped_sooner_if_it_holds_up_the_new_schedule(
+    bruit_node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, order: str | None
+) -> None:
+    clock = [datetime(2020, 1, 1, 0, 10, tzinfo=timezone.utc)]
+    monkeypatch.setattr("bruit._cron._now", lambda: clock[0])
+    monkeypatch.setattr("bruit._cron.ORDER_GRACE", 0.1)
+    runs: list[str] = []
+    with bruit.worker("reports/render", cron="@hourly", order=order)(lambda it: runs.append(it.text())).running():
+        clock[0] += timedelta(minutes=51)
+        bruit_node.client.publish("reports", "old", headers={"cron-run": "render@2020-01-01T00:30:00Z"})
+        bruit_node.client.publish("reports", "behind")
+        until(lambda: "behind" in runs)
+    assert "old" not in runs
+    assert ("is skipped" in caplog.text) == bool(order)

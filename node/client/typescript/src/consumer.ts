@@ -3,9 +3,10 @@
 import { Abandoned } from './abandoned.js'
 import { asyncHooks, nextTurn, sleep } from './builtins.js'
 import type { Connection, Query } from './connection.js'
-import { Cron } from './cron.js'
+import { Cron, RUN_HEADER } from './cron.js'
 import { after } from './duration.js'
 import { BruitError } from './errors.js'
+import { FormerCron } from './former-cron.js'
 import { BATCH_MAX, Leases } from './leases.js'
 import { Message, type RawMessage } from './message.js'
 import { type Queue, reported } from './queue.js'
@@ -76,6 +77,7 @@ export class Consumer {
   private readonly leases: Leases
   private readonly abandoned: Abandoned
   private readonly cron?: Cron
+  private readonly runs: Cron | FormerCron
   /** The stores of each `AsyncLocalStorage` at the worker's start. */
   private readonly context = new asyncHooks.AsyncResource('bruit.worker')
   private readonly stopping = new AbortController()
@@ -106,6 +108,7 @@ export class Consumer {
     }
     this.abandoned = new Abandoned(settings, () => this.wake(), giveUp)
     this.cron = settings.schedule && new Cron(connection, settings.queue, settings.schedule, settings.report, this.stopping.signal)
+    this.runs = this.cron ?? new FormerCron(connection, settings.queue, settings.report, this.stopping.signal)
     consumers.add(this)
     this.started = settings.failFast ? this.start() : this.startInBackground()
     this.stopped = this.started.catch(() => this.stop()).then(() => this.run())
@@ -267,7 +270,7 @@ export class Consumer {
     const ordinary: Job[] = []
     const unseated: string[] = []
     for (const raw of messages) {
-      if (this.cron && !this.cron.admits(raw, this.leases)) continue
+      if (raw.headers?.[RUN_HEADER] && !(await this.runs.admits(raw, this.leases))) continue
       const isSuspect = isolate && raw.unanswered
       const seat = isSuspect ? takeSeat(raw.attempts, concurrency) : undefined
       if (seat) suspects.push(this.hold(raw, seat))

@@ -10,7 +10,7 @@ import type { Declared, Queue } from './queue.js'
 import type { Schedule } from './schedule.js'
 
 /** It holds CHANNEL@TIME. Messages without it are never dropped as repeats. */
-const RUN_HEADER = 'cron-run'
+export const RUN_HEADER = 'cron-run'
 const RUN = /^(.*)@(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ)$/
 const TOPIC_POLICIES = { home: 'one', dedupe: `40d by header:${RUN_HEADER}` }
 const HOUR = 3_600_000
@@ -20,12 +20,18 @@ const HORIZON = 35 * 24 * HOUR
 const CATCH_UP = 60_000
 /** During a deploy, neither version knows whether it is the old one. So each leaves the other's runs alone for so long. */
 const DEPLOY_GRACE = HOUR
+/** The same under `order=all`, once such a run holds up one of this version. */
+const ORDER_GRACE = 60_000
 /** The wall clock can jump during a sleep. */
 const LONGEST_SLEEP = 30_000
-const PAUSE = 1000
+export const PAUSE = 1000
+
+type Policy = { key: string; value: string; holds?: boolean }
 
 export class Cron {
   private readonly started = Date.now()
+  /** The run that holds this version up, and until when it may. */
+  private blocker?: { due: number; until: number }
 
   constructor(
     private readonly connection: Connection,
@@ -44,19 +50,21 @@ export class Cron {
   }
 
   /** Whether a message is for the handler. Any other gets its answer here. */
-  admits({ headers, attempts, receipt }: RawMessage & { receipt: string }, leases: Leases): boolean {
+  async admits({ headers, attempts, receipt }: RawMessage & { receipt: string }, leases: Leases): Promise<boolean> {
     const [, channel, time = ''] = RUN.exec(headers?.[RUN_HEADER] ?? '') ?? []
     const due = Date.parse(time)
     if (Number.isNaN(due)) return true
 
-    const late = Date.now() - due
     if (channel !== this.queue.channel) {
       leases.ack([receipt])
-    } else if (attempts > 1 || due < this.started || this.schedule.has(due)) {
-      // This schedule says nothing about a run that has begun, or an earlier one that was missed or redriven.
-      return true
-    } else if (late < DEPLOY_GRACE) {
-      leases.giveBack([receipt], Math.max(Math.round(late / 10), PAUSE))
+      return false
+    }
+    // This schedule says nothing about a run that has begun, or an earlier one that was missed or redriven.
+    if (attempts > 1 || due < this.started || this.schedule.has(due)) return true
+
+    const delay = await this.delayForOtherVersion(due)
+    if (delay) {
+      leases.giveBack([receipt], delay)
     } else {
       this.log(`the run at ${time} is skipped, since it is not in this worker's schedule`)
       leases.ack([receipt])
@@ -64,8 +72,25 @@ export class Cron {
     return false
   }
 
+  /** When to offer its run again, unless that has waited long enough. */
+  private async delayForOtherVersion(due: number): Promise<number | undefined> {
+    const late = Date.now() - due
+    if (late >= DEPLOY_GRACE) return undefined
+    const delay = Math.max(Math.round(late / 10), PAUSE)
+    if (this.schedule.nextAfter(due) > Date.now() + delay || !(await this.isOrdered().catch(() => false))) return delay
+
+    if (this.blocker?.due !== due) this.blocker = { due, until: performance.now() + ORDER_GRACE }
+    return performance.now() < this.blocker.until ? PAUSE : undefined
+  }
+
+  private async isOrdered(): Promise<boolean> {
+    const { policies } = await this.connection.call<{ policies: Policy[] }>('/policies', this.queue, { method: 'GET', signal: this.stopping })
+    return policies.some(({ key, value, holds }) => holds && key.replace('default:', '') === 'order' && value === 'all')
+  }
+
   private async keepPublishing(due: number): Promise<void> {
     while (await this.sleepUntil(due - HORIZON)) {
+      const hasToWait = due - Date.now() > PAUSE
       try {
         await this.publish(due)
       } catch (cause) {
@@ -73,8 +98,11 @@ export class Cron {
         if (await this.sleepUntil(Date.now() + PAUSE)) this.report(error)
         continue
       }
-      await this.sleepUntil(due)
-      due = this.schedule.nextAfter(Math.max(due, Date.now() - CATCH_UP))
+      if (!(await this.sleepUntil(due))) return
+      const following = this.schedule.nextAfter(Math.max(due, Date.now() - CATCH_UP))
+      // The topic may have been deleted meanwhile. If not, `dedupe` drops this.
+      if (hasToWait) await this.publish(due).catch(() => {})
+      due = following
     }
   }
 

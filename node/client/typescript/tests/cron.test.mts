@@ -3,12 +3,12 @@
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 
-import { InvalidRequestError, worker } from 'bruit'
+import { Client, InvalidRequestError, worker } from 'bruit'
 import { test } from 'bruit/vitest'
 import { expect, onTestFinished, vi } from 'vitest'
 
 import { Schedule } from '../dist/schedule.js'
-import { received, started } from './stage.mjs'
+import { proxy, received, started } from './stage.mjs'
 
 const root = join(process.env.MANUAL ?? '../../manual/typescript.md', '../../..')
 // Each has a name, an expression, a zone, and consecutive runs in UTC.
@@ -54,4 +54,23 @@ test('the last run of an old schedule is skipped', async ({ bruitNode }) => {
   await expect.poll(() => log.mock.calls.join()).toContain('is skipped')
   await render.stop()
   expect([...runs, ...(await received(bruitNode, 'reports/render'))]).toEqual([])
+})
+
+test.for(['all', null])('such a run is skipped sooner if it holds up the new schedule: %#', async (order, { bruitNode }) => {
+  const runs: string[] = []
+  const log = vi.spyOn(console, 'error').mockImplementation(() => {})
+  const date = vi.spyOn(Date, 'now').mockReturnValue(Date.parse('2020-01-01T00:10Z'))
+  onTestFinished(() => void vi.restoreAllMocks())
+  // A minute passes whenever the worker gives the run back.
+  const now = performance.now.bind(performance)
+  const { nodes, urls } = await proxy(bruitNode)
+  vi.spyOn(performance, 'now').mockImplementation(() => now() + 60_000 * urls.filter((url) => url.pathname === '/nack').length)
+  await started(worker('reports/render', { client: new Client({ nodes }), cron: '@hourly', order }, (message) => runs.push(message.text())))
+
+  date.mockReturnValue(Date.parse('2020-01-01T01:01Z'))
+  const options = (body: string) => (body === 'old' ? { headers: { 'cron-run': 'render@2020-01-01T00:30:00Z' } } : {})
+  await bruitNode.client.publishMany('reports', ['old', 'behind'], options)
+  await expect.poll(() => runs).toContain('behind')
+  expect(runs).not.toContain('old')
+  expect(log.mock.calls.join().includes('is skipped')).toBe(Boolean(order))
 })

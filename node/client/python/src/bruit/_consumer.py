@@ -13,6 +13,7 @@ from ._cron import Cron
 from ._declared import log_inherited, reported
 from ._errors import BruitError, PermissionDeniedError, Reject, StuckError, UnavailableError
 from ._failure import Retry, describe, unwrapped
+from ._former_cron import FormerCron
 from ._handlers import Tasks, Threads
 from ._jobs import Interrupted, Jobs
 from ._leases import Lease, Leases
@@ -58,6 +59,7 @@ class Consumer:
         self._suspects = suspects()
         self._stopping = threading.Event()
         self._cron = options.schedule and Cron(transport, options.queue, options.schedule, self._log, self._stopping)
+        self._runs = self._cron or FormerCron(transport, options.queue, self._log, self._stopping)
         self._wake = threading.Event()
         self._has_started = False
         self._stopped_at = math.inf
@@ -196,8 +198,7 @@ class Consumer:
             self._leases.nack(leases, unseen="true")
             return True
 
-        if self._cron:
-            leases = [lease for lease in leases if self._cron.admits(lease, self._leases)]
+        leases = [lease for lease in leases if self._runs.admits(lease, self._leases)]
         if self._options.isolate and any(lease.was_unanswered for lease in leases):
             leases = self._isolate(leases)
         if leases:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import threading
+from contextlib import suppress
 from datetime import datetime, timedelta, timezone
 
 from . import _requests
@@ -14,7 +15,7 @@ from ._errors import BruitError, InvalidRequestError
 from ._leases import Lease, Leases
 from ._log import Log
 from ._schedule import Schedule
-from ._threads import halt_if_forked, start
+from ._threads import halt_if_forked, now, start
 from ._transport import Response, Transport
 
 # It holds CHANNEL@TIME. Messages without it are never dropped as repeats.
@@ -27,7 +28,9 @@ HORIZON = timedelta(days=35)
 CATCH_UP = timedelta(minutes=1)
 # During a deploy, neither version knows whether it is the old one. So each leaves the other's runs alone for so long.
 DEPLOY_GRACE = timedelta(hours=1)
-# In seconds. The wall clock can jump during a sleep.
+# In seconds. The same under `order=all`, once such a run holds up one of this version.
+ORDER_GRACE = 60.0
+# The wall clock can jump during a sleep.
 LONGEST_SLEEP = 30.0
 PAUSE = 1.0
 
@@ -41,6 +44,8 @@ class Cron:
         self._log = log
         self._stopping = stopping
         self._started = _now()
+        # The run that holds this version up, and until when it may.
+        self._blocker = (self._started, 0.0)
 
     def start(self) -> None:
         """Only the first run can fail, so that a missing permission shows at once."""
@@ -62,28 +67,55 @@ class Cron:
         except (ValueError, OverflowError, InvalidRequestError):
             return True
 
-        late = _now() - due
         if channel != self._channel:
             leases.ack(lease)
         elif is_wanted:
             return True
-        elif late < DEPLOY_GRACE:
-            leases.nack([lease], max(late.total_seconds() / 10, PAUSE), unseen="true")
+        elif delay := self._delay_for_other_version(due):
+            leases.nack([lease], delay, unseen="true")
         else:
             self._log.warning("the run at %s is skipped, since it is not in this worker's schedule", time)
             leases.ack(lease)
         return False
 
+    def _delay_for_other_version(self, due: datetime) -> float | None:
+        """When to offer its run again, unless that has waited long enough."""
+        late = _now() - due
+        if late >= DEPLOY_GRACE:
+            return None
+        delay = max(late.total_seconds() / 10, PAUSE)
+        if self._schedule.next_after(due) > _now() + timedelta(seconds=delay) or not self._is_ordered():
+            return delay
+
+        if self._blocker[0] != due:
+            self._blocker = (due, now() + ORDER_GRACE)
+        return PAUSE if now() < self._blocker[1] else None
+
+    def _is_ordered(self) -> bool:
+        try:
+            policies = self._send(_requests.Request("/policies", _requests.names(self._queue), method="GET"))
+        except BruitError:
+            return False
+        applied = {it["key"].removeprefix("default:"): it["value"] for it in policies["policies"] if it.get("holds")}
+        return applied.get("order") == "all"
+
     def _keep_publishing(self, due: datetime) -> None:
         while self._sleep_until(due - HORIZON):
+            has_to_wait = (due - _now()).total_seconds() > PAUSE
             try:
                 self._publish(due)
             except BruitError as error:
                 if not self._stopping.wait(PAUSE):
                     self._log.warning("cannot schedule the next run, and will try again: %s", error)
                 continue
-            self._sleep_until(due)
-            due = self._schedule.next_after(max(due, _now() - CATCH_UP))
+            if not self._sleep_until(due):
+                return
+            following = self._schedule.next_after(max(due, _now() - CATCH_UP))
+            if has_to_wait:
+                # The topic may have been deleted meanwhile. If not, `dedupe` drops this.
+                with suppress(BruitError):
+                    self._publish(due)
+            due = following
 
     def _sleep_until(self, time: datetime) -> bool:
         """Return whether the worker still runs."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from datetime import datetime, timedelta, timezone, tzinfo
 from zoneinfo import ZoneInfo
 
@@ -21,7 +22,7 @@ NICKNAMES = {
 class Schedule:
     def __init__(self, cron: str, zone: str | tzinfo | None) -> None:
         try:
-            self._zone = ZoneInfo(zone) if isinstance(zone, str) else zone or timezone.utc
+            self._zone = ZoneInfo(zone) if isinstance(zone, str) else _without_pytz(zone or timezone.utc)
         except (KeyError, ValueError, OSError):
             advice = "write a name such as 'Europe/Berlin', and install tzdata if the system has no zones"
             raise InvalidRequestError(f"zone={zone!r} is unknown: {advice}") from None
@@ -49,3 +50,13 @@ class Schedule:
 
     def has(self, time: datetime) -> bool:
         return self.next_after(time - timedelta(seconds=1)) == time
+
+
+def _without_pytz(zone: tzinfo) -> tzinfo:
+    """The library attaches a zone with `replace`, under which one of pytz keeps its offset when the clocks change."""
+    pytz = sys.modules.get("pytz")
+    if not pytz or not isinstance(zone, pytz.tzinfo.DstTzInfo):
+        return zone
+    # From its own data, since the system may have none.
+    with pytz.open_resource(zone.zone) as file:
+        return ZoneInfo.from_file(file, key=zone.zone)
