@@ -3,7 +3,7 @@
 // It is written to the socket directly. A request of node:http costs three times the CPU, and a worker makes one for each job. Also,
 // tracers and mocks patch node:http and undici, and would take each idle pull for a request of the application.
 
-import type { OnReadOpts, Socket } from 'node:net'
+import type { Socket } from 'node:net'
 import type { ConnectionOptions, SecureContext } from 'node:tls'
 
 import { crypto, fs, net, tls } from './builtins.js'
@@ -40,13 +40,13 @@ export class Transport {
 
   send(node: Address, request: Request): Promise<Response> {
     const destination = node.tls ? `${node.url} ${node.via ?? ''} ${this.identity}` : node.url
-    return HttpSocket.to(destination, (onread) => this.connect(node, onread)).send(hostHeader(node), request)
+    return HttpSocket.to(destination, () => this.connect(node)).send(hostHeader(node), request)
   }
 
-  private connect(node: Address, onread: OnReadOpts): Socket {
+  private connect(node: Address): Socket {
     const { host, port, socketPath, via } = node
-    if (socketPath) return net.connect({ path: socketPath, onread })
-    const plain = { host, port, lookup, onread }
+    if (socketPath) return net.connect({ path: socketPath })
+    const plain = { host, port, lookup }
     if (!node.tls) return net.connect(plain)
 
     const options: ConnectionOptions = { ...plain, secureContext: this.secureContext, servername: net.isIP(host) ? undefined : host }

@@ -1,6 +1,6 @@
 // A connection that carries one request at a time, and the idle ones that all clients of the process share.
 
-import type { OnReadOpts, Socket } from 'node:net'
+import type { Socket } from 'node:net'
 
 import { nextTurn } from '../builtins.js'
 import { after } from '../duration.js'
@@ -26,7 +26,7 @@ interface Exchange {
   reject: (error: unknown) => void
 }
 
-type Connect = (onread: OnReadOpts) => Socket
+type Connect = () => Socket
 
 /** Idle connections close before a proxy is likely to drop them. */
 const IDLE_TIMEOUT = 30_000
@@ -36,7 +36,6 @@ const IDLE_MAX = 128
 const ASK_FIRST_BYTES = 256 * 1024
 const UNPRINTABLE = /[^ -~]/g
 
-const readBuffer = Buffer.alloc(64 * 1024)
 /** By destination. The last is taken first, so those that only a burst needed time out. */
 const idle = new Map<string, HttpSocket[]>()
 
@@ -53,11 +52,9 @@ export class HttpSocket {
     private readonly destination: string,
     connect: Connect,
   ) {
-    const callback = (length: number) => {
-      this.read(Buffer.from(readBuffer.subarray(0, length)))
-      return true
-    }
-    this.socket = connect({ buffer: readBuffer, callback }).setNoDelay().setKeepAlive(true, 1000).setTimeout(IDLE_TIMEOUT)
+    this.socket = connect().setNoDelay().setKeepAlive(true, 1000).setTimeout(IDLE_TIMEOUT)
+    // Not the option `onread`, which some versions of Bun and Deno lack.
+    this.socket.on('data', (bytes: Buffer) => this.read(bytes))
     this.socket.on('timeout', () => this.exchange ?? this.close())
     this.socket.on('error', (error) => this.close(error))
     this.socket.on('close', () => this.close())
