@@ -1,4 +1,5 @@
 import json
+import pickle
 import re
 import threading
 import uuid
@@ -165,7 +166,9 @@ def test_tls_checks_both_sides(programs: Programs, unused_address: str) -> None:
     url = f"https://{unused_address}"
 
     with Node(*flags, f"--https-address={unused_address}", "--tls-client-auth-policy=require-verify") as node:
-        assert bruit.Client(url, ca_file=cert, cert_file=cert, key_file=key).publish("orders", "a")
+        client = bruit.Client(url, ca_file=cert, cert_file=cert, key_file=key)
+        assert client.publish("orders", "a")
+        assert pickle.loads(pickle.dumps(client)).publish("orders", "a")
         with pytest.raises(bruit.UnavailableError, match="ca_file"):
             bruit.Client(url).publish("orders", "a")
         with pytest.raises(bruit.UnavailableError):

@@ -61,6 +61,10 @@ class Tls:
         if any(self._files):
             self.context()
 
+    def __getstate__(self) -> dict[str, object]:
+        """A context cannot be pickled or copied, so the copy loads its own."""
+        return {**vars(self), "_context": None}
+
     def context(self) -> ssl.SSLContext:
         # gevent replaces the class, and a context from before that no longer works.
         if not isinstance(self._context, ssl.SSLContext):
