@@ -4,12 +4,13 @@ import asyncio
 import threading
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from unittest.mock import Mock
 from urllib.request import urlopen
 
 import freezegun
 import pytest
 import time_machine
-from conftest import QUEUE, received
+from conftest import QUEUE, causes, received
 
 import bruit
 from bruit._requests import Request, names
@@ -21,22 +22,22 @@ def rates(node: Node) -> list[str]:
     return [it["value"] for it in policies if it["key"].endswith("rate")]
 
 
-@pytest.mark.parametrize(("kind", "max_attempts"), [(ValueError, 2), (ValueError, None), (bruit.Reject, None)])
+@pytest.mark.parametrize("max_attempts", [2, None])
 def test_a_failing_repeat_fails_the_drain(
-    bruit_node: Node, caplog: pytest.LogCaptureFixture, kind: type[Exception], max_attempts: int | None
+    bruit_node: Node, caplog: pytest.LogCaptureFixture, max_attempts: int | None
 ) -> None:
     keys: set[str] = set()
 
     @bruit.worker(QUEUE, max_attempts=max_attempts)
     def bill(message: bruit.Message) -> None:
         if message.key in keys:
-            raise kind("not unique")
+            raise ValueError("not unique")
         keys.add(message.key)
 
     bruit_node.client.publish("orders", "tea")
     with pytest.raises(AssertionError, match=r"came again\n.* tea\n.*not unique\n.*message.key.*$") as failure:
         bruit_node.drain(bill, twice=True)
-    assert isinstance(failure.value.__cause__, kind)
+    assert isinstance(failure.value.__cause__, ValueError)
     assert caplog.text.count("Traceback") <= 3
 
 
@@ -47,10 +48,19 @@ def test_a_retry_may_finish_a_repeat(bruit_node: Node) -> None:
     assert divisors == []
 
 
+def test_a_repeat_may_be_rejected(bruit_node: Node) -> None:
+    bill = Mock(side_effect=[None, ValueError(), bruit.Reject("charged already")])
+    bruit_node.client.publish("orders", "tea")
+    bruit_node.drain(bruit.worker(QUEUE)(lambda _: bill()), twice=True)
+    assert causes(bruit_node) == ["charged already"]
+
+
 def test_a_similar_name_is_only_a_warning_by_default(bruit_node: Node, caplog: pytest.LogCaptureFixture) -> None:
     bruit_node.client.publish("cart", 1)
     bruit_node.promote("chart")
     assert "spelling" in caplog.text
+    assert bruit_node.dead(QUEUE) == []
+    assert f"there is no queue {QUEUE}" in caplog.text
 
 
 def test_a_misspelt_name_is_an_error_and_an_unused_one_is_not(
@@ -63,6 +73,8 @@ def test_a_misspelt_name_is_an_error_and_an_unused_one_is_not(
             bruit_node.promote(name)
     with pytest.raises(bruit.InvalidRequestError, match="ordres is not in use, but orders is"):
         received(bruit_node, "ordres/billing")
+    with pytest.raises(bruit.InvalidRequestError, match="there is no queue"):
+        bruit_node.dead("orders/biling")
 
     bruit_node.client.declare("odrers")
     for name in ("refunds/billing", "order/billing", "orders2/billing", "orders/mail", "odrers/billing"):

@@ -66,11 +66,6 @@ def test_a_drain_hurries_a_retry_that_does_not_count(bruit_node: Node) -> None:
     assert attempts == [1, 1, 1]
 
 
-def test_the_dead_letters_of_a_misspelt_queue_are_an_error(bruit_node: Node) -> None:
-    with pytest.raises(bruit.InvalidRequestError, match="ordres/biling"):
-        bruit_node.dead("ordres/biling")
-
-
 def test_a_dead_letter_keeps_the_causes(bruit_node: Node) -> None:
     cycle = KeyError("a")
     cycle.__cause__ = cycle

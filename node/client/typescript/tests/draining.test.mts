@@ -18,7 +18,6 @@ async function rates(node: TestNode): Promise<string[]> {
 test.for([
   { cause: new Error('not unique'), maxAttempts: 2 },
   { cause: new Error('not unique') },
-  { cause: new Reject('not unique') },
 ])('a failing repeat fails the drain: %#', async ({ cause, maxAttempts }, { bruitNode }) => {
   const onError = vi.fn()
   const bill = worker(QUEUE, { maxAttempts, onError }, vi.fn().mockResolvedValueOnce(1).mockRejectedValue(cause))
@@ -33,6 +32,13 @@ test('a retry may finish a repeat', async ({ bruitNode }) => {
   await bruitNode.client.publish('orders', 'tea')
   await bruitNode.drain(worker(QUEUE, () => expect(++runs % 2).toBe(0)), { twice: true })
   expect(runs).toBe(4)
+})
+
+test('a repeat may be rejected', async ({ bruitNode }) => {
+  const bill = vi.fn().mockResolvedValueOnce(1).mockRejectedValueOnce(new Error()).mockRejectedValue(new Reject('charged already'))
+  await bruitNode.client.publish('orders', 'tea')
+  await bruitNode.drain(worker(QUEUE, { onError: vi.fn() }, bill), { twice: true })
+  expect(await bruitNode.dead(QUEUE)).toMatchObject([{ error: 'charged already' }])
 })
 
 test('a misspelt name is an error, and an unused one is not', async ({ bruitNode }) => {

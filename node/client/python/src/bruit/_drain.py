@@ -10,7 +10,8 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 
 from ._client import AsyncClient
-from ._failure import describe
+from ._errors import Reject
+from ._failure import describe, unwrapped
 from ._message import Message
 from ._rate import RateLimit
 from ._requests import Request, batches, names
@@ -160,7 +161,9 @@ class _Queue:
 
     def _observe(self, message: Message, error: Outcome) -> None:
         if message.id in self._repeats:
-            failures = [] if error is None else [*self._repeats[message.id], Failure(message, error)]
+            # A handler that rejects a repeat has recognised it.
+            is_rejected = error is not None and isinstance(unwrapped(error), Reject)
+            failures = [] if error is None or is_rejected else [*self._repeats[message.id], Failure(message, error)]
             self._repeats[message.id] = failures
             if len(failures) > REPEATS_LOGGED:
                 self._unlogged.add(id(error))

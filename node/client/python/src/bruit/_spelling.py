@@ -15,11 +15,14 @@ def check_name(name: str, known: Collection[str]) -> None:
         return
     for other in known:
         if name in _slips(other) or other in _slips(name):
-            text = f"{name} is not in use, but {other} is: correct the spelling, or declare both"
             # It is a guess: `cart` and `chart` may both be meant.
-            if os.environ.get("BRUIT_STRICT_NAMES") == "1":
-                raise InvalidRequestError(text)
-            logging.getLogger("bruit").warning(text)
+            warn_of_name(f"{name} is not in use, but {other} is: correct the spelling, or declare both")
+
+
+def warn_of_name(text: str) -> None:
+    if os.environ.get("BRUIT_STRICT_NAMES") == "1":
+        raise InvalidRequestError(text)
+    logging.getLogger("bruit").warning(text)
 
 
 def _slips(name: str) -> set[str]:

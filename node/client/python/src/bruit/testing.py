@@ -12,7 +12,7 @@ from ._errors import InvalidRequestError
 from ._message import Message, parse_message
 from ._process import NodeProcess
 from ._requests import Request, names, queue_names
-from ._spelling import check_name
+from ._spelling import check_name, warn_of_name
 from ._threads import now, sleep
 from ._worker import Worker, is_in_event_loop
 
@@ -63,7 +63,7 @@ class Node:
         query = queue_names(f"{queue}.dead")
         if not _channels(self.client._call(_stats(query))):
             if not _channels(self.client._call(_stats(names(queue)))):
-                raise InvalidRequestError(f"there is no queue {queue}: check the name, or run its worker first")
+                warn_of_name(f"there is no queue {queue}: check the name, or run its worker first")
             return []
         response = self.client._call(Request("/messages", {**query, "n": "1000"}, method="GET"))
         return [parse_message(fields) for fields in response["messages"]]
@@ -96,7 +96,7 @@ class Node:
         """Run workers against this node until all their queues are empty.
 
         Retries do not wait, and scheduled messages stay. With `twice`, each finished message is then delivered again,
-        and has to be finished again.
+        and has to be finished again or rejected.
         """
         __tracebackhide__ = True
         if is_in_event_loop():

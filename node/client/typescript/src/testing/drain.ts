@@ -3,7 +3,7 @@
 import { sleep } from '../builtins.js'
 import type { Query } from '../connection.js'
 import { Consumer, type Settings } from '../consumer.js'
-import { BruitError, reason } from '../errors.js'
+import { BruitError, reason, Reject } from '../errors.js'
 import { describe, wishIn } from '../failure.js'
 import { batches } from '../leases.js'
 import type { Message } from '../message.js'
@@ -204,7 +204,9 @@ class DrainedQueue {
     this.isHopeless ||= uncounted >= ATTEMPTS_MAX || (!hasMaxAttempts && message.attempts >= ATTEMPTS_MAX)
 
     const repeat = this.repeats.get(message.id)
-    repeat?.push({ message, error })
+    // A handler that rejects a repeat has recognised it.
+    if (wishIn(error) instanceof Reject) repeat?.splice(0)
+    else repeat?.push({ message, error })
     if (!repeat || repeat.length <= REPEATS_LOGGED) report(error, message)
   }
 

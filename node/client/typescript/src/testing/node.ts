@@ -19,7 +19,7 @@ import { type NodeProcess, startProcess } from './process.js'
 import { checkName } from './spelling.js'
 
 export interface DrainOptions {
-  /** Then deliver each finished message again, as if its ack was lost, and fail unless it is finished again. */
+  /** Then deliver each finished message again, as if its ack was lost, and fail unless it is finished again or rejected. */
   twice?: boolean
   /** When to give up. 60 s by default. */
   timeout?: Duration
