@@ -249,6 +249,8 @@ def test_checks_find_wrong_settings() -> None:
     for settings, expected in [
         (configured(("default", "two words")), "(bruit.E001) 'tasks.two words'"),
         (configured(concurrency=0), "(bruit.E001) concurrency=0"),
+        (configured(enqueue_on_commit=["other"]), "a list of DATABASES"),
+        (configured(enqueue_on_commit="default"), "a list of DATABASES"),
         (configured(client=bruit.AsyncClient()), "pass a bruit.Client"),
         (override_settings(INSTALLED_APPS=["shop"]), "bruit.W001"),
     ]:

@@ -14,7 +14,8 @@ DATABASES = {
         "USER": "shop",
         "CONN_MAX_AGE": int(os.environ.get("SHOP_CONN_MAX_AGE", 0)),
         "CONN_HEALTH_CHECKS": True,
-    }
+    },
+    "archive": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"},
 }
 TASKS = {
     # With one attempt, no retry hides a failure.

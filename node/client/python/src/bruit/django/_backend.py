@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import re
 import uuid
+from collections.abc import Collection
 from functools import partial
 from typing import Any, ParamSpec, TypeVar
 
 from django.apps import apps
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
 from django.tasks import Task, TaskResult, TaskResultStatus, task_backends
 from django.tasks.backends.base import BaseTaskBackend
 from django.tasks.signals import task_enqueued
@@ -20,6 +22,7 @@ import bruit
 
 from . import _names
 from ._call import PRIORITY_HEADER, Call
+from ._commit import after_commit
 from ._running import run_task
 
 P = ParamSpec("P")
@@ -39,6 +42,7 @@ class Backend(BaseTaskBackend):
         super().__init__(alias, params)
         self._worker_options = dict(self.options)
         self._prefix = self._worker_options.pop("prefix", "tasks.")
+        self._on_commit = self._worker_options.pop("enqueue_on_commit", False)
 
         # A channel is sorted in only one way.
         self.supports_priority = not (self.options.get("order") or self.options.get("fair"))
@@ -51,7 +55,7 @@ class Backend(BaseTaskBackend):
         _names.register(task)
 
     def enqueue(self, task: Task[P, R], args: list[Any], kwargs: dict[str, Any]) -> TaskResult[P, R]:
-        """Return once the message is durable. The result's id is the message's key."""
+        """Return once the message is durable, unless it waits for a commit. The result's id is the message's key."""
         self.validate_task(task)
         result = TaskResult(
             task=task,
@@ -72,9 +76,14 @@ class Backend(BaseTaskBackend):
         if at and timezone.is_naive(at):
             at = timezone.make_aware(at, timezone.get_default_timezone())
         call = Call(task.module_path, result.args, result.kwargs, int(task.priority), at)
-        self._client().publish(self._topic(task.queue_name), call.body(), headers=call.headers(), key=result.id, at=at)
+        # What can fail without a node does so now, while the caller can still roll back.
+        client, topic, body = self._client(), self._topic(task.queue_name), call.body()
 
-        task_enqueued.send(type(self), task_result=result)
+        def publish() -> None:
+            client.publish(topic, body, headers=call.headers(), key=result.id, at=at)
+            task_enqueued.send(type(self), task_result=result)
+
+        after_commit(self._awaited_databases(), publish)
         return result
 
     def check(self, **kwargs: Any) -> list[checks.CheckMessage]:
@@ -83,6 +92,7 @@ class Backend(BaseTaskBackend):
         where = f"TASKS[{self.alias!r}]"
         for queue_name in sorted(self.queues) or ["default"]:
             try:
+                self._awaited_databases()
                 self._worker(queue_name, {})
             except (ImproperlyConfigured, bruit.BruitError, TypeError) as error:
                 if (problem := checks.Error(str(error), obj=where, id="bruit.E001")) not in found:
@@ -92,6 +102,12 @@ class Backend(BaseTaskBackend):
             hint = "Add 'bruit.django' to INSTALLED_APPS."
             found.append(checks.Warning("The command bruit_worker is missing.", hint, where, "bruit.W001"))
         return found
+
+    def _awaited_databases(self) -> Collection[str]:
+        chosen = list(connections) if self._on_commit is True else self._on_commit or []
+        if not isinstance(chosen, list | tuple | set) or any(alias not in connections for alias in chosen):
+            raise ImproperlyConfigured(f"enqueue_on_commit={chosen!r} is invalid: pass True, or a list of DATABASES")
+        return chosen
 
     def _client(self) -> bruit.Client:
         client = self.options.get("client") or bruit.Client()

@@ -9,6 +9,7 @@ from typing import Any
 from django.tasks.base import TASK_MAX_PRIORITY, TASK_MIN_PRIORITY
 
 from .. import InvalidMessageError, Message, Reject
+from .._bodies import to_json
 
 PRIORITY_HEADER = "priority"
 
@@ -22,12 +23,12 @@ class Call:
     run_after: datetime | None
     """Has a time zone, whatever `USE_TZ` says."""
 
-    def body(self) -> dict[str, object]:
+    def body(self) -> bytes:
         schedule = {"run_after": self.run_after.isoformat()} if self.run_after else {}
-        return {"task": self.name, "args": self.args, "kwargs": self.kwargs, **schedule}
+        return to_json({"task": self.name, "args": self.args, "kwargs": self.kwargs, **schedule})
 
     def headers(self) -> dict[str, str]:
-        return {PRIORITY_HEADER: str(self.priority)}
+        return {"content-type": "application/json", PRIORITY_HEADER: str(self.priority)}
 
 
 def read(message: Message) -> Call:
