@@ -19,6 +19,7 @@ use bruit_delivery::{
 };
 use bruit_journal::{
     checkpoint::ChannelState,
+    known_replays::KnownReplays,
     ranges::{RangeMap, RangeSet},
 };
 use bruit_policy::standing::Ruling;
@@ -39,6 +40,7 @@ mod gate;
 mod leases;
 pub(crate) mod picked;
 mod reading;
+mod replays;
 mod sorting;
 pub(crate) mod stay;
 pub(crate) mod unfinished;
@@ -58,8 +60,6 @@ pub struct Channel {
     follows: bool,
     /// A channel that turns out to be older is given the earlier messages, up to this number.
     began: AtomicU64,
-    /// See [`Channel::distrust_others_below`].
-    distrusted_below: AtomicU64,
     /// See [`Channel::has_beginning`].
     has_beginning: AtomicBool,
     /// A copy of `WaitQueue::is_ranked` that can be read without the lock.
@@ -96,6 +96,7 @@ struct ChannelCore {
     /// `None` unless it has the policy `rate` or `concurrency`.
     allowance: Option<Box<Allowance>>,
     deleted: bool,
+    known_replays: KnownReplays,
     /// Redeliveries of a failover that this process has queued or taken over, with their due times.
     resumed: RangeMap<u64>,
     /// See [`Channel::recovered_reentries`].
@@ -144,6 +145,7 @@ impl Channel {
             depth_elsewhere: 0,
             allowance: None,
             deleted: false,
+            known_replays: KnownReplays::default(),
             resumed,
             recovered: boundaries::Reentries::default(),
             delivered: [0; 3],
@@ -161,7 +163,6 @@ impl Channel {
             moves,
             follows,
             began,
-            distrusted_below: AtomicU64::new(0),
             has_beginning,
             ranked,
             is_halted: AtomicBool::new(false),

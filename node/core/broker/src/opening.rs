@@ -88,7 +88,7 @@ impl Broker {
     ) -> Result<(Arc<Self>, Tasks, RecoveryReport), OpenError> {
         let Opening { env, dir, node, limits, journal, latency, copies, numbering } = opening;
         let clock = Clock::start(Arc::clone(&env.wall));
-        let (opened, beginnings) = bruit_journal::open_with_beginnings(&journal, dir, env.clone()).await?;
+        let (opened, mut notes) = bruit_journal::open_with_notes(&journal, dir, env.clone()).await?;
         let bruit_journal::Opened {
             mut recovered,
             replicas: kept,
@@ -155,7 +155,14 @@ impl Broker {
         ));
         for topic in recovered.topics {
             let Ok(name) = TopicName::new(&topic.state.name) else { continue };
-            broker.topics.insert(Topic::recovered_with(name.into(), &shared, topic, &beginnings));
+            let replays = notes.replays.remove(name.as_str()).unwrap_or_default();
+            broker.topics.insert(Topic::recovered_with(
+                name.into(),
+                &shared,
+                topic,
+                &notes.beginnings,
+                replays,
+            ));
         }
         let committer = Committer::new(Arc::clone(&broker), writer, exit.clone());
         let committed = watched(&env.spawn, committer.run());

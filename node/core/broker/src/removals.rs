@@ -46,7 +46,8 @@ impl Broker {
     /// Apply removals to copies, as far as nobody serves them yet. `lasting` are the topic's channels that the mesh knows now.
     pub async fn remove_from_replica(&self, key: &TopicKey, missed: &[Missed], lasting: &[ChannelName]) {
         let Some(recovered) = self.replicas.lock().recovered(key) else { return };
-        let copies = Unserved(Topic::recovered(key.clone(), self.shared(), recovered));
+        let replays = self.replicas.lock().known_replays(key);
+        let copies = Unserved(Topic::recovered(key.clone(), self.shared(), recovered, replays));
         let served = self.served.get(key.as_str());
         // The deletion of a topic may take its channels along, and leave their later messages to the next one. So they are
         // emptied first.

@@ -6,5 +6,6 @@ mod doubts;
 mod failover;
 pub(crate) mod inventory;
 mod merge;
+mod missed_replays;
 pub(crate) mod replicas;
 pub(crate) mod restore;

@@ -126,12 +126,6 @@ impl Shared {
         Lowest { stamp, due }
     }
 
-    /// Whether a replica may take this node for absent.
-    pub(super) fn may_be_served_elsewhere(&self) -> bool {
-        let is_unsure = self.standing.lock().unsure_for(self.clock.now()).is_some();
-        is_unsure || !self.out_of_reach.lock().0.is_empty()
-    }
-
     /// The limits of `keep` that may delete history now.
     pub(super) fn enforceable(&self, keep: Keep) -> Keep {
         self.standing.lock().on_history(self.clock.now(), keep)

@@ -85,7 +85,6 @@ struct Core {
     deleted: bool,
     /// The number of the latest change.
     change: u64,
-    redelivered: replication::Redelivered,
     /// What consumers have finished at other nodes, on channels that this node has lost or not heard of yet.
     finished_elsewhere: BTreeMap<ChannelName, RangeSet>,
     /// Channels that were made because an absent owner had them, and not by a user.

@@ -1,6 +1,6 @@
 //! What the next commit must write for a channel. Pure.
 
-use bruit_journal::{Held, Redelivery, Span, ranges::RangeSet};
+use bruit_journal::{Held, Redelivery, Span, known_replays::is_marker, ranges::RangeSet};
 
 /// What the next commit must write for a channel, in this order: of the records about a message the last one counts.
 #[derive(Debug, Default)]
@@ -65,9 +65,10 @@ impl Pending {
         self.keep_redeliveries(&RangeSet::from_iter([(end, u64::MAX)]));
     }
 
-    /// Forget all redeliveries but those in `ranges`.
+    /// Forget all redeliveries but those in `ranges`. The channel has still heard of their replays.
     pub fn keep_redeliveries(&mut self, ranges: &RangeSet) {
-        for Redelivery { span, due } in std::mem::take(&mut self.redeliveries) {
+        for entry @ Redelivery { span, due } in std::mem::take(&mut self.redeliveries) {
+            self.redeliveries.extend(Some(entry).filter(is_marker));
             let kept = ranges.within(span.first, span.end());
             self.redeliveries.extend(
                 kept.flat_map(|(first, end)| Span::over(first, end)).map(|span| Redelivery { span, due }),

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     beginnings::Beginnings,
+    known_replays::{ByChannel, KnownReplays},
     record::{OPTIONAL, PAD},
     segment::{FORMAT, FORMATS, LATER},
 };
@@ -24,6 +25,8 @@ const PART_FLOORS: u8 = OPTIONAL | 4;
 const PART_BEGINNINGS: u8 = OPTIONAL | 5;
 /// The part with the topics that are [in doubt](crate::doubts). Every release skips it.
 const PART_DOUBTS: u8 = OPTIONAL | 6;
+/// The part with the channels' [`KnownReplays`]. Every release skips it.
+const PART_REPLAYS: u8 = OPTIONAL | 7;
 
 /// The state from which replay starts.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Deserialize)]
@@ -53,6 +56,7 @@ pub struct EncodedTopics {
     pub(crate) floors: BTreeMap<String, u64>,
     pub(crate) beginnings: Beginnings,
     pub(crate) doubts: BTreeSet<String>,
+    pub(crate) replays: BTreeMap<String, ByChannel>,
 }
 
 impl EncodedTopics {
@@ -71,6 +75,14 @@ impl EncodedTopics {
     #[doc(hidden)]
     pub fn set_doubts(&mut self, keys: BTreeSet<String>) {
         self.doubts = keys;
+    }
+
+    /// Say which replays a channel has heard of.
+    #[doc(hidden)]
+    pub fn set_replays(&mut self, topic: &str, channel: &str, known: KnownReplays) {
+        if !known.is_empty() {
+            self.replays.entry(topic.to_owned()).or_default().insert(channel.to_owned(), known);
+        }
     }
 
     /// Add a topic.
@@ -221,6 +233,9 @@ impl Checkpoint {
         if !encoded.doubts.is_empty() {
             put_part(&mut bytes, PART_DOUBTS, &encoded.doubts);
         }
+        if !encoded.replays.is_empty() {
+            put_part(&mut bytes, PART_REPLAYS, &encoded.replays);
+        }
 
         let len = (bytes.len() - HEADER_LEN) as u64;
         bytes[..8].copy_from_slice(&MAGIC);
@@ -266,6 +281,9 @@ impl Checkpoint {
                     postcard::from_bytes(content).map_err(|_| CheckpointError::Damaged)?;
             } else if kind == PART_DOUBTS {
                 checkpoint.encoded.doubts =
+                    postcard::from_bytes(content).map_err(|_| CheckpointError::Damaged)?;
+            } else if kind == PART_REPLAYS {
+                checkpoint.encoded.replays =
                     postcard::from_bytes(content).map_err(|_| CheckpointError::Damaged)?;
             } else if kind & OPTIONAL == 0 {
                 return Err(CheckpointError::UnknownPart(kind));

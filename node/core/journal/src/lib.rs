@@ -15,6 +15,8 @@ pub mod dense_map;
 #[doc(hidden)]
 pub mod doubts;
 pub(crate) mod index;
+#[doc(hidden)]
+pub mod known_replays;
 pub mod numbering;
 mod op;
 mod open;
@@ -31,6 +33,8 @@ mod tests;
 pub mod upkeep;
 pub mod writer;
 
+#[doc(hidden)]
+pub use self::open::{ChannelNotes, open_with_notes};
 pub use self::replicas::Replicas;
 pub use self::{
     config::{Durability, DurabilityRule, JournalConfig, matches},

@@ -26,6 +26,7 @@ use super::{
     beginnings::Beginnings,
     checkpoint::{Checkpoint, EncodedTopics, HeldRange, TopicState},
     index::{Run, RunList},
+    known_replays::ByChannel,
     ranges::RangeSet,
     record::{IndexRun, Op, RECORD_OVERHEAD_MAX, Record, Span},
 };
@@ -95,8 +96,23 @@ impl Replay {
             let channels = channels.map(|channel| ChannelReplay::new(channel, state.mark)).collect();
             (state.name.clone(), TopicReplay { state, runs: RunList::default(), channels })
         });
-        let EncodedTopics { floors, beginnings, .. } = encoded;
-        Self { control, sequence_floor, topics: topics.collect(), floors, beginnings, ..Self::default() }
+        let EncodedTopics { floors, beginnings, replays, .. } = encoded;
+        let mut replay =
+            Self { control, sequence_floor, topics: topics.collect(), floors, beginnings, ..Self::default() };
+        for (topic, channels) in replays {
+            for (name, known) in channels {
+                if let Some(channel) = replay.channel(&topic, &name) {
+                    channel.known_replays = known;
+                }
+            }
+        }
+        replay
+    }
+
+    /// By topic, for those that have any.
+    pub(crate) fn known_replays(&self) -> BTreeMap<String, ByChannel> {
+        let all = self.topics.iter().map(|(name, topic)| (name.clone(), topic.known_replays()));
+        all.filter(|(_, known)| !known.is_empty()).collect()
     }
 
     /// Add the index of a segment that precedes the replayed ones.
@@ -170,6 +186,7 @@ impl Replay {
                     .for_each(|redelivery| self.beginnings.redeliver(topic, channel, redelivery));
                 let Some(channel) = self.channel(topic, channel) else { return };
                 redeliveries.iter().for_each(|redelivery| channel.redeliver(redelivery));
+                channel.known_replays.read(redeliveries.iter());
             }
             Record::Control { topic, channel, op, number } => {
                 self.control = self.control.max(number);

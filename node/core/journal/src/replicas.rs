@@ -14,6 +14,7 @@ use bruit_wire::{TopicKey, nsq::MESSAGE_OVERHEAD};
 use super::{
     checkpoint::{ChannelState, HeldRange, TopicState, extended},
     index::Run,
+    known_replays::ByChannel,
     ranges::RangeSet,
     record::{Held, NewRecord, Op, Record, Redelivery, Span},
     replay::{RecoveredTopic, Replay, TopicReplay},
@@ -143,6 +144,12 @@ impl Replicas {
         let topic = self.get(name);
         let channel = topic.as_ref().and_then(|topic| topic.channels.get(channel)).filter(|it| it.follows());
         channel.map(|channel| numbers.difference(&channel.finished)).unwrap_or(numbers)
+    }
+
+    /// The replays that the channels of a replica have heard of.
+    #[doc(hidden)]
+    pub fn known_replays(&self, name: &TopicKey) -> ByChannel {
+        self.get(name).map(|topic| topic.known_replays()).unwrap_or_default()
     }
 
     /// The number of the latest change of a replica; 0 if there is no such replica.

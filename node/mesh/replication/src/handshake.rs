@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Chunk, Description, Inventory, Refused, ReplicaRecords, Ticket};
+use bruit_broker::{Broker, Chunk, Description, Inventory, Refused, ReplicaRecords, Ticket};
 use bruit_cluster::SendHalf;
 use bruit_control::{Progress, StreamId};
 use bruit_gossip::{Name, NodeId};
@@ -38,6 +38,8 @@ pub(super) struct Greeting {
     pub(super) is_current: bool,
     /// Whether it has no room for more messages.
     pub(super) is_out_of_room: bool,
+    /// Whether it has told the copies here of a replay.
+    has_new_replays: bool,
 }
 
 impl Replication {
@@ -61,6 +63,8 @@ impl Replication {
                     self.broker.close_finished_gaps(&topic, theirs);
                 }
             }
+        }
+        if !missing.0.is_empty() || greeting.has_new_replays {
             self.reload_all(task).await;
             self.merge(&greeting).await?;
         }
@@ -131,7 +135,12 @@ impl Replication {
             yield_after(chunk).await;
             let Some(news) = self.broker.replica_news(chunk, is_wanted) else { continue };
             check(&news, &task.route.owners, &BTreeSet::new()).map_err(io::Error::other)?;
-            tickets.insert(self.store(news));
+            let replayed = BTreeSet::from_iter(Broker::owners_with_new_replays(&news).map(NodeId::new));
+            greeting.has_new_replays |= !replayed.is_empty();
+            tickets.insert(match replayed.is_empty() {
+                true => self.store(news),
+                false => self.store_fetched(task.id, replayed, news).await,
+            });
         }
         // The replicas must exist here before their messages are fetched.
         self.settled(tickets).await?;
@@ -241,7 +250,7 @@ impl Replication {
             let key = chunk.walk().next().and_then(|record| TopicKey::parse_replica(record.topic()));
             let Some(key) = key.map(|key| self.local_key(key)) else { continue };
             if let Some(owner) = key.owner() {
-                tickets.insert(self.store_fetched(task.id, NodeId::new(owner), chunk).await);
+                tickets.insert(self.store_fetched(task.id, [NodeId::new(owner)].into(), chunk).await);
             } else if let Some((topic, theirs)) =
                 self.broker.topic(key.as_str()).zip(greeting.topics.get(&key))
             {
@@ -254,11 +263,16 @@ impl Replication {
         }
     }
 
-    /// Journal messages of a served owner, and note that its topics lack them.
-    pub(super) async fn store_fetched(&self, stream: StreamId, owner: NodeId, chunk: Chunk) -> Ticket {
+    /// Journal messages or replays of served owners, and note that their topics lack them.
+    pub(super) async fn store_fetched(
+        &self,
+        stream: StreamId,
+        owners: BTreeSet<NodeId>,
+        chunk: Chunk,
+    ) -> Ticket {
         let _loading = self.loading.lock().await;
         let ticket = self.store(chunk);
-        self.progressed(stream, Progress::Fetching(owner));
+        owners.into_iter().for_each(|owner| self.progressed(stream, Progress::Fetching(owner)));
         ticket
     }
 

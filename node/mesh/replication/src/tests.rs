@@ -265,7 +265,7 @@ async fn a_message_that_is_fetched_during_a_reload_is_served() {
     timeout(PATIENCE, until_served(1)).await.expect("a retired owner is taken over");
 
     // A reload is stopped behind the commit that it waits for, and goes on once the next message is staged.
-    let fetch = |chunk| replication.store_fetched(StreamId(0), id, chunk);
+    let fetch = |chunk| replication.store_fetched(StreamId(0), [id].into(), chunk);
     let first = fetch(fetched).await;
     let mut reload = pin!(replication.reload(id));
     assert!(poll_fn(|cx| Poll::Ready(reload.as_mut().poll(cx))).await.is_pending());

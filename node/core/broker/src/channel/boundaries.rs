@@ -105,19 +105,6 @@ impl Channel {
         self.note_beginning();
     }
 
-    /// Take no other node's word that messages below `end` are finished. They have become unfinished here, and the numbers of
-    /// changes cannot tell whether a node that has served them by itself has heard of that.
-    pub(crate) fn distrust_others_below(&self, end: u64) {
-        self.distrusted_below.fetch_max(end, Ordering::Relaxed);
-    }
-
-    /// The messages that stay unfinished here, even if another node calls them finished.
-    pub(crate) fn exempt_from_merges(&self) -> RangeSet {
-        let mut exempt = self.failover_redeliveries();
-        exempt.insert(0, self.distrusted_below.load(Ordering::Relaxed));
-        exempt
-    }
-
     pub(crate) fn note_beginning(&self) {
         self.has_beginning.store(true, Ordering::Relaxed);
     }

@@ -56,7 +56,7 @@ impl Channel {
             clock.wall(),
             self.shared.lead_of(&self.topic),
         );
-        let (mut is_new, mut parts) = (false, Vec::new());
+        let (mut news, mut parts) = (RangeSet::default(), Vec::new());
         for ((first, end), due) in theirs.iter().zip(theirs.values()) {
             // A replica that is behind still lists messages that were redelivered and finished here.
             for (first, end, _) in state
@@ -65,7 +65,7 @@ impl Channel {
                 .into_iter()
                 .filter(|part| part.2.is_none_or(|it| it / GRAIN != due / GRAIN))
             {
-                is_new = true;
+                news.insert(first, end);
                 let length = lengths.range(first..end).map(|(_, length)| *length).max().unwrap_or(0);
                 let at = schedule.due(due, length).map(|due| clock.monotonic(due));
                 let due = QueuedAt { in_failover: self.topic.is_replica(), ..QueuedAt::decode(due) }.encode();
@@ -76,9 +76,10 @@ impl Channel {
         tail.redeliveries += 1;
         drop(tail);
         state.queue.redeliver_at(&parts);
+        self.note_replay(&mut state, &news);
         self.dispatch_pending(&mut state);
         self.schedule(&mut state);
         state.waiters.wake_next();
-        is_new
+        !news.is_empty()
     }
 }

@@ -56,7 +56,7 @@ impl Channel {
     /// Finish all messages in `ranges` that have reached the channel, whoever has them, and return how many there were.
     /// A consumer that has one is refused when it answers. The journal is told with the next commit, as of any FIN.
     pub fn finish_ranges(self: &Arc<Self>, ranges: &RangeSet) -> u64 {
-        self.remove_ranges(ranges, None)
+        self.remove_locked(&mut self.change(), ranges, None)
     }
 
     /// The dead letters in this channel that have died after `time_ms`, in milliseconds since 1970.
@@ -65,17 +65,6 @@ impl Channel {
         let is_later = |due: u64| QueuedAt::decode(due).death().is_some_and(|(_, at)| at > time_ms);
         let since = state.queue.since();
         since.iter().zip(since.values()).filter(|(_, due)| is_later(*due)).map(|(range, _)| range).collect()
-    }
-
-    /// Make dead letters of messages that the channel is not done with, wherever in it they are.
-    pub(crate) fn dead_letter(self: &Arc<Self>, dead: &DeadLetters) {
-        for (cause, ranges) in dead {
-            self.remove_ranges(ranges, Some(*cause));
-        }
-    }
-
-    fn remove_ranges(self: &Arc<Self>, ranges: &RangeSet, cause: Option<Cause>) -> u64 {
-        self.remove_locked(&mut self.change(), ranges, cause)
     }
 
     pub(super) fn remove_locked(
@@ -126,6 +115,7 @@ impl Channel {
         };
         if !dry {
             state.queue.promote(&promoted.all, self.queued_now().encode(), &tail);
+            self.note_replay(&mut state, &promoted.scheduled);
             if self.topic.is_replica() {
                 state.note_own_redeliveries(promoted.all.ranges());
             }
@@ -221,6 +211,10 @@ impl Channel {
             state.queue.redeliver(&Vec::from_iter(due_now.ranges()), pace);
             if !scheduled.is_empty() {
                 state.queue.redeliver_at(&scheduled);
+            }
+            if queued.cause.is_none() {
+                // Also for those that were not finished here: another node may be about to report that they are.
+                self.note_replay(&mut state, &ranges.within(0, tail.end()).collect());
             }
             if queued.in_failover {
                 state.note_own_redeliveries(redeliveries.iter().cloned());

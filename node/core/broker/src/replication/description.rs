@@ -10,6 +10,7 @@ use bruit_env::AlignedBuf;
 use bruit_journal::{
     Held, NewRecord, Op,
     checkpoint::{ChannelState, HeldRange, TopicState},
+    known_replays::{self, ByChannel, KnownReplays},
     ranges::{RangeMap, RangeSet},
     record::Record,
     replicas,
@@ -57,6 +58,7 @@ pub struct ChannelDescription {
     pub(crate) inherited: RangeMap<u64>,
     /// The attempts, leases and delays of delivered messages.
     pub(crate) delivered: Vec<Held>,
+    pub(crate) replays: KnownReplays,
 }
 
 impl Description {
@@ -103,6 +105,37 @@ impl Description {
         self.deleted_here = deleted;
     }
 
+    /// The messages of a channel that were replayed here without the other node hearing of it. Its word on them is out of date.
+    pub(super) fn missed_there(&self, ours: &ByChannel, channel: &ChannelName) -> RangeSet {
+        self.replayed(channel, |name, theirs| ours.get(name).unwrap_or(KnownReplays::NONE).missed_by(theirs))
+    }
+
+    /// The opposite: those of the replays that only the other node has heard of.
+    pub(super) fn missed_here(&self, ours: &ByChannel, channel: &ChannelName) -> RangeSet {
+        self.replayed(channel, |name, theirs| theirs.missed_by(ours.get(name).unwrap_or(KnownReplays::NONE)))
+    }
+
+    /// The messages that `pick` finds in the replays of a channel. For dead letters, those of their source count too: a replayed
+    /// message may have died again.
+    fn replayed(&self, channel: &ChannelName, pick: impl Fn(&str, &KnownReplays) -> RangeSet) -> RangeSet {
+        let source = is_dead_letter_channel(channel).then(|| source_channel(channel, self.channels.keys()));
+        let names = source.flatten().into_iter().chain([channel.as_str()]);
+        let picked = names.filter_map(|name| Some(pick(name, &self.channels.get(name)?.replays)));
+        picked.fold(RangeSet::default(), RangeSet::union)
+    }
+
+    /// The messages that a channel would not deliver there, except those that were replayed here since.
+    pub(super) fn finished_since(&self, ours: &ByChannel, name: &ChannelName) -> RangeSet {
+        match self.channels.get(name) {
+            None => RangeSet::default(),
+            // That is all that it does not hold, and a replay makes no dead letters.
+            Some(channel) if is_dead_letter_channel(name) => channel.finished.clone(),
+            Some(channel) => {
+                channel.finished.difference(&self.missed_there(ours, name).difference(&self.finished_here))
+            }
+        }
+    }
+
     /// The dead letters of a channel.
     pub(crate) fn dead_letters(&self, topic: &TopicName, channel: &ChannelName) -> DeadLetters {
         let dead_channel = dead_letter_channel(topic, channel).and_then(|name| self.channels.get(&name));
@@ -142,6 +175,7 @@ impl ChannelDescription {
                 set.extend(spans.iter().map(|span| (span.first, span.end())));
             }
             Record::Redelivered { redeliveries, .. } => {
+                self.replays.read(redeliveries.iter());
                 for one in redeliveries.iter() {
                     self.hold(one.span.first, one.span.end(), one.due, holds_dead);
                     if !holds_dead && !QueuedAt::decode(one.due).in_failover {
@@ -176,23 +210,41 @@ impl Broker {
     ///
     /// Take `changes` by [`reserve_changes`](Self::reserve_changes) before anything that the state may contain.
     pub fn describe(&self, topic: &Topic, changes: u64, stamp: u64) -> Option<Chunk> {
+        // Before the state, which has to contain all that they have queued.
+        let replays = topic.known_replays();
         let mut state = topic.state_to_replicate()?;
         leave_out_schedules(topic, &mut state, self.clock().wall());
         if topic.key().is_replica() {
-            self.hold_what_is_lacking(topic, &mut state);
+            self.complete_from_copy(topic, &mut state);
         }
         let mut records = AlignedBuf::default();
         replicas::describe(&state, changes, stamp, &mut records);
+        known_replays::describe(&state.name, &replays, stamp, &mut records);
         Some(Chunk { stamp, records: records.freeze() })
     }
 
-    /// A served topic's cursors pass over the messages that this node never received. Add those to what the channels
-    /// hold, or other nodes would be told that they are finished.
-    fn hold_what_is_lacking(&self, topic: &Topic, state: &mut TopicState) {
-        let absent = topic.with_tail(|tail| tail.gaps(0..state.next));
-        for channel in following(state) {
-            let lacking = self.replicas.lock().without_finished(topic.key(), &channel.name, absent.clone());
-            hold(channel, &lacking);
+    /// A served topic knows only the messages whose bodies are here. Add what the copy says of all others.
+    ///
+    /// The copy alone would not do. It lacks the changes that are still being committed, and the other node would skip those,
+    /// since their numbers are below the description's.
+    fn complete_from_copy(&self, topic: &Topic, state: &mut TopicState) {
+        let copy = self.replica_state(topic.key()).unwrap_or_default();
+        let mut absent = topic.with_tail(|tail| tail.gaps(0..state.next));
+        let present = RangeSet::from_iter(absent.missing(0, state.next));
+        absent.insert(state.next, copy.next);
+
+        let mut copied = BTreeMap::from_iter(copy.channels.into_iter().map(|it| (it.name.clone(), it)));
+        for channel in &mut state.channels {
+            let copied = copied.remove(&channel.name).unwrap_or_default();
+            channel.held =
+                held_among(&channel.held, &present).chain(held_among(&copied.held, &absent)).collect();
+
+            let finished = RangeSet::from_iter(copied.finished).intersection(&absent);
+            channel.finished.extend(finished.iter());
+            if channel.next < u64::MAX {
+                // The cursor has passed over these without delivering them.
+                hold(channel, &absent.difference(&finished));
+            }
         }
     }
 
@@ -209,16 +261,19 @@ impl Broker {
     /// Describe a replica to its owner: its state, and which messages this node has.
     pub fn describe_replica(&self, name: &TopicKey) -> Option<Chunk> {
         let (stamp, mut records) = (1, AlignedBuf::default());
+        let replays = self.replicas.lock().known_replays(name);
         let state = self.replica_state(name)?;
         replicas::describe(&state, state.control, stamp, &mut records);
         if self.shared().store.doubts().contains(name) {
-            // The copy may have lost a replay. The last such record says which changes it knows, and so it claims none. The
-            // one behind it keeps the highest number for readers that begin counting anew.
+            // The copy may have lost the messages of a replay, so it names none. Nor does it claim any change, by the first
+            // record here. The second keeps the highest number for readers that begin counting anew.
             let (topic, channel) = (name.as_str(), "");
             let op = Op::TopicCreated { first: state.next };
             NewRecord::Control { topic, channel, op, number: 0 }.encode(stamp, &mut records);
             let op = Op::TopicPaused { mark: state.mark, paused: state.paused };
             NewRecord::Control { topic, channel, op, number: state.control }.encode(stamp, &mut records);
+        } else {
+            known_replays::describe(&state.name, &replays, stamp, &mut records);
         }
         replicas::describe_given_back(&state, stamp, &mut records);
         inventory::put(name, &self.replicas.lock().present(name), stamp, &mut records);
@@ -256,6 +311,14 @@ fn leave_out_schedules(topic: &Topic, state: &mut TopicState, wall: u64) {
 /// The channels that get what is published.
 fn following(state: &mut TopicState) -> impl Iterator<Item = &mut ChannelState> {
     state.channels.iter_mut().filter(|channel| channel.next < u64::MAX)
+}
+
+/// The parts of `held` that are among `numbers`.
+fn held_among(held: &[HeldRange], numbers: &RangeSet) -> impl Iterator<Item = HeldRange> {
+    held.iter().flat_map(|held| {
+        let parts = numbers.overlapping(held.first, held.first + held.count);
+        parts.map(|(first, end, ())| HeldRange { first, count: end - first, ..*held })
+    })
 }
 
 /// Describe these messages as unfinished in a channel.

@@ -45,6 +45,8 @@ impl Broker {
             {
                 continue;
             }
+            // Before the state, which has to contain all that they have queued.
+            let replays = self.replicas.lock().known_replays(&name);
             let Some(recover) = self.replicas.lock().recovery(&name) else { continue };
             let mut recovered = recover();
             recovered.state.channels.retain(|channel| {
@@ -53,7 +55,7 @@ impl Broker {
                 has_dead_letters || !is_gone(bare.as_str(), Some(&channel.name))
             });
             self.forget_guessed_attempts(&name, &mut recovered.state);
-            let topic = Topic::recovered(name, self.shared(), recovered);
+            let topic = Topic::recovered(name, self.shared(), recovered, replays);
             if topic.is_reserved() {
                 topic.make_history();
             }

@@ -1,8 +1,9 @@
 //! Merges what a replica knows into the topics that this node serves.
 //!
 //! Finished messages are merged by union, with three exceptions. A dead letter is not finished until it is a dead letter here
-//! too. A redrive takes a dead letter only while the message is in its channel here. And a replay or redrive wins over a node
-//! that has not heard of it. When in doubt, a message is delivered again. After damage, see also [`doubts`](super::doubts).
+//! too. A redrive takes a dead letter only while the message is in its channel here. And a replay or redrive
+//! [wins](bruit_journal::known_replays) over a node that has not heard of it.
+//! When in doubt, a message is delivered again. After damage, see also [`doubts`](super::doubts).
 //!
 //! Leases and delays are merged by their attempts: see [`Queue::learn`](bruit_delivery::queue::Queue::learn).
 
@@ -18,6 +19,7 @@ use bruit_journal::{
     NewRecord, Op, Span,
     admission::Refused,
     checkpoint::HeldRange,
+    known_replays::ByChannel,
     ranges::{RangeMap, RangeSet},
     record::{Found, Record, Walk},
 };
@@ -47,17 +49,22 @@ impl Broker {
     ) -> Result<(), Refused> {
         rest::yield_after(theirs.channels.values().map(|channel| channel.finished.entries()).sum()).await;
         topic.number_above(theirs.next).await?;
-        let is_current = topic.has_no_redeliveries_after(theirs.change);
-        let mut resumed = self.reopen(topic, theirs, &is_deleted)?;
-        resumed.extend(resume_redeliveries(topic, theirs, is_deleted)?);
+        // What is queued here below counts as a new replay, which must not discredit this very description.
+        let ours = topic.known_replays();
         for (name, channel) in theirs.channels.iter().filter(|(name, _)| !is_dead_letter_channel(name)) {
             let finished = channel.finished.difference(&channel.redeliveries.iter().collect());
-            topic.finish_elsewhere(name, &finished, &theirs.dead_letters(topic.name(), name), theirs.change);
+            topic.finish_elsewhere(
+                name,
+                &finished,
+                &theirs.dead_letters(topic.name(), name),
+                &channel.replays,
+            );
         }
-        // After a replay that they have not heard of, their attempts are those of an earlier round.
-        if is_current {
-            self.learn_leases(topic, theirs);
-        }
+
+        let mut resumed = self.reopen(topic, theirs, &is_deleted)?;
+        resumed.extend(resume_redeliveries(topic, theirs, is_deleted)?);
+        resumed.extend(self.resume_unmarked(topic, theirs));
+        self.learn_leases(topic, theirs, &ours);
         if !resumed.is_empty() {
             resumed.iter().for_each(|channel| topic.note_redeliveries(channel));
             // A redriven message must be safe in its channel before it leaves the dead letters.
@@ -67,30 +74,53 @@ impl Broker {
                 return Err(Refused::Exiting);
             }
         }
-        for (name, channel) in
-            theirs.channels.iter().filter(|(_, channel)| is_current && !channel.removed.is_empty())
-        {
+        for (name, channel) in theirs.channels.iter().filter(|(_, channel)| !channel.removed.is_empty()) {
             let _moving = self.moving.lock().await;
             // A redriven message that is not in its channel here is a dead letter again.
             let dead_again = theirs.redriven(name).difference(&held_by_source(topic, name));
             topic.finish_elsewhere(
                 name,
-                &channel.removed.difference(&dead_again),
+                &channel.removed.difference(&dead_again).difference(&theirs.missed_there(&ours, name)),
                 &DeadLetters::new(),
-                u64::MAX,
+                &channel.replays,
             );
         }
         Ok(())
     }
 
+    /// A replay in a failover marks only the messages that were finished there. Queue those of the others that the owner had
+    /// finished. Return the channels that have got any.
+    fn resume_unmarked(&self, topic: &Topic, theirs: &Description) -> Vec<Arc<Channel>> {
+        let mut resumed = Vec::new();
+        for (name, described) in theirs.channels.iter().filter(|_| !topic.key().is_replica()) {
+            let replayed = described.replays.begun_in_failover();
+            let unmarked =
+                replayed.difference(&described.finished).difference(&described.redeliveries.iter().collect());
+            let Some(channel) =
+                topic.channel(name.as_str()).filter(|it| it.follows() && !unmarked.is_empty())
+            else {
+                continue;
+            };
+            let finished = channel.finished_among(&unmarked);
+            if !finished.is_empty() {
+                self.queue_again(&channel, described, &finished);
+                resumed.push(channel);
+            }
+        }
+        resumed
+    }
+
     /// Go on with the leases and delays that another node has served.
-    fn learn_leases(&self, topic: &Topic, theirs: &Description) {
+    fn learn_leases(&self, topic: &Topic, theirs: &Description, ours: &ByChannel) {
         let clock = self.clock();
         let (wall, lead) = (clock.wall(), self.shared().lead_of(topic.key()));
         let is_returning = !topic.key().is_replica() && self.holds_back();
         for (name, described) in &theirs.channels {
             let Some(channel) = topic.channel(name.as_str()) else { continue };
-            let news = channel.without_known_delays(&described.delivered);
+            let mut news = channel.without_known_delays(&described.delivered);
+            // After a replay that they have not heard of, their attempts are those of an earlier round.
+            let outdated = theirs.missed_there(ours, name);
+            news.retain(|held| !outdated.contains(held.sequence));
             let held = news.iter().copied().map(HeldRange::from);
             let schedule = topic.with_tail(|tail| Schedule::of(held, !channel.follows(), tail, wall, lead));
             let at = |due, length| schedule.due(due, length).map(|due| clock.monotonic(due));
@@ -98,8 +128,9 @@ impl Broker {
         }
     }
 
-    /// Turn the descriptions in `chunk` into records for this node's replicas: topics and channels that it lacks, and
-    /// finished messages, including those that it has yet to fetch. `is_wanted` gets the owner, topic and channel.
+    /// Turn the descriptions in `chunk` into records for this node's replicas: topics and channels that it lacks, the
+    /// replays that it has missed, and finished messages, including those that it has yet to fetch.
+    /// `is_wanted` gets the owner, topic and channel.
     pub fn replica_news(&self, chunk: &Chunk, is_wanted: impl Fn(u64, &str, &str) -> bool) -> Option<Chunk> {
         let (mut news, described) = (AlignedBuf::default(), Description::parse(chunk));
         // A channel may have hundreds of records.
@@ -157,14 +188,20 @@ impl Broker {
                 NewRecord::Finished { topic, channel, spans: &spans }.encode(chunk.stamp, &mut news);
             }
         }
+        for (key, theirs) in &described {
+            let is_wanted =
+                |channel: &str| key.owner().is_some_and(|it| is_wanted(it, key.name().as_str(), channel));
+            self.put_missed_replays(key, theirs, chunk, is_wanted, &mut news);
+        }
         (!news.as_slice().is_empty()).then(|| Chunk { stamp: chunk.stamp, records: news.freeze() })
     }
 
     /// What this node must not finish, even if the other one calls it finished.
     fn not_finished_here(&self, key: &TopicKey, channel: &str, theirs: &Description) -> RangeSet {
         let Ok(name) = ChannelName::new(channel) else { return RangeSet::from_iter([(0, u64::MAX)]) };
-        let served = self.served.get(key.as_str()).and_then(|topic| topic.channel(channel));
-        let replayed = served.map(|channel| channel.exempt_from_merges()).unwrap_or_default();
+        let served = self.served.get(key.as_str()).map(|topic| topic.known_replays()).unwrap_or_default();
+        let copied = self.replicas.lock().known_replays(key);
+        let replayed = theirs.missed_there(&served, &name).union(theirs.missed_there(&copied, &name));
         let dead = theirs.dead_letters(key.name(), &name).into_values();
         dead.chain([theirs.redriven(&name)]).fold(replayed, RangeSet::union)
     }
@@ -180,6 +217,8 @@ fn held_by_source(topic: &Topic, dead_channel: &ChannelName) -> RangeSet {
 }
 
 /// Continue the other node's replays and redrives. Return one of the channels to which that was news.
+///
+/// A served topic gets those with an id [through its copy](super::missed_replays), and here only those of releases up to 0.5.0.
 fn resume_redeliveries(
     topic: &Arc<Topic>,
     theirs: &Description,
@@ -200,6 +239,10 @@ fn resume_redeliveries(
                     tail.existing(first..end).into_iter().filter(|range| tail.due(range.start) != due);
                 existing.for_each(|range| here.set(range.start, range.end, marked));
             });
+        }
+        if topic.key().is_replica() {
+            let named = theirs.missed_here(&ByChannel::new(), name);
+            named.iter().for_each(|(first, end)| here.remove(first, end));
         }
         if here.is_empty() || is_deleted(name) {
             continue;

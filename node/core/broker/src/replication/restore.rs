@@ -96,9 +96,8 @@ impl Broker {
         let dead =
             theirs.channels.values().flat_map(|channel| channel.dead.values().flat_map(RangeSet::iter));
         let wanted: RangeSet = dead.chain(wanted.iter()).collect();
-        let finished = topic.close_gaps(theirs.change, |name| {
-            theirs.channels.get(name).map(|channel| channel.finished.difference(&wanted)).unwrap_or_default()
-        });
+        let ours = topic.known_replays();
+        let finished = topic.close_gaps(|name| theirs.finished_since(&ours, name).difference(&wanted));
         self.quarantine.lock().note_finished(topic.key(), &finished);
     }
 
@@ -154,7 +153,8 @@ impl Broker {
         theirs: &Description,
         deleted_ms: impl Fn(Option<&ChannelName>) -> u64,
     ) -> Ticket {
-        let finished = theirs.channels.iter().map(|(name, channel)| (name.clone(), channel.finished.clone()));
+        let ours = topic.known_replays();
+        let finished = theirs.channels.keys().map(|name| (name.clone(), theirs.finished_since(&ours, name)));
         let mut finished: Finished = finished.collect();
         // The replica knows neither ephemeral channels nor the newest ones. One of dead letters gets only what it had there.
         for channel in topic.channels().iter().filter(|channel| channel.follows()) {

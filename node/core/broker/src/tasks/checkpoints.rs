@@ -70,13 +70,14 @@ pub(crate) async fn build(broker: &Broker, replay_from: u64) -> Checkpoint {
         // Before the snapshot, which may list messages that are finished and forgotten a moment later. Numbers begin at 1.
         let lowest = topic.with_tail(|tail| tail.lowest_number());
         let floor = lowest.min(broker.sequence_floor());
-        // Most channels are older than all stored messages, and need no entry.
-        let note_beginning = |channel: &Channel| {
+        let take_notes = |channel: &Channel| {
+            encoded.set_replays(topic.name().as_str(), channel.name().as_str(), channel.known_replays());
+            // Most channels are older than all stored messages, and need no entry.
             if channel.follows() && channel.began() > lowest {
                 encoded.set_beginning(topic.name().as_str(), channel.name().as_str(), channel.began());
             }
         };
-        if let Some(state) = topic.snapshot_visiting(note_beginning) {
+        if let Some(state) = topic.snapshot_visiting(take_notes) {
             if floor > 1 {
                 encoded.set_floor(state.name.clone(), floor);
             }
@@ -88,6 +89,9 @@ pub(crate) async fn build(broker: &Broker, replay_from: u64) -> Checkpoint {
         }
     }
     for name in broker.replica_keys() {
+        for (channel, known) in broker.replicas.lock().known_replays(&name) {
+            encoded.set_replays(name.as_str(), &channel, known);
+        }
         if let Some(state) = broker.replica_state(&name) {
             encoded.push(&state);
         }

@@ -15,6 +15,7 @@ use bruit_env::{ALIGNMENT, Backoff, LogThrottle, exit::Exiting};
 use bruit_journal::{
     Durability, NewRecord, Run, Span, Writer,
     admission::Refused,
+    known_replays,
     record::{Found, Record, Walk},
     upkeep,
     writer::Full,
@@ -336,7 +337,7 @@ impl Committer {
             let served = &mut written.served;
             let copied = shared.replicates(channel.topic(), &policies);
             let (topic, name) = (channel.topic().as_str(), channel.name().as_str());
-            for redeliveries in pending.redeliveries.chunks(ENTRIES_MAX) {
+            for redeliveries in known_replays::in_records(&pending.redeliveries, ENTRIES_MAX) {
                 let record = NewRecord::Redelivered { topic, channel: name, redeliveries };
                 self.append_record(&record, copied, served).await?;
                 // Elsewhere the same messages may be finished as soon as this is settled.

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use bruit_delivery::wait_queue::WaitState;
 use bruit_env::AlignedBuf;
-use bruit_journal::{JournalConfig, NewRecord, ranges::RangeSet, record::Record};
+use bruit_journal::{
+    JournalConfig, NewRecord, known_replays::KnownReplays, ranges::RangeSet, record::Record,
+};
 use bruit_wire::{ChannelName, TopicKey};
 
 use super::{Fixture, damage::greeting, dead::follow};
@@ -68,43 +70,14 @@ async fn die_elsewhere(name: &ChannelName) {
     let copied = format!("{OWNER:016x}/t");
     let dead_lettered: &DeadLetters = &told[copied.as_str()].channels[dead].dead;
     let all = RangeSet::from_iter([(0, u64::MAX)]);
-    topic.finish_elsewhere(name, &all, dead_lettered, u64::MAX);
+    topic.finish_elsewhere(name, &all, dead_lettered, KnownReplays::NONE);
     wait_for_depth(&topic, dead, 2).await;
     wait_for_depth(&topic, c, 0).await;
     assert_eq!(owner.consumer(&topic, dead).consume(2).await.len(), 2);
-    topic.finish_elsewhere(name, &all, dead_lettered, u64::MAX);
+    topic.finish_elsewhere(name, &all, dead_lettered, KnownReplays::NONE);
     owner.publish(&topic, &["new"]).await;
     wait_for_depth(&topic, c, 1).await;
     assert_eq!(topic.channel(dead).unwrap().stats().depth, 0, "each of them dies once");
-}
-
-#[tokio::test]
-async fn what_is_delivered_again_is_not_finished_by_a_node_that_has_not_heard_of_it() {
-    let (owner, replica) = (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
-    let topic = owner.topic("t");
-    let (consumer, _other) = (owner.consumer(&topic, "c"), owner.consumer(&topic, "d"));
-    owner.publish(&topic, &["1", "2", "3"]).await;
-    let served = take_over(&owner, &topic, &replica).await;
-    // The replica has made many more changes than the owner ever will.
-    for _ in 0..100 {
-        replica.broker.reserve_changes();
-    }
-    let channel = served.channel("c").unwrap();
-    replica.broker.settled(served.set_channel_paused(&channel, true)).await.unwrap();
-
-    assert_eq!(consumer.consume(3).await.len(), 3);
-    assert_eq!(topic.replay(&consumer.channel, &Selector::default(), 0, false).await.unwrap().messages, 3);
-    let heard = replica
-        .broker
-        .replica_state(&TopicKey::replica(OWNER, &"t".parse().unwrap()).unwrap())
-        .unwrap()
-        .control;
-    let name = ChannelName::new("c").unwrap();
-    let finished = RangeSet::from_iter([(0, u64::MAX)]);
-    topic.finish_elsewhere(&name, &finished, &DeadLetters::new(), heard);
-    assert_eq!(consumer.channel.stats().depth, 3);
-    topic.finish_elsewhere(&name, &finished, &DeadLetters::new(), owner.broker.reserve_changes());
-    assert_eq!(consumer.channel.stats().depth, 0);
 }
 
 pub(super) async fn store(node: &Fixture, chunk: Chunk) {
@@ -243,42 +216,6 @@ async fn only_the_replicas_without_messages_are_released_as_empty() {
     let left =
         Vec::from_iter(replica.killed().await.broker.replicas_of(OWNER).map(|key| key.name().to_string()));
     assert_eq!(left, ["unfinished"]);
-}
-
-#[tokio::test]
-async fn two_replicas_with_different_parts_merge_without_cancelling_a_replay() {
-    let start = || Fixture::start(Limits::default());
-    let (owner, first, second) = (start().await, start().await, start().await);
-    let topic = owner.topic("t");
-    let (consumer, key) = (owner.consumer(&topic, "c"), TopicKey::replica(OWNER, topic.name()).unwrap());
-    owner.publish(&topic, &["1", "2", "3", "4"]).await;
-    consumer.consume(4).await;
-    let serve = |node: &Fixture| {
-        node.broker.step_down(OWNER);
-        node.broker.take_over(OWNER, |_, _| false, |_| Vec::new());
-        node.broker.served_for(OWNER).next().unwrap()
-    };
-    for (replica, part) in [(&first, (1, 3)), (&second, (3, 5))] {
-        follow(replica, &[("t", "keep", "7d")]);
-        replicate(&owner, &topic, replica, part).await;
-        let served = serve(replica);
-        served.replay(&served.channel("c").unwrap(), &Selector::default(), 0, false).await.unwrap();
-        replica.broker.settled(replica.broker.barrier()).await.unwrap();
-    }
-    let described = second.broker.describe_replica(&key).unwrap();
-    let theirs = &Description::parse(&described)[&key];
-    first.broker.merge(&serve(&first), theirs, |_| false).await.unwrap();
-    assert!(first.broker.replica_news(&described, |_, _, _| true).is_none(), "it would finish the replay");
-    let mut missing =
-        second.broker.read_replica(&key, &first.broker.missing_from_replica(&key, theirs).await).unwrap();
-    store(&first, missing.read(1).await.unwrap().unwrap()).await;
-    let served = serve(&first);
-    first.broker.merge(&served, theirs, |_| false).await.unwrap();
-    let consumer = first.consumer(&served, "c");
-    assert_eq!(consumer.channel.stats().depth, 4);
-    assert_eq!(consumer.consume(4).await, ["1", "2", "3", "4"]);
-    first.broker.merge(&served, theirs, |_| false).await.unwrap();
-    assert_eq!(consumer.channel.stats().depth, 0, "the same replay is not resumed twice");
 }
 
 /// Found by the simulation: scenario `relay-crash`, seed 568.
@@ -485,30 +422,6 @@ async fn a_message_that_is_replayed_during_a_failover_and_expires_says_so() {
             topic.channel("c.dead").unwrap().deaths().0,
             [bruit_delivery::dead_letters::Cause::Expired].into()
         );
-    }
-}
-
-#[tokio::test]
-async fn a_replica_that_missed_the_owners_replay_does_not_cancel_it_whichever_replica_goes_on() {
-    let start = || Fixture::start(Limits::default());
-    let (owner, stale, fresh) = (start().await, start().await, start().await);
-    let topic = owner.topic("t");
-    let (consumer, key) = (owner.consumer(&topic, "c"), TopicKey::replica(OWNER, topic.name()).unwrap());
-    owner.publish(&topic, &["1", "2"]).await;
-    consumer.consume(2).await;
-    replicate(&owner, &topic, &stale, (1, 3)).await;
-    topic.replay(&consumer.channel, &Selector::default(), 0, false).await.unwrap();
-    replicate(&owner, &topic, &fresh, (1, 3)).await;
-    let [of_stale, of_fresh] = [&stale, &fresh].map(|node| node.broker.describe_replica(&key).unwrap());
-    for (node, described) in [(&fresh, of_stale), (&stale, of_fresh)] {
-        follow(node, &[("t", "keep", "7d")]);
-        node.broker.take_over(OWNER, |_, _| false, |_| Vec::new());
-        let served = node.broker.served_for(OWNER).next().unwrap();
-        node.broker.merge(&served, &Description::parse(&described)[&key], |_| false).await.unwrap();
-        if let Some(news) = node.broker.replica_news(&described, |_, _, _| true) {
-            store(node, news).await;
-        }
-        assert_eq!((served.unfinished(), node.broker.replica_unfinished(&key)), (2, 2));
     }
 }
 

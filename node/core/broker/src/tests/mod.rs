@@ -16,6 +16,7 @@ mod late;
 mod limits;
 mod model;
 mod ranges;
+mod replays;
 mod replicas;
 mod resting;
 mod simulated;

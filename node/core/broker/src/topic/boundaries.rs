@@ -174,6 +174,10 @@ impl Topic {
         if is_new && self.with_tail(|tail| tail.run_from(first).is_some()) {
             // A replica may have these messages, and begin the same channel behind them. It would call them finished.
             self.note_redeliveries(&channel);
+            if !self.key.is_replica() {
+                let end = self.stage.lock().next();
+                channel.note_earlier_messages(&RangeSet::from_iter([(first, end)]));
+            }
         }
         self.extend_channel(&channel, first..channel.began(), removed);
         channel.note_beginning();
@@ -192,7 +196,6 @@ impl Topic {
         }
         // A replica that knows only where the channel began would call these messages finished.
         self.note_redeliveries(channel);
-        channel.distrust_others_below(numbers.end);
 
         // Reclaim asks the channels what they need, and must not act on an answer from before this.
         let _core = self.core.lock();
@@ -217,6 +220,7 @@ impl Topic {
                 channel.restore(&Run { span, ..run }, Some(&RangeSet::default()), false);
             }
         }
+        channel.note_earlier_messages(&RangeSet::from_iter([numbers]));
         self.shared.has_backdated.store(true, Ordering::Relaxed);
     }
 

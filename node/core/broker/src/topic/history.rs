@@ -191,7 +191,6 @@ impl Topic {
         let (ranges, next_ms) = self.select(wanted).await?;
         let ranges = ranges.difference(&self.cut_by_quota());
         let messages = channel.redeliver(&ranges, rate, dry);
-        // Even if none was finished here: a replica may be about to report that they are.
         if !ranges.is_empty() && !dry {
             self.note_redeliveries(channel);
         }

@@ -7,16 +7,23 @@ use bruit_delivery::{
     queued_at::QueuedAt,
     tail::Tail,
 };
-use bruit_journal::{beginnings::Beginnings, checkpoint::HeldRange, replay::RecoveredTopic};
+use bruit_journal::{
+    beginnings::Beginnings, checkpoint::HeldRange, known_replays::ByChannel, replay::RecoveredTopic,
+};
 use bruit_wire::{ChannelName, TopicKey};
 
-use super::{Topic, boundaries, replication};
+use super::{Topic, boundaries};
 use crate::{channel::boundaries::Reentries, shared::Shared};
 
 impl Topic {
     /// Restore a topic from the journal.
-    pub(crate) fn recovered(key: TopicKey, shared: &Arc<Shared>, recovered: RecoveredTopic) -> Arc<Self> {
-        Self::recovered_with(key, shared, recovered, &Beginnings::default())
+    pub(crate) fn recovered(
+        key: TopicKey,
+        shared: &Arc<Shared>,
+        recovered: RecoveredTopic,
+        replays: ByChannel,
+    ) -> Arc<Self> {
+        Self::recovered_with(key, shared, recovered, &Beginnings::default(), replays)
     }
 
     /// The same for one of the node's own topics, of whose channels the journal knows the `beginnings`.
@@ -25,26 +32,19 @@ impl Topic {
         shared: &Arc<Shared>,
         recovered: RecoveredTopic,
         beginnings: &Beginnings,
+        mut replays: ByChannel,
     ) -> Arc<Self> {
-        let RecoveredTopic { mut state, runs, lost } = recovered;
+        let RecoveredTopic { state, runs, lost } = recovered;
         let mut tail = Tail::new(runs, state.next, state.mark);
         tail.lost = lost;
         tail.message_count = state.message_count;
         tail.message_bytes = state.message_bytes;
-        if key.is_replica() {
-            replication::inherit_redeliveries(&mut state, &tail);
-        }
         let topic = Self::build(key, Arc::clone(shared), state.next, tail, false);
         let mut core = topic.core.lock();
         core.paused = state.paused;
         core.change = state.control;
         let end = topic.tail.lock().runs().last().map_or(0, |run| run.span.end());
         core.hidden_at_start = boundaries::mark_of(&state).min(end)..end;
-        let mut held = state.channels.iter().flat_map(|channel| &channel.held);
-        // Nodes that keep copies of an absent owner number its changes each for itself.
-        let is_own = !topic.key.is_replica();
-        core.redelivered.before_start =
-            if is_own && held.any(|held| topic.tail.lock().is_redelivery(held)) { state.control } else { 0 };
         for channel in &state.channels {
             let Ok(name) = ChannelName::new(&channel.name) else { continue };
             let is_dead_letters = !topic.storage(&name).follows;
@@ -63,7 +63,8 @@ impl Topic {
             let is_lease =
                 |held: &&HeldRange| held.attempts > 0 && QueuedAt::is_lease(held.due, !is_dead_letters);
             let leases = channel.held.iter().filter(is_lease).flat_map(HeldRange::each);
-            let channel = topic.make_channel(name.clone(), queue);
+            let (held, channel) = (&channel.held, topic.make_channel(name.clone(), queue));
+            channel.recover_replays(replays.remove(name.as_str()).unwrap_or_default(), held);
             channel.learn(leases, monotonic, true);
             channel.recover_reentries(reentries);
             channel.follow_policies(&shared.policies());

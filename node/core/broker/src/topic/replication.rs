@@ -4,16 +4,20 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bruit_delivery::{
     dead_letters::{DeadLetters, without},
-    queued_at::QueuedAt,
-    tail::{Committed, Returned, Tail},
+    tail::{Committed, Returned},
 };
 use bruit_journal::{
-    LEFT_OUT, Op, Run, admission::Refused, checkpoint::TopicState, ranges::RangeSet, replicas::CHANGES_MAX,
+    LEFT_OUT, Op, Run,
+    admission::Refused,
+    checkpoint::TopicState,
+    known_replays::{ByChannel, KnownReplays},
+    ranges::RangeSet,
+    replicas::CHANGES_MAX,
     store::ReadBack,
 };
 use bruit_wire::ChannelName;
 
-use super::{Core, Topic};
+use super::Topic;
 use crate::{channel::Channel, log::retention::Retention};
 
 /// A higher number from another node is not believed: ids have 48 bits, and the topic needs room to go on.
@@ -22,37 +26,11 @@ const NEXT_MAX: u64 = (1 << 47) + (1 << 46);
 /// Most deferred and requeued messages that are listed only to count them.
 const LISTED_MAX: usize = 10_000;
 
-/// The numbers of the changes that last had finished messages delivered again. A node that has yet to hear of such a change
-/// takes those messages for finished.
-#[derive(Debug, Default)]
-pub(super) struct Redelivered {
-    /// The journal does not say in which channel that was.
-    pub(super) before_start: u64,
-    by_channel: BTreeMap<ChannelName, u64>,
-}
-
-impl Redelivered {
-    fn in_channel(&self, name: &ChannelName) -> u64 {
-        self.by_channel.get(name).copied().unwrap_or(self.before_start)
-    }
-
-    fn in_any(&self) -> u64 {
-        self.by_channel.values().copied().fold(self.before_start, u64::max)
-    }
-}
-
-/// Mark the replays and redrives that an absent owner began, so that a replica that missed them cannot cancel them.
-pub(super) fn inherit_redeliveries(state: &mut TopicState, tail: &Tail) {
-    let following = state.channels.iter_mut().filter(|channel| channel.next < u64::MAX);
-    for held in following.flat_map(|channel| &mut channel.held).filter(|held| tail.is_redelivery(held)) {
-        held.due = QueuedAt::marked(held.due).unwrap_or(held.due);
-    }
-}
-
 impl Topic {
-    /// Whether a node that knows the topic's changes up to `change` has heard of every replay and redrive.
-    pub(crate) fn has_no_redeliveries_after(&self, change: u64) -> bool {
-        change >= self.core.lock().redelivered.in_any()
+    /// The replays that its channels have heard of.
+    pub(crate) fn known_replays(&self) -> ByChannel {
+        let all = self.channels().into_iter().map(|it| (it.known_replays(), it));
+        all.filter(|(known, _)| !known.is_empty()).map(|(known, it)| (it.name().to_string(), known)).collect()
     }
 
     /// The number of the topic's latest change.
@@ -60,15 +38,11 @@ impl Topic {
         self.core.lock().change
     }
 
-    /// Record that a channel has to redeliver messages that it had finished. The change is numbered by the time, so that it
+    /// Record a replay as releases up to 0.5.0 need it after a rollback: as a change that is numbered by the time, so that it
     /// comes after whatever replicas did before they heard of it.
     pub(crate) fn note_redeliveries(&self, channel: &Channel) {
         if self.key.is_replica() {
-            // Replicas number changes independently, so they mark the messages instead: see `QueuedAt`.
             return;
-        }
-        if self.shared.may_be_served_elsewhere() {
-            channel.distrust_others_below(self.end());
         }
         let mut core = self.core.lock();
         // A clock may be very wrong, and no node makes that many changes: this is the year 2109.
@@ -76,34 +50,21 @@ impl Topic {
         self.shared.commits.pass_change(time * CHANGES_MAX);
         let paused = channel.stats().paused;
         self.change(&mut core, Some(channel.name()), Op::ChannelReplayed { paused });
-        let Core { redelivered, channels, change, .. } = &mut *core;
-        redelivered.by_channel.retain(|name, _| channels.contains_key(name));
-        redelivered.by_channel.insert(channel.name().clone(), *change);
     }
 
-    /// Finish what consumers of a channel have finished at another node, which knows the topic's changes up to `change`, and
+    /// Finish what consumers of a channel have finished at another node, which has heard of `their_replays`, and
     /// dead-letter what is `dead` there. If there is no such channel, that counts once there is: only the mesh knows if it was deleted.
     pub(crate) fn finish_elsewhere(
         &self,
         name: &ChannelName,
         finished: &RangeSet,
         dead: &DeadLetters,
-        change: u64,
+        their_replays: &KnownReplays,
     ) {
         let mut core = self.core.lock();
-        if change < core.redelivered.in_channel(name) {
-            // The other node takes for finished what a user wants to be delivered again.
-            return;
-        }
         let finished = &finished.difference(&core.reissued).difference(&core.left_behind);
         if let Some(channel) = core.channels.get(name) {
-            let replayed = channel.exempt_from_merges();
-            // A message can be in both channels there. It leaves this one only if it has left that one.
-            let left = finished.difference(&replayed);
-            channel.dead_letter(
-                &dead.iter().map(|(cause, ranges)| (*cause, ranges.intersection(&left))).collect(),
-            );
-            channel.finish_ranges(&without(&left, dead));
+            channel.finish_elsewhere(finished, dead, their_replays);
         } else if core.finished_elsewhere.len() < self.shared.limits.max_channels {
             let known = core.finished_elsewhere.entry(name.clone()).or_default();
             without(finished, dead).iter().for_each(|(first, end)| known.insert(first, end));
@@ -180,15 +141,14 @@ impl Topic {
         unknown
     }
 
-    /// Stop looking for unknown messages that every channel has `finished` at a replica, which knows the topic's changes up
-    /// to `change`. Return what they have all finished.
-    pub(crate) fn close_gaps(&self, change: u64, finished: impl Fn(&ChannelName) -> RangeSet) -> RangeSet {
+    /// Stop looking for unknown messages that every channel has `finished` at a replica. Return what they have all finished.
+    pub(crate) fn close_gaps(&self, finished: impl Fn(&ChannelName) -> RangeSet) -> RangeSet {
         let core = self.core.lock();
         let following =
             core.channels.values().filter(|channel| channel.follows() && !channel.name().is_ephemeral());
         let everywhere =
             following.map(|channel| finished(channel.name())).reduce(|all, one| all.intersection(&one));
-        let everywhere = everywhere.filter(|_| change >= core.redelivered.in_any()).unwrap_or_default();
+        let everywhere = everywhere.unwrap_or_default();
         let mut tail = self.tail.lock();
         tail.lost = tail.lost.difference(&everywhere.difference(&tail.damaged));
         everywhere

@@ -18,6 +18,7 @@ use super::push_held;
 use crate::{
     checkpoint::{ChannelState, HeldRange},
     index::RunList,
+    known_replays::KnownReplays,
     ranges::{RangeMap, RangeSet},
     record::{Held, Redelivery},
 };
@@ -45,6 +46,7 @@ pub(crate) struct ChannelReplay {
     /// Messages that had reached the channel when the topic's mark was at `counted_to`.
     message_count: u64,
     counted_to: u64,
+    pub(crate) known_replays: KnownReplays,
 }
 
 /// What is known of an unfinished message. [`HeldRange`] says what these mean.

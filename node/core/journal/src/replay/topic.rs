@@ -17,6 +17,7 @@ use super::{ChannelReplay, RecoveredTopic};
 use crate::{
     checkpoint::TopicState,
     index::{Run, RunList},
+    known_replays::ByChannel,
     ranges::RangeSet,
     record::Op,
 };
@@ -86,6 +87,11 @@ impl TopicReplay {
             (Op::ChannelEmptied { end }, Some(channel)) => channel.finish(0..end),
             _ => {}
         }
+    }
+
+    pub(crate) fn known_replays(&self) -> ByChannel {
+        let replayed = self.channels.iter().filter(|(_, channel)| !channel.known_replays.is_empty());
+        replayed.map(|(name, channel)| (name.clone(), channel.known_replays.clone())).collect()
     }
 
     /// Roughly how many runs and ranges the topic consists of.
