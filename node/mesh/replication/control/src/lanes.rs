@@ -465,7 +465,11 @@ impl Control {
                 && now < short_since + ANSWER + self.extra_time + self.allowance(stream)
         };
         let is_joining = now < ANSWER + self.extra_time && !self.facts.has_settled && !self.facts.has_left;
-        is_joining || self.streams_of(me).any(|(_, it)| is_about_to_count(it) || is_needed_again(it))
+        // The publishes that wait for a failed disk are written before the next step can see that it works.
+        let may_recover = self.facts.has_failed && !lane.plan.is_empty();
+        is_joining
+            || may_recover
+            || self.streams_of(me).any(|(_, it)| is_about_to_count(it) || is_needed_again(it))
     }
 
     /// Note how far a stream has got.

@@ -224,6 +224,10 @@ impl Control {
     /// Decide anew.
     pub fn step(&mut self, facts: Facts) -> Vec<Action> {
         let was_draining = self.facts.is_draining();
+        if self.facts.has_failed {
+            // No replica has been asked meanwhile, so the wait for one begins when the disk works again.
+            self.short_since = None;
+        }
         self.facts = facts;
         self.note_arrivals();
         if was_draining != self.facts.is_draining() {
@@ -258,7 +262,7 @@ impl Control {
         let is_short = self.counting().len() < self.wishes.others_synced;
         self.short_since = is_short.then(|| self.short_since.unwrap_or(now));
         // A short wait for the next replica is no reason to refuse. But a node that refuses goes on until one is there.
-        self.is_refusing = is_short && (self.is_refusing || !self.expects_replica());
+        self.is_refusing = is_short && (self.is_refusing || self.facts.has_failed || !self.expects_replica());
 
         if self.facts.has_failed {
             self.returning_since = self.facts.announcers(me).next().map(|_| now);

@@ -187,3 +187,18 @@ fn publishers_wait_for_a_node_that_is_needed_again_in_the_middle_of_its_release(
     assert_eq!(scene.share(ME, stand_in), Some(Share::Full));
     assert_eq!(scene.time_until(|it| it.control.refuses()), 1000);
 }
+
+#[test]
+fn publishers_wait_a_whole_second_for_a_replica_once_the_disk_works_again() {
+    let [holder] = ranked(ME);
+    for (others, waits) in [(&[holder][..], 1000), (&[], 0)] {
+        let mut scene = Scene::new(others);
+        scene.facts.has_failed = true;
+        scene.wait(0);
+        scene.wait(14_000);
+        assert_eq!(scene.control.expects_replica(), waits > 0);
+        scene.facts.has_failed = false;
+        scene.wait(100);
+        assert_eq!(scene.time_until(|it| !it.control.expects_replica()), waits);
+    }
+}
