@@ -70,7 +70,7 @@ impl Replication {
             let owners: Vec<_> = control
                 .notable_owners()
                 .into_iter()
-                .map(|owner| (owner, risk(owner), control.is_unclaimed(owner)))
+                .map(|owner| (owner, risk(owner), control.is_unclaimed(owner) || control.is_unfetched(owner)))
                 .collect();
             let lacking =
                 control.served().into_iter().chain([view.me()]).filter_map(|owner| control.safety(owner));
@@ -92,7 +92,7 @@ impl Replication {
             at_risk = at_risk.max(outbox.lone_messages().min(self.broker.stored_replicated()));
         }
         let mut shown = Vec::new();
-        for (node, risk, is_unclaimed) in owners {
+        for (node, risk, may_be_only_here) in owners {
             let keys = || self.broker.replicas_of(node.bits());
             if keys().all(|key| self.broker.is_replica_hidden(&key)) {
                 continue;
@@ -103,7 +103,7 @@ impl Replication {
                     let short = self.short_of_extra_copies(node, self.broker.served_for(node.bits()));
                     messages.min(lacking.unwrap_or(u64::MAX).max(short))
                 }
-                None if is_unclaimed => messages,
+                None if may_be_only_here => messages,
                 None => 0,
             };
             shown.push(Owner { node, host: host(&view, node), messages, handed_out: risk.is_some() });

@@ -482,6 +482,12 @@ impl Control {
         self.owners.get(&id).is_some_and(|owner| owner.is_unclaimed(id, &self.facts))
     }
 
+    /// Whether an owner is away, and no server is known to have fetched its copies from here. They may be the only ones.
+    #[doc(hidden)]
+    pub fn is_unfetched(&self, id: NodeId) -> bool {
+        self.facts.working(id).is_none() && !self.feeder(id).is_some_and(|stream| stream.has_merged)
+    }
+
     /// The absent owners whose messages this node serves.
     pub fn served(&self) -> Vec<NodeId> {
         self.owners.iter().filter(|(_, owner)| owner.is_served()).map(|(id, _)| *id).collect()

@@ -468,3 +468,19 @@ fn a_takeover_is_awaited_while_an_owner_with_messages_is_away_and_not_due() {
         assert_eq!(awaited(&scene), []);
     }
 }
+
+#[test]
+fn the_copies_of_an_absent_owner_may_be_the_only_ones_until_its_server_has_fetched_them() {
+    let server = rivals(true).next().unwrap();
+    let mut scene = Scene::starting(1, &[OWNER, server], &[], &[OWNER]);
+    scene.wait(0);
+    assert!(!scene.control.is_unfetched(OWNER), "the owner answers for its messages");
+
+    scene.set_state(OWNER, MemberState::Down);
+    scene.wait(0);
+    assert!(scene.control.is_unfetched(OWNER));
+    let stream = scene.offer(server, OWNER).unwrap();
+    assert!(scene.control.is_unfetched(OWNER));
+    scene.control.merged(stream);
+    assert!(!scene.control.is_unfetched(OWNER));
+}
