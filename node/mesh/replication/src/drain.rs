@@ -93,6 +93,14 @@ pub async fn flush(broker: &Broker) {
     }
 }
 
+impl Replication {
+    /// See [`flush`].
+    #[doc(hidden)]
+    pub async fn flush(&self) {
+        flush(&self.broker).await;
+    }
+}
+
 /// [`flush`], and wait for late replicas too while their bytes advance. They cannot catch up once the node has left, and would
 /// take over without its last messages and leases.
 #[doc(hidden)]

@@ -235,6 +235,10 @@ async fn change_here(
     // One commit for all: a node may serve thousands of owners.
     if !change.dry && !parts.is_empty() {
         queues.commit().await?;
+        if change.verb == Verb::Redeliver {
+            // Like a publish, a replay must outlast this disk once it is confirmed.
+            node.replication.flush().await;
+        }
     }
     let served = || parts.iter().map(|(topic, _)| topic).filter(|topic| topic.key().is_replica());
     if served().next().is_some() {
