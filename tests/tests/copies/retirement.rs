@@ -141,6 +141,33 @@ fn a_node_that_leaves_while_only_events_are_unconfirmed_has_retired() {
 }
 
 #[test]
+fn finished_messages_hold_up_a_drain_only_while_a_member_may_be_beyond_a_partition() {
+    for (nodes, signal, state, waits) in
+        [(2, "KILL", "down", true), (2, "TERM", "left", false), (3, "KILL", "down", false)]
+    {
+        let mut mesh = copying(nodes, &Options::new());
+        let mut consumer = mesh[0].consumer("t", "c", 1);
+        let absent = mesh[1].id();
+        mesh[1].signal(signal);
+        mesh[1].wait_for_exit();
+        mesh[0].wait_for_state(&absent, state);
+        mesh[0].client().publish("t", "finished");
+        let message = consumer.message();
+        consumer.finish(&message.id);
+
+        mesh[0].http().post_ok("/mesh/drain", "");
+        if waits {
+            wait::until("the drain waits for the member", || {
+                let handover = mesh[0].http().get("/mesh/drain").json();
+                handover["left"] == 1 && handover["waits_for"].to_string().contains("--forget")
+            });
+            assert_eq!(asked(&mesh[0], &["members", "--forget", &absent]).code, Some(0));
+        }
+        assert_eq!(asked(&mesh[0], &["drain", "--wait"]).code, Some(0), "{nodes} nodes, {signal}");
+    }
+}
+
+#[test]
 fn the_last_node_of_a_mesh_waits_for_nobody_to_hear_of_its_changes() {
     let mut mesh = Mesh::start(2);
     assert_eq!(asked(&mesh[0], &["drain", "--wait"]).code, Some(0));

@@ -2,7 +2,7 @@
 //!
 //! A member that is out of reach may create a channel, which is then owed what is published here. So for a while, finished
 //! messages are treated as history: replicas get and keep them, and they outlive their owner. Unlike history, they raise no
-//! alarm, and hold up a drain only while a replica is taking them.
+//! alarm, and hold up a drain only while a replica is taking them, or the node is cut off.
 //!
 //! So may a stranger: a new node that cannot reach its mesh. Nothing tells of one, so owners keep some finished messages at all
 //! times. Replicas get those only when the owner retires.

@@ -7,6 +7,7 @@ use bruit_broker::{Keep, millis};
 use bruit_gossip::{Event, Member, MemberState, NodeId, Now, REMEMBERED, Seniority, View};
 
 use crate::{
+    MeshHandle,
     core::Core,
     joining::Stage,
     lateness::{CATCHING_UP, PARTED_MS, UNNOTICED_MS},
@@ -32,6 +33,25 @@ pub(crate) struct Contact {
     is_provisional: bool,
     out_of_reach: OutOfReach,
     silences: BTreeMap<NodeId, Silence>,
+    /// When members were last silent while no other node that stays was in reach.
+    cut_off_at: Option<Duration>,
+}
+
+/// Members are silent, or have only just come back. They may have made channels for what was published here meanwhile.
+#[derive(Debug, Clone, Copy)]
+pub struct Partition {
+    /// The age of the oldest message that such a channel can be owed.
+    pub age_ms: u64,
+    /// Whether every node on this side is being drained, or this one is alone there.
+    pub is_cut_off: bool,
+}
+
+impl MeshHandle {
+    /// The partition that this node may be in. A member that has crashed looks the same, until a user forgets it.
+    #[doc(hidden)]
+    pub fn partition(&self) -> Option<Partition> {
+        *self.core.partition.lock()
+    }
 }
 
 /// A member does not respond, and has not said that it stops.
@@ -158,6 +178,7 @@ impl Contact {
             .late_lists()
             .map(|list| list.lock().owed_from_ms().map(|from_ms| last(now.wall_ms.saturating_sub(from_ms))));
         let silent_ms = self.review_silence(core, &away, now, is_deaf);
+        *core.partition.lock() = silent_ms.and_then(|ms| self.review_partition(core, &view, now, ms));
         let for_silent = silent_ms.filter(|_| core.broker.has_room_to_spare()).map(last);
         let keeps = [all, latest, parted, for_routes, for_drops, for_silent];
         core.broker.await_channels(keeps.into_iter().flatten().collect());
@@ -195,6 +216,18 @@ impl Contact {
         let longest =
             self.silences.values().map(|it| it.earlier + now.elapsed.saturating_sub(it.noticed_at)).max();
         longest.map(|it| millis(it.min(REMEMBERED)))
+    }
+
+    fn review_partition(&mut self, core: &Core, view: &View, now: Now, silent_ms: u64) -> Option<Partition> {
+        self.silences.keys().find(|node| !core.state.lock().mesh.stays_written_off(**node))?;
+
+        let mut in_reach =
+            view.members().iter().filter(|it| it.state == MemberState::Alive && it.peer.id != core.id());
+        if in_reach.all(|it| it.about.as_ref().is_some_and(|about| about.draining)) {
+            self.cut_off_at = Some(now.elapsed);
+        }
+        let is_cut_off = self.cut_off_at.is_some_and(|at| now.elapsed < at + CATCHING_UP);
+        Some(Partition { age_ms: silent_ms + UNNOTICED_MS, is_cut_off })
     }
 
     /// The nodes whose channels this one may have yet to hear of.

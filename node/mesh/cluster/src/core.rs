@@ -123,6 +123,7 @@ pub(super) struct Core {
     pub(super) outlived: Mutex<Outlived>,
     /// Whether a member may be beyond a partition, or has just come back from one.
     pub(super) is_anybody_silent: AtomicBool,
+    pub(super) partition: Mutex<Option<crate::contact::Partition>>,
     /// Told when the agenda has something [to spread](Agenda::to_spread).
     pub(super) has_news_to_spread: Notify,
     /// Told when this node has left its id to a [clone](crate::clones).
@@ -191,6 +192,7 @@ impl Core {
             has_untold: Notify::new(),
             outlived: Mutex::default(),
             is_anybody_silent: AtomicBool::new(false),
+            partition: Mutex::default(),
             has_news_to_spread: Notify::new(),
             has_given_way: Notify::new(),
             lacks_address: AtomicBool::new(false),

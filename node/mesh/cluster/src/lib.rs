@@ -90,6 +90,8 @@ use tokio::{sync::oneshot, time::Instant};
 pub use self::address::{Choice, address_change, choose_address, first_address, serves_own_host_only};
 pub use self::barrier::commands::{Creation, Removal, Removed};
 pub use self::bulk::{BulkStream, RecvHalf, SendHalf};
+#[doc(hidden)]
+pub use self::contact::Partition;
 pub use self::core::Namesake;
 pub use self::keys::KeysError;
 pub use self::late_routes::LateRoutes;

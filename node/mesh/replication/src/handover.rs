@@ -205,6 +205,10 @@ impl Replication {
                 Some("messages in unreadable blocks to be repaired, or their finding to be dismissed");
         }
 
+        if awaited.backlog + awaited.history == 0 {
+            self.await_silent_members(&own, &mut awaited).await;
+        }
+
         // Events count last, so that the figures are those of the user's messages.
         let is_safe = awaited.backlog + awaited.history == 0;
         let history = if is_safe { awaited.events } else { awaited.history };
@@ -263,6 +267,34 @@ impl Replication {
             } else if !(safety.has_everything() && topic.is_replicated()) {
                 awaited.history += topic.history().await.count();
             }
+        }
+    }
+
+    /// Await the finished messages that channels beyond a partition may be owed, while no replica takes them.
+    async fn await_silent_members(&self, own: &Safety, awaited: &mut Awaited) {
+        let Some(partition) = self.mesh.partition() else { return };
+        // A replica that is wanted and missing may be one more member whose silence has yet to be noticed.
+        let is_cut_off = own.complete == 0 && (partition.is_cut_off || own.wanted > 0);
+        if !is_cut_off || !self.broker.is_draining() || self.mesh.has_left() {
+            return;
+        }
+
+        let mut kept = 0;
+        for topic in self.broker.topics().filter(|it| !it.is_reserved() && !it.name().is_ephemeral()) {
+            let first = topic.first_within(partition.age_ms).await;
+            kept += topic.stored(u64::MAX).count_within(first, u64::MAX);
+        }
+        // Nodes that have retired on this side have left theirs here.
+        for topic in self.broker.failover_topics() {
+            if topic.key().owner().is_some_and(|owner| self.mesh.was_written_off(NodeId::new(owner))) {
+                kept += self.broker.owed_to_unheard(&topic).await.count();
+            }
+        }
+        if kept > 0 {
+            awaited.history += kept;
+            awaited.reason = Some(
+                "unreachable members, whose new channels may need them. If one is gone for good: bruit members --forget NODE",
+            );
         }
     }
 
