@@ -40,6 +40,8 @@ pub(crate) struct Attempts {
     adopted: Vec<Policy>,
     /// Whether the topic has got messages that are not among the attempts.
     has_unread: bool,
+    /// How many messages were sent. `None` once a request has had an unknown number.
+    count: Option<u64>,
 }
 
 struct Kept {
@@ -122,6 +124,7 @@ impl Attempts {
             kept_bytes: 0,
             adopted: Vec::new(),
             has_unread: false,
+            count: Some(0),
         }
     }
 
@@ -156,6 +159,15 @@ impl Attempts {
 
     pub(crate) const fn note_unread(&mut self) {
         self.has_unread = true;
+        self.note_uncounted();
+    }
+
+    pub(crate) const fn note_uncounted(&mut self) {
+        self.count = None;
+    }
+
+    pub(crate) const fn count(&self) -> Option<u64> {
+        self.count
     }
 
     fn keep(&mut self, attempt: Attempt, Content { headers, body }: Content<'_>) {
@@ -171,6 +183,7 @@ impl Attempts {
     pub(crate) fn add(&mut self, content: Content<'_>, fifo: Option<FifoKeys>, sent: u64, defer: u64) -> u64 {
         let attempt = Attempt { body: fingerprint(content.body), sent };
         self.keep(attempt, content);
+        self.count = self.count.map(|count| count + 1);
         let read = |dedupe: &Arc<Dedupe>| DedupeKey::of(dedupe, content);
         let keys = fifo.map_or_else(|| self.dedupes.iter().filter_map(read).collect(), |it| vec![it.dedupe]);
         let key = fifo

@@ -74,8 +74,11 @@ fn response(bytes: &[u8]) -> Option<Read<Response<Vec<u8>>>> {
     let mut fields = [EMPTY_HEADER; HEADERS_MAX];
     let mut head = httparse::Response::new(&mut fields);
     let Status::Complete(length) = head.parse(bytes).ok()? else { return Some(Read::Partial) };
-    let Some(body) = body(&header_map(head.headers), &bytes[length..]) else { return Some(Read::Partial) };
-    Response::builder().status(head.code?).body(body).ok().map(Read::Whole)
+    let headers = header_map(head.headers);
+    let Some(body) = body(&headers, &bytes[length..]) else { return Some(Read::Partial) };
+    let mut response = Response::builder().status(head.code?).body(body).ok()?;
+    *response.headers_mut() = headers;
+    Some(Read::Whole(response))
 }
 
 fn header_map(fields: &[httparse::Header<'_>]) -> HeaderMap {

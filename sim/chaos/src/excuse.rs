@@ -9,6 +9,8 @@ use std::{collections::BTreeMap, fmt};
 
 use serde::Serialize;
 
+use crate::{audit::Check, loss};
+
 /// Why something that looks wrong is not held against the mesh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[non_exhaustive]
@@ -56,7 +58,7 @@ pub enum Excuse {
     NoCandidate,
     /// The plan gives the node's disk a size.
     SmallDisk,
-    /// The refusal names the policy `max-depth`.
+    /// The refusal names the policy `max-depth`, whose limit can have been reached.
     MaxDepth,
     /// A quota of the plan has refused the publish.
     Quota,
@@ -137,6 +139,11 @@ pub enum Excuse {
     /// A line needs that time for what has just been published.
     #[doc(hidden)]
     BusyLine,
+
+    // Of disks that are lost at any moment.
+    /// Its `OK` said that one disk had it, and the plan has destroyed that one.
+    #[doc(hidden)]
+    LoneOk,
 }
 
 /// The first [`Excuse`] whose condition holds, if any. Later conditions are not evaluated.
@@ -169,6 +176,18 @@ impl Tally {
         if cases > 0 {
             *self.0.entry(check).or_default().excused.entry(excuse).or_default() += cases;
         }
+    }
+
+    /// The names of all checks that count their cases.
+    #[doc(hidden)]
+    pub fn all_checks() -> impl Iterator<Item = &'static str> {
+        Check::ALL.iter().map(|check| check.key()).chain([loss::CHECK])
+    }
+
+    /// Whether a check has looked at more cases than it has excused.
+    #[doc(hidden)]
+    pub fn has_judged(&self, check: &str) -> bool {
+        self.0.get(check).is_some_and(|counts| counts.judged > counts.excused.values().sum())
     }
 
     /// Add the counts of another run, or of another part of this one.

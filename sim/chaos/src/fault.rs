@@ -116,6 +116,8 @@ pub struct Fault {
     pub lasts: Duration,
     pub detail: Detail,
     pub(crate) aim: Aim,
+    /// Whether a `destroy` may take the messages whose `OK` said that no other disk had them.
+    pub(crate) excuses_lone_oks: bool,
 }
 
 impl Queue {
@@ -191,6 +193,7 @@ impl Fault {
             lasts: Duration::ZERO,
             detail: Detail::Plain,
             aim: Aim::default(),
+            excuses_lone_oks: false,
         }
     }
 
@@ -447,6 +450,9 @@ impl fmt::Display for Fault {
             write!(f, " with {}", policies::show(&self.policies))?;
         }
         write!(f, "{}{}", self.detail, self.aim)?;
+        if self.excuses_lone_oks {
+            write!(f, " with {}", detail::LONE_OKS_EXCUSED)?;
+        }
         self.then.iter().try_for_each(|next| write!(f, " then {next}"))
     }
 }

@@ -171,6 +171,10 @@ impl HttpTap {
             Some(Publish { party: Arc::clone(&self.party), sent, answered: 0, defer, bodies: vec![body] })
         };
         let publishes = Vec::from_iter(entries.iter().filter_map(record));
+        // A chunked batch looks empty.
+        if entries.is_empty() || publishes.len() < entries.len() {
+            self.board.ledger.lock().attempts_at(&self.board.plan, &topic).note_uncounted();
+        }
         if !publishes.is_empty() {
             self.describe(|client| client.publishes.extend([topic.clone()]));
             self.awaited = Some(Awaited::Publish { topic, publishes });
@@ -290,7 +294,11 @@ impl HttpTap {
         match self.awaited.take() {
             Some(Awaited::Publish { topic, publishes }) if status.is_success() => {
                 for publish in publishes {
-                    ledger.acknowledge(topic.clone(), Publish { answered: now, ..publish });
+                    ledger.acknowledge_over_http(
+                        &topic,
+                        Publish { answered: now, ..publish },
+                        answer.headers(),
+                    );
                 }
             }
             Some(Awaited::Publish { topic, .. }) if status.is_server_error() => {

@@ -8,6 +8,7 @@ use std::{
 
 use bruit_policy::Policy;
 use bruit_wire::nsq::MessageView;
+use http::HeaderMap;
 use serde::Serialize;
 
 pub use crate::attempts::fingerprint;
@@ -44,6 +45,8 @@ pub(crate) struct Ledger {
     pub(crate) attempts: BTreeMap<String, Attempts>,
     /// The publishes that got `OK`, by topic.
     pub(crate) acknowledged: BTreeMap<String, Vec<Publish>>,
+    /// The positions among those of the publishes whose `OK` said that only one disk had them.
+    pub(crate) lone_oks: BTreeMap<String, Vec<usize>>,
     /// What buffers have told their producers, by the names of those.
     pub(crate) buffers: BTreeMap<String, Buffered>,
     /// Publish commands that got an error.
@@ -277,6 +280,11 @@ impl Ledger {
         self.policies.iter().filter(move |it| it.policy.is_about(topic, Some(channel)))
     }
 
+    /// Every policy that the plan or a client has asked for.
+    pub(crate) fn all_policies<'a>(&'a self, plan: &'a Plan) -> impl Iterator<Item = &'a Policy> {
+        plan.policies.iter().chain(plan.changes()).chain(self.policies.iter().map(|it| &it.policy))
+    }
+
     pub(crate) fn attempts_at(&mut self, plan: &Plan, topic: &str) -> &mut Attempts {
         self.attempts.entry(topic.to_owned()).or_insert_with(|| {
             let mut attempts = Attempts::new(topic, plan);
@@ -317,6 +325,15 @@ impl Ledger {
         let index = self.acknowledged.get(&topic).map_or(0, Vec::len);
         self.tell(|| News::Acknowledged(topic.clone(), index));
         self.acknowledged.entry(topic).or_default().push(publish);
+    }
+
+    /// Record an `OK` whose `headers` say how many disks have the publish, if those are too few.
+    pub(crate) fn acknowledge_over_http(&mut self, topic: &str, publish: Publish, headers: &HeaderMap) {
+        if headers.get("x-bruit-copies").is_some_and(|copies| copies == "1") {
+            let position = self.publishes(topic).len();
+            self.lone_oks.entry(topic.to_owned()).or_default().push(position);
+        }
+        self.acknowledge(topic.to_owned(), publish);
     }
 
     pub(crate) fn refuse(&mut self, node: &str, topic: Option<String>, error: &str, now: u64) {

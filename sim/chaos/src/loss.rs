@@ -8,6 +8,8 @@
 //! **Invariant:** totals are never subtracted from each other to arrive at "nothing is lost". What cannot be judged is
 //! [`Loss::NotCounted`].
 
+pub(crate) mod depth;
+mod lone_oks;
 mod terms;
 mod versions;
 
@@ -28,7 +30,7 @@ use crate::{
 };
 
 /// The name of this check in a report.
-const CHECK: &str = "lost";
+pub(crate) const CHECK: &str = "lost";
 
 /// What one channel owes, and what has become of it. `P` says where a message came from.
 #[derive(Debug)]
@@ -246,19 +248,18 @@ pub(crate) fn obstacle(plan: &Plan, ledger: &Ledger, queue: &str) -> Option<Reas
     // Such letters leave without a delivery, and only an audit recognises them in their target.
     let mut all = plan.policies_of(queue);
     all.extend(ledger.policies_of(queue).map(|it| it.policy.clone()));
-    let buries = |it: &Policy| matches!(it.key.as_str(), "expire" | "max-depth") && it.makes_dead_letters();
+    let may_overflow =
+        |it: &Policy| it.key == "max-depth" && depth::may_reach(plan, ledger, topic_of(queue), &it.value);
+    let buries = |it: &Policy| (it.key == "expire" || may_overflow(it)) && it.makes_dead_letters();
     if !plan.is_audited && all.iter().any(buries) && all.iter().any(|it| it.key == "dead-to") {
         return Some(Reason::Policy("dead-to".to_owned()));
     }
-    // No client is told how deep a channel is at each node and moment.
-    let drops_oldest = |it: &Policy| it.key == "max-depth" && it.value.ends_with("drop");
+    let drops_oldest = |it: &Policy| may_overflow(it) && it.value.ends_with("drop");
     // A client's policy has to be tried on every message of the topic, and those that a route brings pass no fault proxy.
     let route = format!("route:{}", topic_of(queue));
     let is_followed = |policy: &Policy| {
-        let mut all =
-            plan.policies.iter().chain(plan.changes()).chain(ledger.policies.iter().map(|it| &it.policy));
         ledger.attempts.get(topic_of(queue)).is_some_and(|it| it.follows(policy))
-            && !all.any(|it| it.key == route)
+            && !ledger.all_policies(plan).any(|it| it.key == route)
     };
     let reads_messages = |it: &Policy| matches!(it.key.as_str(), "only" | "dedupe") && !is_followed(it);
 

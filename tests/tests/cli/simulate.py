@@ -104,7 +104,9 @@ class Simulate(Case):
         faults = ["0s kill billing for 5s", "3s destroy all for 1s"]
         young = self.report(plan("6s", *faults, more='policies."orders/*".expire = "4d"'), code=5)
         self.assertEqual((young["failed"], young["not_counted"]), (["lost"], {}))
-        said = self.simulate(plan("6s", *faults, more='policies."orders/*".max-depth = "999 drop"'), "--report=run.xml")
+        roomy = self.report(plan("6s", *faults, more='policies."orders/*".max-depth = "100000 drop"'), code=5)
+        self.assertEqual((roomy["failed"], roomy["not_counted"]), (["lost"], {}))
+        said = self.simulate(plan("6s", *faults, more='policies."orders/*".max-depth = "99 drop"'), "--report=run.xml")
         self.assertRegex(said, r"lost +not counted\n")
         self.assertIn("orders/billing: losses are not counted, because its policy max-depth drops messages", said)
         self.assertIsNotNone(ElementTree.fromstring(self.read("run.xml")).find("*[@name='lost']/skipped"))

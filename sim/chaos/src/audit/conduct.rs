@@ -13,6 +13,7 @@ use crate::{
     excuse::{Excuse, first_excuse},
     fault::{Fault, Kind},
     ledger::Outage,
+    loss::depth,
     message::HOME_WAIT,
     operations::Verb,
     report::clock,
@@ -137,7 +138,7 @@ fn refusals(schedule: &Schedule<'_>, found: &mut Violations) {
         let homed = topic.as_deref().filter(|topic| plan.has_home(topic));
         let reason = |period: &Period| {
             first_excuse! {
-                names_max_depth(error) => MaxDepth,
+                names_max_depth(error) && depth::may_refuse(plan, schedule.ledger, topic.as_deref()) => MaxDepth,
                 names_quota(schedule, topic.as_deref(), error) => Quota,
                 !schedule.is_well(node, period) => NodeUnwell,
                 schedule.candidates(node, period).count() < wanted => NoCandidate,

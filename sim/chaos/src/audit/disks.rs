@@ -353,9 +353,14 @@ impl DiskAudit {
         let terms = BTreeMap::from_iter(
             plan.channels.iter().map(|queue| (queue, Terms::of(plan, ledger, queue, now))),
         );
+        // A channel may have come within reach of its `max-depth` since the publish.
+        let unfollowed = Vec::from_iter(
+            plan.channels.iter().filter(|queue| loss::obstacle(plan, ledger, queue).is_some()),
+        );
         self.open.retain(|&body, Open { queues, sent, due, .. }| {
             queues.retain(|queue, is_delivered| {
                 let excuse = terms[queue].excuse(Attempt { body, sent: *sent }, *due);
+                let excuse = excuse.or(first_excuse! { unfollowed.contains(&queue) => NotFollowed });
                 if excuse.is_some() && !*is_delivered {
                     self.excused.insert((queue.clone(), body), *due);
                 }

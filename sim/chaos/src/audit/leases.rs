@@ -45,6 +45,7 @@ pub(super) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut Violations
         if let Some((message, consumer)) =
             message.zip(consumers.iter().find(|it| is_one_of(it, &answer.consumer)))
         {
+            found.judge(Check::CalmLeases, 1);
             found.judge(Check::CalmAcks, 1);
             answered(schedule, consumer, message, answer, found);
         }

@@ -25,6 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use self::disks::{Copy, DiskState, Disks};
 pub(crate) use self::{
     disks::{DAMAGE_FOUND_MS, DiskAudit, INTERVAL_MS},
+    queue::misses_replayed,
     schedule::Schedule,
 };
 use crate::{
@@ -34,140 +35,113 @@ use crate::{
     report::{Report, clock},
 };
 
-/// Something that an audit holds the mesh to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Check {
-    /// An unfinished message is on some disk.
-    Stored,
-    /// It is on as many disks as was asked, or reported at risk.
-    Copies,
-    /// A message with a damaged copy is on enough other disks, or reported at risk.
-    Damage,
-    /// No disk says that it is finished.
-    Finished,
-    /// Its copies are in two zones, if that is possible.
-    Zones,
-    /// It is delivered if a healthy node has it.
-    Served,
-    /// A node finds its replicas once the mesh is steady.
-    Protected,
-    /// A node takes publishes once the mesh is steady.
-    Accepting,
-    /// What was deleted or emptied stays away.
-    Removed,
-    /// An application that is down costs its messages no attempt.
-    Outage,
-    /// No two messages of a channel have one id.
-    Ids,
-    /// With a home, the messages of a key come one after the other, whichever nodes took them.
-    Order,
-    /// With a home, a publish that repeats an earlier one adds nothing, whichever nodes took them.
-    Once,
-    /// A channel delivers no faster than its policy says.
-    Rate,
-    /// No more of its messages are worked on at once than its policy says.
-    Concurrency,
-    /// No message is delivered while one of a higher priority waits.
-    Priority,
-    /// In a calm mesh, no consumer is idle while a message could be delivered.
-    Progress,
-    /// A reader that keeps its position gets each message once.
-    Read,
-    /// A node stops serving an absent owner that has nothing left.
-    Forgotten,
-    /// `bruit doctor` says that messages are lost.
-    ToldLost,
-    /// It says that they lack a copy.
-    ToldAtRisk,
-    /// It says that no running node has them.
-    ToldUnserved,
-    /// It names nothing that has no cause.
-    FalseAlarm,
-    /// A calm mesh gives no `OK` on one disk.
-    CalmCopies,
-    /// A calm mesh refuses nothing.
-    CalmRefusals,
-    /// A calm mesh takes an owner over once.
-    CalmTakeovers,
-    /// A calm mesh answers each publish that it stores.
-    CalmAnswers,
-    /// A calm mesh repeats only what was in flight.
-    CalmRepeats,
-    /// In a calm mesh a message stays hidden until its lease ends, and its receipt works.
-    CalmLeases,
-    /// It does not come again after its ack has succeeded.
-    CalmAcks,
-    /// In a whole mesh, changing a filter repeats nothing that was finished.
-    FilterRepeats,
-    /// In the end all nodes have the same policies, and declarations have not mixed.
-    Policies,
-    /// An MPUB arrives whole or not at all.
-    Batches,
-    /// They rise with each delivery.
-    Attempts,
-    /// No deferred message comes before its time.
-    Early,
-    /// No consumer has more messages than its RDY.
-    Ready,
-    /// A paused queue delivers nothing.
-    Paused,
-    /// The mesh counts the messages that a channel has.
-    Counts,
-    /// A buffer forwards messages in the order in which it has acknowledged them.
-    BufferOrder,
-    /// It gives each a key of its own, which stays the same.
-    BufferKeys,
-    /// It forwards whenever nothing hinders it.
-    BufferProgress,
+/// Declare the checks with their names, so that none can be missing from the list.
+macro_rules! checks {
+    ($($(#[$doc:meta])* $check:ident => $key:literal,)+) => {
+        /// Something that an audit holds the mesh to.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+        pub(crate) enum Check {
+            $($(#[$doc])* $check,)+
+        }
+
+        impl Check {
+            pub(crate) const ALL: &[Self] = &[$(Self::$check),+];
+
+            /// Its name in a report's `failed`.
+            pub(crate) const fn key(self) -> &'static str {
+                match self {
+                    $(Self::$check => $key,)+
+                }
+            }
+        }
+    };
 }
 
-impl Check {
-    /// Its name in a report's `failed`.
-    pub(crate) const fn key(self) -> &'static str {
-        match self {
-            Self::Stored => "stored",
-            Self::Copies => "copies",
-            Self::Damage => "damage",
-            Self::Finished => "finished",
-            Self::Zones => "zones",
-            Self::Served => "served",
-            Self::Protected => "protected",
-            Self::Accepting => "accepting",
-            Self::Removed => "removed",
-            Self::Outage => "outage",
-            Self::Ids => "ids",
-            Self::Order => "order",
-            Self::Once => "once",
-            Self::Rate => "rate",
-            Self::Concurrency => "concurrency",
-            Self::Priority => "priority",
-            Self::Progress => "progress",
-            Self::Read => "read",
-            Self::Forgotten => "forgotten",
-            Self::ToldLost => "told_lost",
-            Self::ToldAtRisk => "told_at_risk",
-            Self::ToldUnserved => "told_unserved",
-            Self::FalseAlarm => "false_alarm",
-            Self::CalmCopies => "calm_copies",
-            Self::CalmRefusals => "calm_refusals",
-            Self::CalmTakeovers => "calm_takeovers",
-            Self::CalmAnswers => "calm_answers",
-            Self::CalmRepeats => "calm_repeats",
-            Self::CalmLeases => "calm_leases",
-            Self::CalmAcks => "calm_acks",
-            Self::FilterRepeats => "filter_repeats",
-            Self::Policies => "policies",
-            Self::Batches => "batches",
-            Self::Attempts => "attempts",
-            Self::Early => "early",
-            Self::Ready => "ready",
-            Self::Paused => "paused",
-            Self::Counts => "counts",
-            Self::BufferOrder => "buffer_order",
-            Self::BufferKeys => "buffer_keys",
-            Self::BufferProgress => "buffer_progress",
-        }
-    }
+checks! {
+    /// An unfinished message is on some disk.
+    Stored => "stored",
+    /// It is on as many disks as was asked, or reported at risk.
+    Copies => "copies",
+    /// A message with a damaged copy is on enough other disks, or reported at risk.
+    Damage => "damage",
+    /// No disk says that it is finished.
+    Finished => "finished",
+    /// Its copies are in two zones, if that is possible.
+    Zones => "zones",
+    /// It is delivered if a healthy node has it.
+    Served => "served",
+    /// A node finds its replicas once the mesh is steady.
+    Protected => "protected",
+    /// A node takes publishes once the mesh is steady.
+    Accepting => "accepting",
+    /// What was deleted or emptied stays away.
+    Removed => "removed",
+    /// An application that is down costs its messages no attempt.
+    Outage => "outage",
+    /// No two messages of a channel have one id.
+    Ids => "ids",
+    /// With a home, the messages of a key come one after the other, whichever nodes took them.
+    Order => "order",
+    /// With a home, a publish that repeats an earlier one adds nothing, whichever nodes took them.
+    Once => "once",
+    /// A channel delivers no faster than its policy says.
+    Rate => "rate",
+    /// No more of its messages are worked on at once than its policy says.
+    Concurrency => "concurrency",
+    /// No message is delivered while one of a higher priority waits.
+    Priority => "priority",
+    /// In a calm mesh, no consumer is idle while a message could be delivered.
+    Progress => "progress",
+    /// A reader that keeps its position gets each message once.
+    Read => "read",
+    /// A node stops serving an absent owner that has nothing left.
+    Forgotten => "forgotten",
+    /// `bruit doctor` says that messages are lost.
+    ToldLost => "told_lost",
+    /// It says that they lack a copy.
+    ToldAtRisk => "told_at_risk",
+    /// It says that no running node has them.
+    ToldUnserved => "told_unserved",
+    /// It names nothing that has no cause.
+    FalseAlarm => "false_alarm",
+    /// A calm mesh gives no `OK` on one disk.
+    CalmCopies => "calm_copies",
+    /// A calm mesh refuses nothing.
+    CalmRefusals => "calm_refusals",
+    /// A calm mesh takes an owner over once.
+    CalmTakeovers => "calm_takeovers",
+    /// A calm mesh answers each publish that it stores.
+    CalmAnswers => "calm_answers",
+    /// A calm mesh repeats only what was in flight.
+    CalmRepeats => "calm_repeats",
+    /// In a calm mesh a message stays hidden until its lease ends, and its receipt works.
+    CalmLeases => "calm_leases",
+    /// It does not come again after its ack has succeeded.
+    CalmAcks => "calm_acks",
+    /// In a whole mesh, changing a filter repeats nothing that was finished.
+    FilterRepeats => "filter_repeats",
+    /// In the end all nodes have the same policies, and declarations have not mixed.
+    Policies => "policies",
+    /// An MPUB arrives whole or not at all.
+    Batches => "batches",
+    /// They rise with each delivery.
+    Attempts => "attempts",
+    /// No deferred message comes before its time.
+    Early => "early",
+    /// No consumer has more messages than its RDY.
+    Ready => "ready",
+    /// A paused queue delivers nothing.
+    Paused => "paused",
+    /// The mesh counts the messages that a channel has.
+    Counts => "counts",
+    /// What a replay has brought back stays until it is finished again.
+    Replayed => "replayed",
+    /// A buffer forwards messages in the order in which it has acknowledged them.
+    BufferOrder => "buffer_order",
+    /// It gives each a key of its own, which stays the same.
+    BufferKeys => "buffer_keys",
+    /// It forwards whenever nothing hinders it.
+    BufferProgress => "buffer_progress",
 }
 
 /// What the checks have found.

@@ -308,7 +308,8 @@ impl<'a> Schedule<'a> {
         self.is_quick() && !self.any(&(0..=at), |fault| !is_orderly(fault) && !is_left_out(fault))
     }
 
-    fn is_quick(&self) -> bool {
+    /// Whether disks and links are fast enough for no node to be late without a fault.
+    pub(super) fn is_quick(&self) -> bool {
         *self.is_quick.get_or_init(|| {
             (self.plan.sync + self.plan.farthest()).as_millis() < SLOW_MS
                 && self.plan.link_rates().min().is_none_or(|rate| self.plan.is_carried_by(rate))

@@ -8,8 +8,8 @@ use std::{
 use bruit_wire::{parse_duration, show_duration};
 
 use super::{
-    Aim, Api, Beyond, Detail, Fault, Kind, Queue, Rate, SQS_CHANNEL, Side, Target, Variant, policies, time,
-    unknown, verbs,
+    Aim, Api, Beyond, Detail, Fault, Kind, Queue, Rate, SQS_CHANNEL, Side, Target, Variant,
+    detail::LONE_OKS_EXCUSED, policies, time, unknown, verbs,
 };
 use crate::bit_rate::BitRate;
 
@@ -185,6 +185,7 @@ impl Fault {
                 self.asked = Some(asked.ok_or_else(|| format!("{node} is not one of the plan's nodes"))?);
             }
             ("when", "safe") if is_of_nodes => self.when_safe = true,
+            ("with", LONE_OKS_EXCUSED) if self.kind == Kind::Destroy => self.excuses_lone_oks = true,
             ("with", words)
                 if is_of_nodes || (matches!(self.target, Target::Buffer(_)) && self.kind.stops()) =>
             {

@@ -9,13 +9,16 @@
 //!
 //! Only the last removal matters, since it may take all that came before. All times are those of the one clock that the
 //! clients share. No node's clock counts, nor the time that news takes to spread, nor any fault, except for which of
-//! two repeats [arrives first](unrouted), and which of two [policies](super::versions) wins.
+//! two repeats [arrives first](unrouted), which of two [policies](super::versions) wins, and [`lone_oks`].
 
 use std::{collections::BTreeSet, ops::RangeInclusive};
 
 use bruit_policy::{DEAD_SUFFIX, Policy, span};
 
-use super::versions::{Filter, Versions};
+use super::{
+    lone_oks,
+    versions::{Filter, Versions},
+};
 use crate::{
     attempts::{Attempt, Attempts},
     excuse::{Excuse, first_excuse},
@@ -52,6 +55,8 @@ pub(crate) struct Terms<'a> {
     topic_deletions: Vec<&'a Operation>,
     /// See [`unrouted`].
     unrouted: Vec<RangeInclusive<u64>>,
+    /// See [`lone_oks`].
+    lone_oks: BTreeSet<Attempt>,
     attempts: Option<&'a Attempts>,
 }
 
@@ -81,6 +86,7 @@ impl<'a> Terms<'a> {
             filters: both.iter().flat_map(|queue| versions.filters(queue)).collect(),
             routed: plan.sources(topic).filter_map(|source| versions.unrouted_until(source, topic)).max(),
             unrouted: unrouted(plan, ledger, topic),
+            lone_oks: lone_oks::excused(plan, ledger, topic),
             attempts: ledger.attempts.get(topic),
         }
     }
@@ -110,6 +116,8 @@ impl<'a> Terms<'a> {
             Some(Excuse::SubscriptionCutShort)
         } else if is_before(self.routed) {
             Some(Excuse::BeforeRoute)
+        } else if self.lone_oks.contains(&attempt) {
+            Some(Excuse::LoneOk)
         } else {
             self.excuse_by_policy(attempt, due)
         }

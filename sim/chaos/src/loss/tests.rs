@@ -60,12 +60,50 @@ fn a_message_that_is_finished_and_still_stored_stands_for_one_publish() {
 #[test]
 fn a_bound_on_the_depth_stops_the_count_only_where_it_drops_messages() {
     let mut scene =
-        Scene::new("[policies]\n'*/*'.max-depth = '9 drop'\n'orders/billing'.max-depth = '9 dead'");
+        Scene::new("[policies]\n'*/*'.max-depth = '1 drop'\n'orders/billing'.max-depth = '1 dead'");
     scene.publish("a");
     assert_eq!(lost(&scene, BILLING), Err(Reason::NotSettled));
     settle(&mut scene, 0, 0);
     assert_eq!(lost(&scene, BILLING), Ok(1));
     assert_eq!(lost(&scene, "orders/mail"), Err(Reason::Policy("max-depth".to_owned())));
+}
+
+#[test]
+fn a_bound_on_the_depth_stops_the_count_only_if_it_can_have_been_reached() {
+    let after = |more: &str, act: fn(&mut Scene)| {
+        let mut scene = Scene::new(&format!("policies.'{BILLING}'.max-depth = '3 drop'\n{more}"));
+        ["a", "a"].into_iter().for_each(|body| scene.publish(body));
+        act(&mut scene);
+        settle(&mut scene, 0, 0);
+        lost(&scene, BILLING).ok()
+    };
+    assert_eq!(after("", |_| {}), Some(2));
+    assert_eq!(after("policies.in.'route:other' = 'all'", |_| {}), Some(2));
+    assert_eq!(after("", |scene| scene.send("a")), None);
+    assert_eq!(after("", |scene| scene.ledger.attempts_at(&scene.plan, "orders").note_unread()), None);
+    assert_eq!(after("policies.in.'route:orders' = 'all'", |_| {}), None);
+    assert_eq!(after("policies.'other/c'.dead-to = 'orders'", |_| {}), None);
+}
+
+#[test]
+fn a_lost_disk_excuses_only_what_it_has_rightly_acknowledged_alone_and_only_if_the_plan_says_so() {
+    const DESTROY: &str = "5s destroy n1 for 1s with lone_oks=excused";
+    let lost = |first: &str, second: &str, more: &str| {
+        let mut scene = Scene::new(&format!("faults = ['{first}', '{second}']\n{more}"));
+        publish_at(&mut scene, &[2000, 3000, 7000]);
+        scene.ledger.lone_oks.insert("orders".to_owned(), vec![1, 2]);
+        lost_times(&mut scene, BILLING)
+    };
+    assert_eq!(lost("1s partition n1", DESTROY, ""), [2000, 7000]);
+    for (first, second, more) in [
+        ("1s partition n1", "5s destroy n1 for 1s", ""),
+        ("1s partition n1", "5s destroy n2 for 1s with lone_oks=excused", ""),
+        ("1s partition n1", DESTROY, "settings.when_alone = 'refuse'"),
+        ("4s partition n1", DESTROY, ""),
+        ("1s hang-disk n1 for 2s", DESTROY, ""),
+    ] {
+        assert_eq!(lost(first, second, more), [2000, 3000, 7000], "{first}, {second}, {more}");
+    }
 }
 
 /// When the messages were sent that a channel has lost, if the nodes have nothing left.

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Observer, POLL_INTERVAL};
 use crate::{
+    audit::misses_replayed,
     fault::Queue,
     ledger::{Backlog, Id},
     leftovers,
@@ -150,7 +151,7 @@ impl Observer {
                 loss::judge(&self.board.plan, &self.board.ledger.lock(), queue),
                 Loss::AtLeast(_) | Loss::NotCounted(Reason::NotListed)
             );
-            if !is_open {
+            if !is_open && !misses_replayed(&self.board.plan, &self.board.ledger.lock(), queue) {
                 continue;
             }
             let get = async |target: String| self.page(node, &target).await;
@@ -171,9 +172,9 @@ impl Observer {
     fn misses_messages(&self) -> bool {
         let (plan, ledger) = (&self.board.plan, self.board.ledger.lock());
         ledger.is_partial
-            || loss::channels(plan, &ledger)
-                .iter()
-                .any(|queue| loss::judge(plan, &ledger, queue).count() > Some(0))
+            || loss::channels(plan, &ledger).iter().any(|queue| {
+                loss::judge(plan, &ledger, queue).count() > Some(0) || misses_replayed(plan, &ledger, queue)
+            })
     }
 }
 

@@ -119,7 +119,8 @@ impl Recorder<'_> {
             Asked::Send { topic, messages } if status.is_success() => {
                 let is_taken = |id: &String| list(&said["Successful"]).iter().any(|it| it["Id"] == **id);
                 for (_, publish) in messages.into_iter().filter(|(id, _)| id.as_ref().is_none_or(is_taken)) {
-                    self.ledger.acknowledge(topic.clone(), Publish { answered: self.now, ..publish });
+                    let publish = Publish { answered: self.now, ..publish };
+                    self.ledger.acknowledge_over_http(&topic, publish, answer.headers());
                 }
             }
             Asked::Send { topic, .. } if status.is_server_error() => {

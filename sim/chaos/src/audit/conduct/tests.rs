@@ -228,13 +228,17 @@ fn only_a_quota_of_the_plan_excuses_a_refusal() {
 
 #[test]
 fn only_a_refusal_that_names_a_full_channel_is_put_down_to_max_depth() {
-    let checks = |error| {
-        let mut scene = Scene::audited("");
+    const FULL: &str = "E_PUB_FAILED orders: channel billing is full";
+    let checks = |limit, error| {
+        let mut scene = Scene::audited(&format!("policies.'orders/*'.max-depth = '{limit}'"));
+        ["a", "b"].into_iter().for_each(|body| scene.send(body));
         scene.ledger.refuse("n1", None, error, 20_000);
         judged(&scene)
     };
-    assert_eq!(checks("E_PUB_FAILED orders: channel billing is full"), []);
-    assert_eq!(checks("E_PUB_FAILED the disk is full"), [Check::CalmRefusals]);
+    assert_eq!(checks("2 refuse", FULL), []);
+    assert_eq!(checks("3 refuse", FULL), [Check::CalmRefusals]);
+    assert_eq!(checks("2 drop", FULL), [Check::CalmRefusals]);
+    assert_eq!(checks("2 refuse", "E_PUB_FAILED the disk is full"), [Check::CalmRefusals]);
 }
 
 #[test]

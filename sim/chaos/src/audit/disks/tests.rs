@@ -113,6 +113,7 @@ fn only_a_fault_that_did_not_wait_for_the_mesh_may_take_the_last_copy() {
     let plan = |clause| format!("faults = ['0s disconnect billing', '11s destroy n1 for 1s {clause}']");
     assert_eq!(audit(&plan(""), nowhere(), 0, vec![]), []);
     assert_eq!(audit(&plan("when safe"), nowhere(), 0, vec![]), [Check::Stored]);
+    assert_eq!(audit(&plan("with lone_oks=excused"), nowhere(), 0, vec![]), [Check::Stored]);
 }
 
 #[test]

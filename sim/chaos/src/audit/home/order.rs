@@ -18,7 +18,7 @@ use crate::{
     audit::{Check, Schedule, Violations},
     excuse::{Excuse, first_excuse},
     ledger::{Delivered, Publish},
-    loss::Terms,
+    loss::{Terms, depth},
     operations::{Operation, Verb},
     plan::{SQS_CHANNEL, is_fifo, topic_of},
     report::clock,
@@ -251,8 +251,10 @@ impl Overtaking<'_> {
     fn may_be_out_of_bounds(&self) -> bool {
         let policy = |key| self.schedule.plan.policy(self.queue, key);
         let age = policy("expire").and_then(|value| span(value.split(' ').next()?));
+        let Schedule { plan, ledger, .. } = self.schedule;
+        let may_reach = |value: &str| depth::may_reach(plan, ledger, topic_of(self.queue), value);
         let is_bounded = age.is_some_and(|age| self.earlier.first_sent + age <= self.at)
-            || policy("max-depth").is_some_and(|value| !value.ends_with("refuse"));
+            || policy("max-depth").is_some_and(|value| !value.ends_with("refuse") && may_reach(&value));
         let mut steps = self.earlier.messages.iter().flat_map(|it| &it.steps);
         is_bounded && !steps.any(|step| step.attempt.is_some() && step.at >= self.at)
     }

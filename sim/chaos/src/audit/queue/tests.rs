@@ -4,7 +4,8 @@ use crate::{
     audit::Check,
     evidence::{Count, Pause},
     holding::Holding,
-    ledger::{Backlog, fingerprint},
+    ledger::{Backlog, Held, fingerprint},
+    operations::Verb,
     plan::Mode,
     scene::Scene,
 };
@@ -13,7 +14,12 @@ const BILLING: &str = "orders/billing";
 
 /// It is 1:00, and the run ends at 2:00 with nothing left.
 fn scene(faults: &str) -> Scene {
-    let mut scene = Scene::audited(&format!("consumers.worker.channel = '{BILLING}'\nfaults = [{faults}]"));
+    scene_with(faults, "")
+}
+
+fn scene_with(faults: &str, more: &str) -> Scene {
+    let mut scene =
+        Scene::audited(&format!("consumers.worker.channel = '{BILLING}'\nfaults = [{faults}]\n{more}"));
     scene.plan.mode = Mode::Simulation;
     scene.ledger.backlogs = Some([(BILLING.to_owned(), Backlog::default())].into());
     (scene.now, scene.ledger.settled) = (60_000, 120_000);
@@ -133,4 +139,44 @@ fn a_body_that_one_request_has_twice_is_due_at_the_earlier_time() {
         fails(&scene, Check::Early)
     };
     assert_eq!([64_900, 65_000].map(is_early), [true, false]);
+}
+
+/// A message of n1 is finished at 1:00, and replayed at 1:10.
+fn replayed(faults: &str, keep: &str) -> Scene {
+    let mut scene = scene_with(faults, &format!("policies.orders.keep = '{keep}'"));
+    scene.publish("a");
+    scene.deliver(BILLING, "a");
+    scene.finish(BILLING, "a");
+    scene.now = 70_000;
+    scene.operate(Verb::Replay, BILLING);
+    scene
+}
+
+#[test]
+fn a_replayed_message_is_owed_until_it_is_finished_again() {
+    let mut scene = replayed("", "1h");
+    assert!(fails(&scene, Check::Replayed));
+    let message = scene.deliver(BILLING, "a");
+    assert!(fails(&scene, Check::Replayed));
+
+    scene.ledger.held.insert(BILLING.to_owned(), Held { waiting: Vec::new(), dead: vec![message] });
+    assert!(!fails(&scene, Check::Replayed));
+    scene.ledger.held.clear();
+    scene.finish(BILLING, "a");
+    assert!(!fails(&scene, Check::Replayed));
+}
+
+#[test]
+fn a_replay_owes_what_its_owner_has_certainly_finished_and_kept() {
+    const DESTROY: &str = "'75s destroy n1 with lone_oks=excused'";
+    let is_owed = |faults: &str, keep| fails(&replayed(faults, keep), Check::Replayed);
+    assert!(is_owed("'65s restart n2 for 20s', '75s restart n1 for 20s'", "1h"));
+    assert!(is_owed(&format!("'65s kill n2 for 20s', {DESTROY}"), "1h"));
+    assert!(!is_owed(&format!("'65s kill n2,n3 for 20s', {DESTROY}"), "1h"));
+    for fault in
+        ["'60s partition billing for 20s'", "'65s stall n1 for 9s'", "'75s destroy n1'", "'65s fill-disk n2'"]
+    {
+        assert!(!is_owed(fault, "1h"), "{fault}");
+    }
+    assert!(!is_owed("", "5s") && !is_owed("", "1MiB"));
 }

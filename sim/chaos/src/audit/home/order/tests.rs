@@ -206,10 +206,11 @@ fn a_bound_excuses_a_late_fin_and_no_late_delivery() {
         let script = format!("{PUBLISHED}, 50 deliver a-1, 61 deliver a-2, 62 {last} a-1");
         passes(&format!("policies.'{BILLING}'.{policy}"), &script)
     };
-    for policy in ["max-depth = '5 dead'", "expire = '25s dead'"] {
+    for policy in ["max-depth = '1 dead'", "expire = '25s dead'"] {
         assert!(with(policy, "finish") && !with(policy, "deliver"), "{policy}");
     }
-    assert!(!with("max-depth = '5 refuse'", "finish") && !with("expire = '35s dead'", "finish"));
+    assert!(!with("max-depth = '50 dead'", "finish"));
+    assert!(!with("max-depth = '1 refuse'", "finish") && !with("expire = '35s dead'", "finish"));
 }
 
 #[test]
