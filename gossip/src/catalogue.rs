@@ -43,6 +43,7 @@ mod exchange;
 mod failovers;
 mod hidden;
 mod homes;
+mod impositions;
 mod instances;
 mod lags;
 mod log_ends;

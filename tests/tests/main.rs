@@ -108,6 +108,7 @@ mod mesh {
     mod ipv6;
     mod keys;
     mod membership;
+    mod moved_hosts;
     mod names;
     mod pauses;
     mod relay;

@@ -121,6 +121,14 @@ impl Note<'_> {
         matches!((self.key, self.value), ([NAME, PAUSE, ..], [1]))
     }
 
+    pub(super) const fn is_pause_or_resume(&self) -> bool {
+        matches!(self.key, [NAME, PAUSE, ..])
+    }
+
+    pub(super) const fn is_order_to_empty(&self) -> bool {
+        matches!(self.key, [NAME, EMPTY, ..])
+    }
+
     /// Whether the note is an order that names a time of day.
     pub(super) const fn is_order_by_time(&self) -> bool {
         matches!(self.key, [NAME, EMPTY | BACKDATE, ..])

@@ -41,6 +41,13 @@ const DOUBLINGS_MAX: u32 = 6;
 const STREAK_ENDS: Duration = Duration::from_secs(60);
 
 impl Mesh {
+    /// Which of `policies`, `pauses` and `deletions` this node would bring to a mesh that it joins.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn impositions(&self) -> Vec<&'static str> {
+        self.catalogue.impositions()
+    }
+
     /// Say hello to an address, and again a few times until it answers.
     pub(super) fn join(&mut self, now: Now, address: SocketAddr) {
         // Whatever the address: a node that was alone knows none but its own.

@@ -65,6 +65,7 @@ use super::{
     limits::Refusals,
     outlived::Outlived,
     policy_changes::PolicyChanges,
+    probation::Probation,
     quic::Pool,
     report::MeshReport,
     subscriptions::Subscriptions,
@@ -155,6 +156,7 @@ pub(super) struct Machine {
     pub(super) keyring: Keyring,
     pub(super) dropped: Dropped,
     pub(super) clones: Clones,
+    pub(super) probation: Option<Probation>,
 }
 
 impl Core {
@@ -254,6 +256,25 @@ impl Core {
     /// Whether the mesh's names have arrived since the start.
     pub(super) fn has_joined(&self) -> bool {
         self.joining.lock().stage() == Stage::Joined
+    }
+
+    pub(super) fn is_on_probation(&self) -> bool {
+        self.state.lock().probation.is_some()
+    }
+
+    pub(super) fn talks_to(&self, node: NodeId) -> bool {
+        self.state.lock().probation.as_ref().is_none_or(|probation| probation.knows(node))
+    }
+
+    pub(super) fn refusal_to_join(&self) -> Option<String> {
+        self.state.lock().probation.as_ref()?.refusal(self.now())
+    }
+
+    pub(super) fn end_probation(&self, why: &str) {
+        if self.state.lock().probation.take().is_some() {
+            tracing::info!("this node now joins any other with its new --cluster-name and secret: {why}");
+            self.saves.ask();
+        }
     }
 
     /// Ask [`Lateness`] about this moment.

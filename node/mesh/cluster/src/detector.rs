@@ -92,6 +92,8 @@ impl Detector {
         }
         let mut sealed = Vec::new();
         let mut state = core.state.lock();
+        let question = state.probation.as_mut().and_then(|probation| probation.question_for(to));
+        let datagram = question.as_deref().unwrap_or(datagram);
         state.sealer.seal(datagram, &mut sealed);
         let again = state.sealer.seal_for_first_release(to, datagram);
         drop(state);
@@ -157,7 +159,9 @@ fn open_all(core: &Core, socket: Option<&mut Datagrams>) {
             Ok(_) if core.lacks_address.load(Relaxed) => *core.last_caller.lock() = Some(from),
             Ok(opened) => {
                 let (sender, bytes) = (opened.sender, opened.bytes);
-                if (Lookout { core, state, now }).takes(from, sender, bytes) {
+                if (Lookout { core, state, now }).takes(from, sender, bytes)
+                    || state.probation.as_mut().is_some_and(|it| !it.admits(now, from, sender, bytes))
+                {
                     return;
                 }
                 state.mesh.handle(now, Input::Datagram { from, sender, bytes });

@@ -161,6 +161,8 @@ async fn apply(core: &Core, operation: &Operation, asked_by: &str) -> Result<boo
     state.sealer.set_keyring(&keyring);
     state.keyring = keyring;
     drop(state);
+    // The list of peers names the key in use.
+    core.saves.ask();
     tracing::info!("{}, asked by {asked_by}", operation.done());
     Ok(true)
 }

@@ -8,7 +8,7 @@
 //! and [`clones`] that run all the same find each other; [`tls`]
 //! and [`keys`] hold the cluster's secrets; [`bulk`] carries messages, mostly over a [`trunk`]; [`invitations`] ask for links;
 //! [`limits`] remembers what was refused; [`address`] chooses what to announce, and [`obstacle`] says why nobody responds;
-//! [`patience`] fits timeouts to a peer's distance.
+//! [`patience`] fits timeouts to a peer's distance; a host that may have been [`moved`] to another mesh is on [`probation`].
 //! The rest of the node uses a [`MeshHandle`].
 //!
 //! **Invariants:** gossip never creates a topic. Nothing here runs per message. No await holds the machine's lock.
@@ -42,6 +42,7 @@ mod lateness;
 mod limits;
 mod local;
 mod log_ends;
+mod moved;
 mod names;
 mod obstacle;
 mod older;
@@ -52,6 +53,7 @@ mod outlived;
 pub mod patience;
 pub mod policies;
 mod policy_changes;
+mod probation;
 mod quic;
 mod reach;
 mod recall;
@@ -318,8 +320,12 @@ pub async fn start_at(
         cluster: config.mesh.cluster_name.clone(),
         sealed: !keyring.is_open(),
     });
+    let mesh = Mesh::new(setup, core::now(env, began));
     let state = Machine {
-        mesh: Mesh::new(setup, core::now(env, began)),
+        probation: pool
+            .as_ref()
+            .and_then(|_| remembered.probation(&config.mesh.cluster_name, &keyring, &mesh)),
+        mesh,
         sealer: Sealer::new(&config.mesh.cluster_name, &keyring, me, identity.generation, salt),
         keyring,
         dropped: Dropped::default(),
@@ -419,6 +425,9 @@ fn spawn(
             core.env.spawn_until(exit, obstacle::run(handle.clone()));
         }
     }
+    if core.is_on_probation() {
+        core.env.spawn_until(exit, moved::run(handle.clone(), remembered.members.clone()));
+    }
     core.env.spawn_until(exit, barrier::commands::spread_news(Arc::clone(core)));
     core.env.spawn_until(exit, barrier::reminders::run(Arc::clone(core)));
     let late = core.late_lists().map(|list| list.lock().all().to_vec());
@@ -444,6 +453,9 @@ fn watched(env: &Env, task: impl Future<Output = ()> + Send + 'static) -> onesho
 async fn serve(mesh: MeshHandle, incoming: Incoming) {
     let core = &mesh.core;
     let Incoming { from, purpose, stream } = incoming;
+    if !core.talks_to(from) {
+        return;
+    }
     let outcome = match purpose {
         Purpose::Exchange => exchange::follow(core, from, stream).await,
         Purpose::Keys => keys::serve(core, from, stream).await,

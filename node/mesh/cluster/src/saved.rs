@@ -12,7 +12,7 @@ use std::{
 
 use bruit_config::MeshConfig;
 use bruit_env::{Env, exit::Exiting};
-use bruit_gossip::{Identity, MemberState, Now, Seniority};
+use bruit_gossip::{Identity, Keyring, MemberState, Mesh, Now, Seniority};
 use bruit_wire::Endpoint;
 use tokio::{
     select,
@@ -26,11 +26,12 @@ use super::{
     joining::{Joining, LastContact, PreviousLife, Stage},
     lateness::Lateness,
     policy_changes::PolicyChange,
+    probation::{Cluster, Probation},
     recall::{self, Known},
     seeds::{Remembered, Seeds},
 };
 
-/// Gossip addresses of members, one at the beginning of each line, and lines such as `join host:4160`,
+/// Gossip addresses of members, one at the beginning of each line, and lines such as `join host:4160`, `cluster NAME FINGERPRINT`,
 /// `self 10.0.0.1:4160 offline`, `since 1800000000000`, `new 1800000000000` and `node 10.0.0.2:4160 0011223344556677`. The members to [`recall`] come last.
 pub(super) const PEERS: &str = "peers";
 /// Maximum size of a saved catalogue, in bytes.
@@ -78,6 +79,8 @@ pub(super) struct Peers {
     pub(super) new_since: Option<u64>,
     /// Whether it had no topic then, so that all its messages are later, whatever their stamps.
     began_empty: bool,
+    /// The settings under which it has known them. Releases before 0.6.0 neither write nor keep this.
+    cluster: Option<Cluster>,
     /// All other members, also those that are away.
     known: Vec<Known>,
 }
@@ -186,6 +189,7 @@ async fn save_peers(core: &Core, seeds: &Seeds, to_recall: &[Known], saved: &mut
         was_offline: false,
         member_since: None,
         began_empty: saved.began_empty,
+        cluster: saved.cluster.clone(),
         known: known.take(REMEMBERED).collect(),
         new_since: saved.new_since.filter(|_| {
             !core.has_joined() || core.joining.lock().seniority(core.now()) != Seniority::Established
@@ -194,6 +198,12 @@ async fn save_peers(core: &Core, seeds: &Seeds, to_recall: &[Known], saved: &mut
     if peers.members.is_empty() {
         // The remembered addresses may still be right.
         peers.members.clone_from(&saved.members);
+    }
+    if core.is_on_probation() {
+        // The next start must not take the few that were moved along for the whole former mesh.
+        peers.members = saved.members.clone().into_iter().chain(peers.members).take(REMEMBERED).collect();
+    } else if core.pool.is_some() && !peers.members.is_empty() {
+        peers.cluster = Some(Cluster::of(&core.config.cluster_name, &core.state.lock().keyring));
     }
     peers.own = Some(core.me.gossip).filter(|_| !peers.members.is_empty());
     if core.lacks_address.load(Relaxed) {
@@ -246,6 +256,14 @@ impl Peers {
         PreviousLife { generation, members, out_of_reach: down.map(|member| member.peer.id).collect() }
     }
 
+    /// The probation of a node that starts with these settings, and with the catalogue of `mesh`.
+    pub(super) fn probation(&self, cluster_name: &str, keyring: &Keyring, mesh: &Mesh) -> Option<Probation> {
+        if self.cluster.as_ref()?.matches(cluster_name, keyring) {
+            return None;
+        }
+        Probation::new(self.previous_life(None).members, &mesh.impositions())
+    }
+
     /// Note that a node which knows no member looks for its mesh from now on. That has to be on disk before the first `OK`.
     pub(super) async fn begin_to_look(&mut self, is_empty: bool, env: &Env, dir: &Path) {
         if !self.members.is_empty() || self.new_since.is_some() {
@@ -291,14 +309,23 @@ impl Peers {
         let ids =
             self.members.iter().filter_map(|(address, id)| Some(format!("node {address} {}\n", (*id)?)));
         let known = self.known.iter().map(|known| format!("{known}\n"));
-        members.chain(own).chain(since).chain(new).chain(awaited).chain(ids).chain(known).collect()
+        let cluster = self.cluster.iter().map(|cluster| format!("cluster {cluster}\n"));
+        members
+            .chain(cluster)
+            .chain(own)
+            .chain(since)
+            .chain(new)
+            .chain(awaited)
+            .chain(ids)
+            .chain(known)
+            .collect()
     }
 
     /// Read what an earlier start remembered. Skip what follows in a line, and lines that say something else: a newer version
     /// wrote them.
     pub(super) fn parse(text: &[u8]) -> Self {
         let mut peers = Self::default();
-        for line in text.split(|byte| *byte == b'\n').take(4 * REMEMBERED + 3) {
+        for line in text.split(|byte| *byte == b'\n').take(4 * REMEMBERED + 4) {
             let mut words = str::from_utf8(line).unwrap_or_default().split_whitespace();
             match words.next() {
                 Some("join") => {
@@ -313,6 +340,7 @@ impl Peers {
                     peers.new_since = words.next().and_then(|since| since.parse().ok());
                     peers.began_empty = words.next() == Some("empty");
                 }
+                Some("cluster") => peers.cluster = Cluster::parse(words),
                 Some("member") => peers.known.extend(Known::parse(words)),
                 Some("node") => {
                     let address = words.next().and_then(|address| address.parse().ok());

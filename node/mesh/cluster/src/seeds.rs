@@ -64,6 +64,8 @@ pub(super) struct Round {
     pub(super) members: BTreeSet<SocketAddr>,
     /// A seed without an address, and why.
     pub(super) unresolved: Option<String>,
+    /// Whether a source of seeds has listed none.
+    pub(super) lacks_list: bool,
 }
 
 /// What came of the last attempt to join a node.
@@ -137,6 +139,7 @@ impl Seeds {
         let addresses = resolve(&core.env, &peer).await;
         let addresses = addresses.map_err(|error| JoinError::Unresolved { peer: peer.clone(), error })?;
         self.keep(peer)?;
+        core.end_probation("a user has confirmed it");
         core.joining.lock().rejoin();
         for address in &addresses {
             core.input(Input::Join { address: *address });
@@ -251,6 +254,8 @@ async fn join_missing(
     }
     let (mut silent, mut round) = (Vec::new(), Round::default());
     let mut has_missing = seeds.listed.lock().len() < core.config.seed_sources.len();
+    let lists = seeds.listed.lock().values().filter(|list| !list.is_empty()).count();
+    round.lacks_list = lists < core.config.seed_sources.len();
     // A seed that is known as a member has answered somebody, even if it is away now.
     let mut misses_seed = has_missing;
     let is_known = |address: &SocketAddr| core.view().members().iter().any(|it| it.peer.gossip == *address);
@@ -302,7 +307,7 @@ async fn join_missing(
         core.woken.notify_one();
     }
     let due = named.is_none_or(|at| at.elapsed() >= NAMED_EVERY);
-    if alone && !silent.is_empty() && !first && due {
+    if alone && !silent.is_empty() && !first && due && core.refusal_to_join().is_none() {
         *named = Some(Instant::now());
         tracing::warn!(
             "no response yet from {}; still trying. Is that UDP port open, and are --cluster-name and the secret the \
@@ -335,7 +340,10 @@ fn is_alone(core: &Core) -> bool {
 }
 
 /// The `addresses` without a live member.
-fn missing<'a>(core: &Core, addresses: impl IntoIterator<Item = &'a SocketAddr>) -> Vec<SocketAddr> {
+pub(super) fn missing<'a>(
+    core: &Core,
+    addresses: impl IntoIterator<Item = &'a SocketAddr>,
+) -> Vec<SocketAddr> {
     let view = core.view();
     let alive = view.members().iter().filter(|member| member.state == MemberState::Alive);
     let present: BTreeSet<SocketAddr> =

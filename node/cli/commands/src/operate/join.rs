@@ -31,7 +31,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug, Args)]
 #[command(
     after_help = "The node remembers the members it meets and finds them again after a restart. Addresses \
-    that should be tried at every start belong in --join of `bruit serve`.\n\nExit codes: 0 all have \
+    that should be tried at every start belong in --join of `bruit serve`.\n\nThe policies, pauses and deletions of \
+    both sides then apply to all nodes, also those that this node has brought from a mesh with another --cluster-name or \
+    secret.\n\nExit codes: 0 all have \
     joined, 4 some have, 1 none has within 5 s; the node keeps trying."
 )]
 pub(crate) struct JoinArgs {

@@ -105,6 +105,7 @@ impl Watch {
             limits: self.mesh.limits_reached().into_iter().map(LimitReached::of).collect(),
             is_seeking: !self.mesh.has_settled() && self.mesh.is_alone(),
             obstacle: self.obstacle(),
+            refusal_to_join: self.mesh.refusal_to_join(),
             guards: Some(self.guards()),
             secrets: self.secrets_report(),
             tight_quotas: self.broker.quotas().into_iter().filter(|it| it.is_nearly_full()).collect(),

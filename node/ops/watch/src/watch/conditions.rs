@@ -45,10 +45,11 @@ const CONDITIONS: [(&str, &str, Check); 17] = [
 ];
 
 /// The kinds of finding during which no further node should be stopped.
-const UNSAFE: [&str; 12] = [
+const UNSAFE: [&str; 13] = [
     "down",
     "stopped",
     "no_seed",
+    "other_mesh",
     "lost",
     "missing",
     "unserved",

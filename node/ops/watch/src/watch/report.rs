@@ -199,6 +199,9 @@ pub struct HostFigures {
     /// For how many ms it has known why it does not reach its mesh, and why.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) obstacle: Option<(u64, String)>,
+    /// Why it stays out of a mesh that it reaches.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) refusal_to_join: Option<String>,
     /// For how long its policies have dropped nothing because it is unsure of them, ms.
     pub(crate) unsure_ms: Option<u64>,
     /// By how much its clock is ahead of its peers', ms, if nothing expires for that reason.

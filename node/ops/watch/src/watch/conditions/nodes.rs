@@ -50,8 +50,15 @@ pub(super) fn present(mesh: &Snapshot, outcome: &mut Outcome) {
             outcome.lapse(node.finding(Severity::Warn, "stopped", says, age));
         }
     }
-    for node in mesh.answering().filter(|node| node.figures.is_seeking || node.figures.obstacle.is_some()) {
+    for node in mesh.answering() {
         let figures = &node.figures;
+        if let Some(says) = &figures.refusal_to_join {
+            outcome.findings.push(node.finding(Severity::Bad, "other_mesh", says.clone(), None));
+            continue;
+        }
+        if !figures.is_seeking && figures.obstacle.is_none() {
+            continue;
+        }
         let (known_ms, why) =
             figures.obstacle.as_ref().map_or((0, "Its log names them."), |(ms, why)| (*ms, why.as_str()));
         let says = format!("reaches none of the nodes that it is to join. {why}");
