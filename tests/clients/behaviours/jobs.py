@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from typing import Any
+
 from behaviours import SHORT_LEASE, behaviour, consume, numbered, same
-from harness import until
-from stage import QUEUE, TOPIC, Stage
+from harness import request, until
+from stage import QUEUE, TOPIC, Refused, Stage
 
 
 @behaviour
@@ -105,3 +108,23 @@ def timeout(stage: Stage) -> None:
     driver.work(timeout_ms=500)
     until("all have timed out", lambda: sum("time" in it.get("error", "") for it in stage.dead()) == 3)
     same(driver.bodies(), numbered(3))
+
+
+@behaviour
+def other_service(stage: Stage) -> None:
+    node = stage.start()
+    canned: list[object] = []
+
+    def respond(target: str, method: str, body: str) -> tuple[int, Any]:
+        return (200, canned.pop()) if target.startswith("/publish") and canned else request(node.http, target, method, body)
+
+    driver = stage.driver(stage.proxy(respond))
+    # As from a buffer, under `dedupe`, and under `store=off`.
+    for own in ({}, {"duplicate": True}, {"routed": 0}):
+        canned.append(own)
+        same(driver.publish("a"), None)
+
+    canned.append({"status": "ok"})
+    with suppress(Refused):
+        driver.publish("b")
+        same(stage.count("depth"), 1)

@@ -57,6 +57,13 @@ const DISCOVER_TIMEOUT = 3000
 /** How much of a proxy's page is quoted. */
 const QUOTE_MAX = 200
 const UNTRUSTED = /CERT|UNABLE_TO_VERIFY|^ERR_SSL|^EPROTO$/
+/** By endpoint, the fields of which a node's response has at least one. */
+const OWN_FIELDS: Record<string, string[]> = {
+  '/publish': ['id', 'duplicate', 'routed'],
+  '/publish/batch': ['messages'],
+  '/pull': ['messages'],
+  '/declare': ['changed'],
+}
 
 export class Connection {
   readonly timeout: number
@@ -91,7 +98,7 @@ export class Connection {
     for (let attempt = 1; ; attempt++) {
       const node = this.nodes.nextAfter(traffic, failures)
       try {
-        const result = interpret(node, await this.send(node, { method, path, headers, body, timeout: nodeTimeout }, deadline))
+        const result = interpret(node, endpoint, await this.send(node, { method, path, headers, body, timeout: nodeTimeout }, deadline))
         if (failures.size > 0 && this.nodes.placeOf(node) >= 0) this.nodes.current[traffic] = node
         this.nodes.hasPublished ||= traffic === 'publish'
         await this.discovery.afterSuccess(node)
@@ -146,11 +153,11 @@ function encode(query: Query): string {
 }
 
 /** Throws a `BruitError` if every node would refuse the request, and any other error if it is worth another attempt. */
-function interpret(node: Address, response: Response): unknown {
+function interpret(node: Address, endpoint: string, response: Response): unknown {
   const { status, headers, text } = response
   const document = parsed(text)
   if (status === 200) {
-    if (document === undefined) throw new Error('what responds there is not bruit')
+    if (!isOfBruit(endpoint, document)) throw new Error('what responds there is not bruit')
     return document
   }
   const said = [document?.message ?? summary(response), headers.get('x-bruit-hint')].filter(Boolean).join(': ')
@@ -166,6 +173,14 @@ function interpret(node: Address, response: Response): unknown {
     throw new PermissionDeniedError(`${node.url} denies access: ${said}. ${advice}`)
   }
   throw new InvalidRequestError(`${node.url} refuses the request with ${status}: ${said}`)
+}
+
+/** Another service may respond to everything with 200, and the message would be lost. */
+function isOfBruit(endpoint: string, document: unknown): boolean {
+  if (!document || typeof document !== 'object' || Array.isArray(document)) return false
+  const hasOwnField = OWN_FIELDS[endpoint]?.some((field) => field in document) ?? true
+  // A sidecar's buffer has no id to give.
+  return hasOwnField || (endpoint === '/publish' && Object.keys(document).length === 0)
 }
 
 function parsed(text: string): { message?: string } | undefined {

@@ -45,6 +45,14 @@ PROBE_WAIT = 0.5
 PAGE_MAX = 4096
 QUOTE_MAX = 200
 
+# By path, the fields of which a node's response has at least one.
+OWN_FIELDS = {
+    "/publish": {"id", "duplicate", "routed"},
+    "/publish/batch": {"messages"},
+    "/pull": {"messages"},
+    "/declare": {"changed"},
+}
+
 # For changes to any `Nodes`.
 _lock = per_process(lambda: threading.RLock())
 
@@ -131,7 +139,7 @@ class Transport:
         document = _json_object(reply.body)
         if reply.status != 200:
             raise _refusal(node, request, reply, document or {})
-        if document is None:
+        if document is None or not _is_of_bruit(request.path, document):
             raise UnavailableError("what responds there is not bruit")
         return document
 
@@ -236,6 +244,12 @@ def _json_object(body: bytes) -> Response | None:
     except ValueError:
         return None
     return document if isinstance(document, dict) else None
+
+
+def _is_of_bruit(path: str, document: Response) -> bool:
+    """Another service may respond to everything with 200, and the message would be lost."""
+    is_buffered = path == "/publish" and not document
+    return is_buffered or path not in OWN_FIELDS or not OWN_FIELDS[path].isdisjoint(document)
 
 
 def _summary(reply: Reply) -> str:
