@@ -96,6 +96,22 @@ fn a_queue_is_changed_wherever_it_is_from_any_node() {
 }
 
 #[test]
+fn emptying_and_deleting_name_the_scheduled_messages_that_they_drop() {
+    let node = Node::start();
+    node.http().post_ok("/topic/create?topic=t", "");
+    node.http().post_ok("/channel/create?topic=t&channel=c", "");
+    for words in [["channel", "empty", "t/c", "--yes"], ["topic", "delete", "t", "--yes"]] {
+        node.http().post_ok("/pub?topic=t&defer=3000000", "later");
+        let spared = asked(&node, &["topic", "empty", "t", "--yes"]);
+        assert!(spared.code == Some(0) && !spared.stderr.contains("scheduled"), "{spared:?}");
+
+        assert_refused(&asked(&node, &words[..3]), 2, &["including 1 message scheduled"]);
+        let dropped = asked(&node, &words);
+        assert!(dropped.code == Some(0) && dropped.stderr.contains("1 message scheduled"), "{dropped:?}");
+    }
+}
+
+#[test]
 fn an_unknown_name_is_answered_with_similar_ones() {
     let node = Node::start();
     node.http().post_ok("/topic/create?topic=orders", "");

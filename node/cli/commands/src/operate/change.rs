@@ -113,6 +113,12 @@ async fn run(queue: &QueueName, action: Action, how: &HowArgs) -> anyhow::Result
             return show(queue, &document, &queues, how);
         }
         consent::obtain(&loss(queue, action, &queues), false)?;
+    } else if action.drops_messages() {
+        // The token may allow the change, and not this.
+        let found = find(&http, queue).await.ok().flatten();
+        if let Some(later) = found.and_then(|(_, queues)| not_due(queue, action, &queues)) {
+            remark!("bruit: this includes {later}");
+        }
     }
     change(queue, action, how).await
 }
@@ -139,13 +145,22 @@ fn show(queue: &QueueName, document: &Value, queues: &Queues, how: &HowArgs) -> 
 fn loss(queue: &QueueName, action: Action, queues: &Queues) -> String {
     let empties_topic = action == Action::Empty && queue.channel.is_none();
     let unread = if empties_topic { queues.unread_outside_channels() } else { queues.unread() };
+    let later = not_due(queue, action, queues).map(|it| format!(", including {it}")).unwrap_or_default();
     match unread.is_empty() {
-        false => format!("{} will be lost", unread.list("unread message")),
+        false => format!("{} will be lost{later}", unread.list("unread message")),
         true if empties_topic => {
             format!("{queue} has no messages outside its channels, which stay as they are")
         }
         true => format!("{queue} has no unread messages"),
     }
+}
+
+/// The dropped messages that are no part of a backlog, such as the next run of a recurring job.
+fn not_due(queue: &QueueName, action: Action, queues: &Queues) -> Option<String> {
+    let reaches_channels = action == Action::Delete || queue.channel.is_some();
+    let count: u64 = queues.channels().map(|(_, channel)| channel.deferred).sum();
+    (reaches_channels && count > 0)
+        .then(|| format!("{} scheduled or deferred until later", counted(count, "message")))
 }
 
 async fn change(queue: &QueueName, action: Action, how: &HowArgs) -> anyhow::Result<ExitCode> {
