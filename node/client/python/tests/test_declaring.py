@@ -1,5 +1,7 @@
+from urllib.request import urlopen
+
 import pytest
-from conftest import QUEUE
+from conftest import QUEUE, until
 
 import bruit
 from bruit._declared import reported
@@ -22,6 +24,20 @@ def test_a_worker_logs_a_default_and_can_remove_it(bruit_node: Node, caplog: pyt
             pass
     assert caplog.text.count("only='body = a' applies") == 1
     assert not bruit.Client().declare(QUEUE).inherited
+
+
+def test_a_worker_declares_again_after_a_deletion_and_only_then(bruit_node: Node) -> None:
+    seen: list[str] = []
+    with bruit.worker(QUEUE, only="body = a", force=True)(lambda it: seen.append(it.text())).running():
+        for target in ("channel/delete?topic=orders&channel=billing", "topic/delete?topic=orders"):
+            urlopen(f"http://{bruit_node.address}/{target}", b"").close()
+            bruit_node.client.publish_many("orders", ["b", "a"])
+            until(lambda: seen)
+            assert seen.pop(0) == "a"
+
+        bruit_node.client.declare(QUEUE, only=None)
+        bruit_node.client.publish_many("orders", ["b"] * 3)
+        until(lambda: seen == ["b"] * 3)
 
 
 def test_a_missing_node_is_named(caplog: pytest.LogCaptureFixture) -> None:

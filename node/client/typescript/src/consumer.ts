@@ -4,12 +4,13 @@ import { Abandoned } from './abandoned.js'
 import { asyncHooks, nextTurn, sleep } from './builtins.js'
 import type { Connection, Query } from './connection.js'
 import { Cron, RUN_HEADER } from './cron.js'
+import { Declaration } from './declaration.js'
 import { after } from './duration.js'
 import { BruitError } from './errors.js'
 import { FormerCron } from './former-cron.js'
 import { BATCH_MAX, Leases } from './leases.js'
 import { Message, type RawMessage } from './message.js'
-import { type Queue, reported } from './queue.js'
+import type { Queue } from './queue.js'
 import type { Schedule } from './schedule.js'
 import { keepTrying, START_GRACE, tryOnce } from './starting.js'
 import { delayForSeat, hasSuspects, leaveSeat, type Seat, takeSeat } from './suspects.js'
@@ -35,7 +36,7 @@ export interface Settings {
 }
 
 type Delivery = RawMessage & { receipt: string; unanswered?: boolean }
-type Pulled = { messages: Delivery[]; defaults?: Record<string, string> }
+type Pulled = { messages: Delivery[]; defaults?: Record<string, string>; last_deletion?: string }
 
 interface Job {
   receipt: string
@@ -76,6 +77,7 @@ export class Consumer {
   hasPulled = false
   private readonly leases: Leases
   private readonly abandoned: Abandoned
+  private readonly declaration: Declaration
   private readonly cron?: Cron
   private readonly runs: Cron | FormerCron
   /** The stores of each `AsyncLocalStorage` at the worker's start. */
@@ -107,6 +109,7 @@ export class Consumer {
       this.stop()
     }
     this.abandoned = new Abandoned(settings, () => this.wake(), giveUp)
+    this.declaration = new Declaration(connection, settings.queue, settings.policies, this.stopping.signal)
     this.cron = settings.schedule && new Cron(connection, settings.queue, settings.schedule, settings.report, this.stopping.signal)
     this.runs = this.cron ?? new FormerCron(connection, settings.queue, settings.report, this.stopping.signal)
     consumers.add(this)
@@ -153,18 +156,17 @@ export class Consumer {
   /** Under `failFast` it throws, unlike later pulls, so a program with a wrong address or token fails at its start. */
   private async start(): Promise<void> {
     const { queue, policies, lease, failFast, report } = this.settings
-    const { connection, cron } = this
+    const { connection, cron, declaration } = this
     const { signal } = this.stopping
     const step = <T>(work: () => Promise<T>) => (failFast ? tryOnce(work) : keepTrying(work, signal, report))
     try {
       const name = `${queue.topic}/${queue.channel}`
-      if (Object.keys(policies).length > 0) {
-        await step(async () => reported(name, await connection.call('/declare', { ...policies, ...queue }, { signal })))
-      }
+      await step(() => declaration.start())
       if (cron) await step(() => cron.start())
 
-      const headers = { 'bruit-defaults': 'true' }
+      const headers = { ...declaration.headers, 'bruit-defaults': 'true' }
       const pulled = await step(() => connection.call<Pulled>('/pull', { ...queue, wait: '1ms', lease: `${lease}ms` }, { signal, headers }))
+      if (pulled.last_deletion) await step(() => declaration.repeatAfter(pulled.last_deletion!))
       this.hasPulled = true
       for (const [key, value] of Object.entries(pulled.defaults ?? {})) {
         if (key in policies) continue
@@ -234,6 +236,7 @@ export class Consumer {
     try {
       const began = performance.now()
       const pulled = await this.request(query, acks)
+      if (pulled.last_deletion) await this.declaration.repeatAfter(pulled.last_deletion)
       this.failures = 0
       await this.accept(pulled)
       // A node that is stopping ends pulls at once.
@@ -247,7 +250,8 @@ export class Consumer {
   }
 
   private async request(query: Query, acks: string[]): Promise<Pulled> {
-    const request = this.connection.call<Pulled>('/pull', query, { once: true, timeout: PULL_TIMEOUT, nodeTimeout: PULL_TIMEOUT })
+    const { headers } = this.declaration
+    const request = this.connection.call<Pulled>('/pull', query, { headers, once: true, timeout: PULL_TIMEOUT, nodeTimeout: PULL_TIMEOUT })
     if (acks.length > 0) this.leases.ackWith(request, acks)
     this.open.add(request)
     try {

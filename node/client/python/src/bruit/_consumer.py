@@ -49,7 +49,8 @@ class Consumer:
         self._transport = transport
         self._options = options
         self._log = Log(options.queue)
-        self._leases = Leases(transport, options.queue, options.lease, self._log)
+        on_deletion = self._declare_again if options.policies else None
+        self._leases = Leases(transport, options.queue, options.lease, self._log, on_deletion)
         self._jobs = Jobs(options, self._conclude)
         wrapped = Wrapped(options.queue, handler, options.around)
         self._handlers = (
@@ -179,6 +180,15 @@ class Consumer:
             response = self._transport.send(_requests.declare(queue, policies), give_up=self._stopping)
             if overridden := reported(queue, response).overridden:
                 self._log.info("an operator's policies apply instead: %s", overridden)
+
+    def _declare_again(self) -> None:
+        """A queue that was deleted has lost its defaults."""
+        try:
+            self._declare()
+        except UnavailableError:
+            raise
+        except BruitError as error:
+            self._log.warning("the queue was deleted, and comes back without this worker's policies: %s", error)
 
     def _pull_first(self) -> None:
         queue, policies, concurrency = self._options.queue, self._options.policies, self._options.concurrency

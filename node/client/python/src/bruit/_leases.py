@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -28,13 +28,18 @@ class Lease:
 
 
 class Leases:
-    def __init__(self, transport: Transport, queue: str, length: float, log: Log) -> None:
+    def __init__(
+        self, transport: Transport, queue: str, length: float, log: Log, on_deletion: Callable[[], None] | None
+    ) -> None:
         self._transport = transport
         self._names = names(queue)
         self._length = length
         self._log = log
         # The declared defaults of the channel, which the first pull brings.
         self.defaults: dict[str, str] | None = None
+        # After a later deletion of the queue than this, a pull takes nothing until `on_deletion` has succeeded.
+        self._last_deletion = "0"
+        self._on_deletion = on_deletion
         self._has_acks = threading.Event()
         self._closed = threading.Event()
 
@@ -58,11 +63,11 @@ class Leases:
         if acks := self._take_acks():
             query["ack"] = ",".join(acks)
 
-        request = Request("/pull", query, wait=wait)
+        headers = {"Bruit-Last-Deletion": self._last_deletion} if self._on_deletion else {}
         if self.defaults is None:
-            request.headers = {"Bruit-Defaults": "true"}
+            headers["Bruit-Defaults"] = "true"
         try:
-            response = self._transport.send(request, give_up=give_up)
+            response = self._transport.send(Request("/pull", query, headers=headers, wait=wait), give_up=give_up)
         except BruitError:
             with self._lock:
                 self._unsent_acks += acks
@@ -76,6 +81,9 @@ class Leases:
         with self._lock:
             self._unconfirmed_acks.difference_update(acks)
             self._held.update((lease.receipt, lease) for lease in leases)
+        if self._on_deletion and "last_deletion" in response:
+            self._on_deletion()
+            self._last_deletion = response["last_deletion"]
         return leases
 
     def ack(self, lease: Lease) -> None:

@@ -25,6 +25,8 @@ pub(super) const WAIT: Duration = Duration::from_secs(10);
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 /// The header with which a worker asks for its channel's defaults. Earlier releases would refuse a parameter.
 const DEFAULTS: &str = "bruit-defaults";
+/// The header with the last deletion of its queue that a worker knows of. After a later one, it has to declare the queue again.
+const LAST_DELETION: &str = "bruit-last-deletion";
 
 #[derive(Serialize)]
 struct Pulled {
@@ -35,6 +37,8 @@ struct Pulled {
     acked: Option<Settled>,
     #[serde(skip_serializing_if = "Option::is_none")]
     defaults: Option<BTreeMap<String, String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_deletion: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -64,6 +68,7 @@ pub(crate) async fn pull(call: Call) -> Answer {
     let name = || Name::channel(queue.topic.clone(), queue.channel.clone());
     let defaults =
         call.request.headers.contains_key(DEFAULTS).then(|| call.queues().defaults_in_force(&name()));
+    let known_deletion = call.request.headers.get(LAST_DELETION).and_then(|it| rank(it.to_str().ok()?));
     let holder = Holder::of(call.grant());
     // The request's head would keep a read buffer alive for as long as the pull waits.
     let (caller, state) = (call.caller(), call.into_state());
@@ -78,6 +83,11 @@ pub(crate) async fn pull(call: Call) -> Answer {
         acked = Some(leases::for_worker(&queue, &receipts, &answered.whole().map_err(Error::from)?));
         pull.wait = pull.wait.saturating_sub(began.elapsed());
     }
+    let last_deletion = known_deletion.and_then(|known| deletion_after(&state, &name(), known));
+    if last_deletion.is_some() {
+        // Pulling would create the channel without its defaults.
+        return Ok(reply::json(&Pulled { messages: Vec::new(), terms, acked, defaults, last_deletion }));
+    }
     let pulling = pin!(state.front.queues.pull_for(&holder, &queue, pull));
     let leased = match head_start.pass_to(pulling).await {
         Err(error @ Error::TooManyPulls) => return Ok(reply::turned_away(error.into())),
@@ -87,9 +97,19 @@ pub(crate) async fn pull(call: Call) -> Answer {
 
     let messages = leased.iter().filter_map(|leased| message(&state, &queue, leased)).collect();
     let mut json = Vec::with_capacity(leased.iter().map(|leased| leased.frame.len() + JSON_OVERHEAD).sum());
-    serde_json::to_writer(&mut json, &Pulled { messages, terms, acked, defaults })
+    serde_json::to_writer(&mut json, &Pulled { messages, terms, acked, defaults, last_deletion: None })
         .map_err(|_| ApiError::internal())?;
     Ok(reply::json_bytes(state.front.output(json)))
+}
+
+fn deletion_after(state: &HttpState, name: &Name, known: u64) -> Option<String> {
+    let last = state.mesh.view().last_deletion(name).to_string();
+    (rank(&last)? > known).then_some(last)
+}
+
+/// Orders deletions by their text, so that a node that has yet to hear of the latest reports no earlier one.
+fn rank(deletion: &str) -> Option<u64> {
+    u64::from_str_radix(deletion, 16).ok()
 }
 
 fn terms(state: &HttpState, queue: &Queue) -> Terms {
