@@ -3,6 +3,8 @@
 //! A seed first picks the kinds that it uses at all. With few kinds, each comes often enough to meet itself and the
 //! others; with all of them in every run, most faults would only undo each other.
 
+mod lost_disk;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bruit_machine::dice::Dice;
@@ -19,6 +21,10 @@ pub(crate) enum Size {
     Narrow,
     /// See [`buffers`](crate::buffers).
     Buffers,
+    /// See [`lost_disk`].
+    LostDisk,
+    /// See [`stand_in`](crate::stand_in).
+    NarrowLostDisk,
 }
 
 /// The one kind of request that some plans are about. They make it for every channel, and have only two kinds of faults.
@@ -128,6 +134,9 @@ pub(crate) fn draw(
     is_mixed: bool,
     mut dice: Dice,
 ) -> Vec<String> {
+    if size == Size::LostDisk {
+        return lost_disk::draw(targets, length, dice);
+    }
     let is_calm = dice.chance(200);
     let mut kinds: Vec<Draw> = if is_mixed { MIXED.to_vec() } else { Vec::new() };
     if targets.focus.is_some() {
@@ -146,27 +155,9 @@ pub(crate) fn draw(
     // Some checks wait for a minute in which only one thing is wrong. At the usual pace, that hardly ever comes.
     let slowness = if length > 100_000 && dice.fork(1).chance(300) { 4 } else { 1 };
 
-    let (lines, down_until, backed_up, moments) = Default::default();
-    let latest = targets.servers[0].clone();
-    let mut schedule = Schedule {
-        targets,
-        dice,
-        size,
-        is_mixed,
-        moments,
-        now: 1000,
-        slowness,
-        lines,
-        latest,
-        down_until,
-        backed_up,
-    };
+    let mut schedule = Schedule { is_mixed, slowness, ..Schedule::new(targets, size, dice) };
     schedule.add_late_nodes(length);
-    while schedule.now < length {
-        kinds[schedule.dice.index(kinds.len())](&mut schedule);
-        schedule.moments.push((schedule.now, schedule.latest.clone()));
-        schedule.now += schedule.pause() * slowness;
-    }
+    schedule.fill(&kinds, length);
     if !is_mixed {
         schedule.add_requests(length);
         schedule.add_backlogs(length);
@@ -198,7 +189,34 @@ pub(crate) fn add_details(lines: &mut [String], dice: &mut Dice) {
     }
 }
 
-impl Schedule<'_> {
+impl<'a> Schedule<'a> {
+    fn new(targets: &'a Targets, size: Size, dice: Dice) -> Self {
+        let (lines, down_until, backed_up, moments) = Default::default();
+        let latest = targets.servers[0].clone();
+        Self {
+            targets,
+            dice,
+            size,
+            is_mixed: false,
+            moments,
+            now: 1000,
+            slowness: 1,
+            lines,
+            latest,
+            down_until,
+            backed_up,
+        }
+    }
+
+    /// Draw faults of these `kinds` up to a time.
+    fn fill(&mut self, kinds: &[Draw], until: u64) {
+        while self.now < until {
+            kinds[self.dice.index(kinds.len())](self);
+            self.moments.push((self.now, self.latest.clone()));
+            self.now += self.pause() * self.slowness;
+        }
+    }
+
     fn line(&mut self, text: impl AsRef<str>) {
         self.lines.push(format!("{}ms {}", self.now, text.as_ref()));
     }
@@ -328,6 +346,10 @@ impl Schedule<'_> {
 
     fn stop(&mut self, verb: &str) {
         let (node, lasts) = (self.node(), self.duration());
+        self.stop_node(verb, node, lasts);
+    }
+
+    fn stop_node(&mut self, verb: &str, node: String, lasts: u64) {
         if self.down_until.get(&node).is_none_or(|until| *until < self.now) {
             self.line(format!("{verb} {node} for {lasts}ms"));
             self.down_until.insert(node, self.now + lasts);

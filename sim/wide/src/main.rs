@@ -4,7 +4,8 @@
 //! too. The plan asks for an audit. [`sweep`] runs many seeds and counts the [`pairs`] and [`paths`] that they reach, and [`single`]
 //! shrinks one that fails. [`links`] makes a plan's network slow.
 //!
-//! **Invariant:** no plan takes a disk before the mesh has said that it can go, so every loss is the nodes' fault.
+//! **Invariant:** a plan takes a disk only once the mesh has said that it can go, or else takes just one and excuses what was
+//! acknowledged on that alone. So every loss is the nodes' fault.
 
 mod buffers;
 mod changes;
@@ -15,11 +16,13 @@ mod faults;
 mod links;
 mod mesh;
 mod narrow;
+mod outage;
 mod pairs;
 mod paths;
 #[cfg(test)]
 mod rollout;
 mod single;
+mod stand_in;
 mod storage;
 mod sweep;
 
@@ -35,7 +38,7 @@ use clap::Parser;
 
 use self::mesh::{Hosts, Size};
 
-/// Run wide plans in the simulation. Exits with 1 if a check fails, or if a sweep never reaches one of the rare paths.
+/// Run wide plans in the simulation. Exits with 1 if a check fails, or if a large sweep leaves a rare path or a check untried.
 #[derive(Debug, Parser)]
 #[command(name = "bruit-wide", version)]
 struct Cli {
@@ -53,6 +56,9 @@ struct Cli {
     /// Draw only plans whose producers have buffering sidecars, which crash, lose power and are cut off.
     #[arg(long, conflicts_with_all = ["file", "short", "storage", "narrow", "older"])]
     buffers: bool,
+    /// Draw only plans that destroy one disk at any moment: wide ones, or with `--narrow` tiny ones.
+    #[arg(long, conflicts_with_all = ["file", "short", "storage", "buffers", "slow_links", "older"])]
+    lost_disk: bool,
     /// Put every plan on slow links: far regions, a thin line, or both.
     #[arg(long, conflicts_with_all = ["file", "storage", "narrow", "older"])]
     slow_links: bool,
@@ -91,7 +97,9 @@ fn run(cli: &Cli) -> Result<bool> {
     let size = match (cli.short, cli.storage, cli.narrow) {
         (true, ..) => Size::Short,
         (_, true, _) => Size::Storage,
+        (.., true) if cli.lost_disk => Size::NarrowLostDisk,
         (.., true) => Size::Narrow,
+        _ if cli.lost_disk => Size::LostDisk,
         _ if cli.buffers => Size::Buffers,
         _ => Size::Full,
     };

@@ -1,5 +1,7 @@
 //! Draws the nodes, settings, topics and clients of a plan.
 
+mod lost_disk;
+
 use std::path::Path;
 
 use anyhow::Result;
@@ -13,7 +15,7 @@ use crate::{
     changes::Changes,
     clones, combined, damaged,
     faults::{self, Focus, Targets},
-    links, narrow, storage,
+    links, narrow, outage, stand_in, storage,
 };
 
 /// What a plan is drawn for.
@@ -66,6 +68,12 @@ pub(crate) fn draw(seed: u64, size: Size, hosts: Hosts, older: Option<&Path>) ->
     if size == Size::Narrow {
         return narrow::draw(seed);
     }
+    if size == Size::NarrowLostDisk {
+        return stand_in::draw(seed);
+    }
+    if size == Size::LostDisk {
+        return lost_disk::draw(seed, hosts);
+    }
     if size == Size::Buffers {
         return buffers::draw(seed);
     }
@@ -77,18 +85,13 @@ pub(crate) fn draw(seed: u64, size: Size, hosts: Hosts, older: Option<&Path>) ->
         };
     }
     let (dice, is_mixed) = (Dice::new(seed), older.is_some());
+    if !is_mixed && size == Size::Full && seed % 60 == 59 {
+        return outage::draw(seed);
+    }
     if !is_mixed && seed.is_multiple_of(3) {
         return combined::draw(seed);
     }
-    let mut draft = Draft {
-        dice: dice.fork(1),
-        hosts,
-        size,
-        is_mixed,
-        lines: Vec::new(),
-        pushed: Vec::new(),
-        targets: Targets::default(),
-    };
+    let mut draft = Draft { is_mixed, ..Draft::new(dice.fork(1), hosts, size) };
     if let Some(binary) = older {
         draft.set(&format!("hosts.{OLDER}.binary"), binary);
     }
@@ -126,17 +129,25 @@ pub(crate) fn draw(seed: u64, size: Size, hosts: Hosts, older: Option<&Path>) ->
     if !is_mixed {
         faults.extend(draft.changes(first, length_s * 1000, &faults, dice.fork(11)));
     }
-    let faults = String::from_iter(faults.iter().map(|line| format!("    {line:?},\n")));
-    let rest = draft.lines.join("\n");
-    let audit = !is_mixed;
-    let text = format!(
-        "seed = {seed}\nlength = \"{length_s}s\"\nfaults = [\n{faults}]\nsettle = \"10m\"\naudit = {audit}\n{rest}\n"
-    );
+    let text = draft.text(seed, length_s, &faults);
     let has_buffers = size == Size::Full && !is_mixed && !draft.is_large() && dice.fork(15).chance(150);
     if has_buffers { buffers::add(&text, seed, length_s * 1000) } else { text }
 }
 
 impl Draft {
+    fn new(dice: Dice, hosts: Hosts, size: Size) -> Self {
+        let (lines, pushed, targets) = Default::default();
+        Self { dice, hosts, size, is_mixed: false, lines, pushed, targets }
+    }
+
+    fn text(&self, seed: u64, length_s: u64, faults: &[String]) -> String {
+        let faults = String::from_iter(faults.iter().map(|line| format!("    {line:?},\n")));
+        let (rest, audit) = (self.lines.join("\n"), !self.is_mixed);
+        format!(
+            "seed = {seed}\nlength = \"{length_s}s\"\nfaults = [\n{faults}]\nsettle = \"10m\"\naudit = {audit}\n{rest}\n"
+        )
+    }
+
     fn one_of<T: Copy, const N: usize>(&mut self, choices: [T; N]) -> T {
         choices[self.dice.index(N)]
     }
@@ -163,6 +174,7 @@ impl Draft {
     /// How long the faults go on. A run costs about its length times its nodes, and only a long one outlasts their slowest timers.
     fn length_s(&mut self) -> u64 {
         match (self.size, self.is_large()) {
+            (Size::LostDisk | Size::NarrowLostDisk, _) => 45,
             (Size::Short | Size::Storage | Size::Narrow | Size::Buffers, true) => 10,
             (Size::Short | Size::Storage | Size::Narrow | Size::Buffers, false) => 30,
             _ if self.hosts == Hosts::Real => 150,
@@ -185,9 +197,14 @@ impl Draft {
     /// Servers keep copies. Sidecars keep none, and have a producer beside them.
     fn nodes(&mut self) {
         let is_short = self.size == Size::Short;
-        let sidecars = if is_short { self.one_of([0, 0, 1]) } else { self.one_of([0, 0, 0, 1, 2, 3]) };
-        let servers = if self.hosts == Hosts::Simulated && self.dice.chance(if is_short { 200 } else { 120 })
-        {
+        let sidecars = if is_short || self.size == Size::LostDisk {
+            self.one_of([0, 0, 1])
+        } else {
+            self.one_of([0, 0, 0, 1, 2, 3])
+        };
+        let servers = if self.size == Size::LostDisk {
+            self.one_of([2, 3, 3, 3, 4, 4])
+        } else if self.hosts == Hosts::Simulated && self.dice.chance(if is_short { 200 } else { 120 }) {
             LARGE - sidecars
         } else if is_short {
             self.one_of([2, 3, 3, 4])

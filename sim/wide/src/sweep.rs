@@ -15,8 +15,8 @@ use crate::{
     paths::{self, Paths},
 };
 
-/// A smaller sweep may miss a path by chance.
-const SEEDS_FOR_ALL_PATHS: u64 = 200;
+/// A smaller sweep may miss a path or a check by chance.
+const LARGE: u64 = 200;
 /// How many of a check's seeds the summary names.
 const NAMED: usize = 6;
 
@@ -36,8 +36,10 @@ struct Run {
 struct Totals {
     /// Short plans take no disk, so they cannot reach all paths.
     is_short: bool,
-    /// Narrow ones, and those about buffers, are not meant to draw all pairs.
+    /// Narrow ones, and those about buffers or a lost disk, are not meant to draw all pairs.
     is_narrow: bool,
+    /// See [`expected_checks`].
+    expected_checks: Vec<&'static str>,
     runs: u64,
     failed: u64,
     acknowledged: u64,
@@ -47,11 +49,12 @@ struct Totals {
     runs_by_path: BTreeMap<&'static str, u64>,
 }
 
-/// Return whether every run has passed, and every path was reached.
+/// Return whether every run has passed, every path was reached, and every check has judged something.
 pub(crate) fn run(seeds: &Seeds, count: u64, size: Size, has_slow_links: bool) -> Result<bool> {
     let mut totals = Totals {
         is_short: size != Size::Full,
-        is_narrow: matches!(size, Size::Narrow | Size::Buffers),
+        is_narrow: matches!(size, Size::Narrow | Size::Buffers | Size::LostDisk | Size::NarrowLostDisk),
+        expected_checks: expected_checks(size),
         ..Totals::default()
     };
     let simulate = |seed| simulate(seed, size, has_slow_links);
@@ -64,6 +67,20 @@ pub(crate) fn run(seeds: &Seeds, count: u64, size: Size, has_slow_links: bool) -
     })?;
     write!(io::stdout(), "{}", totals.summary())?;
     Ok(totals.is_good())
+}
+
+/// The checks that plans of this size are meant to exercise.
+fn expected_checks(size: Size) -> Vec<&'static str> {
+    match size {
+        // `told_lost` needs a loss, so a plan of its own tests it.
+        Size::Full => Tally::all_checks().filter(|check| *check != "told_lost").collect(),
+        Size::Short => vec!["lost", "stored", "finished", "removed", "order", "once", "progress"],
+        Size::Storage => vec!["lost", "stored", "finished", "copies", "damage"],
+        Size::Narrow => vec!["lost", "removed", "policies", "progress"],
+        Size::Buffers => vec!["lost", "buffer_order", "buffer_keys", "buffer_progress"],
+        Size::LostDisk => vec!["lost", "stored", "finished", "replayed"],
+        Size::NarrowLostDisk => vec!["lost", "replayed"],
+    }
 }
 
 fn simulate(seed: u64, size: Size, has_slow_links: bool) -> Run {
@@ -95,13 +112,18 @@ impl Totals {
 
     /// The paths that this many seeds should have reached, and did not.
     fn missed(&self) -> Vec<&'static str> {
-        let expected =
-            if self.runs >= SEEDS_FOR_ALL_PATHS && !self.is_short { paths::all() } else { Paths::new() };
+        let expected = if self.runs >= LARGE && !self.is_short { paths::all() } else { Paths::new() };
         expected.into_iter().filter(|path| !self.runs_by_path.contains_key(path)).collect()
     }
 
+    /// The checks that this many seeds should have exercised, and that had no case or excused all.
+    fn idle_checks(&self) -> Vec<&'static str> {
+        let expected = self.expected_checks.iter().copied().filter(|_| self.runs >= LARGE);
+        expected.filter(|check| !self.checks.has_judged(check)).collect()
+    }
+
     fn is_good(&self) -> bool {
-        self.failed == 0 && self.missed().is_empty()
+        self.failed == 0 && self.missed().is_empty() && self.idle_checks().is_empty()
     }
 
     fn summary(&self) -> String {
@@ -119,10 +141,15 @@ impl Totals {
                 let first = Vec::from_iter(seeds.iter().take(NAMED).map(u64::to_string)).join(" ");
                 text += &format!("{:5}  {check:15} {first}\n", seeds.len());
             }
-            text += "shrink one: cargo run --bin bruit-wide -- [--short|--storage|--narrow|--buffers] [--slow-links] --seed SEED --check CHECK --out FOLDER\n";
+            text += "shrink one: cargo run --bin bruit-wide -- [--short|--storage|--narrow|--buffers] [--slow-links|--lost-disk] --seed SEED --check CHECK --out FOLDER\n";
         }
         text.extend(
             self.missed().iter().map(|path| format!("FAILED: no seed has reached this path: {path}\n")),
+        );
+        text.extend(
+            self.idle_checks()
+                .iter()
+                .map(|check| format!("FAILED: this check has judged nothing: {check}\n")),
         );
         let Self { runs, failed, acknowledged, .. } = self;
         text + &format!("\n{} passed, {failed} failed; {acknowledged} messages acknowledged\n", runs - failed)
@@ -131,7 +158,26 @@ impl Totals {
 
 #[cfg(test)]
 mod tests {
+    use bruit_chaos::Excuse;
+
     use super::*;
+
+    #[test]
+    fn a_large_sweep_fails_if_a_check_has_no_case_or_excuses_all() {
+        let mut totals =
+            Totals { is_short: true, expected_checks: expected_checks(Size::Full), ..Totals::default() };
+        Tally::all_checks().filter(|check| *check != "order").for_each(|check| totals.checks.judge(check, 1));
+        (1..LARGE).for_each(|_| totals.add(&Run::default()));
+        assert!(totals.is_good());
+        totals.add(&Run::default());
+        assert!(!totals.is_good() && totals.summary().contains("has judged nothing: order"));
+
+        totals.checks.judge("order", 1);
+        totals.checks.excuse("order", Excuse::TwoHomes, 1);
+        assert!(!totals.is_good());
+        totals.checks.judge("order", 1);
+        assert!(totals.is_good());
+    }
 
     #[test]
     fn a_large_sweep_fails_if_no_seed_reaches_a_path() {
@@ -139,7 +185,7 @@ mod tests {
         let last = others.pop_last().unwrap();
         let run = |paths: &Paths| Run { paths: paths.clone(), ..Run::default() };
         let mut totals = Totals::default();
-        (1..SEEDS_FOR_ALL_PATHS).for_each(|_| totals.add(&run(&others)));
+        (1..LARGE).for_each(|_| totals.add(&run(&others)));
         assert!(totals.is_good());
         totals.add(&run(&others));
         assert!(!totals.is_good() && totals.summary().contains(&format!("reached this path: {last}")));
