@@ -36,7 +36,7 @@ use crate::{
 };
 
 mod boundaries;
-mod defaults;
+pub(crate) mod defaults;
 mod deliveries;
 mod departures;
 mod exchange;

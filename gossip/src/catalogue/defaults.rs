@@ -9,7 +9,8 @@
 //! ```
 //!
 //! A node that is cut off or new lets an old application declare a value that the others have relaxed, and its stamp is the latest.
-//! But it knows of no change, and so leaves the past alone. The past therefore overrules a note with such a value.
+//! But it knows of no change, and so leaves the past alone. The past therefore overrules a note with such a value. If that keeps
+//! something that the last value drops, readers see a value that keeps both.
 
 use std::collections::BTreeSet;
 
@@ -50,12 +51,16 @@ pub struct Step {
     pub tightens: bool,
 }
 
+/// Given a pattern, a key and two values, returns one that drops nothing that either keeps. Gossip does not read values itself.
+pub(crate) type Widen = fn(&str, &str, Option<&str>, Option<&str>) -> Option<String>;
+
 /// The keys of the notes that go with a queue.
 #[derive(Debug, Default)]
 pub(super) struct Defaults {
     /// Set or unset.
     declared: BTreeSet<Vec<u8>>,
     pasts: BTreeSet<Vec<u8>>,
+    widen: Option<Widen>,
 }
 
 struct Past {
@@ -135,10 +140,27 @@ impl Catalogue {
             declared_in(stored).is_some_and(|it| past.earlier.contains(&(fingerprint(it.0) | RELAXED)))
         };
         match self.past(&key).filter(overrules) {
-            Some(Past { stamp, value, .. }) => {
+            Some(past) => {
+                let Past { stamp, value, .. } = self.widened_by(stored, &past).unwrap_or(past);
                 self.note_policy(&Note { stamp, key: &key, value: &value_bytes(value.as_deref()) });
             }
             None => self.note_policy(&stored),
+        }
+    }
+
+    /// What an overruled note makes of the `past`. `None` if it adds nothing, or is just what the last change has replaced.
+    fn widened_by(&self, note: Note<'_>, past: &Past) -> Option<Past> {
+        let widen = self.defaults.widen.filter(|_| note.stamp > past.stamp)?;
+        let mut names = note.key.get(1..)?.split(|byte| *byte == 0xff).map(|it| str::from_utf8(it).ok());
+        let value = widen(names.next()??, names.next()??, past.value.as_deref(), declared_in(note)?.0);
+        (value != past.value).then(|| Past { stamp: note.stamp, value, earlier: Vec::new() })
+    }
+
+    pub(crate) fn widen_defaults_with(&mut self, widen: Widen) {
+        self.defaults.widen = Some(widen);
+        let restored = Vec::from_iter(self.defaults.pasts.iter().filter_map(|key| self.notes.get(key)));
+        for past in restored.iter().filter_map(|it| Note::parse(it)) {
+            self.show_policy(&past);
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Mesh, spread::NewsId};
-use crate::{Excerpt, Name, NewsKey, Now, PolicyEdit, packet::Item};
+use crate::{Excerpt, Name, NewsKey, Now, PolicyEdit, catalogue::defaults::Widen, packet::Item};
 
 /// Most notes of defaults in an excerpt, which has to fit one message. Exchanges bring the rest.
 pub(super) const EXCERPTED_MAX: usize = 10_000;
@@ -28,6 +28,13 @@ impl Mesh {
     pub fn delete_defaults(&mut self, name: &Name, is_known_everywhere: bool, news: &mut Excerpt) {
         let notes = self.catalogue.delete_defaults(name, is_known_everywhere);
         news.notes.extend(notes.into_iter().take(EXCERPTED_MAX));
+    }
+
+    /// Say how to reconcile a default with an earlier value, which a node has declared without knowing of the change.
+    #[must_use]
+    pub fn widening_defaults(mut self, widen: Widen) -> Self {
+        self.catalogue.widen_defaults_with(widen);
+        self
     }
 
     /// Return the value of a policy, which the view may not show yet.

@@ -65,7 +65,6 @@ fn only_a_return_to_a_value_that_loses_more_is_withheld() {
     let node = Node::start();
     for (policy, old, new, is_withheld) in [
         ("channel=c&only", "body+%3D+a", "", true),
-        ("channel=c&only", "body+%3D+a", "body+%3D+b", true),
         ("channel=c&expire", "1m", "1h", true),
         ("channel=c&expire", "1h", "1m", false),
         ("channel=c&max-depth", "9+drop", "9+refuse", true),
@@ -76,6 +75,9 @@ fn only_a_return_to_a_value_that_loses_more_is_withheld() {
         ("keep", "", "7d", true),
         ("keep", "7d", "", false),
         ("dedupe", "1h+by+body", "", true),
+        ("dedupe", "", "1h+by+body", false),
+        ("dedupe", "1h+by+body", "1m+by+body", true),
+        ("dedupe", "1m+by+body", "1h+by+body", false),
     ] {
         declare(&node, &format!("{policy}={old}"));
         assert_eq!(declare(&node, &format!("{policy}={new}"))["changed"], true, "{policy}={new}");
@@ -84,6 +86,51 @@ fn only_a_return_to_a_value_that_loses_more_is_withheld() {
         assert_eq!([is_warned, policies(&node) == newer], [is_withheld; 2], "{policy}={old}");
         node.http().post_ok("/topic/delete?topic=t", "");
     }
+}
+
+#[test]
+fn a_return_to_a_value_that_loses_other_messages_keeps_those_of_both_versions() {
+    let node = Node::start();
+    for (queue, key, old, new, both) in [
+        ("channel=c&", "only", "body+%3D+a", "header:x+~+a*", "either header:x ~ a* || body = a"),
+        ("", "dedupe", "1h+by+json:/id", "1h+by+json:/customer", ""),
+        ("", "keep", "1d+2GiB", "2d+1GiB", "2d 2GiB"),
+        ("", "keep", "1d", "1GiB", "3650d"),
+    ] {
+        let start = |value: &str| declare(&node, &format!("{queue}{key}={value}"));
+        start(old);
+        let at_first = policies(&node);
+        start(new);
+        for (value, is_change) in [(old, true), (new, false), (old, false)] {
+            let answer = start(value);
+            assert_eq!([&answer["kept"][key], &answer["changed"]], [&json!(both), &json!(is_change)]);
+        }
+        start(&format!("{old}&force=true"));
+        assert_eq!(policies(&node), at_first);
+        node.http().post_ok("/topic/delete?topic=t", "");
+    }
+}
+
+#[test]
+fn a_rollback_at_a_node_that_has_missed_the_deploy_passes_what_either_filter_wants() {
+    let mut mesh = copying(2, &Options::new());
+    declare(&mesh[0], NARROW);
+    apart(
+        &mut mesh,
+        |node| drop(declare(node, "channel=c&only=upto:-+%3D+b")),
+        |node| drop(declare(node, NARROW)),
+    );
+    let both = "default:only=either upto:- = b || body = a";
+    wait_for_policies(&mesh, &[&format!("t/c {both}")]);
+    mesh[0].terminate();
+    start_again(&mut mesh, 0);
+
+    mesh[0].http().post_ok("/mpub?topic=t", "unwanted\na\nb-1");
+    for body in ["a", "b-1"] {
+        assert_eq!(pull_one(&mesh[0], "")["body"], body);
+    }
+    // As an import of an export does.
+    said(&mesh[0], &["policy", "set", "t/d", both]);
 }
 
 #[test]

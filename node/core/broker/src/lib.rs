@@ -56,8 +56,6 @@ pub use bruit_delivery::{
     window::{NotYours, Slot, Window},
 };
 pub use bruit_journal::{admission::Refused, numbering::Numbering, ranges::RangeSet};
-#[doc(hidden)]
-pub use bruit_policy::is_stricter;
 pub use bruit_policy::{
     AND, ARRANGEMENTS, Backoff, Clearance, Comparison, Conditions, DEAD_ID, DEAD_TO, DECLARABLE, Dedupe,
     ERRORS, EVENTS, Gate, Gates, HOME, KEYS, Keep, Key, LEASE_MAX, MESSAGE_OVERHEAD, Order, Policies, Policy,
@@ -65,6 +63,8 @@ pub use bruit_policy::{
     default_key, glob_for, is_route, is_source, json_at, named_topic, plain_key, span,
     standing::{Pauses, PolicyTrust, SlowStamps, Standing},
 };
+#[doc(hidden)]
+pub use bruit_policy::{is_part_of, is_stricter, widened};
 
 #[doc(hidden)]
 pub use self::undo::Moment;

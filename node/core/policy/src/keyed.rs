@@ -8,6 +8,16 @@ use siphasher::sip::SipHasher13;
 
 use super::{DEAD_ID, Policies, Policy, TIME_MAX, Value, doubts, key::Key, span};
 
+/// How a channel's filter with several conditions is written: `either A || B`. Releases up to 0.5.0 find no key in that, and so
+/// deliver all messages.
+pub(super) const EITHER: &str = "either ";
+pub(super) const OR: &str = " || ";
+
+/// The conditions of a channel's filter, of which a message has to meet one.
+pub(super) fn alternatives(value: &str) -> Vec<&str> {
+    value.strip_prefix(EITHER).map_or_else(|| vec![value], |all| all.split(OR).collect())
+}
+
 /// Which messages a channel wants.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Only {
@@ -15,25 +25,44 @@ pub struct Only {
     pub(super) values: Vec<String>,
     /// Whether `*` in a value stands for any characters.
     pub(super) are_patterns: bool,
+    /// Further conditions that let a message pass. They have none of their own.
+    pub(super) others: Vec<Self>,
+    needs_headers: bool,
 }
 
 impl Only {
+    const fn new(key: Key, values: Vec<String>, are_patterns: bool) -> Self {
+        let needs_headers = matches!(key, Key::Header(_));
+        Self { key, values, are_patterns, others: Vec::new(), needs_headers }
+    }
+
+    /// Parse the value of the policy `only`, which may have [`alternatives`].
+    pub(super) fn parse_filter(value: &str) -> Option<Self> {
+        let mut others: Vec<Self> =
+            alternatives(value).into_iter().map(Self::parse).collect::<Option<_>>()?;
+        let needs_headers = others.iter().any(Self::needs_headers);
+        let last = others.pop()?;
+        Some(Self { others, needs_headers, ..last })
+    }
+
     /// Parse `KEY = a,b`, or `where KEY = "a, b", "c"`: the first release has only the former. `KEY ~ a*,b*` has
     /// patterns. They contain no `=`, at which earlier releases would split the text, and then filter out everything.
     pub(super) fn parse(value: &str) -> Option<Self> {
         if let Some((key, values)) = value.strip_prefix("where ").and_then(|rest| rest.split_once(" = ")) {
             let values = serde_json::from_str(&format!("[{values}]")).ok()?;
-            return Some(Self { key: Key::parse(key)?, values, are_patterns: false });
+            return Some(Self::new(Key::parse(key)?, values, false));
         }
         let are_patterns = !value.contains('=');
         let (key, values) = [" = ", "=", " ~ "].iter().find_map(|sign| value.split_once(sign))?;
         let values: Vec<String> = values.split(',').map(|value| value.trim().to_owned()).collect();
         let key = Key::parse(key.trim())?;
-        values.iter().all(|value| !value.is_empty()).then_some(Self { key, values, are_patterns })
+        values.iter().all(|value| !value.is_empty()).then(|| Self::new(key, values, are_patterns))
     }
 
     pub fn fits<'a>(&self, content: impl Into<Content<'a>>) -> bool {
-        self.key.read(content).is_some_and(|key| self.accepts(&key))
+        let content = content.into();
+        let is_met = |it: &Self| it.key.read(content).is_some_and(|key| it.accepts(&key));
+        is_met(self) || self.others.iter().any(is_met)
     }
 
     /// Whether it is plain that no message fits both.
@@ -62,7 +91,7 @@ impl Only {
 
     /// Whether it looks at a header.
     pub const fn needs_headers(&self) -> bool {
-        matches!(self.key, Key::Header(_))
+        self.needs_headers
     }
 }
 

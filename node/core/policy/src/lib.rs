@@ -35,7 +35,7 @@ use bruit_wire::{SharedMap, TopicName};
 use self::{bounds::Then, index::Index};
 
 #[doc(hidden)]
-pub use self::strictness::is_stricter;
+pub use self::strictness::{is_part_of, is_stricter, widened};
 pub use self::{
     clearance::Clearance,
     comparison::Comparison,
@@ -279,7 +279,7 @@ impl Policy {
             "lease" => retries::lease(value),
             "dedupe" => Dedupe::parse(value).map(|dedupe| Value::Dedupe(Arc::new(dedupe))),
             "order" => Order::parse(value).map(|order| Value::Order(Arc::new(order))),
-            "only" => Only::parse(value).map(|only| Value::Only(Arc::new(only))),
+            "only" => Only::parse_filter(value).map(|only| Value::Only(Arc::new(only))),
             "priority" => Sort::parse(Sort::Priority, value),
             "fair" => Sort::parse(Sort::Fair, value),
             "rate" => throttle::rate(value),

@@ -187,7 +187,9 @@ fn filter(condition: &str) -> Policy {
 pub(super) fn written(text: &str) -> Result<String, String> {
     let each = text.split(AND).map(|condition| {
         let wrong = || format!("{condition:?} is no condition: write one such as \"json:/country = de,at\" or \"header:type ~ order.*\"");
-        filter(condition).written().map(|policy| policy.value).map_err(|_| doubts::of_unstorable(condition).unwrap_or_else(wrong))
+        let written = filter(condition).written().ok().map(|policy| policy.value);
+        // Only a channel's filter can have alternatives.
+        written.filter(|it| Only::parse(it).is_some()).ok_or_else(|| doubts::of_unstorable(condition).unwrap_or_else(wrong))
     });
     let text = each.collect::<Result<Vec<_>, _>>()?.join(AND);
     let all = conditions(&text);

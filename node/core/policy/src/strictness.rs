@@ -1,30 +1,82 @@
-//! Whether one value of a policy loses what another one keeps. Pure.
+//! Whether one value of a policy loses what another one keeps, and which value loses neither. Pure.
 
-use super::{DEAD_SUFFIX, Only, Policy, Value, bounds::Then, plain_key};
+use super::{
+    DEAD_SUFFIX, Keep, Only, Policy, SIZES, TIME_MAX, TIMES, Value,
+    bounds::Then,
+    keyed::{EITHER, OR, alternatives},
+    plain_key,
+    written::in_units,
+};
 
 /// Whether a queue may lose something under `value` that it keeps under the `other`. No value stands for no policy. `None` for a
 /// policy that never drops or deletes.
 pub fn is_stricter(pattern: &str, key: &str, value: Option<&str>, other: Option<&str>) -> Option<bool> {
-    let parse = |value: Option<&str>| {
-        Policy { pattern: pattern.into(), key: key.into(), value: value?.into() }.parse().ok()
-    };
-    let (value, other) = (parse(value), parse(other));
+    let [value, other] = [value, other].map(|it| parse(pattern, key, it));
     let is_lower = |one: Option<u64>, other: Option<u64>| one.unwrap_or(u64::MAX) < other.unwrap_or(u64::MAX);
 
     Some(match (plain_key(key), value.as_ref(), other.as_ref()) {
         (_, Some(Value::Only(one)), Some(Value::Only(other))) => !one.includes(other),
-        ("only", one, _) => one.is_some(),
+        (_, Some(Value::Dedupe(one)), Some(Value::Dedupe(other))) => {
+            one.key != other.key || one.within > other.within
+        }
+        ("only" | "dedupe", one, _) => one.is_some(),
         (_, Some(Value::Keep(one)), Some(Value::Keep(other))) => {
             is_lower(one.age, other.age) || is_lower(one.bytes, other.bytes)
         }
         ("keep", _, other) => other.is_some(),
-        // A longer window drops more publishes, and a shorter one forgets keys.
-        ("dedupe", one, other) => one != other,
         ("expire" | "max-depth" | "max-attempts", one, other) => {
             is_lower(dropping_limit(pattern, one), dropping_limit(pattern, other))
         }
         _ => return None,
     })
+}
+
+/// The strictest value that keeps all that the `present` or the `wanted` one does. A new filter has at most `room` bytes. `None` if
+/// it takes having no policy, as for `dedupe` by two keys.
+pub fn widened(
+    pattern: &str,
+    key: &str,
+    present: Option<&str>,
+    wanted: Option<&str>,
+    room: usize,
+) -> Option<String> {
+    let keeps_both = |value: Option<&str>| {
+        [present, wanted].iter().all(|it| is_stricter(pattern, key, value, *it) != Some(true))
+    };
+    if let Some(laxer) = [present, wanted].into_iter().find(|it| keeps_both(*it)) {
+        return laxer.map(str::to_owned);
+    }
+
+    match (parse(pattern, key, present)?, parse(pattern, key, wanted)?) {
+        (Value::Keep(one), Value::Keep(other)) => Some(longer_history(one, other)),
+        (Value::Only(_), Value::Only(_)) => {
+            let either = format!("{EITHER}{}", [present?, wanted?].map(alternatives).concat().join(OR));
+            // A condition may itself contain the sign between alternatives.
+            let is_right = Only::parse_filter(&either).is_some() && keeps_both(Some(&either));
+            (is_right && either.len() <= room).then_some(either)
+        }
+        _ => None,
+    }
+}
+
+/// Whether a `filter` was [`widened`] to pass this `condition`.
+pub fn is_part_of(condition: &str, filter: &str) -> bool {
+    alternatives(filter).contains(&condition)
+}
+
+fn parse(pattern: &str, key: &str, value: Option<&str>) -> Option<Value> {
+    Policy { pattern: pattern.into(), key: key.into(), value: value?.into() }.parse().ok()
+}
+
+/// The value of `keep` with the higher of each limit.
+fn longer_history(one: Keep, other: Keep) -> String {
+    let higher = |one: Option<u64>, other: Option<u64>| Some(one?.max(other?));
+    let age = higher(one.age, other.age).map(|it| in_units(it, &TIMES));
+    let bytes = higher(one.bytes, other.bytes).map(|it| in_units(it, &SIZES));
+    match (age, bytes) {
+        (Some(age), Some(bytes)) => format!("{age} {bytes}"),
+        (age, bytes) => age.or(bytes).unwrap_or_else(|| in_units(TIME_MAX, &TIMES)),
+    }
 }
 
 /// The age, depth or attempt at which messages are dropped.
@@ -41,6 +93,14 @@ fn dropping_limit(pattern: &str, value: Option<&Value>) -> Option<u64> {
 impl Only {
     /// Whether it is plain that every message fits that fits the `other`.
     fn includes(&self, other: &Self) -> bool {
+        other.conditions().all(|theirs| self.conditions().any(|ours| ours.includes_condition(theirs)))
+    }
+
+    fn conditions(&self) -> impl Iterator<Item = &Self> {
+        self.others.iter().chain([self])
+    }
+
+    fn includes_condition(&self, other: &Self) -> bool {
         // Only a `*` of a pattern here matches one there, and so it matches whatever that stands for.
         let is_included = |value: &String| {
             self.accepts(value.as_bytes())
@@ -72,12 +132,28 @@ mod tests {
             ("t", "keep", "", "1d", first),
             ("t", "keep", "1d 1GiB", "1d", first),
             ("t", "keep", "1GiB", "1d", both),
-            ("t", "dedupe", "1m by body", "2m by body", both),
+            ("t", "dedupe", "2m by body", "1m by body", first),
+            ("t", "dedupe", "1m by body", "", first),
+            ("t", "dedupe", "1m by body", "1m by header:x", both),
         ] {
             let [one, other] = [one, other].map(|value| Some(value).filter(|it| !it.is_empty()));
             let found = [is_stricter(pattern, key, one, other), is_stricter(pattern, key, other, one)];
             assert_eq!(found, expected.map(Some), "{key}: {one:?} and {other:?}");
         }
         assert_eq!(is_stricter("t/c", "rate", Some("1/s"), None), None);
+    }
+
+    #[test]
+    fn filters_that_cannot_be_joined_give_way_to_none() {
+        let join = |present, room| widened("t/c", "only", Some(present), Some("header:x ~ a*"), room);
+        let either = "either body = a || header:x ~ a*";
+        assert_eq!(join("body = a", either.len()).as_deref(), Some(either));
+        assert_eq!(join("body = a", either.len() - 1), None);
+        for present in ["body = a || b", "body = a || body = b"] {
+            assert_eq!(join(present, 100), None, "{present}");
+        }
+        // As in releases that know no alternatives.
+        assert_eq!(Only::parse(either), None);
+        assert!(crate::routes::written(either).is_err());
     }
 }

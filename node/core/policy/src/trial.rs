@@ -15,7 +15,7 @@ impl Trial {
     /// `None` for a policy that does not look into messages. It has to be [`written`](Policy::written).
     pub fn of(policy: &Policy) -> Option<Self> {
         match policy.key.as_str() {
-            "only" => Some(Self::Conditions(vec![Only::parse(&policy.value)?])),
+            "only" => Some(Self::Conditions(vec![Only::parse_filter(&policy.value)?])),
             key if is_route(key) => {
                 Some(Self::Conditions(routes::conditions(policy.value.strip_prefix("only ")?)))
             }

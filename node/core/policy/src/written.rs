@@ -2,7 +2,9 @@
 
 use bruit_wire::{parse_duration, parse_size};
 
-use super::{Only, Policy, Route, SIZES, TIMES, When, doubts, is_route, plain_key, scaled, span};
+use super::{
+    Only, Policy, Route, SIZES, TIMES, When, doubts, is_route, keyed::EITHER, plain_key, scaled, span,
+};
 
 /// Quotation marks that may end what another one of their line has begun.
 const QUOTES: [&str; 3] = ["\"“”„‟", "'‘’‚‛", "«»"];
@@ -28,8 +30,9 @@ impl Policy {
     pub fn doubt(&self) -> Option<String> {
         let value = self.value.trim();
         match plain_key(&self.key) {
+            "only" if is_exact(value) => None,
             "only" if patterns(value).is_some() => doubts::of_patterns(value),
-            "only" if !is_exact(value) => comparison(value).ok()?.doubt,
+            "only" => comparison(value).ok()?.doubt,
             key if is_route(key) => When::Only(value.strip_prefix("only ")?.to_owned()).doubt(),
             "keep" => doubts::of_keep(value),
             "priority" => doubts::of_direction(value).or_else(|| doubts::of_key(value)),
@@ -46,7 +49,7 @@ impl Policy {
         let value = self.value.trim();
         self.value = match plain_key(&self.key) {
             "only" => match only(value) {
-                Ok(text) if Only::parse(&text).is_some() => text,
+                Ok(text) if Only::parse_filter(&text).is_some() => text,
                 wrong => doubts::of_unstorable(value).map_or(wrong, Err)?,
             },
             key if is_route(key) => Route::of(&self)?.to_policy().value,
@@ -130,14 +133,14 @@ fn size(text: &str) -> String {
     }
 }
 
-fn in_units(number: u64, units: &[(&str, u64)]) -> String {
+pub(super) fn in_units(number: u64, units: &[(&str, u64)]) -> String {
     let unit = units.iter().rev().find(|(_, scale)| number.is_multiple_of(*scale));
     unit.map_or_else(|| number.to_string(), |(name, scale)| format!("{}{name}", number / scale))
 }
 
-/// Whether this is the form that has every value as a JSON text, and needs no understanding.
+/// Whether this is a form that nodes write, and needs no understanding: with every value as a JSON text, or with alternatives.
 fn is_exact(text: &str) -> bool {
-    text.starts_with("where ") && Only::parse(text).is_some()
+    (text.starts_with("where ") || text.starts_with(EITHER)) && Only::parse_filter(text).is_some()
 }
 
 fn only(text: &str) -> Result<String, String> {

@@ -320,7 +320,7 @@ pub async fn start_at(
         cluster: config.mesh.cluster_name.clone(),
         sealed: !keyring.is_open(),
     });
-    let mesh = Mesh::new(setup, core::now(env, began));
+    let mesh = Mesh::new(setup, core::now(env, began)).widening_defaults(defaults::widen);
     let state = Machine {
         probation: pool
             .as_ref()

@@ -34,7 +34,7 @@ pub struct Declaration {
     /// The defaults that apply although it has not named them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub inherited: BTreeMap<String, String>,
-    /// The defaults that stay in place of stricter earlier ones. An empty value stands for none.
+    /// The defaults that apply in place of stricter earlier ones. An empty value stands for none.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub kept: BTreeMap<String, String>,
     /// A sentence for each of those, and for each default that has become stricter.
@@ -85,9 +85,9 @@ impl Queues {
         }
 
         let how = Declaring { is_forced, is_known_everywhere: mesh.consult(name).await };
-        let deletion = mesh.current_view().await.last_deletion(name);
+        let before = mesh.current_view().await;
         let mut applied = self.store_and_create(name, &settings, how, author).await?;
-        if mesh.current_view().await.last_deletion(name) != deletion {
+        if mesh.current_view().await.last_deletion(name) != before.last_deletion(name) {
             // It may have come between the two steps, and left the queue without its defaults.
             let again = Declaring { is_known_everywhere: false, ..how };
             applied =
@@ -101,7 +101,8 @@ impl Queues {
         answer.inherited.retain(|key, _| !wanted.contains_key(key.as_str()));
         for setting in &withheld {
             let kept = mesh.view().policy(&pattern, &setting.key).map(|it| it.value.clone());
-            let warning = warning(setting, kept.as_deref());
+            let was = before.policy(&pattern, &setting.key).map(|it| it.value.as_str());
+            let warning = warning(setting, was, kept.as_deref());
             tracing::warn!("{pattern}: {warning}");
             answer.warnings.push(warning);
             answer.kept.insert(plain_key(&setting.key).to_owned(), kept.unwrap_or_default());
@@ -172,10 +173,11 @@ fn compete(key: &str, other: &str) -> bool {
     key == other || [key, other].iter().all(|it| ARRANGEMENTS.contains(it))
 }
 
-fn warning(withheld: &Setting, kept: Option<&str>) -> String {
+fn warning(withheld: &Setting, was: Option<&str>, kept: Option<&str>) -> String {
+    let verb = if was == kept { "stays" } else { "is now" };
     let shown = |value: Option<&str>| value.map_or_else(|| "unset".to_owned(), |it| format!("'{it}'"));
     format!(
-        "the default for {} stays {}: {} may be an earlier value, and could lose what another version wants. To apply it, \
+        "the default for {} {verb} {}: {} may be an earlier value, and could lose what another version wants. To apply it, \
          declare it once with force",
         plain_key(&withheld.key),
         shown(kept),

@@ -32,7 +32,7 @@ pub struct Applied {
     pub is_saved: bool,
     /// The live nodes that do not follow yet.
     pub missing: Vec<Missing>,
-    /// What a declaration has not set, since it goes back to a stricter value.
+    /// What a declaration has left out or widened, since it goes back to a stricter value.
     pub withheld: Vec<Setting>,
     /// What it has made stricter.
     pub tightened: Vec<Setting>,

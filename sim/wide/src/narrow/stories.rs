@@ -4,6 +4,7 @@ use super::{Draft, VERY_LONG};
 
 /// Filters, each of which passes more of the five kinds of messages.
 const STRICT: &str = "json:/kind = 0";
+const OTHER: &str = "json:/kind = 1,3";
 const WIDER: &str = "json:/kind = 0,1,3";
 const WIDEST: &str = "json:/kind = 0,1,2,3,4";
 
@@ -115,14 +116,15 @@ impl Draft {
         self.end = self.end.max(at);
     }
 
-    /// A new version of an application widens its filter, and then an old instance restarts, or the deploy is rolled back.
+    /// A new version of an application changes its filter, and then an old instance restarts, or the deploy is rolled back.
     fn deploy(&mut self) {
         self.trouble();
         self.consumer(300);
         self.fault(100, format!("declare t/c at n1 as new with only={STRICT}"));
         let (at, node) =
             if self.dice.chance(600) { (1200, "n1".to_owned()) } else { (self.meanwhile(), self.asked()) };
-        self.fault(at, format!("declare t/c at {node} with only={WIDER}"));
+        let newer = self.one_of(&[WIDER, OTHER]);
+        self.fault(at, format!("declare t/c at {node} with only={newer}"));
 
         let (at, node) = (self.meanwhile().max(at + ANSWERED_MS), self.asked());
         let force = self.one_of(&["", "", "", " by force"]);

@@ -1,16 +1,13 @@
 //! Where a change of policies comes from, which decides how it is read and signed. Pure.
 
 use bruit_cluster::{
-    defaults::Declaring,
+    defaults::{BY_MAX, Declaring},
     policies::{Setting, Unset},
 };
 use bruit_gossip::POLICY_MAX;
 use bruit_pull::Queue;
 
 use crate::{audit::Author, error::Error};
-
-/// Longest name of a user who sets a policy.
-const BY_MAX: usize = 40;
 
 #[derive(Debug, Clone, Copy)]
 #[doc(hidden)]
