@@ -10,7 +10,7 @@ impl User {
     }
 
     /// Finish what `t/c` delivers at n1. Return the bodies, sorted and joined.
-    async fn work(&self) -> String {
+    pub(crate) async fn work(&self) -> String {
         let mut bodies = Vec::new();
         loop {
             let page = self.ask("n1", "POST /pull?topic=t&channel=c&n=100&wait=200ms", "").await;

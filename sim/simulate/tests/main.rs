@@ -6,6 +6,7 @@ mod distance;
 mod doubts;
 mod first_homes;
 mod late_changes;
+mod late_hosts;
 mod late_replicas;
 mod late_routes;
 mod leftovers;

@@ -140,6 +140,7 @@ impl Broker {
             kept_for_channels: Mutex::default(),
             out_of_reach: Mutex::default(),
             retirees: Mutex::default(),
+            cancelled: Mutex::default(),
             future_stamps: Mutex::default(),
             stamp_cache: Mutex::default(),
             has_backdated: AtomicBool::new(false),

@@ -10,7 +10,9 @@ use std::{
 
 use bruit_delivery::{meter::Meters, queue::bounds::Lowest, read_cache::ReadCache};
 use bruit_env::Env;
-use bruit_journal::{Durability, JournalConfig, Run, Store, admission::Admission, store::ReadBack};
+use bruit_journal::{
+    Durability, JournalConfig, Run, Store, admission::Admission, ranges::RangeSet, store::ReadBack,
+};
 use bruit_policy::{
     Keep, Policies,
     standing::{PolicyTrust, Ruling},
@@ -87,6 +89,8 @@ pub(crate) struct Shared {
     pub(super) out_of_reach: Mutex<(BTreeSet<u64>, Keep)>,
     /// The owners that retire or have just done so, and whose copies retain messages for such channels in their place.
     pub(super) retirees: Mutex<BTreeSet<u64>>,
+    /// The [cancelled](crate::cancelled) messages of each log, which such channels do not get.
+    pub(super) cancelled: Mutex<BTreeMap<TopicKey, RangeSet>>,
     /// The stamp of the newest message, for copies in which that lies in the future.
     pub(super) future_stamps: Mutex<BTreeMap<TopicKey, u64>>,
     pub(super) stamp_cache: Mutex<StampCache>,

@@ -106,7 +106,8 @@ impl Topic {
 
     /// Have a channel deliver dropped messages after all.
     pub fn bring_back(&self, channel: &Arc<Channel>, numbers: &RangeSet) {
-        let count = if numbers.is_empty() { 0 } else { channel.redeliver(numbers, 0, false) };
+        let numbers = numbers.difference(&self.cancelled());
+        let count = if numbers.is_empty() { 0 } else { channel.redeliver(&numbers, 0, false) };
         if count > 0 {
             self.note_redeliveries(channel);
             let (topic, channel) = (self.name(), channel.name());

@@ -9,6 +9,8 @@ use bruit_broker::Position;
 use bruit_gossip::{BoundaryId, Excerpt, Name, NodeId, Verb};
 use bruit_wire::TopicKey;
 
+use crate::requests::Requests;
+
 /// Most positions of copies that are kept. A takeover needs those of a few seconds.
 const POSITIONS_MAX: usize = 256;
 
@@ -23,6 +25,7 @@ pub(crate) struct Agenda {
     pub(crate) exchanged_with: BTreeSet<NodeId>,
     /// Creations that this node has made up for, and the others have yet to be told of.
     pub(crate) to_spread: Vec<Excerpt>,
+    pub(crate) requests: Requests,
     /// How many changes no other node has followed, and how many of those an exchange has brought to one since.
     unshared_changes: u64,
     shared_changes: u64,

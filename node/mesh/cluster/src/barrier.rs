@@ -21,7 +21,6 @@
 pub(crate) mod ages;
 pub(crate) mod commands;
 mod entries;
-mod messages;
 pub(crate) mod participant;
 pub(crate) mod reminders;
 mod round;

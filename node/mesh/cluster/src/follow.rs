@@ -8,7 +8,7 @@
 //! | the owner's process had ended | all that this process had | what later ones accept |
 //! | a copy was in reach | what the copy held, unless it has been redriven, replayed or has died | all behind the copy |
 //! | neither | nothing | all that is stored since the last contact |
-//! | the node that was asked knew nothing of the log | nothing | all that is stored |
+//! | the node that was asked knew nothing of the log | nothing | all since the request, whose [age](crate::channel_ages) that node tells |
 //!
 //! Doubt so costs a delivery, and never a message. The outcome is journalled and copied like FINs, and the owner notes in the
 //! catalogue that the command is done. That note also holds for a disk that is restored from a backup.
@@ -89,6 +89,8 @@ impl MeshHandle {
         let lasting = self.view().lasting_channels(topic.as_str()).into_iter();
         let names = Vec::from_iter(lasting.map(|channel| Name::channel(topic.clone(), channel)));
         beginnings::catch_up(&self.core, copy, &names);
+        // Only now: a creation that is known already must not wait for its age, or the copy would seem finished.
+        copy.note_end();
         true
     }
 

@@ -17,7 +17,10 @@ mod address;
 mod agenda;
 pub mod ask;
 mod barrier;
+mod barrier_messages;
 mod bulk;
+mod cancellations;
+mod channel_ages;
 mod clones;
 mod contact;
 mod core;
@@ -59,6 +62,7 @@ mod reach;
 mod recall;
 mod renewal;
 mod report;
+mod requests;
 mod saved;
 mod seeds;
 mod skipped;
@@ -334,6 +338,8 @@ pub async fn start_at(
     let joining = remembered.joining(&config.mesh, core::now(env, began));
     let start = Start { at: began, joining, previous_life: remembered.previous_life(previous_generation) };
     let core = Core::new(env, config, broker, peer, pool, state, start);
+    core.agenda.lock().requests.inherited = choice.and_then(|it| it.first_request);
+    cancellations::restore(&core).await;
     core.lacks_address.store(choice.is_some_and(|it| it.is_placeholder()), Relaxed);
     let handle = MeshHandle {
         core: Arc::new(core),

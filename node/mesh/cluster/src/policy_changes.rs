@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use crate::lateness::CLOCKS_APART_MS;
 
 /// How long a change waits to be told its age. The node that knows it may be gone.
-const GRACE: Duration = Duration::from_secs(5);
+pub(crate) const GRACE: Duration = Duration::from_secs(5);
 /// How many changes are remembered after they are done with.
 const PAST_MAX: usize = 1024;
 

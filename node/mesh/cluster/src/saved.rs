@@ -22,6 +22,7 @@ use tokio::{
 use self::names::NameFiles;
 pub(super) use self::names::{CATALOGUE, NOTES};
 use super::{
+    cancellations::{self, Cancelled},
     core::{Core, SAVE_TIMEOUT},
     joining::{Joining, LastContact, PreviousLife, Stage},
     lateness::Lateness,
@@ -54,6 +55,7 @@ struct OnDisk {
     names: NameFiles,
     peers: Peers,
     late: [Vec<PolicyChange>; 2],
+    cancelled: Vec<Cancelled>,
     /// The members from before the start, until it is time to miss them.
     to_recall: Vec<Known>,
     /// The generation in the node's identity.
@@ -131,6 +133,7 @@ async fn save(core: &Core, seeds: &Seeds, kept: &mut OnDisk) {
     }
     save_peers(core, seeds, &kept.to_recall, &mut kept.peers).await;
     save_generation(core, &mut kept.generation).await;
+    cancellations::save(core, &mut kept.cancelled).await;
     kept.names.gather(core);
     // Once a policy is on disk, only its list says that it has come late. It gets its entries with each view.
     core.show();

@@ -170,7 +170,7 @@ impl Topic {
         removed: &RangeSet,
     ) -> Result<Arc<Channel>, Refused> {
         let is_new = self.channel(name.as_str()).is_none();
-        let channel = self.channel_or_create_at(name, first, removed)?;
+        let channel = self.channel_or_create_at(name, first, &self.cancelled().union(removed.clone()))?;
         if is_new && self.with_tail(|tail| tail.run_from(first).is_some()) {
             // A replica may have these messages, and begin the same channel behind them. It would call them finished.
             self.note_redeliveries(&channel);
@@ -184,13 +184,13 @@ impl Topic {
         Ok(channel)
     }
 
-    /// Give a channel messages from before its beginning, except those that were `removed`.
+    /// Give a channel messages from before its beginning, except those that were `removed` or cancelled.
     pub fn extend_channel(&self, channel: &Arc<Channel>, numbers: std::ops::Range<u64>, removed: &RangeSet) {
         if numbers.is_empty() || !channel.follows() {
             return;
         }
-        let mut missed =
-            RangeSet::from_iter(self.with_tail(|tail| tail.existing(numbers.clone()))).difference(removed);
+        let stored = RangeSet::from_iter(self.with_tail(|tail| tail.existing(numbers.clone())));
+        let mut missed = stored.difference(removed).difference(&self.cancelled());
         if missed.is_empty() {
             return;
         }
@@ -235,6 +235,18 @@ impl Topic {
     /// Where the messages of the last `age_ms` begin. Only for the node's own topics, which its own clock has stamped.
     pub async fn first_within(&self, age_ms: u64) -> u64 {
         self.first_since(self.shared.clock.stamp_before(age_ms)).await
+    }
+
+    /// Note how far a served copy reaches now.
+    #[doc(hidden)]
+    pub fn note_end(&self) {
+        self.with_tail(|tail| tail.progress.note(tail.end(), self.shared.clock.now()));
+    }
+
+    /// How far it is known to have reached `age_ms` ago. That needs no timestamps, which another node's clock has made.
+    #[doc(hidden)]
+    pub fn noted_end(&self, age_ms: u64) -> Option<u64> {
+        self.with_tail(|tail| tail.progress.end_before(age_ms, self.shared.clock.now()))
     }
 
     /// Where the messages begin that were stamped `time_ms` or later.

@@ -114,6 +114,15 @@ impl Topic {
     /// # Errors
     /// The disk cannot be read.
     pub async fn cancel(&self, wanted: &Selector, dry: bool) -> io::Result<Picked> {
+        Ok(self.cancel_numbers(wanted, dry).await?.0)
+    }
+
+    /// Like [`cancel`](Self::cancel), and also return which messages those are.
+    ///
+    /// # Errors
+    /// The disk cannot be read.
+    #[doc(hidden)]
+    pub async fn cancel_numbers(&self, wanted: &Selector, dry: bool) -> io::Result<(Picked, RangeSet)> {
         let (ranges, next_ms) = self.select(wanted).await?;
         let (scheduled, unreached) = self.scheduled_among(&ranges);
 
@@ -123,7 +132,7 @@ impl Topic {
             cancelled.extend(held.iter());
             channel.skip(held, dry);
         }
-        Ok(Picked { messages: cancelled.count(), next_ms, unreached, ..Picked::default() })
+        Ok((Picked { messages: cancelled.count(), next_ms, unreached, ..Picked::default() }, cancelled))
     }
 
     /// Make those of the selected messages due now that are scheduled or wait for a retry: in one channel, or in all. With `dry`, only
@@ -314,7 +323,8 @@ impl Topic {
         let wanted = Selector { from_ms, ..Selector::default() };
         let (topic, channel) = (Arc::clone(self), Arc::clone(channel));
         self.shared().env.background.spawn(Box::pin(async move {
-            let mut past = topic.between(&wanted).await.difference(&left_out(&topic));
+            let mut past =
+                topic.between(&wanted).await.difference(&left_out(&topic).union(topic.cancelled()));
             past.remove(end, u64::MAX);
             channel.redeliver(&past, 0, false);
         }));

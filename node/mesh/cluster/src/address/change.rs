@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, sync::atomic::Ordering::Relaxed, time::Duration};
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::choice::{Basis, Choice, Destinations, is_missing};
 use crate::MeshHandle;
@@ -25,7 +25,7 @@ impl MeshHandle {
             while is_missing(net, given.ip).await {
                 sleep(CHECK).await;
             }
-            return Choice { is_change: true, ..given };
+            return self.change_to(given);
         }
 
         // Not every usable address is listed among the interfaces.
@@ -46,13 +46,18 @@ impl MeshHandle {
                 Some(best) => {
                     let keeps_family = !current.is_placeholder() && best.ip.is_ipv4() == current.ip.is_ipv4();
                     if wanted.prefers(best.ip) || keeps_family || lag >= SETTLE {
-                        return Choice { is_change: true, ..best };
+                        return self.change_to(best);
                     }
                     lag += CHECK;
                 }
                 None => lag = Duration::ZERO,
             }
         }
+    }
+
+    fn change_to(&self, next: Choice) -> Choice {
+        let first_request = self.core.agenda.lock().requests.first_recent(Instant::now());
+        Choice { is_change: true, first_request, ..next }
     }
 
     /// The best address, if there is a reason to take it.

@@ -50,6 +50,8 @@ pub struct Choice {
     pub ip: IpAddr,
     /// Whether this process has run the node at another address before.
     pub is_change: bool,
+    /// The first channel that was lately created there.
+    pub(crate) first_request: Option<crate::requests::Requested>,
     pub(crate) basis: Basis,
     pub(crate) wanted: Wanted,
 }
@@ -99,7 +101,7 @@ impl Wanted {
     }
 
     pub(crate) const fn take(self, ip: IpAddr, basis: Basis) -> Choice {
-        Choice { ip, is_change: false, basis, wanted: self }
+        Choice { ip, is_change: false, first_request: None, basis, wanted: self }
     }
 
     /// The address, if the settings leave no choice.

@@ -16,19 +16,15 @@
 use bruit_broker::{DropPolicy, is_route, plain_key};
 use bruit_gossip::{Capability, Excerpt, NodeId, PolicyHistory};
 
-use super::messages::{encode, receive};
 use crate::{
+    barrier_messages::{encode, receive},
+    channel_ages::ToldAge,
     core::Core,
     lateness::NEW_FOR_MS,
     policy_changes::Dates,
     quic::PeerStream,
     untold::{Age, Subject},
 };
-
-/// Two monotonic clocks differ in speed by less than one part in this many.
-const DRIFT: u64 = 1000;
-/// What the readings of the clocks lose by being whole milliseconds.
-const ROUNDING_MS: u64 = 3;
 
 /// Note that policies have just been set here, each given by its pattern and key. The view has to show them.
 pub(crate) fn note_own<'a>(core: &Core, policies: impl Iterator<Item = (&'a str, &'a str)>) {
@@ -89,10 +85,7 @@ pub(super) async fn hear(
             .collect(),
         Err(_) => return,
     };
-    let moment = |age_ms: u64| {
-        let waited_ms = core.broker.clock().now().saturating_sub(followed_ms);
-        core.broker.moment_before(age_ms.saturating_add(age_ms / DRIFT + waited_ms + ROUNDING_MS))
-    };
+    let moment = |age_ms| core.broker.moment_before(ToldAge { age_ms, since_ms: followed_ms }.now_ms(core));
     let dates =
         ages.into_iter().map(|it| (it.name, Dates { changes: it.changes, made: it.age_ms.map(moment) }));
     core.hear_dates(dates.collect());

@@ -13,13 +13,14 @@ use tokio::{
 
 use super::{
     entries::{self, Attendance},
-    messages::{Decision, Request},
     participant::Preparation,
     round::{Outcome, PREPARED_BY, Round},
 };
 use crate::{
     MeshHandle,
     ask::{At, Missing, NodeName},
+    barrier_messages::{Decision, Request},
+    cancellations::Cancelled,
     core::Core,
     follow::strangers::ANY_OTHER,
 };
@@ -192,7 +193,18 @@ impl MeshHandle {
     /// the node that took a change has it on disk.
     #[doc(hidden)]
     pub async fn have_others_save(&self) {
+        // The replicas have just got the finished messages, and had no use for this before.
+        let rounds = Vec::from_iter(
+            Cancelled::all(&self.core).into_iter().map(|it| Round::of_cancelled(&self.core, it)),
+        );
+        for round in rounds {
+            round.wait().await;
+        }
         Round::save_everywhere(&self.core).await;
+    }
+
+    pub(crate) fn spread_cancelled(&self, cancelled: Cancelled) {
+        drop(Round::of_cancelled(&self.core, cancelled));
     }
 
     pub(crate) async fn spread(&self, news: Excerpt) -> Vec<Missing> {
@@ -332,6 +344,7 @@ pub(crate) async fn spread_news(core: Arc<Core>) {
 struct Command {
     core: Arc<Core>,
     name: Name,
+    began: Instant,
     round: Round,
     own: Preparation,
     attendance: Attendance,
@@ -389,6 +402,7 @@ impl Command {
         Self {
             core: Arc::clone(core),
             name: name.clone(),
+            began,
             round,
             own,
             attendance,
@@ -425,6 +439,9 @@ impl Command {
             known.insert(self.core.id());
             entries.extend(entries::of_stranger(known.into_iter()));
         }
+        if verb == Verb::Create && self.has_entries && !self.had_settled {
+            entries.extend(self.attendance.mark_of_late_host());
+        }
         let (id, news) = self.core.with_mesh(|mesh, now| {
             let id = mesh.decide(now, &self.name, verb);
             let mut news = mesh.record(now, &self.name, id, &entries);
@@ -433,6 +450,9 @@ impl Command {
             }
             (id, news)
         });
+        if verb == Verb::Create && self.has_entries {
+            self.core.agenda.lock().requests.add(id, self.began);
+        }
         // A topic that is made from now on takes its channels from this view.
         self.core.show();
         self.round.decide(&Decision { id: Some(id), news, asked_by: asked_by.to_owned() });

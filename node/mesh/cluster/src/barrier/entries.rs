@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bruit_broker::RangeSet;
 use bruit_gossip::{Absence, Entry, Name, NodeId, Verb};
 
-use super::messages::{Log, Prepared};
-use crate::follow::strangers::ANY_OTHER;
+use crate::{
+    barrier_messages::{Log, Prepared},
+    follow::strangers::ANY_OTHER,
+};
 
 /// Most ranges of one owner, which has one for each start since its oldest message. Older ones are left to FINs.
 const RANGES_MAX: usize = 256;
@@ -83,6 +85,13 @@ impl Attendance {
             entries.push(Entry::Missed { owner, absence: Absence { ended, dead_letters } });
         }
         entries
+    }
+
+    /// What a node that has yet to reach its mesh adds to a creation. Its copies may be days old, so their owners should ask when
+    /// the request came. But a backlog that no channel has seen is owed however old it is.
+    pub(super) fn mark_of_late_host(&self) -> Option<Entry> {
+        let has_backlog = self.prepared.values().flat_map(|it| &it.logs).any(|log| log.mark < log.end);
+        (!has_backlog).then(|| Entry::Missed { owner: ANY_OTHER, absence: Absence::default() })
     }
 }
 

@@ -7,12 +7,10 @@ use bruit_gossip::{BoundaryId, Name, NodeId, Verb};
 use bruit_wire::TopicKey;
 use tokio::time::timeout;
 
-use super::{
-    ages,
-    messages::{Decision, Followed, Log, Prepared, Reply, Request, encode, receive},
-    round::PREPARED_BY,
-};
+use super::{ages, round::PREPARED_BY};
 use crate::{
+    barrier_messages::{Decision, Followed, Log, Prepared, Reply, Request, encode, receive},
+    channel_ages,
     core::Core,
     follow::{beginnings, cuts},
     quic::{PeerStream, STEP},
@@ -147,6 +145,11 @@ pub(crate) async fn serve(core: &Arc<Core>, sender: NodeId, mut stream: PeerStre
                 return Ok(());
             }
             Reply::Refused
+        }
+        Request::Ages(creations) => return channel_ages::answer(core, stream, &creations).await,
+        Request::Cancelled(cancelled) => {
+            cancelled.note(core);
+            Reply::Followed(Followed::default())
         }
         Request::Save => match core.saves.settled_at_first_try().await {
             true => Reply::Followed(Followed::default()),

@@ -17,12 +17,11 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-use super::{
-    ages,
-    messages::{Decision, Followed, Prepared, Reply, Request, encode, receive},
-};
+use super::ages;
 use crate::{
     ask::{Missing, NodeName},
+    barrier_messages::{Decision, Followed, Prepared, Reply, Request, encode, receive},
+    cancellations::Cancelled,
     core::Core,
     gossip::is_refused,
     untold::Subject,
@@ -108,7 +107,17 @@ impl Round {
         let view = core.view();
         let mut round = Self::new(core, &Request::Save, Instant::now(), Subject::default());
         round.invite(|member| member.is_live() && view.can(member.peer.id, Capability::Saving));
-        round.gather(ANSWERED_BY, TRIPS_PER_STEP).await;
+        round.wait().await;
+    }
+
+    /// Tell the live nodes of cancelled messages.
+    pub(super) fn of_cancelled(core: &Arc<Core>, cancelled: Cancelled) -> Self {
+        Self::open(core, &Request::Cancelled(cancelled), Instant::now(), |_| false)
+    }
+
+    /// Wait for the answers to a request that changes nothing in the catalogue.
+    pub(super) async fn wait(mut self) {
+        self.gather(ANSWERED_BY, TRIPS_PER_STEP).await;
     }
 
     fn new(core: &Arc<Core>, request: &Request, began: Instant, subject: Subject) -> Self {

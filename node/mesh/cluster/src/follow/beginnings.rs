@@ -3,27 +3,27 @@
 //! Each side of a partition may create the same channel. It begins at the earliest of those creations, so one that is heard of
 //! late can extend a channel that exists.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
-use bruit_broker::{Topic, is_dead_letter_channel};
-use bruit_gossip::{Boundary, Entry, Name, Verb};
+use bruit_broker::{Channel, Topic, is_dead_letter_channel};
+use bruit_gossip::{Boundary, BoundaryId, Entry, Name, Verb};
 
-use super::cuts::removed;
+use super::{cuts::removed, strangers::ANY_OTHER};
 use crate::{
+    channel_ages::{self, ToldAge},
     core::Core,
     joining::LastContact,
-    lateness::{CUT_OFF_MS, NEW_FOR_MS},
+    lateness::{CLOCKS_APART_MS, CUT_OFF_MS, NEW_FOR_MS},
 };
 
 /// What is known of a log, apart from the catalogue.
-#[derive(Clone, Copy)]
 struct Clues {
     /// Where the backlog begins, if it waits for its first channel. Nobody can tell which of several late ones that was.
     backlog: Option<u64>,
     /// Where the messages since the last contact with the whole mesh begin, once that has been read from disk.
     last_contact: Option<u64>,
-    /// The same for the time in which a new node may have been looking for this mesh.
-    longest_search: Option<u64>,
+    /// The same for the request of each creation that [needs its age](needs_age).
+    requests: BTreeMap<BoundaryId, u64>,
 }
 
 /// Have a channel begin with the message `first`, or earlier.
@@ -72,10 +72,10 @@ pub(super) fn catch_up(core: &Arc<Core>, log: &Arc<Topic>, names: &[Name]) {
     let clues = Clues {
         backlog: log.awaits_first_channel().then(|| log.unseen_from()),
         last_contact: is_all_in_doubt.then_some(0),
-        longest_search: is_all_in_doubt.then_some(0),
+        requests: BTreeMap::new(),
     };
     let undecided =
-        Vec::from_iter(names.iter().filter(|name| begin(core, log, name, clues).is_none()).cloned());
+        Vec::from_iter(names.iter().filter(|name| begin(core, log, name, &clues).is_none()).cloned());
     if undecided.is_empty() {
         return;
     }
@@ -83,39 +83,46 @@ pub(super) fn catch_up(core: &Arc<Core>, log: &Arc<Topic>, names: &[Name]) {
     let contact = core.joining.lock().last_contact(core.now());
     let log = Arc::clone(log);
     core.catch_up_in_background(move |core| async move {
-        let first = first_since(&core, &log, contact).await;
-        let searched = log.first_within(NEW_FOR_MS).await.min(first);
-        for name in &undecided {
+        let last_contact = if is_all_in_doubt { 0 } else { first_since(&core, &log, contact).await };
+        let undated = Vec::from_iter(undecided.iter().map(|name| {
+            let missed = creations(&core, &log, name).into_iter().filter(is_missed);
+            Vec::from_iter(missed.filter(|it| needs_age(&core, &log, name, it)))
+        }));
+        let ages = channel_ages::ask(&core, &Vec::from_iter(undated.iter().flatten().map(|it| it.id))).await;
+
+        for (name, creations) in undecided.iter().zip(undated) {
             // A deletion beside older nodes has left a time in place of numbers.
             let floor = match core.deleted_until_ms(name) {
-                0 => 0,
+                time_ms if time_ms == 0 || is_all_in_doubt => 0,
                 time_ms => log.first_since(time_ms).await,
             };
-            // Applications create their channels at every start. One that exists must not get days of history for that.
-            let exists = log.channels_named(name.channel.as_ref()).iter().any(|it| it.has_beginning());
-            let longest_search = Some(if exists { searched.max(floor) } else { floor });
-            begin(&core, &log, name, Clues { last_contact: Some(first.max(floor)), longest_search, ..clues });
+            let mut requests = BTreeMap::new();
+            for creation in creations {
+                let first = match ages.get(&creation.id) {
+                    Some(age) => first_since_request(&core, &log, *age).await,
+                    None if is_all_in_doubt || position(&core, &log, name, &creation).is_some() => 0,
+                    None => first_by_estimate(&core, &log, name, creation.id).await.min(last_contact),
+                };
+                requests.insert(creation.id, first.max(floor));
+            }
+            let last_contact = Some(last_contact.max(floor));
+            begin(&core, &log, name, &Clues { backlog: clues.backlog, last_contact, requests });
         }
     });
 }
 
-/// Begin or extend one channel, if that is called for. `None` if it takes the last contact, and that is not among the clues.
-fn begin(core: &Arc<Core>, log: &Arc<Topic>, name: &Name, clues: Clues) -> Option<()> {
+/// Begin or extend one channel, if that is called for. `None` if it takes more clues.
+fn begin(core: &Arc<Core>, log: &Arc<Topic>, name: &Name, clues: &Clues) -> Option<()> {
     let is_positioned = core.state.lock().mesh.was_made_at_positions(name);
     // A deletion by time does not say which creations it has ended.
     let is_due = (is_positioned || core.deleted_until_ms(name) == 0)
         && belongs_in(core, log, name)
         && !core.agenda.lock().awaits_decision(name, Verb::Create);
     let Some(channel) = name.channel.as_ref().filter(|_| is_due) else { return Some(()) };
-    let begun = log.channel(channel.as_str()).filter(|channel| channel.has_beginning());
+    let begun = begun(log, name);
 
     let owner = core.owner_of(log.key());
-    let mut creations = core.state.lock().mesh.boundaries(name, owner);
-    // A node that had missed a deletion has taken its user's creation for a repeated one.
-    let was_deleted = core.state.lock().mesh.was_deleted_at_positions(name);
-    creations.retain(|it| it.id.verb == Verb::Create || (it.id.verb == Verb::Confirm && was_deleted));
-    let is_missed = |it: &Boundary| !it.is_done && (it.missed.is_some() || it.before.is_empty());
-    let (missed, followed): (Vec<_>, Vec<_>) = creations.into_iter().partition(is_missed);
+    let (missed, followed): (Vec<_>, Vec<_>) = creations(core, log, name).into_iter().partition(is_missed);
     // A node that makes the channel before it hears of it, as for a link, stamps the name with a time. That stamp may be the
     // latest, but the creation that this log has missed still counts.
     if !is_positioned && missed.is_empty() {
@@ -123,11 +130,8 @@ fn begin(core: &Arc<Core>, log: &Arc<Topic>, name: &Name, clues: Clues) -> Optio
     }
     let followed_from = followed.iter().filter_map(noted_position).min();
 
-    let mut firsts = Vec::new();
-    for creation in &missed {
-        let in_doubt_from = if is_by_stranger(creation) { clues.longest_search } else { clues.last_contact };
-        firsts.push(position(core, log, name, creation).or(in_doubt_from)?);
-    }
+    let mut firsts: Vec<u64> =
+        missed.iter().map(|it| first_owed(core, log, name, it, clues)).collect::<Option<_>>()?;
     // A copy does not say where a channel began, nor does a checkpoint of 0.3.0. Gossip can bring a name before its creation, so until
     // the catalogue says that a missed creation is done, that may be anywhere before this start or failover.
     let is_in_doubt = missed.iter().any(|it| it.missed.is_some());
@@ -153,6 +157,7 @@ fn begin(core: &Arc<Core>, log: &Arc<Topic>, name: &Name, clues: Clues) -> Optio
         && missed.iter().any(is_by_stranger)
         && !followed.iter().any(|it| it.is_done && is_by_stranger(it));
     let skipped = takes_skipped.then(|| core.state.lock().mesh.skipped(name, owner)).flatten();
+    let skipped = skipped.filter(|it| firsts.iter().any(|first| *first < it.end));
     if let Some((channel, began)) = begun.zip(began) {
         let first = firsts.iter().copied().fold(began, u64::min);
         let owed = skipped.clone().unwrap_or(first..began);
@@ -169,13 +174,96 @@ fn begin(core: &Arc<Core>, log: &Arc<Topic>, name: &Name, clues: Clues) -> Optio
     }
 
     // Every node that gets the topic later has "missed" the creation too, and need not say so.
-    let is_worth_a_note = began.is_none() || followed_from.is_some() || is_in_doubt || skipped.is_some();
-    for (creation, end) in missed.iter().zip(firsts).filter(|_| is_worth_a_note && !log.is_bare()) {
+    // But after a restart, nobody may be left to tell an age again.
+    let has_asked = !clues.requests.is_empty() && owner == core.id();
+    let is_worth_a_note =
+        began.is_none() || followed_from.is_some() || is_in_doubt || skipped.is_some() || has_asked;
+    for (creation, first) in missed.iter().zip(firsts).filter(|_| is_worth_a_note && !log.is_bare()) {
+        // A replica takes this for the channel's beginning.
+        let end = began.filter(|_| has_asked).map_or(first, |began| began.min(first));
         let position = (owner == core.id()).then_some(Entry::Before { owner, first: 0, end });
         let entries = Vec::from_iter(position.into_iter().chain([Entry::Done { owner, by: core.id() }]));
         core.record_when_stored(name, creation.id, entries);
     }
     Some(())
+}
+
+/// The commands that may begin a channel in a log.
+fn creations(core: &Core, log: &Topic, name: &Name) -> Vec<Boundary> {
+    let mesh = &core.state.lock().mesh;
+    let mut creations = mesh.boundaries(name, core.owner_of(log.key()));
+    // A node that had missed a deletion has taken its user's creation for a repeated one.
+    let was_deleted = mesh.was_deleted_at_positions(name);
+    creations.retain(|it| it.id.verb == Verb::Create || (it.id.verb == Verb::Confirm && was_deleted));
+    creations
+}
+
+const fn is_missed(creation: &Boundary) -> bool {
+    !creation.is_done && (creation.missed.is_some() || creation.before.is_empty())
+}
+
+/// Where the messages begin that a missed creation is owed. `None` if that takes more clues.
+fn first_owed(core: &Core, log: &Topic, name: &Name, creation: &Boundary, clues: &Clues) -> Option<u64> {
+    let position = position(core, log, name, creation);
+    match clues.requests.get(&creation.id) {
+        Some(first) => position.max(Some(*first)),
+        None if needs_age(core, log, name, creation) => None,
+        None if is_by_stranger(creation) => Some(0),
+        None => position.or(clues.last_contact),
+    }
+}
+
+/// Whether a missed creation comes from a late host, and the log may have messages from before its request to hold back.
+fn needs_age(core: &Core, log: &Topic, name: &Name, creation: &Boundary) -> bool {
+    let of_all_others = core.state.lock().mesh.boundaries(name, ANY_OTHER);
+    let had_reached_nobody = of_all_others.iter().any(|it| it.id == creation.id && it.missed.is_some());
+    if log.is_bare() || !(is_by_stranger(creation) || had_reached_nobody) {
+        return false;
+    }
+    if log.key().is_replica() {
+        return log.noted_end(0).is_some();
+    }
+
+    let Some(channel) = begun(log, name) else {
+        // The channel may be older than this creation: one that all members have followed leaves no entry.
+        return !core.lateness(|it, now| it.new_since(now).is_some() || it.is_mending(now));
+    };
+    let followed = creations(core, log, name).into_iter().filter(|it| !is_missed(it));
+    let began = channel.beginning().or_else(|| followed.filter_map(|it| noted_position(&it)).min());
+    !is_by_stranger(creation) || began.is_some_and(|it| !log.stored(it).is_empty())
+}
+
+/// The channel, if it has been decided where it begins in this log.
+fn begun(log: &Topic, name: &Name) -> Option<Arc<Channel>> {
+    log.channel(name.channel.as_ref()?.as_str()).filter(|it| it.has_beginning())
+}
+
+async fn first_since_request(core: &Core, log: &Topic, age: ToldAge) -> u64 {
+    let age_ms = age.now_ms(core);
+    if log.key().is_replica() {
+        return log.noted_end(age_ms).unwrap_or(0);
+    }
+    first_of_last(core, log, age_ms).await
+}
+
+/// Where a stranger's channel begins if nobody tells its age. A new node looks for its mesh for an hour.
+async fn first_by_estimate(core: &Core, log: &Topic, name: &Name, creation: BoundaryId) -> u64 {
+    // Applications create their channels at every start. One that exists must not get days of history for a slow clock.
+    let by_stamp = match begun(log, name) {
+        Some(_) => 0,
+        None => core.broker.clock().mesh_wall().saturating_sub(creation.stamped_ms()),
+    };
+    first_of_last(core, log, NEW_FOR_MS + by_stamp).await
+}
+
+/// Where the messages of the last `age_ms` begin in one of the node's own topics.
+async fn first_of_last(core: &Core, log: &Topic, age_ms: u64) -> u64 {
+    let since_ms = core.broker.moment_before(age_ms).wall_ms;
+    if age_ms < core.broker.clock().now() {
+        return log.first_since(since_ms).await;
+    }
+    // The clock may have been set a little between two starts.
+    log.first_since(since_ms.saturating_sub(CLOCKS_APART_MS)).await.min(log.position_at_start(None).end)
 }
 
 /// A node that knew nothing of this log may have been no member. Then nobody here has missed it, however long it was away.

@@ -265,7 +265,14 @@ async fn change_part(
         (Some(None), _) => Ok(Picked::default()),
         // A dry run for a channel that does not exist yet.
         (Some(Some(source)), None) => topic.skip(&source, selector, true).await,
-        (None, None) if verb == Verb::Cancel => topic.cancel(selector, dry).await,
+        (None, None) if verb == Verb::Cancel => {
+            topic.cancel_numbers(selector, dry).await.map(|(picked, numbers)| {
+                if !dry {
+                    node.mesh.note_cancelled(topic, &numbers);
+                }
+                picked
+            })
+        }
         (None, None) => topic.count(selector).await,
         (Some(Some(source)), Some(channel)) => {
             node.broker.redrive(topic, (&source, channel), selector, rate, dry).await

@@ -234,7 +234,11 @@ impl PublishRouter {
     ) -> Result<usize, Refused> {
         let page = topic.browse(numbers.start, PAGE_MESSAGES, PAGE_BYTES).await;
         let page = page.map_err(|error| Refused::Failed(error.to_string().into()))?;
-        let in_range = page.messages.iter().filter(|(sequence, _)| *sequence < numbers.end);
+        let cancelled = topic.cancelled();
+        let in_range = page
+            .messages
+            .iter()
+            .filter(|(sequence, _)| *sequence < numbers.end && !cancelled.contains(*sequence));
         let stored = Vec::from_iter(
             in_range.filter_map(|(sequence, frame)| Some((*sequence, MessageView::parse_frame(frame)?))),
         );
