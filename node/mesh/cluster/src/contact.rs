@@ -11,7 +11,7 @@ use crate::{
     core::Core,
     joining::Stage,
     lateness::{CATCHING_UP, PARTED_MS, UNNOTICED_MS},
-    out_of_reach::OutOfReach,
+    out_of_reach::{OutOfReach, Partition},
 };
 
 /// How long a member that has come may take to say whether it is new, ms. Released versions never do.
@@ -35,15 +35,6 @@ pub(crate) struct Contact {
     silences: BTreeMap<NodeId, Silence>,
     /// When members were last silent while no other node that stays was in reach.
     cut_off_at: Option<Duration>,
-}
-
-/// Members are silent, or have only just come back. They may have made channels for what was published here meanwhile.
-#[derive(Debug, Clone, Copy)]
-pub struct Partition {
-    /// The age of the oldest message that such a channel can be owed.
-    pub age_ms: u64,
-    /// Whether every node on this side is being drained, or this one is alone there.
-    pub is_cut_off: bool,
 }
 
 impl MeshHandle {

@@ -63,6 +63,7 @@ use super::{
     joining::{Joining, PreviousLife, Stage},
     lateness::Lateness,
     limits::Refusals,
+    out_of_reach::Partition,
     outlived::Outlived,
     policy_changes::PolicyChanges,
     probation::Probation,
@@ -124,7 +125,7 @@ pub(super) struct Core {
     pub(super) outlived: Mutex<Outlived>,
     /// Whether a member may be beyond a partition, or has just come back from one.
     pub(super) is_anybody_silent: AtomicBool,
-    pub(super) partition: Mutex<Option<crate::contact::Partition>>,
+    pub(super) partition: Mutex<Option<Partition>>,
     /// Told when the agenda has something [to spread](Agenda::to_spread).
     pub(super) has_news_to_spread: Notify,
     /// Told when this node has left its id to a [clone](crate::clones).

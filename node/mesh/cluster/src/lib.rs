@@ -96,12 +96,12 @@ use tokio::{sync::oneshot, time::Instant};
 pub use self::address::{Choice, address_change, choose_address, first_address, serves_own_host_only};
 pub use self::barrier::commands::{Creation, Removal, Removed};
 pub use self::bulk::{BulkStream, RecvHalf, SendHalf};
-#[doc(hidden)]
-pub use self::contact::Partition;
 pub use self::core::Namesake;
 pub use self::keys::KeysError;
 pub use self::late_routes::LateRoutes;
 pub use self::obstacle::Obstacle;
+#[doc(hidden)]
+pub use self::out_of_reach::Partition;
 pub use self::saved::has_had_no_peer;
 pub use self::seeds::GOSSIP_PORT;
 use self::{

@@ -10,6 +10,15 @@ use bruit_gossip::{MemberState, NodeId};
 
 use crate::lateness::{CATCHING_UP, PARTED_MS};
 
+/// Members are silent, or have only just come back. They may have made channels for what was published here meanwhile.
+#[derive(Debug, Clone, Copy)]
+pub struct Partition {
+    /// The age of the oldest message that such a channel can be owed.
+    pub age_ms: u64,
+    /// Whether every node on this side is being drained, or this one is alone there.
+    pub is_cut_off: bool,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct OutOfReach(BTreeMap<NodeId, Absence>);
 
