@@ -90,7 +90,8 @@ impl<'a> Headers<'a> {
 
     /// The value of the header with this name, in any case.
     pub fn get(self, name: &str) -> Option<&'a [u8]> {
-        self.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+        let is_it = |known: &[u8]| known.eq_ignore_ascii_case(name.as_bytes()) && !known.is_empty();
+        entries(self.0).find(|(known, _)| is_it(known)).map(|(_, value)| value)
     }
 
     /// These headers without those for which nodes vouch. `None` if there are no such ones.

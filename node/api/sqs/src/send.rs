@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bruit_broker::Dedupe;
 use bruit_gossip::{Deletion, Name, View};
 use bruit_http::reply::with_copies;
 use bruit_wire::nsq::HeaderBlock;
@@ -192,6 +193,10 @@ impl<'a> Rules<'a> {
         }
         let trace = content::sent_trace(request.message_system_attributes)?;
         attributes.iter().for_each(|attribute| attribute.add_to(&mut block));
+        if let Some(time) = request.bruit_time.filter(|_| block.headers().get(Dedupe::TIME).is_none()) {
+            // Behind the attributes, of which a receiver gets the first ten.
+            block.add_unchecked(Dedupe::TIME, time.0.to_string().as_bytes());
+        }
         let traced = trace.as_ref().map(|trace| &*trace.value).or(self.trace.map(str::as_bytes));
         traced.iter().for_each(|trace| block.add_unchecked(TRACE, trace));
         self.sender.iter().for_each(|sender| block.add_unchecked(SENDER, sender.as_bytes()));

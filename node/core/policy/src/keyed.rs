@@ -1,9 +1,9 @@
 //! Policies that look at the keys of messages. Pure.
 
-use std::{borrow::Cow, sync::Arc};
+use std::{borrow::Cow, num::NonZeroU64, ops::RangeInclusive, sync::Arc};
 
 use bruit_journal::matches;
-use bruit_wire::nsq::Content;
+use bruit_wire::nsq::{Content, Headers};
 use siphasher::sip::SipHasher13;
 
 use super::{DEAD_ID, Policies, Policy, TIME_MAX, Value, doubts, key::Key, span};
@@ -146,6 +146,29 @@ impl Dedupe {
         let (within, key) = value.split_once(" by ")?;
         let within = span(within).filter(|within| (1..=TIME_MAX).contains(within))?;
         Some(Self { within, key: Key::parse(key.trim())? })
+    }
+}
+
+/// A buffer delivers hours of messages in one moment. So the window lies between two publishes, and not two arrivals.
+#[doc(hidden)]
+impl Dedupe {
+    /// The header that says when a buffer took a message, in ms since 1970. One without it is published as it arrives.
+    pub const TIME: &str = "bruit.time";
+
+    pub fn time_of(headers: Headers<'_>) -> Option<NonZeroU64> {
+        str::from_utf8(headers.get(Self::TIME)?).ok()?.parse().ok()
+    }
+
+    /// Whether two publishes lie within one window, even if they are `doubt` ms further apart. Either may be the earlier one.
+    pub const fn spans(&self, one_ms: u64, other_ms: u64, doubt: u64) -> bool {
+        one_ms.abs_diff(other_ms).saturating_add(doubt) < self.within
+    }
+
+    /// Where a sorted map has the messages with this `hash` whose [`TIME`](Self::TIME) is within a window of `time_ms`.
+    pub fn around<H: Copy>(&self, hash: H, time_ms: u64) -> RangeInclusive<(H, Option<NonZeroU64>)> {
+        let reach = self.within.saturating_sub(1);
+        let bound = |time_ms: u64| (hash, NonZeroU64::new(time_ms.max(1)));
+        bound(time_ms.saturating_sub(reach))..=bound(time_ms.saturating_add(reach))
     }
 }
 

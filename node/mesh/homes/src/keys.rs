@@ -12,11 +12,12 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
+    num::NonZeroU64,
     sync::Arc,
     time::Duration,
 };
 
-use bruit_broker::{Broker, Dedupe, Gate, KeyAges, Topic};
+use bruit_broker::{Broker, Dedupe, Gate, KeyAges, Topic, millis};
 use bruit_gossip::{Capability, NodeId, View};
 use bruit_replication::drain;
 use bruit_wire::{
@@ -47,8 +48,8 @@ const RETRY: Duration = Duration::from_millis(50);
 /// What earlier homes have stored lately.
 #[derive(Default)]
 pub(crate) struct Inherited {
-    /// Each with when it stops counting.
-    keys: BTreeMap<KeyHash, (Place, Instant)>,
+    /// By hash and [time](Dedupe::TIME), each with when it stops counting.
+    keys: BTreeMap<(KeyHash, Option<NonZeroU64>), (Place, Instant)>,
     /// When the last one does, including those that have yet to be told.
     until: Option<Instant>,
     /// The nodes that have told their keys, each with its [`Answer::ahead_ms`].
@@ -64,11 +65,27 @@ impl Inherited {
         messages: &[Message<'_>],
     ) -> Vec<Option<Place>> {
         let Some(dedupe) = dedupe.filter(|_| !self.keys.is_empty()) else { return Vec::new() };
-        let now = Instant::now();
-        let doubt = Duration::from_millis(broker.key_doubt(dedupe.within));
+        let (now, wall_ms) = (Instant::now(), broker.clock().wall());
+        let doubt = broker.key_doubt(dedupe.within);
+        let left_ms = |until: &Instant| millis(until.saturating_duration_since(now));
         let earlier = |(content, _): &Message<'_>| {
-            let (place, until) = self.keys.get(&hash(dedupe, *content)?)?;
-            (until.saturating_duration_since(now) > doubt).then_some(*place)
+            let (hash, time) =
+                (hash(dedupe, *content)?, Dedupe::time_of(content.headers).map(NonZeroU64::get));
+            let direct = self.keys.get(&(hash, None)).filter(|(_, until)| {
+                // Its key ends early by the tolerance.
+                let arrived = (wall_ms + Dedupe::CLOCK_TOLERANCE)
+                    .saturating_add(left_ms(until))
+                    .saturating_sub(dedupe.within);
+                time.is_none_or(|time| {
+                    dedupe.spans(arrived, time, doubt.saturating_add(Dedupe::CLOCK_TOLERANCE))
+                })
+            });
+            let buffered = self.keys.range(dedupe.around(hash, time.unwrap_or(wall_ms))).map(|(_, it)| it);
+            direct
+                .into_iter()
+                .chain(buffered)
+                .find(|(_, until)| left_ms(until) > doubt)
+                .map(|(place, _)| *place)
         };
         messages.iter().map(earlier).collect()
     }
@@ -97,11 +114,11 @@ impl Inherited {
     }
 
     /// Of several messages with one key, as two homes may have, the first counts.
-    fn add(&mut self, &Told { hash, place, until }: &Told) {
+    fn add(&mut self, &Told { hash, time, place, until }: &Told) {
         if self.keys.len() >= INHERITED_MAX {
             return;
         }
-        let (known, known_until) = self.keys.entry(hash).or_insert((place, until));
+        let (known, known_until) = self.keys.entry((hash, time)).or_insert((place, until));
         if (place.term, place.sequence) < (known.term, known.sequence) {
             (*known, *known_until) = (place, until);
         }
@@ -207,6 +224,7 @@ struct Answer {
 /// A key of an answer.
 struct Told {
     hash: KeyHash,
+    time: Option<NonZeroU64>,
     place: Place,
     until: Instant,
 }
@@ -234,14 +252,15 @@ fn learn(inherited: &RwLock<Inherited>, answers: Vec<(NodeId, io::Result<Answer>
 async fn ask_all_pages(node: Arc<Node>, other: NodeId, mut question: KeysOf) -> io::Result<Answer> {
     let mut answer = Answer::default();
     loop {
-        let Keys { keys, next, clock_ms } = match other == node.mesh.node_id() {
+        let Keys { keys, next, clock_ms, times } = match other == node.mesh.node_id() {
             true => read(&node, &question).await?,
             false => asking::ask(&node, other, &Request::Keys(question.clone()), PATIENCE).await?,
         };
         // The time until the other nodes have answered too must not make a key younger.
         let answered = Instant::now();
-        answer.keys.extend(keys.into_iter().filter_map(|Key { hash, place, left_ms }| {
-            Some(Told { hash, place, until: answered.checked_add(Duration::from_millis(left_ms))? })
+        let timed = keys.into_iter().zip(times.into_iter().chain(std::iter::repeat(None)));
+        answer.keys.extend(timed.filter_map(|(Key { hash, place, left_ms }, time)| {
+            Some(Told { hash, time, place, until: answered.checked_add(Duration::from_millis(left_ms))? })
         }));
         answer.ahead_ms = clock_ms.wrapping_sub(node.env.wall_ms()).cast_signed();
         if next <= question.from || answer.keys.len() >= 2 * INHERITED_MAX {
@@ -253,7 +272,7 @@ async fn ask_all_pages(node: Arc<Node>, other: NodeId, mut question: KeysOf) -> 
 
 /// Read one page of the keys that this node stores.
 pub(crate) async fn read(node: &Node, KeysOf { asked, topic, term, from }: &KeysOf) -> io::Result<Keys> {
-    let none = || Keys { keys: Vec::new(), next: None, clock_ms: node.env.wall_ms() };
+    let none = || Keys { keys: Vec::new(), next: None, clock_ms: node.env.wall_ms(), times: Vec::new() };
     let Some(dedupe) = node.broker.policies().dedupe(topic.as_str()) else { return Ok(none()) };
     if from.is_none() {
         // A repeat will be answered with `OK`. So what is staged has to be read too, and to be on two disks.
@@ -284,13 +303,13 @@ pub(crate) async fn read(node: &Node, KeysOf { asked, topic, term, from }: &Keys
             let stored_ms = (message.timestamp.unsigned_abs() / 1_000_000).saturating_sub(late_ms);
             let age_ms = ages.of_previous(stored_ms)?;
             let left_ms = dedupe.within.checked_sub(age_ms).filter(|_| place.term < *term)?;
-            Some(Key { hash: hash(&dedupe, message.content())?, place, left_ms })
+            Some((
+                Key { hash: hash(&dedupe, message.content())?, place, left_ms },
+                Dedupe::time_of(message.headers),
+            ))
         };
-        return Ok(Keys {
-            keys: browsed.messages.iter().rev().filter_map(key).collect(),
-            next: Some((owner, browsed.next)),
-            clock_ms: now_ms,
-        });
+        let (keys, times) = browsed.messages.iter().rev().filter_map(key).unzip();
+        return Ok(Keys { keys, next: Some((owner, browsed.next)), clock_ms: now_ms, times });
     }
     Ok(none())
 }
@@ -304,7 +323,12 @@ mod tests {
         let mut answers =
             Vec::from_iter(clocks.iter().map(|&ahead_ms| Answer { keys: Vec::new(), ahead_ms }));
         let place = Place { owner: NodeId::new(1), term: 1, sequence: 1, is_repeat: true };
-        answers[0].keys.push(Told { hash: [0; 16], place, until: Instant::now() + Duration::from_secs(60) });
+        answers[0].keys.push(Told {
+            hash: [0; 16],
+            time: None,
+            place,
+            until: Instant::now() + Duration::from_secs(60),
+        });
         let inherited = RwLock::default();
         learn(&inherited, (1..).map(NodeId::new).zip(answers.into_iter().map(Ok)).collect());
         !inherited.into_inner().keys.is_empty()
@@ -313,6 +337,17 @@ mod tests {
     #[test]
     fn a_key_ends_early_by_as_much_as_clocks_can_differ_unnoticed() {
         assert!(!is_inherited(&[-58_000, 0]));
+    }
+
+    #[test]
+    fn answers_with_and_without_times_are_read_by_either_release() {
+        type Older = (Vec<Key>, Option<(NodeId, u64)>, u64);
+        let older: Older = (Vec::new(), None, 7);
+        let mut keys: Keys = postcard::from_bytes(&postcard::to_extend(&older, Vec::new()).unwrap()).unwrap();
+        assert_eq!((keys.clock_ms, keys.times.len()), (7, 0));
+        keys.times.push(NonZeroU64::new(5));
+        let newer = postcard::to_extend(&keys, Vec::new()).unwrap();
+        assert_eq!(postcard::from_bytes::<Older>(&newer).unwrap().2, 7);
     }
 
     #[test]

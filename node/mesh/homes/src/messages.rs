@@ -16,13 +16,14 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    num::NonZeroU64,
     time::Duration,
 };
 
 use bruit_broker::Clearance;
 use bruit_gossip::NodeId;
 use bruit_wire::{ChannelName, TopicName};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 /// How long a publish waits for its topic to have a home, and for that home to answer. A failover takes a few seconds.
 pub const HOME_WAIT: Duration = Duration::from_secs(10);
@@ -151,6 +152,14 @@ pub(crate) struct Keys {
     pub(crate) next: Option<(NodeId, u64)>,
     /// The node's wall clock, by which it has told the keys' ages.
     pub(crate) clock_ms: u64,
+    /// The [time](bruit_broker::Dedupe::TIME) of each key's message. Releases up to 0.5.0 send none.
+    #[serde(deserialize_with = "appended")]
+    pub(crate) times: Vec<Option<NonZeroU64>>,
+}
+
+/// Read a last field, before which the frame of an older node ends.
+fn appended<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(rest: D) -> Result<T, D::Error> {
+    T::deserialize(rest).or_else(|_| Ok(T::default()))
 }
 
 #[derive(Debug, Serialize, Deserialize)]

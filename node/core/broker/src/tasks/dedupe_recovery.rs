@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
+use bruit_delivery::queue::Moment;
 use bruit_journal::{
     Run,
     store::{Placed, ReadBack},
@@ -10,7 +11,12 @@ use bruit_policy::{Dedupe, Gate};
 use bruit_wire::nsq::{self, MessageView};
 use bytes::Bytes;
 
-use crate::{log::dedupe::REMEMBERED_MAX, registry::Broker, shared::Shared, topic::Topic};
+use crate::{
+    log::dedupe::{Mark, REMEMBERED_MAX},
+    registry::Broker,
+    shared::Shared,
+    topic::Topic,
+};
 
 /// Bytes of the journal to read at once.
 const READ: usize = 4 * 1024 * 1024;
@@ -21,8 +27,8 @@ const CUT_OFF_AFTER: u64 = 1_000;
 /// What has been read of one topic.
 struct Recovery {
     topic: Arc<Topic>,
-    /// By sequence number: the hash of a message's key, when it was published, and by how much it says that this is too late.
-    keys: Vec<(u64, u128, u64, u64)>,
+    /// By sequence number: a message's mark, when it arrived, and by how much it says that this is too late.
+    keys: Vec<(u64, Mark, u64, u64)>,
     /// The highest number so far, and what [`Topic::last_ahead_ms`] makes of it.
     newest: (u64, u64),
 }
@@ -98,9 +104,9 @@ impl Recovery {
                 frames.filter_map(|(it, frame)| Some((it, MessageView::parse_frame(frame)?)))
             {
                 let published = u64::try_from(message.timestamp / 1_000_000).unwrap_or(0);
-                let hash = dedupe.hash(message.content());
+                let mark = dedupe.mark(message.content());
                 self.keys
-                    .extend(hash.map(|hash| (sequence, hash, published, Gate::ahead_ms(message.headers))));
+                    .extend(mark.map(|mark| (sequence, mark, published, Gate::ahead_ms(message.headers))));
                 last = Some((sequence, message));
             }
         });
@@ -111,19 +117,19 @@ impl Recovery {
 
     fn finish(mut self) {
         let clock = &self.topic.shared().clock;
-        let now = clock.now();
+        let now = Moment { node: clock.now(), wall: clock.wall() };
         // The cleaner may have moved older messages behind newer ones.
-        self.keys.sort_unstable();
+        self.keys.sort_unstable_by_key(|(sequence, ..)| *sequence);
 
-        let mut ages = KeyAges::at(clock.wall());
-        let newest_first = self.keys.into_iter().rev().filter_map(|(sequence, hash, published, ahead_ms)| {
+        let mut ages = KeyAges::at(now.wall);
+        let newest_first = self.keys.into_iter().rev().filter_map(|(sequence, mark, published, ahead_ms)| {
             let age_ms = ages.of_previous(published.saturating_sub(ahead_ms.max(self.newest.1)))?;
-            Some((sequence, hash, age_ms))
+            Some((sequence, mark, age_ms))
         });
         let newest_first = Vec::from_iter(newest_first);
         self.topic.with_dedupe(|dedupe| {
-            for (sequence, hash, age_ms) in newest_first.into_iter().rev() {
-                dedupe.add_earlier(now, hash, age_ms + Dedupe::CLOCK_TOLERANCE, sequence);
+            for (sequence, mark, age_ms) in newest_first.into_iter().rev() {
+                dedupe.add_earlier(now, mark, age_ms + Dedupe::CLOCK_TOLERANCE, sequence);
             }
         });
     }

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_delivery::Signal;
+use bruit_delivery::{Signal, queue::Moment};
 use bruit_journal::admission::Refused;
 use bruit_wire::nsq::{Content, Headers};
 use parking_lot::MutexGuard;
@@ -15,6 +15,7 @@ use crate::{
     clock::millis,
     log::{
         commits::Ticket,
+        dedupe::Mark,
         stage::{RecordKind, Stage},
     },
     quotas::Charge,
@@ -27,6 +28,8 @@ pub struct Stager<'a> {
     before: usize,
     timestamp: i64,
     again: Vec<Again>,
+    /// The number of the message that was last found to be repeated.
+    repeated: u64,
 }
 
 /// Which of a topic's reasons to refuse a publish count.
@@ -66,14 +69,14 @@ struct Again {
     header_block: Vec<u8>,
     body: Vec<u8>,
     kind: RecordKind,
-    hash: u128,
+    mark: Mark,
     batch: u64,
 }
 
 impl<'a> Stager<'a> {
     pub(crate) fn new(topic: &'a Arc<Topic>, stage: MutexGuard<'a, Stage>, timestamp: i64) -> Self {
         let before = stage.bytes();
-        Self { topic, stage, before, timestamp, again: Vec::new() }
+        Self { topic, stage, before, timestamp, again: Vec::new(), repeated: 0 }
     }
 
     /// Stage `bodies` as one unit, of which a crash keeps all or nothing. `due` is in ms since the epoch, or 0 for
@@ -93,25 +96,29 @@ impl<'a> Stager<'a> {
         self.push_with_headers(due, &[content]);
 
         let is_repeat = self.stage.next() == next;
-        let dedupe = self.stage.dedupe.as_ref().filter(|_| is_repeat);
-        let sequence = dedupe.and_then(|dedupe| dedupe.sequence_of(dedupe.hash(content)?)).unwrap_or(next);
-        Numbered { sequence, is_repeat }
+        Numbered { sequence: if is_repeat { self.repeated } else { next }, is_repeat }
+    }
+
+    fn now(&self) -> Moment {
+        Moment { node: self.topic.shared().clock.now(), wall: self.timestamp.unsigned_abs() / 1_000_000 }
     }
 
     fn push_unit<'b>(&mut self, kind: RecordKind, messages: impl Iterator<Item = Content<'b>>) {
         let Some(dedupe) = &self.stage.dedupe else {
             return self.stage.push(self.timestamp, kind, messages);
         };
-        let now = self.topic.shared().clock.now();
+        let now = self.now();
         let doubt = || self.topic.shared().key_doubt(dedupe.policy.within);
-        let mut keyed: Vec<_> = messages.map(|content| (content, dedupe.hash(content), None)).collect();
+        let mut keyed: Vec<_> = messages.map(|content| (content, dedupe.mark(content), None)).collect();
         // With nothing in between, the processor waits for the memory of many keys at once.
-        for (_, hash, known) in &mut keyed {
-            *known = hash.and_then(|hash| dedupe.find(now, hash, doubt));
+        for (_, mark, known) in &mut keyed {
+            if let Some(earlier) = mark.and_then(|mark| dedupe.find(now, mark, doubt)) {
+                (*known, self.repeated) = (Some(earlier.batch), earlier.sequence);
+            }
         }
         let mut sequence = self.stage.next();
-        let admit = |(content, hash, known): &(Content<'_>, Option<u128>, Option<u64>)| {
-            let is_new = hash.is_none_or(|hash| self.admit(now, (kind, *content, sequence), hash, *known));
+        let admit = |(content, mark, known): &(Content<'_>, Option<Mark>, Option<u64>)| {
+            let is_new = mark.is_none_or(|mark| self.admit(now, (kind, *content, sequence), mark, *known));
             sequence += u64::from(is_new);
             is_new
         };
@@ -125,9 +132,9 @@ impl<'a> Stager<'a> {
     /// earlier one from before this unit.
     fn admit(
         &mut self,
-        now: u64,
+        now: Moment,
         (kind, content, sequence): (RecordKind, Content<'_>, u64),
-        hash: u128,
+        mark: Mark,
         known: Option<u64>,
     ) -> bool {
         let current = self.batch();
@@ -137,7 +144,7 @@ impl<'a> Stager<'a> {
             let is_settled = batch == 0 || commits.settled().covers(ticket);
             if batch != current && !is_settled {
                 let (header_block, body) = (content.headers.as_bytes().to_vec(), content.body.to_vec());
-                self.again.push(Again { header_block, body, kind, hash, batch });
+                self.again.push(Again { header_block, body, kind, mark, batch });
                 return false;
             }
             if batch == current || batch == 0 || commits.outcome(ticket).is_ok() {
@@ -145,7 +152,7 @@ impl<'a> Stager<'a> {
                 return false;
             }
         }
-        let admit = dedupe.add(now, hash, current, sequence);
+        let admit = dedupe.add(now, mark, current, sequence);
         dedupe.found += u64::from(!admit);
         admit
     }
@@ -202,11 +209,11 @@ impl<'a> Stager<'a> {
 
     /// Stage what repeats messages that are still being written: one ticket cannot stand for several batches.
     fn push_again(&mut self) {
-        let now = self.topic.shared().clock.now();
-        for Again { header_block, body, kind, hash, .. } in std::mem::take(&mut self.again) {
+        let now = self.now();
+        for Again { header_block, body, kind, mark, .. } in std::mem::take(&mut self.again) {
             let (batch, sequence) = (self.batch(), self.stage.next());
             if let Some(dedupe) = &mut self.stage.dedupe {
-                dedupe.add(now, hash, batch, sequence);
+                dedupe.add(now, mark, batch, sequence);
             }
             let content = Content { headers: Headers::stored(&header_block), body: &body };
             self.stage.push(self.timestamp, kind, std::iter::once(content));
