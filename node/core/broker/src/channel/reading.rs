@@ -6,6 +6,7 @@ use bruit_delivery::queue::Reader;
 use bruit_env::Backoff;
 use bruit_journal::{
     Run,
+    ranges::RangeSet,
     store::{ReadBack, excerpt},
 };
 
@@ -52,6 +53,24 @@ impl Channel {
             self.schedule(&mut state);
         }
         state.waiters.wake_all();
+    }
+
+    /// Read these messages as a delivery would, and go on without all that are damaged.
+    pub(crate) async fn pass_damaged(&self, suspects: &RangeSet) -> io::Result<()> {
+        let run_from = |sequence| self.tail.lock().run_from(sequence);
+        for (mut next, end) in suspects.iter() {
+            while next < end
+                && let Some(run) = run_from(next).filter(|run| run.span.first < end)
+            {
+                self.read(run, None).await?;
+                next = run.span.end();
+            }
+        }
+        // The cleaner finds damage too.
+        if !self.tail.lock().lost.is_empty() {
+            self.change().queue.pass_lost(&self.tail.lock());
+        }
+        Ok(())
     }
 
     /// Read all of a run, or about so many `bytes` from its first message on. Without a result, the messages have moved or are

@@ -277,6 +277,29 @@ impl Topic {
         Ok((seen, stopped.or(left_out)))
     }
 
+    /// [Look](Self::look) at the first messages that wait in a channel, for a reader that finishes them without a delivery.
+    /// Damaged ones among them cease to wait, and are quarantined if they may come back.
+    ///
+    /// # Errors
+    /// The disk cannot be read.
+    #[doc(hidden)]
+    #[bruit_env::compiled_once]
+    pub async fn read_waiting(&self, channel: &Channel, most: (usize, usize)) -> io::Result<Vec<Seen>> {
+        let (waiting, all) = (Some(MessageState::Waiting), Selector::default());
+        let mut missed = channel.holding().ranges(waiting, self.end());
+        let (seen, _) = self.look(Some((channel, waiting)), &all, most).await?;
+        if let Some(last) = seen.last() {
+            missed.remove(last.sequence, u64::MAX);
+            missed = missed.difference(&seen.iter().map(|it| (it.sequence, it.sequence + 1)).collect());
+        }
+        channel.pass_damaged(&missed).await?;
+        if missed.is_empty() {
+            return Ok(seen);
+        }
+        // Those that could be read after all must not be overtaken.
+        Ok(self.look(Some((channel, waiting)), &all, most).await?.0)
+    }
+
     /// The time before which the topic may no longer have all that was published, in milliseconds since 1970. `None` if it has
     /// everything. When the missing messages were published is not known, only that they came before the next one that is there.
     pub async fn gone_before_ms(&self) -> Option<u64> {

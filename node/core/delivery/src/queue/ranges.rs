@@ -202,6 +202,20 @@ impl Queue {
             self.take_restored(range, run.due, finished, at);
         }
         // The cursor passes over them from now on, even if it has read them before the damage.
+        self.recount(tail);
+    }
+
+    /// Cease to count the messages that the journal has lost, as a delivery does when it comes to them. They are not finished,
+    /// and may come back.
+    #[doc(hidden)]
+    pub fn pass_lost(&mut self, tail: &Tail) {
+        self.redeliveries.finish(&tail.lost);
+        self.requeued.take(&tail.lost);
+        self.recount(tail);
+    }
+
+    /// Have the cursor go by the index again, after that has changed ahead of it.
+    fn recount(&mut self, tail: &Tail) {
         self.forget_records();
         if self.follows() {
             self.cursor.passed = tail.shown().saturating_sub(tail.count(self.cursor.next..tail.mark()));
