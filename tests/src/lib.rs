@@ -27,6 +27,7 @@
 pub mod auth_server;
 pub mod backup;
 pub mod binary;
+pub mod buffers;
 pub mod certificates;
 pub mod classic;
 mod client;

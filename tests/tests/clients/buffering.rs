@@ -4,49 +4,18 @@ use std::{fs, sync::Mutex, time::Duration};
 
 use bruit_tests::{
     Node, Options,
+    buffers::{bodies, buffered, cut_off, received, status, wait_for},
     command::{asked, said},
     health::doctor_says,
     messages::numbers,
     metrics::figure,
-    push::{Answer, App, accepts},
+    push::{Answer, App},
     sidecars::{beside, ready, sidecar_of, token_file},
     teams::{ask, guarded},
     wait,
 };
 use serde_json::{Value, json};
-use tempfile::{TempDir, tempdir};
-
-fn buffered(options: Options, dir: &TempDir) -> Options {
-    options.arg(format!("--buffer={}", dir.path().display())).arg("--node-timeout=200ms")
-}
-
-/// A sidecar that reaches only something which responds with 200 to everything, as a login page does.
-fn cut_off(dir: &TempDir) -> Options {
-    buffered(sidecar_of(&App::start(accepts).address.to_string()), dir)
-}
-
-fn status(sidecar: &Node) -> Value {
-    sidecar.http().get("/buffer").json()
-}
-
-fn wait_for(sidecar: &Node, pointer: &str, value: impl Into<Value>) {
-    let value = value.into();
-    wait::until(&format!("{pointer} is {value}"), || status(sidecar).pointer(pointer) == Some(&value));
-}
-
-/// Take all messages of `t` that are due.
-fn received(node: &Node) -> Vec<Value> {
-    let mut all = Vec::new();
-    wait::until("the channel is empty", || {
-        all.extend(bruit_tests::pull::pull(node, "n=100&wait=0s&lease=10m"));
-        node.channel_stats("t", "c").is_some_and(|stats| stats["depth"] == 0)
-    });
-    all
-}
-
-fn bodies(node: &Node) -> Vec<String> {
-    received(node).iter().filter_map(|message| Some(message["body"].as_str()?.to_owned())).collect()
-}
+use tempfile::tempdir;
 
 #[test]
 fn what_was_published_while_cut_off_outlasts_kills_and_arrives_in_order() {
