@@ -3,9 +3,9 @@
 use std::{path::Path, sync::Arc};
 
 use bruit_config::{Config, Options, Policy};
-use bruit_env::{Env, exit};
-use bruit_gossip::Identity;
-use bruit_http::local::LocalNode;
+use bruit_env::{Env, exit, salvage::may_be_bad_block};
+use bruit_gossip::{Identity, IdentityError};
+use bruit_http::local::{DAMAGED, LocalNode};
 use bruit_policy::QUOTA;
 
 use crate::{
@@ -45,15 +45,25 @@ pub async fn open_buffer_with(
     }
     let mut config = config(dir, size, body_max);
     config.journal.segment_size = segment_size.unwrap_or(config.journal.segment_size);
-    if is_used(env, dir).await && !is_used(env, &config.data_path).await {
+    if has_file(env, dir, Identity::FILE).await && !has_file(env, &config.data_path, Identity::FILE).await {
         return Err(format!(
             "{} is a node's data directory, whose messages a sidecar does not forward: name another --buffer",
             dir.display()
         ));
     }
 
+    let was_damaged = has_file(env, &config.data_path, DAMAGED).await;
     let address = bruit_cluster::first_address(&config, env).await;
-    let started = start(config, address, &Options::default(), env.clone(), Clients::InProcess).await;
+    let (options, identity) = (Options::default(), config.data_path.join(Identity::FILE));
+    let begin = || start(config.clone(), address, &options, env.clone(), Clients::InProcess);
+    let mut started = begin().await;
+    // A buffer has no peers, and its ids never leave the host. So any identity will do.
+    if started.as_ref().is_err_and(|error| is_damaged(&identity, error))
+        && env.disk.remove(&identity).await.is_ok()
+    {
+        tracing::warn!("{} is damaged, and is written anew", identity.display());
+        started = begin().await;
+    }
     let (mut node, _) = started.map_err(|error| explain(&error, dir))?;
     let (queues, app) = (Arc::clone(&node.queues), Arc::clone(&node.app));
     let ((exit, exiting), (end, ended)) = (exit::channel(), exit::channel());
@@ -69,11 +79,19 @@ pub async fn open_buffer_with(
         end.tell();
     }));
     let service = Box::new(move |request| Arc::clone(&app).answer_client(request));
-    Ok(LocalNode { queues, service, size, exit, ended })
+    Ok(LocalNode { queues, service, size, was_damaged, exit, ended })
 }
 
-async fn is_used(env: &Env, dir: &Path) -> bool {
-    env.disk.list(dir).await.is_ok_and(|files| files.iter().any(|file| file.name == Identity::FILE))
+async fn has_file(env: &Env, dir: &Path, name: &str) -> bool {
+    env.disk.list(dir).await.is_ok_and(|files| files.iter().any(|file| file.name == name))
+}
+
+fn is_damaged(identity: &Path, error: &RunError) -> bool {
+    match error {
+        RunError::Data(DataError::Identity { error: IdentityError::Damaged { .. }, .. }) => true,
+        RunError::Data(DataError::Unusable { path, error }) => path == identity && may_be_bad_block(error),
+        _ => false,
+    }
 }
 
 fn config(dir: &Path, size: u64, body_max: usize) -> Config {

@@ -13,6 +13,9 @@ use bruit_wire::{TopicName, nsq::Content};
 /// Most messages in one publish to a buffer. Each gets headers there, which may be many times its size.
 pub const MESSAGES_MAX: usize = 100_000;
 
+/// An empty file in a buffer's directory, which exists from when damage is found until that is dismissed.
+pub const DAMAGED: &str = "damaged";
+
 /// A running node without sockets or peers.
 pub struct LocalNode {
     pub queues: Arc<Queues>,
@@ -20,6 +23,8 @@ pub struct LocalNode {
     pub service: Box<dyn Fn(Request) -> BoxFut<'static, Response> + Send + Sync>,
     /// Its quota for all topics together, in bytes.
     pub size: u64,
+    /// Whether the start has found the file [`DAMAGED`].
+    pub was_damaged: bool,
     /// Stops it.
     pub exit: Exit,
     /// Told once it has stopped, and its directory is free.

@@ -6,10 +6,13 @@
 //! **Invariants:** a message is finished only after a node's success for it. A topic has one request under way, which begins with
 //! its oldest message. So a request that lands late, or again after a crash, can repeat messages but cannot overtake any.
 
+pub(crate) mod barrier;
 mod batch;
+pub(crate) mod damage;
 mod forward;
 mod http;
 mod line;
+mod published;
 pub(crate) mod reporter;
 mod sqs;
 mod sqs_batch;
@@ -18,7 +21,7 @@ mod status;
 mod store;
 mod verdict;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use bruit_broker::{Broker, ERRORS, EVENTS};
 use bruit_client::nodes::Nodes;
@@ -34,7 +37,9 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use self::{forward::Lane, line::Line, stamp::Clock, status::Measured};
+use self::{
+    damage::Damage, forward::Lane, line::Line, published::Corrections, stamp::Clock, status::Measured,
+};
 pub use self::{
     status::{Backlog, Status},
     store::Refusal,
@@ -66,6 +71,9 @@ pub struct Buffer {
     line_use: RwLock<()>,
     /// Held by the one topic that tries while all are held.
     scout: tokio::sync::Mutex<()>,
+    /// `None` until their file is read.
+    corrections: tokio::sync::Mutex<Option<Corrections>>,
+    damage: Damage,
     exit: Exit,
     exiting: Exiting,
 }
@@ -115,6 +123,7 @@ impl Buffer {
             [CHANNEL, DEAD_CHANNEL].map(|name| ChannelName::new(name).expect("a valid name"));
         let buffer = Arc::new(Self {
             env,
+            damage: Damage::new(local.was_damaged),
             local,
             broker,
             nodes: nodes.clone(),
@@ -125,9 +134,14 @@ impl Buffer {
             turns: Semaphore::new(REQUESTS_MAX),
             line_use: RwLock::default(),
             scout: tokio::sync::Mutex::default(),
+            corrections: tokio::sync::Mutex::default(),
             exit,
             exiting,
         });
+        // Before any request can take these topics for empty.
+        for (topic, _) in buffer.backlogs().filter(|(_, backlog)| backlog.messages > 0) {
+            buffer.wake(&topic, None);
+        }
         buffer.env.spawn_until(&buffer.exiting, Arc::clone(&buffer).survey());
         buffer
     }
@@ -165,6 +179,7 @@ impl Buffer {
     /// Stop forwarding, write what is finished, and free the directory.
     pub async fn close(&self) {
         self.exit.tell();
+        self.save_damage().await;
         let Backlog { messages, dead_letters, .. } = self.status().all;
         if messages + dead_letters > 0 {
             tracing::warn!(
@@ -190,6 +205,10 @@ impl Buffer {
     /// Count a connection's incomplete commands. Return whether all together hold too many bytes.
     pub(crate) fn track_unfinished_input(&self, before: usize, now: usize) -> bool {
         self.broker.track_unfinished_input(before, now)
+    }
+
+    fn dir(&self) -> &Path {
+        &self.local.queues.node().config.data_path
     }
 
     fn now(&self) -> stamp::Now {

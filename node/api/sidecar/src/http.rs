@@ -38,7 +38,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::{
     OUTPUT_MAX, Settings,
-    buffer::{Backlog, Buffer},
+    buffer::{Backlog, Buffer, barrier::Change, damage},
     metrics::Metrics,
     presence::{Presence, Trouble},
     sqs,
@@ -157,6 +157,9 @@ impl Front {
         if let Some(buffer) = self.buffer.as_ref().filter(|_| path.starts_with("/buffer")) {
             return buffer.inspect(request, body).await;
         }
+        if let Some(buffer) = self.buffer.as_ref().filter(|_| Buffer::is_dismissal(&request)) {
+            return buffer.dismiss().await;
+        }
         match (method, path) {
             (&Method::GET, "/metrics") => Ok(self.metrics_page()),
             (&Method::GET, "/info") => Ok(reply::json(&self.describe(&request))),
@@ -242,13 +245,16 @@ impl Front {
             return Ok(buffer.publish(request, body).await);
         }
         let body = self.bodies.take(&request.headers, body, self.settings.body_max, "BODY_TOO_BIG").await?;
-        let Some(buffer) = self.buffer.as_ref().filter(|_| is_for_sqs(&request)) else {
-            return self.pass_to_node(request, body).await;
+        let Some(buffer) = &self.buffer else { return self.pass_to_node(request, body).await };
+        let change = match is_for_sqs(&request).then(|| buffer.read_sqs(&request, &body)).flatten() {
+            Some(Intake::Sends(sends)) => return Ok(buffer.send(sends).await),
+            Some(Intake::Url(assumed)) => return Ok(self.queue_url(request, body).await.unwrap_or(assumed)),
+            Some(Intake::Invalid(refusal)) => return Ok(refusal),
+            Some(Intake::Removal(topic)) => Some(Change { topic, is_of_scheduled: false }),
+            None => Change::of(&request),
         };
-        match buffer.read_sqs(&request, &body) {
-            Some(Intake::Sends(sends)) => Ok(buffer.send(sends).await),
-            Some(Intake::Url(assumed)) => Ok(self.queue_url(request, body).await.unwrap_or(assumed)),
-            Some(Intake::Invalid(refusal)) => Ok(refusal),
+        match change {
+            Some(change) => Box::pin(buffer.pass_in_order(&change, self.pass_to_node(request, body))).await,
             None => self.pass_to_node(request, body).await,
         }
     }
@@ -298,6 +304,9 @@ fn health(trouble: Option<Trouble>) -> Response {
 /// What would be lost with the buffer's disk.
 fn left_in(buffer: &Buffer) -> Option<Trouble> {
     let status = buffer.status();
+    if status.damaged {
+        return Some(Trouble { code: "damaged", message: damage::FINDING.to_owned() });
+    }
     let Backlog { messages, dead_letters, hold, .. } = status.all;
     if messages == 0 {
         let message =

@@ -92,6 +92,8 @@ fn put_buffer(page: &mut Page, status: &Status) {
     page.family("buffer_messages", "Messages that wait for the mesh.").sample(&[], all.messages);
     page.family("buffer_dead_letters", "Messages that the mesh has rejected.").sample(&[], all.dead_letters);
     page.family("buffer_bytes", "What both take of the limit.").sample(&[], all.bytes);
+    page.family("buffer_damaged", "1 from when damage is found on its disk until that is dismissed.")
+        .sample(&[], u64::from(status.damaged));
     page.family("buffer_limit_bytes", "The size at which publishes are refused.")
         .sample(&[], status.limit_bytes);
     page.family("buffer_oldest_age_seconds", "How long the oldest message has waited.")

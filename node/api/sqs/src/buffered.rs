@@ -23,13 +23,16 @@ use crate::{
 
 /// More than the size of the attributes that a buffer adds.
 const ADDED_MAX: usize = 128;
+const ACTIONS: [&str; 5] = ["SendMessage", "SendMessageBatch", "GetQueueUrl", "PurgeQueue", "DeleteQueue"];
 
-/// A request that a sidecar can answer by itself.
+/// A request that a sidecar cannot simply pass on.
 #[derive(Debug)]
 pub enum Intake {
     Sends(Sends),
     /// GetQueueUrl, with the response for a queue that exists.
     Url(Response),
+    /// PurgeQueue or DeleteQueue, which has to follow the earlier sends to this topic.
+    Removal(TopicName),
     Invalid(Response),
 }
 
@@ -61,10 +64,9 @@ pub enum Obstacle {
     Unavailable,
 }
 
-/// `None` if only a node can answer the request.
+/// `None` if the request does not concern a buffer.
 pub fn read(request: &Parts, body: &[u8], random: &dyn Fn() -> [u8; 16]) -> Option<Intake> {
-    let known =
-        |asked: &str| ["SendMessage", "SendMessageBatch", "GetQueueUrl"].into_iter().find(|it| *it == asked);
+    let known = |asked: &str| ACTIONS.into_iter().find(|it| *it == asked);
     let (protocol, action, parameters) = if let Some(asked) = json_action(&request.headers) {
         (Protocol::Json, known(asked)?, Parameters::Json(body))
     } else {
@@ -77,7 +79,11 @@ pub fn read(request: &Parts, body: &[u8], random: &dyn Fn() -> [u8; 16]) -> Opti
     let intake = match action {
         "SendMessage" => parameters.read().and_then(|it| reader.one(it)),
         "SendMessageBatch" => parameters.read().and_then(|it| reader.batch(it)),
-        _ => parameters.read::<QueueRequest>().and_then(|it| reader.url(&it)),
+        "GetQueueUrl" => parameters.read::<QueueRequest>().and_then(|it| reader.url(&it)),
+        _ => {
+            let url = parameters.read::<QueueRequest>().ok()?.queue_url;
+            Ok(Intake::Removal(queue_of(request, url.as_deref()).ok()?.queue.topic))
+        }
     };
     Some(intake.unwrap_or_else(|error| Intake::Invalid(writer.error(&error))))
 }

@@ -3,7 +3,7 @@
 use std::{borrow::Cow, collections::BTreeMap};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use bruit_broker::{Seen, millis};
+use bruit_broker::{Dedupe, Seen, millis};
 use bruit_fetch::escaped;
 use bruit_http::local::Due;
 use bruit_wire::{TopicName, nsq::MessageView};
@@ -11,13 +11,16 @@ use bytes::Bytes;
 use http::{Request, header::CONTENT_TYPE};
 use serde::Serialize;
 
-use super::stamp::{Clock, Now, STAMP, Stamp};
+use super::{
+    published::Times,
+    stamp::{STAMP, Stamp},
+};
 
 /// The header by which `dedupe` knows a message that was forwarded twice.
 pub(super) const KEY: &str = "idempotency-key";
 /// When the sidecar took the message, in milliseconds since 1970. It cannot be the timestamp: nodes decide by that what has
 /// expired, and what came before a channel was created or emptied.
-pub(super) const TIME: &str = "bruit.time";
+pub(super) const TIME: &str = Dedupe::TIME;
 /// Marks a send of SQS, and has its parameters. No publisher can forge it, since their headers have no colon.
 pub(super) const SEND: &str = "sqs:send";
 /// Most messages that a node takes in one request.
@@ -48,13 +51,7 @@ struct Entry<'a> {
 
 impl Batch {
     /// The first of the `waiting` messages, and as many more as fit into `bytes`.
-    pub(super) fn of(
-        topic: &TopicName,
-        waiting: &[Seen],
-        bytes: usize,
-        clock: &Clock,
-        now: Now,
-    ) -> Option<Self> {
+    pub(super) fn of(topic: &TopicName, waiting: &[Seen], bytes: usize, times: &Times) -> Option<Self> {
         let mut json = br#"{"messages":["#.to_vec();
         let mut sequences = Vec::new();
         for Seen { sequence, frame, .. } in waiting {
@@ -66,7 +63,7 @@ impl Batch {
                 }
                 json.push(b',');
             }
-            serde_json::to_writer(&mut json, &Entry::of(&message, clock, now)).ok()?;
+            serde_json::to_writer(&mut json, &Entry::of(&message, times)).ok()?;
             if json.len() + END.len() > bytes && !is_first {
                 json.truncate(before);
                 break;
@@ -82,7 +79,7 @@ impl Batch {
 }
 
 impl<'a> Entry<'a> {
-    fn of(message: &MessageView<'a>, clock: &Clock, now: Now) -> Self {
+    fn of(message: &MessageView<'a>, times: &Times) -> Self {
         let mut entry = Self { body: as_text(message.body), ..Self::default() };
         entry.body_base64 = entry.body.is_none().then(|| BASE64_STANDARD.encode(message.body));
         for (name, value) in message.headers.iter().filter(|(name, _)| *name != STAMP) {
@@ -94,9 +91,9 @@ impl<'a> Entry<'a> {
         }
 
         let Some(stamp) = message.headers.get(STAMP).and_then(Stamp::decode) else { return entry };
-        let age_ms = clock.age_ms(stamp, now);
+        let age_ms = times.age_ms(stamp);
         if message.headers.get(TIME).is_none() {
-            entry.headers.insert(TIME, clock.time_ms(now).saturating_sub(age_ms).to_string().into());
+            entry.headers.insert(TIME, times.published_ms(stamp).to_string().into());
         }
         match stamp.due {
             Due::After(delay) if millis(delay) > age_ms => {

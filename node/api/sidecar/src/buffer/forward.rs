@@ -8,7 +8,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use bruit_broker::{Channel, MessageState, Refused, Selector, Ticket, Topic, millis};
+use bruit_broker::{Channel, Refused, Ticket, Topic, millis};
 use bruit_env::Backoff;
 use bruit_http::front::CLIENT_NAME;
 use bruit_pull::Queue;
@@ -18,7 +18,7 @@ use http::{HeaderValue, Request, Response, StatusCode, Uri, header::DATE};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Buffer, CHANNEL, REQUESTS_MAX,
+    Buffer, CHANNEL, REQUESTS_MAX, State,
     batch::{Batch, MESSAGES_MAX},
     sqs_batch::{self, ENTRIES_MAX, Entries},
     stamp::Now,
@@ -33,6 +33,8 @@ const RETRY: Backoff = Backoff::millis(100, 5_000);
 const SCOUT_PAUSE: Duration = Duration::from_millis(500);
 /// The pause of a topic that has caught up. Without it, a near mesh would get a request for each publish.
 const LINGER: Duration = Duration::from_millis(10);
+/// `Date` is rounded down to this.
+const DATE_STEP: Duration = Duration::from_secs(1);
 
 /// What others know of a topic's task.
 pub(super) struct Lane {
@@ -40,6 +42,8 @@ pub(super) struct Lane {
     staged: Option<Ticket>,
     /// What holds this topic alone, and when that was last heard.
     pub(super) hold: Option<(Hold, Instant)>,
+    /// False as long as all its messages are known to be due at once.
+    pub(super) may_have_scheduled: bool,
 }
 
 /// Bounds on a topic's next batch, from what has become of its earlier ones.
@@ -62,7 +66,9 @@ impl Buffer {
             lane.staged = staged.or(lane.staged);
             return;
         }
-        state.lanes.insert(topic.name().clone(), Lane { staged, hold: None });
+        state
+            .lanes
+            .insert(topic.name().clone(), Lane { staged, hold: None, may_have_scheduled: staged.is_none() });
         drop(state);
         self.env.spawn_until(&self.exiting, Arc::clone(self).forward(Arc::clone(topic)));
     }
@@ -197,19 +203,22 @@ impl Buffer {
         channel: &Channel,
         (count, bytes): (usize, usize),
     ) -> Result<Option<(Batch, Option<Entries>)>, Hold> {
-        let all = Selector::default();
-        let found = topic.look(Some((channel, Some(MessageState::Waiting))), &all, (count, bytes)).await;
-        let (waiting, _) = found.map_err(|why| Hold::new(Cause::Disk, &why))?;
-        let clock = self.state.lock().clock;
-        if let Some((batch, sends)) = sqs_batch::batch(&waiting, bytes, &clock, self.now()) {
+        let found = topic.read_waiting(channel, (count, bytes)).await;
+        self.save_damage().await;
+        let waiting = found.map_err(|why| Hold::new(Cause::Disk, &why))?;
+        let times = self.times_of(topic, &waiting).await;
+        if let Some((batch, sends)) = sqs_batch::batch(&waiting, bytes, &times) {
             return Ok(Some((batch, Some(sends))));
         }
-        Ok(Batch::of(topic.name(), &waiting, bytes, &clock, self.now()).map(|batch| (batch, None)))
+        Ok(Batch::of(topic.name(), &waiting, bytes, &times).map(|batch| (batch, None)))
     }
 
     /// Wait for the mesh with an empty request. A batch needs the mesh's time, and its delays would go stale meanwhile.
     async fn reach_mesh(&self) -> Result<(), Hold> {
-        if self.state.lock().is_in_touch {
+        // A proxy's page is a response too, but tells no time.
+        let is_ready =
+            |state: &State| state.is_in_touch && (state.clock.has_heard() || state.last_success.is_some());
+        if is_ready(&self.state.lock()) {
             return Ok(());
         }
         let mut request = Request::new(Bytes::new());
@@ -220,13 +229,18 @@ impl Buffer {
     async fn ask(&self, mut request: Request<Bytes>, sending: Duration) -> Result<Response<Bytes>, Hold> {
         request.headers_mut().extend(HeaderValue::try_from(&self.name).ok().map(|name| (CLIENT_NAME, name)));
         request.headers_mut().insert(FORWARDED, HeaderValue::from_static("true"));
+        let began = Instant::now();
         let answer = Box::pin(self.nodes.ask_slowly(&request, sending)).await;
         let answer = answer.map_err(|why| Hold::new(Cause::Unreachable, &why))?;
 
         let mut state = self.state.lock();
         state.is_in_touch = true;
-        if let Some(wall_ms) = nodes_time_ms(&answer) {
-            state.clock.hear(Now { instant: Instant::now(), wall_ms });
+        if let Some(date_ms) = nodes_time_ms(&answer) {
+            // A response that was slow to come must not overrule a clock that is right.
+            let now = self.now();
+            let may_be_right =
+                (date_ms..=date_ms + millis(began.elapsed() + DATE_STEP)).contains(&now.wall_ms);
+            state.clock.hear(if may_be_right { now } else { Now { wall_ms: date_ms, ..now } });
         }
         Ok(answer)
     }

@@ -15,6 +15,7 @@ use bruit_http::{
 };
 use bruit_wire::{TopicName, nsq::Content};
 use http::{HeaderValue, Method, StatusCode, request::Parts};
+use serde_json::json;
 
 use super::{Buffer, CHANNEL, DEAD_CHANNEL, forward::FORWARDED, store::Refusal};
 
@@ -41,6 +42,24 @@ impl Buffer {
     pub(crate) async fn publish(self: &Arc<Self>, mut request: Parts, body: Body) -> Response {
         request.extensions.insert(Arc::clone(self) as Arc<dyn Intake>);
         (self.local.service)(Request::from_parts(request, body)).await
+    }
+
+    /// `POST /mesh/dismiss?node=buffer`, as a node responds to it.
+    pub(crate) async fn dismiss(&self) -> Answer {
+        match self.dismiss_damage().await {
+            Ok(true) => Ok(reply::json(&json!({ "dismissed": 1, "missing": [] }))),
+            Ok(false) => Err(ApiError::absent("FINDING_NOT_FOUND")),
+            Err(why) => Err(ApiError::sentence(
+                StatusCode::SERVICE_UNAVAILABLE,
+                format!("the buffer's disk fails: {why}"),
+            )),
+        }
+    }
+
+    pub(crate) fn is_dismissal(request: &Parts) -> bool {
+        request.method == Method::POST
+            && request.uri.path() == "/mesh/dismiss"
+            && Query::lenient(&request.uri).is("node", "buffer")
     }
 
     /// Answer `/buffer`, and below it those of a node's endpoints that show, redrive and drop messages.

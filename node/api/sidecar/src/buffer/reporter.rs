@@ -2,7 +2,7 @@
 //!
 //! Each start is a new [`Run`]. A file in the buffer names the earlier ones, so that the mesh ceases to wait for them.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bruit_http::buffer_report::{Accepted, Contents, PATH, REFUSAL_MAX, REPLACED_MAX, Report, Run};
 use bruit_wire::human::cut;
@@ -13,7 +13,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{Buffer, Cause, Hold, Status};
+use super::{Buffer, Cause, Hold, Status, damage};
 
 const FILE: &str = "runs";
 const FILE_MAX: usize = 4096;
@@ -75,7 +75,7 @@ impl Reporter {
 impl Task {
     async fn run(mut self, mut stopping: oneshot::Receiver<()>) {
         // Without the file, the worst is a finding about an earlier run, which can be dismissed.
-        let saved = self.buffer.env.disk.read_small(self.dir(), FILE, FILE_MAX).await.ok().flatten();
+        let saved = self.buffer.env.disk.read_small(self.buffer.dir(), FILE, FILE_MAX).await.ok().flatten();
         let mut earlier: Vec<Run> = saved.and_then(|it| serde_json::from_slice(&it).ok()).unwrap_or_default();
         // Of many starts without a network, the mesh knows only those before and perhaps the last.
         while earlier.len() > REPLACED_MAX {
@@ -102,10 +102,6 @@ impl Task {
         }
     }
 
-    fn dir(&self) -> &Path {
-        &self.buffer.local.queues.node().config.data_path
-    }
-
     /// Make the next report. Its number is saved before it is sent, so that the next run outdates it even after a crash.
     async fn prepare(&mut self) {
         self.report.contents = contents(&self.buffer.status());
@@ -113,7 +109,7 @@ impl Task {
 
         let runs = Vec::from_iter(self.report.replaces.iter().chain([&self.report.run]));
         let content = serde_json::to_vec(&runs).unwrap_or_default();
-        if let Err(error) = self.buffer.env.disk.replace_small(self.dir(), FILE, &content).await {
+        if let Err(error) = self.buffer.env.disk.replace_small(self.buffer.dir(), FILE, &content).await {
             tracing::debug!("cannot write the file {FILE}: {error}");
         }
     }
@@ -141,7 +137,7 @@ impl Task {
     }
 }
 
-fn contents(Status { all, limit_bytes, refusing, topics, .. }: &Status) -> Contents {
+fn contents(Status { all, limit_bytes, refusing, damaged, topics, .. }: &Status) -> Contents {
     // A report that arrives has found a node, with a token that works. If forwarding still fails, the host falls behind.
     let is_refusal = |hold: &&Hold| !matches!(hold.cause, Cause::Unreachable | Cause::Token);
     let mut held =
@@ -152,7 +148,8 @@ fn contents(Status { all, limit_bytes, refusing, topics, .. }: &Status) -> Conte
     });
     // The worse one first, since the end may be cut off.
     let own = refusing.as_ref().map(|why| format!("it cannot store publishes: {why}"));
-    let mut refusal = Vec::from_iter(own.into_iter().chain(of_mesh)).join("; ");
+    let damage = damaged.then(|| damage::FINDING.to_owned());
+    let mut refusal = Vec::from_iter(damage.into_iter().chain(own).chain(of_mesh)).join("; ");
     cut(&mut refusal, REFUSAL_MAX);
     Contents {
         waiting: all.messages,
@@ -161,5 +158,6 @@ fn contents(Status { all, limit_bytes, refusing, topics, .. }: &Status) -> Conte
         oldest_ms: all.oldest_age_ms.unwrap_or(0),
         dead_letters: all.dead_letters,
         refusal,
+        damaged: *damaged,
     }
 }

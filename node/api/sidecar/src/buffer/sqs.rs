@@ -76,6 +76,7 @@ impl Buffer {
         }));
         let contents =
             stored.iter().map(|(block, body)| Content { headers: block.headers(), body: body.as_bytes() });
-        self.stage(topic, &Vec::from_iter(contents))
+        // Their queue may have a delay.
+        self.stage(topic, &Vec::from_iter(contents), true)
     }
 }

@@ -12,7 +12,8 @@ use serde_json::{Map, Value, json};
 
 use super::{
     batch::{Batch, KEY, SEND, TIME},
-    stamp::{Clock, Now, STAMP, Stamp},
+    published::Times,
+    stamp::{STAMP, Stamp},
     verdict::{Cause, Hold, Verdict},
 };
 
@@ -35,10 +36,10 @@ pub(super) struct Entries {
 }
 
 /// The sends to one queue with which the `waiting` messages begin, within `bytes` unless it is only one.
-pub(super) fn batch(waiting: &[Seen], bytes: usize, clock: &Clock, now: Now) -> Option<(Batch, Entries)> {
+pub(super) fn batch(waiting: &[Seen], bytes: usize, times: &Times) -> Option<(Batch, Entries)> {
     let (mut queue, mut entries, mut sequences, mut size) = (None, Vec::new(), Vec::new(), 0);
     for Seen { sequence, frame, .. } in waiting.iter().take(ENTRIES_MAX) {
-        let Some((its_queue, entry)) = entry(frame, clock, now) else { break };
+        let Some((its_queue, entry)) = entry(frame, times) else { break };
         size += entry.to_string().len();
         if queue.as_ref().is_some_and(|queue| *queue != its_queue || size > bytes) {
             break;
@@ -60,18 +61,21 @@ pub(super) fn batch(waiting: &[Seen], bytes: usize, clock: &Clock, now: Now) -> 
 }
 
 /// The queue and the entry of a stored message, if it is a send.
-fn entry(frame: &[u8], clock: &Clock, now: Now) -> Option<(String, Value)> {
+fn entry(frame: &[u8], times: &Times) -> Option<(String, Value)> {
     let message = MessageView::parse_frame(frame)?;
     let StoredSend { queue, mut entry, spare_attributes } =
         serde_json::from_slice(message.headers.get(SEND)?).ok()?;
-    let age_ms = clock.age_ms(Stamp::decode(message.headers.get(STAMP)?)?, now);
+    let stamp = Stamp::decode(message.headers.get(STAMP)?)?;
     if let Some(delay) = entry.get_mut("DelaySeconds") {
-        *delay = delay.as_u64()?.saturating_sub(age_ms / 1000).into();
+        *delay = delay.as_u64()?.saturating_sub(times.age_ms(stamp) / 1000).into();
     }
     entry.insert("MessageBody".to_owned(), str::from_utf8(message.body).ok()?.into());
 
-    let time = clock.time_ms(now).saturating_sub(age_ms).to_string();
-    let added = [(KEY, entry.get("Id")?.clone()), (TIME, time.into())];
+    let time = times.published_ms(stamp);
+    let added = [(KEY, entry.get("Id")?.clone()), (TIME, time.to_string().into())];
+    if spare_attributes < added.len() {
+        entry.insert("BruitTime".to_owned(), time.into());
+    }
     let attributes = entry.entry("MessageAttributes").or_insert_with(|| json!({})).as_object_mut()?;
     for (name, value) in added.into_iter().take(spare_attributes) {
         if !attributes.keys().any(|own| own.eq_ignore_ascii_case(name)) {

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use bruit_broker::millis;
 use bruit_http::local::Due;
+use bruit_wire::nsq::MessageView;
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 /// The header in which a stamp is stored. It never leaves this host.
@@ -18,6 +20,7 @@ const AGE_MAX_MS: u64 = 366 * 86_400_000;
 
 const IS_COMPARED: u8 = 1;
 const IS_ABSOLUTE: u8 = 2;
+const IS_OVERRULED: u8 = 4;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Now {
@@ -29,10 +32,30 @@ pub(super) struct Now {
 pub(super) struct Stamp {
     run: u64,
     uptime_ms: u64,
-    time_ms: u64,
+    pub(super) time_ms: u64,
     /// Whether `time_ms` was checked against the mesh's clock.
     is_compared: bool,
+    /// Whether this host's clock said otherwise. It was right if the host had been suspended.
+    is_overruled: bool,
     pub(super) due: Due,
+}
+
+/// A part of a run in which the clock has not jumped. Its stamps are all wrong by the same amount.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Period {
+    run: u64,
+    /// When the run began, by that clock.
+    started_ms: i64,
+    is_compared: bool,
+}
+
+impl Period {
+    pub(super) fn has(self, stamp: Stamp) -> bool {
+        stamp.doubtful_period().is_some_and(|its| {
+            (its.run, its.is_compared) == (self.run, self.is_compared)
+                && its.started_ms.abs_diff(self.started_ms) <= TOLERANCE_MS
+        })
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -45,6 +68,17 @@ pub(super) struct Clock {
 }
 
 impl Stamp {
+    pub(super) fn of(frame: &[u8]) -> Option<Self> {
+        Self::decode(MessageView::parse_frame(frame)?.headers.get(STAMP)?)
+    }
+
+    /// `None` if this host and the mesh agreed on the time.
+    pub(super) fn doubtful_period(self) -> Option<Period> {
+        let Self { run, is_compared, .. } = self;
+        let started_ms = self.time_ms.wrapping_sub(self.uptime_ms).cast_signed();
+        (!is_compared || self.is_overruled).then_some(Period { run, started_ms, is_compared })
+    }
+
     /// Four numbers of 64 bits, little-endian, and the flags. Later releases have to read this, and may append to it.
     pub(super) fn encode(self) -> [u8; 33] {
         let (due, kind) = match self.due {
@@ -55,7 +89,9 @@ impl Stamp {
         bytes[..32].copy_from_slice(
             [self.run, self.uptime_ms, self.time_ms, due].map(u64::to_le_bytes).as_flattened(),
         );
-        bytes[32] = kind | if self.is_compared { IS_COMPARED } else { 0 };
+        bytes[32] = kind
+            | if self.is_compared { IS_COMPARED } else { 0 }
+            | if self.is_overruled { IS_OVERRULED } else { 0 };
         bytes
     }
 
@@ -67,6 +103,7 @@ impl Stamp {
             uptime_ms: number(1)?,
             time_ms: number(2)?,
             is_compared: flags & IS_COMPARED != 0,
+            is_overruled: flags & IS_OVERRULED != 0,
             due: if flags & IS_ABSOLUTE == 0 { Due::After(Duration::from_millis(due)) } else { Due::At(due) },
         })
     }
@@ -89,7 +126,19 @@ impl Clock {
 
     pub(super) fn stamp(&self, now: Now, due: Due) -> Stamp {
         let uptime_ms = millis(now.instant - self.started);
-        Stamp { run: self.run, uptime_ms, time_ms: self.time_ms(now), is_compared: self.heard.is_some(), due }
+        let (time_ms, is_compared) = (self.time_ms(now), self.has_heard());
+        Stamp { run: self.run, uptime_ms, time_ms, is_compared, is_overruled: time_ms != now.wall_ms, due }
+    }
+
+    pub(super) const fn has_heard(&self) -> bool {
+        self.heard.is_some()
+    }
+
+    /// What has to be added to a stamp's time, by all that is known now.
+    pub(super) fn error_ms(&self, stamp: Stamp, now: Now) -> i64 {
+        let published_ms = self.time_ms(now).saturating_sub(self.age_ms(stamp, now));
+        let error_ms = published_ms.wrapping_sub(stamp.time_ms).cast_signed();
+        if error_ms.unsigned_abs() > TOLERANCE_MS { error_ms } else { 0 }
     }
 
     pub(super) fn age_ms(&self, stamp: Stamp, now: Now) -> u64 {
@@ -115,7 +164,14 @@ mod tests {
 
     #[test]
     fn the_stored_form_stays_as_it_is() {
-        let stamp = Stamp { run: 1, uptime_ms: 2, time_ms: 3, is_compared: true, due: Due::At(4) };
+        let stamp = Stamp {
+            run: 1,
+            uptime_ms: 2,
+            time_ms: 3,
+            is_compared: true,
+            is_overruled: false,
+            due: Due::At(4),
+        };
         let bytes = b"\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x03";
         assert_eq!((&stamp.encode(), Stamp::decode(bytes)), (bytes, Some(stamp)));
         assert_eq!(Stamp::decode(&bytes[..32]), None);
@@ -128,6 +184,21 @@ mod tests {
         let stamp = clock.stamp(Now { instant, wall_ms: 0 }, Due::NOW);
         let later = Now { instant: instant + Duration::from_secs(5), wall_ms: TODAY };
         assert_eq!(clock.age_ms(stamp, later), 5_000);
+    }
+
+    #[test]
+    fn a_publish_after_a_suspension_is_corrected_apart_from_earlier_ones() {
+        let instant = Instant::now();
+        let [before, after] = [TODAY, TODAY + HOUR].map(|wall_ms| Now { instant, wall_ms });
+        let mut clock = Clock::new(1, instant);
+        let first = clock.stamp(before, Due::NOW).doubtful_period().unwrap();
+        clock.hear(before);
+        assert!(clock.stamp(before, Due::NOW).doubtful_period().is_none());
+
+        let stamp = Stamp::decode(&clock.stamp(after, Due::NOW).encode()).unwrap();
+        clock.hear(after);
+        assert!(stamp.doubtful_period().is_some() && !first.has(stamp));
+        assert_eq!(clock.error_ms(stamp, after), HOUR.cast_signed());
     }
 
     #[test]

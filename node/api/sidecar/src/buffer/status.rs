@@ -3,15 +3,11 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bruit_broker::{Topic, Why, millis};
-use bruit_wire::{TopicName, nsq::MessageView};
+use bruit_wire::TopicName;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::{
-    Buffer, CHANNEL, DEAD_CHANNEL,
-    stamp::{STAMP, Stamp},
-    verdict::Hold,
-};
+use super::{Buffer, CHANNEL, DEAD_CHANNEL, stamp::Stamp, verdict::Hold};
 
 /// The pause between two surveys, and what each topic that had to be measured adds to it.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -27,6 +23,8 @@ pub struct Status {
     pub limit_bytes: u64,
     /// Why publishes are refused, if they all are.
     pub refusing: Option<String>,
+    /// Whether it has found damage on its disk that nobody has dismissed.
+    pub damaged: bool,
     /// Messages that the mesh has taken since the start.
     pub forwarded: u64,
     /// How long ago it took the last of those.
@@ -62,6 +60,8 @@ impl Buffer {
         let mut topics =
             BTreeMap::from_iter(self.backlogs().map(|(topic, backlog)| (topic.name().clone(), backlog)));
         let refusing = self.obstacle().map(|why| why.to_string());
+        // After the counts, which damage lowers.
+        let damaged = self.is_damaged();
 
         let (now, state) = (self.now(), self.state.lock());
         let mut all = Backlog { hold: state.hold.clone(), ..Backlog::default() };
@@ -81,6 +81,7 @@ impl Buffer {
             all,
             limit_bytes: self.local.size,
             refusing,
+            damaged,
             forwarded: state.forwarded,
             last_success_age_ms: state.last_success.map(|at| millis(at.elapsed())),
             topics,
@@ -88,7 +89,7 @@ impl Buffer {
     }
 
     /// The topics that are not empty, with their counts.
-    fn backlogs(&self) -> impl Iterator<Item = (Arc<Topic>, Backlog)> {
+    pub(super) fn backlogs(&self) -> impl Iterator<Item = (Arc<Topic>, Backlog)> {
         self.broker.topics().filter(|topic| Self::takes(topic.name())).filter_map(|topic| {
             let count = |name| topic.channel(name).map_or(0, |channel| channel.unfinished());
             let (messages, dead_letters) = (topic.stats().depth + count(CHANNEL), count(DEAD_CHANNEL));
@@ -101,6 +102,7 @@ impl Buffer {
     /// redriven ones.
     pub(super) async fn survey(self: Arc<Self>) {
         loop {
+            self.save_damage().await;
             let (mut measured, mut pause) = (BTreeMap::new(), INTERVAL);
             let backlogs = Vec::from_iter(self.backlogs());
             self.state.lock().has_dead_letters = backlogs.iter().any(|(_, it)| it.dead_letters > 0);
@@ -137,5 +139,5 @@ async fn oldest(topic: &Topic, known: Option<(u64, Stamp)>) -> Option<(u64, Stam
         return known;
     }
     let (_, frame) = topic.browse(sequence, 1, 1).await.ok()?.messages.pop()?;
-    Some((sequence, Stamp::decode(MessageView::parse_frame(&frame)?.headers.get(STAMP)?)?))
+    Some((sequence, Stamp::of(&frame)?))
 }

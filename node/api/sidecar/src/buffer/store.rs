@@ -71,7 +71,7 @@ impl Buffer {
             headers: Headers::stored(&blocks.headers().as_bytes()[range]),
             body: content.body,
         }));
-        self.stage(name, &contents)
+        self.stage(name, &contents, messages.iter().any(|(_, due)| *due != Due::NOW))
     }
 
     /// Hand messages to the broker that have all their headers.
@@ -79,6 +79,7 @@ impl Buffer {
         self: &Arc<Self>,
         name: &TopicName,
         contents: &[Content<'_>],
+        may_be_scheduled: bool,
     ) -> Result<BoxFut<'static, Result<(), Refusal>>, Refusal> {
         let refusal = |why| self.refusal(&why);
         let topic = self.broker.topic_for_publish(name, Charge::Publish).map_err(refusal)?;
@@ -88,6 +89,9 @@ impl Buffer {
         stager.push_with_headers(0, contents);
         let ticket = stager.finish(None);
         self.wake(&topic, Some(ticket));
+        if may_be_scheduled && let Some(lane) = self.state.lock().lanes.get_mut(name) {
+            lane.may_have_scheduled = true;
+        }
 
         let buffer = Arc::clone(self);
         Ok(Box::pin(async move { buffer.broker.settled(ticket).await.map_err(|why| buffer.refusal(&why)) }))

@@ -50,7 +50,8 @@ pub(crate) struct DoctorArgs {
     #[arg(short, long)]
     verbose: bool,
     /// End the finding about lost messages or damaged records of this node, by name or id. That gives up its messages in
-    /// unreadable blocks. It also takes the id of a buffering sidecar that is gone for good
+    /// unreadable blocks. It also takes the id of a buffering sidecar that is gone for good. At a sidecar, `buffer`
+    /// dismisses the damage in its buffer
     #[arg(long, value_name = "NODE", conflicts_with_all = ["verbose", "output"])]
     dismiss: Option<String>,
     #[command(flatten)]

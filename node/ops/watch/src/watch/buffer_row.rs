@@ -15,8 +15,10 @@ pub struct Contents {
     /// For how long the oldest message has waited.
     pub oldest_ms: u64,
     pub dead_letters: u64,
-    /// What the mesh refuses and why; empty if nothing.
+    /// What the mesh refuses and why; empty if nothing. It also tells of damage, so that nodes of 0.5.0 show that.
     pub refusal: String,
+    /// Whether it has found damage on its disk that nobody has dismissed.
+    pub damaged: bool,
 }
 
 /// If several apply, the first one counts.
@@ -27,6 +29,7 @@ pub enum BufferState {
     Gone,
     Stopped,
     Silent,
+    Damaged,
     Refused,
     Behind,
     DeadLetters,
@@ -36,16 +39,24 @@ pub enum BufferState {
 }
 
 impl BufferState {
-    pub const LISTED: [Self; 6] =
-        [Self::Stopped, Self::Silent, Self::Refused, Self::Behind, Self::DeadLetters, Self::Ok];
+    pub const LISTED: [Self; 7] = [
+        Self::Stopped,
+        Self::Silent,
+        Self::Damaged,
+        Self::Refused,
+        Self::Behind,
+        Self::DeadLetters,
+        Self::Ok,
+    ];
 
     /// The state of a sidecar that has just reported.
     pub fn of(contents: &Contents, has_stopped: bool, alarms: &Alarms) -> Self {
-        let Contents { waiting, bytes, limit_bytes, oldest_ms, dead_letters, refusal } = contents;
+        let Contents { waiting, bytes, limit_bytes, oldest_ms, dead_letters, refusal, damaged } = contents;
         let is_nearly_full = *limit_bytes > 0 && *bytes >= limit_bytes - limit_bytes / 5;
         match has_stopped {
-            true if *waiting == 0 && *dead_letters == 0 => Self::Gone,
+            true if *waiting == 0 && *dead_letters == 0 && !damaged => Self::Gone,
             true => Self::Stopped,
+            _ if *damaged => Self::Damaged,
             _ if !refusal.is_empty() => Self::Refused,
             _ if *waiting > 0 && (*oldest_ms > millis(alarms.behind) || is_nearly_full) => Self::Behind,
             _ if *dead_letters > 0 => Self::DeadLetters,
@@ -58,6 +69,7 @@ impl BufferState {
             Self::Gone => "gone",
             Self::Stopped => "stopped",
             Self::Silent => "silent",
+            Self::Damaged => "damaged",
             Self::Refused => "refused",
             Self::Behind => "behind",
             Self::DeadLetters => "dead_letters",

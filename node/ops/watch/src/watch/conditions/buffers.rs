@@ -33,7 +33,8 @@ pub(super) fn forwarding(mesh: &Snapshot, outcome: &mut Outcome) {
 }
 
 fn finding(row: &BufferRow) -> Finding {
-    let Contents { waiting, bytes: used, limit_bytes, oldest_ms, dead_letters, refusal } = &row.contents;
+    let Contents { waiting, bytes: used, limit_bytes, oldest_ms, dead_letters, refusal, damaged } =
+        &row.contents;
     let dead = counted(*dead_letters, "dead letter");
     let held = match (waiting, dead_letters) {
         (_, 0) => counted(*waiting, "message"),
@@ -41,10 +42,14 @@ fn finding(row: &BufferRow) -> Finding {
         _ => format!("{} and {dead}", counted(*waiting, "message")),
     };
     let says = match row.state {
+        BufferState::Stopped if *damaged => {
+            format!("has stopped with {held} in its buffer, which is damaged. Start it again.")
+        }
         BufferState::Stopped => format!("has stopped with {held} in its buffer. Start it again."),
         BufferState::Silent => {
             format!("is silent: it is cut off or down, or its token is refused. Its buffer last had {held}.")
         }
+        BufferState::Damaged => format!("may have lost messages: {}.", refusal.trim_end_matches('.')),
         BufferState::Refused => {
             format!("is refused, with {held} in its buffer: {}.", refusal.trim_end_matches('.'))
         }
@@ -54,7 +59,7 @@ fn finding(row: &BufferRow) -> Finding {
         }
         _ => format!("has {held} in its buffer. Run `bruit dead --buffer` on that host."),
     };
-    let is_stuck = matches!(row.state, BufferState::Stopped | BufferState::Refused);
+    let is_stuck = matches!(row.state, BufferState::Stopped | BufferState::Damaged | BufferState::Refused);
     let team = row.owner.identity().map(|it| format!(" ({it})")).unwrap_or_default();
     Finding {
         severity: if is_stuck { Severity::Bad } else { Severity::Warn },

@@ -49,7 +49,7 @@ export const clients = {
   },
 }
 
-const bufferStates = { stopped: ['bad', 'Stopped'], silent: ['warn', 'Silent'], refused: ['bad', 'Refused'], behind: ['warn', 'Behind'], dead_letters: ['warn', 'Dead letters'] }
+const bufferStates = { stopped: ['bad', 'Stopped'], silent: ['warn', 'Silent'], damaged: ['bad', 'Damaged'], refused: ['bad', 'Refused'], behind: ['warn', 'Behind'], dead_letters: ['warn', 'Dead letters'] }
 /** Beyond this many rows, only sidecars in trouble are listed. */
 const BUFFERS_LISTED = 50
 
