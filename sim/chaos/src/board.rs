@@ -161,7 +161,8 @@ impl Board {
             return publish.await;
         }
         let (name, bodies) = (&producer.name, Vec::from_iter(bodies.iter().map(|body| fingerprint(body))));
-        self.ledger.lock().buffers.entry(name.clone()).or_default().note_sent(&bodies);
+        let sent = self.clock();
+        self.ledger.lock().buffers.entry(name.clone()).or_default().note_sent(&bodies, sent);
 
         let outcome = publish.await;
         if outcome.is_ok() {

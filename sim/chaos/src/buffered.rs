@@ -3,7 +3,10 @@
 //! The rest of the ledger has what the nodes have told that sidecar, under the producer's name. So a message is the buffer's to
 //! answer for from the first `OK` until the second, and the mesh's from then on.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+};
 
 #[derive(Default)]
 pub(crate) struct Buffered {
@@ -11,6 +14,10 @@ pub(crate) struct Buffered {
     pub(crate) sends: BTreeMap<u64, usize>,
     /// Those that got `OK`. The producer sends nothing past a message that has none, so this is the order to keep.
     pub(crate) accepted: Vec<Accepted>,
+    /// From when each body was first sent until its last `OK`.
+    published: BTreeMap<u64, RangeInclusive<u64>>,
+    /// The bodies in the records that faults have damaged.
+    pub(crate) damaged: BTreeSet<u64>,
     /// `None` until the run has waited for the buffer.
     pub(crate) left: Option<Left>,
 }
@@ -26,19 +33,26 @@ pub(crate) struct Accepted {
 pub(crate) struct Left {
     pub(crate) messages: u64,
     pub(crate) dead_letters: u64,
+    /// Whether it reports damage.
+    pub(crate) is_damaged: bool,
     /// What holds them, in its own words.
     pub(crate) hold: Option<String>,
 }
 
 impl Buffered {
-    pub(crate) fn note_sent(&mut self, bodies: &[u64]) {
+    pub(crate) fn note_sent(&mut self, bodies: &[u64], at: u64) {
         for &body in bodies {
             *self.sends.entry(body).or_default() += 1;
+            let first = self.published.get(&body).map_or(at, |it| *it.start());
+            self.published.insert(body, first..=u64::MAX);
         }
     }
 
     pub(crate) fn note_accepted(&mut self, bodies: &[u64], at: u64) {
         self.accepted.extend(bodies.iter().map(|&body| Accepted { body, at }));
+        for &body in bodies {
+            self.published.entry(body).and_modify(|it| *it = *it.start()..=at);
+        }
     }
 
     /// The first `OK` of each body.
@@ -46,4 +60,15 @@ impl Buffered {
         let mut known = BTreeSet::new();
         self.accepted.iter().copied().filter(|it| known.insert(it.body)).collect()
     }
+}
+
+/// The least and the most time between the publishes of two bodies, if both went to buffers.
+pub(crate) fn apart_ms(
+    buffers: &BTreeMap<String, Buffered>,
+    bodies: [u64; 2],
+) -> Option<RangeInclusive<u64>> {
+    let [one, other] = bodies.map(|body| buffers.values().find_map(|it| it.published.get(&body)));
+    let (one, other) = one.zip(other)?;
+    let least = one.start().max(other.start()).saturating_sub(*one.end().min(other.end()));
+    Some(least..=one.end().max(other.end()) - one.start().min(other.start()))
 }

@@ -5,9 +5,11 @@ use bruit_journal::{
     record::{Found, Record, Walk},
     segment::{FIRST_RECORD, FileKind, Front, SegmentHeader, kind_of},
 };
+use bruit_wire::nsq::{MessageView, message_frames};
 use rand::{RngExt, rngs::StdRng};
 
 use crate::{
+    attempts::fingerprint,
     drive::Image,
     fault::{Aim, Part},
 };
@@ -54,6 +56,21 @@ pub(crate) fn choose<'a>(image: &'a Image, aim: Aim, rng: &mut StdRng) -> Option
     let record = records[rng.random_range(oldest..records.len())];
     let offset = record.offset + rng.random_range(0..record.len - PADDING_MAX);
     Some(Flip { record, offset, bit: rng.random_range(0..8) })
+}
+
+/// The fingerprints of the bodies in the record that is hit, or in all that share its block if that becomes unreadable.
+pub(crate) fn bodies_hit(image: &Image, flip: &Flip<'_>, aim: Aim) -> Vec<u64> {
+    let segment = &image[flip.record.file];
+    let Front::Segment(header) = SegmentHeader::parse(segment) else { return Vec::new() };
+    let size = if aim.is_unreadable { ALIGNMENT } else { 1 };
+    let start = flip.offset / size * size;
+    let hit = Walk::new(segment, header.stamp, FIRST_RECORD as usize).filter_map(|found| {
+        let Found::Record { offset, len, record: Record::Messages { frames, .. } } = found else {
+            return None;
+        };
+        (offset < start + size && start < offset + len).then_some(frames)
+    });
+    hit.flat_map(message_frames).filter_map(MessageView::parse_frame).map(|it| fingerprint(it.body)).collect()
 }
 
 /// The records of a segment that are aimed at. A node that goes on may write the last block again, from memory, which would

@@ -154,6 +154,9 @@ impl Kind {
                     | Self::Partition
                     | Self::Disconnect
                     | Self::Delay
+                    | Self::FillDisk
+                    | Self::FailDisk
+                    | Self::Damage
             ),
             Target::Program => matches!(self, Self::Restart | Self::Kill),
             Target::Consumers(_) | Target::Producers(_) if matches!(self, Self::Restart | Self::Kill) => true,
@@ -356,6 +359,8 @@ impl Fault {
             (Kind::Restart | Kind::Kill | Kind::PowerOff, Target::Buffer(_)) => {
                 "Publish again whatever had no OK. The last messages may be forwarded twice."
             }
+            (Kind::FillDisk | Kind::FailDisk, Target::Buffer(_)) => "Publishes are refused. Try again later.",
+            (Kind::Damage, Target::Buffer(_)) => "Its messages are lost, unless they were forwarded.",
             (_, Target::Buffer(_)) => "Publishing goes on. Messages arrive late, and some of them twice.",
             (Kind::Restart | Kind::Kill, Target::Program | Target::Consumers(_)) => {
                 "Finish a message only after its work is done."

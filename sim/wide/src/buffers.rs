@@ -12,6 +12,8 @@ struct Draft {
     dice: Dice,
     length_ms: u64,
     topic: &'static str,
+    /// Whether a few keys take turns, under a `dedupe` that is shorter than an outage.
+    reuses_keys: bool,
     lines: Vec<String>,
     faults: Vec<String>,
 }
@@ -53,12 +55,14 @@ impl Draft {
     fn new(seed: u64, length_ms: u64) -> Self {
         let mut dice = Dice::new(seed).fork(14);
         let topic = if dice.chance(120) { "sales.fifo" } else { "sales" };
-        let mut draft = Self { dice, length_ms, topic, lines: Vec::new(), faults: Vec::new() };
+        let reuses_keys = topic == "sales" && dice.chance(200);
+        let mut draft = Self { dice, length_ms, topic, reuses_keys, lines: Vec::new(), faults: Vec::new() };
         draft.channel();
         for number in 1..=draft.one_of([1, 1, 2]) {
             draft.producer(&format!("till{number}"));
             draft.outages(&format!("till{number}.buffer"));
             draft.stops(&format!("till{number}.buffer"));
+            draft.disk_faults(&format!("till{number}.buffer"));
         }
         draft
     }
@@ -87,7 +91,10 @@ impl Draft {
         self.lines.push(format!(
             "consumers.'{topic}-sqs-worker' = {{ channel = '{queue}', count = 2, protocol = '{protocol}' }}"
         ));
-        if !self.is_fifo() && self.dice.chance(750) {
+        if self.reuses_keys {
+            self.lines.push(format!("policies.{topic}.home = 'one'"));
+            self.lines.push(format!("policies.{topic}.dedupe = '5s by json:/state'"));
+        } else if !self.is_fifo() && self.dice.chance(750) {
             self.lines.push(format!("policies.{topic}.home = 'one'"));
             self.lines.push(format!("policies.{topic}.dedupe = '24h by header:idempotency-key'"));
             self.lines.push(format!("policies.'{queue}'.order = 'by json:/producer'"));
@@ -104,9 +111,10 @@ impl Draft {
         };
         let (topic, buffer, batch) = (self.topic, self.one_of(["1MiB", "1GiB"]), self.one_of([1, 1, 4]));
         let defer = if !self.is_fifo() && self.dice.chance(150) { 5 } else { 0 };
+        let keys = if self.reuses_keys { ", keys = { 'json:/state' = 7 }" } else { "" };
         self.lines.push(format!(
             "producers.{name} = {{ topic = '{topic}', protocol = '{protocol}', buffer = '{buffer}', rate = '{rate}/s', \
-             size = {size}, batch = {batch}, defer = '{defer}s' }}"
+             size = {size}, batch = {batch}, defer = '{defer}s'{keys} }}"
         ));
     }
 
@@ -126,6 +134,27 @@ impl Draft {
                 1 => format!("{at}ms delay {buffer} by {}ms for {lasts}ms", lasts / 2),
                 _ => format!("{at}ms partition {buffer} for {lasts}ms"),
             });
+        }
+    }
+
+    fn disk_faults(&mut self, buffer: &str) {
+        for _ in 0..self.dice.below(4) {
+            let (at, lasts) = (self.dice.below(self.length_ms), self.dice.between(200, 6000));
+            let fault = match self.dice.below(5) {
+                0 => format!("fill-disk {buffer} for {lasts}ms"),
+                1 => {
+                    let (access, rate) =
+                        (self.one_of(["reads", "writes", "syncs"]), self.one_of([200, 1000]));
+                    format!("fail-disk {buffer} for {lasts}ms with {access}={rate}/1000")
+                }
+                _ => {
+                    let how = self.one_of(["flipped", "unreadable"]);
+                    let part =
+                        self.one_of(["messages", "messages", "messages", "finished", "index", "checkpoint"]);
+                    format!("damage {buffer} with {how}={part}{}", self.one_of(["", " crash"]))
+                }
+            };
+            self.faults.push(format!("{at}ms {fault}"));
         }
     }
 
@@ -153,6 +182,7 @@ mod tests {
         (0..100).for_each(|seed| drop(crate::mesh::plan(seed, Size::Buffers).unwrap()));
         let all = String::from_iter((0..100).map(draw));
         let words = "'nsq', buffer;'http', buffer;'sqs', buffer;.fifo;kill till;power-off till;for 600000ms";
-        words.split(';').for_each(|word| assert!(all.contains(word), "{word}"));
+        let more = "damage till;fill-disk till;fail-disk till;json:/state";
+        words.split(';').chain(more.split(';')).for_each(|word| assert!(all.contains(word), "{word}"));
     }
 }

@@ -85,7 +85,8 @@ impl<'a> Schedule<'a> {
 
     /// Whether a fault of which `holds` is true was in force at some time of `period`.
     pub(super) fn any(&self, period: &Period, holds: impl Fn(&Fault) -> bool) -> bool {
-        self.during(period).any(|(fault, _)| holds(fault))
+        // What happens to a buffer's disk excuses no node.
+        self.during(period).any(|(fault, _)| !fault.hits_disk_of_buffer() && holds(fault))
     }
 
     pub(super) fn name(&self, node: usize) -> &'a str {

@@ -187,7 +187,9 @@ impl Fault {
             ("when", "safe") if is_of_nodes => self.when_safe = true,
             ("with", LONE_OKS_EXCUSED) if self.kind == Kind::Destroy => self.excuses_lone_oks = true,
             ("with", words)
-                if is_of_nodes || (matches!(self.target, Target::Buffer(_)) && self.kind.stops()) =>
+                if is_of_nodes
+                    || self.hits_disk_of_buffer()
+                    || (matches!(self.target, Target::Buffer(_)) && self.kind.stops()) =>
             {
                 if let Some(aim) = Aim::parse(words).filter(|_| self.kind == Kind::Damage) {
                     self.aim = aim;

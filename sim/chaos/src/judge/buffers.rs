@@ -22,10 +22,11 @@ impl Report {
         for (body, at) in run.ledger.forwarded(producer) {
             arrivals.entry(body).or_default().push_back(at);
         }
-        let (mut missing, mut longest_ms) = (0_u64, 0);
+        let (mut missing, mut damaged, mut longest_ms) = (0_u64, 0, 0);
         for message in &buffered.accepted {
             let arrived = arrivals.get_mut(&message.body).and_then(VecDeque::pop_front);
             missing += u64::from(arrived.is_none());
+            damaged += u64::from(arrived.is_none() && buffered.damaged.contains(&message.body));
             longest_ms = longest_ms.max(arrived.unwrap_or(0).saturating_sub(message.at));
         }
 
@@ -35,6 +36,15 @@ impl Report {
         self.notes.push(format!("{name} has taken {taken}, which waited up to {longest} for the mesh"));
 
         let Some(left) = &buffered.left else { return };
+        // A damaged record on the only disk has to cost its messages, but not in silence.
+        if left.is_damaged {
+            missing -= damaged;
+            self.notes.push(format!("{name} reports damage, which has cost {}", counted(damaged, "message")));
+            if !run.plan.faults.iter().any(|it| it.hits_buffer_of(&producer.name) && it.hits_disk_of_buffer())
+            {
+                self.fail("left", &format!("{name} reports damage on an intact disk"));
+            }
+        }
         let lost = missing.saturating_sub(left.messages + left.dead_letters);
         self.lost += lost;
         if lost > 0 {

@@ -11,7 +11,10 @@
 //! clients share. No node's clock counts, nor the time that news takes to spread, nor any fault, except for which of
 //! two repeats [arrives first](unrouted), which of two [policies](super::versions) wins, and [`lone_oks`].
 
-use std::{collections::BTreeSet, ops::RangeInclusive};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+};
 
 use bruit_policy::{DEAD_SUFFIX, Policy, span};
 
@@ -21,6 +24,7 @@ use super::{
 };
 use crate::{
     attempts::{Attempt, Attempts},
+    buffered::{self, Buffered},
     excuse::{Excuse, first_excuse},
     fault::{Fault, Kind},
     ledger::{Delivered, Ledger},
@@ -58,6 +62,8 @@ pub(crate) struct Terms<'a> {
     /// See [`lone_oks`].
     lone_oks: BTreeSet<Attempt>,
     attempts: Option<&'a Attempts>,
+    /// `None` if a node's wrong clock may have misled them about the time.
+    buffers: Option<&'a BTreeMap<String, Buffered>>,
 }
 
 impl<'a> Terms<'a> {
@@ -87,6 +93,7 @@ impl<'a> Terms<'a> {
             routed: plan.sources(topic).filter_map(|source| versions.unrouted_until(source, topic)).max(),
             unrouted: unrouted(plan, ledger, topic),
             lone_oks: lone_oks::excused(plan, ledger, topic),
+            buffers: plan.faults.iter().all(|it| it.kind != Kind::Clock).then_some(&ledger.buffers),
             attempts: ledger.attempts.get(topic),
         }
     }
@@ -150,9 +157,18 @@ impl<'a> Terms<'a> {
         let arrival = unrouted.map(|period| period.end().saturating_add(REJOIN_MS)).max().unwrap_or(0);
         self.attempts.is_some_and(|all| {
             all.may_repeat_until(attempt, arrival, |other| {
-                !self.is_deleted_between(all.answered(other), attempt.sent) && is_accounted_for(other)
+                !self.is_deleted_between(all.answered(other), attempt.sent)
+                    && !self.were_buffered_apart(attempt, other)
+                    && is_accounted_for(other)
             })
         })
+    }
+
+    /// Whether buffers have taken two messages more than a window apart, however close they have arrived.
+    fn were_buffered_apart(&self, one: Attempt, other: Attempt) -> bool {
+        let apart = self.buffers.and_then(|all| buffered::apart_ms(all, [one.body, other.body]));
+        let key = self.attempts.and_then(|all| all.dedupe_key(one));
+        apart.zip(key).is_some_and(|(apart, key)| *apart.start() > key.within_ms)
     }
 
     /// Whether the topic, and with it every key, was deleted after one publish was `answered` and before another was `sent`.

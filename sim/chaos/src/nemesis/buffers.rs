@@ -1,4 +1,4 @@
-//! Runs each buffering sidecar on a host of its own, stops it for faults, and waits until it is empty.
+//! Runs each buffering sidecar on a host of its own, stops it or harms its disk for faults, and waits until it is empty.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -18,8 +18,9 @@ use super::{Nemesis, strike::Strike};
 use crate::{
     board::Board,
     buffered::{Buffered, Left},
-    drive::Drive,
-    fault::{Detail, Kind},
+    damage,
+    drive::{Drive, Image},
+    fault::{Access, Aim, Detail, Kind, Rate},
     fault_proxy::FaultProxy,
     host::Host,
     plan::Producer,
@@ -31,6 +32,8 @@ const BODY_MAX: usize = 8 << 20;
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// Small enough that a short plan fills and reuses some.
 const SIMULATED_SEGMENT: u64 = 256 << 10;
+/// Where a sidecar has its journal.
+const FOLDER: &str = "buffer/";
 /// After the faults, a buffer is given up once it has not shrunk for this long, and in any case after the second time.
 const STUCK: Duration = Duration::from_secs(60);
 const EMPTYING_MAX: Duration = Duration::from_secs(300);
@@ -160,6 +163,54 @@ impl Nemesis {
         buffer.start(&self.board).await
     }
 
+    /// Have a buffer's disk fill up, fail or be damaged. This takes turns with its other faults.
+    pub(super) async fn harm_buffer(&self, producer: &str, strike: &Strike<'_>) -> Result<()> {
+        let Strike { stage, fault, .. } = strike;
+        if !self.board.plan.is_simulated() {
+            self.notes.lock().push(format!("{fault}: only a simulation carries that out"));
+            return Ok(());
+        }
+        let mut buffer = self.buffers.get(producer).context("a buffer has no host")?.lock().await;
+        let drive = buffer.host.drive();
+        let detail = match (fault.kind, &fault.detail) {
+            (Kind::Damage, _) if fault.aim.crashes => {
+                buffer.stop(Kind::Kill).await;
+                self.damage_buffer(producer, &*drive, strike)?;
+                return buffer.start(&self.board).await;
+            }
+            (Kind::Damage, _) => return self.damage_buffer(producer, &*drive, strike),
+            (Kind::FillDisk, Detail::Plain) => Detail::Room(0),
+            (_, Detail::Plain) => Detail::Failing(Access::Write, Rate::Always),
+            (_, detail) => detail.clone(),
+        };
+        drive.arm(&detail, fault.by);
+        stage.within_plan(self.endure(strike)).await;
+        drive.disarm(&detail);
+        Ok(())
+    }
+
+    fn damage_buffer(&self, producer: &str, drive: &dyn Drive, strike: &Strike<'_>) -> Result<()> {
+        let mut image = Image::new();
+        for path in drive.names()? {
+            image.insert(path.trim_start_matches(FOLDER).to_owned(), drive.read(&path)?);
+        }
+        // This spares the last block even after a crash: nobody can tell damage there from a write that got no `OK`.
+        let aim = Aim { crashes: false, ..strike.fault.aim };
+        let Some(flip) = damage::choose(&image, aim, &mut self.dice(&strike.fault)) else { return Ok(()) };
+        let path = format!("{FOLDER}{}", flip.record.file);
+        match aim.is_unreadable {
+            true => drive.make_unreadable(&path, flip.offset)?,
+            false => drive.flip(&path, flip.offset, flip.bit)?,
+        }
+        let bodies = damage::bodies_hit(&image, &flip, aim);
+        self.board.ledger.lock().buffers.entry(producer.to_owned()).or_default().damaged.extend(bodies);
+        self.mention(
+            strike.stage,
+            format_args!("{producer}.buffer is damaged at byte {} of {path}", flip.offset),
+        );
+        Ok(())
+    }
+
     /// Wait until the buffers are empty, and record what is left otherwise.
     pub(super) async fn await_buffers(&self, cut_short: &Exiting) -> Result<()> {
         let began = Instant::now();
@@ -187,6 +238,7 @@ impl Nemesis {
         Some(Left {
             messages: status.all.messages,
             dead_letters: status.all.dead_letters,
+            is_damaged: status.damaged,
             hold: hold.map(|it| it.message),
         })
     }

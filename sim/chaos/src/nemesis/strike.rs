@@ -212,6 +212,9 @@ impl Nemesis {
             (kind, Target::Buffer(producer)) if kind.stops() => {
                 self.interrupt_buffer(producer, strike).await?
             }
+            (_, Target::Buffer(producer)) if fault.hits_disk_of_buffer() => {
+                self.harm_buffer(producer, strike).await?
+            }
             (Kind::Restart, Target::Nodes(_)) => self.restart_in_turn(strike, held).await?,
             (Kind::Drain, _) => self.drain(strike).await?,
             (Kind::Add, _) => self.join(strike).await?,

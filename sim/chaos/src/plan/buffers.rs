@@ -3,11 +3,23 @@
 use bruit_wire::parse_size;
 
 use super::{Plan, Producer, keys::MessageKey};
-use crate::outside::KEY_HEADER;
+use crate::{
+    fault::{Fault, Kind, Target},
+    outside::KEY_HEADER,
+};
 
 pub(super) fn size(text: &str) -> Result<u64, String> {
     let size = parse_size(text).ok().filter(|size| *size >= 1 << 20);
     size.ok_or_else(|| "write a size of at least 1MiB".to_owned())
+}
+
+impl Fault {
+    pub(crate) const fn hits_disk_of_buffer(&self) -> bool {
+        matches!(
+            (&self.target, self.kind),
+            (Target::Buffer(_), Kind::FillDisk | Kind::FailDisk | Kind::Damage)
+        )
+    }
 }
 
 impl Plan {

@@ -1,7 +1,7 @@
 //! The check `once`: publishes with one key within the window of `dedupe` give one message, at whichever nodes they arrive.
 //!
 //! A publish without an answer may be stored at any time, so the time between two messages is that between the time stamps
-//! that consumers see.
+//! that consumers see. Buffers may have taken them further apart, and then that counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +12,7 @@ use super::{lapse, may_be_on_absent_disk};
 use crate::{
     attempts::{Attempt, Attempts, Ordering},
     audit::{Check, Schedule, Violations, schedule::Period},
+    buffered,
     excuse::{Excuse, first_excuse},
     fault::{Fault, Kind},
     ledger::{Delivered, Outage},
@@ -67,8 +68,9 @@ pub(in crate::audit) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut 
         }
 
         let Some(twin) = latest.insert(key.hash, message) else { continue };
-        let apart_ms = message.published - twin.published;
-        let Some(spare_ms) = key.within_ms.checked_sub(apart_ms + EDGE_MS) else { continue };
+        let at_buffers = buffered::apart_ms(&schedule.ledger.buffers, [twin.body, message.body]);
+        let apart_ms = (message.published - twin.published).max(at_buffers.map_or(0, |it| *it.end()));
+        let Some(spare_ms) = key.within_ms.checked_sub(apart_ms.saturating_add(EDGE_MS)) else { continue };
         let tries = tries(schedule, topic, attempts, [twin.body, message.body]);
         let excuse = match is_renamed(schedule, twin, message) {
             true => Some(Excuse::Renamed),
