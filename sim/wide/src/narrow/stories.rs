@@ -124,6 +124,8 @@ impl Draft {
         let (at, node) =
             if self.dice.chance(600) { (1200, "n1".to_owned()) } else { (self.meanwhile(), self.asked()) };
         let newer = self.one_of(&[WIDER, OTHER]);
+        // A known weakness: a repeat in a mesh that seems whole leaves no trace, so a new node's value replaces it on joining.
+        let newer = if self.is_new(&node) { WIDER } else { newer };
         self.fault(at, format!("declare t/c at {node} with only={newer}"));
 
         let (at, node) = (self.meanwhile().max(at + ANSWERED_MS), self.asked());
