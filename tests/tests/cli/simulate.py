@@ -130,13 +130,13 @@ class Simulate(Case):
         self.assertGreater(self.report(queue("2s kill sqs for 3s", "4s destroy all for 1s"), code=5)["lost"], 0)
 
     def test_an_audit_finds_what_the_promises_alone_do_not(self):
-        known = ROOT / "sim/wide/plans/failing/overlapping-restarts-calm_repeats.failed.toml"
+        known = ROOT / "sim/wide/plans/failing/batch-from-one-owner-priority.failed.toml"
         self.assertEqual(self.report(known.read_text().replace("audit = true", ""))["failed"], [])
         # A plan with such a name is not shrunk.
         self.call(BRUIT, "simulate", str(known), "--report=run.json", code=5)
         report = json.loads(self.read("run.json"))
-        self.assertEqual((report["failed"], report["lost"]), (["calm_repeats", "calm_acks"], 0))
-        self.assertRegex(report["findings"][0], "again, which was finished at")
+        self.assertEqual((report["failed"], report["lost"]), (["priority"], 0))
+        self.assertRegex(report["findings"][0], "waits, which has a higher priority")
 
     def test_producers_defer_and_stay_at_their_node_and_consumers_fail(self):
         text = plan("5s", more='policies."orders/*".max-attempts = 1')
