@@ -32,6 +32,8 @@ mod cli {
 
 /// Client libraries, bruit's own and those of others, and sidecars.
 mod clients {
+    mod buffer_damage;
+    mod buffer_outages;
     mod buffer_reports;
     mod buffered_nsq;
     mod buffering;

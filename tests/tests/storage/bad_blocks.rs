@@ -1,12 +1,13 @@
 //! Real nodes and commands on a disk that cannot read one block.
 
-use std::{collections::BTreeSet, fs, os::unix::fs::MetadataExt, process::Command};
+use std::{collections::BTreeSet, fs, os::unix::fs::MetadataExt, path::Path, process::Command};
 
 use bruit_tests::{
-    Mesh, Node, Options,
+    Mesh, Node, Options, buffers,
     command::{self, Ended, bruit_with},
     data_directory::flip,
     health::doctor_says,
+    sidecars::{beside, ready},
     wait,
 };
 
@@ -32,7 +33,10 @@ impl BadDisk {
     }
 
     fn options(&self) -> Options {
-        let options = Options::new().arg("--cache-size=0");
+        self.under(Options::new().arg("--cache-size=0"))
+    }
+
+    fn under(&self, options: Options) -> Options {
         options.variable("LD_PRELOAD", self.path("library.so")).variable("BAD_BLOCK", self.path("block"))
     }
 
@@ -42,7 +46,11 @@ impl BadDisk {
 
     /// Spoil the block that lies so many bytes behind a text, in a file whose name ends like this.
     fn spoil_at(&self, node: &Node, file: &str, text: &str, behind: usize) {
-        let paths = fs::read_dir(node.data_path()).unwrap().map(|entry| entry.unwrap().path());
+        self.spoil_in(node.data_path(), file, text, behind);
+    }
+
+    fn spoil_in(&self, dir: &Path, file: &str, text: &str, behind: usize) {
+        let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
         let place = paths.filter(|path| path.to_str().unwrap().ends_with(file)).find_map(|path| {
             let at = fs::read(&path).ok()?.windows(text.len()).position(|it| it == text.as_bytes())?;
             Some(format!("{} {}", fs::metadata(path).ok()?.ino(), (at + behind) / 4096 * 4096))
@@ -340,4 +348,27 @@ fn a_start_with_a_bad_block_is_safe_again_once_the_other_node_has_sent_its_copie
         wait::until("the mesh is safe again", || is_safe(&mesh[hit]));
         expect(&mesh[hit], "c", &NAMES);
     }
+}
+
+#[test]
+fn a_buffer_forwards_past_a_bad_block_and_then_what_it_can_read_again() {
+    let (disk, dir, node) = (BadDisk::new(), tempfile::tempdir().unwrap(), Node::start());
+    let mut sidecar = ready(buffers::cut_off(&dir));
+    for name in NAMES {
+        sidecar.client().publish("t", format!("{name:.<SIZE$}"));
+    }
+    sidecar.terminate();
+    disk.spoil_in(&dir.path().join("buffer"), ".segment", "spoilt.", SIZE / 2);
+
+    let mut sidecar = ready(disk.under(buffers::buffered(beside(&node), &dir)));
+    buffers::wait_for(&sidecar, "/messages", 0);
+    sidecar.restart();
+    buffers::wait_for(&sidecar, "/messages", 0);
+    assert_eq!(sidecar.http().get("/health/empty").json()["reasons"][0]["code"], "damaged");
+    disk.heal();
+    expect(&node, "c", &NAMES);
+
+    sidecar.kill();
+    disk.spoil_in(&dir.path().join("buffer"), "node", "bruit-identity", 0);
+    sidecar.start_again();
 }

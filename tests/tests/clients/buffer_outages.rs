@@ -1,0 +1,178 @@
+//! An outage changes when a buffer's messages arrive, and not what becomes of them.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bruit_tests::{
+    Node, Options,
+    buffers::{bodies, buffered, cut_off, wait_for},
+    command::said,
+    copies::{copying, wait_until_safe},
+    homes::{home, homed, ids},
+    push::App,
+    sidecars::{beside, ready, sidecar_of},
+    sqs::{sqs, sqs_as},
+    wait,
+};
+use serde_json::{Value, json};
+use tempfile::tempdir;
+
+const HOUR: u64 = 3_600_000;
+const URL: &str = "http://localhost/000000000000/t/c";
+
+/// Publish one body several times in a batch, as a buffer would that took them so many hours ago, or else directly. Return
+/// which are repeats.
+fn repeats(node: &Node, topic: &str, hours: &[Option<u64>]) -> Vec<bool> {
+    let messages = Value::from_iter(hours.iter().map(|hours| {
+        let time = hours.map(|hours| ("bruit.time", (wait::now_ms() - hours * HOUR).to_string()));
+        json!({ "body": "open", "headers": Value::from_iter(time) })
+    }));
+    let reply = node
+        .http()
+        .post(&format!("/publish/batch?topic={topic}"), json!({ "messages": messages }).to_string());
+    reply.json()["messages"].as_array().unwrap().iter().map(|it| it["duplicate"] == true).collect()
+}
+
+/// Under a window of 90 minutes.
+fn publish_first(node: &Node, topic: &str) {
+    let found = repeats(node, topic, &[None, Some(9), Some(8), Some(5), Some(9), Some(1)]);
+    assert_eq!(found, [false, false, true, false, true, true]);
+}
+
+fn publish_again(node: &Node, topic: &str) {
+    assert_eq!(repeats(node, topic, &[Some(9), Some(5), Some(6), None, Some(1)]), [true; 5]);
+    assert_eq!(repeats(node, topic, &[Some(7), Some(20), Some(2)]), [false; 3]);
+}
+
+#[test]
+fn the_window_lies_between_publishes_behind_a_route_and_after_a_crash() {
+    let mut node = Node::start();
+    said(&node, &["channel", "create", "t", "c"]);
+    said(&node, &["policy", "set", "source", "dedupe=90m by body"]);
+    said(&node, &["policy", "set", "t", "dedupe=90m by body"]);
+    said(&node, &["route", "add", "source", "t"]);
+    publish_first(&node, "source");
+    node.crash();
+    publish_again(&node, "source");
+    assert_eq!(bodies(&node).len(), 6);
+}
+
+#[test]
+fn the_window_lies_between_publishes_after_a_failover() {
+    let mut mesh = homed(copying(3, &Options::new()), &[("t", "dedupe=90m by body")]);
+    publish_first(&mesh[1], "t");
+    let first = home(&mesh, &ids(&mesh), 1, "t");
+    mesh.iter().for_each(wait_until_safe);
+    mesh[first].terminate();
+    publish_again(&mesh[(first + 1) % 3], "t");
+}
+
+#[test]
+fn equal_messages_that_arrive_together_stay_apart() {
+    let (dir, node) = (tempdir().unwrap(), Node::start());
+    said(&node, &["channel", "create", "t", "c"]);
+    said(&node, &["policy", "set", "t", "dedupe=1s by body"]);
+    let mut sidecar = ready(cut_off(&dir));
+    let attribute = json!({ "DataType": "String", "StringValue": "x" });
+    let ten = Value::from_iter((0..10).map(|number| (format!("a{number}"), attribute.clone())));
+    for pause in [1_100, 0] {
+        sidecar.http().post_ok("/mpub?topic=t", "http\nhttp");
+        sqs(&sidecar, "SendMessage", &json!({ "QueueUrl": URL, "MessageBody": "sqs" }));
+        sqs(
+            &sidecar,
+            "SendMessage",
+            &json!({ "QueueUrl": URL, "MessageBody": "full", "MessageAttributes": ten }),
+        );
+        wait::pause(Duration::from_millis(pause));
+    }
+    sidecar.kill();
+    wait_for(&ready(buffered(beside(&node), &dir)), "/messages", 0);
+    assert_eq!(bodies(&node), ["http", "sqs", "full"].repeat(2));
+}
+
+#[test]
+fn a_message_from_a_wrong_clock_keeps_its_time_when_it_is_sent_again() {
+    let (dir, is_later) = (tempdir().unwrap(), Arc::new(AtomicBool::new(false)));
+    let has_moved = Arc::clone(&is_later);
+    let node = App::start(move |_| {
+        let headers = match has_moved.load(Relaxed) {
+            false => "X-NSQ-Content-Type: nsq; version=1.0\r\nDate: Fri, 01 Jan 2100 00:00:00 GMT\r\n",
+            true => "X-NSQ-Content-Type: nsq; version=1.0\r\nDate: Fri, 01 Jan 2100 02:00:00 GMT\r\n",
+        };
+        (408, headers, json!({ "message": "REQUEST_TIMEOUT" }).to_string())
+    });
+    let mut sidecar = ready(buffered(sidecar_of(&node.address.to_string()), &dir));
+    sidecar.http().post_ok("/pub?topic=t", "x");
+    wait_for(&sidecar, "/topics/t/hold/cause", "other");
+    is_later.store(true, Relaxed);
+    sidecar.crash();
+    wait_for(&sidecar, "/topics/t/hold/cause", "other");
+
+    let mut sent = node.all("body");
+    sent.retain(|body| body.contains("bruit.time"));
+    assert!(sent.len() > 1 && sent.iter().all(|it| *it == sent[0] && it.contains(r#":"410244"#)), "{sent:?}");
+}
+
+#[test]
+fn a_cancel_a_promotion_and_a_purge_follow_their_messages_also_behind_a_route() {
+    let (dir, node) = (tempdir().unwrap(), Node::start());
+    said(&node, &["channel", "create", "t", "c"]);
+    said(&node, &["route", "add", "source", "t"]);
+    let sidecar =
+        ready(beside(&node).arg(format!("--buffer={}", dir.path().display())).arg("--node-timeout=1m"));
+    for topic in ["t", "source"] {
+        let publish = || {
+            sidecar.http().post_ok(&format!("/mpub?topic={topic}"), "backlog\n".repeat(1500));
+            sidecar.http().post_ok(&format!("/publish?topic={topic}&delay=1h"), "reminder");
+        };
+        for verb in ["cancel", "promote"] {
+            publish();
+            let outcome =
+                sidecar.http().post(&format!("/messages/{verb}?topic=t&contains=reminder"), "").json();
+            assert_eq!(outcome["done"][0]["messages"], 1, "{verb} of {topic}");
+        }
+        publish();
+        sqs(&sidecar, "PurgeQueue", &json!({ "QueueUrl": URL }));
+        wait_for(&sidecar, "/messages", 0);
+        node.wait_for("t", "c", "depth", 0);
+    }
+}
+
+#[test]
+fn a_held_topic_fails_only_the_requests_that_may_concern_its_messages() {
+    let (dir, node) = (tempdir().unwrap(), Node::start());
+    for topic in ["t", "other"] {
+        said(&node, &["channel", "create", topic, "c"]);
+    }
+    let schedule = |at: &Node, body: &str| at.http().post("/publish?topic=t&delay=1h", body).json();
+    let [_, by_id, _] = ["first", "second", "third"].map(|body| schedule(&node, body));
+    node.http().post_ok("/mpub?topic=t", "x\n".repeat(20));
+    node.http().post_ok("/policies/set?pattern=t/c&key=max-depth&value=10+refuse&force=true", "");
+    wait::until("it is full", || node.http().post("/pub?topic=t", "x").status != 200);
+
+    let sidecar = ready(buffered(beside(&node), &dir));
+    let cancel = |query: &str| sidecar.http().post(&format!("/messages/cancel?{query}"), "");
+    sidecar.http().post_ok("/pub?topic=t", "due at once");
+    wait_for(&sidecar, "/topics/t/hold/cause", "full");
+    assert_eq!(cancel("topic=t&contains=first").json()["done"][0]["messages"], 1);
+
+    schedule(&sidecar, "held");
+    assert_eq!(cancel("topic=other&to=now").status, 200);
+    assert_eq!(
+        cancel(&format!("topic=t&id={}", by_id["id"].as_str().unwrap())).json()["done"][0]["messages"],
+        1
+    );
+    assert_eq!(cancel("topic=t&contains=third").status, 503);
+    node.wait_for("t", "c", "deferred_count", 0);
+
+    // The first one makes the room that the held messages need.
+    let purge = || sqs_as(sidecar.http(), "", "PurgeQueue", &json!({ "QueueUrl": URL })).status;
+    assert_eq!(purge(), 503);
+    wait::until("it succeeds", || purge() == 200);
+    assert!(bodies(&node).is_empty());
+}
