@@ -62,7 +62,7 @@ fn a_bit_that_flips_after_a_stop() {
 
 #[test]
 fn a_segment_that_is_cut_short() {
-    let cut = |file: &Path, at| fs::File::options().write(true).open(file).unwrap().set_len(at).unwrap();
+    let cut = |file: &Path, at: u64| fs::write(file, &fs::read(file).unwrap()[..at as usize]).unwrap();
     damage_is_reported_until_dismissed(Node::kill, cut, &["before", "new"]);
 }
 
