@@ -9,8 +9,6 @@ use std::{collections::BTreeMap, fmt};
 
 use serde::Serialize;
 
-use crate::{audit::Check, loss};
-
 /// Why something that looks wrong is not held against the mesh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[non_exhaustive]
@@ -176,12 +174,6 @@ impl Tally {
         if cases > 0 {
             *self.0.entry(check).or_default().excused.entry(excuse).or_default() += cases;
         }
-    }
-
-    /// The names of all checks that count their cases.
-    #[doc(hidden)]
-    pub fn all_checks() -> impl Iterator<Item = &'static str> {
-        Check::ALL.iter().map(|check| check.key()).chain([loss::CHECK])
     }
 
     /// Whether a check has looked at more cases than it has excused.

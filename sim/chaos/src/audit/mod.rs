@@ -144,6 +144,14 @@ checks! {
     BufferProgress => "buffer_progress",
 }
 
+impl Tally {
+    /// The names of all checks that count their cases.
+    #[doc(hidden)]
+    pub fn all_checks() -> impl Iterator<Item = &'static str> {
+        Check::ALL.iter().map(|check| check.key()).chain([crate::loss::CHECK])
+    }
+}
+
 /// What the checks have found.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Violations {
