@@ -183,7 +183,7 @@ const TESTS: &[(&str, &str)] = &[
         "gossip/src/catalogue/notes.rs::a_flood_drops_the_same_notes",
     ),
     ("`--broadcast-address`", "node/settings/src/check.rs::what_is_told_to_others"),
-    ("nodes to join", "node/mesh/cluster/src/seeds.rs::a_node_too_many_is_joined"),
+    ("nodes to join", "node/mesh/cluster/src/membership/seeds.rs::a_node_too_many_is_joined"),
     ("secrets that a node has", "gossip/src/keyring.rs::a_full_keyring"),
     ("a gossip datagram", "gossip/src/seal/tests.rs::the_largest_datagram_fits"),
     ("links to other nodes", "node/cli/commands/src/daemon/dev/nodes.rs::limits_on_links_are_named"),

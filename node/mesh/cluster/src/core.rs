@@ -1,6 +1,6 @@
 //! What the tasks of the mesh share: gossip's state machine, and the ways to put something into it and to see what came of it.
 //!
-//! Any task may change the [`Machine`], briefly and under its lock. The [`gossip`](crate::gossip) task carries out what the machine
+//! Any task may change the [`Machine`], briefly and under its lock. The [`gossip`](crate::tasks::gossip) task carries out what the machine
 //! then asks for. Readers need no lock on it: they get a [`View`], which is a snapshot and may lag behind.
 //!
 //! ```text
@@ -15,15 +15,33 @@
 //! the view and the broker, and in [`Saves`] for the disk.
 //!
 //! [`lookups`] asks about names and owners, [`late_work`] carries out news that needs the disk, and [`dropped`] counts what was
-//! refused. [`late_policies`] notes which policies have come late. Whether the node has found its mesh is decided in [`joining`](crate::joining).
+//! refused. [`late_policies`] notes which policies have come late.
+//!
+//! The rest is pure state, which the modules above this one write and read:
+//!
+//! - Of membership: [`joining`], [`probation`], [`lateness`], [`out_of_reach`] and [`outlived`].
+//! - Of changes: [`agenda`], [`requests`], [`subscriptions`], [`policy_changes`] and [`untold`].
+//! - For operators: [`limits`] and [`report`].
 
+pub(crate) mod agenda;
 mod dropped;
+pub(crate) mod joining;
 mod late_policies;
 mod late_work;
+pub(crate) mod lateness;
+pub(crate) mod limits;
 mod lookups;
 mod namesakes;
+pub(crate) mod out_of_reach;
+pub(crate) mod outlived;
+pub(crate) mod policy_changes;
+pub(crate) mod probation;
 mod progress;
+pub(crate) mod report;
+pub(crate) mod requests;
 mod saves;
+pub(crate) mod subscriptions;
+pub(crate) mod untold;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -51,14 +69,7 @@ use tokio::{
 };
 
 pub use self::namesakes::Namesake;
-pub(super) use self::{
-    dropped::Dropped,
-    late_policies::{LATE_FILES, NextView},
-    namesakes::Clones,
-    saves::SAVE_TIMEOUT,
-};
-use self::{progress::Progress, saves::Saves};
-use super::{
+use self::{
     agenda::Agenda,
     joining::{Joining, PreviousLife, Stage},
     lateness::Lateness,
@@ -67,11 +78,19 @@ use super::{
     outlived::Outlived,
     policy_changes::PolicyChanges,
     probation::Probation,
-    quic::Pool,
+    progress::Progress,
     report::MeshReport,
+    saves::Saves,
     subscriptions::Subscriptions,
     untold::Untold,
 };
+pub(super) use self::{
+    dropped::Dropped,
+    late_policies::{LATE_FILES, NextView},
+    namesakes::Clones,
+    saves::SAVE_TIMEOUT,
+};
+use crate::transport::quic::Pool;
 
 /// A status and a body.
 pub(crate) type Answer = (u16, Bytes);
@@ -128,7 +147,7 @@ pub(super) struct Core {
     pub(super) partition: Mutex<Option<Partition>>,
     /// Told when the agenda has something [to spread](Agenda::to_spread).
     pub(super) has_news_to_spread: Notify,
-    /// Told when this node has left its id to a [clone](crate::clones).
+    /// Told when this node has left its id to a [clone](crate::membership::clones).
     pub(super) has_given_way: Notify,
     /// Whether the address in `me` is a placeholder. Gossip then neither sends nor listens.
     pub(super) lacks_address: AtomicBool,

@@ -9,7 +9,7 @@ use bruit_gossip::{About, Input, Name, NodeId, Peer, Storage, Unlisted, View};
 use bruit_wire::{Endpoint, TopicName};
 use tokio::sync::watch;
 
-use crate::{JoinError, MeshHandle, MeshReport, tombstone};
+use crate::{JoinError, MeshHandle, MeshReport, membership::tombstone};
 
 impl std::fmt::Debug for MeshHandle {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -1,81 +1,22 @@
 //! This node's part of the mesh: sockets, tasks and files around the pure state machine of `bruit-gossip`.
 //!
-//! [`start`] puts the parts together. The [`detector`] gives the machine its packets and time-outs, and [`gossip`] does what
-//! it asks for; [`seeds`] joins missing nodes; [`exchange`] reconciles two nodes over [`quic`]; [`tombstone`] and the [`barrier`] tell
-//! nodes what cannot wait for gossip; [`local`] connects the machine to the broker, which has to [`follow`] what it has missed;
-//! [`joining`] says how far the node has got; [`subscriptions`] outlive deletions that come late; [`older`] adapts to earlier releases;
-//! a drain waits for [`unshared`] changes; [`saved`] keeps names and peers on disk; [`original`] refuses a clone,
-//! and [`clones`] that run all the same find each other; [`tls`]
-//! and [`keys`] hold the cluster's secrets; [`bulk`] carries messages, mostly over a [`trunk`]; [`invitations`] ask for links;
-//! [`limits`] remembers what was refused; [`address`] chooses what to announce, and [`obstacle`] says why nobody responds;
-//! [`patience`] fits timeouts to a peer's distance; a host that may have been [`moved`] to another mesh is on [`probation`].
-//! The rest of the node uses a [`MeshHandle`].
+//! | module | what it does |
+//! |---|---|
+//! | [`handle`] | The [`MeshHandle`], which the rest of the node uses |
+//! | [`tasks`] | Drives gossip's machine, and saves what it knows |
+//! | [`changes`] | Has the broker follow creations, removals and policies |
+//! | [`membership`] | Joins the mesh, and knows who is in it |
+//! | [`core`](self::core) | The state that those share |
+//! | [`transport`] | Carries bytes to other nodes |
 //!
 //! **Invariants:** gossip never creates a topic. Nothing here runs per message. No await holds the machine's lock.
 
-mod address;
-mod agenda;
-pub mod ask;
-mod barrier;
-mod barrier_messages;
-mod bulk;
-mod cancellations;
-mod channel_ages;
-mod clones;
-mod contact;
+mod changes;
 mod core;
-#[doc(hidden)]
-pub mod defaults;
-mod deliveries;
-mod detector;
-mod discovery;
-mod exchange;
-pub mod fan_out;
-mod finished_copies;
-mod follow;
-pub mod framed;
-mod gossip;
 mod handle;
-mod invitations;
-mod joining;
-pub mod keys;
-mod late_drops;
-mod late_routes;
-mod lateness;
-mod limits;
-mod local;
-mod log_ends;
-mod moved;
-mod names;
-mod obstacle;
-mod older;
-mod original;
-mod out_of_reach;
-mod outlived;
-#[doc(hidden)]
-pub mod patience;
-pub mod policies;
-mod policy_changes;
-mod probation;
-mod quic;
-mod reach;
-mod recall;
-mod renewal;
-mod report;
-mod requests;
-mod saved;
-mod seeds;
-mod skipped;
-mod socket;
-mod standing;
-mod subscriptions;
-mod tls;
-mod tombstone;
-mod trunk;
-mod unanswered;
-mod unreachable;
-mod unshared;
-mod untold;
+mod membership;
+mod tasks;
+mod transport;
 
 use std::{
     io,
@@ -93,31 +34,51 @@ use bruit_wire::peer::Purpose;
 use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::Instant};
 
-pub use self::address::{Choice, address_change, choose_address, first_address, serves_own_host_only};
-pub use self::barrier::commands::{Creation, Removal, Removed};
-pub use self::bulk::{BulkStream, RecvHalf, SendHalf};
-pub use self::core::Namesake;
-pub use self::keys::KeysError;
-pub use self::late_routes::LateRoutes;
-pub use self::obstacle::Obstacle;
 #[doc(hidden)]
-pub use self::out_of_reach::Partition;
-pub use self::saved::has_had_no_peer;
-pub use self::seeds::GOSSIP_PORT;
+pub use self::{changes::defaults, core::out_of_reach::Partition, transport::patience};
 use self::{
-    bulk::ServeStream,
-    core::{Core, Dropped, Machine, Start},
-    keys::Challenges,
-    lateness::Lateness,
-    local::Local,
-    quic::{Incoming, Pool},
-    saved::Peers,
-    seeds::Seeds,
-    socket::Datagrams,
-    trunk::Trunks,
+    changes::{barrier, cancellations, local::Local, older},
+    core::{Core, Dropped, Machine, Start, lateness::Lateness},
+    membership::{
+        address, detector, exchange, invitations,
+        keys::Challenges,
+        moved, obstacle, original, renewal,
+        seeds::{self, Seeds},
+        standing, tombstone, unreachable,
+    },
+    tasks::{
+        gossip,
+        saved::{self, Peers},
+    },
+    transport::{
+        bulk::ServeStream,
+        quic::{self, Incoming, Pool},
+        socket::Datagrams,
+        tls,
+        trunk::{self, Trunks},
+    },
 };
 pub use self::{
-    limits::MeshLimit, reach::Vantage, renewal::check_certificates, report::MeshReport, seeds::JoinError,
+    changes::{
+        barrier::commands::{Creation, Removal, Removed},
+        late_routes::LateRoutes,
+        policies,
+    },
+    core::{Namesake, limits::MeshLimit, report::MeshReport},
+    membership::{
+        address::{Choice, address_change, choose_address, first_address, serves_own_host_only},
+        ask,
+        keys::{self, KeysError},
+        obstacle::Obstacle,
+        reach::Vantage,
+        renewal::check_certificates,
+        seeds::{GOSSIP_PORT, JoinError},
+    },
+    tasks::saved::has_had_no_peer,
+    transport::{
+        bulk::{BulkStream, RecvHalf, SendHalf},
+        fan_out, framed,
+    },
 };
 
 /// The rest of the node's interface to the mesh. Cheap to clone.

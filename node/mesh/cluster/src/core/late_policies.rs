@@ -1,4 +1,4 @@
-//! Keeps the lists of [changed policies](crate::policy_changes): what is added to them, how it is dated, and their files.
+//! Keeps the lists of [changed policies](crate::core::policy_changes): what is added to them, how it is dated, and their files.
 
 use std::{collections::BTreeMap, io};
 
@@ -6,8 +6,8 @@ use bruit_broker::{DropPolicy, is_route, millis, plain_key};
 use bruit_gossip::{Capability, Mesh, Now, Policy, View};
 use parking_lot::Mutex;
 
-use super::Core;
-use crate::{
+use super::{
+    Core,
     joining::LastContact,
     lateness::{CLOCKS_APART_MS, CUT_OFF_MS},
     policy_changes::{Dates, PolicyChange, PolicyChanges, PolicyName},

@@ -1,4 +1,4 @@
-//! Asks the task in [`saved`](crate::saved) to save names and peers, and waits for it.
+//! Asks the task in [`saved`](crate::tasks::saved) to save names and peers, and waits for it.
 //!
 //! Requests are numbered, and one save serves all that were made before it began:
 //!

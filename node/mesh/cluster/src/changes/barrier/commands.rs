@@ -1,0 +1,488 @@
+//! Creations, removals and policies at the node that was asked.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use bruit_broker::Refused;
+use bruit_gossip::{BoundaryId, Excerpt, HomeChange, Member, Name, Verb};
+use bruit_wire::{ChannelName, TopicKey, TopicName};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep, timeout},
+};
+
+use super::{
+    entries::{self, Attendance},
+    participant::Preparation,
+    round::{Outcome, PREPARED_BY, Round},
+};
+use crate::{
+    MeshHandle,
+    changes::{
+        barrier_messages::{Decision, Request},
+        cancellations::Cancelled,
+        follow::strangers::ANY_OTHER,
+    },
+    core::Core,
+    membership::ask::{At, Missing, NodeName},
+};
+
+/// For how long after its start a node is probably about to reach its mesh, and how long a command waits for that.
+const STARTING: Duration = Duration::from_secs(3);
+const JOINED_BY: Duration = Duration::from_millis(750);
+const STEP: Duration = Duration::from_millis(10);
+/// What the answer to a removal says of a node that may still be accepting messages. The commands of 0.4.0 look for these words.
+const KEEPS: &str = "keeps what has no copy in reach";
+/// Why a node that still seeks its mesh has told nobody.
+const NOT_REACHED: &str = "not reached since the start";
+
+/// Why a name is wanted, which decides what this node makes of it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Creation {
+    /// A consumer is about to subscribe. This node gets the topic. Nothing is done if the name exists.
+    Subscription,
+    /// A user creates it. This node gets a topic, but a channel only if it has that channel's topic.
+    Queue,
+    /// A user makes it known, as at nsqlookupd.
+    NameOnly,
+}
+
+/// What a removal has done.
+#[derive(Debug, Default)]
+pub struct Removed {
+    /// How many messages went on each node that had the queue. This node comes first.
+    pub done: Vec<At<u64>>,
+    /// The nodes that may have the queue, and have not followed.
+    pub missing: Vec<Missing>,
+}
+
+/// What a removal has done, and what it could not.
+#[derive(Debug, Default)]
+#[doc(hidden)]
+pub struct Removal {
+    pub removed: Removed,
+    /// Whether a missing node may keep messages that were meant to go, because they have no copy in reach.
+    pub messages_may_stay: bool,
+}
+
+impl Missing {
+    /// Whether the node may keep messages that a removal was meant to take. This is for the answers of 0.4.0 and earlier, which
+    /// say that only in words. Later ones have `messages_may_stay`.
+    pub fn may_keep_messages(&self) -> bool {
+        self.why.ends_with(KEEPS)
+    }
+
+    /// Stands for the members that a node cannot name, because it has yet to reach its mesh.
+    fn any_other(why: String) -> Self {
+        Self { at: NodeName { node: ANY_OTHER, host: "any other node".to_owned() }, why }
+    }
+}
+
+impl MeshHandle {
+    /// Whether a consumer may subscribe without [`establish`](Self::establish).
+    pub fn is_established(&self, name: &Name) -> bool {
+        name.is_ephemeral() || self.core.view.borrow().was_made(name)
+    }
+
+    /// Create a name in the whole mesh. A channel gets all that is published at any node after this returns.
+    /// Return the nodes that do not follow yet.
+    ///
+    /// # Errors
+    /// This node has too many topics or channels, or cannot store the change.
+    pub async fn establish(&self, name: &Name, creation: Creation) -> Result<Vec<Missing>, Refused> {
+        if name.is_ephemeral() {
+            // Those come and go with their consumers, node by node.
+            return self.hold(name, creation).map(|_| Vec::new());
+        }
+        self.detached(self.clone().create_in_turn(name.clone(), creation)).await
+    }
+
+    /// Learn what the live nodes know of a name and its defaults. Return whether every member knows the same.
+    #[doc(hidden)]
+    pub async fn consult(&self, name: &Name) -> bool {
+        let (core, name) = (Arc::clone(&self.core), name.clone());
+        let asked = self.detached(async move {
+            let is_known_everywhere = Command::prepare(&core, &name, Verb::Confirm).await.is_known_everywhere;
+            let _ = timeout(PREPARED_BY, async {
+                core.follow_news().await;
+                core.follow_policies().await;
+            })
+            .await;
+            Ok(is_known_everywhere)
+        });
+        asked.await.unwrap_or(false)
+    }
+
+    /// Empty or delete a queue in the whole mesh. That takes nothing that enters it after this returns. `None` if no node
+    /// knows the name.
+    ///
+    /// # Errors
+    /// This node cannot store the change.
+    pub async fn remove(&self, name: &Name, verb: Verb, asked_by: &str) -> Result<Option<Removed>, Refused> {
+        Ok(self.run_removal(name, verb, asked_by).await?.map(|it| it.removed))
+    }
+
+    /// [Remove](Self::remove), and also say whether messages may stay.
+    #[doc(hidden)]
+    pub async fn run_removal(
+        &self,
+        name: &Name,
+        verb: Verb,
+        asked_by: &str,
+    ) -> Result<Option<Removal>, Refused> {
+        debug_assert!(verb.removes());
+        let (mesh, name, asked_by) = (self.clone(), name.clone(), asked_by.to_owned());
+        self.detached(async move {
+            let command = Command::prepare(&mesh.core, &name, verb).await;
+            mesh.remove_everywhere(command, verb, asked_by).await
+        })
+        .await
+    }
+
+    /// Delete a topic if it is certain to have no channel but these. `None` if nothing was done.
+    ///
+    /// # Errors
+    /// This node cannot store the change.
+    pub async fn delete_with_last_channels(
+        &self,
+        topic: &TopicName,
+        channels: &[ChannelName],
+        asked_by: &str,
+    ) -> Result<Option<Removed>, Refused> {
+        let (mesh, name) = (self.clone(), Name::topic(topic.clone()));
+        let (channels, asked_by) = (channels.to_vec(), asked_by.to_owned());
+        self.detached(async move {
+            let command = Command::prepare(&mesh.core, &name, Verb::Delete).await;
+            if !command.all_channels().is_some_and(|all| all.iter().all(|it| channels.contains(it))) {
+                return Ok(None);
+            }
+            Ok(mesh.remove_everywhere(command, Verb::Delete, asked_by).await?.map(|it| it.removed))
+        })
+        .await
+    }
+
+    /// Have `observe` told of each removal that this node carries out for another one. Only the first call has an effect.
+    pub fn observe_removals(&self, observe: impl Fn(&Name, Verb) + Send + Sync + 'static) {
+        drop(self.core.removal_observer.set(Box::new(observe)));
+    }
+
+    /// Wait until the live nodes follow policies that were set or unset here, each given by its pattern and key. Return the
+    /// nodes that do not.
+    pub async fn spread_policies(&self, policies: &[(&str, &str)]) -> Vec<Missing> {
+        if policies.is_empty() {
+            return Vec::new();
+        }
+        let names = policies.iter().map(|&(pattern, key)| (pattern.to_owned(), key.to_owned()));
+        let subject = self.core.untold.lock().begin_barrier(names.collect());
+        let unreached = self.unreached();
+        let round = Round::of_policies(&self.core, subject, |_| true);
+        self.await_followers(round).await.into_iter().chain(unreached).collect()
+    }
+
+    /// Change the homes of topics. The view shows that when this returns, and gossip tells the others.
+    pub fn change_homes(&self, changes: &[(TopicName, HomeChange)]) -> Excerpt {
+        let news = self.core.with_mesh(|mesh, now| mesh.change_homes(now, changes));
+        self.core.show();
+        news
+    }
+
+    /// Wait until the live nodes follow such changes, and until they are on this node's disk if that works.
+    pub async fn spread_homes(&self, news: Excerpt) {
+        tokio::join!(biased; self.spread(news), self.core.saves.settled_at_first_try());
+    }
+
+    /// Have the other nodes save the changes that they have heard of. They take seconds for that unless asked, and meanwhile only
+    /// the node that took a change has it on disk.
+    #[doc(hidden)]
+    pub async fn have_others_save(&self) {
+        // The replicas have just got the finished messages, and had no use for this before.
+        let rounds = Vec::from_iter(
+            Cancelled::all(&self.core).into_iter().map(|it| Round::of_cancelled(&self.core, it)),
+        );
+        for round in rounds {
+            round.wait().await;
+        }
+        Round::save_everywhere(&self.core).await;
+    }
+
+    pub(crate) fn spread_cancelled(&self, cancelled: Cancelled) {
+        drop(Round::of_cancelled(&self.core, cancelled));
+    }
+
+    pub(crate) async fn spread(&self, news: Excerpt) -> Vec<Missing> {
+        self.await_followers(Round::open(&self.core, &Request::News(news), Instant::now(), |_| true)).await
+    }
+
+    async fn await_followers(&self, round: Round) -> Vec<Missing> {
+        // The node may be stopping.
+        let _ = timeout(PREPARED_BY, self.core.follow_policies()).await;
+        round.close().await.missing
+    }
+
+    /// Run a command to its end even if its client hangs up, and on the thread that follows the catalogue.
+    async fn detached<T: Send + 'static>(
+        &self,
+        command: impl Future<Output = Result<T, Refused>> + Send + 'static,
+    ) -> Result<T, Refused> {
+        let (done, outcome) = oneshot::channel();
+        self.core.env.background.spawn(Box::pin(async move { drop(done.send(command.await)) }));
+        outcome.await.unwrap_or(Err(Refused::Exiting))
+    }
+
+    async fn create_in_turn(self, name: Name, creation: Creation) -> Result<Vec<Missing>, Refused> {
+        // Many consumers of a new channel come at once. They share the first one's round.
+        let turn = (creation == Creation::Subscription).then(|| self.core.agenda.lock().turn(&name));
+        let _turn = match &turn {
+            Some(turn) => Some(turn.lock().await),
+            None => None,
+        };
+        let exists = || self.made_ms(&name).is_some();
+        if turn.is_some() && exists() {
+            return Ok(Vec::new());
+        }
+
+        let mut command = Command::prepare(&self.core, &name, Verb::Create).await;
+        if exists() && command.is_known_everywhere {
+            self.hold(&name, creation)?;
+            drop(command);
+            return self.core.broker.settled(self.core.broker.barrier()).await.map(|()| Vec::new());
+        }
+        let verb = if exists() || name.channel.is_none() { Verb::Confirm } else { Verb::Create };
+        let is_held = self.hold(&name, creation)?;
+        if verb == Verb::Create && self.core.lateness(|it, now| it.is_waiting(now)) {
+            // The mesh of the awaited seed has to learn that it was not asked.
+            command.attendance.is_whole_mesh = false;
+        }
+        let unreached = self.unreached();
+        let id = command.decide(verb, "");
+        if verb == Verb::Create {
+            command.own.begin();
+        }
+        if !command.has_entries || self.has_older_members() {
+            // For nodes that are just joining, and older ones.
+            self.core.with_mesh(|mesh, now| mesh.broadcast(now, &name));
+        }
+        Ok(command.close(id, !is_held).await?.missing.into_iter().chain(unreached).collect())
+    }
+
+    /// What the answer to a change says while this node seeks its mesh.
+    fn unreached(&self) -> Option<Missing> {
+        self.core.joining.lock().is_seeking().then(|| Missing::any_other(NOT_REACHED.to_owned()))
+    }
+
+    /// Give the broker what it should have of a new name. Return whether it has the name now.
+    fn hold(&self, name: &Name, creation: Creation) -> Result<bool, Refused> {
+        let broker = &self.core.broker;
+        let topic = match (creation, &name.channel) {
+            (Creation::Subscription, _) | (Creation::Queue, None) => {
+                Some(broker.topic_or_create(&name.topic)?)
+            }
+            (Creation::Queue, Some(_)) => broker.topic(name.topic.as_str()),
+            (Creation::NameOnly, _) => None,
+        };
+        if let Some((topic, channel)) = topic.as_ref().zip(name.channel.as_ref()) {
+            topic.channel_or_create(channel)?;
+        }
+        Ok(topic.is_some())
+    }
+
+    async fn remove_everywhere(
+        self,
+        mut command: Command,
+        verb: Verb,
+        asked_by: String,
+    ) -> Result<Option<Removal>, Refused> {
+        let name = command.name.clone();
+        let holders = command.attendance.prepared.iter().filter(|(_, it)| it.is_held);
+        let holders = BTreeSet::from_iter(holders.map(|(node, _)| *node));
+        let view = self.view();
+        let channel = name.channel.as_ref().map(ChannelName::as_str);
+        let is_held = !holders.is_empty()
+            || (verb == Verb::Delete && view.absent(name.topic.as_str(), channel).next().is_some());
+        if !is_held && self.made_ms(&name).is_none() && !view.knows_name(&name) {
+            return Ok(None);
+        }
+
+        let id = command.decide(verb, &asked_by);
+        let own = At { at: self.name(), value: command.own.cut(id, &asked_by) };
+        if verb == Verb::Delete {
+            command.own.delete();
+        }
+
+        let had_settled = command.had_settled;
+        let absent = command.attendance.absent.clone();
+        let Outcome { followed, mut missing } =
+            command.close(id, verb == Verb::Delete && !name.is_ephemeral()).await?;
+        if verb == Verb::Delete {
+            // A queue that is created next must not get the defaults of this one.
+            let _ = timeout(PREPARED_BY, self.core.follow_policies()).await;
+        }
+        let may_be_running = |it: &Missing| absent.get(&it.at.node) == Some(&None);
+        let messages_may_stay = !had_settled || missing.iter().any(may_be_running);
+        for node in missing.iter_mut().filter(|it| may_be_running(it)) {
+            node.why = format!("{}, {KEEPS}", node.why);
+        }
+        if !had_settled {
+            missing.push(Missing::any_other(format!("{NOT_REACHED}, {KEEPS}")));
+        }
+        let others = followed.into_iter().map(|(at, followed)| At { at, value: followed.messages });
+        let done = [own].into_iter().chain(others).filter(|it| holders.contains(&it.at.node)).collect();
+        Ok(Some(Removal { removed: Removed { done, missing }, messages_may_stay }))
+    }
+}
+
+/// Bring the live nodes what this one has decided without a user's request. Nobody waits for that.
+pub(crate) async fn spread_news(core: Arc<Core>) {
+    loop {
+        core.has_news_to_spread.notified().await;
+        let all = std::mem::take(&mut core.agenda.lock().to_spread);
+        for news in all {
+            drop(Round::open(&core, &Request::News(news), Instant::now(), |_| false));
+        }
+    }
+}
+
+/// A creation or removal between its two round trips.
+struct Command {
+    core: Arc<Core>,
+    name: Name,
+    began: Instant,
+    round: Round,
+    own: Preparation,
+    attendance: Attendance,
+    /// Whether every member has answered, and knows the same of the name as this node.
+    is_known_everywhere: bool,
+    /// Whether this node knew whom to ask.
+    had_settled: bool,
+    has_entries: bool,
+}
+
+impl Command {
+    /// Collect the positions of all nodes, and what they know of the name.
+    async fn prepare(core: &Arc<Core>, name: &Name, verb: Verb) -> Self {
+        let began = Instant::now();
+        while !core.has_settled() && core.now().elapsed < STARTING && began.elapsed() < JOINED_BY {
+            sleep(STEP).await;
+        }
+
+        let had_settled = core.has_settled();
+        let view = core.view();
+        let has_copy = |it: &Member| {
+            TopicKey::replica(it.peer.id.bits(), &name.topic)
+                .is_some_and(|key| core.broker.replica_present(&key).is_some())
+        };
+        // Without its facts, nobody knows what a member had.
+        let may_have_topic =
+            |it: &Member| it.about.is_none() || has_copy(it) || view.missed(it.peer.id, name.topic.as_str());
+        let mut round =
+            Round::open(core, &Request::Prepare { name: name.clone(), verb }, began, may_have_topic);
+        let mut prepared = round.prepared().await;
+        if verb.removes() {
+            core.follow_news().await;
+        }
+
+        // Nothing waits from here to the decision, so this node's positions are the latest that it can have.
+        let mut absent = round.absent();
+        for (node, theirs) in &prepared {
+            let is_heard = core.with_mesh(|mesh, now| mesh.accept_excerpt(now, *node, &theirs.known));
+            if !is_heard && !verb.removes() {
+                // It may know a deletion that is stamped days ahead. Only a creation with entries outlives that.
+                absent.insert(*node, None);
+            }
+        }
+        let own = Preparation::new(core, name, verb);
+        let report = own.report();
+        let all_agree = prepared.values().all(|theirs| theirs.known == report.known);
+        prepared.insert(core.id(), report);
+
+        let is_whole_mesh = had_settled
+            && prepared.values().all(|it| it.members <= prepared.len())
+            && core.view().members().iter().all(|it| prepared.contains_key(&it.peer.id));
+        let expects_peers = core.config.secret.is_some();
+        let attendance = Attendance { prepared, absent, is_whole_mesh, expects_peers };
+        let is_known_everywhere = is_whole_mesh && all_agree;
+        Self {
+            core: Arc::clone(core),
+            name: name.clone(),
+            began,
+            round,
+            own,
+            attendance,
+            is_known_everywhere,
+            had_settled,
+            has_entries: false,
+        }
+    }
+
+    /// The channels of the topic in the whole mesh. `None` if a member has not said which it has created.
+    fn all_channels(&self) -> Option<Vec<ChannelName>> {
+        self.core.show();
+        let mut channels = self.core.view().channels(self.name.topic.as_str());
+        channels.extend(
+            self.core.state.lock().mesh.created_within(&self.name).filter_map(|it| it.channel.clone()),
+        );
+        self.attendance.is_whole_mesh.then_some(channels)
+    }
+
+    /// Whether this node has never met its mesh, or only other new nodes that wait for a seed.
+    fn is_by_stranger(&self) -> bool {
+        let joining = self.core.joining.lock();
+        let has_met_nobody = joining.is_seeking() && self.core.previous_life.members.is_empty();
+        has_met_nobody || joining.lateness.is_waiting(self.core.now())
+    }
+
+    /// Write the command into the catalogue, and send it to the others.
+    fn decide(&mut self, verb: Verb, asked_by: &str) -> BoundaryId {
+        let mut entries = self.attendance.entries(&self.name, verb);
+        self.has_entries = !entries.is_empty();
+        if verb == Verb::Delete && self.has_entries && self.is_by_stranger() {
+            let mut known = self.core.previous_life.members.clone();
+            known.extend(self.core.view().members().iter().map(|it| it.peer.id));
+            known.insert(self.core.id());
+            entries.extend(entries::of_stranger(known.into_iter()));
+        }
+        if verb == Verb::Create && self.has_entries && !self.had_settled {
+            entries.extend(self.attendance.mark_of_late_host());
+        }
+        let (id, news) = self.core.with_mesh(|mesh, now| {
+            let id = mesh.decide(now, &self.name, verb);
+            let mut news = mesh.record(now, &self.name, id, &entries);
+            if verb == Verb::Delete {
+                mesh.delete_defaults(&self.name, self.attendance.is_whole_mesh, &mut news);
+            }
+            (id, news)
+        });
+        if verb == Verb::Create && self.has_entries {
+            self.core.agenda.lock().requests.add(id, self.began);
+        }
+        // A topic that is made from now on takes its channels from this view.
+        self.core.show();
+        self.round.decide(&Decision { id: Some(id), news, asked_by: asked_by.to_owned() });
+        id
+    }
+
+    /// Wait for the others and for the disk. The catalogue is saved if it `has_more` to say than the journal.
+    async fn close(self, id: BoundaryId, mut has_more: bool) -> Result<Outcome, Refused> {
+        let Self { core, name, round, own, mut attendance, has_entries, .. } = self;
+        drop(own);
+        let ticket = core.broker.barrier();
+        let (stored, outcome) = tokio::join!(biased; core.broker.settled(ticket), round.close());
+
+        // A node may have failed between the two round trips.
+        let failed = outcome.missing.iter().map(|it| it.at.node).chain(stored.is_err().then(|| core.id()));
+        let failed = Vec::from_iter(failed.filter(|node| attendance.prepared.contains_key(node)));
+        if !failed.is_empty() {
+            attendance.absent.extend(failed.into_iter().map(|node| (node, None)));
+            let news =
+                core.with_mesh(|mesh, now| mesh.record(now, &name, id, &attendance.entries(&name, id.verb)));
+            // Its replica may be about to take over. There is no time left to wait for that one.
+            drop(Round::open(&core, &Request::News(news), Instant::now(), |_| false));
+            has_more = true;
+        }
+
+        stored?;
+        if (has_more || has_entries) && !core.saves.settled_at_first_try().await {
+            tracing::warn!("a change of names is not on disk yet; a crash now may undo it");
+        }
+        Ok(outcome)
+    }
+}

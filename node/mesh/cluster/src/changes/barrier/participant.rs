@@ -1,0 +1,205 @@
+//! A node's own part in a barrier: note positions, and carry the decision out at them. The node that was asked does that too.
+
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+
+use bruit_broker::{Position, RangeSet, Topic};
+use bruit_gossip::{BoundaryId, Name, NodeId, Verb};
+use bruit_wire::TopicKey;
+use tokio::time::timeout;
+
+use super::{ages, round::PREPARED_BY};
+use crate::{
+    changes::{
+        barrier_messages::{Decision, Followed, Log, Prepared, Reply, Request, encode, receive},
+        channel_ages,
+        follow::{beginnings, cuts},
+    },
+    core::Core,
+    membership::recall,
+    transport::quic::{PeerStream, STEP},
+};
+
+/// The positions that this node has noted for a command. While it exists, news of the name that comes by gossip waits.
+pub(super) struct Preparation {
+    core: Arc<Core>,
+    name: Name,
+    verb: Verb,
+    positions: BTreeMap<TopicKey, Position>,
+    /// When they were noted, by the node's monotonic clock.
+    at: Duration,
+}
+
+impl Preparation {
+    pub(super) fn new(core: &Arc<Core>, name: &Name, verb: Verb) -> Self {
+        core.agenda.lock().prepare(name, verb);
+        let mut positions = core.broker.positions(&name.topic, name.channel.as_ref());
+        if verb == Verb::Create && core.lateness(|it, now| it.is_waiting(now)) {
+            // The channel will begin with the first message. After a restart only the catalogue knows that, and news of an
+            // earlier creation would otherwise bring back what has been finished.
+            let own = positions.iter_mut().filter(|(key, _)| !key.is_replica());
+            own.for_each(|(_, position)| position.mark = position.mark.min(1));
+        }
+        Self { core: Arc::clone(core), name: name.clone(), verb, positions, at: core.now().elapsed }
+    }
+
+    pub(super) fn report(&self) -> Prepared {
+        let Self { core, name, verb, positions, .. } = self;
+        let log = |(key, position): (&TopicKey, &Position)| Log {
+            owner: core.owner_of(key),
+            is_served: core.broker.topic_here(key.as_str()).is_some(),
+            mark: position.mark,
+            end: position.end,
+            used: position.used.iter().collect(),
+            dead_letters: position.dead_letters,
+        };
+        let has_it =
+            |topic: &Arc<Topic>| name.channel.as_ref().is_none_or(|it| topic.channel(it.as_str()).is_some());
+        let known = core.state.lock().mesh.excerpt(name, *verb);
+        Prepared {
+            is_held: self.topics().iter().any(has_it),
+            known,
+            logs: positions.iter().map(log).collect(),
+            members: expected_members(core),
+        }
+    }
+
+    /// Begin the channel at the noted positions. A topic that has come since has only later messages.
+    pub(super) fn begin(&self) {
+        for topic in self.topics() {
+            let first = self.positions.get(topic.key()).map_or(0, |position| position.mark);
+            beginnings::begin_at(&self.core, &topic, &self.name, first);
+        }
+    }
+
+    /// Drop what the queue had at the noted positions. Return how many messages that were.
+    pub(super) fn cut(&self, id: BoundaryId, asked_by: &str) -> u64 {
+        let Self { core, name, verb, positions, at } = self;
+        if *verb == Verb::Delete {
+            core.subscriptions.lock().end(name, *at);
+        }
+
+        let mut dropped = None;
+        for (key, position) in positions {
+            let Some(topic) = core.broker.topic_here(key.as_str()) else {
+                core.agenda.lock().keep_position(id, key, position);
+                continue;
+            };
+            let end = if name.channel.is_some() { position.mark } else { position.end };
+            let count = cuts::cut(&topic, name, *verb, &RangeSet::from_iter([(0, end)]), position);
+            *dropped.get_or_insert(0) += if core.answers_for(&topic) { count } else { 0 };
+        }
+
+        if let Some(dropped) = dropped {
+            tracing::info!(
+                "{}: {dropped} messages dropped, asked by {asked_by}",
+                cuts::described(name, *verb)
+            );
+        }
+        dropped.unwrap_or(0)
+    }
+
+    /// Delete the queue here with whatever it has by now.
+    pub(super) fn delete(&self) {
+        let broker = &self.core.broker;
+        let Some(topic) = broker.topic(self.name.topic.as_str()) else { return };
+        match self.name.channel.as_ref().map(|name| topic.channel(name.as_str())) {
+            None => broker.delete_topic(topic.name().as_str(), topic.number()),
+            Some(channel) => {
+                channel.and_then(|it| broker.delete_channel(&topic, it.name().as_str(), it.number()))
+            }
+        };
+    }
+
+    fn topics(&self) -> Vec<Arc<Topic>> {
+        self.core.broker.topics_named(self.name.topic.as_str())
+    }
+}
+
+impl Drop for Preparation {
+    fn drop(&mut self) {
+        self.core.agenda.lock().conclude(&self.name, self.verb);
+        self.core.woken.notify_one();
+    }
+}
+
+/// Count the members, with those from before the start that are unaccounted for. The view shows one that stays away only after a
+/// while, and it may have deleted a name that all others take to exist.
+fn expected_members(core: &Core) -> usize {
+    let (view, is_starting) = (core.view(), core.now().elapsed < 2 * recall::PATIENCE);
+    let unseen = core.previous_life.members.iter().filter(|id| is_starting && view.member(**id).is_none());
+    view.members().len() + unseen.filter(|id| !core.state.lock().mesh.was_written_off(**id)).count()
+}
+
+/// Take part in another node's barrier.
+///
+/// # Errors
+/// The stream broke, or the journal cannot be written.
+pub(crate) async fn serve(core: &Arc<Core>, sender: NodeId, mut stream: PeerStream) -> io::Result<()> {
+    let reply = match receive(&mut stream).await? {
+        Request::Prepare { name, verb } => take_part(core, sender, &mut stream, &name, verb).await?,
+        Request::News(news) => {
+            let is_accepted = core.with_mesh(|mesh, now| mesh.accept_excerpt(now, sender, &news));
+            timeout(STEP, core.follow_policies()).await?;
+            if is_accepted {
+                let followed_ms = core.broker.clock().now();
+                stream.send(&Reply::Followed(Followed::default()).encode()).await?;
+                ages::hear(core, sender, &mut stream, &news, followed_ms).await;
+                return Ok(());
+            }
+            Reply::Refused
+        }
+        Request::Ages(creations) => return channel_ages::answer(core, stream, &creations).await,
+        Request::Cancelled(cancelled) => {
+            cancelled.note(core);
+            Reply::Followed(Followed::default())
+        }
+        Request::Save => match core.saves.settled_at_first_try().await {
+            true => Reply::Followed(Followed::default()),
+            false => return Err(io::Error::other("the catalogue could not be saved")),
+        },
+    };
+    stream.send(&reply.encode()).await?;
+    stream.finish().await;
+    Ok(())
+}
+
+async fn take_part(
+    core: &Arc<Core>,
+    sender: NodeId,
+    stream: &mut PeerStream,
+    name: &Name,
+    verb: Verb,
+) -> io::Result<Reply> {
+    // The catalogue has to know the queues that the broker has just made, or they would count as newer than the command.
+    core.follow_news().await;
+    let preparation = Preparation::new(core, name, verb);
+    stream.send(&encode(&preparation.report())).await?;
+    let Decision { id, news, asked_by } = receive(stream).await?;
+
+    let mut followed = Followed::default();
+    if let Some(id) = id.filter(|_| verb.removes()) {
+        followed.messages = preparation.cut(id, &asked_by);
+        core.removal_observer.get().inspect(|observe| observe(name, verb));
+    }
+    if id.is_some() && verb == Verb::Delete {
+        if name.is_ephemeral() {
+            preparation.delete();
+        } else if core.now().elapsed <= preparation.at + PREPARED_BY {
+            core.agenda.lock().deleted_in_time.insert(name.clone());
+        }
+    }
+
+    let is_accepted = core.with_mesh(|mesh, now| mesh.accept_excerpt(now, sender, &news));
+    core.follow_news().await;
+    if id.is_some_and(|id| id.verb == Verb::Create) {
+        preparation.begin();
+    }
+    if verb == Verb::Delete {
+        // Its defaults have gone too.
+        timeout(STEP, core.follow_policies()).await?;
+    }
+    if !preparation.positions.is_empty() {
+        core.broker.settled(core.broker.barrier()).await.map_err(|why| io::Error::other(why.to_string()))?;
+    }
+    Ok(if is_accepted { Reply::Followed(followed) } else { Reply::Refused })
+}

@@ -1,0 +1,94 @@
+//! Asks how long ago a channel was requested that this node has heard of late.
+//!
+//! As for [policies](crate::changes::barrier::ages), the node that got the request reads the age, and both use only their monotonic clocks.
+//! The catalogue names that node, so it need not remind anybody.
+
+use std::{collections::BTreeMap, io, time::Duration};
+
+use bruit_gossip::{BoundaryId, NodeId};
+use bruit_wire::peer::Purpose;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::barrier_messages::{Request, encode, receive};
+use crate::{
+    core::{Core, policy_changes::GRACE},
+    transport::quic::PeerStream,
+};
+
+/// Two monotonic clocks differ in speed by less than one part in this many.
+const DRIFT: u64 = 1000;
+/// What the readings of the clocks lose by being whole milliseconds.
+const ROUNDING_MS: u64 = 3;
+/// The pause between two attempts to reach the author of a channel.
+const RETRY: Duration = Duration::from_millis(50);
+
+/// An age that another node has read after this one's time `since_ms`.
+#[derive(Clone, Copy)]
+pub(crate) struct ToldAge {
+    pub(crate) age_ms: u64,
+    pub(crate) since_ms: u64,
+}
+
+impl ToldAge {
+    /// What it is by now, at most.
+    pub(crate) fn now_ms(self, core: &Core) -> u64 {
+        let waited_ms = core.broker.clock().now().saturating_sub(self.since_ms);
+        self.age_ms.saturating_add(self.age_ms / DRIFT + waited_ms + ROUNDING_MS)
+    }
+}
+
+/// Ask the authors of `creations` how old those are. Some may be gone, or may have restarted.
+pub(crate) async fn ask(core: &Core, creations: &[BoundaryId]) -> BTreeMap<BoundaryId, ToldAge> {
+    let mut unasked = BTreeMap::<NodeId, Vec<BoundaryId>>::new();
+    for creation in creations {
+        unasked.entry(creation.author).or_default().push(*creation);
+    }
+
+    let mut told = BTreeMap::new();
+    let deadline = Instant::now() + GRACE;
+    loop {
+        for (author, creations) in std::mem::take(&mut unasked) {
+            let since_ms = core.broker.clock().now();
+            if let Ok(Some(ages)) = timeout_at(deadline, ask_author(core, author, &creations)).await {
+                let ages = creations.into_iter().zip(ages);
+                told.extend(
+                    ages.filter_map(|(id, age_ms)| Some((id, ToldAge { age_ms: age_ms?, since_ms }))),
+                );
+            } else {
+                unasked.insert(author, creations);
+            }
+        }
+        if unasked.is_empty() || Instant::now() >= deadline {
+            return told;
+        }
+        sleep(RETRY).await;
+    }
+}
+
+/// `None` if another attempt may succeed. A node's news can come before it is known as a member.
+async fn ask_author(core: &Core, author: NodeId, creations: &[BoundaryId]) -> Option<Vec<Option<u64>>> {
+    if author == core.id() {
+        return Some(own_ages(core, creations));
+    }
+    let peer = core.view().member(author).filter(|it| it.is_live())?.peer;
+    let request = encode(&Request::Ages(creations.to_vec()));
+    let mut stream = core.pool().ok()?.open_with(&peer, Purpose::Barrier, Some(&request)).await.ok()?;
+    let ages: Vec<Option<u64>> = receive(&mut stream).await.unwrap_or_default();
+
+    // A moment before this node's start is found by the wall clock, which may have jumped ahead since.
+    let clock = core.broker.clock();
+    let is_usable = clock.is_compared() || ages.iter().flatten().all(|age_ms| *age_ms < clock.now());
+    is_usable.then_some(ages)
+}
+
+/// Answer a node that [asks](ask).
+pub(crate) async fn answer(core: &Core, mut stream: PeerStream, creations: &[BoundaryId]) -> io::Result<()> {
+    stream.send(&encode(&own_ages(core, creations))).await?;
+    stream.finish().await;
+    Ok(())
+}
+
+fn own_ages(core: &Core, creations: &[BoundaryId]) -> Vec<Option<u64>> {
+    let (agenda, now) = (core.agenda.lock(), Instant::now());
+    creations.iter().map(|it| agenda.requests.age_ms(*it, now)).collect()
+}

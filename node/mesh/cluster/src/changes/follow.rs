@@ -1,0 +1,134 @@
+//! Compares the broker's queues with the catalogue, and carries out the commands that a log has missed.
+//!
+//! A [barrier](crate::changes::barrier) reaches most logs before a command is answered. The others belong to owners that were away. What
+//! counts as before the command there is, from the best evidence to the least:
+//!
+//! | | a removal takes | a new channel gets |
+//! |---|---|---|
+//! | the owner's process had ended | all that this process had | what later ones accept |
+//! | a copy was in reach | what the copy held, unless it has been redriven, replayed or has died | all behind the copy |
+//! | neither | nothing | all that is stored since the last contact |
+//! | the node that was asked knew nothing of the log | nothing | all since the request, whose [age](crate::changes::channel_ages) that node tells |
+//!
+//! Doubt so costs a delivery, and never a message. The outcome is journalled and copied like FINs, and the owner notes in the
+//! catalogue that the command is done. That note also holds for a disk that is restored from a backup.
+//!
+//! [`cuts`] removes messages, [`endings`] deletes the queues that have none left, [`revivals`] brings back those that a
+//! consumer may still want, [`strangers`] those that the deletion cannot have seen, and [`beginnings`] starts channels.
+
+pub(crate) mod beginnings;
+pub(crate) mod cuts;
+pub(crate) mod endings;
+mod revivals;
+pub(crate) mod strangers;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use bruit_broker::{RangeSet, Topic, is_dead_letter_channel};
+use bruit_gossip::{Name, NodeId, Verb};
+use bruit_wire::{ChannelName, TopicName};
+
+use self::endings::Endings;
+use crate::{MeshHandle, core::Core};
+
+/// Follow the names of which there is news.
+pub(crate) fn follow(core: &Arc<Core>, endings: &mut Endings) {
+    endings.deleted_channels.outlive_strangers(core);
+    let mut names = core.state.lock().mesh.take_names_with_new_boundaries();
+    if !names.is_empty() {
+        core.agenda.lock().has_heard_command = true;
+    }
+    names.append(&mut core.agenda.lock().to_follow);
+    revivals::outlive_deletions(core, &names);
+
+    let mut by_topic = BTreeMap::<TopicName, Vec<Name>>::new();
+    for name in names {
+        by_topic.entry(name.topic.clone()).or_default().push(name);
+    }
+
+    for (topic, names) in &mut by_topic {
+        core.with_mesh(|mesh, now| mesh.revive(now, topic));
+        let logs = core.broker.topics_named(topic.as_str());
+        if names.contains(&Name::topic(topic.clone())) {
+            names.extend(logs.iter().flat_map(|log| channel_names(log)));
+            names.sort();
+            names.dedup();
+        }
+        for log in &logs {
+            names.iter().for_each(|name| cuts::catch_up(core, log, name));
+        }
+    }
+
+    endings.follow(core);
+    for (topic, names) in &by_topic {
+        for log in core.broker.topics_named(topic.as_str()) {
+            beginnings::catch_up(core, &log, names);
+        }
+    }
+}
+
+fn channel_names(topic: &Topic) -> Vec<Name> {
+    topic
+        .channels()
+        .iter()
+        .map(|channel| Name::channel(topic.name().clone(), channel.name().clone()))
+        .collect()
+}
+
+impl MeshHandle {
+    /// Carry out what the copy of an absent owner's topic has missed, before it is served. Return false if it is deleted.
+    pub fn catch_up_copy(&self, copy: &Arc<Topic>) -> bool {
+        let topic = copy.name();
+        for name in [Name::topic(topic.clone())].into_iter().chain(channel_names(copy)) {
+            cuts::catch_up(&self.core, copy, &name);
+        }
+        if !endings::outlives_deletions(&self.core, copy) {
+            return false;
+        }
+
+        let lasting = self.view().lasting_channels(topic.as_str()).into_iter();
+        let names = Vec::from_iter(lasting.map(|channel| Name::channel(topic.clone(), channel)));
+        beginnings::catch_up(&self.core, copy, &names);
+        // Only now: a creation that is known already must not wait for its age, or the copy would seem finished.
+        copy.note_end();
+        true
+    }
+
+    /// This node's messages that users have removed from a channel, or deleted with their topic, within the last week. An
+    /// emptying that reached all nodes is not remembered.
+    pub fn removed(&self, name: &Name) -> RangeSet {
+        cuts::removed(&self.core, name, self.core.id())
+    }
+
+    /// The messages of any owner that were deleted with their topic within the last week. Some node may still store them.
+    pub fn deleted(&self, topic: &TopicName, owner: NodeId) -> RangeSet {
+        cuts::removed(&self.core, &Name::topic(topic.clone()), owner)
+    }
+
+    /// Whether a channel is owed none of the messages that an owner had when it went away: it was created since, and is not the
+    /// first one, which would get the backlog.
+    pub fn begins_behind(&self, topic: &TopicName, channel: &ChannelName, owner: NodeId) -> bool {
+        let is_news = |channel: &ChannelName| {
+            let name = Name::channel(topic.clone(), channel.clone());
+            let mut creations = self.core.state.lock().mesh.boundaries(&name, owner);
+            creations.retain(|it| it.id.verb == Verb::Create);
+            !creations.is_empty() && creations.iter().all(|it| it.missed.is_some() && !it.is_done)
+        };
+        is_news(channel)
+            && self
+                .view()
+                .lasting_channels(topic.as_str())
+                .iter()
+                .any(|it| !is_dead_letter_channel(it) && !is_news(it))
+    }
+
+    /// Make a deleted topic known again, because messages have turned up that were published after its deletion.
+    pub fn keep_topic(&self, topic: &TopicName) {
+        endings::make_again(&self.core, &Name::topic(topic.clone()));
+    }
+
+    /// Whether this node is the one to count a topic's messages, of all that may serve them.
+    pub fn answers_for(&self, topic: &Topic) -> bool {
+        self.core.answers_for(topic)
+    }
+}

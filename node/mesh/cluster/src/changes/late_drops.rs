@@ -1,0 +1,95 @@
+//! Brings back what this node has dropped by policies that had [already changed](crate::core::policy_changes) elsewhere.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use bruit_broker::{DropPolicy, Moment, Policies, Policy, plain_key};
+use bruit_gossip::Name;
+use tokio::time::sleep;
+
+use super::follow::cuts::removed;
+use crate::{
+    MeshHandle,
+    core::{
+        Core,
+        policy_changes::{PolicyChange, policies_before},
+    },
+};
+
+/// The pause between two looks at the list, while it has entries.
+const INTERVAL: Duration = Duration::from_millis(250);
+
+impl MeshHandle {
+    /// Whether a policy has been replaced whose drops may have to be undone.
+    #[doc(hidden)]
+    pub fn has_late_drops(&self) -> bool {
+        self.core.drop_changes.lock().all().iter().any(|it| it.before.is_some() && it.owed_from_ms.is_some())
+    }
+}
+
+/// Work through the list. `configured` are the policies in this node's settings.
+pub(crate) async fn run(mesh: &MeshHandle, configured: &[Policy]) {
+    let core = &mesh.core;
+    loop {
+        let shown = mesh.views_shown();
+        let (due, count) = {
+            let list = core.drop_changes.lock();
+            let (due, count) = list.due(core.now().elapsed);
+            (Vec::from_iter(due.iter().filter(|it| it.owed_from_ms.is_some()).cloned()), count)
+        };
+        for together in due.chunk_by(is_followed_together) {
+            undo(core, together, configured).await;
+        }
+        if !due.is_empty() {
+            // The entries stay until the journal has the redeliveries.
+            while core.broker.settled(core.broker.barrier()).await.is_err() {
+                sleep(INTERVAL).await;
+            }
+            core.drop_changes.lock().finish(count);
+            core.saves.ask();
+        }
+
+        if core.drop_changes.lock().all().is_empty() {
+            mesh.view_after(shown).await;
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+fn is_followed_together(one: &PolicyChange, next: &PolicyChange) -> bool {
+    one.followed_at == next.followed_at
+}
+
+async fn undo(core: &Core, changes: &[PolicyChange], configured: &[Policy]) {
+    let before = policies_before(&core.view(), changes, configured, |_| true);
+    let mut earliest = BTreeMap::<DropPolicy, Moment>::new();
+    for change in changes {
+        if let Some((policy, from)) = DropPolicy::named(plain_key(&change.key)).zip(change.owed_from()) {
+            let since = earliest.entry(policy).or_insert(from);
+            *since =
+                Moment { node_ms: since.node_ms.min(from.node_ms), wall_ms: since.wall_ms.min(from.wall_ms) };
+        }
+    }
+
+    for log in core.broker.topics().chain(core.broker.failover_topics()) {
+        for (&policy, &since) in &earliest {
+            for channel in log.relaxed_channels(policy, &before) {
+                let dropped = log.take_drops(&channel, policy, &before, since).await;
+                let name = Name::channel(log.name().clone(), channel.name().clone());
+                log.bring_back(
+                    &channel,
+                    &dropped.difference(&removed(core, &name, core.owner_of(log.key()))),
+                );
+            }
+        }
+    }
+}
+
+/// Undo drops in the copies that this node serves, without waiting for an age. Their owners may be back by then, and take
+/// those messages for finished.
+pub(crate) fn undo_in_copies(core: &Core, before: &Policies) {
+    for copy in core.broker.failover_topics() {
+        for policy in [DropPolicy::Expire, DropPolicy::MaxDepth, DropPolicy::MaxAttempts, DropPolicy::Only] {
+            copy.undo_noted_drops(policy, before, 0);
+        }
+    }
+}

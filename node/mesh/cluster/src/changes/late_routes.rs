@@ -1,0 +1,96 @@
+//! Tells which publishes of this node have missed routes, and by which routes they have gone instead.
+
+use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed, time::Duration};
+
+use bruit_broker::{Policies, Policy, is_route, is_source};
+
+use crate::{MeshHandle, core::policy_changes::policies_before};
+
+/// Routes that this node has followed too late.
+pub struct LateRoutes {
+    /// Their sources, each with the time from which its publishes are owed them, in ms since the epoch.
+    sources: BTreeMap<String, u64>,
+    /// The routes that applied up to each timestamp, the earliest first.
+    periods: Vec<(i64, Policies)>,
+    /// For [`MeshHandle::finish_late_routes`].
+    count: usize,
+}
+
+/// Most periods that are told apart, since each has a table of all routes. The last one takes in the rest, whose publishes may
+/// then be routed twice.
+const PERIODS_MAX: usize = 8;
+
+impl LateRoutes {
+    /// From when on the publishes to a topic may have missed one, in ms since the epoch.
+    pub fn owed_from_ms(&self, topic: &str) -> Option<u64> {
+        self.sources.iter().filter(|(source, _)| is_source(source, topic)).map(|(_, from_ms)| *from_ms).min()
+    }
+
+    /// The routes by which a publish with this timestamp has gone. `None` if it came after all these changes.
+    pub fn applied_at(&self, timestamp: i64) -> Option<&Policies> {
+        self.periods.iter().find(|(until, _)| timestamp <= *until).map(|(_, routes)| routes)
+    }
+
+    /// The timestamp from which on no publish has missed any.
+    pub fn followed_at(&self) -> i64 {
+        self.periods.last().map_or(0, |(until, _)| *until)
+    }
+}
+
+impl MeshHandle {
+    /// Whether somebody may have added a route of which this node has not heard.
+    pub fn may_miss_routes(&self) -> bool {
+        self.core.is_anybody_silent.load(Relaxed) || self.core.broker.is_unsure()
+    }
+
+    /// Whether some publishes may have to be routed again, now or in a moment.
+    pub fn has_late_routes(&self) -> bool {
+        !self.core.route_changes.lock().all().is_empty()
+    }
+
+    /// What can be made up for now. `configured` are the policies in this node's settings.
+    pub fn late_routes(&self, configured: &[Policy]) -> Option<LateRoutes> {
+        // Under the lock, so that the view has exactly these changes.
+        let list = self.core.route_changes.lock();
+        let (due, count) = Some(list.due(self.core.now().elapsed)).filter(|(due, _)| !due.is_empty())?;
+        let due = due.len();
+        let all = list.all().to_vec();
+        let view = self.view();
+        drop(list);
+
+        let mut sources = BTreeMap::new();
+        for (change, from_ms) in all[..due].iter().filter_map(|it| Some((it, it.owed_from_ms?))) {
+            let earliest = sources.entry(change.pattern.clone()).or_insert(from_ms);
+            *earliest = from_ms.min(*earliest);
+        }
+
+        let routes_before = |first: usize| policies_before(&view, &all[first..], configured, is_route);
+        let mut periods: Vec<(i64, Policies)> = Vec::new();
+        for (index, change) in all[..due].iter().enumerate() {
+            let followed_at = change.followed_at?;
+            let is_full = periods.len() == PERIODS_MAX;
+            match periods.last_mut() {
+                Some((until, _)) if is_full || followed_at <= *until => *until = followed_at.max(*until),
+                _ => periods.push((followed_at, routes_before(index))),
+            }
+        }
+        Some(LateRoutes { sources, periods, count })
+    }
+
+    /// For how long publishes have waited for late routes, and why, if a target refuses them.
+    pub fn stuck_routes(&self) -> Option<(Duration, String)> {
+        let list = self.core.route_changes.lock();
+        Some((self.core.now().elapsed.saturating_sub(list.all().first()?.heard_at), list.obstacle.clone()?))
+    }
+
+    /// Say why they cannot go on, or that they can.
+    pub fn set_route_obstacle(&self, obstacle: Option<String>) {
+        self.core.route_changes.lock().obstacle = obstacle;
+    }
+
+    /// Note that every publish that was owed these routes is durable in their targets.
+    pub fn finish_late_routes(&self, routes: &LateRoutes) {
+        self.core.route_changes.lock().finish(routes.count);
+        self.core.saves.ask();
+    }
+}

@@ -1,0 +1,288 @@
+//! Policies of the mesh: sets them, and has the broker follow them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use bruit_broker::{
+    Broker, DEAD_TO, Gates, HOME, Policies, Policy, STORE, glob_for, is_route, is_stricter, named_topic,
+    plain_key,
+};
+use bruit_config::Config;
+use bruit_gossip::{Capability, Mesh, Now, PolicyEdit, Step, View};
+use bruit_wire::ChannelName;
+use tokio::time::timeout;
+
+use super::{barrier::ages, late_drops};
+use crate::MeshHandle;
+
+/// How long a node that starts keeps clients waiting for the policies of its mesh.
+const FIRST_NEWS: Duration = Duration::from_secs(1);
+/// How much longer if a peer has responded by then. The policies take some six round trips, which are not measured yet.
+const FAR_NEWS: Duration = Duration::from_secs(3);
+
+/// A policy to set, or to unset if it has no value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct Setting {
+    pub pattern: String,
+    pub key: String,
+    pub value: Option<String>,
+}
+
+impl Setting {
+    pub fn new(pattern: &str, key: &str, value: Option<&str>) -> Self {
+        Self { pattern: pattern.to_owned(), key: key.to_owned(), value: value.map(str::to_owned) }
+    }
+
+    /// An empty value unsets the policy.
+    pub fn of(Policy { pattern, key, value }: &Policy) -> Self {
+        Self::new(pattern, key, Some(value.as_str()).filter(|it| !it.is_empty()))
+    }
+
+    /// The policy that it sets.
+    pub fn policy(&self) -> Option<Policy> {
+        let Self { pattern, key, value } = self.clone();
+        Some(Policy { pattern, key, value: value? })
+    }
+
+    /// Its bytes in the catalogue, without the author's name.
+    pub fn size(&self) -> usize {
+        self.pattern.len() + self.key.len() + self.value.as_ref().map_or(0, String::len)
+    }
+}
+
+/// What the catalogue keeps of a policy that is unset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum Unset {
+    Remembered,
+    /// Nothing after a week, so that queues that come and go use up no room.
+    Forgotten,
+    /// That the value which this node has seen is gone. A node that is away may [renew](MeshHandle::renew_policies) it.
+    Retracted,
+}
+
+/// Have the broker follow the policies as they are now: those of the mesh, and those `configured` for this node. Return the
+/// view that shows them.
+pub fn apply(mesh: &MeshHandle, broker: &Broker, configured: &[Policy]) -> Arc<View> {
+    let view = mesh.view();
+    let is_provisional = mesh.core.lateness(|it, now| it.is_provisional(now));
+    let gates = view.homes().map(|(topic, _)| (topic.as_str(), gates_of(&view, topic.as_str())));
+    broker.set_policies(Policies::new(of(&view, configured)).keeping_all(is_provisional).with_gates(gates));
+    view
+}
+
+/// What every node has to be able to do for a policy to hold, if earlier releases cannot.
+pub fn capability_for(key: &str, value: &str) -> Option<Capability> {
+    match key {
+        _ if plain_key(key) != key => Some(Capability::Defaults),
+        HOME if value == "one" => Some(Capability::Homes),
+        "rate" | "concurrency" => Some(Capability::Throttles),
+        bruit_broker::QUOTA => Some(Capability::Quotas),
+        "priority" | "fair" => Some(Capability::Sorting),
+        _ if is_route(key) || key == DEAD_TO || (key, value) == (STORE, "off") => Some(Capability::Routes),
+        _ => None,
+    }
+}
+
+/// Warn of patterns in the settings that match nothing, and that would if they were no regular expressions.
+pub fn warn_of_patterns(config: &Config, broker: &Broker) {
+    let durability = config.journal.rules.iter().map(|rule| ("topic-durability", &rule.pattern));
+    let copies = config.copies.uncopied.iter().map(|pattern| ("topic-copies", pattern));
+    let policies = config.policies.iter().map(|policy| ("policy", &policy.pattern));
+    let matches_any = |pattern: &str| {
+        let policy = Policy { pattern: pattern.to_owned(), key: String::new(), value: String::new() };
+        let is_about = |topic: &str, channel: &ChannelName| policy.is_about(topic, Some(channel.as_str()));
+        broker.topics().any(|topic| {
+            let name = topic.name().as_str();
+            policy.is_about(name, None)
+                || topic.channels().iter().any(|channel| is_about(name, channel.name()))
+        })
+    };
+    for (setting, pattern) in durability.chain(copies).chain(policies) {
+        if let Some(glob) = glob_for(pattern)
+            && !matches_any(pattern)
+            && matches_any(&glob)
+        {
+            tracing::warn!(
+                "--{setting}: nothing matches {pattern}. For any characters write * alone: {glob}"
+            );
+        }
+    }
+}
+
+/// Follow the policies, from those of the view `followed` on.
+pub async fn follow(mesh: MeshHandle, broker: Arc<Broker>, configured: Vec<Policy>, followed: Arc<View>) {
+    tokio::join!(biased; follow_views(&mesh, &broker, &configured, followed), late_drops::run(&mesh, &configured));
+}
+
+async fn follow_views(mesh: &MeshHandle, broker: &Broker, configured: &[Policy], mut followed: Arc<View>) {
+    let core = &mesh.core;
+    loop {
+        // Read the counts before the view, so that no newer view is missed.
+        let shown = mesh.views_shown();
+        let is_provisional = core.lateness(|it, now| it.is_provisional(now));
+        let [routes_heard, drops_heard] = core.late_lists().map(|list| list.lock().count());
+        let view = mesh.view();
+        let before = broker.policies();
+        if before.keeps_all() != is_provisional {
+            followed = apply(mesh, broker, configured);
+        } else if !followed.has_policies_of(&view) || view.homes_differing(&followed).next().is_some() {
+            let differing = view.policies_differing(&followed);
+            let moved = view.homes_differing(&followed).map(|topic| Some(topic.as_str()));
+            followed =
+                match differing.iter().map(|policy| named_topic(&policy.pattern)).chain(moved).collect() {
+                    Some(topics) => apply_to(&topics, &view, broker, configured),
+                    None => apply(mesh, broker, configured),
+                };
+        }
+
+        let timestamp = broker.clock().timestamp();
+        let has_routes = core.route_changes.lock().follow(routes_heard, timestamp);
+        let has_drops = core.drop_changes.lock().follow(drops_heard, timestamp);
+        if has_drops && core.may_news_be_held_up() {
+            late_drops::undo_in_copies(core, &before);
+        }
+        if has_routes || has_drops {
+            core.saves.ask();
+        }
+        core.progress.policies_followed.raise(shown);
+        mesh.view_after(shown).await;
+    }
+}
+
+/// Like [`apply`], if only the homes of these topics, or policies that name them, have changed. Thousands of queues may each have their own.
+fn apply_to(topics: &BTreeSet<&str>, view: &Arc<View>, broker: &Broker, configured: &[Policy]) -> Arc<View> {
+    let naming = |topic: &str| {
+        let shared = Vec::from_iter(view.policies_naming(topic).map(followed));
+        let is_uncovered = |own: &&Policy| {
+            named_topic(&own.pattern) == Some(topic)
+                && !shared.iter().any(|shared| shared.pattern == own.pattern && shared.key == own.key)
+        };
+        let own = Vec::from_iter(configured.iter().filter(is_uncovered).cloned());
+        [shared, own].concat()
+    };
+    let policies = broker.policies().with_topics(topics.iter().map(|topic| (*topic, naming(topic))));
+    let policies = policies.with_gates(topics.iter().map(|topic| (*topic, gates_of(view, topic))));
+    broker.set_policies_of(policies, topics.iter().copied());
+    Arc::clone(view)
+}
+
+fn gates_of(view: &View, topic: &str) -> Option<Gates> {
+    let home = view.home(topic)?;
+    let replays = home.replays_begun.keys().filter_map(|it| Some((it.clone(), home.replay(it.as_str())?)));
+    Some(Gates { term: home.current()?.number, open: home.gates.clone(), replays: replays.collect() })
+}
+
+fn followed(policy: &bruit_gossip::Policy) -> Policy {
+    Policy { pattern: policy.pattern.clone(), key: policy.key.clone(), value: policy.value.clone() }
+}
+
+/// The policies of the mesh, and those `configured` for this node that the mesh does not cover.
+pub fn of(view: &View, configured: &[Policy]) -> impl Iterator<Item = Policy> {
+    view.policies().map(followed).chain(uncovered(view, configured).cloned())
+}
+
+/// Those of the `configured` policies for which the mesh has none with the same pattern and key.
+pub fn uncovered<'a>(view: &View, configured: &'a [Policy]) -> impl Iterator<Item = &'a Policy> {
+    configured.iter().filter(|policy| {
+        !view.policies().any(|shared| shared.pattern == policy.pattern && shared.key == policy.key)
+    })
+}
+
+impl MeshHandle {
+    /// Wait until a node that starts follows the policies of its mesh, unless that takes long. A publish that it takes before misses
+    /// the homes that it has not heard of, and takes its routes late.
+    pub async fn hear_policies(&self) {
+        let heard = async {
+            loop {
+                let shown = self.views_shown();
+                if self.has_settled() {
+                    return self.core.follow_policies().await;
+                }
+                self.view_after(shown).await;
+            }
+        };
+        let mut heard = std::pin::pin!(heard);
+        let is_seeking = self.core.joining.lock().is_seeking();
+        if !is_seeking || timeout(FIRST_NEWS, &mut heard).await.is_ok() {
+            return;
+        }
+        // Publishers go on while their node is cut off.
+        if self.view().members().iter().any(|it| it.is_live() && it.peer.id != self.core.id()) {
+            let _ = timeout(FAR_NEWS, heard).await;
+        }
+    }
+
+    /// Whether the mesh can keep one more policy, if this one is new.
+    pub fn has_room_for_policy(&self, pattern: &str, key: &str) -> bool {
+        self.core.state.lock().mesh.has_room_for_policy(pattern, key)
+    }
+
+    /// Set a policy in the whole mesh, or unset it. It applies in any case; return whether it is on disk here too.
+    pub async fn set_policy(&self, pattern: String, key: String, value: Option<String>, by: String) -> bool {
+        self.store_policies(&[Setting { pattern, key, value }], &by, Unset::Remembered).await
+    }
+
+    /// Like [`set_policy`](Self::set_policy), for several that belong to one queue. An empty value unsets a policy, and the mesh
+    /// forgets that after a week.
+    pub async fn set_policies(&self, policies: Vec<Policy>, by: &str) -> bool {
+        self.store_policies(&Vec::from_iter(policies.iter().map(Setting::of)), by, Unset::Forgotten).await
+    }
+
+    /// Have policies, each given by its pattern and key, outlive a deletion of their queue that this node has not heard of.
+    #[doc(hidden)]
+    pub async fn renew_policies(&self, policies: &[(&str, &str)]) {
+        let edits = policies.iter().map(|name| (*name, PolicyEdit::Renew)).collect();
+        self.core.with_mesh(|mesh, now| mesh.edit_policies(now, &edits, ""));
+        tokio::join!(biased; self.spread_policies(policies), self.core.saves.settled_at_first_try());
+    }
+
+    /// Write settings into the catalogue, unchecked and under one stamp. They apply in any case; return whether they are on disk here too.
+    #[doc(hidden)]
+    pub async fn store_policies(&self, settings: &[Setting], by: &str, unset: Unset) -> bool {
+        if settings.is_empty() {
+            return true;
+        }
+        self.core.with_mesh(|mesh, now| write(mesh, now, settings, by, unset));
+        self.show_and_save(settings).await
+    }
+
+    /// Finish settings that were just written. Return whether they are on disk.
+    pub(crate) async fn show_and_save(&self, settings: &[Setting]) -> bool {
+        self.core.show();
+
+        ages::note_own(&self.core, settings.iter().map(|it| (it.pattern.as_str(), it.key.as_str())));
+        self.core.saves.settled_at_first_try().await
+    }
+}
+
+/// Write settings under one stamp. Of several for one policy, the last counts.
+pub(crate) fn write(mesh: &mut Mesh, now: Now, settings: &[Setting], by: &str, unset: Unset) {
+    let edits = BTreeMap::from_iter(settings.iter().map(|it| {
+        let edit = match (it.value.as_deref(), unset) {
+            (None, Unset::Forgotten) => PolicyEdit::Forget,
+            (None, Unset::Retracted) => PolicyEdit::Retract,
+            (value, _) => PolicyEdit::Set(value, step(mesh, it)),
+        };
+        ((it.pattern.as_str(), it.key.as_str()), edit)
+    }));
+    if !edits.is_empty() {
+        mesh.edit_policies(now, &edits, by);
+    }
+}
+
+/// How a setting compares with the value in force. `None` unless it is a default that can drop or delete messages.
+pub(crate) fn step(mesh: &Mesh, Setting { pattern, key, value }: &Setting) -> Option<Step> {
+    if plain_key(key) == key {
+        return None;
+    }
+    let (old, new) = (mesh.policy_value(pattern, key), value.as_deref());
+    Some(Step {
+        relaxes: is_stricter(pattern, key, old, new)?,
+        tightens: is_stricter(pattern, key, new, old)?,
+    })
+}

@@ -1,0 +1,44 @@
+//! When this node was asked for the channels that others have missed, so that it can tell their [age](crate::changes::channel_ages). Pure.
+
+use std::collections::BTreeMap;
+
+use bruit_broker::millis;
+use bruit_gossip::BoundaryId;
+use tokio::time::Instant;
+
+use super::lateness::NEW_FOR_MS;
+
+/// How many are remembered.
+const REQUESTS_MAX: usize = 65_536;
+
+/// A creation, and when its request came.
+pub(crate) type Requested = (BoundaryId, Instant);
+
+#[derive(Debug, Default)]
+pub(crate) struct Requests {
+    times: BTreeMap<BoundaryId, Instant>,
+    /// The first one at this process's earlier addresses, which stands for the later ones there. A host that boots before its
+    /// network starts its node again when it gets an address.
+    pub(crate) inherited: Option<Requested>,
+}
+
+impl Requests {
+    pub(crate) fn add(&mut self, creation: BoundaryId, requested_at: Instant) {
+        self.times.insert(creation, requested_at);
+        if self.times.len() > REQUESTS_MAX {
+            self.times.pop_first();
+        }
+    }
+
+    /// How old a request is at most. `None` if that is not known.
+    pub(crate) fn age_ms(&self, creation: BoundaryId, now: Instant) -> Option<u64> {
+        let inherited = self.inherited.filter(|(first, _)| *first <= creation).map(|(_, at)| at);
+        self.times.get(&creation).copied().or(inherited).map(|at| millis(now - at))
+    }
+
+    /// What the node inherits at its next address. An older request would tell the others less than their own estimate.
+    pub(crate) fn first_recent(&self, now: Instant) -> Option<Requested> {
+        let mut all = self.inherited.into_iter().chain(self.times.iter().map(|(id, at)| (*id, *at)));
+        all.find(|(_, at)| millis(now - *at) < NEW_FOR_MS)
+    }
+}

@@ -1,0 +1,375 @@
+//! The one way to ask other nodes: say [`Who`] should answer a [`Request`], and get their typed [`Answers`] plus the nodes that
+//! are missing.
+//!
+//! A question travels as an HTTP request line over QUIC, which every version with this mechanism understands. Plain HTTP would
+//! not do: the other node may require TLS or a token, or listen on an address that this one cannot reach.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt, io,
+    sync::Arc,
+    time::Duration,
+};
+
+use bruit_gossip::{Member, MemberState, NodeId, Peer, View};
+use bruit_wire::{human::age, peer::Purpose};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tokio::sync::oneshot;
+
+use crate::{
+    MeshHandle,
+    core::{Answer, Answerer, Core},
+    transport::quic::PeerStream,
+};
+
+/// Longest question, in bytes. Releases before 0.2.0 take 64 KiB, which is enough for a tail cursor for 1,000 nodes, and no body.
+pub const QUESTION_MAX: usize = 16 * 1024 * 1024;
+/// Longest answer, in bytes.
+pub const ANSWER_MAX: usize = 16 * 1024 * 1024;
+const NO_PAGE: &str = "has a version without this page";
+
+/// Timeout for figures that a person is waiting for.
+pub const INTERACTIVE: Duration = Duration::from_secs(1);
+/// Timeout for changes and background work. nsqadmin gives up after 5 s.
+pub const NORMAL: Duration = Duration::from_secs(3);
+/// Timeout for questions that may read many messages from disk.
+pub const SCAN: Duration = Duration::from_secs(6);
+
+/// Which of the other nodes to ask.
+#[derive(Debug, Clone, Copy)]
+pub enum Who<'a> {
+    /// Every live node.
+    All,
+    /// Nodes that have this topic, or this channel of it. Those that are away are reported as missing.
+    Queue(&'a str, Option<&'a str>),
+    /// Nodes that have this queue, or may serve it for an absent owner. An owner that is served is not missing.
+    Messages(&'a str, Option<&'a str>),
+    Only(&'a [NodeId]),
+}
+
+/// Something that nodes ask each other, with the type of the response. Its path and parameters are a protocol between releases.
+pub trait Request: Sync {
+    type Response: DeserializeOwned;
+    const METHOD: &str = "GET";
+
+    /// The path, and the query as in a [`Question`].
+    fn target(&self) -> (impl AsRef<str> + Send, String);
+
+    /// Read a response. As it stands, this is compiled in every crate that asks. A request with a large response repeats it
+    /// with `#[inline(never)]`, so that it is compiled once.
+    #[doc(hidden)]
+    fn read_response(json: &[u8]) -> serde_json::Result<Option<Self::Response>> {
+        serde_json::from_slice(json)
+    }
+}
+
+type ReadResponse<T> = fn(&[u8]) -> serde_json::Result<Option<T>>;
+
+/// An HTTP request that each node answers for itself, in JSON.
+#[derive(Debug, Clone, Copy)]
+pub struct Question<'a> {
+    pub method: &'a str,
+    pub path: &'a str,
+    /// The query string, already escaped. Whatever follows a line break is the body.
+    pub query: &'a str,
+    /// For how long a near node may be silent. A far one gets its round trips on top.
+    pub timeout: Duration,
+}
+
+/// What the nodes said.
+#[derive(Debug, Serialize)]
+pub struct Answers<T> {
+    pub nodes: Vec<At<T>>,
+    pub missing: Vec<Missing>,
+}
+
+/// A value with the node that it came from. In JSON the fields of both are side by side.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct At<T> {
+    #[serde(flatten)]
+    pub at: NodeName,
+    #[serde(flatten)]
+    pub value: T,
+}
+
+/// How answers name a node.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct NodeName {
+    pub node: NodeId,
+    #[serde(default)]
+    pub host: String,
+}
+
+/// A node that is away or did not answer.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Missing {
+    #[serde(flatten)]
+    pub at: NodeName,
+    #[serde(default)]
+    pub why: String,
+}
+
+impl NodeName {
+    pub fn of(member: &Member) -> Self {
+        let host = member.about.as_ref().map(|about| about.hostname.clone()).filter(|host| !host.is_empty());
+        Self { node: member.peer.id, host: host.unwrap_or_else(|| member.peer.gossip.ip().to_string()) }
+    }
+}
+
+/// The host, or else the id. Control characters are left out, since another node chose the name.
+impl fmt::Display for NodeName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.host.is_empty() { self.node.fmt(f) } else { self.host.replace(char::is_control, "").fmt(f) }
+    }
+}
+
+impl Missing {
+    /// Whether it runs a release that does not know the question.
+    #[deprecated = "ask `View::lacks` for a capability"]
+    pub fn lacks_page(&self) -> bool {
+        self.why == NO_PAGE
+    }
+
+    /// A member that is down or has left.
+    pub fn away(member: &Member, now_ms: u64) -> Self {
+        let state = if member.state == MemberState::Left { "away" } else { "down" };
+        let why = format!("{state} for {}", age(now_ms.saturating_sub(member.since_ms)));
+        Self { at: NodeName::of(member), why }
+    }
+}
+
+impl Who<'_> {
+    /// The members to ask, and those that would be asked if they were not away.
+    fn members(self, view: &View, is_replicated: impl Fn(&str) -> bool) -> (Vec<&Member>, Vec<&Member>) {
+        match self {
+            Self::All => (view.members().iter().filter(|member| member.is_live()).collect(), Vec::new()),
+            Self::Only(ids) => (ids.iter().filter_map(|id| view.member(*id)).collect(), Vec::new()),
+            Self::Messages(topic, channel) => {
+                // Several replicas that all serve an owner have yet to merge what they have.
+                let is_served = |owner| is_replicated(topic) && view.orphaned_replicas(owner).count() == 1;
+                (
+                    view.producers(topic).into_iter().map(|producer| producer.member).collect(),
+                    view.absent(topic, channel).filter(|owner| !is_served(owner.peer.id)).collect(),
+                )
+            }
+            Self::Queue(topic, channel) => {
+                let has_channel = |id| channel.is_none_or(|channel| view.holds_channel(id, topic, channel));
+                let owners = view.producers(topic).into_iter().map(|producer| producer.member);
+                (
+                    owners.filter(|owner| has_channel(owner.peer.id)).collect(),
+                    view.absent(topic, channel).collect(),
+                )
+            }
+        }
+    }
+}
+
+impl MeshHandle {
+    /// This node's name in answers.
+    pub fn name(&self) -> NodeName {
+        let view = self.view();
+        view.member(view.me()).map_or(NodeName { node: view.me(), host: String::new() }, NodeName::of)
+    }
+
+    /// Whether this node was told to leave the mesh. Others may still answer it.
+    pub fn has_left(&self) -> bool {
+        self.core.has_left()
+    }
+
+    /// Answer the questions of other nodes by `answerer` from now on.
+    pub fn answer_by(&self, answerer: Answerer) {
+        // There is one HTTP side for each node.
+        drop(self.core.answerer.set(answerer));
+    }
+
+    /// Whether a peer missed its last deadline. A screen refresh need not wait for it again.
+    pub fn is_silent(&self, peer: NodeId) -> bool {
+        self.core.silent.lock().contains(&peer)
+    }
+
+    /// The nodes that would be asked if they were not away.
+    pub fn away(&self, who: Who<'_>) -> Vec<Missing> {
+        let view = self.view();
+        let (_, away) = who.members(&view, |topic| self.core.broker.replicates(topic));
+        away.into_iter().map(|member| Missing::away(member, self.core.env.wall_ms())).collect()
+    }
+
+    /// Ask other nodes concurrently. A node that no longer has the queue in question is neither an answer nor missing.
+    pub async fn request<R: Request>(
+        &self,
+        who: Who<'_>,
+        request: &R,
+        timeout: Duration,
+    ) -> Answers<R::Response> {
+        let (path, query) = request.target();
+        let question = Question { method: R::METHOD, path: path.as_ref(), query: &query, timeout };
+        self.ask_and_read(who, question, R::read_response).await
+    }
+
+    /// Like [`request`](Self::request), for a client's HTTP request that is passed on as it is.
+    pub async fn ask<T: DeserializeOwned>(&self, who: Who<'_>, question: Question<'_>) -> Answers<T> {
+        self.ask_and_read(who, question, |json| serde_json::from_slice(json)).await
+    }
+
+    async fn ask_and_read<T>(
+        &self,
+        who: Who<'_>,
+        question: Question<'_>,
+        read: ReadResponse<T>,
+    ) -> Answers<T> {
+        let view = self.view();
+        let (mut asked, away) = who.members(&view, |topic| self.core.broker.replicates(topic));
+        asked.retain(|member| member.peer.id != view.me());
+        let mut raw = self.ask_raw(asked.iter().map(|member| member.peer).collect(), question).await;
+        let missing = away.into_iter().map(|member| Missing::away(member, self.core.env.wall_ms()));
+        let mut answers = Answers { nodes: Vec::new(), missing: missing.collect() };
+        for at in asked.into_iter().map(NodeName::of) {
+            match raw.remove(&at.node).and_then(|answer| answer.and_then(|it| decode(it, read)).transpose()) {
+                Some(Ok(value)) => answers.nodes.push(At { at, value }),
+                Some(Err(why)) => answers.missing.push(Missing { at, why }),
+                None => {}
+            }
+        }
+        answers
+    }
+
+    /// Like [`request`](Self::request), but also ask the other nodes that are alive, since gossip may not have told yet that they have the
+    /// queue. Those are not reported as missing.
+    pub async fn request_widely<R: Request>(
+        &self,
+        who: Who<'_>,
+        request: &R,
+        timeout: Duration,
+    ) -> Answers<R::Response> {
+        let view = self.view();
+        let (expected, away) = who.members(&view, |topic| self.core.broker.replicates(topic));
+        let expected = BTreeSet::from_iter(expected.iter().map(|member| member.peer.id));
+        let alive = view.members().iter().filter(|it| it.state == MemberState::Alive).map(|it| it.peer.id);
+        let asked = Vec::from_iter(&expected | &alive.collect());
+
+        let mut answers = self.request(Who::Only(&asked), request, timeout).await;
+        answers.missing.retain(|it| expected.contains(&it.at.node));
+        answers.missing.splice(..0, away.into_iter().map(|it| Missing::away(it, self.core.env.wall_ms())));
+        answers
+    }
+
+    /// Return each peer's status and body as they are, or why there are none.
+    pub async fn ask_raw(
+        &self,
+        peers: Vec<Peer>,
+        question: Question<'_>,
+    ) -> BTreeMap<NodeId, Result<Answer, String>> {
+        let Question { method, path, query, timeout } = question;
+        // The first value of a parameter wins, and the client may have given `nodes` too.
+        self.ask_each(peers, format!("{method} {path}?nodes=here&{query}").into(), timeout).await
+    }
+
+    /// Like [`ask_raw`](Self::ask_raw), for a POST with a body. Releases before 0.2.0 understand none.
+    pub async fn post(
+        &self,
+        peers: Vec<Peer>,
+        (path, body): (&str, &[u8]),
+        timeout: Duration,
+    ) -> BTreeMap<NodeId, Result<Answer, String>> {
+        self.ask_each(peers, [format!("POST {path}?nodes=here\n").as_bytes(), body].concat().into(), timeout)
+            .await
+    }
+
+    #[bruit_env::compiled_once]
+    async fn ask_each(
+        &self,
+        peers: Vec<Peer>,
+        question: Bytes,
+        timeout: Duration,
+    ) -> BTreeMap<NodeId, Result<Answer, String>> {
+        let mut running = Vec::new();
+        for peer in peers {
+            let (core, question) = (Arc::clone(&self.core), question.clone());
+            let (patience, (done, answer)) = (Arc::new(self.patience(peer.id, timeout)), oneshot::channel());
+            running.push((peer.id, Arc::clone(&patience), answer));
+            // It goes on if nobody waits any more: only its failure ends a connection to an earlier process of the peer.
+            self.core.env.background.spawn(Box::pin(async move {
+                let answer = ask_one(&core, &peer, &question, || patience.renew()).await;
+                if answer.is_ok() {
+                    core.silent.lock().remove(&peer.id);
+                }
+                drop(done.send(answer.map_err(|error| format!("did not respond: {error}"))));
+            }));
+        }
+
+        let mut found = BTreeMap::new();
+        for (id, patience, answer) in running {
+            let late = || Err(format!("did not respond within {} ms", patience.limit().as_millis()));
+            found.insert(id, patience.wait_for(answer).await.ok().and_then(Result::ok).unwrap_or_else(late));
+        }
+
+        let view = self.core.view();
+        let mut silent = self.core.silent.lock();
+        silent.retain(|id| view.member(*id).is_some_and(Member::is_live));
+        silent.extend(found.iter().filter(|(_, answer)| answer.is_err()).map(|(id, _)| *id));
+        drop(silent);
+        found
+    }
+}
+
+/// Decode the answer of a node that may run another version. `None` if it does not have the queue.
+fn decode<T>((status, body): Answer, read: ReadResponse<T>) -> Result<Option<T>, String> {
+    match status {
+        200 => read(&body).map_err(|_| "gave a response that this version cannot read".to_owned()),
+        404 if body == r#"{"message":"NOT_FOUND"}"# => Err(NO_PAGE.to_owned()),
+        404 => Ok(None),
+        _ => Err(format!("responded with {status}")),
+    }
+}
+
+pub(crate) async fn ask_one(
+    core: &Core,
+    peer: &Peer,
+    question: &[u8],
+    progress: impl Fn(),
+) -> io::Result<Answer> {
+    let pool = core.pool.as_ref().ok_or_else(|| io::Error::other("this node is in no mesh"))?;
+    // A question that goes with the hello saves a round trip, but may arrive twice.
+    let only_reads = question.starts_with(b"GET ");
+    let mut stream = pool.open_with(peer, Purpose::Ask, only_reads.then_some(question)).await?;
+    if !only_reads {
+        stream.send(question).await?;
+    }
+    let answer = stream.recv_noting(ANSWER_MAX + 2, progress).await?;
+    let status = answer.first_chunk().ok_or(io::ErrorKind::InvalidData)?;
+    Ok((u16::from_le_bytes(*status), answer.slice(2..)))
+}
+
+/// Answer a peer.
+///
+/// # Errors
+/// The stream broke, or the question is not one.
+pub(crate) async fn serve(core: &Core, mut stream: PeerStream) -> io::Result<()> {
+    let mut body = stream.recv(QUESTION_MAX).await?;
+    let line = body.split_to(body.iter().position(|byte| *byte == b'\n').map_or(body.len(), |end| end + 1));
+    let line = str::from_utf8(&line).map_err(io::Error::other)?.trim_end_matches('\n');
+    let (method, target) = line.split_once(' ').ok_or(io::ErrorKind::InvalidData)?;
+    let answerer = core.answerer.get().ok_or_else(|| io::Error::other("the node is starting"))?;
+    let (status, body) = answerer(method.to_owned(), target.to_owned(), body).await;
+    let (status, body) = if body.len() > ANSWER_MAX { (413, Bytes::new()) } else { (status, body) };
+    stream.send(&[&status.to_le_bytes()[..], &body].concat()).await?;
+    stream.finish().await;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_of_another_version_is_named_if_it_cannot_answer() {
+        let read = |status, body: &'static str| {
+            decode::<u64>((status, Bytes::from_static(body.as_bytes())), |json| serde_json::from_slice(json))
+        };
+        assert_eq!((read(200, "5"), read(404, r#"{"message":"TOPIC_NOT_FOUND"}"#)), (Ok(Some(5)), Ok(None)));
+        assert!(read(200, r#"{"sums":7}"#).unwrap_err().contains("this version cannot read"));
+        assert!(read(404, r#"{"message":"NOT_FOUND"}"#).unwrap_err().contains("without this page"));
+        assert_eq!(read(500, "").unwrap_err(), "responded with 500");
+    }
+}

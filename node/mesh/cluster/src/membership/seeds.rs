@@ -1,0 +1,408 @@
+//! Joining the mesh: contact the seeds, again and again for as long as the node runs.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use bruit_config::SeedSource;
+use bruit_env::{Env, exit::Exiting};
+use bruit_gossip::{Input, MemberState, NodeId, Seniority};
+use bruit_wire::Endpoint;
+use parking_lot::Mutex;
+use tokio::{
+    select,
+    sync::Notify,
+    time::{Instant, sleep, timeout},
+};
+
+use super::{discovery, recall};
+use crate::{
+    MeshHandle,
+    core::{Core, joining::Stage},
+};
+
+/// The port of a seed that names none.
+pub const GOSSIP_PORT: u16 = 4160;
+/// Pause between attempts while this node is alone, or new and short of a seed.
+const RETRY_ALONE: Duration = Duration::from_secs(1);
+/// Pause between attempts otherwise. A seed may belong to a part of the mesh that is unknown here.
+const RETRY_JOINED: Duration = Duration::from_secs(15);
+/// Pause between two queries for a list of seeds while this node is alone.
+const LIST_ALONE: Duration = Duration::from_secs(3);
+/// Time limit for the resolver. The next attempt asks it again.
+const RESOLVE: Duration = Duration::from_secs(5);
+/// Log silent seeds at most this often.
+const NAMED_EVERY: Duration = Duration::from_secs(60);
+/// Maximum number of addresses per name.
+const ADDRESSES_MAX: usize = 256;
+/// Maximum number of names joined at run time. When it is reached, a new name replaces a silent one.
+const SEEDS_MAX: usize = 1_024;
+
+/// How long a node that starts waits for its mesh. Without a limit, the first host to come back from an outage would get no
+/// clients, and the last one that is left would never serve all its queues.
+const JOINING_MAX: Duration = Duration::from_secs(30);
+
+/// Gossip addresses of members, each with the node that had it. Earlier releases did not save that.
+pub(crate) type Remembered = BTreeMap<SocketAddr, Option<NodeId>>;
+
+/// The nodes to join.
+#[derive(Default)]
+pub(crate) struct Seeds {
+    configured: Vec<Endpoint>,
+    /// Names joined at run time, by this process or an earlier one.
+    joined: Mutex<BTreeMap<Endpoint, Attempt>>,
+    /// What each source listed last, by its position. A source that has never been read is absent.
+    listed: Mutex<BTreeMap<usize, Vec<Endpoint>>>,
+    last_round: Mutex<Option<Arc<Round>>>,
+    woken: Notify,
+}
+
+/// Where one round of attempts has looked for the mesh.
+#[derive(Default)]
+pub(crate) struct Round {
+    pub(crate) seeds: BTreeSet<SocketAddr>,
+    /// The other members, of now and from before the start.
+    pub(crate) members: BTreeSet<SocketAddr>,
+    /// A seed without an address, and why.
+    pub(crate) unresolved: Option<String>,
+    /// Whether a source of seeds has listed none.
+    pub(crate) lacks_list: bool,
+}
+
+/// What came of the last attempt to join a node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    /// There was none yet.
+    None,
+    Silent,
+    Answered,
+}
+
+/// Why a node cannot be joined.
+#[derive(Debug, thiserror::Error)]
+pub enum JoinError {
+    /// The mesh is off.
+    #[error("this node keeps to itself: start it with a --gossip-address")]
+    Off,
+    /// The name has no address.
+    #[error("{peer}: {error}; write host:port, or an address, of a node's --gossip-address")]
+    Unresolved { peer: Endpoint, error: std::io::Error },
+    /// Too many names are known already, and none is silent.
+    #[error("{SEEDS_MAX} nodes to join are known already, and none of them has failed to respond")]
+    TooMany,
+}
+
+impl Seeds {
+    /// `awaited` had not answered when the node stopped.
+    pub(crate) fn new(configured: &[Endpoint], awaited: BTreeSet<Endpoint>) -> Self {
+        let joined = awaited.into_iter().map(|name| (name, Attempt::None)).collect();
+        Self { configured: configured.to_vec(), joined: Mutex::new(joined), ..Self::default() }
+    }
+
+    pub(crate) fn last_round(&self) -> Option<Arc<Round>> {
+        self.last_round.lock().clone()
+    }
+
+    fn names(&self) -> BTreeSet<Endpoint> {
+        let listed = self.listed.lock();
+        self.joined.lock().keys().chain(&self.configured).chain(listed.values().flatten()).cloned().collect()
+    }
+
+    fn keep(&self, peer: Endpoint) -> Result<(), JoinError> {
+        let mut joined = self.joined.lock();
+        if joined.len() >= SEEDS_MAX && !joined.contains_key(&peer) {
+            let silent = joined.iter().find(|(_, last)| **last == Attempt::Silent);
+            let silent = silent.map(|(name, _)| name.clone()).ok_or(JoinError::TooMany)?;
+            joined.remove(&silent);
+            tracing::warn!("{silent} does not respond and is tried no more, to make room for {peer}");
+        }
+        joined.insert(peer, Attempt::None);
+        Ok(())
+    }
+
+    /// Record what came of an attempt. Return whether that changes what is [awaited](Self::awaited).
+    fn tried(&self, name: &Endpoint, attempt: Attempt) -> bool {
+        let before = self.joined.lock().get_mut(name).map(|last| std::mem::replace(last, attempt));
+        before.is_some_and(|before| (before == Attempt::Answered) != (attempt == Attempt::Answered))
+    }
+
+    /// The names joined at run time that have yet to answer. Of the others, the addresses are known.
+    pub(crate) fn awaited(&self) -> BTreeSet<Endpoint> {
+        let joined = self.joined.lock();
+        joined.iter().filter(|(_, last)| **last != Attempt::Answered).map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Resolve `peer`, join every address of it, and keep it as a seed until it has answered, also over a restart.
+    pub(crate) async fn join(&self, core: &Core, peer: Endpoint) -> Result<Vec<SocketAddr>, JoinError> {
+        if core.pool.is_none() {
+            return Err(JoinError::Off);
+        }
+        let addresses = resolve(&core.env, &peer).await;
+        let addresses = addresses.map_err(|error| JoinError::Unresolved { peer: peer.clone(), error })?;
+        self.keep(peer)?;
+        core.end_probation("a user has confirmed it");
+        core.joining.lock().rejoin();
+        for address in &addresses {
+            core.input(Input::Join { address: *address });
+        }
+        self.woken.notify_one();
+        // A disk that cannot be written is named in the log, and keeps nobody from joining.
+        core.saves.settled().await;
+        Ok(addresses)
+    }
+}
+
+impl MeshHandle {
+    /// Whether the node has joined the mesh and got its names since it started, or has nobody to join.
+    pub fn has_settled(&self) -> bool {
+        self.core.has_settled()
+    }
+
+    /// Whether the node [has settled](Self::has_settled), or has waited long enough and goes on as a mesh of one.
+    pub fn has_started(&self) -> bool {
+        self.has_settled() || self.core.now().elapsed >= JOINING_MAX
+    }
+
+    /// The nodes that may be about to start too: they were there when this one stopped, and nobody has heard of them since.
+    /// After an outage of the whole mesh, the view lacks them until they are marked down.
+    pub fn expected_members(&self) -> BTreeSet<NodeId> {
+        if self.core.now().elapsed >= recall::PATIENCE {
+            return BTreeSet::new();
+        }
+        let view = self.view();
+        let earlier = &self.core.previous_life;
+        let were_there = earlier.members.difference(&earlier.out_of_reach).copied();
+        were_there.filter(|node| view.member(*node).is_none() && !self.was_written_off(*node)).collect()
+    }
+
+    /// Whether no other node is known to be alive.
+    pub fn is_alone(&self) -> bool {
+        is_alone(&self.core)
+    }
+
+    /// Return to the mesh after leaving it.
+    pub fn rejoin(&self) {
+        self.core.joining.lock().rejoin();
+        for member in self.core.view().members() {
+            self.core.input(Input::Join { address: member.peer.gossip });
+        }
+        self.seeds.woken.notify_one();
+    }
+}
+
+/// Join every seed and remembered address that is not a member, repeatedly, until `exit`.
+pub(crate) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, mut remembered: Remembered, exit: Exiting) {
+    for (position, source) in core.config.seed_sources.iter().cloned().enumerate() {
+        core.env.spawn_until(&exit, follow(Arc::clone(&core), Arc::clone(&seeds), position, source));
+    }
+    let mut named: Option<Instant> = None;
+    let mut first = true;
+    loop {
+        let alone = select! {
+            biased;
+            () = exit.told() => return,
+            alone = join_missing(&core, &seeds, &mut remembered, &mut named, first) => alone,
+        };
+        first = false;
+        let is_urgent = alone || core.joining.lock().seniority(core.now()) == Seniority::MissesSeed;
+        let delay = jittered(&core, if is_urgent { RETRY_ALONE } else { RETRY_JOINED });
+        select! {
+            biased;
+            () = exit.told() => return,
+            () = seeds.woken.notified() => {}
+            () = sleep(delay) => {}
+        }
+    }
+}
+
+/// Read a list of seeds again and again. While that fails, the last list stays in force.
+async fn follow(core: Arc<Core>, seeds: Arc<Seeds>, position: usize, source: SeedSource) {
+    let mut warned: Option<Instant> = None;
+    loop {
+        match discovery::list(&core.env, &source, GOSSIP_PORT).await {
+            Ok(list) => {
+                let list: Vec<Endpoint> = list.into_iter().take(SEEDS_MAX).collect();
+                if seeds.listed.lock().insert(position, list.clone()) != Some(list) {
+                    seeds.woken.notify_one();
+                }
+                warned = None;
+            }
+            Err(error) if warned.is_none_or(|at| at.elapsed() >= NAMED_EVERY) => {
+                warned = Some(Instant::now());
+                tracing::warn!("cannot read the nodes to join from {source}: {error}; still trying");
+            }
+            Err(_) => {}
+        }
+        let delay = match source {
+            SeedSource::File(_) => RETRY_ALONE,
+            _ if is_alone(&core) && !core.has_left() => LIST_ALONE,
+            _ => RETRY_JOINED,
+        };
+        sleep(jittered(&core, delay)).await;
+    }
+}
+
+/// Join what is missing, once. Return whether this node is alone but knows of others.
+async fn join_missing(
+    core: &Core,
+    seeds: &Seeds,
+    remembered: &mut Remembered,
+    named: &mut Option<Instant>,
+    first: bool,
+) -> bool {
+    if core.has_left() {
+        return false;
+    }
+    let (mut silent, mut round) = (Vec::new(), Round::default());
+    let mut has_missing = seeds.listed.lock().len() < core.config.seed_sources.len();
+    let lists = seeds.listed.lock().values().filter(|list| !list.is_empty()).count();
+    round.lacks_list = lists < core.config.seed_sources.len();
+    // A seed that is known as a member has answered somebody, even if it is away now.
+    let mut misses_seed = has_missing;
+    let is_known = |address: &SocketAddr| core.view().members().iter().any(|it| it.peer.gossip == *address);
+    for name in seeds.names() {
+        let mut attempt = Attempt::Silent;
+        let resolved = resolve(&core.env, &name).await;
+        // A join would bring back a node that has left meanwhile.
+        if core.has_left() {
+            return false;
+        }
+        match resolved {
+            Ok(addresses) => {
+                round.seeds.extend(routable(&name, &addresses));
+                let missing = missing(core, &addresses);
+                has_missing |= !missing.is_empty();
+                misses_seed |= !missing.iter().all(is_known);
+                if missing.len() < addresses.len() {
+                    attempt = Attempt::Answered;
+                } else if !addresses.is_empty() {
+                    silent.push(name.to_string());
+                }
+                missing.into_iter().for_each(|address| core.input(Input::Join { address }));
+            }
+            Err(error) => {
+                misses_seed = true;
+                silent.push(format!("{name} ({error})"));
+                round.unresolved = silent.last().cloned();
+            }
+        }
+        if seeds.tried(&name, attempt) {
+            core.saves.ask();
+        }
+    }
+    forget_moved(core, remembered);
+    for address in missing(core, remembered.keys()) {
+        core.input(Input::Join { address });
+    }
+    let view = core.view();
+    let others = view.members().iter().filter(|it| it.peer.id != core.id()).map(|it| it.peer.gossip);
+    round.members = others.chain(remembered.keys().copied()).collect();
+    *seeds.last_round.lock() = Some(Arc::new(round));
+
+    let alone = is_alone(core);
+    if !misses_seed && core.joining.lock().hear_seeds() {
+        core.woken.notify_one();
+    }
+    let hopes = has_missing || !silent.is_empty() || !remembered.is_empty();
+    if alone && !hopes && core.joining.lock().reach(Stage::Alone) {
+        core.woken.notify_one();
+    }
+    let due = named.is_none_or(|at| at.elapsed() >= NAMED_EVERY);
+    if alone && !silent.is_empty() && !first && due && core.refusal_to_join().is_none() {
+        *named = Some(Instant::now());
+        tracing::warn!(
+            "no response yet from {}; still trying. Is that UDP port open, and are --cluster-name and the secret the \
+             same there? If they are not, the log of that node says so",
+            silent.join(", ")
+        );
+    }
+    alone && hopes
+}
+
+/// Forget the addresses of nodes that are alive elsewhere, or gone for good. The network may give such an address to a node of
+/// another mesh with the same secret, and a call would merge the two.
+fn forget_moved(core: &Core, remembered: &mut Remembered) {
+    let view = core.view();
+    for member in view.members() {
+        if let Some(id @ None) = remembered.get_mut(&member.peer.gossip) {
+            *id = Some(member.peer.id);
+        }
+    }
+    remembered.retain(|address, id| {
+        id.is_none_or(|id| match view.member(id) {
+            Some(member) => member.state != MemberState::Alive || member.peer.gossip == *address,
+            None => !core.state.lock().mesh.was_written_off(id),
+        })
+    });
+}
+
+fn is_alone(core: &Core) -> bool {
+    core.view().members().iter().filter(|member| member.state == MemberState::Alive).count() <= 1
+}
+
+/// The `addresses` without a live member.
+pub(crate) fn missing<'a>(
+    core: &Core,
+    addresses: impl IntoIterator<Item = &'a SocketAddr>,
+) -> Vec<SocketAddr> {
+    let view = core.view();
+    let alive = view.members().iter().filter(|member| member.state == MemberState::Alive);
+    let present: BTreeSet<SocketAddr> =
+        alive.map(|member| member.peer.gossip).chain([core.me.gossip]).collect();
+    // A hosts file may map this machine's own name to a loopback address.
+    let on_all_addresses = core.config.announced_ip.is_some();
+    let is_me =
+        |at: &SocketAddr| on_all_addresses && at.ip().is_loopback() && at.port() == core.me.gossip.port();
+    addresses.into_iter().copied().filter(|address| !present.contains(address) && !is_me(address)).collect()
+}
+
+/// Resolve a seed to its addresses.
+pub(crate) async fn resolve(env: &Env, peer: &Endpoint) -> std::io::Result<Vec<SocketAddr>> {
+    if let Ok(ip) = peer.host().parse() {
+        return Ok(vec![SocketAddr::new(ip, peer.port())]);
+    }
+    let resolved = timeout(RESOLVE, env.net.resolve(peer.host(), peer.port())).await;
+    let mut addresses = resolved.map_err(|_| std::io::Error::other("the resolver does not respond"))??;
+    addresses.truncate(ADDRESSES_MAX);
+    Ok(addresses)
+}
+
+/// Those of a seed's `addresses` that show where the mesh is. Many distributions map a machine's own name to 127.0.1.1 or ::1,
+/// which other nodes cannot reach. So loopback counts only where the seed was written as that.
+pub(crate) fn routable(seed: &Endpoint, addresses: &[SocketAddr]) -> Vec<SocketAddr> {
+    let is_literal = seed.host().parse::<IpAddr>().is_ok() || seed.host().contains("localhost");
+    addresses.iter().copied().filter(|at| is_literal || !at.ip().is_loopback()).collect()
+}
+
+/// Vary `delay` by up to a quarter, so that nodes that started together spread out.
+fn jittered(core: &Core, delay: Duration) -> Duration {
+    let mut random = [0];
+    core.env.entropy.fill(&mut random);
+    delay.mul_f64(0.75 + f64::from(random[0]) / 512.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_too_many_is_joined_in_place_of_one_that_is_silent() {
+        let at = |host: &str| Endpoint::new(host, GOSSIP_PORT).unwrap();
+        let seeds = Seeds::new(&[at("configured")], BTreeSet::new());
+        for number in 0..SEEDS_MAX {
+            seeds.keep(at(&format!("node{number}"))).unwrap();
+        }
+        assert!(matches!(seeds.keep(at("late")), Err(JoinError::TooMany)));
+        seeds.tried(&at("configured"), Attempt::Silent);
+        seeds.tried(&at("node7"), Attempt::Silent);
+        seeds.keep(at("late")).unwrap();
+        let names = seeds.names();
+        assert!(
+            names.contains(&at("late")) && names.contains(&at("configured")) && !names.contains(&at("node7"))
+        );
+        assert!(matches!(seeds.keep(at("later")), Err(JoinError::TooMany)));
+    }
+}

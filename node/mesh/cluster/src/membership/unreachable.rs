@@ -1,0 +1,49 @@
+//! Finds the members that are alive, but that this node cannot reach.
+//!
+//! Gossip keeps a member alive as long as any node hears it, so it hides a broken link between two. Two things raise a doubt: a
+//! stream that the member has not accepted, and probes that it has answered only through others. A ping then decides, and is repeated
+//! until the member responds or is down. Without a doubt nothing is sent.
+
+use std::{sync::Arc, time::Duration};
+
+use bruit_gossip::{NodeId, Peer};
+use bruit_wire::peer::Purpose;
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    MeshHandle,
+    core::Core,
+    transport::{fan_out::FanOut, quic::Pool},
+};
+
+/// The pause between two rounds of pings, and how long a stream may take before it counts as a doubt.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// Keep pinging the members that are in doubt.
+pub(crate) async fn run(core: Arc<Core>, pool: Arc<Pool>) {
+    loop {
+        sleep(INTERVAL).await;
+        let indirect = core.state.lock().mesh.take_reached_indirectly();
+        indirect.iter().for_each(|peer| pool.unanswered.lock().expect(peer));
+
+        let overdue = pool.unanswered.lock().overdue(&core.view(), INTERVAL);
+        let pings = overdue.into_iter().map(|peer| ping(Arc::clone(&pool), peer));
+        FanOut::start(|job| core.env.background.spawn(job), pings).all().await;
+    }
+}
+
+async fn ping(pool: Arc<Pool>, peer: Peer) {
+    let sent = Instant::now();
+    if pool.open(&peer, Purpose::Ping).await.is_err() {
+        pool.unanswered.lock().note_missed_ping(&peer, sent);
+    }
+}
+
+impl MeshHandle {
+    /// For how long this node has not reached a member, although that is alive.
+    #[doc(hidden)]
+    pub fn unreachable_for(&self, node: NodeId) -> Option<Duration> {
+        let view = self.view();
+        self.core.pool.as_ref()?.unanswered.lock().unreachable_for(view.member(node)?)
+    }
+}
