@@ -15,7 +15,7 @@
 //! the view and the broker, and in [`Saves`] for the disk.
 //!
 //! [`lookups`] asks about names and owners, [`late_work`] carries out news that needs the disk, and [`dropped`] counts what was
-//! refused. [`late_policies`] notes which policies have come late.
+//! refused. [`late_policies`] notes which policies have come late, and [`views`] shows readers the machine.
 //!
 //! The rest is pure state, which the modules above this one write and read:
 //!
@@ -42,6 +42,7 @@ pub(crate) mod requests;
 mod saves;
 pub(crate) mod subscriptions;
 pub(crate) mod untold;
+mod views;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -84,13 +85,11 @@ use self::{
     subscriptions::Subscriptions,
     untold::Untold,
 };
-pub(super) use self::{
-    dropped::Dropped,
-    late_policies::{LATE_FILES, NextView},
-    namesakes::Clones,
-    saves::SAVE_TIMEOUT,
+pub(super) use self::{dropped::Dropped, late_policies::LATE_FILES, namesakes::Clones, saves::SAVE_TIMEOUT};
+use crate::transport::{
+    patience::{Distances, Patience},
+    quic::Pool,
 };
-use crate::transport::quic::Pool;
 
 /// A status and a body.
 pub(crate) type Answer = (u16, Bytes);
@@ -121,6 +120,7 @@ pub(super) struct Core {
     pub(super) broker: Arc<Broker>,
     /// `None` when the mesh is off. This node is then its only member.
     pub(super) pool: Option<Arc<Pool>>,
+    pub(super) distances: Arc<Distances>,
     pub(super) previous_life: PreviousLife,
     start: Instant,
 
@@ -189,19 +189,21 @@ impl Core {
         state: Machine,
         Start { at: start, joining, previous_life }: Start,
     ) -> Self {
+        let (view, views) = watch::channel(Arc::new(View::empty(me.id)));
         Self {
             env: env.clone(),
             config: config.mesh.clone(),
             dir: config.data_path.clone(),
             me,
             broker: Arc::clone(broker),
+            distances: Arc::new(Distances::new(me.id, views, pool.clone())),
             pool,
             previous_life,
             start,
 
             state: Mutex::new(state),
             woken: Notify::new(),
-            view: watch::Sender::new(Arc::new(View::empty(me.id))),
+            view,
             progress: Progress::default(),
             saves: Saves::default(),
 
@@ -310,6 +312,16 @@ impl Core {
 
     pub(super) fn pool(&self) -> std::io::Result<&Pool> {
         self.pool.as_deref().ok_or_else(|| std::io::Error::other("the mesh is off"))
+    }
+
+    /// The round trip to a far node, and zero for a near one.
+    pub(super) fn distance(&self, node: NodeId) -> Duration {
+        self.distances.to(node)
+    }
+
+    /// Begin to wait for a node.
+    pub(super) fn patience(&self, node: NodeId, when_near: Duration) -> Patience {
+        Patience::new(&self.distances, Some(node), when_near)
     }
 
     /// The latest view. It may not show yet what was just put into the machine.

@@ -15,6 +15,7 @@ mod changes;
 mod core;
 mod handle;
 mod membership;
+pub mod policies;
 mod tasks;
 mod transport;
 
@@ -34,66 +35,52 @@ use bruit_wire::peer::Purpose;
 use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::Instant};
 
-#[doc(hidden)]
-pub use self::{changes::defaults, core::out_of_reach::Partition, transport::patience};
 use self::{
     changes::{barrier, cancellations, local::Local, older},
     core::{Core, Dropped, Machine, Start, lateness::Lateness},
     membership::{
         address, detector, exchange, invitations,
         keys::Challenges,
-        moved, obstacle, original, renewal,
+        moved, obstacle, original,
+        peers::{self, Peers},
+        renewal::Renewal,
         seeds::{self, Seeds},
         standing, tombstone, unreachable,
     },
-    tasks::{
-        gossip,
-        saved::{self, Peers},
-    },
+    tasks::{gossip, saved},
     transport::{
-        bulk::ServeStream,
+        bulk::Handlers,
         quic::{self, Incoming, Pool},
         socket::Datagrams,
         tls,
         trunk::{self, Trunks},
     },
 };
+
+#[doc(hidden)]
+pub use self::{changes::defaults, core::out_of_reach::Partition, transport::patience};
 pub use self::{
     changes::{
         barrier::commands::{Creation, Removal, Removed},
         late_routes::LateRoutes,
-        policies,
     },
     core::{Namesake, limits::MeshLimit, report::MeshReport},
+    handle::MeshHandle,
     membership::{
         address::{Choice, address_change, choose_address, first_address, serves_own_host_only},
         ask,
         keys::{self, KeysError},
         obstacle::Obstacle,
+        peers::has_had_no_peer,
         reach::Vantage,
         renewal::check_certificates,
         seeds::{GOSSIP_PORT, JoinError},
     },
-    tasks::saved::has_had_no_peer,
     transport::{
         bulk::{BulkStream, RecvHalf, SendHalf},
         fan_out, framed,
     },
 };
-
-/// The rest of the node's interface to the mesh. Cheap to clone.
-#[derive(Clone)]
-pub struct MeshHandle {
-    core: Arc<Core>,
-    seeds: Arc<Seeds>,
-    trunks: Arc<Trunks>,
-    /// Who serves the links and copies of peers.
-    handlers: Arc<Mutex<Vec<(Purpose, ServeStream)>>>,
-    /// Challenges that a tool must answer before it may change keys.
-    challenges: Arc<Mutex<Challenges>>,
-    renewal: Option<Arc<renewal::Renewal>>,
-    obstacle: Arc<Mutex<Option<Obstacle>>>,
-}
 
 /// The addresses and the cluster of a node in the mesh.
 #[derive(Debug, Clone)]
@@ -245,7 +232,7 @@ pub async fn start_at(
         mesh_port: bound.as_ref().map_or(0, |bound| bound.mesh_address.port()),
     };
     let mut remembered =
-        Peers::parse(&read(env, dir, saved::PEERS, saved::PEERS_MAX).await?.unwrap_or_default());
+        Peers::parse(&read(env, dir, peers::PEERS, peers::PEERS_MAX).await?.unwrap_or_default());
     if let Some(bound) = &bound {
         arrive(&opening, choice, bound, &keyring, &mut remembered).await?;
     }
@@ -255,7 +242,7 @@ pub async fn start_at(
     }
     let about = about(&opening, peer);
     let broadcast_addresses = about.broadcast_addresses.clone();
-    let renewal = renewal::Renewal::open(config.mesh.pki.as_ref(), env).await;
+    let renewal = Renewal::open(config.mesh.pki.as_ref(), env).await;
     let pool = match &bound {
         Some(bound) => {
             let certificates = tls::build(&config.mesh, &keyring, me, env).await?;
@@ -302,11 +289,13 @@ pub async fn start_at(
     core.agenda.lock().requests.inherited = choice.and_then(|it| it.first_request);
     cancellations::restore(&core).await;
     core.lacks_address.store(choice.is_some_and(|it| it.is_placeholder()), Relaxed);
+    let handlers = Arc::<Handlers>::default();
+    let trunks = Trunks::new(env.clone(), &config.mesh, core.pool.clone(), Arc::clone(&handlers));
     let handle = MeshHandle {
         core: Arc::new(core),
         seeds: Arc::new(Seeds::new(&config.mesh.join, remembered.awaited.clone())),
-        trunks: Arc::new(Trunks::new(&config.mesh)),
-        handlers: Arc::default(),
+        trunks: Arc::new(trunks),
+        handlers,
         challenges: Arc::new(Mutex::new(Challenges::of(env))),
         renewal,
         obstacle: Arc::default(),
@@ -318,7 +307,7 @@ pub async fn start_at(
         handle.leave(false);
     }
     let socket = bound.map(|bound| Datagrams::new(bound.gossip));
-    standing::start(&handle, &remembered, exit);
+    standing::start(&handle.core, &remembered, exit);
     let ended = spawn(&handle, socket, remembered, [routes.as_deref(), drops.as_deref()], exit);
     Ok(Started { handle, ready, broadcast_addresses, ended })
 }
@@ -389,11 +378,15 @@ fn spawn(
         core.env.spawn_until(exit, unreachable::run(Arc::clone(core), Arc::clone(&pool)));
         core.env.background.spawn(Box::pin(pool.accept(serve)));
         if !core.me.gossip.ip().is_loopback() {
-            core.env.spawn_until(exit, obstacle::run(handle.clone()));
+            core.env.spawn_until(
+                exit,
+                obstacle::run(Arc::clone(core), Arc::clone(seeds), Arc::clone(&handle.obstacle)),
+            );
         }
     }
     if core.is_on_probation() {
-        core.env.spawn_until(exit, moved::run(handle.clone(), remembered.members.clone()));
+        core.env
+            .spawn_until(exit, moved::run(Arc::clone(core), Arc::clone(seeds), remembered.members.clone()));
     }
     core.env.spawn_until(exit, barrier::commands::spread_news(Arc::clone(core)));
     core.env.spawn_until(exit, barrier::reminders::run(Arc::clone(core)));
@@ -433,15 +426,21 @@ async fn serve(mesh: MeshHandle, incoming: Incoming) {
         Purpose::Clock => standing::serve(core, stream).await,
         Purpose::Invite => invitations::serve(core, from, stream).await,
         Purpose::Ping => Ok(()),
-        Purpose::Trunk => trunk::grant(&mesh, from, stream).await,
+        Purpose::Trunk => trunk::grant(&mesh.trunks, own_tcp_port(core), from, stream).await,
         Purpose::Relay | Purpose::Copy | Purpose::Home | Purpose::Throttle => {
-            mesh.dispatch(from, purpose, stream.into());
+            mesh.handlers.dispatch(from, purpose, stream.into());
             Ok(())
         }
     };
     if let Err(error) = outcome {
         tracing::debug!("a stream from {from} broke off: {error}");
     }
+}
+
+/// The port for clients, if peers reach it at this node's gossip address.
+fn own_tcp_port(core: &Core) -> Option<u16> {
+    let about = core.view().member(core.id())?.about.clone()?;
+    about.tcp_at_gossip.then_some(about.tcp_port)
 }
 
 /// Bind both sockets on the background runtime, which polls them.

@@ -2,13 +2,13 @@
 //!
 //! The file has a SHA-256 hash, and then a list of [`Cancelled`] in postcard. Losing it can only deliver more.
 
-use bruit_broker::{RangeSet, Topic};
+use bruit_broker::RangeSet;
 use bruit_gossip::NodeId;
 use bruit_wire::{TopicKey, TopicName};
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use serde::{Deserialize, Serialize};
 
-use crate::{MeshHandle, core::Core};
+use crate::core::Core;
 
 const FILE: &str = "cancelled";
 const FILE_MAX: usize = 256 << 20;
@@ -22,7 +22,7 @@ pub(crate) struct Cancelled {
 }
 
 impl Cancelled {
-    fn new(core: &Core, key: &TopicKey, numbers: &RangeSet) -> Self {
+    pub(crate) fn new(core: &Core, key: &TopicKey, numbers: &RangeSet) -> Self {
         Self { owner: core.owner_of(key), topic: key.name().clone(), ranges: numbers.iter().collect() }
     }
 
@@ -42,18 +42,6 @@ impl Cancelled {
             let numbers = self.ranges.iter().copied().collect();
             core.broker.note_cancelled(&key, &numbers);
             core.saves.ask();
-        }
-    }
-}
-
-impl MeshHandle {
-    /// Remember that messages of a `log` were cancelled. As with an ack, nobody waits for the disk or the replicas.
-    #[doc(hidden)]
-    pub fn note_cancelled(&self, log: &Topic, numbers: &RangeSet) {
-        if !numbers.is_empty() {
-            let cancelled = Cancelled::new(&self.core, log.key(), numbers);
-            cancelled.note(&self.core);
-            self.spread_cancelled(cancelled);
         }
     }
 }

@@ -24,12 +24,12 @@ pub(crate) mod strangers;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use bruit_broker::{RangeSet, Topic, is_dead_letter_channel};
+use bruit_broker::{Topic, is_dead_letter_channel};
 use bruit_gossip::{Name, NodeId, Verb};
 use bruit_wire::{ChannelName, TopicName};
 
 use self::endings::Endings;
-use crate::{MeshHandle, core::Core};
+use crate::core::Core;
 
 /// Follow the names of which there is news.
 pub(crate) fn follow(core: &Arc<Core>, endings: &mut Endings) {
@@ -75,60 +75,36 @@ fn channel_names(topic: &Topic) -> Vec<Name> {
         .collect()
 }
 
-impl MeshHandle {
-    /// Carry out what the copy of an absent owner's topic has missed, before it is served. Return false if it is deleted.
-    pub fn catch_up_copy(&self, copy: &Arc<Topic>) -> bool {
-        let topic = copy.name();
-        for name in [Name::topic(topic.clone())].into_iter().chain(channel_names(copy)) {
-            cuts::catch_up(&self.core, copy, &name);
-        }
-        if !endings::outlives_deletions(&self.core, copy) {
-            return false;
-        }
-
-        let lasting = self.view().lasting_channels(topic.as_str()).into_iter();
-        let names = Vec::from_iter(lasting.map(|channel| Name::channel(topic.clone(), channel)));
-        beginnings::catch_up(&self.core, copy, &names);
-        // Only now: a creation that is known already must not wait for its age, or the copy would seem finished.
-        copy.note_end();
-        true
+/// See [`MeshHandle::catch_up_copy`](crate::MeshHandle::catch_up_copy).
+pub(crate) fn catch_up_copy(core: &Arc<Core>, copy: &Arc<Topic>) -> bool {
+    let topic = copy.name();
+    for name in [Name::topic(topic.clone())].into_iter().chain(channel_names(copy)) {
+        cuts::catch_up(core, copy, &name);
+    }
+    if !endings::outlives_deletions(core, copy) {
+        return false;
     }
 
-    /// This node's messages that users have removed from a channel, or deleted with their topic, within the last week. An
-    /// emptying that reached all nodes is not remembered.
-    pub fn removed(&self, name: &Name) -> RangeSet {
-        cuts::removed(&self.core, name, self.core.id())
-    }
+    let lasting = core.view().lasting_channels(topic.as_str()).into_iter();
+    let names = Vec::from_iter(lasting.map(|channel| Name::channel(topic.clone(), channel)));
+    beginnings::catch_up(core, copy, &names);
+    // Only now: a creation that is known already must not wait for its age, or the copy would seem finished.
+    copy.note_end();
+    true
+}
 
-    /// The messages of any owner that were deleted with their topic within the last week. Some node may still store them.
-    pub fn deleted(&self, topic: &TopicName, owner: NodeId) -> RangeSet {
-        cuts::removed(&self.core, &Name::topic(topic.clone()), owner)
-    }
-
-    /// Whether a channel is owed none of the messages that an owner had when it went away: it was created since, and is not the
-    /// first one, which would get the backlog.
-    pub fn begins_behind(&self, topic: &TopicName, channel: &ChannelName, owner: NodeId) -> bool {
-        let is_news = |channel: &ChannelName| {
-            let name = Name::channel(topic.clone(), channel.clone());
-            let mut creations = self.core.state.lock().mesh.boundaries(&name, owner);
-            creations.retain(|it| it.id.verb == Verb::Create);
-            !creations.is_empty() && creations.iter().all(|it| it.missed.is_some() && !it.is_done)
-        };
-        is_news(channel)
-            && self
-                .view()
-                .lasting_channels(topic.as_str())
-                .iter()
-                .any(|it| !is_dead_letter_channel(it) && !is_news(it))
-    }
-
-    /// Make a deleted topic known again, because messages have turned up that were published after its deletion.
-    pub fn keep_topic(&self, topic: &TopicName) {
-        endings::make_again(&self.core, &Name::topic(topic.clone()));
-    }
-
-    /// Whether this node is the one to count a topic's messages, of all that may serve them.
-    pub fn answers_for(&self, topic: &Topic) -> bool {
-        self.core.answers_for(topic)
-    }
+/// See [`MeshHandle::begins_behind`](crate::MeshHandle::begins_behind).
+pub(crate) fn begins_behind(core: &Core, topic: &TopicName, channel: &ChannelName, owner: NodeId) -> bool {
+    let is_news = |channel: &ChannelName| {
+        let name = Name::channel(topic.clone(), channel.clone());
+        let mut creations = core.state.lock().mesh.boundaries(&name, owner);
+        creations.retain(|it| it.id.verb == Verb::Create);
+        !creations.is_empty() && creations.iter().all(|it| it.missed.is_some() && !it.is_done)
+    };
+    is_news(channel)
+        && core
+            .view()
+            .lasting_channels(topic.as_str())
+            .iter()
+            .any(|it| !is_dead_letter_channel(it) && !is_news(it))
 }

@@ -7,30 +7,18 @@ use bruit_gossip::Name;
 use tokio::time::sleep;
 
 use super::follow::cuts::removed;
-use crate::{
-    MeshHandle,
-    core::{
-        Core,
-        policy_changes::{PolicyChange, policies_before},
-    },
+use crate::core::{
+    Core,
+    policy_changes::{PolicyChange, policies_before},
 };
 
 /// The pause between two looks at the list, while it has entries.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-impl MeshHandle {
-    /// Whether a policy has been replaced whose drops may have to be undone.
-    #[doc(hidden)]
-    pub fn has_late_drops(&self) -> bool {
-        self.core.drop_changes.lock().all().iter().any(|it| it.before.is_some() && it.owed_from_ms.is_some())
-    }
-}
-
 /// Work through the list. `configured` are the policies in this node's settings.
-pub(crate) async fn run(mesh: &MeshHandle, configured: &[Policy]) {
-    let core = &mesh.core;
+pub(crate) async fn run(core: &Core, configured: &[Policy]) {
     loop {
-        let shown = mesh.views_shown();
+        let shown = core.views_shown();
         let (due, count) = {
             let list = core.drop_changes.lock();
             let (due, count) = list.due(core.now().elapsed);
@@ -49,7 +37,7 @@ pub(crate) async fn run(mesh: &MeshHandle, configured: &[Policy]) {
         }
 
         if core.drop_changes.lock().all().is_empty() {
-            mesh.view_after(shown).await;
+            core.view_after(shown).await;
         }
         sleep(INTERVAL).await;
     }

@@ -1,10 +1,10 @@
 //! Tells which publishes of this node have missed routes, and by which routes they have gone instead.
 
-use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed, time::Duration};
+use std::collections::BTreeMap;
 
 use bruit_broker::{Policies, Policy, is_route, is_source};
 
-use crate::{MeshHandle, core::policy_changes::policies_before};
+use crate::core::{Core, policy_changes::policies_before};
 
 /// Routes that this node has followed too late.
 pub struct LateRoutes {
@@ -12,7 +12,7 @@ pub struct LateRoutes {
     sources: BTreeMap<String, u64>,
     /// The routes that applied up to each timestamp, the earliest first.
     periods: Vec<(i64, Policies)>,
-    /// For [`MeshHandle::finish_late_routes`].
+    /// For [`finish`].
     count: usize,
 }
 
@@ -37,60 +37,37 @@ impl LateRoutes {
     }
 }
 
-impl MeshHandle {
-    /// Whether somebody may have added a route of which this node has not heard.
-    pub fn may_miss_routes(&self) -> bool {
-        self.core.is_anybody_silent.load(Relaxed) || self.core.broker.is_unsure()
+/// See [`MeshHandle::late_routes`](crate::MeshHandle::late_routes).
+pub(crate) fn due(core: &Core, configured: &[Policy]) -> Option<LateRoutes> {
+    // Under the lock, so that the view has exactly these changes.
+    let list = core.route_changes.lock();
+    let (due, count) = Some(list.due(core.now().elapsed)).filter(|(due, _)| !due.is_empty())?;
+    let due = due.len();
+    let all = list.all().to_vec();
+    let view = core.view();
+    drop(list);
+
+    let mut sources = BTreeMap::new();
+    for (change, from_ms) in all[..due].iter().filter_map(|it| Some((it, it.owed_from_ms?))) {
+        let earliest = sources.entry(change.pattern.clone()).or_insert(from_ms);
+        *earliest = from_ms.min(*earliest);
     }
 
-    /// Whether some publishes may have to be routed again, now or in a moment.
-    pub fn has_late_routes(&self) -> bool {
-        !self.core.route_changes.lock().all().is_empty()
-    }
-
-    /// What can be made up for now. `configured` are the policies in this node's settings.
-    pub fn late_routes(&self, configured: &[Policy]) -> Option<LateRoutes> {
-        // Under the lock, so that the view has exactly these changes.
-        let list = self.core.route_changes.lock();
-        let (due, count) = Some(list.due(self.core.now().elapsed)).filter(|(due, _)| !due.is_empty())?;
-        let due = due.len();
-        let all = list.all().to_vec();
-        let view = self.view();
-        drop(list);
-
-        let mut sources = BTreeMap::new();
-        for (change, from_ms) in all[..due].iter().filter_map(|it| Some((it, it.owed_from_ms?))) {
-            let earliest = sources.entry(change.pattern.clone()).or_insert(from_ms);
-            *earliest = from_ms.min(*earliest);
+    let routes_before = |first: usize| policies_before(&view, &all[first..], configured, is_route);
+    let mut periods: Vec<(i64, Policies)> = Vec::new();
+    for (index, change) in all[..due].iter().enumerate() {
+        let followed_at = change.followed_at?;
+        let is_full = periods.len() == PERIODS_MAX;
+        match periods.last_mut() {
+            Some((until, _)) if is_full || followed_at <= *until => *until = followed_at.max(*until),
+            _ => periods.push((followed_at, routes_before(index))),
         }
-
-        let routes_before = |first: usize| policies_before(&view, &all[first..], configured, is_route);
-        let mut periods: Vec<(i64, Policies)> = Vec::new();
-        for (index, change) in all[..due].iter().enumerate() {
-            let followed_at = change.followed_at?;
-            let is_full = periods.len() == PERIODS_MAX;
-            match periods.last_mut() {
-                Some((until, _)) if is_full || followed_at <= *until => *until = followed_at.max(*until),
-                _ => periods.push((followed_at, routes_before(index))),
-            }
-        }
-        Some(LateRoutes { sources, periods, count })
     }
+    Some(LateRoutes { sources, periods, count })
+}
 
-    /// For how long publishes have waited for late routes, and why, if a target refuses them.
-    pub fn stuck_routes(&self) -> Option<(Duration, String)> {
-        let list = self.core.route_changes.lock();
-        Some((self.core.now().elapsed.saturating_sub(list.all().first()?.heard_at), list.obstacle.clone()?))
-    }
-
-    /// Say why they cannot go on, or that they can.
-    pub fn set_route_obstacle(&self, obstacle: Option<String>) {
-        self.core.route_changes.lock().obstacle = obstacle;
-    }
-
-    /// Note that every publish that was owed these routes is durable in their targets.
-    pub fn finish_late_routes(&self, routes: &LateRoutes) {
-        self.core.route_changes.lock().finish(routes.count);
-        self.core.saves.ask();
-    }
+/// See [`MeshHandle::finish_late_routes`](crate::MeshHandle::finish_late_routes).
+pub(crate) fn finish(core: &Core, routes: &LateRoutes) {
+    core.route_changes.lock().finish(routes.count);
+    core.saves.ask();
 }

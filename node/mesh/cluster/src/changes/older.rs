@@ -6,68 +6,12 @@
 pub(crate) mod by_time;
 pub(crate) mod deletions;
 
-use bruit_gossip::{Capability, Input, Member, MemberState, Name, Removal};
+use bruit_gossip::Capability;
 
-use crate::MeshHandle;
+use crate::core::Core;
 
-impl MeshHandle {
-    /// Whether a member, live or away, is known to run a release without positions.
-    pub fn has_older_members(&self) -> bool {
-        let view = self.view();
-        view.members().iter().any(|it| it.about.is_some() && !view.can(it.peer.id, Capability::Positions))
-    }
-
-    /// Delete a topic with its channels, or a channel, in the whole mesh. Wait for the deletion to reach the disk.
-    pub async fn delete(&self, name: Name) {
-        self.change(Input::Delete(name)).await;
-    }
-
-    /// Wait until all nodes that can be reached have carried out the deletion of a name, even those that do not hold it.
-    pub async fn spread_deletion(&self, name: &Name) {
-        deletions::tell(&self.core, name).await;
-    }
-
-    /// Make a name known in the mesh, even if no node holds it.
-    pub async fn create(&self, name: Name) {
-        self.change(Input::Create(name.clone())).await;
-        self.confirm(name).await;
-    }
-
-    /// Record that a user has asked for a name that may exist already. A node that is out of touch may have missed its
-    /// deletion, and the later request has to win.
-    pub async fn confirm(&self, name: Name) {
-        let is_away = |it: &Member| it.state != MemberState::Alive && it.peer.id != self.core.id();
-        let may_have_missed =
-            !self.has_settled() || self.is_catching_up() || self.view().members().iter().any(is_away);
-        if may_have_missed && self.core.state.lock().mesh.made_ms(&name).is_some() {
-            self.change(Input::CreateAgain(name)).await;
-        }
-    }
-
-    /// The deletions and orders to empty that this node has heard of `within` the last stretch of time.
-    pub fn recent_removals(&self, within: std::time::Duration) -> Vec<Removal> {
-        let since = self.core.now().elapsed.saturating_sub(within);
-        self.core.state.lock().mesh.removals_since(since)
-    }
-
-    /// The time up to which the last deletion of a name or its topic takes messages; 0 if it goes by positions.
-    pub fn deleted_until_ms(&self, name: &Name) -> u64 {
-        self.core.deleted_until_ms(name)
-    }
-
-    /// Since when a channel without positions is owed messages, in milliseconds since 1970. A seed that new nodes are waiting
-    /// for may have had it all along.
-    pub fn owed_since(&self, name: &Name) -> Option<u64> {
-        let made_ms = by_time::made_ms(&self.core, name)?;
-        Some(if self.core.lateness(|it, now| it.is_waiting(now)) {
-            self.deleted_until_ms(name)
-        } else {
-            made_ms
-        })
-    }
-
-    /// Whether news may be held up, because this node or another has lately been out of touch.
-    pub fn is_catching_up(&self) -> bool {
-        self.core.lateness(|it, now| it.doubted_ms(now).is_some())
-    }
+/// See [`MeshHandle::has_older_members`](crate::MeshHandle::has_older_members).
+pub(crate) fn has_members(core: &Core) -> bool {
+    let view = core.view();
+    view.members().iter().any(|it| it.about.is_some() && !view.can(it.peer.id, Capability::Positions))
 }

@@ -16,7 +16,7 @@ use bruit_wire::ChannelName;
 use tokio::time::timeout;
 
 use super::{barrier::ages, late_drops};
-use crate::MeshHandle;
+use crate::core::Core;
 
 /// How long a node that starts keeps clients waiting for the policies of its mesh.
 const FIRST_NEWS: Duration = Duration::from_secs(1);
@@ -61,15 +61,14 @@ pub enum Unset {
     Remembered,
     /// Nothing after a week, so that queues that come and go use up no room.
     Forgotten,
-    /// That the value which this node has seen is gone. A node that is away may [renew](MeshHandle::renew_policies) it.
+    /// That the value which this node has seen is gone. A node that is away may [renew](crate::MeshHandle::renew_policies) it.
     Retracted,
 }
 
-/// Have the broker follow the policies as they are now: those of the mesh, and those `configured` for this node. Return the
-/// view that shows them.
-pub fn apply(mesh: &MeshHandle, broker: &Broker, configured: &[Policy]) -> Arc<View> {
-    let view = mesh.view();
-    let is_provisional = mesh.core.lateness(|it, now| it.is_provisional(now));
+/// Hand the broker all policies, and return the view that shows them.
+pub(crate) fn apply(core: &Core, broker: &Broker, configured: &[Policy]) -> Arc<View> {
+    let view = core.view();
+    let is_provisional = core.lateness(|it, now| it.is_provisional(now));
     let gates = view.homes().map(|(topic, _)| (topic.as_str(), gates_of(&view, topic.as_str())));
     broker.set_policies(Policies::new(of(&view, configured)).keeping_all(is_provisional).with_gates(gates));
     view
@@ -114,29 +113,28 @@ pub fn warn_of_patterns(config: &Config, broker: &Broker) {
     }
 }
 
-/// Follow the policies, from those of the view `followed` on.
-pub async fn follow(mesh: MeshHandle, broker: Arc<Broker>, configured: Vec<Policy>, followed: Arc<View>) {
-    tokio::join!(biased; follow_views(&mesh, &broker, &configured, followed), late_drops::run(&mesh, &configured));
-}
-
-async fn follow_views(mesh: &MeshHandle, broker: &Broker, configured: &[Policy], mut followed: Arc<View>) {
-    let core = &mesh.core;
+pub(crate) async fn follow_views(
+    core: &Core,
+    broker: &Broker,
+    configured: &[Policy],
+    mut followed: Arc<View>,
+) {
     loop {
         // Read the counts before the view, so that no newer view is missed.
-        let shown = mesh.views_shown();
+        let shown = core.views_shown();
         let is_provisional = core.lateness(|it, now| it.is_provisional(now));
         let [routes_heard, drops_heard] = core.late_lists().map(|list| list.lock().count());
-        let view = mesh.view();
+        let view = core.view();
         let before = broker.policies();
         if before.keeps_all() != is_provisional {
-            followed = apply(mesh, broker, configured);
+            followed = apply(core, broker, configured);
         } else if !followed.has_policies_of(&view) || view.homes_differing(&followed).next().is_some() {
             let differing = view.policies_differing(&followed);
             let moved = view.homes_differing(&followed).map(|topic| Some(topic.as_str()));
             followed =
                 match differing.iter().map(|policy| named_topic(&policy.pattern)).chain(moved).collect() {
                     Some(topics) => apply_to(&topics, &view, broker, configured),
-                    None => apply(mesh, broker, configured),
+                    None => apply(core, broker, configured),
                 };
         }
 
@@ -150,7 +148,7 @@ async fn follow_views(mesh: &MeshHandle, broker: &Broker, configured: &[Policy],
             core.saves.ask();
         }
         core.progress.policies_followed.raise(shown);
-        mesh.view_after(shown).await;
+        core.view_after(shown).await;
     }
 }
 
@@ -193,71 +191,34 @@ pub fn uncovered<'a>(view: &View, configured: &'a [Policy]) -> impl Iterator<Ite
     })
 }
 
-impl MeshHandle {
-    /// Wait until a node that starts follows the policies of its mesh, unless that takes long. A publish that it takes before misses
-    /// the homes that it has not heard of, and takes its routes late.
-    pub async fn hear_policies(&self) {
-        let heard = async {
-            loop {
-                let shown = self.views_shown();
-                if self.has_settled() {
-                    return self.core.follow_policies().await;
-                }
-                self.view_after(shown).await;
+/// See [`MeshHandle::hear_policies`](crate::MeshHandle::hear_policies).
+pub(crate) async fn hear(core: &Core) {
+    let heard = async {
+        loop {
+            let shown = core.views_shown();
+            if core.has_settled() {
+                return core.follow_policies().await;
             }
-        };
-        let mut heard = std::pin::pin!(heard);
-        let is_seeking = self.core.joining.lock().is_seeking();
-        if !is_seeking || timeout(FIRST_NEWS, &mut heard).await.is_ok() {
-            return;
+            core.view_after(shown).await;
         }
-        // Publishers go on while their node is cut off.
-        if self.view().members().iter().any(|it| it.is_live() && it.peer.id != self.core.id()) {
-            let _ = timeout(FAR_NEWS, heard).await;
-        }
+    };
+    let mut heard = std::pin::pin!(heard);
+    let is_seeking = core.joining.lock().is_seeking();
+    if !is_seeking || timeout(FIRST_NEWS, &mut heard).await.is_ok() {
+        return;
     }
-
-    /// Whether the mesh can keep one more policy, if this one is new.
-    pub fn has_room_for_policy(&self, pattern: &str, key: &str) -> bool {
-        self.core.state.lock().mesh.has_room_for_policy(pattern, key)
+    // Publishers go on while their node is cut off.
+    if core.view().members().iter().any(|it| it.is_live() && it.peer.id != core.id()) {
+        let _ = timeout(FAR_NEWS, heard).await;
     }
+}
 
-    /// Set a policy in the whole mesh, or unset it. It applies in any case; return whether it is on disk here too.
-    pub async fn set_policy(&self, pattern: String, key: String, value: Option<String>, by: String) -> bool {
-        self.store_policies(&[Setting { pattern, key, value }], &by, Unset::Remembered).await
-    }
+/// Finish settings that were just written. Return whether they are on disk.
+pub(crate) async fn show_and_save(core: &Core, settings: &[Setting]) -> bool {
+    core.show();
 
-    /// Like [`set_policy`](Self::set_policy), for several that belong to one queue. An empty value unsets a policy, and the mesh
-    /// forgets that after a week.
-    pub async fn set_policies(&self, policies: Vec<Policy>, by: &str) -> bool {
-        self.store_policies(&Vec::from_iter(policies.iter().map(Setting::of)), by, Unset::Forgotten).await
-    }
-
-    /// Have policies, each given by its pattern and key, outlive a deletion of their queue that this node has not heard of.
-    #[doc(hidden)]
-    pub async fn renew_policies(&self, policies: &[(&str, &str)]) {
-        let edits = policies.iter().map(|name| (*name, PolicyEdit::Renew)).collect();
-        self.core.with_mesh(|mesh, now| mesh.edit_policies(now, &edits, ""));
-        tokio::join!(biased; self.spread_policies(policies), self.core.saves.settled_at_first_try());
-    }
-
-    /// Write settings into the catalogue, unchecked and under one stamp. They apply in any case; return whether they are on disk here too.
-    #[doc(hidden)]
-    pub async fn store_policies(&self, settings: &[Setting], by: &str, unset: Unset) -> bool {
-        if settings.is_empty() {
-            return true;
-        }
-        self.core.with_mesh(|mesh, now| write(mesh, now, settings, by, unset));
-        self.show_and_save(settings).await
-    }
-
-    /// Finish settings that were just written. Return whether they are on disk.
-    pub(crate) async fn show_and_save(&self, settings: &[Setting]) -> bool {
-        self.core.show();
-
-        ages::note_own(&self.core, settings.iter().map(|it| (it.pattern.as_str(), it.key.as_str())));
-        self.core.saves.settled_at_first_try().await
-    }
+    ages::note_own(core, settings.iter().map(|it| (it.pattern.as_str(), it.key.as_str())));
+    core.saves.settled_at_first_try().await
 }
 
 /// Write settings under one stamp. Of several for one policy, the last counts.

@@ -8,43 +8,38 @@ use std::sync::Arc;
 use bruit_gossip::Peer;
 
 use crate::{
-    MeshHandle,
     core::Core,
     membership::{ask, exchange},
 };
 
-impl MeshHandle {
-    /// Bring another node the changes that only this one has. Return false if some would be lost with its disk.
-    pub async fn hand_over_changes(&self) -> bool {
-        let core = &self.core;
-        if !core.agenda.lock().has_unshared_changes() {
-            return true;
-        }
-
-        let view = core.view();
-        let others =
-            view.members().iter().filter(|it| it.peer.id != core.id() && !self.was_written_off(it.peer.id));
-        let (live, away): (Vec<_>, Vec<_>) = others.partition(|member| member.is_live());
-        let Some(heir) = live.into_iter().min_by_key(|member| member.state) else {
-            // The last node of a mesh has nobody to tell.
-            return away.is_empty() && !self.seeks_mesh();
-        };
-
-        // A drain asks again and again.
-        let sharing = core.env.background.run(share(Arc::clone(core), heir.peer));
-        let _ = self.patience(heir.peer.id, ask::NORMAL).wait_for(sharing).await;
-        !core.agenda.lock().has_unshared_changes()
+/// See [`MeshHandle::hand_over_changes`](crate::MeshHandle::hand_over_changes).
+pub(crate) async fn hand_over(core: &Arc<Core>) -> bool {
+    if !core.agenda.lock().has_unshared_changes() {
+        return true;
     }
 
-    /// Whether there may be members that the view does not show yet. A new node stops waiting for a seed that never answers,
-    /// and one that has seen its mesh retire expects no answer.
-    fn seeks_mesh(&self) -> bool {
-        let core = &self.core;
-        let is_new =
-            core.joining.lock().lateness.new_since(core.now()).is_some() && !self.remembers_departures();
-        let misses_member = core.previous_life.members.iter().any(|id| !self.was_written_off(*id));
-        !core.has_settled() && (is_new || misses_member)
-    }
+    let view = core.view();
+    let others =
+        view.members().iter().filter(|it| it.peer.id != core.id() && !core.was_written_off(it.peer.id));
+    let (live, away): (Vec<_>, Vec<_>) = others.partition(|member| member.is_live());
+    let Some(heir) = live.into_iter().min_by_key(|member| member.state) else {
+        // The last node of a mesh has nobody to tell.
+        return away.is_empty() && !seeks_mesh(core);
+    };
+
+    // A drain asks again and again.
+    let sharing = core.env.background.run(share(Arc::clone(core), heir.peer));
+    let _ = core.patience(heir.peer.id, ask::NORMAL).wait_for(sharing).await;
+    !core.agenda.lock().has_unshared_changes()
+}
+
+/// Whether there may be members that the view does not show yet. A new node stops waiting for a seed that never answers,
+/// and one that has seen its mesh retire expects no answer.
+fn seeks_mesh(core: &Core) -> bool {
+    let is_new = core.joining.lock().lateness.new_since(core.now()).is_some()
+        && !core.state.lock().mesh.remembers_departures();
+    let misses_member = core.previous_life.members.iter().any(|id| !core.was_written_off(*id));
+    !core.has_settled() && (is_new || misses_member)
 }
 
 async fn share(core: Arc<Core>, heir: Peer) {

@@ -9,6 +9,14 @@ use bruit_wire::TopicKey;
 use super::Core;
 
 impl Core {
+    pub(crate) fn was_written_off(&self, node: NodeId) -> bool {
+        self.state.lock().mesh.was_written_off(node)
+    }
+
+    pub(crate) fn made_ms(&self, name: &Name) -> Option<u64> {
+        self.state.lock().mesh.made_ms(name)
+    }
+
     /// When a name or its topic was last deleted; 0 if nobody remembers, or the deletion has positions.
     pub(crate) fn deleted_until_ms(&self, name: &Name) -> u64 {
         let mesh = &self.state.lock().mesh;

@@ -4,12 +4,7 @@
 //! A question travels as an HTTP request line over QUIC, which every version with this mechanism understands. Plain HTTP would
 //! not do: the other node may require TLS or a token, or listen on an address that this one cannot reach.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt, io,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, fmt, io, sync::Arc, time::Duration};
 
 use bruit_gossip::{Member, MemberState, NodeId, Peer, View};
 use bruit_wire::{human::age, peer::Purpose};
@@ -18,8 +13,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::sync::oneshot;
 
 use crate::{
-    MeshHandle,
-    core::{Answer, Answerer, Core},
+    core::{Answer, Core},
     transport::quic::PeerStream,
 };
 
@@ -141,7 +135,11 @@ impl Missing {
 
 impl Who<'_> {
     /// The members to ask, and those that would be asked if they were not away.
-    fn members(self, view: &View, is_replicated: impl Fn(&str) -> bool) -> (Vec<&Member>, Vec<&Member>) {
+    pub(crate) fn members(
+        self,
+        view: &View,
+        is_replicated: impl Fn(&str) -> bool,
+    ) -> (Vec<&Member>, Vec<&Member>) {
         match self {
             Self::All => (view.members().iter().filter(|member| member.is_live()).collect(), Vec::new()),
             Self::Only(ids) => (ids.iter().filter_map(|id| view.member(*id)).collect(), Vec::new()),
@@ -165,152 +163,79 @@ impl Who<'_> {
     }
 }
 
-impl MeshHandle {
-    /// This node's name in answers.
-    pub fn name(&self) -> NodeName {
-        let view = self.view();
-        view.member(view.me()).map_or(NodeName { node: view.me(), host: String::new() }, NodeName::of)
-    }
+/// See [`MeshHandle::name`](crate::MeshHandle::name).
+pub(crate) fn own_name(core: &Core) -> NodeName {
+    let view = core.view();
+    view.member(view.me()).map_or(NodeName { node: view.me(), host: String::new() }, NodeName::of)
+}
 
-    /// Whether this node was told to leave the mesh. Others may still answer it.
-    pub fn has_left(&self) -> bool {
-        self.core.has_left()
+pub(crate) async fn ask_and_read<T>(
+    core: &Arc<Core>,
+    who: Who<'_>,
+    question: Question<'_>,
+    read: ReadResponse<T>,
+) -> Answers<T> {
+    let view = core.view();
+    let (mut asked, away) = who.members(&view, |topic| core.broker.replicates(topic));
+    asked.retain(|member| member.peer.id != view.me());
+    let mut raw = ask_raw(core, asked.iter().map(|member| member.peer).collect(), question).await;
+    let missing = away.into_iter().map(|member| Missing::away(member, core.env.wall_ms()));
+    let mut answers = Answers { nodes: Vec::new(), missing: missing.collect() };
+    for at in asked.into_iter().map(NodeName::of) {
+        match raw.remove(&at.node).and_then(|answer| answer.and_then(|it| decode(it, read)).transpose()) {
+            Some(Ok(value)) => answers.nodes.push(At { at, value }),
+            Some(Err(why)) => answers.missing.push(Missing { at, why }),
+            None => {}
+        }
     }
+    answers
+}
 
-    /// Answer the questions of other nodes by `answerer` from now on.
-    pub fn answer_by(&self, answerer: Answerer) {
-        // There is one HTTP side for each node.
-        drop(self.core.answerer.set(answerer));
-    }
+/// See [`MeshHandle::ask_raw`](crate::MeshHandle::ask_raw).
+pub(crate) async fn ask_raw(
+    core: &Arc<Core>,
+    peers: Vec<Peer>,
+    question: Question<'_>,
+) -> BTreeMap<NodeId, Result<Answer, String>> {
+    let Question { method, path, query, timeout } = question;
+    // The first value of a parameter wins, and the client may have given `nodes` too.
+    ask_each(core, peers, format!("{method} {path}?nodes=here&{query}").into(), timeout).await
+}
 
-    /// Whether a peer missed its last deadline. A screen refresh need not wait for it again.
-    pub fn is_silent(&self, peer: NodeId) -> bool {
-        self.core.silent.lock().contains(&peer)
-    }
-
-    /// The nodes that would be asked if they were not away.
-    pub fn away(&self, who: Who<'_>) -> Vec<Missing> {
-        let view = self.view();
-        let (_, away) = who.members(&view, |topic| self.core.broker.replicates(topic));
-        away.into_iter().map(|member| Missing::away(member, self.core.env.wall_ms())).collect()
-    }
-
-    /// Ask other nodes concurrently. A node that no longer has the queue in question is neither an answer nor missing.
-    pub async fn request<R: Request>(
-        &self,
-        who: Who<'_>,
-        request: &R,
-        timeout: Duration,
-    ) -> Answers<R::Response> {
-        let (path, query) = request.target();
-        let question = Question { method: R::METHOD, path: path.as_ref(), query: &query, timeout };
-        self.ask_and_read(who, question, R::read_response).await
-    }
-
-    /// Like [`request`](Self::request), for a client's HTTP request that is passed on as it is.
-    pub async fn ask<T: DeserializeOwned>(&self, who: Who<'_>, question: Question<'_>) -> Answers<T> {
-        self.ask_and_read(who, question, |json| serde_json::from_slice(json)).await
-    }
-
-    async fn ask_and_read<T>(
-        &self,
-        who: Who<'_>,
-        question: Question<'_>,
-        read: ReadResponse<T>,
-    ) -> Answers<T> {
-        let view = self.view();
-        let (mut asked, away) = who.members(&view, |topic| self.core.broker.replicates(topic));
-        asked.retain(|member| member.peer.id != view.me());
-        let mut raw = self.ask_raw(asked.iter().map(|member| member.peer).collect(), question).await;
-        let missing = away.into_iter().map(|member| Missing::away(member, self.core.env.wall_ms()));
-        let mut answers = Answers { nodes: Vec::new(), missing: missing.collect() };
-        for at in asked.into_iter().map(NodeName::of) {
-            match raw.remove(&at.node).and_then(|answer| answer.and_then(|it| decode(it, read)).transpose()) {
-                Some(Ok(value)) => answers.nodes.push(At { at, value }),
-                Some(Err(why)) => answers.missing.push(Missing { at, why }),
-                None => {}
+#[bruit_env::compiled_once]
+pub(crate) async fn ask_each(
+    core: &Arc<Core>,
+    peers: Vec<Peer>,
+    question: Bytes,
+    timeout: Duration,
+) -> BTreeMap<NodeId, Result<Answer, String>> {
+    let mut running = Vec::new();
+    for peer in peers {
+        let (shared, question) = (Arc::clone(core), question.clone());
+        let (patience, (done, answer)) = (Arc::new(core.patience(peer.id, timeout)), oneshot::channel());
+        running.push((peer.id, Arc::clone(&patience), answer));
+        // It goes on if nobody waits any more: only its failure ends a connection to an earlier process of the peer.
+        core.env.background.spawn(Box::pin(async move {
+            let answer = ask_one(&shared, &peer, &question, || patience.renew()).await;
+            if answer.is_ok() {
+                shared.silent.lock().remove(&peer.id);
             }
-        }
-        answers
+            drop(done.send(answer.map_err(|error| format!("did not respond: {error}"))));
+        }));
     }
 
-    /// Like [`request`](Self::request), but also ask the other nodes that are alive, since gossip may not have told yet that they have the
-    /// queue. Those are not reported as missing.
-    pub async fn request_widely<R: Request>(
-        &self,
-        who: Who<'_>,
-        request: &R,
-        timeout: Duration,
-    ) -> Answers<R::Response> {
-        let view = self.view();
-        let (expected, away) = who.members(&view, |topic| self.core.broker.replicates(topic));
-        let expected = BTreeSet::from_iter(expected.iter().map(|member| member.peer.id));
-        let alive = view.members().iter().filter(|it| it.state == MemberState::Alive).map(|it| it.peer.id);
-        let asked = Vec::from_iter(&expected | &alive.collect());
-
-        let mut answers = self.request(Who::Only(&asked), request, timeout).await;
-        answers.missing.retain(|it| expected.contains(&it.at.node));
-        answers.missing.splice(..0, away.into_iter().map(|it| Missing::away(it, self.core.env.wall_ms())));
-        answers
+    let mut found = BTreeMap::new();
+    for (id, patience, answer) in running {
+        let late = || Err(format!("did not respond within {} ms", patience.limit().as_millis()));
+        found.insert(id, patience.wait_for(answer).await.ok().and_then(Result::ok).unwrap_or_else(late));
     }
 
-    /// Return each peer's status and body as they are, or why there are none.
-    pub async fn ask_raw(
-        &self,
-        peers: Vec<Peer>,
-        question: Question<'_>,
-    ) -> BTreeMap<NodeId, Result<Answer, String>> {
-        let Question { method, path, query, timeout } = question;
-        // The first value of a parameter wins, and the client may have given `nodes` too.
-        self.ask_each(peers, format!("{method} {path}?nodes=here&{query}").into(), timeout).await
-    }
-
-    /// Like [`ask_raw`](Self::ask_raw), for a POST with a body. Releases before 0.2.0 understand none.
-    pub async fn post(
-        &self,
-        peers: Vec<Peer>,
-        (path, body): (&str, &[u8]),
-        timeout: Duration,
-    ) -> BTreeMap<NodeId, Result<Answer, String>> {
-        self.ask_each(peers, [format!("POST {path}?nodes=here\n").as_bytes(), body].concat().into(), timeout)
-            .await
-    }
-
-    #[bruit_env::compiled_once]
-    async fn ask_each(
-        &self,
-        peers: Vec<Peer>,
-        question: Bytes,
-        timeout: Duration,
-    ) -> BTreeMap<NodeId, Result<Answer, String>> {
-        let mut running = Vec::new();
-        for peer in peers {
-            let (core, question) = (Arc::clone(&self.core), question.clone());
-            let (patience, (done, answer)) = (Arc::new(self.patience(peer.id, timeout)), oneshot::channel());
-            running.push((peer.id, Arc::clone(&patience), answer));
-            // It goes on if nobody waits any more: only its failure ends a connection to an earlier process of the peer.
-            self.core.env.background.spawn(Box::pin(async move {
-                let answer = ask_one(&core, &peer, &question, || patience.renew()).await;
-                if answer.is_ok() {
-                    core.silent.lock().remove(&peer.id);
-                }
-                drop(done.send(answer.map_err(|error| format!("did not respond: {error}"))));
-            }));
-        }
-
-        let mut found = BTreeMap::new();
-        for (id, patience, answer) in running {
-            let late = || Err(format!("did not respond within {} ms", patience.limit().as_millis()));
-            found.insert(id, patience.wait_for(answer).await.ok().and_then(Result::ok).unwrap_or_else(late));
-        }
-
-        let view = self.core.view();
-        let mut silent = self.core.silent.lock();
-        silent.retain(|id| view.member(*id).is_some_and(Member::is_live));
-        silent.extend(found.iter().filter(|(_, answer)| answer.is_err()).map(|(id, _)| *id));
-        drop(silent);
-        found
-    }
+    let view = core.view();
+    let mut silent = core.silent.lock();
+    silent.retain(|id| view.member(*id).is_some_and(Member::is_live));
+    silent.extend(found.iter().filter(|(_, answer)| answer.is_err()).map(|(id, _)| *id));
+    drop(silent);
+    found
 }
 
 /// Decode the answer of a node that may run another version. `None` if it does not have the queue.

@@ -7,10 +7,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use bruit_gossip::{Claim, CloneDatagram, Input, NodeId, Now, Precedence, SealError, Sealer};
 
-use crate::{
-    MeshHandle,
-    core::{Core, Machine, Namesake},
-};
+use crate::core::{Core, Machine, Namesake};
 
 /// The least time between two questions or hints to one address.
 const AGAIN: Duration = Duration::from_millis(500);
@@ -144,37 +141,5 @@ pub(crate) fn follow_verdict(core: &Core) {
     if core.state.lock().clones.winner.is_some() {
         core.joining.lock().leave();
         core.has_given_way.notify_one();
-    }
-}
-
-impl MeshHandle {
-    /// Wait until another process has proved a better claim to this node's id. The node has then left the mesh, and has to start
-    /// again under another id.
-    #[doc(hidden)]
-    pub async fn displaced(&self) -> Namesake {
-        loop {
-            if let Some(winner) = self.displaced_by() {
-                return winner;
-            }
-            self.core.has_given_way.notified().await;
-        }
-    }
-
-    /// The same without waiting.
-    #[doc(hidden)]
-    pub fn displaced_by(&self) -> Option<Namesake> {
-        self.core.state.lock().clones.winner.clone()
-    }
-
-    /// Have it reported that this node has left its former id to `winner`.
-    #[doc(hidden)]
-    pub fn note_displacement(&self, winner: Namesake) {
-        self.core.state.lock().clones.report(winner);
-    }
-
-    /// Take what is to be reported: copies of this node that have refused to start, and whoever has its former id.
-    #[doc(hidden)]
-    pub fn take_namesakes(&self) -> Vec<Namesake> {
-        std::mem::take(&mut self.core.state.lock().clones.unreported)
     }
 }

@@ -6,14 +6,11 @@ use std::{collections::BTreeMap, mem::take, sync::atomic::Ordering::Relaxed, tim
 use bruit_broker::{Keep, millis};
 use bruit_gossip::{Event, Member, MemberState, NodeId, Now, REMEMBERED, Seniority, View};
 
-use crate::{
-    MeshHandle,
-    core::{
-        Core,
-        joining::Stage,
-        lateness::{CATCHING_UP, PARTED_MS, UNNOTICED_MS},
-        out_of_reach::{OutOfReach, Partition},
-    },
+use crate::core::{
+    Core,
+    joining::Stage,
+    lateness::{CATCHING_UP, PARTED_MS, UNNOTICED_MS},
+    out_of_reach::{OutOfReach, Partition},
 };
 
 /// How long a member that has come may take to say whether it is new, ms. Released versions never do.
@@ -37,14 +34,6 @@ pub(crate) struct Contact {
     silences: BTreeMap<NodeId, Silence>,
     /// When members were last silent while no other node that stays was in reach.
     cut_off_at: Option<Duration>,
-}
-
-impl MeshHandle {
-    /// The partition that this node may be in. A member that has crashed looks the same, until a user forgets it.
-    #[doc(hidden)]
-    pub fn partition(&self) -> Option<Partition> {
-        *self.core.partition.lock()
-    }
 }
 
 /// A member does not respond, and has not said that it stops.

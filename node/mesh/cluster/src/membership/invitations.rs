@@ -2,37 +2,22 @@
 
 use std::io;
 
-use bruit_gossip::{Input, Interest, NodeId, Peer};
+use bruit_gossip::{NodeId, Peer};
 use bruit_wire::{
     invitation::{BLOB_MAX, INVITATIONS_MAX, Invitation},
     peer::Purpose,
 };
 
-use crate::{MeshHandle, core::Core, transport::quic::PeerStream};
+use crate::{core::Core, transport::quic::PeerStream};
 
-impl MeshHandle {
-    /// Say which channels this node consumes. Only the view tells whether that has had an effect.
-    pub fn announce_interest(&self, interest: Interest) {
-        self.core.input(Input::Interest(interest));
+/// See [`MeshHandle::invite`](crate::MeshHandle::invite).
+pub(crate) async fn send(core: &Core, peer: &Peer, invitations: &[Invitation]) -> io::Result<()> {
+    for invitations in invitations.chunks(INVITATIONS_MAX) {
+        let mut blob = Vec::new();
+        invitations.iter().for_each(|invitation| invitation.put(&mut blob));
+        core.pool()?.open_with(peer, Purpose::Invite, Some(&blob)).await?.recv(0).await?;
     }
-
-    /// Have `accept` take the invitations of other nodes. Only the first call has an effect.
-    pub fn accept_invitations(&self, accept: impl Fn(NodeId, Vec<Invitation>) + Send + Sync + 'static) {
-        drop(self.core.invitee.set(Box::new(accept)));
-    }
-
-    /// Ask a peer to open links to this node.
-    ///
-    /// # Errors
-    /// The peer may not have got all of them.
-    pub async fn invite(&self, peer: &Peer, invitations: &[Invitation]) -> io::Result<()> {
-        for invitations in invitations.chunks(INVITATIONS_MAX) {
-            let mut blob = Vec::new();
-            invitations.iter().for_each(|invitation| invitation.put(&mut blob));
-            self.core.pool()?.open_with(peer, Purpose::Invite, Some(&blob)).await?.recv(0).await?;
-        }
-        Ok(())
-    }
+    Ok(())
 }
 
 /// Take a peer's invitations, and acknowledge them.

@@ -11,7 +11,7 @@
 
 mod envelope;
 mod operation;
-mod spread;
+pub(crate) mod spread;
 
 use std::{
     io,
@@ -20,7 +20,7 @@ use std::{
 
 use bruit_config::MeshConfig;
 use bruit_env::Env;
-use bruit_gossip::{Keyring, KeyringError, NodeId, Secret};
+use bruit_gossip::{Keyring, KeyringError, NodeId};
 
 pub(crate) use self::envelope::Challenges;
 pub use self::envelope::SealedAnswer;
@@ -30,7 +30,6 @@ pub use self::{
     operation::{AbsentNode, HeldKey, NodeKeys, Operation, Report},
 };
 use crate::{
-    MeshHandle,
     core::Core,
     transport::{quic::PeerStream, tls},
 };
@@ -91,14 +90,6 @@ pub(crate) async fn load(env: &Env, dir: &Path, config: &MeshConfig) -> Result<K
         );
     }
     Ok(keyring)
-}
-
-impl MeshHandle {
-    /// The secrets that the nodes of the mesh share, the used one first. `None` if there are none.
-    pub fn secrets(&self) -> Option<Vec<Secret>> {
-        let keyring = &self.core.state.lock().keyring;
-        (!keyring.is_open()).then(|| keyring.held().map(|(secret, _)| secret.clone()).collect())
-    }
 }
 
 /// Whether `dir` holds keys.
@@ -193,6 +184,8 @@ mod tests {
     use std::fs;
 
     use tokio::runtime::Handle;
+
+    use bruit_gossip::Secret;
 
     use super::*;
     use bruit_env::real;

@@ -4,13 +4,23 @@
 //! from. So if only the question gets a response, the announced address is at fault. If neither does, TCP tells a closed UDP
 //! port from a host that is gone. Every release responds in these ways.
 
-use std::{io::ErrorKind, net::SocketAddr, sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{
+    io::ErrorKind,
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use bruit_gossip::{MemberState, NodeId, Sealer};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{address::source, original::identity_at, seeds::Round};
-use crate::{MeshHandle, transport::socket::Datagrams};
+use super::{
+    address::source,
+    original::identity_at,
+    seeds::{self, Round, Seeds},
+};
+use crate::{core::Core, transport::socket::Datagrams};
 
 /// The pause between two examinations: at first, and once they agree.
 const SOON: Duration = Duration::from_secs(2);
@@ -42,27 +52,24 @@ pub struct Obstacle {
     pub since: Instant,
 }
 
-impl MeshHandle {
-    /// Why this node is alone, if that is known.
-    #[doc(hidden)]
-    pub fn obstacle(&self) -> Option<Obstacle> {
-        if !self.is_alone() || self.core.has_left() {
-            return None;
-        }
-        let local = |says| Obstacle { says, blames_network: false, since: self.core.instant(Duration::ZERO) };
-        if self.core.lacks_address.load(Relaxed) {
-            return Some(local("Its host has no address with a route to them.".to_owned()));
-        }
-        let found = self.obstacle.lock().clone();
-        found.or_else(|| {
-            Some(local(format!("It cannot resolve {}.", self.seeds.last_round()?.unresolved.as_ref()?)))
-        })
+/// What [`run`] has found last.
+pub(crate) type Latest = Mutex<Option<Obstacle>>;
+
+/// See [`MeshHandle::obstacle`](crate::MeshHandle::obstacle).
+pub(crate) fn current(core: &Core, seeds: &Seeds, latest: &Latest) -> Option<Obstacle> {
+    if !seeds::is_alone(core) || core.has_left() {
+        return None;
     }
+    let local = |says| Obstacle { says, blames_network: false, since: core.instant(Duration::ZERO) };
+    if core.lacks_address.load(Relaxed) {
+        return Some(local("Its host has no address with a route to them.".to_owned()));
+    }
+    let found = latest.lock().clone();
+    found.or_else(|| Some(local(format!("It cannot resolve {}.", seeds.last_round()?.unresolved.as_ref()?))))
 }
 
 /// Examine the network whenever the node is alone.
-pub(crate) async fn run(mesh: MeshHandle) {
-    let core = &mesh.core;
+pub(crate) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, latest: Arc<Latest>) {
     let (mut stranger, mut before, mut pause) = (None, None, SOON);
     // One that has lost its carrier is no longer listed.
     let had_interface = !core.env.net.interfaces().is_empty();
@@ -70,10 +77,10 @@ pub(crate) async fn run(mesh: MeshHandle) {
         let received = core.traffic.lock().packets_in;
         sleep(pause).await;
         let mut found = None;
-        let round = mesh.seeds.last_round().unwrap_or_default();
+        let round = seeds.last_round().unwrap_or_default();
         let has_seeds = round.unresolved.is_some() || round.seeds.iter().any(|at| *at != core.me.gossip);
-        for target in targets(&mesh, &round, had_interface) {
-            found = found.max(examine(&mesh, &mut stranger, target).await.map(|evidence| (evidence, target)));
+        for target in targets(&core, &round, had_interface) {
+            found = found.max(examine(&core, &mut stranger, target).await.map(|evidence| (evidence, target)));
         }
         // Whatever keeps the node out then, packets do reach it.
         let has_received = core.traffic.lock().packets_in > received;
@@ -81,7 +88,7 @@ pub(crate) async fn run(mesh: MeshHandle) {
 
         // A node that is just starting shows each of these for a moment.
         let is_repeated = std::mem::replace(&mut before, found).map(|it| it.0) == found.map(|it| it.0);
-        let mut obstacle = mesh.obstacle.lock();
+        let mut obstacle = latest.lock();
         let since = obstacle.as_ref().map_or_else(Instant::now, |it| it.since);
         *obstacle = found.filter(|_| is_repeated).map(|(evidence, target)| Obstacle {
             says: evidence.explain(target, core.me.gossip),
@@ -97,9 +104,9 @@ pub(crate) async fn run(mesh: MeshHandle) {
 }
 
 /// The nodes on other hosts that should respond, if there is cause and a way to ask them.
-fn targets(mesh: &MeshHandle, round: &Round, had_interface: bool) -> Vec<SocketAddr> {
-    let (core, view) = (&mesh.core, mesh.view());
-    let is_cut_off = mesh.is_alone() && !core.has_left() && !core.lacks_address.load(Relaxed);
+fn targets(core: &Core, round: &Round, had_interface: bool) -> Vec<SocketAddr> {
+    let view = core.view();
+    let is_cut_off = seeds::is_alone(core) && !core.has_left() && !core.lacks_address.load(Relaxed);
     if !is_cut_off || (!had_interface && core.env.net.interfaces().is_empty()) {
         return Vec::new();
     }
@@ -110,8 +117,8 @@ fn targets(mesh: &MeshHandle, round: &Round, had_interface: bool) -> Vec<SocketA
 }
 
 /// Try to reach a node, as a `stranger` that it does not take for a member. Peers remember each sender, so there is only one.
-async fn examine(mesh: &MeshHandle, stranger: &mut Option<Sealer>, target: SocketAddr) -> Option<Evidence> {
-    let (core, env) = (&mesh.core, &mesh.core.env);
+async fn examine(core: &Core, stranger: &mut Option<Sealer>, target: SocketAddr) -> Option<Evidence> {
+    let env = &core.env;
     if source(&*env.net, target.ip()).is_none() {
         return Some(Evidence::NoRoute);
     }

@@ -7,7 +7,7 @@ use bruit_env::{Env, Reload, WatchedFiles};
 use bruit_layers::certificates::{CertificateStatus, TlsError, TrustDigests, certificates, validity};
 use parking_lot::Mutex;
 
-use crate::{MeshHandle, core::Core, transport::tls};
+use crate::{core::Core, transport::tls};
 
 const FLAG: &str = "mesh-cert-file";
 
@@ -49,6 +49,18 @@ impl Renewal {
         };
         self.files.follow(&asked, load, apply).await;
     }
+
+    pub(crate) fn trust_digests(&self) -> TrustDigests {
+        self.in_use.lock().trust.clone()
+    }
+
+    pub(crate) fn status(&self) -> CertificateStatus {
+        CertificateStatus {
+            flag: FLAG,
+            valid_s: self.in_use.lock().valid_s.clone(),
+            rejection: self.files.rejection(),
+        }
+    }
 }
 
 async fn summary(pki: &Pki, env: &Env) -> Summary {
@@ -64,21 +76,4 @@ async fn summary(pki: &Pki, env: &Env) -> Summary {
 pub async fn check_certificates(pki: &Pki, env: &Env) -> Result<CertificateStatus, TlsError> {
     tls::of_operator(pki, "", env).await?;
     Ok(CertificateStatus { flag: FLAG, valid_s: summary(pki, env).await.valid_s, rejection: None })
-}
-
-impl MeshHandle {
-    /// Empty while certificates are derived from the secret.
-    pub fn trust_digests(&self) -> TrustDigests {
-        self.renewal.as_ref().map(|renewal| renewal.in_use.lock().trust.clone()).unwrap_or_default()
-    }
-
-    /// `None` while certificates are derived from the secret.
-    pub fn certificate_status(&self) -> Option<CertificateStatus> {
-        let renewal = self.renewal.as_ref()?;
-        Some(CertificateStatus {
-            flag: FLAG,
-            valid_s: renewal.in_use.lock().valid_s.clone(),
-            rejection: renewal.files.rejection(),
-        })
-    }
 }

@@ -19,10 +19,7 @@ use tokio::{
 };
 
 use super::{discovery, recall};
-use crate::{
-    MeshHandle,
-    core::{Core, joining::Stage},
-};
+use crate::core::{Core, joining::Stage};
 
 /// The port of a seed that names none.
 pub const GOSSIP_PORT: u16 = 4160;
@@ -153,44 +150,31 @@ impl Seeds {
         core.saves.settled().await;
         Ok(addresses)
     }
+
+    /// Contact all members and seeds again.
+    pub(crate) fn rejoin(&self, core: &Core) {
+        core.joining.lock().rejoin();
+        for member in core.view().members() {
+            core.input(Input::Join { address: member.peer.gossip });
+        }
+        self.woken.notify_one();
+    }
 }
 
-impl MeshHandle {
-    /// Whether the node has joined the mesh and got its names since it started, or has nobody to join.
-    pub fn has_settled(&self) -> bool {
-        self.core.has_settled()
-    }
+/// See [`MeshHandle::has_started`](crate::MeshHandle::has_started).
+pub(crate) fn has_started(core: &Core) -> bool {
+    core.has_settled() || core.now().elapsed >= JOINING_MAX
+}
 
-    /// Whether the node [has settled](Self::has_settled), or has waited long enough and goes on as a mesh of one.
-    pub fn has_started(&self) -> bool {
-        self.has_settled() || self.core.now().elapsed >= JOINING_MAX
+/// See [`MeshHandle::expected_members`](crate::MeshHandle::expected_members).
+pub(crate) fn expected_members(core: &Core) -> BTreeSet<NodeId> {
+    if core.now().elapsed >= recall::PATIENCE {
+        return BTreeSet::new();
     }
-
-    /// The nodes that may be about to start too: they were there when this one stopped, and nobody has heard of them since.
-    /// After an outage of the whole mesh, the view lacks them until they are marked down.
-    pub fn expected_members(&self) -> BTreeSet<NodeId> {
-        if self.core.now().elapsed >= recall::PATIENCE {
-            return BTreeSet::new();
-        }
-        let view = self.view();
-        let earlier = &self.core.previous_life;
-        let were_there = earlier.members.difference(&earlier.out_of_reach).copied();
-        were_there.filter(|node| view.member(*node).is_none() && !self.was_written_off(*node)).collect()
-    }
-
-    /// Whether no other node is known to be alive.
-    pub fn is_alone(&self) -> bool {
-        is_alone(&self.core)
-    }
-
-    /// Return to the mesh after leaving it.
-    pub fn rejoin(&self) {
-        self.core.joining.lock().rejoin();
-        for member in self.core.view().members() {
-            self.core.input(Input::Join { address: member.peer.gossip });
-        }
-        self.seeds.woken.notify_one();
-    }
+    let view = core.view();
+    let earlier = &core.previous_life;
+    let were_there = earlier.members.difference(&earlier.out_of_reach).copied();
+    were_there.filter(|node| view.member(*node).is_none() && !core.was_written_off(*node)).collect()
 }
 
 /// Join every seed and remembered address that is not a member, repeatedly, until `exit`.
@@ -339,7 +323,7 @@ fn forget_moved(core: &Core, remembered: &mut Remembered) {
     });
 }
 
-fn is_alone(core: &Core) -> bool {
+pub(crate) fn is_alone(core: &Core) -> bool {
     core.view().members().iter().filter(|member| member.state == MemberState::Alive).count() <= 1
 }
 

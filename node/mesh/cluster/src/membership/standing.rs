@@ -20,11 +20,9 @@ use self::{
     clocks::{Agreement, Reading},
     lease::Lease,
 };
-use super::{ask, exchange, recall};
+use super::{ask, exchange, peers::Peers, recall};
 use crate::{
-    MeshHandle,
     core::{Core, outlived::Outlived},
-    tasks::saved::Peers,
     transport::{fan_out::FanOut, quic::PeerStream},
 };
 
@@ -61,7 +59,7 @@ enum Company {
 }
 
 struct Inquiry {
-    mesh: MeshHandle,
+    core: Arc<Core>,
     /// The members from before the start. Gossip shows those that stay away only after a while.
     recalled: Vec<NodeId>,
     /// See [`PolicyTrust::unsure_from`].
@@ -78,12 +76,11 @@ struct Inquiry {
 }
 
 /// Keep the broker told until `exit`. A node that knows of others begins unsure.
-pub(crate) fn start(mesh: &MeshHandle, saved: &Peers, exit: &Exiting) {
-    let core = &mesh.core;
+pub(crate) fn start(core: &Arc<Core>, saved: &Peers, exit: &Exiting) {
     let knows_others = core.config.has_seeds() || !saved.members.is_empty() || !saved.awaited.is_empty();
     let now = core.broker.clock().now();
     let mut inquiry = Inquiry {
-        mesh: mesh.clone(),
+        core: Arc::clone(core),
         recalled: saved.members.values().flatten().copied().collect(),
         lease: Arc::new(Mutex::new(Lease::new(now, knows_others.then_some(now)))),
         readings: Vec::new(),
@@ -97,8 +94,8 @@ pub(crate) fn start(mesh: &MeshHandle, saved: &Peers, exit: &Exiting) {
     }
     core.with_mesh(|mesh, now| mesh.set_time(now, MeshTime { start_ms: None, is_doubted: true }));
     inquiry.tell_broker();
-    core.env.spawn_until(exit, beat(mesh.clone(), Arc::clone(&inquiry.lease)));
-    core.env.spawn_until(exit, outlive(mesh.clone()));
+    core.env.spawn_until(exit, beat(Arc::clone(core), Arc::clone(&inquiry.lease)));
+    core.env.spawn_until(exit, outlive(Arc::clone(core)));
     core.env.spawn_until(exit, async move {
         loop {
             let is_hurried = inquiry.unsure_for().is_some_and(|lasted| lasted < SURE_FOR);
@@ -109,17 +106,16 @@ pub(crate) fn start(mesh: &MeshHandle, saved: &Peers, exit: &Exiting) {
     });
 }
 
-async fn beat(mesh: MeshHandle, lease: Arc<Mutex<Lease>>) {
-    let core = &mesh.core;
+async fn beat(core: Arc<Core>, lease: Arc<Mutex<Lease>>) {
     let mut latest = Agreement::latest(None, core.now());
     loop {
         sleep(HEARTBEAT).await;
         latest = Agreement::latest(Some(latest), core.now());
-        notice_lag(core, latest);
+        notice_lag(&core, latest);
         // A round would notice this seconds later, since it waits for the very peers that have gone.
-        let view = mesh.view();
+        let view = core.view();
         let live = view.members().iter().filter(|it| it.is_live() || it.peer.id == view.me()).count();
-        let is_cut_off = !mesh.has_left() && missing(&mesh, &view).len() >= live.max(1);
+        let is_cut_off = !core.has_left() && missing(&core, &view).len() >= live.max(1);
 
         let now = core.broker.clock().now();
         let mut lease = lease.lock();
@@ -157,16 +153,15 @@ fn notice_lag(core: &Core, latest: Agreement) {
 }
 
 /// Find out whether missing members are [`Outlived`]. That takes a request to every peer, so it waits until they are many.
-async fn outlive(mesh: MeshHandle) {
-    let core = &mesh.core;
+async fn outlive(core: Arc<Core>) {
     // Until then, some that are away are not shown.
     sleep(recall::PATIENCE + INTERVAL).await;
     loop {
-        let view = mesh.view();
-        let (peers, missing) = (peers(&view), missing(&mesh, &view));
+        let view = core.view();
+        let (peers, missing) = (peers(&view), missing(&core, &view));
         let live = 1 + peers.len();
-        if !mesh.has_left() && (live.div_ceil(4)..live).contains(&missing.len()) {
-            let present = 1 + ask_all(core, peers.iter()).await.len();
+        if !core.has_left() && (live.div_ceil(4)..live).contains(&missing.len()) {
+            let present = 1 + ask_all(&core, peers.iter()).await.len();
             core.outlived.lock().count(present, live, missing);
         }
         sleep(INTERVAL).await;
@@ -174,18 +169,18 @@ async fn outlive(mesh: MeshHandle) {
 }
 
 /// The members that are down, and may be running out of reach.
-fn missing(mesh: &MeshHandle, view: &View) -> Vec<NodeId> {
+fn missing(core: &Core, view: &View) -> Vec<NodeId> {
     let down = view.members().iter().filter(|it| it.state == MemberState::Down).map(|it| it.peer.id);
     // Sidecars come and go without a word. Those of one day would outnumber any mesh.
     down.filter(|id| view.storage(*id).is_none_or(|disk| disk.holds_copies))
-        .filter(|id| !mesh.core.outlived.lock().contains(*id))
-        .filter(|id| !mesh.was_written_off(*id))
+        .filter(|id| !core.outlived.lock().contains(*id))
+        .filter(|id| !core.was_written_off(*id))
         .collect()
 }
 
 impl Inquiry {
     fn now(&self) -> u64 {
-        self.mesh.core.broker.clock().now()
+        self.core.broker.clock().now()
     }
 
     fn unsure_for(&self) -> Option<u64> {
@@ -198,22 +193,22 @@ impl Inquiry {
         self.revise_outlived(&answers);
         if answers.is_empty() {
             // A clock does not become right because its witnesses are away. Those that are gone for good have no say.
-            let view = self.mesh.view();
-            self.readings.retain(|it| view.member(it.node).is_some() && !self.mesh.was_written_off(it.node));
+            let view = self.core.view();
+            self.readings.retain(|it| view.member(it.node).is_some() && !self.core.was_written_off(it.node));
         } else {
             self.readings = answers.iter().filter_map(|answer| answer.reading).collect();
         }
 
-        self.witnesses = clocks::witnesses(&self.readings, &self.witnesses, self.mesh.core.now());
+        self.witnesses = clocks::witnesses(&self.readings, &self.witnesses, self.core.now());
         self.witnesses.truncate(ASKED_MAX);
-        let earlier = self.slowest.filter(|it| self.mesh.view().member(it.node).is_some());
-        self.slowest = clocks::slowest(&self.readings, earlier, self.mesh.core.now());
+        let earlier = self.slowest.filter(|it| self.core.view().member(it.node).is_some());
+        self.slowest = clocks::slowest(&self.readings, earlier, self.core.now());
 
-        let ahead = clocks::disagreement(&self.readings, self.mesh.core.now());
+        let ahead = clocks::disagreement(&self.readings, self.core.now());
         self.revise_time(!answers.is_empty());
         self.log_clock(ahead);
         // It refuses the changes of peers that are days ahead, and so may lack policies.
-        let is_deaf = ahead.is_some_and(i64::is_negative) && !self.mesh.core.far_clocks.lock().is_empty();
+        let is_deaf = ahead.is_some_and(i64::is_negative) && !self.core.far_clocks.lock().is_empty();
         match self.company() {
             Company::Alone => self.lease.lock().until = None,
             Company::CutOff => self.lease.lock().end_by(self.now()),
@@ -230,7 +225,7 @@ impl Inquiry {
 
     /// Find the mesh's time, and have gossip and the broker go by it.
     fn revise_time(&mut self, is_answered: bool) {
-        let core = &self.mesh.core;
+        let core = &self.core;
         let now = core.now();
         let majority_ms = clocks::majority_ms(&self.witnesses, now);
         let peers = Vec::from_iter(self.witnesses.iter().copied().chain(self.slowest));
@@ -265,37 +260,37 @@ impl Inquiry {
     }
 
     fn revise_outlived(&self, answers: &[Answer]) {
-        let view = self.mesh.view();
+        let view = self.core.view();
         let named = answers.iter().flat_map(|it| &it.outlived).copied();
         let is_down = |node| view.member(node).is_some_and(|it| it.state == MemberState::Down);
-        self.mesh.core.outlived.lock().revise(named, is_down);
+        self.core.outlived.lock().revise(named, is_down);
     }
 
     fn company(&self) -> Company {
-        if self.mesh.has_left() {
+        if self.core.has_left() {
             return Company::Alone;
         }
-        let view = self.mesh.view();
-        let uptime = self.mesh.core.now().elapsed;
+        let view = self.core.view();
+        let uptime = self.core.now().elapsed;
         let live = 1 + peers(&view).len();
 
         let is_early = uptime < recall::PATIENCE + INTERVAL;
         let unheard_of = self.recalled.iter().copied().filter(|id| is_early && view.member(*id).is_none());
-        let missing = missing(&self.mesh, &view).len()
-            + unheard_of.filter(|id| !self.mesh.was_written_off(*id)).count();
+        let missing = missing(&self.core, &view).len()
+            + unheard_of.filter(|id| !self.core.was_written_off(*id)).count();
 
         match live {
             _ if missing >= live => Company::CutOff,
             // A seed that never answers is waited for as long as a member that is down.
-            1 if self.mesh.has_settled() || uptime > REMEMBERED => Company::Alone,
+            1 if self.core.has_settled() || uptime > REMEMBERED => Company::Alone,
             1 => Company::CutOff,
             _ => Company::Majority,
         }
     }
 
     async fn ask_peers(&self) -> Vec<Answer> {
-        let core = &self.mesh.core;
-        let peers = if self.mesh.has_left() { Vec::new() } else { peers(&core.view()) };
+        let core = &self.core;
+        let peers = if self.core.has_left() { Vec::new() } else { peers(&core.view()) };
         let mut answers = ask_all(core, peers.iter().take(ASKED)).await;
 
         let agree =
@@ -309,7 +304,7 @@ impl Inquiry {
 
     /// Fetch the policies that this node may have missed, and have the broker follow them. Return whether that has worked.
     async fn catch_up(&self, answers: &[Answer]) -> bool {
-        let core = &self.mesh.core;
+        let core = &self.core;
         let sure = answers.iter().find(|answer| answer.is_sure);
         for Answer { peer, .. } in sure.map_or(answers, std::slice::from_ref) {
             // If it has left something out, the next round brings more.
@@ -318,7 +313,7 @@ impl Inquiry {
             }
         }
         core.show();
-        core.progress.policies_followed.reaches(self.mesh.views_shown()).await;
+        core.progress.policies_followed.reaches(core.views_shown()).await;
         // The exchange may have brought news of members that are down.
         self.company() == Company::Majority
     }
@@ -328,7 +323,7 @@ impl Inquiry {
         if self.readings.is_empty() {
             return;
         }
-        let core = &self.mesh.core;
+        let core = &self.core;
         let now = core.now();
         let ahead = clocks::disagreement(&self.readings, now);
         let lags = core.state.lock().mesh.lags().clone();
@@ -344,7 +339,7 @@ impl Inquiry {
     }
 
     fn tell_broker(&self) {
-        let core = &self.mesh.core;
+        let core = &self.core;
         let now = core.now();
         let lags = core.state.lock().mesh.lags().clone();
         let slow_stamps = lags.into_iter().filter_map(|(node, lag)| {

@@ -9,10 +9,7 @@ use std::{io, sync::Arc, time::Duration};
 use bruit_gossip::{Input, NodeId};
 use bruit_wire::{TopicName, peer::Purpose};
 
-use crate::{
-    core::Core,
-    transport::{patience::Patience, quic::PeerStream},
-};
+use crate::{core::Core, transport::quic::PeerStream};
 
 /// How long to wait for the other node before leaving it to gossip. nsqadmin waits for 5 s.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -24,7 +21,7 @@ pub(crate) async fn tell(core: &Arc<Core>, node: NodeId, topic: &TopicName) {
     let view = core.view();
     let (Some(pool), Some(member)) = (&core.pool, view.member(node)) else { return };
     let told = pool.request(&member.peer, Purpose::Hide, topic.as_str().as_bytes(), 0);
-    match Patience::new(core, Some(node), TIMEOUT).wait_for(told).await {
+    match core.patience(node, TIMEOUT).wait_for(told).await {
         Ok(Ok(_)) => {}
         Ok(Err(error)) => tracing::debug!("node {node} was not told at once that it is hidden: {error}"),
         Err(_) => tracing::debug!("node {node} was not told in time that it is hidden"),

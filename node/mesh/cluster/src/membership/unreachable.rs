@@ -6,12 +6,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_gossip::{NodeId, Peer};
+use bruit_gossip::Peer;
 use bruit_wire::peer::Purpose;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    MeshHandle,
     core::Core,
     transport::{fan_out::FanOut, quic::Pool},
 };
@@ -36,14 +35,5 @@ async fn ping(pool: Arc<Pool>, peer: Peer) {
     let sent = Instant::now();
     if pool.open(&peer, Purpose::Ping).await.is_err() {
         pool.unanswered.lock().note_missed_ping(&peer, sent);
-    }
-}
-
-impl MeshHandle {
-    /// For how long this node has not reached a member, although that is alive.
-    #[doc(hidden)]
-    pub fn unreachable_for(&self, node: NodeId) -> Option<Duration> {
-        let view = self.view();
-        self.core.pool.as_ref()?.unanswered.lock().unreachable_for(view.member(node)?)
     }
 }

@@ -1,7 +1,6 @@
 //! The gossip task: it does what the machine asks for, and shows readers the result.
 
 use std::{
-    net::SocketAddr,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -11,24 +10,22 @@ use bruit_env::exit::Exiting;
 use bruit_gossip::{Event, Input, Output, Peer};
 use tokio::{
     select,
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, sleep_until},
 };
 
 use crate::{
     changes::local::Local,
-    core::{Core, NextView, joining::Stage},
+    core::{Core, joining::Stage},
     membership::{
         contact,
         detector::{self, Detector},
-        exchange,
+        exchange, port_check,
     },
     transport::socket::Datagrams,
 };
 
 /// Minimum time between two views. Readers see closer changes together.
 const VIEW_EVERY: Duration = Duration::from_millis(10);
-/// How long to wait for a peer's host to refuse a connection.
-const CHECK: Duration = Duration::from_millis(500);
 
 enum Woken {
     Exit,
@@ -123,43 +120,6 @@ impl Shown {
     }
 }
 
-impl Core {
-    /// Show readers the current view and have the names saved, if anything has changed. Return whether it has.
-    pub(crate) fn show(&self) -> bool {
-        let now = self.now();
-        let contact = self.joining.lock().last_contact(self.now());
-        // Under the lock, so that no older view follows a newer one.
-        let mut state = self.state.lock();
-        let Some(view) = state.mesh.view(now) else { return false };
-        let (old, mesh_ms) = (self.view(), self.broker.clock().mesh_wall());
-        let [mut routes, mut drops] = self.late_lists().map(|list| list.lock());
-        self.list_changes(
-            &NextView { mesh: &state.mesh, old: &old, new: &view, contact, now, mesh_ms },
-            &mut routes,
-            &mut drops,
-        );
-        self.view.send_replace(view);
-        drop((routes, drops));
-        self.wake_readers();
-        self.saves.ask();
-        true
-    }
-
-    /// Wait until the catalogue and the broker have followed what the other one has now.
-    pub(crate) async fn follow_news(&self) {
-        self.show();
-        let number = self.progress.news_heard.fetch_add(1, Relaxed) + 1;
-        self.woken.notify_one();
-        self.progress.news_followed.reaches(number).await;
-    }
-
-    /// Wait until the broker follows the policies that the catalogue has now.
-    pub(crate) async fn follow_policies(&self) {
-        self.show();
-        self.progress.policies_followed.reaches(self.progress.views_shown.now()).await;
-    }
-}
-
 /// Do what the machine asks for, until it asks for nothing more.
 pub(crate) fn act(core: &Arc<Core>, detector: &Detector, local: &mut Local) {
     loop {
@@ -167,7 +127,7 @@ pub(crate) fn act(core: &Arc<Core>, detector: &Detector, local: &mut Local) {
         match output {
             Some(Output::Send { to, datagram }) => detector.send(core, to, &datagram),
             Some(Output::Exchange { peer }) => exchange::begin(core, peer),
-            Some(Output::Check { peer }) => check(core, peer),
+            Some(Output::Check { peer }) => port_check::begin(core, peer),
             Some(Output::Broker(command)) => local.obey(core, command),
             Some(Output::Event(event)) => {
                 contact::hear(core, &event);
@@ -175,36 +135,6 @@ pub(crate) fn act(core: &Arc<Core>, detector: &Detector, local: &mut Local) {
             }
             None => return local.follow(core),
         }
-    }
-}
-
-/// Check with the peer's host whether a process still listens for clients there.
-fn check(core: &Arc<Core>, peer: Peer) {
-    let core = Arc::clone(core);
-    let spawn = Arc::clone(&core.env.background);
-    spawn.spawn(Box::pin(async move {
-        if let Some(gone) = is_refused(&core, peer).await {
-            core.input(Input::Checked { peer, gone });
-        }
-    }));
-}
-
-/// Whether the peer's host refuses connections to its port for clients. `None` if that would prove nothing, because the
-/// peer does not serve clients at its gossip address.
-pub(crate) async fn is_refused(core: &Core, peer: Peer) -> Option<bool> {
-    let about = core.view().member(peer.id)?.about.clone().filter(|about| about.tcp_at_gossip)?;
-    // A failover may wait for this, so it gets no more time than the refusal needs.
-    let limit = CHECK.max(2 * core.distance(peer.id));
-    let answer =
-        timeout(limit, core.env.net.connect(SocketAddr::new(peer.gossip.ip(), about.tcp_port))).await;
-    Some(matches!(answer, Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused))
-}
-
-impl crate::MeshHandle {
-    /// Whether a member's host says that its process is dead, as opposed to paused or unreachable.
-    pub async fn is_process_dead(&self, node: bruit_gossip::NodeId) -> bool {
-        let Some(peer) = self.view().member(node).map(|member| member.peer) else { return false };
-        is_refused(&self.core, peer).await == Some(true)
     }
 }
 

@@ -1,19 +1,19 @@
-//! The streams that carry messages between nodes: copies and links. They use a [`trunk`] where one can be
+//! The streams that carry messages between nodes: copies and links. They use a [`trunk`](super::trunk) where one can be
 //! had, and QUIC otherwise. Their bytes are the same either way.
 
 use std::{io, sync::Arc};
 
-use bruit_gossip::{NodeId, Peer};
+use bruit_gossip::NodeId;
 use bruit_wire::peer::Purpose;
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use quinn::{Connection, RecvStream, SendStream};
 
 use super::{
     mux,
     quic::{PeerStream, Tally},
-    tls, trunk,
+    tls,
 };
-use crate::MeshHandle;
 
 /// Most bytes per read from QUIC.
 const READ: usize = 64 * 1024;
@@ -114,47 +114,20 @@ impl RecvHalf {
     }
 }
 
-impl MeshHandle {
+/// Who serves the streams that peers open.
+#[derive(Default)]
+pub(crate) struct Handlers(Mutex<Vec<(Purpose, ServeStream)>>);
+
+impl Handlers {
+    pub(crate) fn add(&self, purpose: Purpose, serve: ServeStream) {
+        self.0.lock().push((purpose, serve));
+    }
+
     /// Hand a stream to its handler. There is none until the node serves, and the peer then tries again.
     pub(crate) fn dispatch(&self, from: NodeId, purpose: Purpose, stream: BulkStream) {
-        let handlers = self.handlers.lock();
+        let handlers = self.0.lock();
         if let Some((_, serve)) = handlers.iter().find(|(served, _)| *served == purpose) {
             serve(from, stream);
         }
-    }
-
-    /// Hand every stream with this purpose that a peer opens to `serve`.
-    pub fn serve_bulk(&self, purpose: Purpose, serve: ServeStream) {
-        self.handlers.lock().push((purpose, serve));
-    }
-
-    /// Open a stream to a peer.
-    ///
-    /// # Errors
-    /// The mesh is off, or the peer cannot be reached, refuses, or takes longer than a few seconds.
-    /// [`io::ErrorKind::Unsupported`] means that the peer does not know the purpose.
-    #[bruit_env::compiled_once]
-    pub async fn open_bulk(&self, peer: &Peer, purpose: Purpose) -> io::Result<BulkStream> {
-        // Boxed, or every link would keep the memory of a handshake.
-        match Box::pin(trunk::open(self, peer, purpose)).await? {
-            Some(stream) => Ok(stream),
-            None => self.open_over_quic(peer, purpose).await,
-        }
-    }
-
-    /// The same for a stream that is too short to be worth a trunk.
-    ///
-    /// # Errors
-    /// As [`open_bulk`](Self::open_bulk).
-    pub async fn open_over_quic(&self, peer: &Peer, purpose: Purpose) -> io::Result<BulkStream> {
-        Ok(self.core.pool()?.open(peer, purpose).await?.into())
-    }
-
-    /// Ping the peer at the other end of a connection.
-    ///
-    /// # Errors
-    /// The peer does not answer within a few seconds.
-    pub async fn ping(&self, connection: &Connection) -> io::Result<()> {
-        self.core.pool()?.ping(connection).await
     }
 }

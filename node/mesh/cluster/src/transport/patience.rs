@@ -5,12 +5,14 @@
 
 use std::{io, pin::pin, sync::Arc, time::Duration};
 
-use bruit_gossip::{Member, NodeId};
+use bruit_gossip::{Member, NodeId, View};
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout_at};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout_at},
+};
 
-use super::quic::RoundTrips;
-use crate::{MeshHandle, core::Core};
+use super::quic::{Pool, RoundTrips};
 
 /// A peer is far from this round trip on. The zones of a region are nearer.
 const FAR: Duration = Duration::from_millis(10);
@@ -23,7 +25,7 @@ const ROUND_TRIPS: u32 = 4;
 
 /// A running timeout for a peer.
 pub struct Patience {
-    core: Arc<Core>,
+    distances: Arc<Distances>,
     /// `None` stands for the farthest live member.
     peer: Option<NodeId>,
     when_near: Duration,
@@ -31,13 +33,13 @@ pub struct Patience {
 }
 
 impl Patience {
-    pub(crate) fn new(core: &Arc<Core>, peer: Option<NodeId>, when_near: Duration) -> Self {
-        Self { core: Arc::clone(core), peer, when_near, since: Mutex::new(Instant::now()) }
+    pub(crate) fn new(distances: &Arc<Distances>, peer: Option<NodeId>, when_near: Duration) -> Self {
+        Self { distances: Arc::clone(distances), peer, when_near, since: Mutex::new(Instant::now()) }
     }
 
     /// For how long the peer may be silent.
     pub fn limit(&self) -> Duration {
-        let distance = self.peer.map_or_else(|| self.core.greatest_distance(), |it| self.core.distance(it));
+        let distance = self.peer.map_or_else(|| self.distances.greatest(), |it| self.distances.to(it));
         self.when_near + ROUND_TRIPS * distance
     }
 
@@ -67,39 +69,34 @@ impl Patience {
     }
 }
 
-impl MeshHandle {
-    /// The round trip to a far node. It is zero for a near one, and until it was measured.
-    #[doc(hidden)]
-    pub fn distance(&self, node: NodeId) -> Duration {
-        self.core.distance(node)
-    }
-
-    /// Begin to wait for a node.
-    #[doc(hidden)]
-    pub fn patience(&self, node: NodeId, when_near: Duration) -> Patience {
-        Patience::new(&self.core, Some(node), when_near)
-    }
-
-    /// Begin to wait for something that may take any live member.
-    #[doc(hidden)]
-    pub fn patience_with_all(&self, when_near: Duration) -> Patience {
-        Patience::new(&self.core, None, when_near)
-    }
+/// The round trips to the members, as gossip and QUIC have measured them.
+pub(crate) struct Distances {
+    me: NodeId,
+    views: watch::Receiver<Arc<View>>,
+    pool: Option<Arc<Pool>>,
 }
 
-impl Core {
-    pub(crate) fn distance(&self, node: NodeId) -> Duration {
-        self.view().member(node).map_or(Duration::ZERO, |member| self.distance_of(member))
+impl Distances {
+    pub(crate) const fn new(me: NodeId, views: watch::Receiver<Arc<View>>, pool: Option<Arc<Pool>>) -> Self {
+        Self { me, views, pool }
     }
 
-    fn greatest_distance(&self) -> Duration {
+    fn view(&self) -> Arc<View> {
+        Arc::clone(&self.views.borrow())
+    }
+
+    pub(crate) fn to(&self, node: NodeId) -> Duration {
+        self.view().member(node).map_or(Duration::ZERO, |member| self.to_member(member))
+    }
+
+    fn greatest(&self) -> Duration {
         let view = self.view();
         let live = view.members().iter().filter(|member| member.is_live());
-        live.map(|member| self.distance_of(member)).max().unwrap_or_default()
+        live.map(|member| self.to_member(member)).max().unwrap_or_default()
     }
 
-    fn distance_of(&self, member: &Member) -> Duration {
-        if member.peer.id == self.id() {
+    fn to_member(&self, member: &Member) -> Duration {
+        if member.peer.id == self.me {
             return Duration::ZERO;
         }
         estimate(member.rtt, self.pool.as_ref().and_then(|pool| pool.round_trips(&member.peer)))

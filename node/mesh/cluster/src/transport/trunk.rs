@@ -33,12 +33,11 @@ use tokio::{
 };
 
 use super::{
-    bulk::BulkStream,
+    bulk::{BulkStream, Handlers},
     mux::Mux,
-    quic::{IDLE, PeerStream, STEP},
+    quic::{IDLE, PeerStream, Pool, STEP},
     tls::version,
 };
-use crate::MeshHandle;
 
 /// How long TCP may take to connect, beyond two round trips. Behind a firewall, a stream opens this much later.
 const CONNECT: Duration = Duration::from_millis(300);
@@ -51,6 +50,10 @@ const PASS_MAX: usize = 1_024;
 
 /// A node's trunks in both directions.
 pub(crate) struct Trunks {
+    env: Env,
+    /// `None` when the mesh is off.
+    pool: Option<Arc<Pool>>,
+    handlers: Arc<Handlers>,
     /// By peer and generation. Whoever dials holds the inner lock, so that the others wait for the same trunk.
     routes: Mutex<BTreeMap<(NodeId, u64), SharedRoute>>,
     /// Passes that were granted and not used yet, by id.
@@ -88,10 +91,19 @@ struct Granted {
 }
 
 impl Trunks {
-    pub(crate) fn new(config: &MeshConfig) -> Self {
+    pub(crate) fn new(
+        env: Env,
+        config: &MeshConfig,
+        pool: Option<Arc<Pool>>,
+        handlers: Arc<Handlers>,
+    ) -> Self {
         let places = Arc::new(Semaphore::new(if config.tcp { config.max_trunks } else { 0 }));
         let (routes, passes, lacking_since, open) = Default::default();
-        Self { routes, passes, places, are_wanted: config.tcp, lacking_since, open }
+        Self { env, pool, handlers, routes, passes, places, are_wanted: config.tcp, lacking_since, open }
+    }
+
+    fn pool(&self) -> io::Result<&Pool> {
+        self.pool.as_deref().ok_or_else(|| io::Error::other("the mesh is off"))
     }
 
     fn place(&self) -> Option<OwnedSemaphorePermit> {
@@ -123,19 +135,23 @@ impl Trunks {
 ///
 /// # Errors
 /// The peer cannot be reached over QUIC either.
-pub(crate) async fn open(mesh: &MeshHandle, peer: &Peer, purpose: Purpose) -> io::Result<Option<BulkStream>> {
-    let mut route = timeout(2 * STEP, mesh.trunks.route(peer).lock_owned()).await?;
+pub(crate) async fn open(
+    trunks: &Arc<Trunks>,
+    peer: &Peer,
+    purpose: Purpose,
+) -> io::Result<Option<BulkStream>> {
+    let mut route = timeout(2 * STEP, trunks.route(peer).lock_owned()).await?;
     if !route.as_ref().is_some_and(Route::is_current) {
-        let trunk = dial(mesh, peer).await?;
+        let trunk = dial(trunks, peer).await?;
         *route = Some(trunk.unwrap_or(Route::Quic { until: Instant::now() + RETRY }));
     }
     let Some(Route::Trunk { mux, version }) = &*route else { return Ok(None) };
     Ok(mux.open(purpose).map(|stream| BulkStream::of_trunk(stream, *version)))
 }
 
-async fn dial(mesh: &MeshHandle, peer: &Peer) -> io::Result<Option<Route>> {
-    let (env, pool) = (&mesh.core.env, mesh.core.pool()?);
-    let Some(place) = mesh.trunks.place() else { return Ok(None) };
+async fn dial(trunks: &Arc<Trunks>, peer: &Peer) -> io::Result<Option<Route>> {
+    let (env, pool) = (&trunks.env, trunks.pool()?);
+    let Some(place) = trunks.place() else { return Ok(None) };
     let mut granting = match pool.open(peer, Purpose::Trunk).await {
         Err(error) if error.kind() == ErrorKind::Unsupported => return Ok(None),
         opened => opened?,
@@ -145,7 +161,7 @@ async fn dial(mesh: &MeshHandle, peer: &Peer) -> io::Result<Option<Route>> {
     let tls = pool.certificates().dial(peer.id)?;
     // A socket belongs to the runtime that opens it.
     let trunk = match env.spawn.run(connect(env.clone(), address, quic.rtt(), pass, tls)).await? {
-        Ok(conn) => try_out(start(mesh, conn, peer.id, quic.clone(), place), quic.rtt()).await,
+        Ok(conn) => try_out(start(trunks, conn, peer.id, quic.clone(), place), quic.rtt()).await,
         Err(error) => Err(error),
     };
     match trunk {
@@ -188,16 +204,21 @@ async fn connect(
     timeout(STEP, handshake).await?
 }
 
-/// Give a peer a pass, which is valid until the peer ends the stream or a few seconds have passed.
-pub(crate) async fn grant(mesh: &MeshHandle, to: NodeId, mut stream: PeerStream) -> io::Result<()> {
-    let (core, passes) = (&mesh.core, &mesh.trunks.passes);
-    let about = core.view().member(core.id()).and_then(|me| me.about.clone());
-    let Some((about, place)) = about.filter(|about| about.tcp_at_gossip).zip(mesh.trunks.place()) else {
+/// Give a peer a pass, which is valid until the peer ends the stream or a few seconds have passed. `port` is where
+/// this node accepts TCP at its gossip address, if it does.
+pub(crate) async fn grant(
+    trunks: &Trunks,
+    port: Option<u16>,
+    to: NodeId,
+    mut stream: PeerStream,
+) -> io::Result<()> {
+    let Trunks { env, passes, .. } = trunks;
+    let Some((port, place)) = port.zip(trunks.place()) else {
         return stream.send(&[]).await;
     };
-    let mut pass = Pass { port: about.tcp_port, id: [0; 16], secret: [0; 16] };
-    core.env.entropy.fill(&mut pass.id);
-    core.env.entropy.fill(&mut pass.secret);
+    let mut pass = Pass { port, id: [0; 16], secret: [0; 16] };
+    env.entropy.fill(&mut pass.id);
+    env.entropy.fill(&mut pass.secret);
     passes
         .lock()
         .insert(pass.id, Granted { secret: pass.secret, to, over: stream.connection.clone(), place });
@@ -207,58 +228,55 @@ pub(crate) async fn grant(mesh: &MeshHandle, to: NodeId, mut stream: PeerStream)
     sent
 }
 
-impl MeshHandle {
-    /// Take over a connection to the port for clients that began with [`MAGIC`].
-    ///
-    /// # Errors
-    /// The caller has no valid pass or certificate, or takes longer than a few seconds.
-    pub async fn accept_trunk(&self, mut conn: Conn) -> io::Result<()> {
-        let handshake = async {
-            let mut shown = [0; 16];
-            conn.reader.read_exact(&mut shown).await?;
-            let granted = self.trunks.passes.lock().remove(&shown).ok_or(ErrorKind::PermissionDenied)?;
-            let (mut conn, _) = wrap(conn, Stack::tls(self.core.pool()?.certificates().accept()?));
-            conn.reader.read_exact(&mut shown).await?;
-            // There is only one try, so the time that this takes gives nothing away.
-            if shown != granted.secret {
-                return Err(ErrorKind::PermissionDenied.into());
-            }
-            conn.writer.write_u8(0).await?;
-            conn.writer.flush().await?;
-            start(self, conn, granted.to, granted.over, granted.place);
-            Ok(())
-        };
-        timeout(STEP, handshake).await?
-    }
+/// Make a trunk of a connection that began with [`MAGIC`], if it shows a pass.
+pub(crate) async fn accept(trunks: &Arc<Trunks>, mut conn: Conn) -> io::Result<()> {
+    let handshake = async {
+        let mut shown = [0; 16];
+        conn.reader.read_exact(&mut shown).await?;
+        let granted = trunks.passes.lock().remove(&shown).ok_or(ErrorKind::PermissionDenied)?;
+        let (mut conn, _) = wrap(conn, Stack::tls(trunks.pool()?.certificates().accept()?));
+        conn.reader.read_exact(&mut shown).await?;
+        // There is only one try, so the time that this takes gives nothing away.
+        if shown != granted.secret {
+            return Err(ErrorKind::PermissionDenied.into());
+        }
+        conn.writer.write_u8(0).await?;
+        conn.writer.flush().await?;
+        start(trunks, conn, granted.to, granted.over, granted.place);
+        Ok(())
+    };
+    timeout(STEP, handshake).await?
 }
 
 /// Start a trunk's task on the data plane, where the messages are.
 fn start(
-    mesh: &MeshHandle,
+    trunks: &Arc<Trunks>,
     conn: Conn,
     peer: NodeId,
     quic: Connection,
     place: OwnedSemaphorePermit,
 ) -> Arc<Mux> {
-    let (spawn, mesh, mux) = (&mesh.core.env.spawn, mesh.clone(), Mux::new());
+    let (spawn, trunks, mux) = (&trunks.env.spawn, Arc::clone(trunks), Mux::new());
     let started = Arc::clone(&mux);
     mux.pad();
-    mesh.trunks.open.fetch_add(1, Relaxed);
+    trunks.open.fetch_add(1, Relaxed);
     spawn.spawn(Box::pin(async move {
         let version = version(&quic);
-        let serve = |purpose, stream| mesh.dispatch(peer, purpose, BulkStream::of_trunk(stream, version));
-        if let Err(error) = mux.run(conn, serve, keep_until_closed(&mesh, &quic)).await {
+        let serve =
+            |purpose, stream| trunks.handlers.dispatch(peer, purpose, BulkStream::of_trunk(stream, version));
+        if let Err(error) = mux.run(conn, serve, keep_until_closed(&trunks, &quic)).await {
             tracing::debug!("a trunk with node {peer} has ended: {error}");
         }
-        mesh.trunks.open.fetch_sub(1, Relaxed);
+        trunks.open.fetch_sub(1, Relaxed);
         drop(place);
     }));
     started
 }
 
 /// Keep a QUIC connection from timing out for lack of use, and return once it is closed.
-async fn keep_until_closed(mesh: &MeshHandle, quic: &Connection) {
+async fn keep_until_closed(trunks: &Trunks, quic: &Connection) {
+    let Some(pool) = &trunks.pool else { return };
     while timeout(IDLE / 4, quic.closed()).await.is_err() {
-        let _ = mesh.ping(quic).await;
+        let _ = pool.ping(quic).await;
     }
 }

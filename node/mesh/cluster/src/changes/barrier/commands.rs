@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bruit_broker::Refused;
-use bruit_gossip::{BoundaryId, Excerpt, HomeChange, Member, Name, Verb};
+use bruit_gossip::{BoundaryId, Excerpt, Member, Name, Verb};
 use bruit_wire::{ChannelName, TopicKey, TopicName};
 use tokio::{
     sync::oneshot,
@@ -16,14 +16,14 @@ use super::{
     round::{Outcome, PREPARED_BY, Round},
 };
 use crate::{
-    MeshHandle,
     changes::{
         barrier_messages::{Decision, Request},
         cancellations::Cancelled,
         follow::strangers::ANY_OTHER,
+        older,
     },
     core::Core,
-    membership::ask::{At, Missing, NodeName},
+    membership::ask::{At, Missing, NodeName, own_name},
 };
 
 /// For how long after its start a node is probably about to reach its mesh, and how long a command waits for that.
@@ -77,257 +77,213 @@ impl Missing {
     }
 }
 
-impl MeshHandle {
-    /// Whether a consumer may subscribe without [`establish`](Self::establish).
-    pub fn is_established(&self, name: &Name) -> bool {
-        name.is_ephemeral() || self.core.view.borrow().was_made(name)
+/// See [`MeshHandle::establish`](crate::MeshHandle::establish).
+pub(crate) async fn establish(
+    core: &Arc<Core>,
+    name: &Name,
+    creation: Creation,
+) -> Result<Vec<Missing>, Refused> {
+    if name.is_ephemeral() {
+        // Those come and go with their consumers, node by node.
+        return hold(core, name, creation).map(|_| Vec::new());
     }
+    let (shared, name) = (Arc::clone(core), name.clone());
+    detached(core, async move { create_in_turn(&shared, name, creation).await }).await
+}
 
-    /// Create a name in the whole mesh. A channel gets all that is published at any node after this returns.
-    /// Return the nodes that do not follow yet.
-    ///
-    /// # Errors
-    /// This node has too many topics or channels, or cannot store the change.
-    pub async fn establish(&self, name: &Name, creation: Creation) -> Result<Vec<Missing>, Refused> {
-        if name.is_ephemeral() {
-            // Those come and go with their consumers, node by node.
-            return self.hold(name, creation).map(|_| Vec::new());
-        }
-        self.detached(self.clone().create_in_turn(name.clone(), creation)).await
-    }
-
-    /// Learn what the live nodes know of a name and its defaults. Return whether every member knows the same.
-    #[doc(hidden)]
-    pub async fn consult(&self, name: &Name) -> bool {
-        let (core, name) = (Arc::clone(&self.core), name.clone());
-        let asked = self.detached(async move {
-            let is_known_everywhere = Command::prepare(&core, &name, Verb::Confirm).await.is_known_everywhere;
-            let _ = timeout(PREPARED_BY, async {
-                core.follow_news().await;
-                core.follow_policies().await;
-            })
-            .await;
-            Ok(is_known_everywhere)
-        });
-        asked.await.unwrap_or(false)
-    }
-
-    /// Empty or delete a queue in the whole mesh. That takes nothing that enters it after this returns. `None` if no node
-    /// knows the name.
-    ///
-    /// # Errors
-    /// This node cannot store the change.
-    pub async fn remove(&self, name: &Name, verb: Verb, asked_by: &str) -> Result<Option<Removed>, Refused> {
-        Ok(self.run_removal(name, verb, asked_by).await?.map(|it| it.removed))
-    }
-
-    /// [Remove](Self::remove), and also say whether messages may stay.
-    #[doc(hidden)]
-    pub async fn run_removal(
-        &self,
-        name: &Name,
-        verb: Verb,
-        asked_by: &str,
-    ) -> Result<Option<Removal>, Refused> {
-        debug_assert!(verb.removes());
-        let (mesh, name, asked_by) = (self.clone(), name.clone(), asked_by.to_owned());
-        self.detached(async move {
-            let command = Command::prepare(&mesh.core, &name, verb).await;
-            mesh.remove_everywhere(command, verb, asked_by).await
+/// See [`MeshHandle::consult`](crate::MeshHandle::consult).
+pub(crate) async fn consult(core: &Arc<Core>, name: &Name) -> bool {
+    let (shared, name) = (Arc::clone(core), name.clone());
+    let asked = detached(core, async move {
+        let is_known_everywhere = Command::prepare(&shared, &name, Verb::Confirm).await.is_known_everywhere;
+        let _ = timeout(PREPARED_BY, async {
+            shared.follow_news().await;
+            shared.follow_policies().await;
         })
-        .await
-    }
+        .await;
+        Ok(is_known_everywhere)
+    });
+    asked.await.unwrap_or(false)
+}
 
-    /// Delete a topic if it is certain to have no channel but these. `None` if nothing was done.
-    ///
-    /// # Errors
-    /// This node cannot store the change.
-    pub async fn delete_with_last_channels(
-        &self,
-        topic: &TopicName,
-        channels: &[ChannelName],
-        asked_by: &str,
-    ) -> Result<Option<Removed>, Refused> {
-        let (mesh, name) = (self.clone(), Name::topic(topic.clone()));
-        let (channels, asked_by) = (channels.to_vec(), asked_by.to_owned());
-        self.detached(async move {
-            let command = Command::prepare(&mesh.core, &name, Verb::Delete).await;
-            if !command.all_channels().is_some_and(|all| all.iter().all(|it| channels.contains(it))) {
-                return Ok(None);
-            }
-            Ok(mesh.remove_everywhere(command, Verb::Delete, asked_by).await?.map(|it| it.removed))
-        })
-        .await
-    }
+/// See [`MeshHandle::run_removal`](crate::MeshHandle::run_removal).
+pub(crate) async fn run_removal(
+    core: &Arc<Core>,
+    name: &Name,
+    verb: Verb,
+    asked_by: &str,
+) -> Result<Option<Removal>, Refused> {
+    debug_assert!(verb.removes());
+    let (shared, name, asked_by) = (Arc::clone(core), name.clone(), asked_by.to_owned());
+    detached(core, async move {
+        let command = Command::prepare(&shared, &name, verb).await;
+        remove_everywhere(&shared, command, verb, asked_by).await
+    })
+    .await
+}
 
-    /// Have `observe` told of each removal that this node carries out for another one. Only the first call has an effect.
-    pub fn observe_removals(&self, observe: impl Fn(&Name, Verb) + Send + Sync + 'static) {
-        drop(self.core.removal_observer.set(Box::new(observe)));
-    }
-
-    /// Wait until the live nodes follow policies that were set or unset here, each given by its pattern and key. Return the
-    /// nodes that do not.
-    pub async fn spread_policies(&self, policies: &[(&str, &str)]) -> Vec<Missing> {
-        if policies.is_empty() {
-            return Vec::new();
-        }
-        let names = policies.iter().map(|&(pattern, key)| (pattern.to_owned(), key.to_owned()));
-        let subject = self.core.untold.lock().begin_barrier(names.collect());
-        let unreached = self.unreached();
-        let round = Round::of_policies(&self.core, subject, |_| true);
-        self.await_followers(round).await.into_iter().chain(unreached).collect()
-    }
-
-    /// Change the homes of topics. The view shows that when this returns, and gossip tells the others.
-    pub fn change_homes(&self, changes: &[(TopicName, HomeChange)]) -> Excerpt {
-        let news = self.core.with_mesh(|mesh, now| mesh.change_homes(now, changes));
-        self.core.show();
-        news
-    }
-
-    /// Wait until the live nodes follow such changes, and until they are on this node's disk if that works.
-    pub async fn spread_homes(&self, news: Excerpt) {
-        tokio::join!(biased; self.spread(news), self.core.saves.settled_at_first_try());
-    }
-
-    /// Have the other nodes save the changes that they have heard of. They take seconds for that unless asked, and meanwhile only
-    /// the node that took a change has it on disk.
-    #[doc(hidden)]
-    pub async fn have_others_save(&self) {
-        // The replicas have just got the finished messages, and had no use for this before.
-        let rounds = Vec::from_iter(
-            Cancelled::all(&self.core).into_iter().map(|it| Round::of_cancelled(&self.core, it)),
-        );
-        for round in rounds {
-            round.wait().await;
-        }
-        Round::save_everywhere(&self.core).await;
-    }
-
-    pub(crate) fn spread_cancelled(&self, cancelled: Cancelled) {
-        drop(Round::of_cancelled(&self.core, cancelled));
-    }
-
-    pub(crate) async fn spread(&self, news: Excerpt) -> Vec<Missing> {
-        self.await_followers(Round::open(&self.core, &Request::News(news), Instant::now(), |_| true)).await
-    }
-
-    async fn await_followers(&self, round: Round) -> Vec<Missing> {
-        // The node may be stopping.
-        let _ = timeout(PREPARED_BY, self.core.follow_policies()).await;
-        round.close().await.missing
-    }
-
-    /// Run a command to its end even if its client hangs up, and on the thread that follows the catalogue.
-    async fn detached<T: Send + 'static>(
-        &self,
-        command: impl Future<Output = Result<T, Refused>> + Send + 'static,
-    ) -> Result<T, Refused> {
-        let (done, outcome) = oneshot::channel();
-        self.core.env.background.spawn(Box::pin(async move { drop(done.send(command.await)) }));
-        outcome.await.unwrap_or(Err(Refused::Exiting))
-    }
-
-    async fn create_in_turn(self, name: Name, creation: Creation) -> Result<Vec<Missing>, Refused> {
-        // Many consumers of a new channel come at once. They share the first one's round.
-        let turn = (creation == Creation::Subscription).then(|| self.core.agenda.lock().turn(&name));
-        let _turn = match &turn {
-            Some(turn) => Some(turn.lock().await),
-            None => None,
-        };
-        let exists = || self.made_ms(&name).is_some();
-        if turn.is_some() && exists() {
-            return Ok(Vec::new());
-        }
-
-        let mut command = Command::prepare(&self.core, &name, Verb::Create).await;
-        if exists() && command.is_known_everywhere {
-            self.hold(&name, creation)?;
-            drop(command);
-            return self.core.broker.settled(self.core.broker.barrier()).await.map(|()| Vec::new());
-        }
-        let verb = if exists() || name.channel.is_none() { Verb::Confirm } else { Verb::Create };
-        let is_held = self.hold(&name, creation)?;
-        if verb == Verb::Create && self.core.lateness(|it, now| it.is_waiting(now)) {
-            // The mesh of the awaited seed has to learn that it was not asked.
-            command.attendance.is_whole_mesh = false;
-        }
-        let unreached = self.unreached();
-        let id = command.decide(verb, "");
-        if verb == Verb::Create {
-            command.own.begin();
-        }
-        if !command.has_entries || self.has_older_members() {
-            // For nodes that are just joining, and older ones.
-            self.core.with_mesh(|mesh, now| mesh.broadcast(now, &name));
-        }
-        Ok(command.close(id, !is_held).await?.missing.into_iter().chain(unreached).collect())
-    }
-
-    /// What the answer to a change says while this node seeks its mesh.
-    fn unreached(&self) -> Option<Missing> {
-        self.core.joining.lock().is_seeking().then(|| Missing::any_other(NOT_REACHED.to_owned()))
-    }
-
-    /// Give the broker what it should have of a new name. Return whether it has the name now.
-    fn hold(&self, name: &Name, creation: Creation) -> Result<bool, Refused> {
-        let broker = &self.core.broker;
-        let topic = match (creation, &name.channel) {
-            (Creation::Subscription, _) | (Creation::Queue, None) => {
-                Some(broker.topic_or_create(&name.topic)?)
-            }
-            (Creation::Queue, Some(_)) => broker.topic(name.topic.as_str()),
-            (Creation::NameOnly, _) => None,
-        };
-        if let Some((topic, channel)) = topic.as_ref().zip(name.channel.as_ref()) {
-            topic.channel_or_create(channel)?;
-        }
-        Ok(topic.is_some())
-    }
-
-    async fn remove_everywhere(
-        self,
-        mut command: Command,
-        verb: Verb,
-        asked_by: String,
-    ) -> Result<Option<Removal>, Refused> {
-        let name = command.name.clone();
-        let holders = command.attendance.prepared.iter().filter(|(_, it)| it.is_held);
-        let holders = BTreeSet::from_iter(holders.map(|(node, _)| *node));
-        let view = self.view();
-        let channel = name.channel.as_ref().map(ChannelName::as_str);
-        let is_held = !holders.is_empty()
-            || (verb == Verb::Delete && view.absent(name.topic.as_str(), channel).next().is_some());
-        if !is_held && self.made_ms(&name).is_none() && !view.knows_name(&name) {
+/// See [`MeshHandle::delete_with_last_channels`](crate::MeshHandle::delete_with_last_channels).
+pub(crate) async fn delete_with_last_channels(
+    core: &Arc<Core>,
+    topic: &TopicName,
+    channels: &[ChannelName],
+    asked_by: &str,
+) -> Result<Option<Removed>, Refused> {
+    let (shared, name) = (Arc::clone(core), Name::topic(topic.clone()));
+    let (channels, asked_by) = (channels.to_vec(), asked_by.to_owned());
+    detached(core, async move {
+        let command = Command::prepare(&shared, &name, Verb::Delete).await;
+        if !command.all_channels().is_some_and(|all| all.iter().all(|it| channels.contains(it))) {
             return Ok(None);
         }
+        Ok(remove_everywhere(&shared, command, Verb::Delete, asked_by).await?.map(|it| it.removed))
+    })
+    .await
+}
 
-        let id = command.decide(verb, &asked_by);
-        let own = At { at: self.name(), value: command.own.cut(id, &asked_by) };
-        if verb == Verb::Delete {
-            command.own.delete();
-        }
-
-        let had_settled = command.had_settled;
-        let absent = command.attendance.absent.clone();
-        let Outcome { followed, mut missing } =
-            command.close(id, verb == Verb::Delete && !name.is_ephemeral()).await?;
-        if verb == Verb::Delete {
-            // A queue that is created next must not get the defaults of this one.
-            let _ = timeout(PREPARED_BY, self.core.follow_policies()).await;
-        }
-        let may_be_running = |it: &Missing| absent.get(&it.at.node) == Some(&None);
-        let messages_may_stay = !had_settled || missing.iter().any(may_be_running);
-        for node in missing.iter_mut().filter(|it| may_be_running(it)) {
-            node.why = format!("{}, {KEEPS}", node.why);
-        }
-        if !had_settled {
-            missing.push(Missing::any_other(format!("{NOT_REACHED}, {KEEPS}")));
-        }
-        let others = followed.into_iter().map(|(at, followed)| At { at, value: followed.messages });
-        let done = [own].into_iter().chain(others).filter(|it| holders.contains(&it.at.node)).collect();
-        Ok(Some(Removal { removed: Removed { done, missing }, messages_may_stay }))
+/// See [`MeshHandle::spread_policies`](crate::MeshHandle::spread_policies).
+pub(crate) async fn spread_policies(core: &Arc<Core>, policies: &[(&str, &str)]) -> Vec<Missing> {
+    if policies.is_empty() {
+        return Vec::new();
     }
+    let names = policies.iter().map(|&(pattern, key)| (pattern.to_owned(), key.to_owned()));
+    let subject = core.untold.lock().begin_barrier(names.collect());
+    let unreached = unreached(core);
+    let round = Round::of_policies(core, subject, |_| true);
+    await_followers(core, round).await.into_iter().chain(unreached).collect()
+}
+
+/// See [`MeshHandle::have_others_save`](crate::MeshHandle::have_others_save).
+pub(crate) async fn have_others_save(core: &Arc<Core>) {
+    // The replicas have just got the finished messages, and had no use for this before.
+    let rounds = Vec::from_iter(Cancelled::all(core).into_iter().map(|it| Round::of_cancelled(core, it)));
+    for round in rounds {
+        round.wait().await;
+    }
+    Round::save_everywhere(core).await;
+}
+
+pub(crate) fn spread_cancelled(core: &Arc<Core>, cancelled: Cancelled) {
+    drop(Round::of_cancelled(core, cancelled));
+}
+
+pub(crate) async fn spread(core: &Arc<Core>, news: Excerpt) -> Vec<Missing> {
+    await_followers(core, Round::open(core, &Request::News(news), Instant::now(), |_| true)).await
+}
+
+async fn await_followers(core: &Core, round: Round) -> Vec<Missing> {
+    // The node may be stopping.
+    let _ = timeout(PREPARED_BY, core.follow_policies()).await;
+    round.close().await.missing
+}
+
+/// Run a command to its end even if its client hangs up, and on the thread that follows the catalogue.
+async fn detached<T: Send + 'static>(
+    core: &Core,
+    command: impl Future<Output = Result<T, Refused>> + Send + 'static,
+) -> Result<T, Refused> {
+    let (done, outcome) = oneshot::channel();
+    core.env.background.spawn(Box::pin(async move { drop(done.send(command.await)) }));
+    outcome.await.unwrap_or(Err(Refused::Exiting))
+}
+
+async fn create_in_turn(core: &Arc<Core>, name: Name, creation: Creation) -> Result<Vec<Missing>, Refused> {
+    // Many consumers of a new channel come at once. They share the first one's round.
+    let turn = (creation == Creation::Subscription).then(|| core.agenda.lock().turn(&name));
+    let _turn = match &turn {
+        Some(turn) => Some(turn.lock().await),
+        None => None,
+    };
+    let exists = || core.made_ms(&name).is_some();
+    if turn.is_some() && exists() {
+        return Ok(Vec::new());
+    }
+
+    let mut command = Command::prepare(core, &name, Verb::Create).await;
+    if exists() && command.is_known_everywhere {
+        hold(core, &name, creation)?;
+        drop(command);
+        return core.broker.settled(core.broker.barrier()).await.map(|()| Vec::new());
+    }
+    let verb = if exists() || name.channel.is_none() { Verb::Confirm } else { Verb::Create };
+    let is_held = hold(core, &name, creation)?;
+    if verb == Verb::Create && core.lateness(|it, now| it.is_waiting(now)) {
+        // The mesh of the awaited seed has to learn that it was not asked.
+        command.attendance.is_whole_mesh = false;
+    }
+    let unreached = unreached(core);
+    let id = command.decide(verb, "");
+    if verb == Verb::Create {
+        command.own.begin();
+    }
+    if !command.has_entries || older::has_members(core) {
+        // For nodes that are just joining, and older ones.
+        core.with_mesh(|mesh, now| mesh.broadcast(now, &name));
+    }
+    Ok(command.close(id, !is_held).await?.missing.into_iter().chain(unreached).collect())
+}
+
+/// What the answer to a change says while this node seeks its mesh.
+fn unreached(core: &Core) -> Option<Missing> {
+    core.joining.lock().is_seeking().then(|| Missing::any_other(NOT_REACHED.to_owned()))
+}
+
+/// Give the broker what it should have of a new name. Return whether it has the name now.
+fn hold(core: &Core, name: &Name, creation: Creation) -> Result<bool, Refused> {
+    let broker = &core.broker;
+    let topic = match (creation, &name.channel) {
+        (Creation::Subscription, _) | (Creation::Queue, None) => Some(broker.topic_or_create(&name.topic)?),
+        (Creation::Queue, Some(_)) => broker.topic(name.topic.as_str()),
+        (Creation::NameOnly, _) => None,
+    };
+    if let Some((topic, channel)) = topic.as_ref().zip(name.channel.as_ref()) {
+        topic.channel_or_create(channel)?;
+    }
+    Ok(topic.is_some())
+}
+
+async fn remove_everywhere(
+    core: &Core,
+    mut command: Command,
+    verb: Verb,
+    asked_by: String,
+) -> Result<Option<Removal>, Refused> {
+    let name = command.name.clone();
+    let holders = command.attendance.prepared.iter().filter(|(_, it)| it.is_held);
+    let holders = BTreeSet::from_iter(holders.map(|(node, _)| *node));
+    let view = core.view();
+    let channel = name.channel.as_ref().map(ChannelName::as_str);
+    let is_held = !holders.is_empty()
+        || (verb == Verb::Delete && view.absent(name.topic.as_str(), channel).next().is_some());
+    if !is_held && core.made_ms(&name).is_none() && !view.knows_name(&name) {
+        return Ok(None);
+    }
+
+    let id = command.decide(verb, &asked_by);
+    let own = At { at: own_name(core), value: command.own.cut(id, &asked_by) };
+    if verb == Verb::Delete {
+        command.own.delete();
+    }
+
+    let had_settled = command.had_settled;
+    let absent = command.attendance.absent.clone();
+    let Outcome { followed, mut missing } =
+        command.close(id, verb == Verb::Delete && !name.is_ephemeral()).await?;
+    if verb == Verb::Delete {
+        // A queue that is created next must not get the defaults of this one.
+        let _ = timeout(PREPARED_BY, core.follow_policies()).await;
+    }
+    let may_be_running = |it: &Missing| absent.get(&it.at.node) == Some(&None);
+    let messages_may_stay = !had_settled || missing.iter().any(may_be_running);
+    for node in missing.iter_mut().filter(|it| may_be_running(it)) {
+        node.why = format!("{}, {KEEPS}", node.why);
+    }
+    if !had_settled {
+        missing.push(Missing::any_other(format!("{NOT_REACHED}, {KEEPS}")));
+    }
+    let others = followed.into_iter().map(|(at, followed)| At { at, value: followed.messages });
+    let done = [own].into_iter().chain(others).filter(|it| holders.contains(&it.at.node)).collect();
+    Ok(Some(Removal { removed: Removed { done, missing }, messages_may_stay }))
 }
 
 /// Bring the live nodes what this one has decided without a user's request. Nobody waits for that.

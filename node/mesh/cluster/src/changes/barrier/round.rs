@@ -24,8 +24,10 @@ use crate::{
         cancellations::Cancelled,
     },
     core::{Core, untold::Subject},
-    membership::ask::{Missing, NodeName},
-    tasks::gossip::is_refused,
+    membership::{
+        ask::{Missing, NodeName},
+        port_check::is_refused,
+    },
 };
 
 /// When the user gets an answer at the latest, if all nodes are near. nsqadmin waits for 5 s.

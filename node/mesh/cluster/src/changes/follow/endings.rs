@@ -178,7 +178,7 @@ fn has_messages_from(core: &Core, log: &Topic, first: u64) -> bool {
     messages.within(first, u64::MAX).next().is_some()
 }
 
-pub(super) fn make_again(core: &Core, name: &Name) {
+pub(crate) fn make_again(core: &Core, name: &Name) {
     if !core.exists(name) {
         core.input(Input::Create(name.clone()));
         core.show();

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bruit_gossip::{Entry, Name, Verb};
 
-use crate::{MeshHandle, core::Core};
+use crate::core::Core;
 
 /// Create the channels again whose subscriptions may have come after a deletion among the `news`.
 pub(super) fn outlive_deletions(core: &Core, news: &BTreeSet<Name>) {
@@ -42,15 +42,4 @@ pub(super) fn create_late(core: &Core, name: &Name, verb: Verb) {
     core.show();
     core.agenda.lock().to_spread.push(news);
     core.has_news_to_spread.notify_one();
-}
-
-impl MeshHandle {
-    /// Note that a consumer subscribes to a channel, and so wants it to exist. That asks no other node.
-    pub fn note_subscription(&self, name: &Name) {
-        debug_assert!(name.channel.is_some());
-        let view = self.core.view.borrow();
-        if !name.is_ephemeral() && view.was_made(name) {
-            self.core.subscriptions.lock().note(name, self.core.now().elapsed, view.last_deletion(name));
-        }
-    }
 }

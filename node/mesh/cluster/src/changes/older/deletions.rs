@@ -18,7 +18,7 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Tell all live nodes when `name` was deleted. Return once each has carried that out, or cannot be told in time.
-pub(super) async fn tell(core: &Arc<Core>, name: &Name) {
+pub(crate) async fn tell(core: &Arc<Core>, name: &Name) {
     let Some(news) = core.state.lock().mesh.news_of_deletion(name) else { return };
     let view = core.view();
     let others = view.members().iter().filter(|member| member.is_live() && member.peer.id != core.id());
@@ -42,7 +42,7 @@ pub(super) async fn tell(core: &Arc<Core>, name: &Name) {
         }));
     }
 
-    let patience = Patience::new(core, None, TIMEOUT);
+    let patience = Patience::new(&core.distances, None, TIMEOUT);
     while !awaited.is_empty()
         && let Ok(Some(id)) = patience.wait_for(finished.recv()).await
     {

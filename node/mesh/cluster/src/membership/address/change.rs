@@ -5,81 +5,80 @@ use std::{net::SocketAddr, sync::atomic::Ordering::Relaxed, time::Duration};
 use tokio::time::{Instant, sleep};
 
 use super::choice::{Basis, Choice, Destinations, is_missing};
-use crate::MeshHandle;
+use crate::{
+    core::Core,
+    membership::seeds::{self, Seeds},
+};
 
 /// How often to look at the host's addresses and routes.
 const CHECK: Duration = Duration::from_secs(1);
 /// How long the preferred address family may lag behind the other one while the network comes up.
 const SETTLE: Duration = Duration::from_secs(10);
 
-impl MeshHandle {
-    /// Resolve when the node has to start again with another address than the `current` one. If a placeholder turns out to
-    /// be right, let gossip begin instead.
-    #[doc(hidden)]
-    pub async fn better_address(self, mut current: Choice) -> Choice {
-        let (net, wanted) = (&*self.core.env.net, current.wanted);
-        if current.basis == Basis::Given {
-            return std::future::pending().await;
-        }
-        if let Some(given) = wanted.given() {
-            while is_missing(net, given.ip).await {
-                sleep(CHECK).await;
-            }
-            return self.change_to(given);
-        }
-
-        // Not every usable address is listed among the interfaces.
-        let mut was_listed = net.interfaces().contains(&current.ip);
-        let mut lag = Duration::ZERO;
-        loop {
+/// See [`MeshHandle::better_address`](crate::MeshHandle::better_address).
+pub(crate) async fn better_address(core: &Core, seeds: &Seeds, mut current: Choice) -> Choice {
+    let (net, wanted) = (&*core.env.net, current.wanted);
+    if current.basis == Basis::Given {
+        return std::future::pending().await;
+    }
+    if let Some(given) = wanted.given() {
+        while is_missing(net, given.ip).await {
             sleep(CHECK).await;
-            let is_listed = net.interfaces().contains(&current.ip);
-            was_listed |= is_listed;
-            match self.choose_again(current, was_listed && !is_listed) {
-                Some(best) if best.ip == current.ip => {
-                    current = best;
-                    if self.core.lacks_address.swap(false, Relaxed) {
-                        tracing::info!("this host has its address {} again", best.ip);
-                        self.core.saves.ask();
-                    }
+        }
+        return change_to(core, given);
+    }
+
+    // Not every usable address is listed among the interfaces.
+    let mut was_listed = net.interfaces().contains(&current.ip);
+    let mut lag = Duration::ZERO;
+    loop {
+        sleep(CHECK).await;
+        let is_listed = net.interfaces().contains(&current.ip);
+        was_listed |= is_listed;
+        match choose_again(core, seeds, current, was_listed && !is_listed) {
+            Some(best) if best.ip == current.ip => {
+                current = best;
+                if core.lacks_address.swap(false, Relaxed) {
+                    tracing::info!("this host has its address {} again", best.ip);
+                    core.saves.ask();
                 }
-                Some(best) => {
-                    let keeps_family = !current.is_placeholder() && best.ip.is_ipv4() == current.ip.is_ipv4();
-                    if wanted.prefers(best.ip) || keeps_family || lag >= SETTLE {
-                        return self.change_to(best);
-                    }
-                    lag += CHECK;
-                }
-                None => lag = Duration::ZERO,
             }
+            Some(best) => {
+                let keeps_family = !current.is_placeholder() && best.ip.is_ipv4() == current.ip.is_ipv4();
+                if wanted.prefers(best.ip) || keeps_family || lag >= SETTLE {
+                    return change_to(core, best);
+                }
+                lag += CHECK;
+            }
+            None => lag = Duration::ZERO,
         }
     }
+}
 
-    fn change_to(&self, next: Choice) -> Choice {
-        let first_request = self.core.agenda.lock().requests.first_recent(Instant::now());
-        Choice { is_change: true, first_request, ..next }
+fn change_to(core: &Core, next: Choice) -> Choice {
+    let first_request = core.agenda.lock().requests.first_recent(Instant::now());
+    Choice { is_change: true, first_request, ..next }
+}
+
+/// The best address, if there is a reason to take it.
+fn choose_again(core: &Core, seeds: &Seeds, current: Choice, is_lost: bool) -> Option<Choice> {
+    let has_none = is_lost || current.is_placeholder();
+    if !has_none && (!seeds::is_alone(core) || core.has_left()) {
+        return None;
     }
 
-    /// The best address, if there is a reason to take it.
-    fn choose_again(&self, current: Choice, is_lost: bool) -> Option<Choice> {
-        let has_none = is_lost || current.is_placeholder();
-        if !has_none && (!self.is_alone() || self.core.has_left()) {
-            return None;
-        }
+    let round = seeds.last_round()?;
+    // If the whole mesh has new addresses, only a node that calls shows where it is.
+    let caller = *core.last_caller.lock();
+    let members = round.members.iter().chain(&caller).map(SocketAddr::ip);
+    let known = Destinations {
+        seeds: round.seeds.iter().map(SocketAddr::ip).collect(),
+        members: members.filter(|ip| !ip.is_loopback()).collect(),
+        own: Some(current.ip),
+    };
+    let best = current.wanted.choose(&*core.env.net, &known)?;
 
-        let round = self.seeds.last_round()?;
-        // If the whole mesh has new addresses, only a node that calls shows where it is.
-        let caller = *self.core.last_caller.lock();
-        let members = round.members.iter().chain(&caller).map(SocketAddr::ip);
-        let known = Destinations {
-            seeds: round.seeds.iter().map(SocketAddr::ip).collect(),
-            members: members.filter(|ip| !ip.is_loopback()).collect(),
-            own: Some(current.ip),
-        };
-        let best = current.wanted.choose(&*self.core.env.net, &known)?;
-
-        // Each change closes the clients' connections, so a name server that comes and goes must not cause any.
-        let is_better = best.basis == Basis::Seed || (best.is_certain() && !current.is_certain());
-        Some(best).filter(|_| current.is_placeholder() || ((is_lost || is_better) && !best.ip.is_loopback()))
-    }
+    // Each change closes the clients' connections, so a name server that comes and goes must not cause any.
+    let is_better = best.basis == Basis::Seed || (best.is_certain() && !current.is_certain());
+    Some(best).filter(|_| current.is_placeholder() || ((is_lost || is_better) && !best.ip.is_loopback()))
 }

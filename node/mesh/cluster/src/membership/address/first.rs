@@ -10,12 +10,10 @@ use bruit_env::Env;
 use tokio::time::timeout;
 
 use super::choice::{Basis, Choice, Destinations, Wanted, is_missing, source};
-use crate::{
-    membership::{
-        discovery,
-        seeds::{self, GOSSIP_PORT},
-    },
-    tasks::saved::Peers,
+use crate::membership::{
+    discovery,
+    peers::Peers,
+    seeds::{self, GOSSIP_PORT},
 };
 
 /// How long a start waits for name servers and lists of seeds. What comes later can still [change](super::change) the address.

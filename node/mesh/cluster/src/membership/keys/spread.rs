@@ -4,6 +4,7 @@ use std::{io, sync::Arc, time::Duration};
 
 use bruit_gossip::{Member, Peer};
 use bruit_wire::peer::Purpose;
+use parking_lot::Mutex;
 use tokio::{
     sync::{Semaphore, oneshot},
     time::timeout,
@@ -11,52 +12,48 @@ use tokio::{
 
 use super::{
     ANSWER_MAX, AbsentNode, NodeKeys, Offer, Operation, Report, apply, distrust,
-    envelope::{Refusal, SealedAnswer},
+    envelope::{Challenges, Refusal, SealedAnswer},
     held,
     operation::Answer,
 };
-use crate::{MeshHandle, core::Core, membership::ask::Missing, transport::fan_out::FanOut};
+use crate::{core::Core, membership::ask::Missing, transport::fan_out::FanOut};
 
 /// Maximum number of nodes asked at the same time.
 const AT_ONCE: usize = 64;
 /// How long a node may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(6);
 
-impl MeshHandle {
-    /// What a tool needs to know before it sends a request.
-    pub fn keys_offer(&self) -> Result<Offer, Refusal> {
-        let core = &self.core;
-        if core.state.lock().keyring.is_open() {
-            return Err(Refusal::NoSecret);
-        }
-        let challenge = self.challenges.lock().offer(core.now().elapsed, core.env.random());
-        Ok(Offer { challenge, cluster: core.config.cluster_name.clone() })
+/// See [`MeshHandle::keys_offer`](crate::MeshHandle::keys_offer).
+pub(crate) fn offer(core: &Core, challenges: &Mutex<Challenges>) -> Result<Offer, Refusal> {
+    if core.state.lock().keyring.is_open() {
+        return Err(Refusal::NoSecret);
     }
+    let challenge = challenges.lock().offer(core.now().elapsed, core.env.random());
+    Ok(Offer { challenge, cluster: core.config.cluster_name.clone() })
+}
 
-    /// Carry out a sealed request on the whole mesh, and seal the answer. The operation continues if the tool
-    /// disconnects.
-    ///
-    /// # Errors
-    /// The request is refused: see [`Refusal`].
-    #[bruit_env::compiled_once]
-    pub async fn keys_request(&self, request: &[u8]) -> Result<SealedAnswer, Refusal> {
-        let core = Arc::clone(&self.core);
-        let keyring = core.state.lock().keyring.clone();
-        if keyring.is_open() {
-            return Err(Refusal::NoSecret);
-        }
-        let (now, cluster) = (core.now().elapsed, &core.config.cluster_name);
-        let opened = self.challenges.lock().open(now, cluster, &keyring, request);
-        let (operation, conversation) = opened?;
-        let (done, answered) = oneshot::channel();
-        let spawn = Arc::clone(&core.env.background);
-        spawn.spawn(Box::pin(async move {
-            // The tool may have disconnected.
-            let _ = done.send(change(&core, operation).await);
-        }));
-        let report = answered.await.map_err(|_| Refusal::Exiting)?;
-        conversation.answer(&report).map_err(|_| Refusal::Exiting)
+/// See [`MeshHandle::keys_request`](crate::MeshHandle::keys_request).
+pub(crate) async fn carry_out(
+    core: &Arc<Core>,
+    challenges: &Mutex<Challenges>,
+    request: &[u8],
+) -> Result<SealedAnswer, Refusal> {
+    let core = Arc::clone(core);
+    let keyring = core.state.lock().keyring.clone();
+    if keyring.is_open() {
+        return Err(Refusal::NoSecret);
     }
+    let (now, cluster) = (core.now().elapsed, &core.config.cluster_name);
+    let opened = challenges.lock().open(now, cluster, &keyring, request);
+    let (operation, conversation) = opened?;
+    let (done, answered) = oneshot::channel();
+    let spawn = Arc::clone(&core.env.background);
+    spawn.spawn(Box::pin(async move {
+        // The tool may have disconnected.
+        let _ = done.send(change(&core, operation).await);
+    }));
+    let report = answered.await.map_err(|_| Refusal::Exiting)?;
+    conversation.answer(&report).map_err(|_| Refusal::Exiting)
 }
 
 /// Apply an operation to every live node, unless it would cut some of them off.

@@ -1,0 +1,128 @@
+//! Streams to other nodes, and how well those are reached.
+
+use std::{io, time::Duration};
+
+use bruit_env::Conn;
+use bruit_gossip::{Input, Interest, NodeId, Peer};
+use bruit_wire::{invitation::Invitation, peer::Purpose};
+use quinn::Connection;
+use tokio::time::Instant;
+
+use super::MeshHandle;
+use crate::{
+    core::limits::MeshLimit,
+    membership::invitations,
+    transport::{
+        bulk::{BulkStream, ServeStream},
+        patience::Patience,
+        trunk,
+    },
+};
+
+impl MeshHandle {
+    /// Hand every stream with this purpose that a peer opens to `serve`.
+    pub fn serve_bulk(&self, purpose: Purpose, serve: ServeStream) {
+        self.handlers.add(purpose, serve);
+    }
+
+    /// Open a stream to a peer.
+    ///
+    /// # Errors
+    /// The mesh is off, or the peer cannot be reached, refuses, or takes longer than a few seconds.
+    /// [`io::ErrorKind::Unsupported`] means that the peer does not know the purpose.
+    #[bruit_env::compiled_once]
+    pub async fn open_bulk(&self, peer: &Peer, purpose: Purpose) -> io::Result<BulkStream> {
+        // Boxed, or every link would keep the memory of a handshake.
+        match Box::pin(trunk::open(&self.trunks, peer, purpose)).await? {
+            Some(stream) => Ok(stream),
+            None => self.open_over_quic(peer, purpose).await,
+        }
+    }
+
+    /// The same for a stream that is too short to be worth a trunk.
+    ///
+    /// # Errors
+    /// As [`open_bulk`](Self::open_bulk).
+    pub async fn open_over_quic(&self, peer: &Peer, purpose: Purpose) -> io::Result<BulkStream> {
+        Ok(self.core.pool()?.open(peer, purpose).await?.into())
+    }
+
+    /// Ping the peer at the other end of a connection.
+    ///
+    /// # Errors
+    /// The peer does not answer within a few seconds.
+    pub async fn ping(&self, connection: &Connection) -> io::Result<()> {
+        self.core.pool()?.ping(connection).await
+    }
+
+    /// Take over a connection to the port for clients that began with [`MAGIC`](bruit_wire::trunk::MAGIC).
+    ///
+    /// # Errors
+    /// The caller has no valid pass or certificate, or takes longer than a few seconds.
+    pub async fn accept_trunk(&self, conn: Conn) -> io::Result<()> {
+        trunk::accept(&self.trunks, conn).await
+    }
+
+    /// The round trip to a far node. It is zero for a near one, and until it was measured.
+    #[doc(hidden)]
+    pub fn distance(&self, node: NodeId) -> Duration {
+        self.core.distance(node)
+    }
+
+    /// Begin to wait for a node.
+    #[doc(hidden)]
+    pub fn patience(&self, node: NodeId, when_near: Duration) -> Patience {
+        self.core.patience(node, when_near)
+    }
+
+    /// Begin to wait for something that may take any live member.
+    #[doc(hidden)]
+    pub fn patience_with_all(&self, when_near: Duration) -> Patience {
+        Patience::new(&self.core.distances, None, when_near)
+    }
+
+    /// For how long this node has not reached a member, although that is alive.
+    #[doc(hidden)]
+    pub fn unreachable_for(&self, node: NodeId) -> Option<Duration> {
+        let view = self.view();
+        self.core.pool.as_ref()?.unanswered.lock().unreachable_for(view.member(node)?)
+    }
+
+    /// Say which channels this node consumes. Only the view tells whether that has had an effect.
+    pub fn announce_interest(&self, interest: Interest) {
+        self.core.input(Input::Interest(interest));
+    }
+
+    /// Have `accept` take the invitations of other nodes. Only the first call has an effect.
+    pub fn accept_invitations(&self, accept: impl Fn(NodeId, Vec<Invitation>) + Send + Sync + 'static) {
+        drop(self.core.invitee.set(Box::new(accept)));
+    }
+
+    /// Ask a peer to open links to this node.
+    ///
+    /// # Errors
+    /// The peer may not have got all of them.
+    pub async fn invite(&self, peer: &Peer, invitations: &[Invitation]) -> io::Result<()> {
+        invitations::send(&self.core, peer, invitations).await
+    }
+
+    /// Note that something was refused because of a limit. Return whether that is news.
+    pub fn note_refusal(&self, limit: MeshLimit) -> bool {
+        let (now, mut refusals) = (Instant::now(), self.core.refusals.lock());
+        let series = refusals.get(&limit).filter(|(_, latest)| now < *latest + limit.retried_within());
+        let first = series.map(|(first, _)| *first);
+        refusals.insert(limit, (first.unwrap_or(now), now));
+        first.is_none()
+    }
+
+    /// The limits that are reached, each with for how long.
+    pub fn limits_reached(&self) -> Vec<(MeshLimit, Duration)> {
+        let refusals = self.core.refusals.lock();
+        let current =
+            refusals.iter().filter(|(limit, (_, latest))| latest.elapsed() < limit.retried_within());
+        let mut reached = Vec::from_iter(current.map(|(limit, (first, _))| (*limit, first.elapsed())));
+        // A stream that has fallen back to QUIC stays there, and does not try again.
+        reached.extend(self.trunks.lacking_since().map(|since| (MeshLimit::Trunks, since.elapsed())));
+        reached
+    }
+}

@@ -1,0 +1,236 @@
+//! Joining and leaving, and what is known of the members.
+
+use std::{collections::BTreeSet, net::SocketAddr};
+
+use bruit_gossip::{About, Input, Name, NodeId, Peer, Storage, Unlisted};
+use bruit_wire::{Endpoint, TopicName};
+
+use super::MeshHandle;
+use crate::{
+    changes::unshared,
+    core::{Namesake, out_of_reach::Partition},
+    membership::{
+        address::{self, Choice},
+        ask::{self, NodeName},
+        obstacle::{self, Obstacle},
+        port_check::is_refused,
+        seeds::{self, JoinError},
+        tombstone,
+    },
+};
+
+impl MeshHandle {
+    /// Register a classic producer under an id drawn for this registration.
+    pub fn register(&self, id: NodeId, about: About) {
+        self.core.input(Input::Register { id, about });
+    }
+
+    /// Record that a registered producer now holds a name, or no longer does.
+    pub fn registered(&self, id: NodeId, name: Name, held: bool) {
+        self.core.input(Input::Registered { id, name, held });
+    }
+
+    /// Remove a registered producer.
+    pub fn deregister(&self, id: NodeId) {
+        self.core.input(Input::Deregister(id));
+        self.core.show();
+    }
+
+    /// Announce the absent owners that this node is a replica of: those whose messages it serves, and the others.
+    pub fn announce_failovers(&self, served: Vec<NodeId>, others: Vec<NodeId>) {
+        self.core.input(Input::FailedOver { served, others });
+    }
+
+    /// Say whether this node keeps copies, and whether its disk works.
+    pub fn announce_storage(&self, storage: Storage) {
+        self.core.input(Input::Storage(storage));
+    }
+
+    /// Whether this life of a node has said that it has handed over its messages. Earlier releases never do.
+    pub fn has_retired(&self, peer: &Peer) -> bool {
+        self.core.state.lock().mesh.has_retired(peer)
+    }
+
+    /// Whether a node is of this mesh, or was until lately. Clients may know its successor by its id.
+    pub fn knows_node(&self, node: NodeId) -> bool {
+        node == self.node_id() || self.view().member(node).is_some() || self.was_written_off(node)
+    }
+
+    /// Whether a node that is no member has retired, or was forgotten at a user's request.
+    pub fn was_written_off(&self, node: NodeId) -> bool {
+        self.core.was_written_off(node)
+    }
+
+    /// Whether any node has retired, or was forgotten at a user's request, within the last week.
+    pub fn remembers_departures(&self) -> bool {
+        self.core.state.lock().mesh.remembers_departures()
+    }
+
+    /// Hide a producer of a topic from lookups for a while. Return once the producer knows too, or cannot be told
+    /// within a few seconds.
+    pub async fn tombstone(&self, topic: TopicName, node: NodeId) {
+        self.core.input(Input::Tombstone { topic: topic.clone(), node });
+        self.core.show();
+        if node != self.core.id() {
+            tombstone::tell(&self.core, node, &topic).await;
+        }
+    }
+
+    /// Join every address of `peer`, now and for as long as the node runs.
+    ///
+    /// # Errors
+    /// The mesh is off, or the name has no address.
+    pub async fn join(&self, peer: Endpoint) -> Result<Vec<SocketAddr>, JoinError> {
+        self.seeds.join(&self.core, peer).await
+    }
+
+    /// Tell the others whether this node is being drained. The view shows it when this returns.
+    pub fn set_draining(&self, draining: bool) {
+        if let Some(about) = self.view().member(self.core.id()).and_then(|me| me.about.as_deref()) {
+            self.core.input(Input::About(About { draining, ..about.clone() }));
+            self.core.show();
+        }
+    }
+
+    /// Have every node forget a node that is down.
+    pub fn forget(&self, node: NodeId) {
+        self.core.input(Input::Forget(node));
+    }
+
+    /// The same for a node that may only be cut off. Messages are still kept for the channels and routes that it creates.
+    #[doc(hidden)]
+    pub fn unlist(&self, node: NodeId, host: &str) {
+        self.core.with_mesh(|mesh, now| mesh.unlist(now, node, host));
+    }
+
+    /// The nodes for which they are.
+    #[doc(hidden)]
+    pub fn unlisted(&self) -> Vec<Unlisted> {
+        self.core.unlisted()
+    }
+
+    /// Have every node stop keeping messages for one of those.
+    #[doc(hidden)]
+    pub fn give_up(&self, node: NodeId) {
+        self.core.with_mesh(|mesh, now| mesh.give_up(now, node));
+    }
+
+    /// Leave the mesh for good, having handed over all messages.
+    pub fn retire(&self) {
+        self.core.input(Input::Retire);
+        self.leave(false);
+    }
+
+    /// Leave the mesh. The node goes on serving its clients, alone. If it leaves `for_good`, the others do not wait for
+    /// it.
+    pub fn leave(&self, for_good: bool) {
+        if for_good {
+            self.forget(self.core.id());
+        }
+        self.core.joining.lock().leave();
+        self.core.input(Input::Leave);
+        self.core.show();
+    }
+
+    /// This node's name in answers.
+    pub fn name(&self) -> NodeName {
+        ask::own_name(&self.core)
+    }
+
+    /// Whether this node was told to leave the mesh. Others may still answer it.
+    pub fn has_left(&self) -> bool {
+        self.core.has_left()
+    }
+
+    /// Whether the node has joined the mesh and got its names since it started, or has nobody to join.
+    pub fn has_settled(&self) -> bool {
+        self.core.has_settled()
+    }
+
+    /// Whether the node [has settled](Self::has_settled), or has waited long enough and goes on as a mesh of one.
+    pub fn has_started(&self) -> bool {
+        seeds::has_started(&self.core)
+    }
+
+    /// The nodes that may be about to start too: they were there when this one stopped, and nobody has heard of them since.
+    /// After an outage of the whole mesh, the view lacks them until they are marked down.
+    pub fn expected_members(&self) -> BTreeSet<NodeId> {
+        seeds::expected_members(&self.core)
+    }
+
+    /// Whether no other node is known to be alive.
+    pub fn is_alone(&self) -> bool {
+        seeds::is_alone(&self.core)
+    }
+
+    /// Return to the mesh after leaving it.
+    pub fn rejoin(&self) {
+        self.seeds.rejoin(&self.core);
+    }
+
+    /// Wait until another process has proved a better claim to this node's id. The node has then left the mesh, and has to start
+    /// again under another id.
+    #[doc(hidden)]
+    pub async fn displaced(&self) -> Namesake {
+        loop {
+            if let Some(winner) = self.displaced_by() {
+                return winner;
+            }
+            self.core.has_given_way.notified().await;
+        }
+    }
+
+    /// The same without waiting.
+    #[doc(hidden)]
+    pub fn displaced_by(&self) -> Option<Namesake> {
+        self.core.state.lock().clones.winner.clone()
+    }
+
+    /// Have it reported that this node has left its former id to `winner`.
+    #[doc(hidden)]
+    pub fn note_displacement(&self, winner: Namesake) {
+        self.core.state.lock().clones.report(winner);
+    }
+
+    /// Take what is to be reported: copies of this node that have refused to start, and whoever has its former id.
+    #[doc(hidden)]
+    pub fn take_namesakes(&self) -> Vec<Namesake> {
+        std::mem::take(&mut self.core.state.lock().clones.unreported)
+    }
+
+    /// The partition that this node may be in. A member that has crashed looks the same, until a user forgets it.
+    #[doc(hidden)]
+    pub fn partition(&self) -> Option<Partition> {
+        *self.core.partition.lock()
+    }
+
+    /// Why this node stays out of a mesh that it reaches. The first sentence lacks its subject.
+    #[doc(hidden)]
+    pub fn refusal_to_join(&self) -> Option<String> {
+        self.core.refusal_to_join()
+    }
+
+    /// Whether a member's host says that its process is dead, as opposed to paused or unreachable.
+    pub async fn is_process_dead(&self, node: NodeId) -> bool {
+        let Some(peer) = self.view().member(node).map(|member| member.peer) else { return false };
+        is_refused(&self.core, peer).await == Some(true)
+    }
+
+    /// Resolve when the node has to start again with another address than the `current` one. If a placeholder turns out to
+    /// be right, let gossip begin instead.
+    #[doc(hidden)]
+    pub async fn better_address(self, current: Choice) -> Choice {
+        address::better_address(&self.core, &self.seeds, current).await
+    }
+
+    /// Why this node is alone, if that is known.
+    #[doc(hidden)]
+    pub fn obstacle(&self) -> Option<Obstacle> {
+        obstacle::current(&self.core, &self.seeds, &self.obstacle)
+    }
+
+    /// Bring another node the changes that only this one has. Return false if some would be lost with its disk.
+    pub async fn hand_over_changes(&self) -> bool {
+        unshared::hand_over(&self.core).await
+    }
+}

@@ -1,0 +1,94 @@
+//! What the mesh remembers of logs: their homes, deliveries, cancellations and ends.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use bruit_broker::{RangeSet, Topic};
+use bruit_gossip::{Excerpt, HomeChange, LogEnd, NodeId, Peer};
+use bruit_wire::{ChannelName, TopicName};
+
+use super::MeshHandle;
+use crate::changes::{barrier::commands, cancellations::Cancelled, log_ends, skipped};
+
+impl MeshHandle {
+    /// Change the homes of topics. The view shows that when this returns, and gossip tells the others.
+    pub fn change_homes(&self, changes: &[(TopicName, HomeChange)]) -> Excerpt {
+        let news = self.core.with_mesh(|mesh, now| mesh.change_homes(now, changes));
+        self.core.show();
+        news
+    }
+
+    /// Wait until the live nodes follow such changes, and until they are on this node's disk if that works.
+    pub async fn spread_homes(&self, news: Excerpt) {
+        tokio::join!(biased; commands::spread(&self.core, news), self.core.saves.settled_at_first_try());
+    }
+
+    /// Have the other nodes save the changes that they have heard of. They take seconds for that unless asked, and meanwhile only
+    /// the node that took a change has it on disk.
+    #[doc(hidden)]
+    pub async fn have_others_save(&self) {
+        commands::have_others_save(&self.core).await;
+    }
+
+    /// Tell all nodes that a channel has just delivered a message. Each of them saves that, so it has to be rare.
+    pub fn note_delivery(&self, topic: &TopicName, channel: &ChannelName) {
+        self.core.with_mesh(|mesh, now| mesh.note_delivery(now, topic, channel));
+    }
+
+    /// How many ms ago that was last said. A time that lies ahead of this node's clock counts as now.
+    pub fn since_delivery(&self, topic: &TopicName, channel: &ChannelName) -> Option<u64> {
+        let at_ms = self.core.state.lock().mesh.last_delivery(topic, channel)?;
+        Some(self.core.env.wall_ms().saturating_sub(at_ms))
+    }
+
+    /// Note that all copies of these owners are finished, and wait until the live nodes have heard of that.
+    /// Otherwise an absent owner whose last replica has retired would seem to have lost it.
+    #[doc(hidden)]
+    #[bruit_env::compiled_once]
+    pub async fn note_copies_finished(&self, owners: Vec<Peer>) {
+        if !owners.is_empty()
+            && let Some(news) = self.core.with_mesh(|mesh, now| mesh.note_copies_finished(now, &owners))
+        {
+            commands::spread(&self.core, news).await;
+        }
+    }
+
+    /// Whether that was noted of this life of an owner.
+    #[doc(hidden)]
+    pub fn are_copies_finished(&self, owner: &Peer) -> bool {
+        self.core.state.lock().mesh.are_copies_finished(owner)
+    }
+
+    /// Remember that messages of a `log` were cancelled. As with an ack, nobody waits for the disk or the replicas.
+    #[doc(hidden)]
+    pub fn note_cancelled(&self, log: &Topic, numbers: &RangeSet) {
+        if !numbers.is_empty() {
+            let cancelled = Cancelled::new(&self.core, log.key(), numbers);
+            cancelled.note(&self.core);
+            commands::spread_cancelled(&self.core, cancelled);
+        }
+    }
+
+    /// Where the messages of a topic ended at the nodes that went away.
+    pub fn log_ends(&self, topic: &TopicName) -> BTreeMap<NodeId, LogEnd> {
+        self.core.state.lock().mesh.log_ends(topic)
+    }
+
+    /// Note the ends of those `topics` that keep history, and wait until the live nodes have heard of new ones.
+    #[bruit_env::compiled_once]
+    pub async fn note_log_ends(&self, topics: Vec<Arc<Topic>>) {
+        log_ends::note(&self.core, topics).await;
+    }
+
+    /// Keep doing that for the owners that this node serves. One that has died could not do it itself.
+    pub async fn note_ends_of_absent_owners(self) {
+        log_ends::note_for_absent_owners(&self.core).await;
+    }
+
+    /// Note which of the messages that are handed over for unheard-of channels came before a channel that this node has, and wait
+    /// until the live nodes have heard of that.
+    #[doc(hidden)]
+    #[bruit_env::compiled_once]
+    pub async fn note_skipped(&self) {
+        skipped::note(&self.core).await;
+    }
+}

@@ -1,0 +1,108 @@
+//! Setting policies, and making up for those that have come late.
+
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+
+use bruit_broker::Policy;
+use bruit_gossip::PolicyEdit;
+
+use super::MeshHandle;
+use crate::{
+    changes::{
+        barrier::commands,
+        defaults::{self, Declaring, Stored},
+        late_routes::{self, LateRoutes},
+        policies::{self, Setting, Unset},
+    },
+    membership::ask::Missing,
+};
+
+impl MeshHandle {
+    /// Wait until the live nodes follow policies that were set or unset here, each given by its pattern and key. Return the
+    /// nodes that do not.
+    pub async fn spread_policies(&self, policies: &[(&str, &str)]) -> Vec<Missing> {
+        commands::spread_policies(&self.core, policies).await
+    }
+
+    /// Wait until a node that starts follows the policies of its mesh, unless that takes long. A publish that it takes before misses
+    /// the homes that it has not heard of, and takes its routes late.
+    pub async fn hear_policies(&self) {
+        policies::hear(&self.core).await;
+    }
+
+    /// Whether the mesh can keep one more policy, if this one is new.
+    pub fn has_room_for_policy(&self, pattern: &str, key: &str) -> bool {
+        self.core.state.lock().mesh.has_room_for_policy(pattern, key)
+    }
+
+    /// Set a policy in the whole mesh, or unset it. It applies in any case; return whether it is on disk here too.
+    pub async fn set_policy(&self, pattern: String, key: String, value: Option<String>, by: String) -> bool {
+        self.store_policies(&[Setting { pattern, key, value }], &by, Unset::Remembered).await
+    }
+
+    /// Like [`set_policy`](Self::set_policy), for several that belong to one queue. An empty value unsets a policy, and the mesh
+    /// forgets that after a week.
+    pub async fn set_policies(&self, policies: Vec<Policy>, by: &str) -> bool {
+        self.store_policies(&Vec::from_iter(policies.iter().map(Setting::of)), by, Unset::Forgotten).await
+    }
+
+    /// Have policies, each given by its pattern and key, outlive a deletion of their queue that this node has not heard of.
+    #[doc(hidden)]
+    pub async fn renew_policies(&self, policies: &[(&str, &str)]) {
+        let edits = policies.iter().map(|name| (*name, PolicyEdit::Renew)).collect();
+        self.core.with_mesh(|mesh, now| mesh.edit_policies(now, &edits, ""));
+        tokio::join!(biased; self.spread_policies(policies), self.core.saves.settled_at_first_try());
+    }
+
+    /// Write settings into the catalogue, unchecked and under one stamp. They apply in any case; return whether they are on disk here too.
+    #[doc(hidden)]
+    pub async fn store_policies(&self, settings: &[Setting], by: &str, unset: Unset) -> bool {
+        if settings.is_empty() {
+            return true;
+        }
+        self.core.with_mesh(|mesh, now| policies::write(mesh, now, settings, by, unset));
+        policies::show_and_save(&self.core, settings).await
+    }
+
+    /// Write the defaults of one queue into the catalogue, as one change.
+    #[doc(hidden)]
+    pub async fn store_defaults(&self, settings: &[Setting], by: &str, how: Declaring) -> Stored {
+        defaults::store(&self.core, settings, by, how).await
+    }
+
+    /// Whether a policy has been replaced whose drops may have to be undone.
+    #[doc(hidden)]
+    pub fn has_late_drops(&self) -> bool {
+        self.core.drop_changes.lock().all().iter().any(|it| it.before.is_some() && it.owed_from_ms.is_some())
+    }
+
+    /// Whether somebody may have added a route of which this node has not heard.
+    pub fn may_miss_routes(&self) -> bool {
+        self.core.is_anybody_silent.load(Relaxed) || self.core.broker.is_unsure()
+    }
+
+    /// Whether some publishes may have to be routed again, now or in a moment.
+    pub fn has_late_routes(&self) -> bool {
+        !self.core.route_changes.lock().all().is_empty()
+    }
+
+    /// What can be made up for now. `configured` are the policies in this node's settings.
+    pub fn late_routes(&self, configured: &[Policy]) -> Option<LateRoutes> {
+        late_routes::due(&self.core, configured)
+    }
+
+    /// For how long publishes have waited for late routes, and why, if a target refuses them.
+    pub fn stuck_routes(&self) -> Option<(Duration, String)> {
+        let list = self.core.route_changes.lock();
+        Some((self.core.now().elapsed.saturating_sub(list.all().first()?.heard_at), list.obstacle.clone()?))
+    }
+
+    /// Say why they cannot go on, or that they can.
+    pub fn set_route_obstacle(&self, obstacle: Option<String>) {
+        self.core.route_changes.lock().obstacle = obstacle;
+    }
+
+    /// Note that every publish that was owed these routes is durable in their targets.
+    pub fn finish_late_routes(&self, routes: &LateRoutes) {
+        late_routes::finish(&self.core, routes);
+    }
+}

@@ -1,0 +1,97 @@
+//! Asking other nodes, in the terms of [`ask`](mod@crate::ask).
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use bruit_gossip::{MemberState, NodeId, Peer};
+use serde::de::DeserializeOwned;
+
+use super::MeshHandle;
+use crate::{
+    core::{Answer, Answerer},
+    membership::ask::{self, Answers, Missing, Question, Request, Who},
+};
+
+impl MeshHandle {
+    /// Answer the questions of other nodes by `answerer` from now on.
+    pub fn answer_by(&self, answerer: Answerer) {
+        // There is one HTTP side for each node.
+        drop(self.core.answerer.set(answerer));
+    }
+
+    /// Whether a peer missed its last deadline. A screen refresh need not wait for it again.
+    pub fn is_silent(&self, peer: NodeId) -> bool {
+        self.core.silent.lock().contains(&peer)
+    }
+
+    /// The nodes that would be asked if they were not away.
+    pub fn away(&self, who: Who<'_>) -> Vec<Missing> {
+        let view = self.view();
+        let (_, away) = who.members(&view, |topic| self.core.broker.replicates(topic));
+        away.into_iter().map(|member| Missing::away(member, self.core.env.wall_ms())).collect()
+    }
+
+    /// Ask other nodes concurrently. A node that no longer has the queue in question is neither an answer nor missing.
+    pub async fn request<R: Request>(
+        &self,
+        who: Who<'_>,
+        request: &R,
+        timeout: Duration,
+    ) -> Answers<R::Response> {
+        let (path, query) = request.target();
+        let question = Question { method: R::METHOD, path: path.as_ref(), query: &query, timeout };
+        ask::ask_and_read(&self.core, who, question, R::read_response).await
+    }
+
+    /// Like [`request`](Self::request), for a client's HTTP request that is passed on as it is.
+    pub async fn ask<T: DeserializeOwned>(&self, who: Who<'_>, question: Question<'_>) -> Answers<T> {
+        ask::ask_and_read(&self.core, who, question, |json| serde_json::from_slice(json)).await
+    }
+
+    /// Like [`request`](Self::request), but also ask the other nodes that are alive, since gossip may not have told yet that they have the
+    /// queue. Those are not reported as missing.
+    pub async fn request_widely<R: Request>(
+        &self,
+        who: Who<'_>,
+        request: &R,
+        timeout: Duration,
+    ) -> Answers<R::Response> {
+        let view = self.view();
+        let (expected, away) = who.members(&view, |topic| self.core.broker.replicates(topic));
+        let expected = BTreeSet::from_iter(expected.iter().map(|member| member.peer.id));
+        let alive = view.members().iter().filter(|it| it.state == MemberState::Alive).map(|it| it.peer.id);
+        let asked = Vec::from_iter(&expected | &alive.collect());
+
+        let mut answers = self.request(Who::Only(&asked), request, timeout).await;
+        answers.missing.retain(|it| expected.contains(&it.at.node));
+        answers.missing.splice(..0, away.into_iter().map(|it| Missing::away(it, self.core.env.wall_ms())));
+        answers
+    }
+
+    /// Return each peer's status and body as they are, or why there are none.
+    pub async fn ask_raw(
+        &self,
+        peers: Vec<Peer>,
+        question: Question<'_>,
+    ) -> BTreeMap<NodeId, Result<Answer, String>> {
+        ask::ask_raw(&self.core, peers, question).await
+    }
+
+    /// Like [`ask_raw`](Self::ask_raw), for a POST with a body. Releases before 0.2.0 understand none.
+    pub async fn post(
+        &self,
+        peers: Vec<Peer>,
+        (path, body): (&str, &[u8]),
+        timeout: Duration,
+    ) -> BTreeMap<NodeId, Result<Answer, String>> {
+        ask::ask_each(
+            &self.core,
+            peers,
+            [format!("POST {path}?nodes=here\n").as_bytes(), body].concat().into(),
+            timeout,
+        )
+        .await
+    }
+}
