@@ -1,0 +1,83 @@
+//! Starts the tasks of the mesh.
+
+use std::sync::Arc;
+
+use bruit_env::{Env, exit::Exiting};
+use tokio::sync::oneshot;
+
+use super::streams;
+use crate::{
+    changes::{barrier, local::Local},
+    core::lateness::Lateness,
+    handle::MeshHandle,
+    membership::{detector, moved, obstacle, peers::Peers, seeds, unreachable},
+    tasks::{gossip, saved},
+    transport::{quic, socket::Datagrams},
+};
+
+/// Start the tasks. On return, the view already shows what this node holds.
+pub(super) fn spawn(
+    handle: &MeshHandle,
+    socket: Option<Datagrams>,
+    remembered: Peers,
+    late_files: [Option<&[u8]>; 2],
+    exit: &Exiting,
+) -> [oneshot::Receiver<()>; 3] {
+    let MeshHandle { core, seeds, .. } = handle;
+    if core.broker.journal_stats().damaged_records > 0 {
+        core.lateness(Lateness::found_damage);
+    }
+    if core.state.lock().mesh.has_own_boundaries() {
+        // Nothing on disk says whether another node has got them.
+        core.agenda.lock().note_unshared_change();
+    }
+
+    let mut local = Local::default();
+    local.contact.review(core);
+    local.recovered(core);
+    // A crash may have come between a topic and the channels with which it begins: they are created before anybody
+    // publishes.
+    gossip::act(core, &detector::Detector::default(), &mut local);
+    core.show();
+    core.restore_late_lists(late_files);
+    if remembered.members.is_empty() {
+        barrier::ages::note_saved(core);
+    }
+
+    if let Some(pool) = &core.pool {
+        let (pool, mesh) = (Arc::clone(pool), handle.clone());
+        let serve: quic::Serve = Arc::new(move |incoming| Box::pin(streams::serve(mesh.clone(), incoming)));
+        core.env.spawn_until(exit, unreachable::run(Arc::clone(core), Arc::clone(&pool)));
+        core.env.background.spawn(Box::pin(pool.accept(serve)));
+        if !core.me.gossip.ip().is_loopback() {
+            core.env.spawn_until(
+                exit,
+                obstacle::run(Arc::clone(core), Arc::clone(seeds), Arc::clone(&handle.obstacle)),
+            );
+        }
+    }
+    if core.is_on_probation() {
+        core.env
+            .spawn_until(exit, moved::run(Arc::clone(core), Arc::clone(seeds), remembered.members.clone()));
+    }
+    core.env.spawn_until(exit, barrier::commands::spread_news(Arc::clone(core)));
+    core.env.spawn_until(exit, barrier::reminders::run(Arc::clone(core)));
+
+    let late = core.late_lists().map(|list| list.lock().all().to_vec());
+    let seeding = seeds::run(Arc::clone(core), Arc::clone(seeds), remembered.members.clone(), exit.clone());
+    [
+        watched(&core.env, gossip::run(Arc::clone(core), socket, local, exit.clone())),
+        watched(&core.env, saved::run(Arc::clone(core), Arc::clone(seeds), remembered, late, exit.clone())),
+        watched(&core.env, seeding),
+    ]
+}
+
+fn watched(env: &Env, task: impl Future<Output = ()> + Send + 'static) -> oneshot::Receiver<()> {
+    let (done, ended) = oneshot::channel();
+    env.background.spawn(Box::pin(async move {
+        task.await;
+        // The receiver is gone if the start was abandoned.
+        let _ = done.send(());
+    }));
+    ended
+}

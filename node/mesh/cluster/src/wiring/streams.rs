@@ -1,0 +1,45 @@
+//! Hands each stream that a peer opens to the module for its purpose.
+
+use bruit_wire::peer::Purpose;
+
+use crate::{
+    changes::{barrier, older},
+    core::Core,
+    handle::MeshHandle,
+    membership::{ask, exchange, invitations, keys, standing, tombstone},
+    transport::{quic::Incoming, trunk},
+};
+
+/// Serve a stream that a peer opened.
+pub(super) async fn serve(mesh: MeshHandle, incoming: Incoming) {
+    let core = &mesh.core;
+    let Incoming { from, purpose, stream } = incoming;
+    if !core.talks_to(from) {
+        return;
+    }
+    let outcome = match purpose {
+        Purpose::Exchange => exchange::follow(core, from, stream).await,
+        Purpose::Keys => keys::serve(core, from, stream).await,
+        Purpose::Hide => tombstone::serve(core, stream).await,
+        Purpose::Barrier => barrier::participant::serve(core, from, stream).await,
+        Purpose::News => older::deletions::serve(core, from, stream).await,
+        Purpose::Ask => ask::serve(core, stream).await,
+        Purpose::Clock => standing::serve(core, stream).await,
+        Purpose::Invite => invitations::serve(core, from, stream).await,
+        Purpose::Ping => Ok(()),
+        Purpose::Trunk => trunk::grant(&mesh.trunks, own_tcp_port(core), from, stream).await,
+        Purpose::Relay | Purpose::Copy | Purpose::Home | Purpose::Throttle => {
+            mesh.handlers.dispatch(from, purpose, stream.into());
+            Ok(())
+        }
+    };
+    if let Err(error) = outcome {
+        tracing::debug!("a stream from {from} broke off: {error}");
+    }
+}
+
+/// The port for clients, if peers reach it at this node's gossip address.
+fn own_tcp_port(core: &Core) -> Option<u16> {
+    let about = core.view().member(core.id())?.about.clone()?;
+    about.tcp_at_gossip.then_some(about.tcp_port)
+}
