@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from harness import BRUIT, ENV, Mesh, Process, bench, die_with_parent, reserved_port
+from harness import BRUIT, ENV, Mesh, Process, bench, cpu_time, die_with_parent, reserved_port
 
 # The name of the topic and of its channel, which is the default of `bruit bench`.
 QUEUE = "bench"
@@ -67,9 +67,8 @@ class Server:
         return [node.pid for node in self.nodes]
 
     def cpu(self) -> float:
-        """Seconds of CPU time of all nodes. Unlike /proc, a process's clock is exact and includes threads that have ended."""
-        # This is the id that clock_getcpuclockid(3) returns, which Python lacks.
-        return sum(time.clock_gettime((~pid << 3) | 2) for pid in self.pids())
+        """Seconds of CPU time of all nodes."""
+        return cpu_time(self.pids())
 
 
 def report_of(count: int, began: float) -> dict[str, float]:

@@ -31,13 +31,16 @@ BETWEEN_ZONES, BETWEEN_REGIONS, QUEUE = 0.002, 0.070, 0.2
 libc = ctypes.CDLL(None, use_errno=True)
 
 
-def isolate() -> bool:
-    """Start this script again in namespaces of its own, unless it is there. Return False if the system does not allow that."""
+def isolate(needs: str = "ip tuntap add mode tun") -> bool:
+    """Start this script again in namespaces of its own, unless it is there.
+
+    Return False if the system does not allow that, or if the shell command that it `needs` fails there.
+    """
     if "IN_NAMESPACES" in os.environ:
         return True
     unshare = ["unshare", "--map-root-user", "--net"]
     env = os.environ | {"IN_NAMESPACES": "1", "PATH": os.environ["PATH"] + ":/usr/sbin:/sbin"}
-    if subprocess.run([*unshare, "ip", "tuntap", "add", "mode", "tun"], env=env, check=False).returncode:
+    if subprocess.run([*unshare, "sh", "-c", needs], env=env, check=False).returncode:
         return False
     os.execvpe("unshare", [*unshare, sys.executable, "-B", *sys.argv], env)
 
@@ -57,28 +60,18 @@ def returning() -> Iterator[None]:
             succeed(libc.setns(here.fileno(), CLONE_NEWNET))
 
 
-class Line(ctypes.Structure):
-    """A host's own connection, in shared memory: the seconds that it adds to a round trip, and bytes a second unless 0."""
+def with_hostname(name: str) -> list[str]:
+    """A command that runs another one under this host name."""
+    return ["unshare", "--uts", "sh", "-c", 'hostname "$0" && exec "$@"', name]
 
-    _fields_ = (("round_trip", ctypes.c_double), ("rate", ctypes.c_double), ("is_cut", ctypes.c_bool))
 
+class Namespace:
+    """A host's network, which has no devices yet."""
 
-class Host:
-    """Host `index` of a network, at a place such as `eu/a`."""
-
-    def __init__(self, index: int, place: str) -> None:
-        self.index, self.ip = index, f"10.77.0.{index + 1}"
-        self.region, self.zone = place.split("/")[0], place.replace("/", "-")
-        self.line = multiprocessing.RawValue(Line)
-        self.sent_to = multiprocessing.RawArray(ctypes.c_uint64, 256)
+    def __init__(self) -> None:
         with returning():
             succeed(libc.unshare(CLONE_NEWNET))
             self.namespace = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
-            self.device = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
-            fcntl.ioctl(self.device, TUNSETIFF, struct.pack("16sH22x", b"eth0", IFF_TUN | IFF_NO_PI))
-            sh(f"ip link set lo up; ip address add {self.ip}/24 dev eth0; ip link set eth0 up")
-            # What most distributions use, whatever this kernel's default is.
-            sh(f"ip route replace 10.77.0.0/24 dev eth0 src {self.ip} congctl cubic", check=False)
 
     @contextlib.contextmanager
     def entered(self) -> Iterator[None]:
@@ -86,6 +79,29 @@ class Host:
         with returning():
             succeed(libc.setns(self.namespace, CLONE_NEWNET))
             yield
+
+
+class Line(ctypes.Structure):
+    """A host's own connection, in shared memory: the seconds that it adds to a round trip, and bytes a second unless 0."""
+
+    _fields_ = (("round_trip", ctypes.c_double), ("rate", ctypes.c_double), ("is_cut", ctypes.c_bool))
+
+
+class Host(Namespace):
+    """Host `index` of a network, at a place such as `eu/a`."""
+
+    def __init__(self, index: int, place: str) -> None:
+        super().__init__()
+        self.index, self.ip = index, f"10.77.0.{index + 1}"
+        self.region, self.zone = place.split("/")[0], place.replace("/", "-")
+        self.line = multiprocessing.RawValue(Line)
+        self.sent_to = multiprocessing.RawArray(ctypes.c_uint64, 256)
+        with self.entered():
+            self.device = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
+            fcntl.ioctl(self.device, TUNSETIFF, struct.pack("16sH22x", b"eth0", IFF_TUN | IFF_NO_PI))
+            sh(f"ip link set lo up; ip address add {self.ip}/24 dev eth0; ip link set eth0 up")
+            # What most distributions use, whatever this kernel's default is.
+            sh(f"ip route replace 10.77.0.0/24 dev eth0 src {self.ip} congctl cubic", check=False)
 
     def round_trip(self, other: Host) -> float:
         distance = BETWEEN_REGIONS if self.region != other.region else BETWEEN_ZONES if self.zone != other.zone else 0

@@ -10,6 +10,7 @@ import signal
 import socket
 import subprocess
 import tempfile
+import time
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Union
@@ -133,6 +134,12 @@ def child(process: Process, name: str) -> int:
         return sh(f"pgrep -x -P {process.pid} {name}", check=False)
 
     return int(until(f"{name} runs", find))
+
+
+def cpu_time(pids: Iterable[int]) -> float:
+    """Seconds of CPU time of these processes. Unlike /proc, a process's clock is exact and includes threads that have ended."""
+    # This is the id that clock_getcpuclockid(3) returns, which Python lacks.
+    return sum(time.clock_gettime((~pid << 3) | 2) for pid in pids)
 
 
 def die_with_parent() -> None:
