@@ -22,11 +22,15 @@ use std::ops::RangeInclusive;
 /// 3. Messages may have [headers](crate::nsq::Headers), and a link can [reject](crate::relay::GiveBack::Rejected) a message.
 /// 4. A link can [detach](crate::relay::Ask::Detach) deliveries, have requests confirmed, pass on messages, and be asked to
 ///    close.
-pub const VERSIONS: RangeInclusive<u8> = 1..=4;
+/// 5. A stream can move from QUIC to a [trunk](crate::trunk), and a node resets the connections to its last process.
+pub const VERSIONS: RangeInclusive<u8> = 1..=5;
 /// The version that brought headers and rejections.
 pub const SIDECAR: u8 = 3;
 /// The version with which deliveries outlast their link.
 pub const LEASES: u8 = 4;
+/// The version with which streams can move.
+#[doc(hidden)]
+pub const MOVES: u8 = 5;
 
 /// Whether the release that gossip names for a node speaks only versions before [`SIDECAR`].
 #[deprecated = "ask `bruit_gossip::View::lacks` for `Capability::Headers`"]

@@ -1,4 +1,4 @@
-//! Copies and links use the TCP port for clients where they can, and QUIC where they cannot.
+//! Copies and busy links use the TCP port for clients where they can, and QUIC where they cannot.
 
 use bruit_tests::{
     Mesh, Node, Options, command,
@@ -30,6 +30,31 @@ fn all_streams_of_a_node_share_one_connection_which_ends_with_the_peer() {
     wait::until("the connections are closed", || trunks(&mesh[0]) == 0);
     mesh[1].crash();
     wait::until("they are back", || trunks(&mesh[0]) >= 2);
+}
+
+#[test]
+fn a_link_moves_to_tcp_once_it_carries_much_and_no_consumer_notices() {
+    // An ephemeral channel would lose its messages if its link ended.
+    for channel in ["c", "c#ephemeral"] {
+        let mesh = Mesh::start_with(2, &Options::new().arg("--copies=1"));
+        mesh[0].http().post_ok("/topic/create?topic=t", "");
+        let (mut producer, mut consumer) = (mesh[0].client(), mesh[1].consumer("t", channel, 20));
+        mesh[1].wait_for_links("t", channel, 1);
+        let mut relay = |count| {
+            let bodies = Vec::from_iter((0..count).map(|number| format!("{number:5000}")));
+            producer.publish_all("t", &bodies);
+            let got = consumer.finish_messages(count);
+            assert!(got.iter().map(|it| (it.attempts, it.text())).eq(bodies.into_iter().map(|it| (1, it))));
+        };
+        relay(5);
+        assert_eq!(trunks(&mesh[0]), 0);
+        wait::until("it has moved", || {
+            relay(300);
+            trunks(&mesh[0]) == 1
+        });
+        relay(300);
+        mesh[0].wait_until_done("t", channel);
+    }
 }
 
 #[test]

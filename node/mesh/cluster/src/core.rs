@@ -87,6 +87,7 @@ use self::{
 };
 pub(super) use self::{dropped::Dropped, late_policies::LATE_FILES, namesakes::Clones, saves::SAVE_TIMEOUT};
 use crate::transport::{
+    pacing::Pacing,
     patience::{Distances, Patience},
     quic::Pool,
 };
@@ -120,6 +121,7 @@ pub(super) struct Core {
     pub(super) broker: Arc<Broker>,
     /// `None` when the mesh is off. This node is then its only member.
     pub(super) pool: Option<Arc<Pool>>,
+    pub(super) pacing: Arc<Pacing>,
     pub(super) distances: Arc<Distances>,
     pub(super) previous_life: PreviousLife,
     start: Instant,
@@ -196,6 +198,7 @@ impl Core {
             dir: config.data_path.clone(),
             me,
             broker: Arc::clone(broker),
+            pacing: pool.as_ref().map_or_else(|| Pacing::new([0; 32]), |pool| Arc::clone(&pool.pacing)),
             distances: Arc::new(Distances::new(me.id, views, pool.clone())),
             pool,
             previous_life,
@@ -335,6 +338,8 @@ impl Core {
         if let Some(pool) = &self.pool {
             report.enabled = true;
             report.quic_connections = pool.connections() as u64;
+            report.dials = pool.dials_begun.load(Relaxed);
+            report.slowness_ms = bruit_broker::millis(pool.pacing.slowness());
             report.handshakes_failed = pool.handshakes_failed.load(Relaxed);
             report.other_cluster = pool.other_cluster.load(Relaxed);
         }

@@ -24,7 +24,11 @@ mod transport;
 mod wiring;
 
 #[doc(hidden)]
-pub use self::{changes::defaults, core::out_of_reach::Partition, transport::patience};
+pub use self::{
+    changes::defaults,
+    core::out_of_reach::Partition,
+    transport::{pacing, patience},
+};
 pub use self::{
     changes::{
         barrier::commands::{Creation, Removal, Removed},

@@ -203,9 +203,11 @@ async fn open_pool(opening: &Opening<'_>, bound: &Bound, keyring: &Keyring) -> R
     let Opening { config, env, identity, .. } = *opening;
     let certificates = tls::build(&config.mesh, keyring, identity.id, env).await?;
     let quic = Arc::clone(&bound.quic);
-    let pool = Pool::new(env, quic, config.mesh.cluster_name.clone(), identity.id, certificates);
+    let reset_key =
+        keyring.used().derive(&config.mesh.cluster_name, &format!("QUIC resets of {}", identity.id));
+    let pool = Pool::new(env, quic, config.mesh.cluster_name.clone(), identity.id, certificates, &reset_key);
     let wrong = |error| MeshError::Bind { flag: "mesh-address", address: bound.mesh_address, error };
-    Ok(Arc::new(pool.map_err(wrong)?))
+    pool.map_err(wrong)
 }
 
 fn handle_of(core: Core, remembered: &Peers, renewal: Option<Arc<Renewal>>) -> MeshHandle {

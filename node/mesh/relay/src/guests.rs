@@ -18,6 +18,8 @@ use super::FEW;
 
 /// A link is idle once it has carried nothing for this long.
 const IDLE: Duration = Duration::from_secs(10);
+/// The same for one that a channel would keep, if it also keeps a trunk open. The next link begins on QUIC again.
+const IDLE_ON_TRUNK: Duration = Duration::from_secs(60);
 /// For so many messages that a channel relays, one more node is invited to take its share. A new link costs about as many packets.
 const MESSAGES_PER_INVITATION: u64 = 16;
 /// One in so many links gives way at a time when there is no room for another.
@@ -49,6 +51,8 @@ pub(super) struct Visit {
     pub(super) client: Arc<Client>,
     /// Whether the other node is to end the link as idle.
     pub(super) is_dismissed: AtomicBool,
+    /// Whether the link has moved to a trunk.
+    pub(super) holds_trunk: AtomicBool,
 }
 
 /// A channel whose messages flow to other nodes, so that more of them are due a share.
@@ -133,6 +137,11 @@ impl Guests {
         for guests in guests.chunk_by_mut(|one, next| Arc::ptr_eq(&one.visit.channel, &next.visit.channel)) {
             busy.extend(note_use(guests, now));
             dismiss_surplus(guests, view, now);
+        }
+        for guest in guests.iter().filter(|guest| guest.visit.holds_trunk.load(Relaxed)) {
+            if guest.may_go(view, now, IDLE_ON_TRUNK) && !guest.visit.channel.has_deliverable() {
+                guest.dismiss();
+            }
         }
 
         if std::mem::take(&mut self.is_crowded) {

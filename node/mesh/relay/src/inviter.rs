@@ -21,17 +21,16 @@ use std::{
 use bruit_broker::Channel;
 use bruit_gossip::{ChannelHash, Member, NodeId, Peer, View, rank};
 use bruit_wire::invitation::Invitation;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::{FEW, Relays, guests::Busy};
 
-/// How long invited nodes have to take the messages, before more are invited.
+/// How long invited nodes have to take the messages, before more are invited. In an overload, they get longer.
 const ROUND: Duration = Duration::from_millis(100);
 /// Most nodes that are invited to a channel at once.
 const WAVE_MAX: usize = 64;
-/// When a node is invited again that has not come, and when one that could not be reached.
+/// When a node is invited again that has not come.
 const REPEAT_AFTER: Duration = Duration::from_secs(60);
-const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// How often resting cases are looked at, and how soon the served topics after a change in the mesh.
 const REVIEW_EVERY: Duration = Duration::from_secs(10);
 const ADOPT_WITHIN: Duration = Duration::from_millis(250);
@@ -181,7 +180,7 @@ impl Inviter {
             case.invited.insert(member.peer.id, now);
             mail.add(&self.view, member, &channel);
         }
-        self.agenda.insert(number, now + ROUND);
+        self.agenda.insert(number, now + ROUND + relays.mesh.extra_time());
     }
 }
 
@@ -242,7 +241,7 @@ impl Mail {
             relays.env.background.spawn(Box::pin(async move {
                 let Err(error) = mesh.invite(&peer, &invitations).await else { return };
                 tracing::debug!("cannot invite node {node} to open links: {error}");
-                sleep(RETRY_AFTER).await;
+                // The mesh delays the next invitation of this node.
                 if let Some(relays) = weak.upgrade() {
                     numbers.into_iter().for_each(|number| relays.invite_again(number, node));
                 }

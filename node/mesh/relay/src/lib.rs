@@ -2,8 +2,7 @@
 //!
 //! A consumer has a [`subscription`]. A [`feed`] is one channel with consumers here. It has a [`link`] to each node whose
 //! messages flow here, and [`reconcile`] decides which those are. [`inbound`] is what a link has brought, [`grant`] the credit that
-//! it has, [`credit`] how credit is divided, [`distance`] when a far owner gets less, and
-//! [`keep_alive`] whether its connection still works.
+//! it has, [`credit`] how credit is divided, and [`distance`] when a far owner gets less.
 //!
 //! At the other end of a link, the [`owner`] treats this node as one more consumer. [`inviter`] asks for more links while messages
 //! wait, and [`guests`] ends those that are idle. [`report`] is what is shown of all this.
@@ -19,7 +18,6 @@ mod grant;
 mod guests;
 mod inbound;
 mod inviter;
-mod keep_alive;
 mod link;
 mod owner;
 mod reconcile;
@@ -49,7 +47,6 @@ use tokio::{
 use self::{
     guests::Guests,
     inviter::Inviter,
-    keep_alive::KeepAlives,
     link::{CLOSING, closing_timeout},
     reconcile::{Feeds, LinkState},
     report::Totals,
@@ -64,7 +61,7 @@ pub use self::{
 /// How many links a new feed opens without an invitation, and how many a channel keeps while nothing flows. Where so few nodes
 /// share a channel, no message ever waits for a link.
 const FEW: usize = 8;
-/// How often guests and connections are looked at.
+/// How often guests are looked at.
 const TICK: Duration = Duration::from_secs(1);
 /// How often to look whether links have closed. A look that takes longer than this is followed by as long a pause.
 const STEP: Duration = Duration::from_millis(5);
@@ -85,7 +82,6 @@ pub struct Relays {
     guests: Mutex<Guests>,
     /// Channels, by number, and nodes that may be invited to them once more.
     to_invite_again: Mutex<Vec<(u64, NodeId)>>,
-    keep_alives: KeepAlives,
     totals: Mutex<BTreeMap<NodeId, Totals>>,
 }
 
@@ -132,7 +128,6 @@ impl Relays {
             woken: Notify::new(),
             guests: Mutex::default(),
             to_invite_again: Mutex::default(),
-            keep_alives: KeepAlives::default(),
             totals: Mutex::default(),
         });
         // The relays keep the mesh alive, so the mesh must not keep them alive: a node that has ended releases its
@@ -213,7 +208,6 @@ impl Relays {
                 let busy = self.guests.lock().tend(&view, began, self.limits.max_links);
                 inviter.widen(&self, &view, busy);
                 self.follow_distances();
-                self.check_keep_alives(began);
                 self.forget_strangers(&view);
             }
             let next = [self.reconcile(&view, shown), inviter.look(&self, &view)];

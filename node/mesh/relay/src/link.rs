@@ -29,7 +29,6 @@ use tokio::{
 use super::{
     Origin, Relays,
     feed::{FarEnd, Feed},
-    keep_alive::KeepAliveGuard,
     suspects,
 };
 
@@ -104,7 +103,7 @@ pub(super) async fn run(
         () = stop.asked() => return Ended::Unwanted,
         opened = open(relays, feed, origin) => opened,
     };
-    let (mut send, recv, tag, input, _watch) = match opened {
+    let (mut send, recv, tag, input) = match opened {
         Ok(Some(opened)) => opened,
         Ok(None) => return Ended::Absent,
         Err(error) => return Ended::Lost(error),
@@ -150,10 +149,10 @@ pub(super) async fn closing_timeout(relays: &Relays, patience: Patience) -> io::
     io::ErrorKind::TimedOut.into()
 }
 
-type Opened<'r> = (SendHalf, RecvHalf, u16, BytesMut, Option<KeepAliveGuard<'r>>);
+type Opened = (SendHalf, RecvHalf, u16, BytesMut);
 
-async fn open<'r>(relays: &'r Relays, feed: &Feed, origin: &Origin) -> io::Result<Option<Opened<'r>>> {
-    let BulkStream { mut send, mut recv, quic } = relays.mesh.open_bulk(&origin.at, Purpose::Relay).await?;
+async fn open(relays: &Relays, feed: &Feed, origin: &Origin) -> io::Result<Option<Opened>> {
+    let BulkStream { mut send, mut recv, .. } = relays.mesh.open_bulk(&origin.at, Purpose::Relay).await?;
     let open = Open {
         generation: relays.generation(),
         topic: origin.name_of(&feed.topic),
@@ -165,7 +164,6 @@ async fn open<'r>(relays: &'r Relays, feed: &Feed, origin: &Origin) -> io::Resul
     let open = open.to_bytes();
     let patience = relays.mesh.patience(origin.at.id, STEP);
     patience.wait_for(send.write([&(open.len() as u32).to_le_bytes(), &open[..]].concat())).await??;
-    let watch = quic.map(|connection| relays.keep_alives.watch(&connection));
     let mut input = BytesMut::new();
     let answer = async {
         loop {
@@ -179,7 +177,7 @@ async fn open<'r>(relays: &'r Relays, feed: &Feed, origin: &Origin) -> io::Resul
     patience.renew();
     let answer: io::Result<Tell> = patience.wait_for(answer).await?;
     match answer? {
-        Tell::Opened { tag } => Ok(Some((send, recv, tag, input, watch))),
+        Tell::Opened { tag } => Ok(Some((send, recv, tag, input))),
         Tell::Absent => Ok(None),
         _ => Err(io::Error::other("the owner does not answer what it was asked")),
     }

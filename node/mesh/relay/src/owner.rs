@@ -75,9 +75,8 @@ struct Host<'a> {
 /// # Errors
 /// The link broke, or the peer sent something invalid.
 pub(super) async fn serve(relays: &Relays, from: NodeId, stream: BulkStream) -> io::Result<()> {
-    let BulkStream { mut send, mut recv, quic } = stream;
+    let BulkStream { mut send, mut recv, .. } = stream;
     let open = relays.mesh.patience(from, STEP).wait_for(read_open(&mut recv)).await??;
-    let _watch = quic.map(|connection| relays.keep_alives.watch(&connection));
     // The link may bring answers for deliveries that a replica has made, and has yet to tell this node of.
     let until = Instant::now() + HELD_BACK_MAX;
     while relays.broker.holds_back() && Instant::now() < until {
@@ -163,7 +162,13 @@ impl<'a> Host<'a> {
         match channel.subscribe(&client) {
             Ok(()) => {
                 channel.set_far(&client, !distance.is_zero());
-                let visit = Arc::new(Visit { topic, channel, client, is_dismissed: false.into() });
+                let visit = Arc::new(Visit {
+                    topic,
+                    channel,
+                    client,
+                    is_dismissed: false.into(),
+                    holds_trunk: false.into(),
+                });
                 Some(Self { relays, visit, account: Mutex::default() })
             }
             Err(SubscribeError::Deleted | SubscribeError::TooManyConsumers) => {
@@ -308,6 +313,7 @@ impl<'a> Host<'a> {
             }
             chunks.extend((!tells.is_empty()).then(|| tells.into()));
             send.write_pieces(chunks).await?;
+            self.visit.holds_trunk.store(send.has_moved(), Relaxed);
         }
     }
 

@@ -414,7 +414,11 @@ impl Relays {
                 }
                 if let Some(attempt) = fed.links.get_mut(&key) {
                     // Only a failure has to wait. An invitation may be here already.
-                    let pause = if stop.is_idle() { Duration::ZERO } else { attempt.backoff };
+                    let pause = if stop.is_idle() {
+                        Duration::ZERO
+                    } else {
+                        relays.mesh.retry_delay(attempt.backoff)
+                    };
                     attempt.state = LinkState::Waiting(Instant::now() + pause);
                     attempt.backoff = BACKOFF.after(attempt.backoff);
                 }

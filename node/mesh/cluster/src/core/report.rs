@@ -29,6 +29,12 @@ pub struct MeshReport {
     pub quic_connections: u64,
     /// Open trunks, dialled or accepted.
     pub tcp_connections: u64,
+    /// QUIC handshakes that this node has begun.
+    #[doc(hidden)]
+    pub dials: u64,
+    /// How late this node, or most of its peers, have lately been.
+    #[doc(hidden)]
+    pub slowness_ms: u64,
     /// QUIC handshakes that failed, in either direction.
     pub(crate) handshakes_failed: u64,
     /// Streams opened by other clusters.

@@ -14,8 +14,9 @@ use crate::{
     membership::invitations,
     transport::{
         bulk::{BulkStream, ServeStream},
+        pacing::{Turn, Work},
         patience::Patience,
-        trunk,
+        routing, trunk,
     },
 };
 
@@ -33,10 +34,7 @@ impl MeshHandle {
     #[bruit_env::compiled_once]
     pub async fn open_bulk(&self, peer: &Peer, purpose: Purpose) -> io::Result<BulkStream> {
         // Boxed, or every link would keep the memory of a handshake.
-        match Box::pin(trunk::open(&self.trunks, peer, purpose)).await? {
-            Some(stream) => Ok(stream),
-            None => self.open_over_quic(peer, purpose).await,
-        }
+        Box::pin(routing::open(&self.trunks, peer, purpose)).await
     }
 
     /// The same for a stream that is too short to be worth a trunk.
@@ -67,6 +65,37 @@ impl MeshHandle {
     #[doc(hidden)]
     pub fn distance(&self, node: NodeId) -> Duration {
         self.core.distance(node)
+    }
+
+    /// How late this node, or most of its peers, have lately been. It is zero unless they are overloaded.
+    #[doc(hidden)]
+    pub fn slowness(&self) -> Duration {
+        self.core.pacing.slowness()
+    }
+
+    /// What that adds to a timeout.
+    #[doc(hidden)]
+    pub fn extra_time(&self) -> Duration {
+        self.core.pacing.extra_time()
+    }
+
+    /// # Errors
+    /// [`io::ErrorKind::TimedOut`], if `work` takes longer than `limit` and the extra time.
+    #[doc(hidden)]
+    pub async fn within<T>(&self, limit: Duration, work: impl Future<Output = T>) -> io::Result<T> {
+        self.core.pacing.within(limit, work).await
+    }
+
+    /// Wait until an attempt at a peer may begin.
+    #[doc(hidden)]
+    pub async fn turn(&self, work: Work, peer: &Peer) -> Turn {
+        self.core.pacing.turn(work, peer).await
+    }
+
+    /// How long to wait before a retry: about `backoff`, with jitter, and longer in an overload.
+    #[doc(hidden)]
+    pub fn retry_delay(&self, backoff: Duration) -> Duration {
+        self.core.pacing.retry_delay(backoff)
     }
 
     /// Begin to wait for a node.
@@ -121,7 +150,7 @@ impl MeshHandle {
         let current =
             refusals.iter().filter(|(limit, (_, latest))| latest.elapsed() < limit.retried_within());
         let mut reached = Vec::from_iter(current.map(|(limit, (first, _))| (*limit, first.elapsed())));
-        // A stream that has fallen back to QUIC stays there, and does not try again.
+        // A stream that has fallen back to QUIC tries again only while it is busy.
         reached.extend(self.trunks.lacking_since().map(|since| (MeshLimit::Trunks, since.elapsed())));
         reached
     }

@@ -88,7 +88,12 @@ pub(crate) fn hear(core: &Core, event: &Event) {
                 Some(core.env.wall_ms().saturating_sub(was.down_for_ms))
             })
         }
-        Event::Revived(_) => Some(core.env.wall_ms()),
+        Event::Revived(_) => {
+            if let Some(pool) = &core.pool {
+                pool.check_links();
+            }
+            Some(core.env.wall_ms())
+        }
         Event::Suspected(_) => return core.lateness(|it, now| it.suspect(now)),
         _ => return,
     };

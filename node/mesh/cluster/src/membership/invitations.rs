@@ -8,15 +8,20 @@ use bruit_wire::{
     peer::Purpose,
 };
 
-use crate::{core::Core, transport::quic::PeerStream};
+use crate::{
+    core::Core,
+    transport::{pacing::Work, quic::PeerStream},
+};
 
 /// See [`MeshHandle::invite`](crate::MeshHandle::invite).
 pub(crate) async fn send(core: &Core, peer: &Peer, invitations: &[Invitation]) -> io::Result<()> {
+    let turn = core.pacing.turn(Work::Invitation, peer).await;
     for invitations in invitations.chunks(INVITATIONS_MAX) {
         let mut blob = Vec::new();
         invitations.iter().for_each(|invitation| invitation.put(&mut blob));
         core.pool()?.open_with(peer, Purpose::Invite, Some(&blob)).await?.recv(0).await?;
     }
+    turn.succeed();
     Ok(())
 }
 

@@ -141,17 +141,18 @@ impl Mux {
     }
 
     /// Carry the streams until the connection fails, goes unused, or `revoked` resolves. `serve` gets the streams that
-    /// the peer opens.
+    /// the peer opens. A silent peer gets `extra_time`.
     pub(super) async fn run(
         self: &Arc<Self>,
         Conn { reader, writer }: Conn,
         serve: impl Fn(Purpose, Stream),
+        extra_time: impl Fn() -> Duration,
         revoked: impl Future<Output = ()>,
     ) -> io::Result<()> {
         // The reader comes last: it can use up the task's whole turn.
         let outcome = select! {
             biased;
-            outcome = self.beat() => outcome,
+            outcome = self.beat(extra_time) => outcome,
             outcome = self.write(writer) => outcome,
             () = revoked => Ok(()),
             outcome = self.read(reader, serve) => outcome,
@@ -253,11 +254,12 @@ impl Mux {
     }
 
     /// Count beats and not time, so that a pause of this process is not held against the peer.
-    async fn beat(&self) -> io::Result<()> {
+    async fn beat(&self, extra_time: impl Fn() -> Duration) -> io::Result<()> {
         let mut unused = 0;
         while unused < UNUSED_MAX {
             sleep(BEAT).await;
-            if self.silent.fetch_add(1, Relaxed) >= SILENT_MAX {
+            let silent = self.silent.fetch_add(1, Relaxed);
+            if silent >= SILENT_MAX && BEAT * (silent - SILENT_MAX) >= extra_time() {
                 return Err(io::Error::new(ErrorKind::TimedOut, "the peer has gone silent"));
             }
             self.send(Frame::Heartbeat, 0);

@@ -1,7 +1,7 @@
 //! How far away a peer is, and so how long to wait for it.
 //!
-//! Timeouts between nodes are written for a near peer. [`Patience`] adds a far one's round trips, and starts again whenever a part
-//! of a response arrives.
+//! Timeouts between nodes are written for a near peer. [`Patience`] adds a far one's round trips, and more time
+//! [in an overload](super::pacing). It starts again whenever a part of a response arrives.
 
 use std::{io, pin::pin, sync::Arc, time::Duration};
 
@@ -12,7 +12,10 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::quic::{Pool, RoundTrips};
+use super::{
+    pacing::RECHECK,
+    quic::{Pool, RoundTrips},
+};
 
 /// A peer is far from this round trip on. The zones of a region are nearer.
 const FAR: Duration = Duration::from_millis(10);
@@ -40,7 +43,8 @@ impl Patience {
     /// For how long the peer may be silent.
     pub fn limit(&self) -> Duration {
         let distance = self.peer.map_or_else(|| self.distances.greatest(), |it| self.distances.to(it));
-        self.when_near + ROUND_TRIPS * distance
+        let overload = self.distances.pool.as_ref().map_or(Duration::ZERO, |pool| pool.pacing.extra_time());
+        self.when_near + ROUND_TRIPS * distance + overload
     }
 
     /// Start again, because the peer has made progress.
@@ -63,7 +67,7 @@ impl Patience {
             match timeout_at(deadline, &mut work).await {
                 Ok(done) => return Ok(done),
                 Err(elapsed) if self.has_run_out() => return Err(elapsed.into()),
-                Err(_) => limit = self.limit(),
+                Err(_) => limit = self.limit().min(self.when_near.max(self.since.lock().elapsed() + RECHECK)),
             }
         }
     }

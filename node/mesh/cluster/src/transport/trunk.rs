@@ -1,5 +1,5 @@
 //! Trunks carry copies and links over TLS on TCP, which costs a third of the CPU that QUIC does. `bruit_wire::trunk` has
-//! the protocol, and [`mux`](super::mux) the streams.
+//! the protocol, and [`mux`] the streams.
 //!
 //! **Invariant:** a trunk is granted over a QUIC connection, and ends with it. So whatever shuts a peer out of QUIC,
 //! such as a removed key, shuts it out of trunks too.
@@ -24,19 +24,18 @@ use bruit_wire::{
     trunk::{MAGIC, Pass},
 };
 use parking_lot::Mutex;
-use quinn::Connection;
 use rustls::ClientConnection;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::{OwnedSemaphorePermit, Semaphore},
-    time::{Instant, timeout},
+    time::Instant,
 };
 
 use super::{
     bulk::{BulkStream, Handlers},
-    mux::Mux,
-    quic::{IDLE, PeerStream, Pool, STEP},
-    tls::version,
+    mux::{self, Mux},
+    pacing::{Pacing, Work},
+    quic::{PeerConnection, PeerStream, Pool, STEP},
 };
 
 /// How long TCP may take to connect, beyond two round trips. Behind a firewall, a stream opens this much later.
@@ -50,7 +49,7 @@ const PASS_MAX: usize = 1_024;
 
 /// A node's trunks in both directions.
 pub(crate) struct Trunks {
-    env: Env,
+    pub(super) env: Env,
     /// `None` when the mesh is off.
     pool: Option<Arc<Pool>>,
     handlers: Arc<Handlers>,
@@ -70,7 +69,7 @@ type SharedRoute = Arc<tokio::sync::Mutex<Option<Route>>>;
 
 /// Which way new streams to a peer take.
 enum Route {
-    Trunk { mux: Arc<Mux>, version: u8 },
+    Trunk { mux: Arc<Mux>, version: u8, serves_publishers: bool },
     Quic { until: Instant },
 }
 
@@ -86,7 +85,7 @@ impl Route {
 struct Granted {
     secret: [u8; 16],
     to: NodeId,
-    over: Connection,
+    over: Arc<PeerConnection>,
     place: OwnedSemaphorePermit,
 }
 
@@ -102,7 +101,7 @@ impl Trunks {
         Self { env, pool, handlers, routes, passes, places, are_wanted: config.tcp, lacking_since, open }
     }
 
-    fn pool(&self) -> io::Result<&Pool> {
+    pub(super) fn pool(&self) -> io::Result<&Pool> {
         self.pool.as_deref().ok_or_else(|| io::Error::other("the mesh is off"))
     }
 
@@ -118,6 +117,13 @@ impl Trunks {
         self.lacking_since.lock().filter(|_| self.places.available_permits() == 0)
     }
 
+    /// Whether there is a trunk to a peer that has carried a stream [for publishers](is_for_publishers).
+    pub(super) fn serves_publishers(&self, peer: &Peer) -> bool {
+        let routes = self.routes.lock();
+        let route = routes.get(&(peer.id, peer.generation)).and_then(|route| route.try_lock().ok());
+        matches!(route.as_deref(), Some(Some(Route::Trunk { mux, serves_publishers: true, .. })) if mux.is_open())
+    }
+
     fn route(&self, peer: &Peer) -> SharedRoute {
         let (mut routes, key) = (self.routes.lock(), (peer.id, peer.generation));
         if !routes.contains_key(&key) {
@@ -131,25 +137,35 @@ impl Trunks {
     }
 }
 
-/// Open a stream on the trunk to a peer, and dial first if need be. `None` means that the stream should use QUIC.
+/// Whether a publisher's `OK` waits for a stream of this kind.
+pub(super) const fn is_for_publishers(purpose: Purpose) -> bool {
+    matches!(purpose, Purpose::Copy | Purpose::Home)
+}
+
+/// Open a stream on the trunk to a peer, and dial first if need be. Return it with the version of the peer protocol. `None` means
+/// that the stream should use QUIC.
 ///
 /// # Errors
 /// The peer cannot be reached over QUIC either.
-pub(crate) async fn open(
+pub(super) async fn open(
     trunks: &Arc<Trunks>,
     peer: &Peer,
     purpose: Purpose,
-) -> io::Result<Option<BulkStream>> {
-    let mut route = timeout(2 * STEP, trunks.route(peer).lock_owned()).await?;
+) -> io::Result<Option<(mux::Stream, u8)>> {
+    let pacing = &trunks.pool()?.pacing;
+    let mut route = pacing.within(2 * STEP, trunks.route(peer).lock_owned()).await?;
     if !route.as_ref().is_some_and(Route::is_current) {
-        let trunk = dial(trunks, peer).await?;
+        let turn = pacing.turn(Work::Trunk, peer).await;
+        let trunk = dial(trunks, peer, matches!(*route, Some(Route::Quic { .. }))).await?;
+        turn.succeed();
         *route = Some(trunk.unwrap_or(Route::Quic { until: Instant::now() + RETRY }));
     }
-    let Some(Route::Trunk { mux, version }) = &*route else { return Ok(None) };
-    Ok(mux.open(purpose).map(|stream| BulkStream::of_trunk(stream, *version)))
+    let Some(Route::Trunk { mux, version, serves_publishers }) = &mut *route else { return Ok(None) };
+    *serves_publishers |= is_for_publishers(purpose);
+    Ok(mux.open(purpose).map(|stream| (stream, *version)))
 }
 
-async fn dial(trunks: &Arc<Trunks>, peer: &Peer) -> io::Result<Option<Route>> {
+async fn dial(trunks: &Arc<Trunks>, peer: &Peer, has_failed_before: bool) -> io::Result<Option<Route>> {
     let (env, pool) = (&trunks.env, trunks.pool()?);
     let Some(place) = trunks.place() else { return Ok(None) };
     let mut granting = match pool.open(peer, Purpose::Trunk).await {
@@ -157,42 +173,49 @@ async fn dial(trunks: &Arc<Trunks>, peer: &Peer) -> io::Result<Option<Route>> {
         opened => opened?,
     };
     let Some(pass) = Pass::parse(&granting.recv(PASS_MAX).await?) else { return Ok(None) };
-    let (address, quic) = (SocketAddr::new(peer.gossip.ip(), pass.port), granting.connection.clone());
-    let tls = pool.certificates().dial(peer.id)?;
+    let (address, over) = (SocketAddr::new(peer.gossip.ip(), pass.port), &granting.connection);
+    let (tls, pacing) = (pool.certificates().dial(peer.id)?, Arc::clone(&pool.pacing));
     // A socket belongs to the runtime that opens it.
-    let trunk = match env.spawn.run(connect(env.clone(), address, quic.rtt(), pass, tls)).await? {
-        Ok(conn) => try_out(start(trunks, conn, peer.id, quic.clone(), place), quic.rtt()).await,
+    let trunk = match env.spawn.run(connect(env.clone(), pacing, address, over.quic.rtt(), pass, tls)).await?
+    {
+        Ok(conn) => {
+            try_out(start(trunks, conn, peer.id, Arc::clone(over), place), &pool.pacing, over.quic.rtt())
+                .await
+        }
         Err(error) => Err(error),
     };
     match trunk {
-        Ok(mux) => Ok(Some(Route::Trunk { mux, version: version(&quic) })),
+        Ok(mux) => Ok(Some(Route::Trunk { mux, version: over.version, serves_publishers: false })),
         Err(error) => {
             // If the whole network has just failed, that is no reason to avoid TCP later.
-            pool.ping(&quic).await?;
-            tracing::info!(
-                "cannot reach node {} at TCP {address}: {error}; using QUIC, which takes more CPU",
-                peer.id
-            );
+            pool.ping(&over.quic).await?;
+            if !has_failed_before {
+                tracing::info!(
+                    "cannot reach node {} at TCP {address}: {error}; using QUIC, which takes more CPU",
+                    peer.id
+                );
+            }
             Ok(None)
         }
     }
 }
 
 /// Where large packets vanish, TCP connects and then stalls. QUIC finds out by itself what fits.
-async fn try_out(mux: Arc<Mux>, rtt: Duration) -> io::Result<Arc<Mux>> {
+async fn try_out(mux: Arc<Mux>, pacing: &Pacing, rtt: Duration) -> io::Result<Arc<Mux>> {
     let stalls = |_| io::Error::new(ErrorKind::TimedOut, "large packets get no response");
-    timeout(STALL + 2 * rtt, mux.round_trip()).await.map_err(stalls)?;
+    pacing.within(STALL + 2 * rtt, mux.round_trip()).await.map_err(stalls)?;
     if mux.is_open() { Ok(mux) } else { Err(ErrorKind::ConnectionReset.into()) }
 }
 
 async fn connect(
     env: Env,
+    pacing: Arc<Pacing>,
     address: SocketAddr,
     rtt: Duration,
     pass: Pass,
     tls: ClientConnection,
 ) -> io::Result<Conn> {
-    let mut conn = timeout(CONNECT + 2 * rtt, env.net.connect(address)).await??;
+    let mut conn = pacing.within(CONNECT + 2 * rtt, env.net.connect(address)).await??;
     let handshake = async {
         conn.writer.write_all(&[&MAGIC[..], &pass.id].concat()).await?;
         let (mut conn, _) = wrap(conn, Stack::tls(tls));
@@ -201,7 +224,7 @@ async fn connect(
         conn.reader.read_u8().await?;
         Ok(conn)
     };
-    timeout(STEP, handshake).await?
+    pacing.within(STEP, handshake).await?
 }
 
 /// Give a peer a pass, which is valid until the peer ends the stream or a few seconds have passed. `port` is where
@@ -221,7 +244,7 @@ pub(crate) async fn grant(
     env.entropy.fill(&mut pass.secret);
     passes
         .lock()
-        .insert(pass.id, Granted { secret: pass.secret, to, over: stream.connection.clone(), place });
+        .insert(pass.id, Granted { secret: pass.secret, to, over: Arc::clone(&stream.connection), place });
     let sent = stream.send(&pass.to_bytes()).await;
     let _ = stream.recv(0).await;
     passes.lock().remove(&pass.id);
@@ -245,7 +268,7 @@ pub(crate) async fn accept(trunks: &Arc<Trunks>, mut conn: Conn) -> io::Result<(
         start(trunks, conn, granted.to, granted.over, granted.place);
         Ok(())
     };
-    timeout(STEP, handshake).await?
+    trunks.pool()?.pacing.within(STEP, handshake).await?
 }
 
 /// Start a trunk's task on the data plane, where the messages are.
@@ -253,7 +276,7 @@ fn start(
     trunks: &Arc<Trunks>,
     conn: Conn,
     peer: NodeId,
-    quic: Connection,
+    over: Arc<PeerConnection>,
     place: OwnedSemaphorePermit,
 ) -> Arc<Mux> {
     let (spawn, trunks, mux) = (&trunks.env.spawn, Arc::clone(trunks), Mux::new());
@@ -261,22 +284,24 @@ fn start(
     mux.pad();
     trunks.open.fetch_add(1, Relaxed);
     spawn.spawn(Box::pin(async move {
-        let version = version(&quic);
-        let serve =
-            |purpose, stream| trunks.handlers.dispatch(peer, purpose, BulkStream::of_trunk(stream, version));
-        if let Err(error) = mux.run(conn, serve, keep_until_closed(&trunks, &quic)).await {
+        // The pool keeps a connection alive that has a user.
+        let _user = over.users.clone();
+        let serve = |purpose, stream| match purpose {
+            Purpose::Trunk => {
+                let handlers = Arc::clone(&trunks.handlers);
+                trunks
+                    .env
+                    .spawn
+                    .spawn(Box::pin(async move { drop(handlers.movable.accept(peer, stream).await) }));
+            }
+            _ => trunks.handlers.dispatch(peer, purpose, BulkStream::of_trunk(stream, over.version)),
+        };
+        let extra_time = || trunks.pool().map_or(Duration::ZERO, |pool| pool.pacing.extra_time());
+        if let Err(error) = mux.run(conn, serve, extra_time, async { drop(over.quic.closed().await) }).await {
             tracing::debug!("a trunk with node {peer} has ended: {error}");
         }
         trunks.open.fetch_sub(1, Relaxed);
         drop(place);
     }));
     started
-}
-
-/// Keep a QUIC connection from timing out for lack of use, and return once it is closed.
-async fn keep_until_closed(trunks: &Trunks, quic: &Connection) {
-    let Some(pool) = &trunks.pool else { return };
-    while timeout(IDLE / 4, quic.closed()).await.is_err() {
-        let _ = pool.ping(quic).await;
-    }
 }

@@ -17,7 +17,11 @@ struct Doubt {
 impl Unanswered {
     /// Note this before a stream is opened, since its caller may give up before it fails.
     pub(crate) fn expect(&mut self, peer: &Peer) {
-        self.0.entry(peer.mesh()).or_insert_with(|| Doubt { since: Instant::now(), has_missed_ping: false });
+        self.expect_at(peer.mesh());
+    }
+
+    pub(crate) fn expect_at(&mut self, address: SocketAddr) {
+        self.0.entry(address).or_insert_with(|| Doubt { since: Instant::now(), has_missed_ping: false });
     }
 
     /// The peer has responded, or is another process by now.

@@ -29,7 +29,7 @@ pub(super) async fn serve(mesh: MeshHandle, incoming: Incoming) {
         Purpose::Ping => Ok(()),
         Purpose::Trunk => trunk::grant(&mesh.trunks, own_tcp_port(core), from, stream).await,
         Purpose::Relay | Purpose::Copy | Purpose::Home | Purpose::Throttle => {
-            mesh.handlers.dispatch(from, purpose, stream.into());
+            mesh.handlers.dispatch_quic(from, purpose, stream);
             Ok(())
         }
     };

@@ -175,6 +175,9 @@ fn mesh(out: &mut Exposition, report: &MeshReport) {
     out.gauge("mesh_quic_connections", "Open QUIC connections to other nodes.")
         .value(report.quic_connections);
     out.gauge("mesh_tcp_connections", "Open TCP connections to other nodes.").value(report.tcp_connections);
+    out.counter("mesh_dials_total", "QUIC handshakes that this node has begun.").value(report.dials);
+    out.gauge("mesh_slowness_seconds", "How late this node, or most of its peers, have lately been.")
+        .value(report.slowness_ms as f64 / 1_000.0);
     out.gauge("mesh_catalogue_names", "Topics and channels that the mesh knows.").value(mesh.names);
     let tombstones = mesh.name_tombstones;
     out.gauge("mesh_catalogue_tombstones", "Deleted topics and channels that the mesh remembers.")

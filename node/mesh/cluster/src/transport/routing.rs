@@ -1,0 +1,79 @@
+//! Which way a [bulk](super::bulk) stream takes.
+//!
+//! | stream | begins on |
+//! |---|---|
+//! | copies and forwarded publishes | a trunk: a publisher waits for them, and TCP reports a killed peer at once |
+//! | to a peer to which those go anyway | their trunk |
+//! | to a peer of an earlier release, or one that has many streams already | a trunk |
+//! | any other, and all where no trunk can be had | QUIC, and [moves](super::moves) once its connection carries much |
+
+use std::{
+    io,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use bruit_gossip::Peer;
+use bruit_wire::peer::{MOVES, Purpose};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::{
+    bulk::BulkStream,
+    moves::Continuation,
+    trunk::{self, Trunks},
+};
+
+/// So many bulk streams may begin on one QUIC connection. Its limit on streams has to leave room for requests.
+const OVER_QUIC_MAX: usize = 256;
+/// When a busy stream tries again to move.
+const RETRY: Duration = Duration::from_secs(5);
+
+/// See [`MeshHandle::open_bulk`](crate::MeshHandle::open_bulk).
+pub(crate) async fn open(trunks: &Arc<Trunks>, peer: &Peer, purpose: Purpose) -> io::Result<BulkStream> {
+    let pool = trunks.pool()?;
+    let takes_trunk = trunk::is_for_publishers(purpose) || trunks.serves_publishers(peer) || {
+        let connection = pool.connect(peer).await?;
+        connection.version < MOVES || connection.bulk_streams.count() >= OVER_QUIC_MAX
+    };
+    if takes_trunk && let Some((stream, version)) = trunk::open(trunks, peer, purpose).await? {
+        return Ok(BulkStream::of_trunk(stream, version));
+    }
+
+    let stream = pool.open(peer, purpose).await?;
+    let continuation = Continuation::of(&stream);
+    let mover = Arc::new(Mover {
+        trunks: Arc::downgrade(trunks),
+        peer: *peer,
+        continuation: Arc::downgrade(&continuation),
+        due: Mutex::new((stream.connection.version >= MOVES).then(Instant::now)),
+    });
+    Ok(BulkStream::of_quic(stream, continuation, Some(Box::new(move |now| mover.begin(now)))))
+}
+
+/// Moves one stream that this node has opened.
+struct Mover {
+    trunks: Weak<Trunks>,
+    peer: Peer,
+    continuation: Weak<Continuation>,
+    /// From when it may try. `None` while it does, and once it has succeeded.
+    due: Mutex<Option<Instant>>,
+}
+
+impl Mover {
+    fn begin(self: &Arc<Self>, now: Instant) {
+        let due = self.due.lock().take_if(|due| *due <= now);
+        let Some(trunks) = due.and_then(|_| self.trunks.upgrade()) else { return };
+        let (mover, spawn) = (Arc::clone(self), Arc::clone(&trunks.env.spawn));
+        spawn.spawn(Box::pin(async move {
+            if mover.try_once(&trunks).await.is_none() {
+                *mover.due.lock() = Some(Instant::now() + RETRY);
+            }
+        }));
+    }
+
+    async fn try_once(&self, trunks: &Arc<Trunks>) -> Option<()> {
+        let (stream, _) = trunk::open(trunks, &self.peer, Purpose::Trunk).await.ok()??;
+        self.continuation.upgrade()?.offer(stream).await.ok()
+    }
+}
