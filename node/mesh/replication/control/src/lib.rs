@@ -33,6 +33,7 @@ mod lanes;
 #[doc(hidden)]
 pub mod latency;
 mod owners;
+mod passed_over;
 mod placement;
 mod regions;
 mod safety;
@@ -51,15 +52,15 @@ use bruit_gossip::NodeId;
 
 pub use self::{
     facts::{Facts, Node},
-    lanes::End,
     owners::{Left, Offer, Refusal},
+    passed_over::End,
     safety::Safety,
     stream::{Progress, ReleaseState, Standing, Stream},
 };
 use self::{
-    lanes::PassedOver,
     latency::Latencies,
     owners::{Inbound, Owner},
+    passed_over::PassedOver,
     stand_ins::Places,
     turns::Turn,
 };
