@@ -61,6 +61,9 @@ pub enum Capability {
     /// It saves its catalogue when a retiring node asks for that.
     #[doc(hidden)]
     Saving = 24,
+    /// It knows that a node has the durable channels of its topics, and needs no list of them.
+    #[doc(hidden)]
+    ImpliedChannels = 27,
 }
 
 /// A set of capabilities. It may contain some that this version does not know.
@@ -99,6 +102,7 @@ impl Capabilities {
         .with(Capability::ReadBack)
         .with(Capability::Ages)
         .with(Capability::Buffers)
+        .with(Capability::ImpliedChannels)
         .with(Capability::Saving);
 
     /// What a node without a note can do at least. Its release may write none, or the note is still on its way.
@@ -107,8 +111,10 @@ impl Capabilities {
             Self::NONE
         } else if version.starts_with("0.2.") {
             Self::OF_0_2
-        } else {
+        } else if ["0.0.", "0.3.", "0.4.", "0.5."].iter().any(|release| version.starts_with(release)) {
             Self::OF_0_3
+        } else {
+            Self::OF_0_3.with(Capability::ImpliedChannels)
         }
     }
 

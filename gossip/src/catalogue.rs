@@ -1,7 +1,7 @@
 //! What the mesh holds and which names exist, as known to one node.
 //!
 //! - *Facts* ([`fact`](crate::fact)): what each node holds and says about itself. Each fact has one writer, so
-//!   there are no conflicts; of two generations of a node the later one counts.
+//!   there are no conflicts; of two generations of a node the later one counts. Most channels are left out: see [`listing`].
 //! - *Names* ([`names`](crate::names)): that a topic or channel was made or deleted. Any node writes them, and the
 //!   last writer wins. Deleting a topic deletes its channels. Deleted names are remembered for 90 days.
 //! - *Notes* ([`notes`]): whatever newer versions have to tell each other. Any node writes them, and the last
@@ -46,6 +46,7 @@ mod homes;
 mod impositions;
 mod instances;
 mod lags;
+mod listing;
 mod log_ends;
 mod news;
 mod notes;
@@ -110,7 +111,7 @@ pub struct CatalogueStats {
     pub names: u64,
     /// Those of `names` that are remembered only for a while, mostly because they were deleted.
     pub tombstones: u64,
-    /// Names held, summed over nodes.
+    /// Names listed as held, summed over nodes.
     pub items: u64,
     /// Owners of known facts: nodes, and producers registered at them.
     pub owners: u64,
@@ -136,6 +137,7 @@ pub struct Catalogue {
     /// Generations of nodes whose facts were forgotten, so that peers do not bring them back.
     forgotten: BTreeMap<NodeId, u64>,
     local: BTreeMap<Handle, Instance>,
+    listing: listing::Listing,
     /// Deleted names, with the time until which an instance found in the journal counts as older than the delete.
     doomed: BTreeMap<Name, Duration>,
     hidden: Arc<Hidden>,
@@ -181,6 +183,7 @@ impl Catalogue {
             facts: BTreeMap::from([(me, Fact::new(generation))]),
             forgotten: BTreeMap::new(),
             local: BTreeMap::new(),
+            listing: listing::Listing::default(),
             doomed: BTreeMap::new(),
             hidden: Arc::default(),
             registrants: Registrants::default(),
@@ -206,6 +209,8 @@ impl Catalogue {
             ticked: None,
         };
         catalogue.set_about(about);
+        catalogue.note_release(me);
+        catalogue.listing.complete_from = catalogue.needs_lists().then_some(1);
         catalogue
     }
 
@@ -213,13 +218,15 @@ impl Catalogue {
     pub fn local(&mut self, now: Now, change: &LocalChange) {
         self.tick(now);
         let Some(handle) = self.intern(&change.name) else { return };
+        // Asked first: a channel that makes its own name may be heard of before that name is.
+        let is_implied = self.is_implied(&change.name);
         let held = match change.what {
             LocalWhat::Created => self.created(now, handle, change),
             LocalWhat::Recovered | LocalWhat::Restored => self.recovered(now, handle, change),
             LocalWhat::Gone => self.gone(now, handle, change),
         };
         if let Some(held) = held {
-            self.state(handle, held);
+            self.hold(handle, held, is_implied);
         }
         self.names.release(handle);
     }
@@ -315,6 +322,7 @@ impl Catalogue {
         }
         let Some(mut fact) = self.facts.remove(&owner) else { return };
         fact.clear(&mut self.names);
+        self.listing.older.remove(&owner);
         if self.forgotten.len() >= crate::digest::OWNERS_MAX {
             self.forgotten.pop_first();
         }
@@ -350,6 +358,7 @@ impl Catalogue {
             self.restamp(now, lead_ms);
         }
         self.unhide(now);
+        self.review_lacks();
         self.forget_orphans(now);
     }
 
@@ -422,7 +431,8 @@ impl Catalogue {
         let members = with_held.collect();
         let names = self.names.snapshot();
         let hidden = Arc::clone(&self.hidden);
-        let view = View::new(self.me, members, registrants, names, hidden, failover_nodes);
+        let complete = self.with_complete_lists(&storages);
+        let view = View::new(self.me, members, registrants, names, hidden, failover_nodes, complete);
         Arc::new(view.with_notes(&self.policies, &self.policy_histories, &self.homes, storages))
     }
 

@@ -77,15 +77,16 @@ impl Interest {
         head.into_iter().chain(hashes.iter().flat_map(|hash| hash.0.to_le_bytes())).collect()
     }
 
-    /// Read the front of `bytes`. Earlier releases write none.
-    pub(crate) fn parse(bytes: &[u8]) -> Self {
+    /// Read the front of `bytes`, and return the rest too. Earlier releases write none.
+    pub(crate) fn parse(bytes: &[u8]) -> (Self, &[u8]) {
         match *bytes {
-            [serial, ALL, ..] => Self { serial, hashes: None },
+            [serial, ALL, ref rest @ ..] => (Self { serial, hashes: None }, rest),
             [serial, count, ref rest @ ..] => {
-                let hashes = rest.as_chunks().0.iter().take(count.into());
-                Self::new(serial, hashes.map(|hash| ChannelHash(u16::from_le_bytes(*hash))))
+                let (hashes, rest) = rest.split_at(rest.len().min(2 * usize::from(count)));
+                let hashes = hashes.as_chunks().0.iter();
+                (Self::new(serial, hashes.map(|hash| ChannelHash(u16::from_le_bytes(*hash)))), rest)
             }
-            _ => Self::default(),
+            _ => Default::default(),
         }
     }
 }
@@ -98,7 +99,7 @@ mod tests {
     fn the_bytes_never_change() {
         let interest = Interest::new(3, [ChannelHash(0x0201), ChannelHash(7), ChannelHash(7)]);
         assert_eq!(interest.to_bytes(), b"\x03\x02\x07\0\x01\x02");
-        assert_eq!(Interest::parse(b"\x03\x02\x07\0\x01\x02of a later release"), interest);
+        assert_eq!(Interest::parse(b"\x03\x02\x07\0\x01\x02more"), (interest.clone(), &b"more"[..]));
         assert_eq!([7, 8].map(|hash| interest.covers(ChannelHash(hash))), [true, false]);
     }
 
@@ -106,7 +107,7 @@ mod tests {
     fn too_many_channels_become_all() {
         let of = |count| Interest::new(0, (0..count as u16).map(ChannelHash));
         for (count, covers_others) in [(HASHES_MAX, false), (HASHES_MAX + 1, true)] {
-            assert_eq!(Interest::parse(&of(count).to_bytes()), of(count));
+            assert_eq!(Interest::parse(&of(count).to_bytes()).0, of(count));
             assert_eq!(of(count).covers(ChannelHash(9_999)), covers_others);
         }
     }

@@ -10,6 +10,7 @@ mod ahead;
 mod down;
 mod exchange;
 mod join;
+mod listing;
 mod lives;
 mod policies;
 mod spread;

@@ -179,6 +179,19 @@ impl Table {
         })
     }
 
+    /// Whether a name is a channel that every node with its topic creates.
+    pub(crate) fn is_durable_channel(&self, handle: Handle) -> bool {
+        self.mark(handle).is_live()
+            && self.name(handle).is_some_and(|name| name.channel.is_some() && !name.is_ephemeral())
+    }
+
+    /// Return those channels of a topic. A name that is no topic has none.
+    pub(crate) fn durable_channels(&self, topic: Handle) -> impl Iterator<Item = Handle> {
+        let topic = self.name(topic).filter(|name| name.channel.is_none());
+        let channels = topic.into_iter().flat_map(|name| self.channels(name.topic.as_str()));
+        channels.map(|(handle, ..)| handle).filter(|handle| self.is_durable_channel(*handle))
+    }
+
     fn slot(&self, handle: Handle) -> Option<&Slot> {
         self.0.get(handle.bucket())?.slots.get(handle.slot())
     }

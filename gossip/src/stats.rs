@@ -49,7 +49,7 @@ pub struct MeshStats {
     pub names: u64,
     /// Deleted names that are still remembered.
     pub name_tombstones: u64,
-    /// Topics and channels held by nodes, each counted once per node.
+    /// Topics and channels that nodes list as held, each counted once per node. Most durable channels are not listed.
     pub fact_items: u64,
     /// Owners of known facts: nodes, and classic nsqds registered at them.
     pub fact_owners: u64,

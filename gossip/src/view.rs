@@ -4,6 +4,7 @@
 //! names. There is no index from topics to nodes: a lookup searches each node's sorted items.
 
 mod choice;
+mod holdings;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -94,6 +95,8 @@ pub struct View {
     held: Vec<Items>,
     /// What each member was last known to hold, if it is not live.
     missed: Vec<Items>,
+    /// The members whose items have all their channels. For the others, a topic implies its durable channels.
+    complete: BTreeSet<NodeId>,
     /// Classic nsqds registered at a live member, by id, each with what it holds.
     registrants: Vec<(Member, Items)>,
     names: Table,
@@ -114,6 +117,7 @@ impl View {
             members: Vec::new(),
             held: Vec::new(),
             missed: Vec::new(),
+            complete: BTreeSet::new(),
             registrants: Vec::new(),
             names: Table::default(),
             hidden: Arc::default(),
@@ -134,6 +138,7 @@ impl View {
         names: Table,
         hidden: Arc<Hidden>,
         failover_nodes: FailoverNodes,
+        complete: BTreeSet<NodeId>,
     ) -> Self {
         let (mut held, mut missed) = (Vec::new(), Vec::new());
         let members: Vec<Member> = members
@@ -161,6 +166,7 @@ impl View {
             members,
             held,
             missed,
+            complete,
             registrants,
             names,
             hidden,
@@ -428,14 +434,6 @@ impl View {
         })
     }
 
-    /// Return the nodes that are not live and were last known to hold the topic, or the channel, by id.
-    pub fn absent(&self, topic: &str, channel: Option<&str>) -> impl Iterator<Item = &Member> {
-        let handle = self.names.find(topic, channel);
-        let members = self.members.iter().zip(&self.missed);
-        let holders = members.filter(move |(_, held)| handle.is_some_and(|handle| holds(held, handle)));
-        holders.map(|(member, _)| member)
-    }
-
     /// Whether a node that is not live was last known to hold the topic. Nobody knows what a forgotten node held, so
     /// that counts as yes.
     #[must_use]
@@ -528,36 +526,6 @@ impl View {
             .map(|(_, hide)| hide)
     }
 
-    /// Return what a live node or a registrant holds, by topic. Deleted names are left out, whatever the node
-    /// says.
-    #[must_use]
-    pub fn holdings(&self, id: NodeId) -> Vec<Holding> {
-        let held = self.held_by(id);
-        let shown =
-            held.into_iter().flat_map(|items| items.iter()).filter_map(|item| self.shown(item.handle));
-        let mut names: Vec<&Name> = shown.collect();
-        names.sort_unstable();
-        let mut holdings: Vec<Holding> = Vec::new();
-        for name in names {
-            if holdings.last().is_none_or(|last| last.topic != name.topic) {
-                let tombstoned = self.is_tombstoned(name.topic.as_str(), id);
-                holdings.push(Holding { topic: name.topic.clone(), channels: Vec::new(), tombstoned });
-            }
-            if let (Some(last), Some(channel)) = (holdings.last_mut(), &name.channel) {
-                last.channels.push(channel.clone());
-            }
-        }
-        holdings
-    }
-
-    /// Whether a live node or a registrant says that it holds a channel.
-    #[must_use]
-    pub fn holds_channel(&self, id: NodeId, topic: &str, channel: &str) -> bool {
-        let held = self.held_by(id);
-        let handle = self.names.find(topic, Some(channel));
-        held.zip(handle).is_some_and(|(held, handle)| holds(held, handle))
-    }
-
     fn held_by(&self, id: NodeId) -> Option<&Items> {
         if let Some(place) = self.place(id) {
             return self.held.get(place);
@@ -568,13 +536,6 @@ impl View {
 
     fn place(&self, id: NodeId) -> Option<usize> {
         self.members.binary_search_by_key(&id, |member| member.peer.id).ok()
-    }
-
-    /// Return the name, unless it was deleted.
-    fn shown(&self, handle: Handle) -> Option<&Name> {
-        let name = self.names.name(handle)?;
-        let topic_is_dead = name.channel.is_some() && self.was_deleted(name.topic.as_str());
-        (!topic_is_dead && !self.names.mark(handle).is_dead()).then_some(name)
     }
 
     /// Whether a name is known: it was made, or a live node holds it and it was not deleted. An ephemeral name

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Catalogue, lasting_with_topic, notes::Note};
 use crate::{
-    Name, NodeId, Now,
+    Member, Name, NodeId, Now,
     names::{Mark, bytes_hash},
     stamp::{Deletion, Stamp},
 };
@@ -168,7 +168,7 @@ impl Catalogue {
     pub(crate) fn boundaries(&self, name: &Name, of: NodeId) -> Vec<Boundary> {
         let mut found = BTreeMap::new();
         let mut superseded = BTreeSet::new();
-        for &(_, id, entry) in self.entries_within(name).take_while(|(about, ..)| about == name) {
+        for &(_, id, entry) in self.entries_of(name) {
             let boundary =
                 found.entry(id).or_insert(Boundary { id, before: Vec::new(), missed: None, is_done: false });
             match entry {
@@ -189,23 +189,55 @@ impl Catalogue {
         found.into_values().filter(|it| !superseded.contains(&it.id) && !is_undone(it.id)).collect()
     }
 
+    /// Whether a member that is away had a channel, as far as the commands show that it has missed since it went.
+    pub(crate) fn had_when_it_went(&self, name: &Name, member: &Member) -> Option<bool> {
+        let is_missed = |(_, id, entry): &&Keyed| {
+            matches!(entry, Entry::Missed { owner, absence } if *owner == member.peer.id
+                && (absence.ended == Some(member.peer.generation) || id.stamped_ms() >= member.since_ms))
+        };
+        let entries =
+            || self.entries_of(name).filter(|(_, id, _)| matches!(id.verb, Verb::Create | Verb::Delete));
+        let missed = BTreeSet::from_iter(entries().filter(is_missed).map(|(_, id, _)| *id));
+        if missed.first()?.verb == Verb::Delete {
+            return Some(true);
+        }
+        // Its own side of a partition may have created the channel too.
+        let gone = self.deleted_at(name);
+        entries().all(|(_, id, _)| id.stamp <= gone || missed.contains(id)).then_some(false)
+    }
+
     /// Whether the last deletion of a name or of its topic has left entries here.
     fn has_entries_of_deletion(&self, name: &Name) -> bool {
         let gone = self.deleted_at(name);
         let is_the_deletion = |(_, id, _): &Keyed| id.stamp == gone && id.verb == Verb::Delete;
-        self.entries_within(&Name::topic(name.topic.clone())).any(is_the_deletion)
+        self.entries_of(&Name::topic(name.topic.clone())).chain(self.entries_of(name)).any(is_the_deletion)
     }
 
     /// Make the deleted names of a topic again that a user has created without the deletion knowing of it. Only clocks could
     /// say which came first, and a name that stays loses nothing.
     pub(crate) fn revive(&mut self, now: Now, topic: &TopicName) {
-        let topic = Name::topic(topic.clone());
+        let is_created = |name: &Name| self.standing_creations(name).iter().any(|(it, _)| *it == name);
         // Until the deletion's entries are here, nobody can tell what it knew of.
-        let is_overruled = |name: &&Name| self.made_at(name).is_none() && self.has_entries_of_deletion(name);
-        let created = self.standing_creations(&topic).into_iter().map(|(name, _)| name);
-        for name in Vec::from_iter(created.filter(is_overruled).cloned()) {
+        let is_overruled = |name: &&Name| {
+            self.made_at(name).is_none() && self.has_entries_of_deletion(name) && is_created(name)
+        };
+        for name in Vec::from_iter(self.names_with_entries(topic).filter(is_overruled).cloned()) {
             self.create(now, &name);
         }
+    }
+
+    /// The names within a topic that have entries. Each may have some for every node, so those are skipped.
+    fn names_with_entries(&self, topic: &TopicName) -> impl Iterator<Item = &Name> {
+        let highest = BoundaryId {
+            stamp: Stamp::from_bits(u64::MAX),
+            author: NodeId::new(u64::MAX),
+            verb: Verb::Delete,
+        };
+        let next = move |(name, ..): &&Keyed| {
+            self.notes.boundaries.range((name.clone(), highest, Entry::Given)..).find(|(it, ..)| it != name)
+        };
+        let first = self.entries_within(&Name::topic(topic.clone())).next();
+        std::iter::successors(first, next).map(|(name, ..)| name).take_while(move |it| it.topic == *topic)
     }
 
     /// The notes of the creations that a deletion of this name would supersede.
@@ -233,6 +265,11 @@ impl Catalogue {
             }
         }
         standing
+    }
+
+    /// The entries about this very name.
+    fn entries_of<'a>(&'a self, name: &'a Name) -> impl Iterator<Item = &'a Keyed> {
+        self.entries_within(name).take_while(move |(about, ..)| about == name)
     }
 
     /// The entries about a channel, or about a topic and then its channels.

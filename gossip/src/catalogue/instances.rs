@@ -88,7 +88,7 @@ impl Catalogue {
         if change.name.channel.is_none() {
             for (channel, _) in self.channels_of(&change.name.topic) {
                 self.local.remove(&channel);
-                self.state(channel, false);
+                self.hold(channel, false, false);
             }
         }
         Some(false)

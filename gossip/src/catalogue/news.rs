@@ -120,6 +120,11 @@ impl Outbox {
         self.push(&News::About { owner, generation, version, about });
     }
 
+    pub(super) fn push_head(&mut self, owner: NodeId, generation: u64, version: u64) {
+        self.owners.insert(owner);
+        self.push(&News::Head { owner, generation, version });
+    }
+
     pub(super) fn push_mark(&mut self, name: &Name, mark: Mark) {
         let (topic, channel) = texts(name);
         self.push(&News::Mark { topic, channel, made: mark.made, gone: mark.gone });
@@ -272,6 +277,7 @@ impl Catalogue {
         self.changed += 1;
         self.left_out += u64::from(applied.is_err());
         self.unhide_lost(owner);
+        self.note_release(owner);
         Ok(if has_gap { Taken::AboveGap } else { Taken::New })
     }
 

@@ -8,6 +8,7 @@
 //! key   1 | the node's id
 //! value its generation (u64 LE) | flags: 1 keeps copies, 2 its disk has failed, 4 is new, 8 misses a seed,
 //!       16 is transient, 32 is full | capabilities (u64 LE) | interest
+//!       | only while it lists all its channels: from which change of its fact on (u64 LE, not 0)
 //! ```
 
 use std::collections::BTreeMap;
@@ -55,10 +56,12 @@ pub enum Seniority {
 /// All that a node says in its note.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Statement {
-    generation: u64,
+    pub(super) generation: u64,
     pub(crate) storage: Storage,
     pub(crate) capabilities: Capabilities,
     pub(crate) interest: Interest,
+    /// See [`listing`](super::listing).
+    pub(super) complete_from: Option<u64>,
 }
 
 impl Catalogue {
@@ -70,9 +73,10 @@ impl Catalogue {
         storage: Storage,
     ) -> Option<(NewsKey, Bytes)> {
         let interest = self.storages.get(&self.me).map(|said| said.interest.clone()).unwrap_or_default();
+        let complete_from = self.listing.complete_from;
         self.announce_statement(
             now,
-            &Statement { generation, storage, capabilities: Capabilities::OWN, interest },
+            &Statement { generation, storage, capabilities: Capabilities::OWN, interest, complete_from },
         )
     }
 
@@ -87,11 +91,20 @@ impl Catalogue {
         self.announce_statement(now, &Statement { interest, ..said.clone() })
     }
 
+    /// Say whether this node lists all its channels. That is not broadcast: it comes with the exchange that brings the list.
+    pub(super) fn announce_listing(&mut self, now: Now) {
+        let generation = self.facts.get(&self.me).map(|fact| fact.generation);
+        if let Some(said) = self.storages.get(&self.me).filter(|said| Some(said.generation) == generation) {
+            let complete_from = self.listing.complete_from;
+            self.announce_statement(now, &Statement { complete_from, ..said.clone() });
+        }
+    }
+
     fn announce_statement(&mut self, now: Now, statement: &Statement) -> Option<(NewsKey, Bytes)> {
         if self.storages.get(&self.me) == Some(statement) {
             return None;
         }
-        let Statement { generation, storage, capabilities, interest } = statement;
+        let Statement { generation, storage, capabilities, interest, complete_from } = statement;
         let seniority = match storage.seniority {
             Seniority::Established => 0,
             Seniority::New => IS_NEW,
@@ -102,8 +115,10 @@ impl Catalogue {
             | (u8::from(storage.is_transient) * IS_TRANSIENT)
             | (u8::from(storage.is_full) * IS_FULL)
             | seniority;
-        let value = [&generation.to_le_bytes()[..], &[flags], &capabilities.to_bytes(), &interest.to_bytes()]
-            .concat();
+        let mut value =
+            [&generation.to_le_bytes()[..], &[flags], &capabilities.to_bytes(), &interest.to_bytes()]
+                .concat();
+        value.extend(complete_from.iter().flat_map(|from| from.to_le_bytes()));
         self.write_storage(now, self.me, &value)
     }
 
@@ -142,12 +157,13 @@ impl Catalogue {
             is_transient: has(IS_TRANSIENT),
             seniority,
         };
-        let (capabilities, interest) = match rest.split_first_chunk() {
+        let (capabilities, (interest, rest)) = match rest.split_first_chunk() {
             Some((capabilities, rest)) => (Capabilities::from_bytes(*capabilities), Interest::parse(rest)),
-            None => (Capabilities::OF_0_2, Interest::default()),
+            None => (Capabilities::OF_0_2, Default::default()),
         };
         let generation = u64::from_le_bytes(*generation);
-        self.storages.insert(node, Statement { generation, storage, capabilities, interest });
+        let complete_from = rest.first_chunk().map(|it| u64::from_le_bytes(*it)).filter(|from| *from > 0);
+        self.storages.insert(node, Statement { generation, storage, capabilities, interest, complete_from });
     }
 
     /// What these members have said since they last started.

@@ -7,6 +7,7 @@ use crate::{Heard, MemberState, Payload, Peer};
 
 mod converge;
 mod hostile;
+mod listing;
 mod names;
 mod registrants;
 mod saved;

@@ -36,6 +36,8 @@ const VERSION: u8 = 1;
 /// Tags of parts that the first release does not read.
 const NOTES_DIGEST: u8 = 1;
 const NOTES: u8 = 2;
+/// An empty part: its sender needs no lists of durable channels. A node that joins has had no other way to say so.
+const IMPLIED_CHANNELS: u8 = 3;
 /// Maximum size of the notes in a leg, in bytes; the rest comes with the next exchange.
 const NOTES_MAX: usize = LEG_MAX / 4;
 /// Interval between exchanges while something is missing.
@@ -350,9 +352,10 @@ impl Mesh {
 
     /// End a leg with what a peer lacks according to its digests; `later` is what followed the parts of its leg.
     fn put_lacking(&mut self, now: Now, leg: &mut Vec<u8>, digest: &Digest, later: &[u8]) {
+        let needs_lists = later_part(later, IMPLIED_CHANNELS).is_none();
         let later = self.later_parts(later);
         let room = LEG_MAX.saturating_sub(leg.len() + later.len() + 16);
-        put_part(leg, &self.catalogue.answer(now, digest, room));
+        put_part(leg, &self.catalogue.answer_peer(now, digest, room, needs_lists));
         leg.extend_from_slice(&later);
     }
 
@@ -362,6 +365,9 @@ impl Mesh {
         put_later(&mut parts, NOTES_DIGEST, &self.catalogue.notes_digest());
         if let Some(digest) = later_part(theirs, NOTES_DIGEST) {
             put_later(&mut parts, NOTES, &self.catalogue.answer_notes(digest, NOTES_MAX));
+        }
+        if !self.catalogue.needs_lists() {
+            put_later(&mut parts, IMPLIED_CHANNELS, &[]);
         }
         parts
     }

@@ -88,8 +88,7 @@ impl Summaries {
     }
 
     pub(super) fn unconfirmed_ms(&self, now: Now) -> u64 {
-        let age = |since| now.elapsed.saturating_sub(since).as_millis() as u64;
-        self.unconfirmed.map_or(0, age)
+        self.unconfirmed.map_or(0, |since| now.elapsed.saturating_sub(since).as_millis() as u64)
     }
 
     pub(super) fn confirm(&mut self) {
@@ -101,6 +100,7 @@ impl Summaries {
 impl Mesh {
     /// Pass on the catalogue's commands to the broker, and check whether the catalogue has changed.
     pub(super) fn follow_catalogue(&mut self, now: Now) {
+        self.catalogue.review_listing(now, |node| self.roster.best(node).is_some());
         while let Some((name, order)) = self.catalogue.take_own_order() {
             self.order(now, &name, order);
         }

@@ -158,13 +158,18 @@ pub fn unequal_notes<S: Software>(world: &mut World<S>) -> Option<Finding> {
     let mut versions: BTreeMap<Vec<u8>, Vec<HostId>> = BTreeMap::new();
     for (id, peer) in hosts {
         let leg = world.with_mesh(id, |mesh, now| mesh.exchange_open(now, &peer))?;
-        let digests = leg.get(first::leg(&leg)?..).filter(|digests| !digests.is_empty());
-        if let Some(digests) = digests {
+        if let Some(digests) = leg.get(first::leg(&leg)?..).and_then(first_part) {
             versions.entry(digests.to_vec()).or_default().push(id);
         }
     }
     let hosts: Vec<&Vec<HostId>> = versions.values().collect();
     (hosts.len() > 1).then(|| Finding::new("I13", format!("these hosts have different notes: {hosts:?}")))
+}
+
+/// Return the first of the parts that have a tag and a length.
+fn first_part(parts: &[u8]) -> Option<&[u8]> {
+    let (length, rest) = parts.get(1..)?.split_first_chunk()?;
+    rest.get(..u32::from_le_bytes(*length) as usize)
 }
 
 /// I11: a deleted name is known nowhere and held nowhere, unless the only node that knew of the deletion is gone

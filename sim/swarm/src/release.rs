@@ -3,7 +3,8 @@
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use bruit_gossip::{
-    DATAGRAM_MAX, Event, ExchangeError, Identity, Input, Mesh, NodeId, Now, Output, Peer, Setup, View,
+    DATAGRAM_MAX, Event, ExchangeError, Identity, Input, Mesh, MeshStats, NodeId, Now, Output, Peer, Setup,
+    View,
 };
 use bytes::Bytes;
 
@@ -34,8 +35,8 @@ impl Release {
         match self {
             Self::First => "0.0.1",
             Self::Second => "0.0.2",
-            Self::Current | Self::Upgraded => "0.1.0",
-            Self::Next => "0.2.0",
+            Self::Current | Self::Upgraded => "0.6.0",
+            Self::Next => "0.7.0",
         }
     }
 
@@ -65,6 +66,11 @@ pub struct Versions {
 }
 
 impl Versions {
+    /// Return the counters and sizes of the mesh.
+    pub fn stats(&self, now: Now) -> MeshStats {
+        self.mesh.stats(now)
+    }
+
     /// Return how much of a leg this release reads or writes.
     fn known(&mut self, sender: NodeId, leg: &[u8]) -> Result<usize, ExchangeError> {
         let known = if self.release == Release::First { first::leg(leg) } else { Some(leg.len()) };

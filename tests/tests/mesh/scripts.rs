@@ -8,6 +8,11 @@ fn hosts_files_and_addresses_that_change_or_are_dead() {
 }
 
 #[test]
+fn which_node_has_which_channel() {
+    python(&["mesh/channels.py", "OneRelease"], &[]);
+}
+
+#[test]
 fn clients_that_vanish() {
     python(&["mesh/network.py", "Vanishing"], &[Need::Namespaces, Need::Program("curl")]);
 }

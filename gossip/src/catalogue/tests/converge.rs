@@ -18,6 +18,8 @@ enum Step {
     Save(usize),
     Restart(usize),
     Wait(u64),
+    /// A node learns that a member needs lists of channels, or that none does any more.
+    List(usize, bool),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -31,6 +33,7 @@ fn step() -> impl Strategy<Value = Step> {
         8 => (any::<prop::sample::Index>(), node()).prop_map(|(item, node)| Step::Deliver(item, node)),
         3 => (node(), node()).prop_map(|(one, other)| Step::Exchange(one, other)),
         1 => node().prop_map(Step::Save),
+        2 => (node(), any::<bool>()).prop_map(|(node, lists)| Step::List(node, lists)),
         1 => node().prop_map(Step::Restart),
         2 => (0..2_000u64).prop_map(Step::Wait),
     ]
@@ -74,6 +77,11 @@ impl World {
             Step::Save(node) => self.nodes[node % count].save(),
             Step::Restart(node) => self.nodes[node % count].restart(now),
             Step::Wait(ms) => self.ms += ms,
+            Step::List(node, lists) => {
+                let catalogue = &mut self.nodes[node % count].catalogue;
+                catalogue.listing.older.insert(NodeId::new(77));
+                catalogue.review_listing(now, |_| lists);
+            }
         }
         for node in &mut self.nodes {
             node.obey(now);

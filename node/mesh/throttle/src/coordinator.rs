@@ -167,7 +167,7 @@ impl Coordinator {
     /// Whether an owner has just gone, and nobody can say yet which of its messages are in flight.
     fn awaits_owner(&self, (topic, channel): &Queue) -> bool {
         let (view, now_ms) = (self.mesh.view(), self.env.wall_ms());
-        view.absent(topic.as_str(), Some(channel.as_str())).any(|owner| {
+        self.mesh.absent(&view, topic.as_str(), Some(channel.as_str())).iter().any(|owner| {
             now_ms.abs_diff(owner.since_ms) < TAKEOVER && view.failover_nodes(owner.peer.id).next().is_none()
         })
     }

@@ -43,10 +43,9 @@ impl Held {
         if before == after {
             return;
         }
-        let report = |number, what| {
-            let name = Name::channel(topic.name().clone(), channel.clone());
-            core.input(Input::Local(LocalChange { name, number, what }));
-        };
+        let name = Name::channel(topic.name().clone(), channel.clone());
+        let report =
+            |number, what| core.input(Input::Local(LocalChange { name: name.clone(), number, what }));
         if let Some(number) = before {
             self.channels.remove(&entry(number));
             report(number, LocalWhat::Gone);
@@ -55,6 +54,9 @@ impl Held {
             self.channels.insert(entry(number));
             let is_restored = topic.restored_channels().contains(channel);
             report(number, if is_restored { LocalWhat::Restored } else { LocalWhat::Created });
+        } else if !topic.is_closed() {
+            // It may have been deleted on this node alone.
+            core.with_mesh(|mesh, now| mesh.note_lack(now, &name));
         }
     }
 }

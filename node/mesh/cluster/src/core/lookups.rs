@@ -3,7 +3,7 @@
 //! Questions about names go to the machine and not to the view, which may not show the latest creation or deletion yet.
 
 use bruit_broker::Topic;
-use bruit_gossip::{Name, NodeId};
+use bruit_gossip::{Member, Name, NodeId, View};
 use bruit_wire::TopicKey;
 
 use super::Core;
@@ -26,6 +26,14 @@ impl Core {
     /// Whether a name was made and not deleted since. The view may not show that yet.
     pub(crate) fn exists(&self, name: &Name) -> bool {
         self.state.lock().mesh.made_ms(name).is_some()
+    }
+
+    /// See [`MeshHandle::absent`](crate::MeshHandle::absent).
+    pub(crate) fn absent<'v>(&self, view: &'v View, topic: &str, channel: Option<&str>) -> Vec<&'v Member> {
+        if view.members().iter().all(Member::is_live) {
+            return Vec::new();
+        }
+        self.state.lock().mesh.absent(view, topic, channel)
     }
 
     /// The node that has accepted the messages of a log. The keys of this node's own topics name none.

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_gossip::{MemberState, NodeId, Peer};
+use bruit_gossip::{Member, MemberState, NodeId, Peer, View};
 use serde::de::DeserializeOwned;
 
 use super::MeshHandle;
@@ -26,10 +26,16 @@ impl MeshHandle {
         self.core.silent.lock().contains(&peer)
     }
 
+    /// The members of a view that are away, and had this topic or channel when they went.
+    #[doc(hidden)]
+    pub fn absent<'v>(&self, view: &'v View, topic: &str, channel: Option<&str>) -> Vec<&'v Member> {
+        self.core.absent(view, topic, channel)
+    }
+
     /// The nodes that would be asked if they were not away.
     pub fn away(&self, who: Who<'_>) -> Vec<Missing> {
         let view = self.view();
-        let (_, away) = who.members(&view, |topic| self.core.broker.replicates(topic));
+        let (_, away) = who.members(&self.core, &view);
         away.into_iter().map(|member| Missing::away(member, self.core.env.wall_ms())).collect()
     }
 
@@ -59,7 +65,7 @@ impl MeshHandle {
         timeout: Duration,
     ) -> Answers<R::Response> {
         let view = self.view();
-        let (expected, away) = who.members(&view, |topic| self.core.broker.replicates(topic));
+        let (expected, away) = who.members(&self.core, &view);
         let expected = BTreeSet::from_iter(expected.iter().map(|member| member.peer.id));
         let alive = view.members().iter().filter(|it| it.state == MemberState::Alive).map(|it| it.peer.id);
         let asked = Vec::from_iter(&expected | &alive.collect());

@@ -135,20 +135,20 @@ impl Missing {
 
 impl Who<'_> {
     /// The members to ask, and those that would be asked if they were not away.
-    pub(crate) fn members(
-        self,
-        view: &View,
-        is_replicated: impl Fn(&str) -> bool,
-    ) -> (Vec<&Member>, Vec<&Member>) {
+    pub(crate) fn members<'v>(self, core: &Core, view: &'v View) -> (Vec<&'v Member>, Vec<&'v Member>) {
         match self {
             Self::All => (view.members().iter().filter(|member| member.is_live()).collect(), Vec::new()),
             Self::Only(ids) => (ids.iter().filter_map(|id| view.member(*id)).collect(), Vec::new()),
             Self::Messages(topic, channel) => {
                 // Several replicas that all serve an owner have yet to merge what they have.
-                let is_served = |owner| is_replicated(topic) && view.orphaned_replicas(owner).count() == 1;
+                let is_served =
+                    |owner| core.broker.replicates(topic) && view.orphaned_replicas(owner).count() == 1;
                 (
                     view.producers(topic).into_iter().map(|producer| producer.member).collect(),
-                    view.absent(topic, channel).filter(|owner| !is_served(owner.peer.id)).collect(),
+                    core.absent(view, topic, channel)
+                        .into_iter()
+                        .filter(|owner| !is_served(owner.peer.id))
+                        .collect(),
                 )
             }
             Self::Queue(topic, channel) => {
@@ -156,7 +156,7 @@ impl Who<'_> {
                 let owners = view.producers(topic).into_iter().map(|producer| producer.member);
                 (
                     owners.filter(|owner| has_channel(owner.peer.id)).collect(),
-                    view.absent(topic, channel).collect(),
+                    core.absent(view, topic, channel),
                 )
             }
         }
@@ -176,7 +176,7 @@ pub(crate) async fn ask_and_read<T>(
     read: ReadResponse<T>,
 ) -> Answers<T> {
     let view = core.view();
-    let (mut asked, away) = who.members(&view, |topic| core.broker.replicates(topic));
+    let (mut asked, away) = who.members(core, &view);
     asked.retain(|member| member.peer.id != view.me());
     let mut raw = ask_raw(core, asked.iter().map(|member| member.peer).collect(), question).await;
     let missing = away.into_iter().map(|member| Missing::away(member, core.env.wall_ms()));

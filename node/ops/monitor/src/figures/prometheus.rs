@@ -182,7 +182,7 @@ fn mesh(out: &mut Exposition, report: &MeshReport) {
     let tombstones = mesh.name_tombstones;
     out.gauge("mesh_catalogue_tombstones", "Deleted topics and channels that the mesh remembers.")
         .value(tombstones);
-    out.gauge("mesh_catalogue_items", "Topics and channels, counted for each node that has them.")
+    out.gauge("mesh_catalogue_items", "Topics and channels, counted for each node that announces them.")
         .value(mesh.fact_items);
     out.gauge("mesh_catalogue_bytes", "Approximate memory of everything the node knows about the mesh.")
         .value(mesh.catalogue_bytes);

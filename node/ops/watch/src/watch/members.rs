@@ -101,7 +101,7 @@ impl Watch {
     /// The topics in which a member was last known to keep messages of users.
     pub(super) fn topics_of(&self, view: &View, id: NodeId) -> Vec<TopicName> {
         let mut topics = match view.member(id).is_some_and(Member::is_live) {
-            true => view.holdings(id).into_iter().map(|holding| holding.topic).collect(),
+            true => view.held_topics(id).into_iter().map(|holding| holding.topic).collect(),
             false => Vec::from_iter(view.topics().into_iter().filter(|name| view.missed(id, name.as_str()))),
         };
         topics.retain(|name| self.is_promised(name.as_str()));

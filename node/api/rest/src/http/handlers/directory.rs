@@ -101,9 +101,9 @@ impl Directory {
 
     /// The topics of a node, or of an nsqd at all nodes where it has registered, by name.
     pub(crate) fn holdings(&self, id: NodeId) -> Vec<Holding> {
-        let mut holdings = self.view.holdings(id);
+        let mut holdings = self.view.held_topics(id);
         for twin in self.twins(id).filter(|twin| *twin != id) {
-            holdings.extend(self.view.holdings(twin));
+            holdings.extend(self.view.held_topics(twin));
         }
         holdings.retain(|held| !self.broker.is_reserved(held.topic.as_str()));
         holdings.sort_by(|one, other| one.topic.cmp(&other.topic));

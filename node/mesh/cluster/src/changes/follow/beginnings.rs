@@ -5,8 +5,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use bruit_broker::{Channel, Topic, is_dead_letter_channel};
+use bruit_broker::{Channel, Refused, Topic, is_dead_letter_channel};
 use bruit_gossip::{Boundary, BoundaryId, Entry, Name, Verb};
+use bruit_wire::ChannelName;
 
 use super::{cuts::removed, strangers::ANY_OTHER};
 use crate::{
@@ -35,11 +36,19 @@ pub(crate) fn begin_at(core: &Core, log: &Arc<Topic>, name: &Name, first: u64) {
     let first = if core.joining.lock().lateness.is_waiting(core.now()) { 0 } else { first };
     let is_in_the_past = first < log.unseen_from();
     if let Err(refused) = log.begin_channel(channel, first, &removed(core, name, core.owner_of(log.key()))) {
-        tracing::warn!("cannot make channel {channel} of topic {}: {refused}", name.topic);
+        note_refusal(core, log, channel, &refused);
     }
     if is_in_the_past {
         // Replication has to look at once whether the replicas have these messages.
         core.wake_readers();
+    }
+}
+
+/// Say that a log does not get a channel of the mesh. The other nodes would assume that it does.
+pub(crate) fn note_refusal(core: &Core, log: &Topic, channel: &ChannelName, refused: &Refused) {
+    tracing::warn!("cannot make channel {channel} of topic {}: {refused}", log.name());
+    if !log.key().is_replica() && !matches!(refused, Refused::Exiting) {
+        core.with_mesh(|mesh, now| mesh.note_lack(now, &Name::channel(log.name().clone(), channel.clone())));
     }
 }
 

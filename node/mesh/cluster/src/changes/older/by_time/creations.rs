@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, sync::Arc};
 use bruit_gossip::Name;
 use bruit_wire::{ChannelName, TopicName};
 
-use crate::{changes::follow::beginnings::begin_since, core::Core};
+use crate::{
+    changes::follow::beginnings::{begin_since, note_refusal},
+    core::Core,
+};
 
 /// When a name was made, if it exists and has no positions.
 pub(crate) fn made_ms(core: &Core, name: &Name) -> Option<u64> {
@@ -34,7 +37,7 @@ impl NewChannels {
             // Gossip never creates a topic.
             let Some(topic) = core.broker.topic(topic.as_str()) else { continue };
             if let Err(refused) = topic.channel_or_create(&name) {
-                tracing::warn!("cannot make channel {name} of topic {}: {refused}", topic.name());
+                note_refusal(core, &topic, &name, &refused);
             }
         }
     }

@@ -1,0 +1,138 @@
+//! Durable channels follow from their topics, and are listed only where they have to be.
+
+use super::*;
+use crate::packet::Items;
+
+/// A node that has written its note.
+fn started(id: u64, version: &str) -> Node {
+    let mut node = Node::new(id);
+    node.catalogue = Catalogue::new(node.id, 1, About { version: version.to_owned(), ..about(id) });
+    let seniority = Seniority::Established;
+    let storage =
+        Storage { holds_copies: true, has_failed: false, is_full: false, is_transient: false, seniority };
+    node.catalogue.announce_storage(now(0), 1, storage);
+    node
+}
+
+/// One direction of an exchange, as the mesh runs it.
+fn tell(from: &mut Node, to: &mut Node) {
+    from.catalogue.review_listing(now(0), |_| true);
+    let payload =
+        from.catalogue.answer_peer(now(0), &to.catalogue.digest(), 1 << 20, to.catalogue.needs_lists());
+    let mut merged = to.catalogue.merge(now(0), from.id, &payload);
+    let notes = from.catalogue.answer_notes(&to.catalogue.notes_digest(), 1 << 20);
+    to.catalogue.merge_notes(now(0), Items::new(&notes), &mut merged);
+    assert_eq!(merged.refused, BTreeMap::new());
+    to.obey(now(0));
+}
+
+/// A node with the channels `t/a` and `t/b`, and one that knows of it.
+fn owner_and_reader() -> (Node, Node) {
+    let (mut owner, mut reader) = (started(1, "0.6.0"), started(2, "0.6.0"));
+    for channel in ["t/a", "t/b"] {
+        owner.catalogue.create(now(0), &name(channel));
+    }
+    owner.make(now(0), &name("t"));
+    tell(&mut owner, &mut reader);
+    (owner, reader)
+}
+
+/// The channels in a copy of a fact, which are all that an older release shows.
+fn listed(reader: &Node, owner: &Node) -> Vec<String> {
+    texts(&reader.view(&[owner]).held_topics(owner.id))
+}
+
+fn shown(reader: &Node, owner: &Node) -> Vec<String> {
+    let view = reader.view(&[owner]);
+    let channels = texts(&view.holdings(owner.id));
+    for channel in ["a", "b"] {
+        assert_eq!(view.holds_channel(owner.id, "t", channel), channels.iter().any(|it| it == channel));
+    }
+    channels
+}
+
+fn texts(holdings: &[crate::Holding]) -> Vec<String> {
+    holdings.iter().flat_map(|it| &it.channels).map(ToString::to_string).collect()
+}
+
+#[test]
+fn following_a_creation_or_a_deletion_is_no_news() {
+    let (mut owner, mut reader) = owner_and_reader();
+    owner.make(now(0), &name("t/e#ephemeral"));
+    owner.news();
+    reader.catalogue.create(now(1), &name("t/c"));
+    reader.delete(now(1), &name("t/a"));
+    tell(&mut reader, &mut owner);
+    assert!(owner.holds("t/c") && !owner.holds("t/a") && owner.news().is_empty());
+
+    tell(&mut owner, &mut reader);
+    assert_eq!(listed(&reader, &owner), ["e#ephemeral"]);
+    assert_eq!(shown(&reader, &owner), ["b", "c", "e#ephemeral"]);
+    assert!(shown(&owner, &reader).is_empty(), "it does not have the topic");
+}
+
+#[test]
+fn a_node_lists_its_channels_for_as_long_as_it_lacks_one() {
+    let (mut owner, mut reader) = owner_and_reader();
+    owner.lose(now(0), &name("t/a"));
+    owner.catalogue.note_lack(&name("t/a"));
+    owner.catalogue.review_listing(now(0), |_| true);
+    let notes = owner.catalogue.answer_notes(&[], 1 << 20);
+    reader.catalogue.merge_notes(now(0), Items::new(&notes), &mut Merged::default());
+    assert_eq!(shown(&reader, &owner), ["a", "b"], "a list that has not arrived says nothing");
+    tell(&mut owner, &mut reader);
+    assert_eq!(shown(&reader, &owner), ["b"]);
+
+    owner.make(now(0), &name("t/a"));
+    owner.catalogue.tick(now(2_000));
+    tell(&mut owner, &mut reader);
+    assert_eq!(shown(&reader, &owner), ["a", "b"]);
+    assert!(listed(&reader, &owner).is_empty());
+}
+
+#[test]
+fn an_older_node_gets_lists_with_its_first_exchange_and_until_it_is_upgraded() {
+    let (mut owner, mut reader) = owner_and_reader();
+    let mut older = started(3, "0.5.0+83b3bd1");
+    tell(&mut reader, &mut older);
+    assert_eq!(listed(&older, &owner), ["a", "b"], "the owner has not been asked");
+
+    owner.delete(now(1), &name("t"));
+    owner.make(now(2), &name("t"));
+    owner.catalogue.create(now(2), &name("t/b"));
+    owner.obey(now(2));
+    tell(&mut older, &mut owner);
+    tell(&mut owner, &mut reader);
+    tell(&mut reader, &mut older);
+    assert_eq!(listed(&older, &owner), ["b"], "what was added for it does not stay");
+
+    older.restart(now(3));
+    tell(&mut older, &mut owner);
+    tell(&mut owner, &mut reader);
+    assert!(listed(&reader, &owner).is_empty());
+    assert_eq!(shown(&reader, &owner), ["b"]);
+}
+
+#[test]
+fn a_node_that_is_away_keeps_the_channels_with_which_it_went() {
+    let (owner, mut reader) = owner_and_reader();
+    let missed = |ended| Entry::Missed { owner: owner.id, absence: Absence { ended, ..Absence::default() } };
+    for (at, channel, verb, entry) in [
+        (10, "t/earlier", Verb::Create, missed(None)),
+        (20, "t/unnoticed", Verb::Create, missed(Some(1))),
+        (200, "t/later", Verb::Create, missed(None)),
+        (210, "t/twice", Verb::Create, missed(None)),
+        (220, "t/twice", Verb::Create, Entry::Given),
+        (230, "t/b", Verb::Delete, missed(None)),
+    ] {
+        let id = reader.catalogue.decide(now(at), &name(channel), verb);
+        reader.catalogue.record(&name(channel), id, &[Entry::Given, entry]);
+    }
+
+    let away = Member { state: MemberState::Down, since_ms: now(100).wall_ms, ..owner.member() };
+    let view = reader.catalogue.view(vec![away]);
+    let had = |name: &Name, member: &Member| reader.catalogue.had_when_it_went(name, member);
+    let mut channels = vec!["a", "b", "earlier", "later", "twice", "unknown", "unnoticed"];
+    channels.retain(|channel| view.absent_by("t", Some(channel), had).count() == 1);
+    assert_eq!(channels, ["a", "b", "earlier", "twice"]);
+}

@@ -1,0 +1,21 @@
+//! The exceptions to the rule that a node has the durable channels of its topics.
+
+use super::Mesh;
+use crate::{Member, Name, Now, View};
+
+impl Mesh {
+    /// Say that this node could not create a channel, or has lost it while its topic stays. A deleted one is ignored.
+    #[doc(hidden)]
+    pub fn note_lack(&mut self, now: Now, channel: &Name) {
+        self.catalogue.note_lack(channel);
+        self.follow_catalogue(now);
+        self.spur(now);
+    }
+
+    /// Like [`View::absent`], but a member does not follow the creations and deletions that it is known to have missed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn absent<'a>(&self, view: &'a View, topic: &str, channel: Option<&str>) -> Vec<&'a Member> {
+        view.absent_by(topic, channel, |name, member| self.catalogue.had_when_it_went(name, member)).collect()
+    }
+}
