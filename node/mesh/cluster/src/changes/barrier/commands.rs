@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bruit_broker::Refused;
-use bruit_gossip::{BoundaryId, Excerpt, Member, Name, Verb};
+use bruit_gossip::{BoundaryId, Excerpt, Member, Name, NodeId, Verb, View};
 use bruit_wire::{ChannelName, TopicKey, TopicName};
 use tokio::{
     sync::oneshot,
@@ -254,7 +254,7 @@ async fn remove_everywhere(
     let view = core.view();
     let channel = name.channel.as_ref().map(ChannelName::as_str);
     let is_held = !holders.is_empty()
-        || (verb == Verb::Delete && view.absent(name.topic.as_str(), channel).next().is_some());
+        || (verb == Verb::Delete && !core.absent(&view, name.topic.as_str(), channel).is_empty());
     if !is_held && core.made_ms(&name).is_none() && !view.knows_name(&name) {
         return Ok(None);
     }
@@ -295,6 +295,15 @@ pub(crate) async fn spread_news(core: Arc<Core>) {
             drop(Round::open(&core, &Request::News(news), Instant::now(), |_| false));
         }
     }
+}
+
+/// The live members that have told of their topics, and not of this one.
+fn without_topic(view: &View, topic: &TopicName) -> BTreeSet<NodeId> {
+    // A view does not show who still has a deleted topic.
+    let is_shown = !view.was_deleted(topic.as_str());
+    let known = view.members().iter().filter(|it| is_shown && it.is_live() && it.about.is_some());
+    let holders = BTreeSet::from_iter(view.producers(topic.as_str()).iter().map(|it| it.member.peer.id));
+    known.map(|it| it.peer.id).filter(|id| !holders.contains(id)).collect()
 }
 
 /// A creation or removal between its two round trips.
@@ -354,7 +363,8 @@ impl Command {
             && prepared.values().all(|it| it.members <= prepared.len())
             && core.view().members().iter().all(|it| prepared.contains_key(&it.peer.id));
         let expects_peers = core.config.secret.is_some();
-        let attendance = Attendance { prepared, absent, is_whole_mesh, expects_peers };
+        let without_topic = if had_settled { without_topic(&view, &name.topic) } else { BTreeSet::new() };
+        let attendance = Attendance { prepared, absent, without_topic, is_whole_mesh, expects_peers };
         let is_known_everywhere = is_whole_mesh && all_agree;
         Self {
             core: Arc::clone(core),
@@ -431,7 +441,7 @@ impl Command {
             let news =
                 core.with_mesh(|mesh, now| mesh.record(now, &name, id, &attendance.entries(&name, id.verb)));
             // Its replica may be about to take over. There is no time left to wait for that one.
-            drop(Round::open(&core, &Request::News(news), Instant::now(), |_| false));
+            Round::tell(&core, news, &attendance.first_to_tell(core.id()));
             has_more = true;
         }
 

@@ -12,6 +12,8 @@ use crate::changes::{
 
 /// Most ranges of one owner, which has one for each start since its oldest message. Older ones are left to FINs.
 const RANGES_MAX: usize = 256;
+/// Most nodes that are told at once that others have failed to follow. When all are slow, a round with all would add to that.
+const TOLD_MAX: usize = 8;
 
 /// Who has taken part in a command.
 pub(super) struct Attendance {
@@ -19,6 +21,8 @@ pub(super) struct Attendance {
     pub(super) prepared: BTreeMap<NodeId, Prepared>,
     /// Members that do not carry it out now, each with its generation if that had ended.
     pub(super) absent: BTreeMap<NodeId, Option<u64>>,
+    /// Members that were not known to have the topic when the command came.
+    pub(super) without_topic: BTreeSet<NodeId>,
     /// False if there may be other nodes besides.
     pub(super) is_whole_mesh: bool,
     /// Whether this node is meant to have peers. One that has yet to join may be creating the name.
@@ -72,7 +76,9 @@ impl Attendance {
             entries.extend(newest.map(|(first, end)| Entry::Before { owner, first, end }));
         }
 
-        for owner in missing {
+        // A log of which nobody knew needs no entry: its owner asks how old the request is.
+        let is_unknown = |owner: &NodeId| self.without_topic.contains(owner) && !logs.contains_key(owner);
+        for owner in missing.into_iter().filter(|owner| verb.removes() || !is_unknown(owner)) {
             let dead = logs
                 .get(&owner)
                 .into_iter()
@@ -85,6 +91,18 @@ impl Attendance {
             entries.push(Entry::Missed { owner, absence: Absence { ended, dead_letters } });
         }
         entries
+    }
+
+    /// The nodes that should not have to wait for gossip to learn who is absent: above all, those with the logs of these.
+    pub(super) fn first_to_tell(&self, me: NodeId) -> Vec<NodeId> {
+        let has_log = |it: &Prepared| it.logs.iter().any(|log| self.absent.contains_key(&log.owner));
+        let nodes = BTreeSet::from_iter(self.prepared.keys().chain(self.absent.keys()).copied());
+        let mut nodes = Vec::from_iter(nodes.into_iter().filter(|node| *node != me));
+        nodes.sort_by_key(|node| {
+            (!self.prepared.get(node).is_some_and(has_log), self.absent.contains_key(node))
+        });
+        nodes.truncate(TOLD_MAX);
+        nodes
     }
 
     /// What a node that has yet to reach its mesh adds to a creation. Its copies may be days old, so their owners should ask when
@@ -123,7 +141,8 @@ mod tests {
     fn with_copy(is_served: bool) -> Attendance {
         let log = Log { owner: OTHER, is_served, mark: 8, end: 9, used: vec![(5, 9)], dead_letters: (5, 6) };
         let prepared = [(ME, Prepared { logs: vec![log], ..Prepared::default() })].into();
-        Attendance { prepared, absent: BTreeMap::new(), is_whole_mesh: true, expects_peers: false }
+        let (absent, without_topic) = Default::default();
+        Attendance { prepared, absent, without_topic, is_whole_mesh: true, expects_peers: false }
     }
 
     fn channel() -> Name {
@@ -151,6 +170,29 @@ mod tests {
             let before = Entry::Before { owner: OTHER, first, end: 8 };
             assert_eq!(attendance.entries(&channel(), verb), [Entry::Given, before, missed]);
         }
+    }
+
+    #[test]
+    fn a_creation_names_only_the_late_nodes_that_have_a_log_by_gossip_or_by_a_copy() {
+        let mut attendance = with_copy(false);
+        attendance.absent.extend((2..100).map(|node| (NodeId::new(node), None)));
+        attendance.without_topic.extend((2..99).map(NodeId::new));
+        let missed = |verb| {
+            let entries = attendance.entries(&channel(), verb);
+            entries.iter().filter(|it| matches!(it, Entry::Missed { .. })).count()
+        };
+        assert_eq!([Verb::Create, Verb::Empty].map(missed), [2, 98]);
+    }
+
+    #[test]
+    fn few_nodes_are_told_of_a_failure_and_its_replica_first() {
+        let (mut attendance, replica) = (with_copy(false), NodeId::new(100));
+        let copy = attendance.prepared.remove(&ME).unwrap();
+        attendance.prepared.extend((1..100).map(|node| (NodeId::new(node), Prepared::default())));
+        attendance.prepared.insert(replica, copy);
+        attendance.absent.insert(OTHER, None);
+        let told = attendance.first_to_tell(ME);
+        assert_eq!((told[0], told.len()), (replica, TOLD_MAX));
     }
 
     #[test]

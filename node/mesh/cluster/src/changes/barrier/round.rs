@@ -4,17 +4,20 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     future::pending,
     io,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
-use bruit_gossip::{Capability, Member, MemberState, NodeId};
+use bruit_gossip::{Capability, Excerpt, Member, MemberState, NodeId};
 use bruit_wire::peer::Purpose;
 use bytes::Bytes;
 use tokio::{
     select,
     sync::{mpsc, oneshot},
-    time::{Instant, sleep, timeout_at},
+    time::{Instant, timeout_at},
 };
 
 use super::ages;
@@ -34,6 +37,8 @@ use crate::{
 const ANSWERED_BY: Duration = Duration::from_secs(2);
 /// When positions have to be here, so that there is time to act on them.
 pub(super) const PREPARED_BY: Duration = Duration::from_millis(1500);
+/// The most that slow hosts add to both. Each node that misses a deadline costs entries that all have to keep.
+const EXTRA_TIME_MAX: Duration = Duration::from_secs(2);
 /// The round trips that each of these two steps gets on top: its own, and one for a handshake or a lost packet.
 const TRIPS_PER_STEP: u32 = 2;
 /// How long to wait for a node that is known not to answer. It must not slow down every command.
@@ -67,6 +72,8 @@ struct Participant {
 pub(super) struct Round {
     core: Arc<Core>,
     began: Instant,
+    /// What slow hosts add to the deadlines. It only grows, or the second step would have no time left.
+    extra_time: Duration,
     request: Bytes,
     has_decision: bool,
     subject: Arc<Subject>,
@@ -94,6 +101,12 @@ impl Round {
         let mut round = Self::new(core, request, began, Subject::default());
         round.invite(|member| member.is_live() || concerned(member));
         round
+    }
+
+    /// Bring news to some nodes. Nobody waits for that.
+    pub(super) fn tell(core: &Arc<Core>, news: Excerpt, nodes: &[NodeId]) {
+        let mut round = Self::new(core, &Request::News(news), Instant::now(), Subject::default());
+        round.invite(|member| member.is_live() && nodes.contains(&member.peer.id));
     }
 
     /// Bring policies to the `wanted` members, and tell them how old the changes are.
@@ -128,6 +141,7 @@ impl Round {
         Self {
             core: Arc::clone(core),
             began,
+            extra_time: Duration::ZERO,
             request: encode(request).into(),
             has_decision: matches!(request, Request::Prepare { .. }),
             subject: Arc::new(subject),
@@ -152,6 +166,7 @@ impl Round {
                 member: member.clone(),
                 subject: Arc::clone(&self.subject),
                 reporter: self.reporter.clone(),
+                awaits_decision: AtomicBool::new(false),
             };
             core.env.background.spawn(Box::pin(conversation.run(self.request.clone(), decided)));
 
@@ -246,9 +261,16 @@ impl Round {
             Progress::Asked | Progress::Told => Some(usual),
             _ => None,
         };
-        while let Some(latest) = self.participants.values().filter_map(deadline).max()
-            && let Ok(Some((id, progress))) = timeout_at(latest, self.reports.recv()).await
-        {
+        while let Some(latest) = self.participants.values().filter_map(deadline).max() {
+            let Ok(Some((id, progress))) = timeout_at(latest + self.extra_time, self.reports.recv()).await
+            else {
+                let extra_time = self.core.pacing.extra_time().min(EXTRA_TIME_MAX);
+                if extra_time <= self.extra_time {
+                    break;
+                }
+                self.extra_time = extra_time;
+                continue;
+            };
             if let Some(participant) = self.participants.get_mut(&id).filter(|it| deadline(it).is_some()) {
                 participant.progress = progress;
             }
@@ -269,6 +291,8 @@ struct Conversation {
     member: Member,
     subject: Arc<Subject>,
     reporter: mpsc::UnboundedSender<(NodeId, Progress)>,
+    /// Whether the member has answered, and waits for this node.
+    awaits_decision: AtomicBool,
 }
 
 impl Conversation {
@@ -279,7 +303,8 @@ impl Conversation {
             return self.report(Progress::Failed("is away".to_owned()));
         }
         let ended = async {
-            sleep(PROBE_AFTER + 3 * self.member.rtt.unwrap_or_default()).await;
+            let limit = PROBE_AFTER + 3 * self.member.rtt.unwrap_or_default();
+            let _ = self.core.pacing.within(limit, pending::<()>()).await;
             if !self.has_ended().await {
                 pending::<()>().await;
             }
@@ -317,8 +342,10 @@ impl Conversation {
         self.core.silent.lock().remove(&self.member.peer.id);
         if let Some(decided) = decided {
             self.report(Progress::Prepared(receive(&mut stream).await?));
+            self.awaits_decision.store(true, Relaxed);
             // The command has been refused here. The end of the stream tells the other node.
             let Ok(decision) = decided.await else { return Ok(Reply::Followed(Followed::default())) };
+            self.awaits_decision.store(false, Relaxed);
             stream.send(&decision).await?;
         }
         let reply = Reply::receive(&mut stream).await?;
@@ -330,8 +357,10 @@ impl Conversation {
         Ok(reply)
     }
 
+    /// Asking costs both hosts a connection, so that is done only while the round waits for this member.
     async fn has_ended(&self) -> bool {
-        is_refused(&self.core, self.member.peer).await == Some(true)
+        let is_awaited = !self.awaits_decision.load(Relaxed) && !self.reporter.is_closed();
+        is_awaited && is_refused(&self.core, self.member.peer).await == Some(true)
     }
 
     fn report(&self, progress: Progress) {
