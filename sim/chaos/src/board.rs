@@ -18,6 +18,7 @@ use tokio::{
 use crate::{
     bit_rate::BitRate,
     conduct::Manner,
+    cpu_share::CpuShare,
     fault::{Detail, Fault, Kind, Target},
     ledger::{Id, Ledger, fingerprint},
     line::{Direction, Lines},
@@ -270,6 +271,11 @@ impl Conditions {
 
     fn delays_of(&self, node: usize) -> impl Iterator<Item = &Fault> {
         self.faults.values().filter(move |fault| fault.kind == Kind::Delay && fault.nodes().contains(&node))
+    }
+
+    /// What each thread of a node gets, if its host is slow.
+    pub(crate) fn cpu_share(&self, node: usize) -> Option<CpuShare> {
+        self.delays_of(node).filter_map(|fault| fault.cpu_share).min()
     }
 
     /// Whether a node's host has stopped answering.

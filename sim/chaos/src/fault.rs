@@ -22,7 +22,7 @@ pub use self::{
     detail::{Access, Detail, Rate},
     kind::Kind,
 };
-use crate::bit_rate::BitRate;
+use crate::{bit_rate::BitRate, cpu_share::CpuShare};
 
 /// The channel that is the SQS queue of its topic.
 pub(crate) const SQS_CHANNEL: &str = "sqs";
@@ -110,6 +110,8 @@ pub struct Fault {
     pub(crate) losing: u8,
     /// What it throttles the lines of its nodes to.
     pub(crate) link_rate: Option<BitRate>,
+    /// What it leaves to each thread of its nodes.
+    pub(crate) cpu_share: Option<CpuShare>,
     /// Whether it waits until the mesh says that the disks of its nodes can be lost.
     pub(crate) when_safe: bool,
     /// How long it lasts.
@@ -192,6 +194,7 @@ impl Fault {
             then: Vec::new(),
             losing: 0,
             link_rate: None,
+            cpu_share: None,
             when_safe: false,
             lasts: Duration::ZERO,
             detail: Detail::Plain,
@@ -435,6 +438,9 @@ impl fmt::Display for Fault {
         }
         if let Some(rate) = self.link_rate {
             write!(f, " to {rate}")?;
+        }
+        if let Some(share) = self.cpu_share {
+            write!(f, " to {share}")?;
         }
         if self.losing > 0 {
             write!(f, " losing {}%", self.losing)?;

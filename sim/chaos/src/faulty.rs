@@ -25,6 +25,7 @@ use tokio::{sync::mpsc, time::Instant};
 use crate::{
     application,
     board::Board,
+    cpu,
     fault::Kind,
     line::UDP_HEADERS,
     link::{self, arrival},
@@ -190,6 +191,7 @@ impl Socket {
 
 impl AsyncUdpSocket for Socket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        cpu::charge_datagrams(1);
         let now = self.board.now.lock();
         // Another program may have taken the port of a node that has stopped, so unknown ports get nothing.
         let port = transmit.destination.port();
@@ -204,6 +206,9 @@ impl AsyncUdpSocket for Socket {
         let bytes = transmit.contents.len() + UDP_HEADERS;
         let Some(queued) = self.board.try_send(self.node, to, bytes) else { return Ok(()) };
         self.count(to, bytes as u64, is_quic);
+        if is_quic {
+            self.board.meter.lock().see_quic(transmit.contents);
+        }
 
         let transit = queued + self.board.transit(self.node, to);
         if transit.is_zero() {
@@ -227,7 +232,11 @@ impl AsyncUdpSocket for Socket {
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        self.inner.poll_recv(cx, buffers, meta)
+        let received = self.inner.poll_recv(cx, buffers, meta);
+        if let Poll::Ready(Ok(count)) = received {
+            cpu::charge_datagrams(count);
+        }
+        received
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {

@@ -28,6 +28,8 @@ mod bit_rate;
 mod board;
 mod buffered;
 mod conduct;
+mod cpu;
+mod cpu_share;
 mod damage;
 mod drive;
 mod evidence;

@@ -37,6 +37,7 @@ pub(crate) async fn connect(board: &Arc<Board>, from: usize, port: u16) -> io::R
     arrival(Instant::now() + board.transit(from, to) + board.transit(to, from)).await;
     board.until(|now| now.connects(from, to) && now.connects(to, from)).await;
     let address = *board.now.lock().listening.get(&to).ok_or(refused)?;
+    board.meter.lock().dials.tcp += 1;
     let ((accept, accepted), shared) = (oneshot::channel(), Arc::clone(board));
     // The link outlives both processes, since a host that loses power closes nothing.
     board.spawn(async move {

@@ -1,4 +1,4 @@
-//! A node's tasks and its wall clock, with the faults that the board names: `stall` and `clock`.
+//! A node's tasks and its wall clock, with the faults that the board names: `stall`, `slow-cpu` and `clock`.
 
 use std::{fmt, future::poll_fn, sync::Arc, task::ready, time::SystemTime};
 
@@ -6,10 +6,11 @@ use bruit_env::{BoxFut, Env, Spawn, WallClock};
 
 use crate::{
     board::{Board, Conditions},
+    cpu,
     fault::Kind,
 };
 
-/// Wrap the environment of the node at position `node`. Both wrappers are used very often, so a node gets only those
+/// Wrap the environment of the node at position `node`. The wrappers are used very often, so a node gets only those
 /// that its plan needs.
 pub(crate) fn env(mut env: Env, node: usize, board: &Arc<Board>) -> Env {
     if board.plan.may_hit(node, Kind::Clock) {
@@ -18,6 +19,9 @@ pub(crate) fn env(mut env: Env, node: usize, board: &Arc<Board>) -> Env {
     if board.plan.may_hit(node, Kind::Stall) {
         let wrap = |inner| Arc::new(Stalling { inner, node, board: Arc::clone(board) });
         (env.spawn, env.background) = (wrap(env.spawn), wrap(env.background));
+    }
+    if board.plan.has_slow_cpus() {
+        env = cpu::env(env, node, board);
     }
     env
 }

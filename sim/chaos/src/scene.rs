@@ -112,7 +112,7 @@ fn request_of(fault: &Fault) -> Option<Operation> {
         Variant::Declare => Verb::Create,
         Variant::Set => Verb::Set,
         Variant::Promote => Verb::Promote,
-        Variant::Throttle => return None,
+        Variant::Throttle | Variant::SlowCpu => return None,
     };
     let (node, at) = (fault.asked.as_ref().map_or(0, |it| it.nodes[0]), fault.at.as_millis() as u64);
     let asked = Operation::new(verb, Queue::named(&fault.name), node, at);

@@ -1,15 +1,31 @@
-//! Counts the bytes of the IP packets between nodes. Pure.
+//! Counts the bytes of the IP packets between nodes, and their dials. Pure.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use bruit_wire::human::bytes;
 use serde::Serialize;
 
 use crate::plan::Plan;
 
-/// What has arrived since the plan began, by the positions of sender and receiver.
+/// What has arrived since the plan began.
 #[derive(Default)]
-pub(crate) struct Meter(BTreeMap<[usize; 2], Counts>);
+pub(crate) struct Meter {
+    /// By the positions of sender and receiver.
+    pairs: BTreeMap<[usize; 2], Counts>,
+    pub(crate) dials: Dials,
+    /// The connection ids that the callers of all QUIC dials have chosen for themselves.
+    callers: BTreeSet<Vec<u8>>,
+}
+
+/// How many connections nodes have begun to open to each other.
+#[derive(Debug, Default, Clone, Copy, Serialize)]
+pub(crate) struct Dials {
+    quic: u64,
+    pub(crate) tcp: u64,
+}
 
 #[derive(Default)]
 pub(crate) struct Counts {
@@ -28,23 +44,42 @@ pub(crate) struct Traffic {
     scaled: bool,
     /// By the names of sender and receiver.
     sent: BTreeMap<String, BTreeMap<String, u64>>,
+    dials: Dials,
 }
 
 impl Meter {
     pub(crate) fn of(&mut self, pair: [usize; 2]) -> &mut Counts {
-        self.0.entry(pair).or_default()
+        self.pairs.entry(pair).or_default()
+    }
+
+    /// Count a dial if this datagram is its first. Repeats come from a known caller, and responses go to one.
+    pub(crate) fn see_quic(&mut self, datagram: &[u8]) {
+        if let Some([destination, source]) = ids_of_initial(datagram)
+            && !self.callers.contains(destination)
+            && self.callers.insert(source.to_vec())
+        {
+            self.dials.quic += 1;
+        }
     }
 
     /// The bytes of each pair of the plan's nodes. A clone counts as its original.
     pub(crate) fn totals(&self, plan: &Plan) -> impl Iterator<Item = ([usize; 2], u64)> {
         let (nodes, scale) = (plan.nodes.len(), plan.disk_scale());
-        self.0.iter().map(move |(pair, it)| (pair.map(|node| node % nodes), it.messages * scale + it.other))
+        self.pairs
+            .iter()
+            .map(move |(pair, it)| (pair.map(|node| node % nodes), it.messages * scale + it.other))
     }
 
     /// `None` if a node runs from another binary, whose packets nobody sees.
     pub(crate) fn report(&self, plan: &Plan) -> Option<Traffic> {
         let scaled = plan.disk_scale() > 1;
-        let mut traffic = Traffic { between_zones: 0, between_regions: 0, scaled, sent: BTreeMap::new() };
+        let mut traffic = Traffic {
+            between_zones: 0,
+            between_regions: 0,
+            scaled,
+            sent: BTreeMap::new(),
+            dials: self.dials,
+        };
         for ([from, to], bytes) in self.totals(plan) {
             let [(sender, its_zone), (receiver, other_zone)] =
                 [from, to].map(|node| plan.nodes[node].clone());
@@ -57,6 +92,27 @@ impl Meter {
         }
         plan.binaries().next().is_none().then_some(traffic)
     }
+}
+
+/// The sums for the whole mesh, unscaled.
+impl fmt::Display for Meter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let sent: u64 = self.pairs.values().map(|counts| counts.messages + counts.other).sum();
+        write!(f, "{sent} bytes, {} QUIC dials, {} TCP dials", self.dials.quic, self.dials.tcp)
+    }
+}
+
+/// The destination's and the source's connection id, if a datagram begins with one of QUIC's Initial packets.
+fn ids_of_initial(datagram: &[u8]) -> Option<[&[u8]; 2]> {
+    const FORM_AND_TYPE: u8 = 0b1011_0000;
+    const LONG_INITIAL: u8 = 0b1000_0000;
+
+    // The version lies between them.
+    let [flags, _, _, _, _, length, rest @ ..] = datagram else { return None };
+    let (destination, rest) = rest.split_at_checked(usize::from(*length))?;
+    let (length, rest) = rest.split_first()?;
+    let source = rest.get(..usize::from(*length))?;
+    (*flags & FORM_AND_TYPE == LONG_INITIAL).then_some([destination, source])
 }
 
 impl Traffic {

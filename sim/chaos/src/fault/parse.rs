@@ -11,7 +11,7 @@ use super::{
     Aim, Api, Beyond, Detail, Fault, Kind, Queue, Rate, SQS_CHANNEL, Side, Target, Variant,
     detail::LONE_OKS_EXCUSED, policies, time, unknown, verbs,
 };
-use crate::bit_rate::BitRate;
+use crate::{bit_rate::BitRate, cpu_share::CpuShare};
 
 /// The words with which a clause begins.
 const CLAUSES: [&str; 11] =
@@ -90,8 +90,10 @@ impl Fault {
         }
 
         let is_throttle = variant == Some(Variant::Throttle);
-        if is_throttle && !matches!(target, Target::Nodes(_) | Target::AnyNode) {
-            return Err(format!("{verb} does not apply to {name}: only nodes have a line"));
+        let is_slow_cpu = variant == Some(Variant::SlowCpu);
+        if (is_throttle || is_slow_cpu) && !matches!(target, Target::Nodes(_) | Target::AnyNode) {
+            let limited = if is_throttle { "a line" } else { "a CPU" };
+            return Err(format!("{verb} does not apply to {name}: only nodes have {limited}"));
         }
 
         let mut fault = Self { variant, ..Self::new(at, kind, name, target) };
@@ -112,8 +114,11 @@ impl Fault {
         if is_throttle && fault.link_rate.is_none() {
             return Err(format!("say to what rate, such as \"{verb} {name} to 2Mbit/s\""));
         }
+        if is_slow_cpu && fault.cpu_share.is_none() {
+            return Err(format!("say to what share of a core, such as \"{verb} {name} to 2%\""));
+        }
         let is_weather = fault.losing > 0 || matches!(fault.detail, Detail::Datagrams { .. });
-        if kind.takes_by() && fault.by.is_zero() && !is_weather && !is_throttle {
+        if kind.takes_by() && fault.by.is_zero() && !is_weather && !is_throttle && !is_slow_cpu {
             let example = if kind == Kind::Clock { "-9s" } else { "80ms" };
             return Err(format!("say by how much, such as \"{verb} {name} by {example}\""));
         }
@@ -142,11 +147,13 @@ impl Fault {
         let is_of_nodes = matches!(self.target, Target::Nodes(_) | Target::AnyNode);
         let is_declaration = self.variant == Some(Variant::Declare);
         let is_throttle = self.variant == Some(Variant::Throttle);
+        let is_slow_cpu = self.variant == Some(Variant::SlowCpu);
         match (word, value) {
             (_, "") => return Ok(false),
             ("for", lasts) if self.kind.takes_for() => self.lasts = time(lasts)?,
             ("to", rate) if is_throttle => self.link_rate = Some(BitRate::parse(rate)?),
-            ("by" | "losing" | "with", _) if is_throttle => return Ok(false),
+            ("to", share) if is_slow_cpu => self.cpu_share = Some(CpuShare::parse(share)?),
+            ("by" | "losing" | "with", _) if is_throttle || is_slow_cpu => return Ok(false),
             ("as", "new") if is_declaration && self.name.contains('/') => self.kind = Kind::Create,
             ("by", "force") if is_declaration => self.is_forced = true,
             ("by", by) if self.kind == Kind::Clock => {
@@ -300,6 +307,8 @@ mod tests {
             "1s add n2,n3 from n1",
             "1s delay all losing 5% for 3s",
             "1s throttle n1,n2 to 2Mbit/s for 3s",
+            "1s slow-cpu all to 2% for 3s",
+            "1s slow-cpu any to 0.07% for 3s",
         ] {
             assert_eq!(read(line).unwrap().faults[0].line(), line);
         }
@@ -309,6 +318,12 @@ mod tests {
             ("empty t/c over sqs", "an SQS queue is"),
             ("empty t/c over nsq", "does not take"),
             ("add n2 from n2", "one other node"),
+            ("slow-cpu n1", "to what share"),
+            ("slow-cpu n1 to 0%", "from 0.01% to 100%"),
+            ("slow-cpu n1 to NaN%", "from 0.01% to 100%"),
+            ("slow-cpu n1 to 2", "from 0.01% to 100%"),
+            ("slow-cpu n1 to 2% by 1s", "does not take"),
+            ("slow-cpu consumers to 2%", "only nodes have a CPU"),
             ("set t/c", "name one policy"),
             ("declare t/c with only=body = a by force", "the last clause"),
             ("set t/c with rate=1/s", "cannot change rate"),

@@ -11,13 +11,15 @@ pub(crate) enum Variant {
     Set,
     Promote,
     Throttle,
+    SlowCpu,
 }
 
-const VARIANTS: [(&str, Kind, Variant); 4] = [
+const VARIANTS: [(&str, Kind, Variant); 5] = [
     ("declare", Kind::Import, Variant::Declare),
     ("set", Kind::Import, Variant::Set),
     ("promote", Kind::Import, Variant::Promote),
     ("throttle", Kind::Delay, Variant::Throttle),
+    ("slow-cpu", Kind::Delay, Variant::SlowCpu),
 ];
 
 /// Every verb of a plan's faults.
@@ -34,6 +36,7 @@ impl Variant {
             Self::Set => "gets another policy",
             Self::Promote => "has its scheduled messages promoted",
             Self::Throttle => "has a thin line",
+            Self::SlowCpu => "is short of CPU",
         }
     }
 
@@ -43,6 +46,7 @@ impl Variant {
             Self::Declare | Self::Set => "The new policy also applies to messages that are waiting.",
             Self::Promote => "Scheduled messages and retries come early.",
             Self::Throttle => "OK is late, and so are the messages of other nodes. Allow 5 s for a publish.",
+            Self::SlowCpu => "The more the node is asked, the later it responds. Back off before a retry.",
         }
     }
 }

@@ -33,6 +33,7 @@ impl Observer {
         let mut served: BTreeMap<usize, (Addresses, BTreeSet<String>)> = BTreeMap::new();
         loop {
             sleep(Duration::from_millis(sample_ms(&self.board.plan))).await;
+            tracing::debug!("traffic so far: {}", self.board.meter.lock());
             let running = self.board.now.lock().running.clone();
             let ask =
                 |process: &Addresses| timeout(SAMPLE_TIMEOUT, self.ask(Method::GET, process.http, COPIES));

@@ -72,6 +72,11 @@ impl Plan {
         self.faults.iter().any(|fault| fault.kind == kind && hits(fault))
     }
 
+    /// Whether the work of any node takes time, at any time.
+    pub(crate) fn has_slow_cpus(&self) -> bool {
+        self.faults.iter().any(|fault| fault.cpu_share.is_some())
+    }
+
     /// Whether the settings let `other` be a replica of `owner`.
     pub(crate) fn may_copy(&self, owner: usize, other: usize) -> bool {
         let is_barred =

@@ -3,7 +3,8 @@
 //! Many messages are *bundled*: one simulated message stands for several, and a consumer takes that many times as long
 //! over it. That blurs waits. Many bytes are better *thinned*: bodies and disks shrink alike, which changes no time.
 //!
-//! A plan with link rates is not scaled: its messages share their lines with gossip, which does not shrink. Nor is one with buffers.
+//! A plan with link rates or slow CPUs is not scaled: its messages share those with gossip, which does not shrink. Nor is one with
+//! buffers.
 
 use std::time::Duration;
 
@@ -48,7 +49,10 @@ impl Plan {
     }
 
     fn may_scale(&self) -> bool {
-        self.mode == Mode::Simulation && !self.has_link_rates() && self.buffering().next().is_none()
+        self.mode == Mode::Simulation
+            && !self.has_link_rates()
+            && !self.has_slow_cpus()
+            && self.buffering().next().is_none()
     }
 
     /// How many times more bytes the plan publishes than a simulation should.
