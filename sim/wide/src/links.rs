@@ -106,13 +106,13 @@ impl Draft<'_> {
 
 #[cfg(test)]
 mod tests {
-    use crate::mesh::{Size, plan_on};
+    use crate::mesh::{Size, Slow, plan_on};
 
     #[test]
     fn every_plan_has_slow_links_that_carry_twice_its_load() {
         let mut all = String::new();
         for (seed, size) in (0..100).zip([Size::Full, Size::Short].into_iter().cycle()) {
-            let plan = plan_on(seed, size, true).unwrap();
+            let plan = plan_on(seed, size, Slow { links: true, cpus: false }).unwrap();
             let text = plan.to_toml(seed);
             assert!(text.contains("bit/s") || text.contains("round_trips"), "{text}");
             if let Some((before, _)) = text.split_once("kbit/s") {

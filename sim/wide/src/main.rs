@@ -2,7 +2,7 @@
 //!
 //! [`mesh`] and [`faults`], or [`combined`], draw a plan as the text that users write, so `bruit simulate` and `bruit dev --chaos` run it
 //! too. The plan asks for an audit. [`sweep`] runs many seeds and counts the [`pairs`] and [`paths`] that they reach, and [`single`]
-//! shrinks one that fails. [`links`] makes a plan's network slow.
+//! shrinks one that fails. [`links`] makes a plan's network slow, and [`cpus`] its hosts.
 //!
 //! **Invariant:** a plan takes a disk only once the mesh has said that it can go, or else takes just one and excuses what was
 //! acknowledged on that alone. So every loss is the nodes' fault.
@@ -11,6 +11,7 @@ mod buffers;
 mod changes;
 mod clones;
 mod combined;
+mod cpus;
 mod damaged;
 mod faults;
 mod links;
@@ -36,7 +37,7 @@ use anyhow::{Result, ensure};
 use bruit_sweep::Seeds;
 use clap::Parser;
 
-use self::mesh::{Hosts, Size};
+use self::mesh::{Hosts, Size, Slow};
 
 /// Run wide plans in the simulation. Exits with 1 if a check fails, or if a large sweep leaves a rare path or a check untried.
 #[derive(Debug, Parser)]
@@ -62,6 +63,9 @@ struct Cli {
     /// Put every plan on slow links: far regions, a thin line, or both.
     #[arg(long, conflicts_with_all = ["file", "storage", "narrow", "older"])]
     slow_links: bool,
+    /// Make one, some or all hosts of every plan short of CPU for a while.
+    #[arg(long, conflicts_with_all = ["file", "storage", "narrow", "lost_disk", "older"])]
+    slow_cpus: bool,
     /// Shrink the failure of this check, instead of the first one.
     #[arg(long, conflicts_with = "seeds")]
     check: Option<String>,
@@ -103,22 +107,23 @@ fn run(cli: &Cli) -> Result<bool> {
         _ if cli.buffers => Size::Buffers,
         _ => Size::Full,
     };
+    let slow = Slow { links: cli.slow_links, cpus: cli.slow_cpus };
     if let Some(hosts) = cli.print {
         ensure!(cli.older.is_none() || hosts == Hosts::Real, "only real hosts can run another binary");
         let older = cli.older.as_deref().map(std::path::absolute).transpose()?;
         let text = match older {
             Some(older) => mesh::draw(seed.unwrap_or(1), size, hosts, Some(&older)),
-            None => mesh::draw_on(seed.unwrap_or(1), size, hosts, cli.slow_links)?,
+            None => mesh::draw_on(seed.unwrap_or(1), size, hosts, slow)?,
         };
         write!(io::stdout(), "{text}")?;
         return Ok(true);
     }
     if let Some(count) = cli.seeds.count() {
-        return sweep::run(&cli.seeds, count, size, cli.slow_links);
+        return sweep::run(&cli.seeds, count, size, slow);
     }
     let plan = match &cli.file {
         Some(path) => bruit_chaos::Plan::load(path, bruit_chaos::Mode::Simulation)?,
-        None => mesh::plan_on(seed.unwrap_or(1), size, cli.slow_links)?,
+        None => mesh::plan_on(seed.unwrap_or(1), size, slow)?,
     };
     let seed = seed.or(plan.seed).unwrap_or(1);
     single::run(&plan, seed, cli.seeds.is_traced(), cli.check.as_deref(), cli.out.as_deref())

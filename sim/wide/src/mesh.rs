@@ -13,7 +13,7 @@ pub(crate) use crate::faults::Size;
 use crate::{
     buffers,
     changes::Changes,
-    clones, combined, damaged,
+    clones, combined, cpus, damaged,
     faults::{self, Focus, Targets},
     links, narrow, outage, stand_in, storage,
 };
@@ -24,6 +24,13 @@ pub(crate) enum Hosts {
     Simulated,
     /// Real time passes, so the plan is short.
     Real,
+}
+
+/// What is to be slow in every plan, and not only in those whose seeds choose it.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Slow {
+    pub(crate) links: bool,
+    pub(crate) cpus: bool,
 }
 
 /// The node that runs an older release, in plans that have one.
@@ -46,21 +53,27 @@ struct Draft {
 }
 
 /// The plan of a seed, for the simulation.
-pub(crate) fn plan_on(seed: u64, size: Size, has_slow_links: bool) -> Result<Plan> {
+pub(crate) fn plan_on(seed: u64, size: Size, slow: Slow) -> Result<Plan> {
     let name = format!("wide-{seed}.toml");
-    Ok(Plan::parse(&draw_on(seed, size, Hosts::Simulated, has_slow_links)?, name.as_ref(), Mode::Simulation)?)
+    Ok(Plan::parse(&draw_on(seed, size, Hosts::Simulated, slow)?, name.as_ref(), Mode::Simulation)?)
 }
 
 #[cfg(test)]
 pub(crate) fn plan(seed: u64, size: Size) -> Result<Plan> {
-    plan_on(seed, size, false)
+    plan_on(seed, size, Slow::default())
 }
 
-/// The text of a seed's plan with its network. Every fifth long one is simulated on slow links anyway.
-pub(crate) fn draw_on(seed: u64, size: Size, hosts: Hosts, has_slow_links: bool) -> Result<String> {
-    let text = draw(seed, size, hosts, None);
-    let is_drawn = size == Size::Full && hosts == Hosts::Simulated && seed.is_multiple_of(5);
-    if has_slow_links || is_drawn { links::slow_down(&text, seed) } else { Ok(text) }
+/// The text of a seed's plan. Every fifth long one is simulated on slow links anyway, and every seventh with slow CPUs.
+pub(crate) fn draw_on(seed: u64, size: Size, hosts: Hosts, slow: Slow) -> Result<String> {
+    let mut text = draw(seed, size, hosts, None);
+    let is_drawn = |every: u64| size == Size::Full && hosts == Hosts::Simulated && seed.is_multiple_of(every);
+    if slow.links || is_drawn(5) {
+        text = links::slow_down(&text, seed)?;
+    }
+    if slow.cpus || is_drawn(7) {
+        text = cpus::slow_down(&text, seed)?;
+    }
+    Ok(text)
 }
 
 /// The text of a seed's plan on quick links. Only real hosts can run the binary of an `older` release.

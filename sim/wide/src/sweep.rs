@@ -10,7 +10,7 @@ use bruit_chaos::Tally;
 use bruit_sweep::Seeds;
 
 use crate::{
-    mesh::{self, Size},
+    mesh::{self, Size, Slow},
     pairs::Pairs,
     paths::{self, Paths},
 };
@@ -50,14 +50,14 @@ struct Totals {
 }
 
 /// Return whether every run has passed, every path was reached, and every check has judged something.
-pub(crate) fn run(seeds: &Seeds, count: u64, size: Size, has_slow_links: bool) -> Result<bool> {
+pub(crate) fn run(seeds: &Seeds, count: u64, size: Size, slow: Slow) -> Result<bool> {
     let mut totals = Totals {
         is_short: size != Size::Full,
         is_narrow: matches!(size, Size::Narrow | Size::Buffers | Size::LostDisk | Size::NarrowLostDisk),
         expected_checks: expected_checks(size),
         ..Totals::default()
     };
-    let simulate = |seed| simulate(seed, size, has_slow_links);
+    let simulate = |seed| simulate(seed, size, slow);
     seeds.each(count, simulate, |run| {
         for (_, finding) in &run.findings {
             writeln!(io::stdout(), "seed {}: {}", run.seed, finding.replace('\n', " "))?;
@@ -83,8 +83,8 @@ fn expected_checks(size: Size) -> Vec<&'static str> {
     }
 }
 
-fn simulate(seed: u64, size: Size, has_slow_links: bool) -> Run {
-    match mesh::plan_on(seed, size, has_slow_links)
+fn simulate(seed: u64, size: Size, slow: Slow) -> Run {
+    match mesh::plan_on(seed, size, slow)
         .and_then(|plan| Ok((paths::simulate(&plan, seed, false)?, Pairs::of(&plan))))
     {
         Ok(((report, paths), pairs)) => {
@@ -141,7 +141,7 @@ impl Totals {
                 let first = Vec::from_iter(seeds.iter().take(NAMED).map(u64::to_string)).join(" ");
                 text += &format!("{:5}  {check:15} {first}\n", seeds.len());
             }
-            text += "shrink one: cargo run --bin bruit-wide -- [--short|--storage|--narrow|--buffers] [--slow-links|--lost-disk] --seed SEED --check CHECK --out FOLDER\n";
+            text += "shrink one: cargo run --bin bruit-wide -- [--short|--storage|--narrow|--buffers] [--slow-links|--slow-cpus|--lost-disk] --seed SEED --check CHECK --out FOLDER\n";
         }
         text.extend(
             self.missed().iter().map(|path| format!("FAILED: no seed has reached this path: {path}\n")),
