@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use bruit_gossip::{NodeId, rank};
+use bruit_gossip::{MemberState, NodeId, rank};
 
 use crate::{
     Action, Comparison, Control, Lane, Progress, ReleaseState, Round, Share, Stream, StreamId, Time,
@@ -11,8 +11,6 @@ use crate::{
     placement::{self, Candidate, Outlook},
 };
 
-/// How long a node may take to answer a new stream before another one is tried as well.
-const SILENCE: Duration = Duration::from_millis(400);
 /// For how long publishers wait for the handshake, once a node has answered.
 const HANDSHAKE: Duration = Duration::from_secs(2);
 /// How long a node has to be a member before copies move to it for its rank.
@@ -31,6 +29,7 @@ impl Control {
 
         let (mut routes, mut actions) = (Routes::new(), Vec::new());
         for owner in self.lanes.keys().copied().collect::<Vec<_>>() {
+            self.tend_search(owner);
             self.update_holders(owner);
             self.update_plan(owner);
             self.tend_places(owner);
@@ -73,7 +72,7 @@ impl Control {
 
     fn update_holders(&mut self, owner: NodeId) {
         let Self { facts, lanes, .. } = self;
-        let Some(Lane { holders, passed_over, .. }) = lanes.get_mut(&owner) else { return };
+        let Some(Lane { holders, passed_over, search, .. }) = lanes.get_mut(&owner) else { return };
         passed_over
             .retain(|id, one| facts.nodes.get(id).is_some_and(|node| node.peer.generation == one.generation));
         // A drain goes on trying, since it cannot end before every holder is heard.
@@ -82,11 +81,14 @@ impl Control {
 
         let is_news = |node: &NodeId| passed_over.get(node).is_none_or(|one| one.may_be_contacted(facts.now));
         holders.extend(facts.announcers(owner).filter(is_news));
+        facts.announcers(owner).for_each(|node| search.keep_holder(node));
     }
 
     /// How many full replicas an owner should have. A node that is being drained needs one more, as it will not count itself.
     pub(crate) fn wanted(&self, owner: NodeId) -> usize {
-        let is_worth_it = self.owners.get(&owner).is_none_or(|it| it.needs_replicas(owner, &self.facts));
+        let has_holders = self.lanes.get(&owner).is_some_and(|lane| !lane.holders.is_empty());
+        let is_worth_it =
+            self.owners.get(&owner).is_none_or(|it| it.needs_replicas(owner, has_holders, &self.facts));
         match self.wishes.others {
             0 => 0,
             _ if !is_worth_it => 0,
@@ -109,7 +111,8 @@ impl Control {
         let count = width + if width > 0 { self.facts.extra_copies } else { 0 };
         let plan = match self.facts.nodes.get(&self.facts.me).filter(|_| count > 0) {
             Some(me) => {
-                let candidates = self.facts.keepers().filter_map(|node| self.candidate(owner, node));
+                let nodes = self.facts.keepers().filter(|node| self.may_try(owner, node.peer.id));
+                let candidates = nodes.filter_map(|node| self.candidate(owner, node));
                 placement::plan(owner, me, candidates.collect(), count)
             }
             None => Vec::new(),
@@ -123,14 +126,14 @@ impl Control {
         if !self.could_keep(owner, node) || passed_over.is_some_and(|one| now < one.last_resort) {
             return None;
         }
-        let is_silent = |(_, stream): (_, &Stream)| {
-            let patience = SILENCE + self.extra_time / 2 + self.allowance(stream) + self.queueing_allowance();
-            stream.is_slow || (stream.answered().is_none() && now >= stream.opened + patience)
-        };
+        let is_holder = lane.holders.contains(&id);
+        let is_avoided = !is_holder && lane.search.avoids(id, now);
+        // In a partition, the suspects are the nodes that would be tried in vain.
+        let is_suspect = !is_holder && node.state == MemberState::Suspect;
         let is_member = self.arrivals.get(&id).is_some_and(|(_, since)| now >= *since + ESTABLISHED);
-        let outlook = if self.stream_to(owner, id).is_some_and(is_silent) {
+        let outlook = if self.stream_to(owner, id).is_some_and(|(_, it)| self.is_silent(it)) {
             Outlook::Silent
-        } else if passed_over.is_some_and(|one| now < one.until) {
+        } else if is_avoided || is_suspect || passed_over.is_some_and(|one| now < one.until) {
             Outlook::PassedOver
         } else {
             Outlook::Good
@@ -138,10 +141,12 @@ impl Control {
         Some(Candidate {
             node,
             outlook,
-            is_usable: outlook != Outlook::Silent && passed_over.is_none_or(|one| one.is_usable(now)),
-            latency: self.latencies.of(id, lane.holders.contains(&id) && !lane.places.is_stand_in(id)),
+            is_usable: outlook != Outlook::Silent
+                && !is_avoided
+                && passed_over.is_none_or(|one| one.is_usable(now)),
+            latency: self.latencies.of(id, is_holder && !lane.places.is_stand_in(id)),
             drops_headers: self.facts.has_headers && node.drops_headers(),
-            is_established: is_member || (lane.holders.contains(&id) && !lane.places.is_stand_in(id)),
+            is_established: is_member || (is_holder && !lane.places.is_stand_in(id)),
         })
     }
 
@@ -226,7 +231,7 @@ impl Control {
         for ((node, _), cargo) in routes {
             let Some(peer) = self.facts.nodes.get(&node).map(|node| node.peer) else { continue };
             for owner in cargo.keys() {
-                self.lanes.entry(*owner).or_default().holders.insert(node);
+                self.note_attempt(*owner, node);
             }
             let id = StreamId(self.next_number());
             self.streams.insert(id, Stream::open(peer, cargo, self.facts.now));
@@ -382,12 +387,12 @@ impl Control {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         stream.advance(progress, now, round);
 
-        // A node that has got as far as a comparison works again, whatever has ended its last stream.
-        if let Progress::Compared(_) = progress {
-            for owner in stream.cargo.keys() {
-                let passed_over =
-                    self.lanes.get_mut(owner).and_then(|lane| lane.passed_over.get_mut(&stream.peer.id));
-                passed_over.into_iter().for_each(|one| one.is_doubted = false);
+        for owner in stream.cargo.keys() {
+            let Some(lane) = self.lanes.get_mut(owner) else { continue };
+            lane.search.note_answer(stream.peer.id);
+            // A node that has got as far as a comparison works again, whatever has ended its last stream.
+            if let Progress::Compared(_) = progress {
+                lane.passed_over.entry(stream.peer.id).and_modify(|one| one.is_doubted = false);
             }
         }
     }
@@ -422,6 +427,12 @@ impl Control {
             lane.passed_over.insert(stream.peer.id, passed_over);
             if matches!(end, End::Released | End::Declined | End::Refused) {
                 lane.holders.remove(&stream.peer.id);
+            }
+            if end != End::Lost {
+                lane.search.keep_holder(stream.peer.id);
+            }
+            if matches!(end, End::Lost | End::Late) && passed_over.is_doubted {
+                self.note_failure(*owner, stream.peer.id, now);
             }
         }
         true

@@ -37,6 +37,7 @@ mod passed_over;
 mod placement;
 mod regions;
 mod safety;
+mod search;
 mod stand_ins;
 mod stream;
 #[cfg(test)]
@@ -61,6 +62,7 @@ use self::{
     latency::Latencies,
     owners::{Inbound, Owner},
     passed_over::PassedOver,
+    search::Search,
     stand_ins::Places,
     turns::Turn,
 };
@@ -128,6 +130,7 @@ struct Lane {
     /// The nodes that should keep the copies, as of the last step.
     plan: Vec<NodeId>,
     places: Places,
+    search: Search,
     /// When messages last came from a replica. No commit carries those, so streams that began earlier lack them.
     fetched: Round,
     /// Whether the served topics have yet to be made anew with those messages.
@@ -180,6 +183,8 @@ pub struct Control {
     draining_since: Option<Time>,
     /// See [`Control::extend_timeouts`].
     extra_time: Duration,
+    /// See [`Control::note_overload`].
+    overload: Duration,
     latencies: Latencies,
     /// See [`Control::confine_to_region`].
     is_confined: bool,
@@ -212,12 +217,13 @@ impl Control {
             returning_since: Some(Time::ZERO),
             draining_since: None,
             extra_time: Duration::ZERO,
+            overload: Duration::ZERO,
             latencies: Latencies::default(),
             is_confined: false,
         }
     }
 
-    /// Let a handshake take so much longer than usual, because it has much to describe.
+    /// Let a handshake take so much longer than usual, because it has much to describe or nodes are overloaded.
     pub const fn extend_timeouts(&mut self, extra: Duration) {
         self.extra_time = extra;
     }

@@ -70,6 +70,8 @@ enum Role {
 pub(crate) struct Owner {
     role: Role,
     left: Left,
+    /// Whether it has had a backlog or history since its last stream ended.
+    had_messages: bool,
     /// When `left` was found out.
     pub(crate) surveyed: Option<Time>,
     /// Since when no stream has carried its messages.
@@ -158,8 +160,12 @@ impl Owner {
 
     /// Whether this node, which serves it, has to copy it to others. What an idle owner has left is not worth a stream, but
     /// a drain hands it on.
-    pub(crate) fn needs_replicas(&self, id: NodeId, facts: &Facts) -> bool {
-        !self.is_idle(id, facts) || facts.is_draining()
+    pub(crate) fn needs_replicas(&self, id: NodeId, has_holders: bool, facts: &Facts) -> bool {
+        // Nothing was finished in its absence, so a further node would learn nothing that the owner has to be told.
+        let is_as_it_was_left = self.left <= Left::Events
+            && !self.had_messages
+            && self.server.is_some_and(|(server, _)| server == id);
+        facts.is_draining() || (!self.is_idle(id, facts) && (has_holders || !is_as_it_was_left))
     }
 
     /// Whether nobody has a use for it. Commands still ask who serves a member that is down.
@@ -388,6 +394,7 @@ impl Control {
             {
                 let (left, is_written_off) = look(*id);
                 (owner.left, owner.surveyed) = (left, Some(now));
+                owner.had_messages |= left > Left::Events;
                 owner.was_member |= is_written_off;
             }
         }
@@ -421,7 +428,10 @@ impl Control {
             offer.owners.iter().partition(|owner| self.would_follow(**owner, offer.server));
         for owner in left_out {
             // It has copies, so it gets a stream from here, and steps down.
-            self.lanes.entry(owner).and_modify(|lane| lane.holders.extend([offer.server]));
+            self.lanes.entry(owner).and_modify(|lane| {
+                lane.holders.insert(offer.server);
+                lane.search.keep_holder(offer.server);
+            });
         }
         if taken.is_empty() {
             return Err(Refusal::Outranked);

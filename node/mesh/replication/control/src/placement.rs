@@ -18,7 +18,7 @@ const SLOWER_BY: Duration = Duration::from_millis(25);
 pub(crate) enum Outlook {
     /// It keeps this node waiting right now.
     Silent,
-    /// Its stream ended a moment ago.
+    /// Its stream ended a moment ago, or it is suspected to be down.
     PassedOver,
     Good,
 }

@@ -5,6 +5,7 @@ mod lanes;
 mod owners;
 mod placement;
 mod safety;
+mod search;
 mod stand_ins;
 
 use std::{sync::Arc, time::Duration};

@@ -281,8 +281,9 @@ fn a_member_with_nothing_left_keeps_its_replica_for_a_minute_or_until_it_is_drop
         scene.retire_owner(&[]);
         scene.set_state(OWNER, MemberState::Down);
         scene.wait(5000);
-        assert!(scene.takes_over(Left::Events));
+        assert!(scene.takes_over(Left::Backlog));
         scene.complete(OWNER, replica);
+        scene.control.survey(scene.facts.now, |_| (Left::Events, false));
         scene
     };
     let is_idle = |it: &Scene| it.control.notable_owners().is_empty() && it.control.wanted(OWNER) == 0;
@@ -483,4 +484,41 @@ fn the_copies_of_an_absent_owner_may_be_the_only_ones_until_its_server_has_fetch
     assert!(scene.control.is_unfetched(OWNER));
     scene.control.merged(stream);
     assert!(!scene.control.is_unfetched(OWNER));
+}
+
+#[test]
+fn a_failover_opens_no_stream_unless_there_is_something_to_copy_or_somebody_to_hear() {
+    let other = rivals(false).next().unwrap();
+    let after_failover = |server, peers: &[NodeId], before, left| {
+        let mut scene = Scene::new(&[OWNER, other]);
+        let stream = scene.offer(server, OWNER).unwrap();
+        scene.control.note_peers(stream, peers.iter().copied());
+        scene.control.inbound_ended(stream);
+        scene.control.survey(Time::ZERO, |_| (before, false));
+        scene.set_state(OWNER, MemberState::Down);
+        scene.wait(5000);
+        assert!(scene.takes_over(left));
+        scene
+    };
+    let is_copied = |scene: &Scene| scene.share(OWNER, other) == Some(Share::Full);
+    assert!(is_copied(&after_failover(OWNER, &[], Left::Events, Left::History)));
+    assert!(is_copied(&after_failover(OWNER, &[], Left::Backlog, Left::Events)), "it was emptied");
+    assert!(is_copied(&after_failover(other, &[], Left::Events, Left::Events)), "it was served elsewhere");
+    assert!(is_copied(&after_failover(OWNER, &[other], Left::Events, Left::Events)), "a peer may have more");
+
+    let changes: [fn(&mut Scene, NodeId); 3] = [
+        |scene, _| scene.drain(ME),
+        |scene, other| drop(scene.facts.announced.insert(OWNER, [other].into())),
+        |scene, _| {
+            scene.control.review_all();
+            scene.control.survey(scene.facts.now, |_| (Left::Backlog, false));
+        },
+    ];
+    for change in changes {
+        let mut scene = after_failover(OWNER, &[], Left::Events, Left::Events);
+        assert_eq!((scene.share(OWNER, other), scene.control.announcement().1), (None, vec![OWNER]));
+        change(&mut scene, other);
+        scene.wait(0);
+        assert!(is_copied(&scene));
+    }
 }
