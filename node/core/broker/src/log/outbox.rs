@@ -84,12 +84,16 @@ pub struct Outbox {
     is_full: AtomicBool,
     unconfirmed_max: usize,
     lag_max: usize,
+    /// Asks for a tick during a [rest](Self::rest).
+    wants_tick: Notify,
     state: Mutex<OutboxState>,
 }
 
 #[derive(Debug, Default)]
 struct OutboxState {
     now: u64,
+    /// Whether ticks are rare, so that `now` may be long past.
+    is_resting: bool,
     /// The latest batch that was posted.
     last: u64,
     streams: BTreeMap<u64, StreamQueue>,
@@ -147,9 +151,9 @@ struct StreamQueue {
 
 impl Outbox {
     pub(crate) fn new(config: ReplicationConfig, limits: &Limits) -> Self {
-        let (is_on, copied, last_short, is_full, state) = Default::default();
+        let (is_on, copied, last_short, is_full, wants_tick, state) = Default::default();
         let (unconfirmed_max, lag_max) = (limits.max_unconfirmed, limits.max_replica_lag);
-        Self { config, is_on, copied, last_short, is_full, unconfirmed_max, lag_max, state }
+        Self { config, is_on, copied, last_short, is_full, unconfirmed_max, lag_max, wants_tick, state }
     }
 
     /// Whether so much waits for replicas that nothing more should be published. If so, `signal` is woken once it is less.
@@ -263,8 +267,11 @@ impl Outbox {
     /// Note that bytes are arriving at the end of a stream, and that the replica has stored all before them.
     #[doc(hidden)]
     pub fn note_receiving(&self, stream: u64) {
-        let OutboxState { now, streams, .. } = &mut *self.state.lock();
+        let OutboxState { now, streams, is_resting, .. } = &mut *self.state.lock();
         streams.entry(stream).and_modify(|stream| stream.pace.received = Some(*now));
+        if *is_resting {
+            self.wants_tick.notify_one();
+        }
     }
 
     /// Say how much longer `publishers` wait because their replicas are far away, and how much longer each stream may take.
@@ -296,10 +303,28 @@ impl Outbox {
         self.state.lock().extra_ms
     }
 
+    /// Return whether nothing depends on the time. If so, the next tick can wait until it is [wanted](Self::tick_wanted).
+    #[doc(hidden)]
+    pub fn rest(&self) -> bool {
+        let mut state = self.state.lock();
+        let is_idle = state.is_idle();
+        state.is_resting |= is_idle;
+        is_idle
+    }
+
+    /// Wait until a rest has to end.
+    #[doc(hidden)]
+    pub async fn tick_wanted(&self) {
+        self.wants_tick.notified().await;
+    }
+
     /// Tell the time, and learn which replicas are overdue.
     pub fn tick(&self, now: u64) -> Overdue {
         let mut state = self.state.lock();
         state.now = state.now.max(now);
+        if std::mem::take(&mut state.is_resting) {
+            state.restart_timeouts();
+        }
         self.advance(state);
 
         let mut state = self.state.lock();
@@ -427,6 +452,9 @@ impl Outbox {
         debug_assert!(!state.waiting.is_empty() || state.waiting_bytes == 0, "bytes wait without a batch");
         self.copied.store(copied, Ordering::Release);
         self.is_on.store(state.expects_replica || !state.streams.is_empty(), Ordering::Relaxed);
+        if state.is_resting && !state.is_idle() {
+            self.wants_tick.notify_one();
+        }
 
         let is_full = state.waiting_bytes >= self.unconfirmed_max;
         self.is_full.store(is_full, Ordering::Relaxed);
@@ -444,6 +472,18 @@ impl Outbox {
 }
 
 impl OutboxState {
+    fn is_idle(&self) -> bool {
+        let is_idle = |it: &StreamQueue| it.unconfirmed.is_empty() && !it.pace.is_receiving(self.now);
+        self.waiting.is_empty() && self.streams.values().all(is_idle)
+    }
+
+    /// The batches that have ended a rest bear the time at which it began. By that they could be late already.
+    fn restart_timeouts(&mut self) {
+        self.waiting.iter_mut().for_each(|batch| batch.posted = self.now);
+        let unconfirmed = self.streams.values_mut().flat_map(|stream| &mut stream.unconfirmed);
+        unconfirmed.for_each(|batch| batch.since = self.now);
+    }
+
     /// How many replicas have a batch. `None` while it has to wait for more.
     fn outcome(&self, batch: &Waiting, config: &ReplicationConfig) -> Option<usize> {
         if batch.messages == 0 || batch.parcel.chunks.is_empty() {

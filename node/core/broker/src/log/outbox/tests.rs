@@ -192,3 +192,24 @@ fn a_replica_that_is_receiving_is_not_late_before_its_batch_has_ceased_to_wait()
     assert_eq!((outbox.tick(PATIENCE_MS + 499).slow, outbox.copied()), (vec![], 0));
     assert_eq!((outbox.tick(PATIENCE_MS + 500).slow, outbox.copied()), (vec![8], 1));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_ends_a_rest_and_gets_the_whole_patience() {
+    let outbox = outbox(2, WhenAlone::Accept);
+    let wants_tick =
+        async || tokio::time::timeout(std::time::Duration::ZERO, outbox.tick_wanted()).await.is_ok();
+    join(&outbox, 8);
+    outbox.count(&[8], true);
+    assert!(outbox.rest());
+    outbox.post(1, Posting::default());
+    assert!(!wants_tick().await, "nothing has to be confirmed");
+
+    publish(&outbox, 2);
+    assert!(wants_tick().await && !outbox.rest());
+    assert_eq!(outbox.tick(1_000), Overdue::default());
+    assert_eq!((outbox.tick(999 + PATIENCE_MS).slow, outbox.copied()), (vec![8], 1));
+    outbox.tick(1_000 + PATIENCE_MS);
+    assert!(outbox.copied() == 2 && !outbox.rest());
+    outbox.confirm(8, 2);
+    assert!(outbox.rest());
+}
