@@ -1,15 +1,19 @@
-//! How much longer than usual replicas may take, on a node with very many scheduled messages, retries or dead letters.
+//! How much longer than usual replicas may take: in an overload, and with very many scheduled messages, retries or dead letters.
 //!
 //! A stream begins with a description of each of those, and commits wait behind it. With fixed timeouts, a large enough
 //! description would make every replica late. The next stream would begin with the same one, and so on for ever, while
 //! publishers got their `OK` on one disk.
 
-use std::time::Duration;
+use std::{io, time::Duration};
 
 use bruit_broker::{Broker, Chunk};
 use bruit_control::Time;
 use tokio::time::sleep;
 
+use super::Replication;
+
+/// The most that an overload adds to the wait of publishers, who have timeouts of their own.
+const OVERLOAD_MAX: Duration = Duration::from_secs(4);
 /// Entries for each second. An idle core describes and stores several times as many.
 const PER_SECOND: usize = 200_000;
 /// Entries are counted this often, and less often by this much for each topic.
@@ -35,9 +39,26 @@ impl ExtraTime {
     }
 }
 
-/// How long to wait for a step of a handshake that `usually` takes no longer than this.
-pub(super) fn extended(broker: &Broker, usually: Duration) -> Duration {
-    usually + Duration::from_millis(broker.commits().outbox.extra_ms())
+impl Replication {
+    /// What an overload adds. A stand-in is sought later then, so publishers have to wait longer too, or more of them would get
+    /// their `OK` on one disk.
+    pub(super) fn time_for_overload(&self) -> Duration {
+        self.mesh.extra_time().min(OVERLOAD_MAX)
+    }
+
+    pub(super) fn extra_time(&self) -> Duration {
+        self.time_for_overload() + *self.time_to_describe.lock()
+    }
+
+    /// Wait for a step of a handshake that `usually` takes no longer than this.
+    pub(super) async fn within<T>(
+        &self,
+        usually: Duration,
+        step: impl Future<Output = io::Result<T>>,
+    ) -> io::Result<T> {
+        let limit = usually + *self.time_to_describe.lock();
+        self.mesh.within(limit, step).await?
+    }
 }
 
 /// Let the background respond to peers between large descriptions. They close a connection that is silent for seconds.

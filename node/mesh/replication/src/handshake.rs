@@ -14,12 +14,11 @@ use bruit_control::{Progress, StreamId};
 use bruit_gossip::{Name, NodeId};
 use bruit_journal::ranges::RangeSet;
 use bruit_wire::{ChannelName, TopicKey, TopicName, replication::Frame};
-use tokio::time::timeout;
 
 use super::{
     Replication,
     check::check,
-    extra_time::{extended, yield_after},
+    extra_time::yield_after,
     frames::{Ended, Frames, Received, put_records},
     task::Task,
 };
@@ -290,8 +289,7 @@ impl Replication {
 
     async fn next(&self, frames: &mut Frames) -> io::Result<Received> {
         loop {
-            let next = timeout(extended(&self.broker, TIMEOUT), frames.next_or_part());
-            if let Some(received) = next.await.map_err(|_| io::ErrorKind::TimedOut)?? {
+            if let Some(received) = self.within(TIMEOUT, frames.next_or_part()).await? {
                 return Ok(received);
             }
         }

@@ -7,7 +7,8 @@
 //! [`probes`] measures how fast other nodes are.
 //!
 //! **Invariants:** a replica confirms after its own sync, and never waits for its own replicas. A publisher never waits
-//! longer than a second for nearby nodes, unless its bytes are on their way and it would otherwise be refused.
+//! longer than a second for nearby nodes, unless they get [`extra_time`], or its bytes are on their way and it would otherwise
+//! be refused.
 
 mod check;
 mod clocks;
@@ -36,7 +37,11 @@ use std::{
     collections::BTreeSet,
     io,
     path::PathBuf,
-    sync::{Arc, atomic::AtomicI64},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicI64},
+    },
+    time::Duration,
 };
 
 use bruit_broker::Broker;
@@ -66,11 +71,15 @@ pub struct Replication {
     /// Whether the node is set up as a sidecar: it keeps no copies, and drains at every stop.
     is_transient: bool,
     clock: AwakeClock,
+    /// See [`extra_time`].
+    time_to_describe: Mutex<Duration>,
     state: Mutex<State>,
     /// Asks for a step.
     woken: Notify,
     /// Asks for a tick of the clock.
     ticked: Notify,
+    /// Whether a timeout of the control is running. The clock then has to tick often, to leave out this node's pauses.
+    is_busy: AtomicBool,
     /// Asks for a look at how long replicas take.
     batch_sent: Notify,
     /// Has the streams from servers look whether a drain waits for theirs to read back.
@@ -136,9 +145,11 @@ impl Replication {
             min_free: config.journal.min_free_bytes,
             is_transient: config.drain_on_stop && !copies.hold,
             clock: AwakeClock::start(),
+            time_to_describe: Mutex::default(),
             state: Mutex::new(State::new(control, broker.policies())),
             woken: Notify::new(),
             ticked: Notify::new(),
+            is_busy: AtomicBool::new(false),
             batch_sent: Notify::new(),
             leaving: Notify::new(),
             saved: holders.into(),

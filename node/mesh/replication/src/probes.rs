@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{Replication, task::Task};
 
-/// The time between two looks, while batches are sent.
+/// The time between two looks, while batches are sent. An overload prolongs it, since probes would add to that.
 const LOOK: Duration = Duration::from_secs(1);
 /// How long a node may take for each half of a probe.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -56,7 +56,8 @@ impl Replication {
                 self.batch_sent.notified().await;
             }
             // Before the wait, so that a stream counts too which is given up meanwhile for being late.
-            let (tasks, look) = (self.tasks_of_own_replicas(), Instant::now() + LOOK);
+            let (tasks, look) =
+                (self.tasks_of_own_replicas(), Instant::now() + LOOK + self.mesh.extra_time());
             if !probed.is_empty() {
                 self.compare_nodes(&Vec::from_iter(probed)).await;
             }

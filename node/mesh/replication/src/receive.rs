@@ -27,13 +27,16 @@ use tokio::{
 use super::{
     Replication,
     check::check,
-    extra_time::{extended, yield_after},
+    extra_time::yield_after,
     failover::Ending,
     frames::{CUT, Frames, Pieces, RECEIVING, Received, STATE_PIECE, put, put_records},
 };
 
-/// How long the server may take to say whom it sends on behalf of.
-const STEP: Duration = Duration::from_secs(5);
+/// How long the server may take for each of its parts of the handshake. It may be overloaded while this node is not, and would
+/// only begin again elsewhere. The connection notices a dead one sooner.
+const HANDSHAKE: Duration = Duration::from_secs(20);
+/// How long it may take to read a refusal.
+const REFUSAL: Duration = Duration::from_secs(5);
 /// Most bytes of copies that are stored between two looks at the free space.
 const UNCHECKED_MAX: u64 = 64 * 1024 * 1024;
 /// Most topics that one audit lists.
@@ -84,7 +87,7 @@ pub(super) async fn serve(
 ) -> io::Result<()> {
     let BulkStream { mut send, recv, .. } = stream;
     let mut frames = Frames::new(recv);
-    let opened = timeout(STEP, frames.next()).await.map_err(|_| io::ErrorKind::TimedOut)??;
+    let opened = replication.within(HANDSHAKE, frames.next()).await?;
     let (offer, is_current) = offer_of(from, opened)?;
     let is_out_of_room = match replication.admit(&offer, is_current).await {
         Ok(is_out_of_room) => is_out_of_room,
@@ -137,7 +140,7 @@ pub(super) async fn serve(
     if has_failed && let Err(error) = &outcome {
         // The server may still be there, and then tells its operator.
         let mut send = receiver.send.lock().await;
-        let _ = timeout(STEP, put(&mut send, &[Frame::Refuse(error.to_string())])).await;
+        let _ = timeout(REFUSAL, put(&mut send, &[Frame::Refuse(error.to_string())])).await;
     }
     outcome
 }
@@ -186,10 +189,7 @@ async fn send_requested(
     let mut wanted = Inventory::default();
     loop {
         // The server first merges the whole greeting.
-        match timeout(extended(&replication.broker, STEP), frames.next())
-            .await
-            .map_err(|_| io::ErrorKind::TimedOut)??
-        {
+        match replication.within(HANDSHAKE, frames.next()).await? {
             Received::Records(chunk) => wanted.read(&chunk),
             Received::Frame(Frame::Mark(_)) => break,
             Received::Frame(_) => {}

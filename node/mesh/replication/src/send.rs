@@ -18,7 +18,7 @@ use std::{
 };
 
 use bruit_broker::{Cargo, Chunk, Parcel, Scattered, Topic};
-use bruit_cluster::{BulkStream, SendHalf};
+use bruit_cluster::{BulkStream, SendHalf, pacing::Work};
 use bruit_control::{Progress, Share};
 use bruit_gossip::{NodeId, Peer};
 use bruit_journal::record::Record;
@@ -94,14 +94,15 @@ pub(super) async fn run(replication: &Arc<Replication>, task: &Arc<Task>) -> Res
         noted.map_err(|error| Ended::Failed(format!("cannot note who keeps copies: {error}")))?;
     }
 
-    let opened = replication.mesh.open_bulk(&route.peer, Purpose::Copy).await;
-    let BulkStream { mut send, recv, .. } = opened.map_err(|error| match error.kind() {
-        io::ErrorKind::Unsupported => Ended::Refused("it runs a version that keeps no copies".to_owned()),
-        _ => Ended::Lost(error),
-    })?;
-    put(&mut send, &[route.opening(me, generation(&replication.mesh.view()))]).await?;
-    let mut frames = Frames::new(recv);
-    let greeting = replication.handshake(task, &mut send, &mut frames).await?;
+    // Publishers must not wait in line behind failovers. The search for their replica backs off by itself.
+    let is_urgent = route.shares.get(&me) == Some(&Share::Full) && replication.time_for_overload().is_zero();
+    let turn = if is_urgent { None } else { Some(replication.mesh.turn(Work::Replica, &route.peer).await) };
+    let opened = open(replication, task).await;
+    // A refusal may concern only this owner, and must not delay the streams of others.
+    if let Some(turn) = turn.filter(|_| !matches!(opened, Err(Ended::Lost(_)))) {
+        turn.succeed();
+    }
+    let (send, frames, greeting) = opened?;
 
     let served = route.owners.iter().filter(|owner| **owner != me).map(|owner| owner.bits()).collect();
     let cargo = Cargo { own: route.shares.contains_key(&me), served };
@@ -128,6 +129,20 @@ pub(super) async fn run(replication: &Arc<Replication>, task: &Arc<Task>) -> Res
         ended = replication.env.spawn.run(Arc::clone(&sender).listen(frames, answered)) => ended?,
         ended = sender.replicate(greeting, woken, answers) => Ok(ended?),
     }
+}
+
+/// Open the stream, and learn what the replica knows.
+async fn open(replication: &Replication, task: &Task) -> Result<(SendHalf, Frames, Greeting), Ended> {
+    let (route, me) = (&task.route, replication.mesh.node_id());
+    let opened = replication.mesh.open_bulk(&route.peer, Purpose::Copy).await;
+    let BulkStream { mut send, recv, .. } = opened.map_err(|error| match error.kind() {
+        io::ErrorKind::Unsupported => Ended::Refused("it runs a version that keeps no copies".to_owned()),
+        _ => Ended::Lost(error),
+    })?;
+    put(&mut send, &[route.opening(me, generation(&replication.mesh.view()))]).await?;
+    let mut frames = Frames::new(recv);
+    let greeting = replication.handshake(task, &mut send, &mut frames).await?;
+    Ok((send, frames, greeting))
 }
 
 impl Sender {

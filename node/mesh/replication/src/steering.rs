@@ -85,7 +85,7 @@ impl Replication {
         loop {
             let shown = self.mesh.views_shown();
             self.step();
-            let pause = if self.state.lock().control.is_busy() { SOON } else { IDLE };
+            let pause = if self.is_busy.load(Ordering::Relaxed) { SOON } else { IDLE };
             select! {
                 biased;
                 () = exit.told() => break,
@@ -107,27 +107,38 @@ impl Replication {
     /// confirmations: while that stands still, so does the time.
     pub(super) async fn keep_time(self: Arc<Self>, exit: Exiting) {
         let outbox = &self.broker.commits().outbox;
-        let (mut was_overdue, mut is_asked) = (false, true);
+        let mut was_overdue = false;
         while !exit.is_told() {
-            let pause = if outbox.is_on() || is_asked { SOON } else { IDLE };
-            let now = self.clock.tick(pause);
+            let now = self.clock.now();
+            // Only here, so that a replica is found late by the same timeout by which publishers are answered without it.
+            outbox.extend_timeouts(millis(self.extra_time()));
             let overdue = outbox.tick(millis(now));
             // A step may hold the lock for a while, and clients must not wait for it each time.
             let is_overdue = overdue != Overdue::default();
             if std::mem::replace(&mut was_overdue, is_overdue) || is_overdue {
                 self.note_overdue(now, overdue);
             }
-            is_asked = select! {
+
+            // Frequent ticks would be most of what the data plane of an idle node does.
+            let may_rest = !is_overdue && !self.is_busy.load(Ordering::Relaxed);
+            let pause = if may_rest && outbox.rest() { IDLE } else { SOON };
+            self.clock.tick(pause);
+            select! {
                 biased;
-                () = exit.told() => false,
-                () = self.ticked.notified() => true,
-                () = sleep(pause) => false,
-            };
+                () = exit.told() => {}
+                () = self.ticked.notified() => {}
+                () = outbox.tick_wanted() => {}
+                () = sleep(pause) => {}
+            }
         }
     }
 
-    fn note_overdue(&self, now: Time, Overdue { slow, late }: Overdue) {
+    fn note_overdue(&self, now: Time, Overdue { mut slow, mut late }: Overdue) {
         let outbox = &self.broker.commits().outbox;
+        if !self.time_for_overload().is_zero() {
+            // A new stream would begin with a description. So one that has left out no commit stays, for as long as its connection.
+            slow.extend(late.extract_if(.., |id| outbox.unconfirmed_messages(*id).is_some()));
+        }
         let slow = Vec::from_iter(slow.into_iter().map(StreamId));
         let behind = Vec::from_iter(slow.iter().copied().filter(|id| outbox.is_late(id.0)));
         let advancing = Vec::from_iter(slow.iter().copied().filter(|id| outbox.is_advancing(id.0)));
@@ -163,6 +174,10 @@ impl Replication {
         self.steer_outbound(state);
         state.inbound.retain(|id, _| state.control.follows(*id));
         self.steer_takeovers(state);
+        let is_busy = state.control.is_busy();
+        if !self.is_busy.swap(is_busy, Ordering::Relaxed) && is_busy {
+            self.ticked.notify_one();
+        }
 
         let synced = self.broker.commits().outbox.config().synced;
         self.broker.refuse_alone(state.control.refuses().then_some(synced));
@@ -187,9 +202,10 @@ impl Replication {
     fn gather(&self, state: &mut State, view: &View) -> Facts {
         let (now, control) = (self.clock.now(), &mut state.control);
         if let Some(extra) = state.extra_time.review(&self.broker, now) {
-            control.extend_timeouts(extra);
-            self.broker.commits().outbox.extend_timeouts(millis(extra));
+            *self.time_to_describe.lock() = extra;
         }
+        control.extend_timeouts(self.extra_time());
+        control.note_overload(self.time_for_overload());
         control.allow_for(view.members().iter().filter_map(|member| Some((member.peer.id, member.rtt?))));
         // A comparison that has come across damage asks for this before it reports, so no decision rests on it.
         for owner in self.broker.take_resync_requests() {
@@ -248,12 +264,6 @@ impl Replication {
 
     fn steer_outbound(self: &Arc<Self>, State { control, outbound, .. }: &mut State) {
         let outbox = &self.broker.commits().outbox;
-        if !outbox.is_on() && (control.expects_replica() || !control.streams().is_empty()) {
-            // The ticks have been rare, and publishers are about to wait by them.
-            outbox.tick(millis(self.clock.now()));
-            self.ticked.notify_one();
-        }
-
         let allowances = control.streams().iter().map(|(id, it)| (id.0, millis(control.allowance(it))));
         outbox.allow_for_distance(millis(control.clients_allowance()), &Vec::from_iter(allowances));
 
