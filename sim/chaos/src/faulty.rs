@@ -159,16 +159,6 @@ struct Socket {
 type Datagram = (Instant, Vec<u8>);
 
 impl Socket {
-    fn count(&self, to: usize, bytes: u64, is_quic: bool) {
-        let (pair, mut meter) = ([self.node, to], self.board.meter.lock());
-        let has_trunk = pair.iter().all(|node| self.board.plan.config_of(*node).mesh.tcp);
-        if is_quic && !has_trunk {
-            meter.of(pair).messages += bytes;
-        } else {
-            meter.of(pair).other += bytes;
-        }
-    }
-
     fn path_to(&self, destination: SocketAddr) -> mpsc::Sender<Datagram> {
         let ((path, mut travelling), socket) =
             (mpsc::channel::<Datagram>(TRAVELLING_MAX), Arc::clone(&self.inner));
@@ -205,10 +195,7 @@ impl AsyncUdpSocket for Socket {
 
         let bytes = transmit.contents.len() + UDP_HEADERS;
         let Some(queued) = self.board.try_send(self.node, to, bytes) else { return Ok(()) };
-        self.count(to, bytes as u64, is_quic);
-        if is_quic {
-            self.board.meter.lock().see_quic(transmit.contents);
-        }
+        self.board.meter.lock().count_datagram([self.node, to], transmit.contents, is_quic);
 
         let transit = queued + self.board.transit(self.node, to);
         if transit.is_zero() {

@@ -8,7 +8,11 @@ use std::{
 use bruit_wire::human::bytes;
 use serde::Serialize;
 
-use crate::plan::Plan;
+use crate::{line::UDP_HEADERS, plan::Plan};
+
+/// In the first byte of a QUIC packet. Only handshakes have long headers, and their first packets, the Initials, have the type 0.
+const LONG_HEADER: u8 = 0b1000_0000;
+const PACKET_TYPE: u8 = 0b0011_0000;
 
 /// What has arrived since the plan began.
 #[derive(Default)]
@@ -29,9 +33,9 @@ pub(crate) struct Dials {
 
 #[derive(Default)]
 pub(crate) struct Counts {
-    /// On the transport that carries messages. A simulation that is scaled down has fewer of these bytes.
+    /// On trunks and open QUIC connections, which carry the messages. A simulation that is scaled down has fewer of these bytes.
     pub(crate) messages: u64,
-    pub(crate) other: u64,
+    other: u64,
 }
 
 /// The part of a report about that.
@@ -52,8 +56,20 @@ impl Meter {
         self.pairs.entry(pair).or_default()
     }
 
+    pub(crate) fn count_datagram(&mut self, pair: [usize; 2], datagram: &[u8], is_quic: bool) {
+        let bytes = (datagram.len() + UDP_HEADERS) as u64;
+        if is_quic && datagram.first().is_some_and(|flags| flags & LONG_HEADER == 0) {
+            self.of(pair).messages += bytes;
+        } else {
+            self.of(pair).other += bytes;
+        }
+        if is_quic {
+            self.count_dial(datagram);
+        }
+    }
+
     /// Count a dial if this datagram is its first. Repeats come from a known caller, and responses go to one.
-    pub(crate) fn see_quic(&mut self, datagram: &[u8]) {
+    fn count_dial(&mut self, datagram: &[u8]) {
         if let Some([destination, source]) = ids_of_initial(datagram)
             && !self.callers.contains(destination)
             && self.callers.insert(source.to_vec())
@@ -104,15 +120,12 @@ impl fmt::Display for Meter {
 
 /// The destination's and the source's connection id, if a datagram begins with one of QUIC's Initial packets.
 fn ids_of_initial(datagram: &[u8]) -> Option<[&[u8]; 2]> {
-    const FORM_AND_TYPE: u8 = 0b1011_0000;
-    const LONG_INITIAL: u8 = 0b1000_0000;
-
     // The version lies between them.
     let [flags, _, _, _, _, length, rest @ ..] = datagram else { return None };
     let (destination, rest) = rest.split_at_checked(usize::from(*length))?;
     let (length, rest) = rest.split_first()?;
     let source = rest.get(..usize::from(*length))?;
-    (*flags & FORM_AND_TYPE == LONG_INITIAL).then_some([destination, source])
+    (*flags & (LONG_HEADER | PACKET_TYPE) == LONG_HEADER).then_some([destination, source])
 }
 
 impl Traffic {
