@@ -129,6 +129,9 @@ pub(crate) fn draw(seed: u64, size: Size, hosts: Hosts, older: Option<&Path>) ->
         draft.routes_and_sorting(&mut dice.fork(7));
         draft.throttled(&mut dice.fork(8));
         draft.sidecars(&mut dice.fork(9));
+        if hosts == Hosts::Simulated && length_s == 60 {
+            draft.busy_link(&mut dice.fork(17));
+        }
         if dice.fork(12).chance(300) {
             draft.set(&format!("producers.'{first}-web'.batch"), 3);
         }
@@ -495,6 +498,18 @@ impl Draft {
         self.set("topics.pods.channels", ["work"]);
         self.lines.push(format!("producers.pods-web = {{ topic = \"pods\", rate = \"2/s\", protocol = {protocol:?}, sidecar = true }}"));
         self.lines.push("consumers.pods-worker = { channel = \"pods/work\", count = 2, takes = \"20ms\", sidecar = true }".to_owned());
+    }
+
+    /// A topic with enough bytes for its link to move from QUIC to a trunk. A node that keeps the other's copies has one already.
+    fn busy_link(&mut self, dice: &mut Dice) {
+        if self.targets.servers.len() < 3 || self.is_drawn("hosts.n2.disk") || !dice.chance(400) {
+            return;
+        }
+        self.set("topics.films.channels", ["cut"]);
+        self.lines.push(
+            "producers.films-web = { topic = 'films', rate = '1/s', size = 150000, at = 'n1' }".to_owned(),
+        );
+        self.lines.push("consumers.films-worker = { channel = 'films/cut', at = 'n3' }".to_owned());
     }
 
     /// Faults that change the policies of a `topic` and of its first channel.

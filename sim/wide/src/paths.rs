@@ -20,7 +20,7 @@ use tracing_subscriber::{
 };
 
 /// Each path, and a part of the line that a node logs on it.
-const LOGGED: [(&str, &str); 18] = [
+const LOGGED: [(&str, &str); 19] = [
     ("a failover begins", "is away: this node serves"),
     ("a failover is handed on", "serves the messages of"),
     ("an owner fetches what it has lost", "that this one has lost"),
@@ -39,6 +39,7 @@ const LOGGED: [(&str, &str); 18] = [
     ("a removal comes late", "was away: "),
     ("a node is taken for dead", "took this one for dead"),
     ("a clone is noticed", "runs under this node's id"),
+    ("a stream moves to a trunk", "moves to a trunk"),
 ];
 
 /// The faults that wait for the mesh, and may never strike; and the verb of each.
@@ -77,8 +78,8 @@ struct Listener {
 
 impl<S: Subscriber> Layer<S> for Listener {
     fn enabled(&self, metadata: &Metadata<'_>, _: Context<'_, S>) -> bool {
-        let level =
-            if self.trace || metadata.target().ends_with("::cleaner") { Level::DEBUG } else { Level::INFO };
+        let has_path = ["::cleaner", "::routing"].iter().any(|module| metadata.target().ends_with(module));
+        let level = if self.trace || has_path { Level::DEBUG } else { Level::INFO };
         metadata.is_event() && *metadata.level() <= level && metadata.target().starts_with("bruit")
     }
 

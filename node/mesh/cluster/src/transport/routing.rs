@@ -74,6 +74,8 @@ impl Mover {
 
     async fn try_once(&self, trunks: &Arc<Trunks>) -> Option<()> {
         let (stream, _) = trunk::open(trunks, &self.peer, Purpose::Trunk).await.ok()??;
-        self.continuation.upgrade()?.offer(stream).await.ok()
+        self.continuation.upgrade()?.offer(stream).await.ok()?;
+        tracing::debug!("a busy stream to {} moves to a trunk", self.peer.id);
+        Some(())
     }
 }
