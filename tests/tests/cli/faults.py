@@ -295,6 +295,13 @@ class Real(Plans):
         for line in (REGIONS, 'hosts.link_rate = "2Mbit/s"', 'faults = "throttle n1 to 2Mbit/s"'):
             self.assertIn("from another binary", self.refusal(f'{PAIR}\n{line}\nhosts.n2.binary = "{BRUIT}"'))
 
+    def test_work_takes_time_on_a_slow_cpu_unless_a_node_is_another_binary(self) -> None:
+        # Each step of a publish takes 100 ms.
+        run = self.play("4s", "1s slow-cpu n1 to 0.02% for 2s", more=[PAIR])
+        self.assertGreater(run.report["slowest_publish_ms"], 200)
+        mixed = f'{PAIR}\nfaults = "slow-cpu n2 to 1%"\nhosts.n2.binary = "{BRUIT}"'
+        self.assertIn("from another binary", self.refusal(mixed))
+
     def test_nodes_go_through_what_operators_do_and_suffer(self):
         faults = ["1s add n4", "1s backup n1", "2s stall n2 for 1s", "2s fail-disk n3 for 3s", "4s kill n3"]
         faults += ["5s restore n1", "6s hang-disk n4 for 1s", "6s clock n2 by 1h for 1s", "7s clone n2 for 3s"]
