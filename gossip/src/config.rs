@@ -68,6 +68,11 @@ impl Pace {
         self.gossip() * 3
     }
 
+    /// Return how long gossip takes to use up news about each of so many members.
+    pub(crate) fn backlog(self, members: usize) -> Duration {
+        self.gossip() * members as u32 / 5
+    }
+
     /// Return how many times a piece of news is told.
     pub(crate) fn tellings(self, nodes: usize) -> u8 {
         (4.0 * ((nodes + 1) as f64).log10().ceil()) as u8
@@ -97,6 +102,14 @@ impl Pace {
             Profile::Local => 0.5,
         })
     }
+}
+
+/// The least time between two views that only show the news of other nodes. Making and reading a view costs in proportion to the
+/// `members`, and in a partition news comes without a pause.
+#[doc(hidden)]
+#[must_use]
+pub fn view_interval(members: usize) -> Duration {
+    Duration::from_millis(members.clamp(10, 250) as u64)
 }
 
 /// Interpolate from `small` at [`SMALL`] nodes to `large` at [`LARGE`].

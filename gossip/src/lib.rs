@@ -55,6 +55,8 @@ pub use catalogue::{
 #[doc(hidden)]
 pub use catalogue::{PolicyEdit, Step, Unlisted};
 pub use clones::{Claim, CloneDatagram, Precedence};
+#[doc(hidden)]
+pub use config::view_interval;
 pub use digest::{Digest, Payload};
 pub use event::{
     ADDRESSES_MAX, About, Command, DATAGRAM_MAX, Event, Input, LEG_MAX, LocalChange, LocalWhat, Name, Now,

@@ -13,6 +13,7 @@ mod join;
 mod listing;
 mod lives;
 mod policies;
+mod roll_call;
 mod spread;
 mod suspect;
 mod swim;
@@ -82,7 +83,10 @@ pub struct Mesh {
     probe: suspect::Probe,
     cases: Cases,
     looks: BTreeMap<SocketAddr, suspect::LookingAt>,
+    roll_call: Option<roll_call::RollCall>,
     health: Health,
+    /// See [`Mesh::set_slowness`].
+    slowness: Duration,
     /// When another node was last heard.
     heard: Duration,
     /// How many times in a row timers were served late.
@@ -168,7 +172,9 @@ impl Mesh {
             probe: suspect::Probe::default(),
             cases: Cases::default(),
             looks: BTreeMap::new(),
+            roll_call: None,
             health: Health::default(),
+            slowness: Duration::ZERO,
             heard: Duration::ZERO,
             late: 0,
             timers: Timers::default(),

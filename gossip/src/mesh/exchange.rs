@@ -18,7 +18,7 @@ use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
 use foca::{Incarnation, Member, State};
-use rand::RngExt as _;
+use rand::{RngExt as _, seq::IteratorRandom as _};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{Due, Mesh};
@@ -50,6 +50,11 @@ const OWNERS_ASKED: usize = 8;
 const LOST: Duration = Duration::from_secs(30);
 /// How many members are told at once that a peer believes them dead.
 const DOUBTS_MAX: usize = 1_024;
+/// The same after a partition, when every node has the same doubts about its whole side.
+const SHARED_DOUBTS_MAX: usize = 16;
+/// Most members from one exchange that are passed on as news. A node that lacks more is new, or was cut off: the others know them,
+/// or get them more cheaply by an exchange of their own.
+const RETOLD_MAX: usize = 64;
 /// How many hellos are remembered, for the exchanges that follow them.
 const EXPECTED_MAX: usize = 64;
 
@@ -125,7 +130,8 @@ impl Mesh {
         if peer.is_some() {
             self.exchange.wanted = peer;
         }
-        let earliest = self.exchange.last.map_or(now.elapsed, |last| now.elapsed.max(last + APART));
+        let earliest =
+            self.exchange.last.map_or(now.elapsed, |last| now.elapsed.max(last + APART + self.slowness));
         self.timers.set_no_later(Due::Exchange, earliest);
     }
 
@@ -268,7 +274,7 @@ impl Mesh {
             return;
         }
         if self.exchange.behind || self.exchange.wanted.is_some() || self.catalogue.misses(self.live()) {
-            let apart = (APART * (1 << self.exchange.barren)).min(APART_MAX);
+            let apart = (APART * (1 << self.exchange.barren)).min(APART_MAX) + self.slowness;
             let apart = apart.mul_f64(self.rng.random_range(0.8..1.2));
             self.timers.set(Due::Exchange, now.elapsed + apart);
         }
@@ -328,15 +334,17 @@ impl Mesh {
                 lasting.push(member);
             }
         }
-        self.exchange.changes += lasting.iter().filter(|member| self.roster.is_news(member)).count();
-        self.apply_updates(now, lasting, true);
+        let news = lasting.iter().filter(|member| self.roster.is_news(member)).count();
+        self.exchange.changes += news;
+        self.apply_updates(now, lasting, news <= RETOLD_MAX);
         self.apply_updates(now, hearsay, false);
         for peer in left {
             if self.roster.is_active(&peer) || self.roster.at(peer.gossip).is_none() {
                 self.mark_left(now, &peer);
             }
         }
-        for member in doubts.iter().take(DOUBTS_MAX) {
+        let most = if self.is_back_from_the_dead(now) { SHARED_DOUBTS_MAX } else { DOUBTS_MAX };
+        for member in doubts.iter().sample(&mut self.rng, most.min(doubts.len())) {
             self.verify_death(now, from, member.id());
         }
     }

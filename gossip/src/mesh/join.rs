@@ -222,6 +222,11 @@ impl Mesh {
         (age / 10).clamp(HEAL_FIRST, HEAL_LATER)
     }
 
+    /// Whether others have lately taken this node for dead. If a partition was the cause, they say the same of its whole side.
+    pub(super) fn is_back_from_the_dead(&self, now: Now) -> bool {
+        self.renewals.last.is_some_and(|at| now.elapsed < at + self.pace.backlog(self.roster.len()))
+    }
+
     /// Check the claim of the node `by` that a member is down, which is alive for all that this node knows. Tell the member, so
     /// that it can take a new identity, and probe it.
     ///
@@ -263,6 +268,11 @@ impl Renewals {
         self.last = Some(now);
         true
     }
+}
+
+/// Whether `later` is the same process as `earlier`, which has only taken a new identity.
+pub(super) fn is_renewal(earlier: &Peer, later: &Peer) -> bool {
+    earlier.renewal < later.renewal && *later == Peer { renewal: later.renewal, ..*earlier }
 }
 
 /// Drop the IPv6 scope and flow label of an address, which only its host understands.

@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 use foca::{Incarnation, Member, Message, State, Timer, TimerToken};
 use rand::RngExt as _;
 
-use super::{Due, Mesh, RTT_SHOWN, spread::NewsId};
+use super::{Due, Mesh, RTT_SHOWN, join::is_renewal, spread::NewsId};
 use crate::{
     NodeId, Now, Output, Peer,
     packet::{self, Item, Look},
@@ -36,6 +36,9 @@ const MORE_LOOKS_MAX: u32 = 16;
 const SILENCE: u32 = 4;
 /// How many times the tolerance for late timers may double.
 const LATE_MAX: u32 = 6;
+/// A suspicion lasts at least this many times the [slowness](Mesh::set_slowness). Where hosts compete for CPU, the unluckiest waits
+/// much longer than most.
+const SLOW_SUSPICION: u32 = 8;
 
 /// foca's current probe.
 #[derive(Debug, Default)]
@@ -72,6 +75,23 @@ pub(super) struct LookingAt {
 }
 
 impl Mesh {
+    /// Say by how much this node, or most of its peers, have lately been late. Confirmations prove nothing while all are slow, so
+    /// probes, verdicts and exchanges then wait longer.
+    #[doc(hidden)]
+    pub const fn set_slowness(&mut self, slowness: Duration) {
+        self.slowness = slowness;
+    }
+
+    /// How long to wait for a member's own answer.
+    pub(super) fn answer_timeout(&self) -> Duration {
+        (self.pace.rtt(self.roster.nodes()) * self.health.factor()).max(self.slowness)
+    }
+
+    /// How long a probe may take: a direct round trip, and one through another member.
+    pub(super) fn probe_period(&self) -> Duration {
+        (self.pace.period(self.roster.nodes()) * self.health.factor()).max(self.slowness * 3)
+    }
+
     pub(super) fn probe_next(&mut self, now: Now) {
         let Some(token) = self.probe.token.take() else { return };
         if let Err(error) = self.foca.handle_timer(Timer::ProbeRandomMember(token), &mut self.effects) {
@@ -146,6 +166,9 @@ impl Mesh {
             if let Some(sent) = self.probe.sent.take().filter(|_| direct) {
                 self.note_rtt(now, who.gossip, now.elapsed.saturating_sub(sent));
             }
+            // foca insists on this step, which now sends nothing. An idle node need not wake up for it.
+            self.timers.cancel(&Due::Indirect);
+            self.probe_indirectly(now);
         }
         self.answered(now, who.gossip);
         // foca's probe does not tell a member that it is suspected, and an ack does not refute a suspicion. A
@@ -191,8 +214,7 @@ impl Mesh {
         let suspected = entry.filter(|entry| entry.state == State::Suspect).map(|entry| entry.incarnation);
         let look = Look { nonce: looking.nonce, subject: peer, suspected };
         self.send(peer.gossip, packet::look(&look));
-        let rtt = self.pace.rtt(self.roster.nodes()) * self.health.factor();
-        self.timers.set(Due::Look(peer.gossip), now.elapsed + rtt);
+        self.timers.set(Due::Look(peer.gossip), now.elapsed + self.answer_timeout());
     }
 
     /// Ask a member again that did not answer in time.
@@ -230,7 +252,7 @@ impl Mesh {
         }
         self.answered(now, peer.gossip);
         let mut updates = vec![Member::new(*peer, incarnation, State::Alive)];
-        if *peer != subject {
+        if *peer != subject && !is_renewal(&subject, peer) {
             // Another node has the address now, or another life of the same one. Its answers must not keep the dead one alive.
             updates.insert(0, Member::down(subject));
         }
@@ -316,6 +338,10 @@ impl Mesh {
 
     pub(super) fn verdict(&mut self, now: Now, address: SocketAddr) {
         let Some(case) = self.cases.of(address).filter(|case| case.mine.is_some()) else { return };
+        if case.mine.is_some_and(|since| now.elapsed < since + self.slowness * SLOW_SUSPICION) {
+            // In small steps, since the slowness may pass sooner.
+            return self.timers.set(Due::Verdict(address), now.elapsed + self.pace.gossip());
+        }
         let (peer, incarnation) = (case.peer, case.incarnation);
         let guilty = self
             .roster

@@ -7,7 +7,10 @@ use std::net::SocketAddr;
 
 use foca::{Header, Identity as _, Incarnation, Member, Message, Notification, State, Timer};
 
-use super::{Due, Mesh, join::SOMEBODY};
+use super::{
+    Due, Mesh,
+    join::{SOMEBODY, is_renewal},
+};
 use crate::{
     Event, NodeId, Now, Output, Peer, codec,
     packet::{Datagram, Items},
@@ -110,6 +113,7 @@ impl Mesh {
             Some(Datagram::News(items)) => self.hear_all(now, sender, items),
             Some(Datagram::Look(look)) => self.looked_at(now, from, &look),
             Some(Datagram::Looked { nonce, peer, incarnation }) if peer.id == sender => {
+                self.note_present(nonce, sender);
                 self.look_answered(now, nonce, &peer, incarnation);
             }
             Some(Datagram::Looked { .. }) => self.refuse("sealed by somebody else"),
@@ -123,7 +127,7 @@ impl Mesh {
     }
 
     fn swim(&mut self, now: Now, sender: NodeId, packet: &[u8], items: Items<'_>) {
-        let Some(packet) = Packet::parse(packet) else {
+        let Some(mut packet) = Packet::parse(packet) else {
             return self.refuse("malformed packet");
         };
         let header = packet.header;
@@ -142,11 +146,14 @@ impl Mesh {
         }
         // A hello may arrive at an address that this node does not know as its own: another address of its host,
         // or a translated one. foca answers if the hello names this node.
-        let mut hello = Vec::new();
-        if header.message == Message::Announce && header.dst.id == SOMEBODY {
-            codec::put_header(&mut hello, &Header { dst: self.me, ..header.clone() });
+        let is_hello = header.message == Message::Announce && header.dst.id == SOMEBODY;
+        // After a partition all nodes take new identities at once, and the news of that goes to their old ones.
+        let is_outdated = header.message == Message::Gossip && is_renewal(&header.dst, &self.me);
+        let mut readdressed = Vec::new();
+        if is_hello || is_outdated {
+            codec::put_header(&mut readdressed, &Header { dst: self.me, ..header.clone() });
         }
-        let bytes = if hello.is_empty() { packet.bytes } else { &hello };
+        let bytes = if readdressed.is_empty() { packet.bytes } else { &readdressed };
         self.effects.accepted = false;
         if let Err(error) = self.foca.handle_data(bytes, &mut self.effects) {
             self.refuse_foca(&error);
@@ -159,6 +166,7 @@ impl Mesh {
             self.settle(now);
             self.note_answer(now, &header);
             if self.roster.is_active(&header.src) {
+                packet.updates.retain(|update| self.is_credible(now, update));
                 self.apply_updates(now, packet.updates, true);
             }
         } else if matches!(header.message, Message::Ping(_)) && self.me.win_addr_conflict(&header.dst) {
@@ -166,6 +174,14 @@ impl Mesh {
             self.hello(now, header.src);
         }
         self.hear_all(now, sender, items);
+    }
+
+    /// Those who were wrong about this node's death are not believed about that of a member which nobody here has suspected. If it
+    /// is true all the same, an exchange has it [verified](Self::verify_death).
+    fn is_credible(&self, now: Now, update: &Member<Peer>) -> bool {
+        update.state() != State::Down
+            || !self.is_back_from_the_dead(now)
+            || self.roster.exactly(update.id()).is_none_or(|entry| entry.state != State::Alive)
     }
 
     /// Apply what a peer says about members. `broadcast`: others should hear it too.
@@ -229,13 +245,11 @@ impl Mesh {
         if let Some(token) = self.effects.probe_next.take() {
             self.probe.token = Some(token);
             let jitter = rand::RngExt::random_range(&mut self.rng, 0.95..1.05);
-            let period = self.pace.period(self.roster.nodes()) * self.health.factor();
-            self.timers.set(Due::Probe, now.elapsed + period.mul_f64(jitter));
+            self.timers.set(Due::Probe, now.elapsed + self.probe_period().mul_f64(jitter));
         }
         if let Some(timer) = self.effects.probe_indirectly.take() {
             self.probe.indirect = Some(timer);
-            let rtt = self.pace.rtt(self.roster.nodes()) * self.health.factor();
-            self.timers.set(Due::Indirect, now.elapsed + rtt);
+            self.timers.set(Due::Indirect, now.elapsed + self.answer_timeout());
         }
         if std::mem::take(&mut self.effects.missed) {
             self.probe_missed(now);

@@ -2,6 +2,7 @@
 //! of nodes, loss and chance.
 
 mod lives;
+mod verdicts;
 
 use std::collections::{BTreeMap, BTreeSet};
 
