@@ -21,10 +21,13 @@ impl Outlived {
     }
 
     /// Note that of the `live` members, this node among them, so many were `present` after the `missing` ones had gone.
-    pub(crate) fn count(&mut self, present: usize, live: usize, missing: Vec<NodeId>) {
-        if 2 * present > live + missing.len() {
+    /// Return whether those are enough.
+    pub(crate) fn count(&mut self, present: usize, live: usize, missing: &[NodeId]) -> bool {
+        let is_majority = 2 * present > live + missing.len();
+        if is_majority {
             self.0.extend(missing);
         }
+        is_majority
     }
 
     /// Add those that peers have `named`, and keep only members that are down. One that returns counts again.
@@ -53,9 +56,9 @@ mod tests {
     fn only_most_of_the_members_outlive_others_and_only_until_those_return() {
         let gone = NodeId::new(7);
         let mut outlived = Outlived::default();
-        outlived.count(2, 3, vec![gone]);
+        outlived.count(2, 3, &[gone]);
         assert!(!outlived.contains(gone));
-        outlived.count(3, 3, vec![gone]);
+        outlived.count(3, 3, &[gone]);
         assert_eq!(Outlived::decode(&outlived.encode(5)), [gone]);
         outlived.revise([gone].into_iter(), |_| false);
         assert!(!outlived.contains(gone));

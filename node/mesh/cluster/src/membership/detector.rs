@@ -121,8 +121,9 @@ fn next_timeout(core: &Core) -> Instant {
 }
 
 pub(crate) fn handle_timeout(core: &Core) {
-    let now = core.now();
+    let (now, slowness) = (core.now(), core.pacing.slowness());
     let mut state = core.state.lock();
+    state.mesh.set_slowness(slowness);
     if state.mesh.next_timeout().is_some_and(|due| due <= now.elapsed) {
         state.mesh.handle(now, Input::Timeout);
     }

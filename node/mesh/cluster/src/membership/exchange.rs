@@ -5,7 +5,10 @@ use std::{io, sync::Arc};
 use bruit_gossip::{LEG_MAX, NodeId, Peer};
 use bruit_wire::peer::Purpose;
 
-use crate::{core::Core, transport::quic::PeerStream};
+use crate::{
+    core::Core,
+    transport::{pacing::Work, quic::PeerStream},
+};
 
 /// An exchange leaves out the notes beyond a quarter of a leg. One of fewer bytes than this has brought them all.
 pub(crate) const WHOLE_BELOW: u64 = LEG_MAX as u64 / 5;
@@ -28,6 +31,7 @@ pub(crate) fn begin(core: &Arc<Core>, peer: Peer) {
 
 /// Run an exchange that this node begins. Return the bytes sent in both directions.
 pub(crate) async fn lead(core: &Core, peer: &Peer) -> io::Result<u64> {
+    let turn = core.pacing.turn(Work::Exchange, peer).await;
     let mut stream = core.pool()?.open(peer, Purpose::Exchange).await?;
     let changes = core.agenda.lock().changes_to_share();
     let first = core.with_mesh(|mesh, now| mesh.exchange_open(now, peer));
@@ -39,6 +43,7 @@ pub(crate) async fn lead(core: &Core, peer: &Peer) -> io::Result<u64> {
     stream.send(&third).await?;
     stream.finish().await;
     note_sent(core, changes, &third);
+    turn.succeed();
     Ok((first.len() + second.len() + third.len()) as u64)
 }
 

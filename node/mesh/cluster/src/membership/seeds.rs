@@ -23,12 +23,12 @@ use crate::core::{Core, joining::Stage};
 
 /// The port of a seed that names none.
 pub const GOSSIP_PORT: u16 = 4160;
-/// Pause between attempts while this node is alone, or new and short of a seed.
-const RETRY_ALONE: Duration = Duration::from_secs(1);
-/// Pause between attempts otherwise. A seed may belong to a part of the mesh that is unknown here.
-const RETRY_JOINED: Duration = Duration::from_secs(15);
-/// Pause between two queries for a list of seeds while this node is alone.
-const LIST_ALONE: Duration = Duration::from_secs(3);
+/// Longest pause between attempts while this node is alone, or new and short of a seed.
+const RETRY_ALONE: Duration = Duration::from_millis(1_250);
+/// The same otherwise. A seed may belong to a part of the mesh that is unknown here.
+const RETRY_JOINED: Duration = Duration::from_secs(19);
+/// Longest pause between two queries for a list of seeds while this node is alone.
+const LIST_ALONE: Duration = Duration::from_secs(4);
 /// Time limit for the resolver. The next attempt asks it again.
 const RESOLVE: Duration = Duration::from_secs(5);
 /// Log silent seeds at most this often.
@@ -192,7 +192,7 @@ pub(crate) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, mut remembered: Reme
         };
         first = false;
         let is_urgent = alone || core.joining.lock().seniority(core.now()) == Seniority::MissesSeed;
-        let delay = jittered(&core, if is_urgent { RETRY_ALONE } else { RETRY_JOINED });
+        let delay = core.pacing.retry_delay(if is_urgent { RETRY_ALONE } else { RETRY_JOINED });
         select! {
             biased;
             () = exit.told() => return,
@@ -225,7 +225,7 @@ async fn follow(core: Arc<Core>, seeds: Arc<Seeds>, position: usize, source: See
             _ if is_alone(&core) && !core.has_left() => LIST_ALONE,
             _ => RETRY_JOINED,
         };
-        sleep(jittered(&core, delay)).await;
+        sleep(core.pacing.retry_delay(delay)).await;
     }
 }
 
@@ -359,13 +359,6 @@ pub(crate) async fn resolve(env: &Env, peer: &Endpoint) -> std::io::Result<Vec<S
 pub(crate) fn routable(seed: &Endpoint, addresses: &[SocketAddr]) -> Vec<SocketAddr> {
     let is_literal = seed.host().parse::<IpAddr>().is_ok() || seed.host().contains("localhost");
     addresses.iter().copied().filter(|at| is_literal || !at.ip().is_loopback()).collect()
-}
-
-/// Vary `delay` by up to a quarter, so that nodes that started together spread out.
-fn jittered(core: &Core, delay: Duration) -> Duration {
-    let mut random = [0];
-    core.env.entropy.fill(&mut random);
-    delay.mul_f64(0.75 + f64::from(random[0]) / 512.0)
 }
 
 #[cfg(test)]

@@ -1,11 +1,13 @@
 //! Finds out whether this node has the mesh's policies and the mesh's time, and tells the broker its [`PolicyTrust`].
 //!
-//! Every few seconds the node asks two peers for the time. While some peer answers and most of the mesh is live, gossip
+//! Every few seconds the node asks two peers for the time, or one of them if nothing is in doubt.
+//! While some peer answers and most of the mesh is live, gossip
 //! brings every change of a policy, and the node stays sure. After a start, a freeze or a partition it may have missed one.
 //! It then exchanges catalogues with a peer that is sure, or with all that it has asked if none is.
 
 mod clocks;
 mod lease;
+mod missing;
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
@@ -14,11 +16,12 @@ use bruit_env::exit::Exiting;
 use bruit_gossip::{Capability, MemberState, MeshTime, NodeId, Peer, REMEMBERED, View};
 use bruit_wire::peer::Purpose;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use self::{
     clocks::{Agreement, Reading},
     lease::Lease,
+    missing::{missing, outlive},
 };
 use super::{ask, exchange, peers::Peers, recall};
 use crate::{
@@ -36,6 +39,8 @@ const SURE_FOR: u64 = 10_000;
 /// Peers that are asked in each round, and at most if those leave a doubt.
 const ASKED: usize = 2;
 const ASKED_MAX: usize = 6;
+/// With this many peers, the usual two are asked in turn. Among fewer, a single clock or failure can tip the majority.
+const IN_TURN_FROM: usize = 5;
 /// Longest answer, in bytes.
 const ANSWER_MAX: usize = 1024;
 
@@ -98,8 +103,7 @@ pub(crate) fn start(core: &Arc<Core>, saved: &Peers, exit: &Exiting) {
     core.env.spawn_until(exit, outlive(Arc::clone(core)));
     core.env.spawn_until(exit, async move {
         loop {
-            let is_hurried = inquiry.unsure_for().is_some_and(|lasted| lasted < SURE_FOR);
-            sleep(if is_hurried { HURRIED } else { INTERVAL }).await;
+            inquiry.pause().await;
             inquiry.round().await;
             inquiry.tell_broker();
         }
@@ -152,32 +156,6 @@ fn notice_lag(core: &Core, latest: Agreement) {
     }
 }
 
-/// Find out whether missing members are [`Outlived`]. That takes a request to every peer, so it waits until they are many.
-async fn outlive(core: Arc<Core>) {
-    // Until then, some that are away are not shown.
-    sleep(recall::PATIENCE + INTERVAL).await;
-    loop {
-        let view = core.view();
-        let (peers, missing) = (peers(&view), missing(&core, &view));
-        let live = 1 + peers.len();
-        if !core.has_left() && (live.div_ceil(4)..live).contains(&missing.len()) {
-            let present = 1 + ask_all(&core, peers.iter()).await.len();
-            core.outlived.lock().count(present, live, missing);
-        }
-        sleep(INTERVAL).await;
-    }
-}
-
-/// The members that are down, and may be running out of reach.
-fn missing(core: &Core, view: &View) -> Vec<NodeId> {
-    let down = view.members().iter().filter(|it| it.state == MemberState::Down).map(|it| it.peer.id);
-    // Sidecars come and go without a word. Those of one day would outnumber any mesh.
-    down.filter(|id| view.storage(*id).is_none_or(|disk| disk.holds_copies))
-        .filter(|id| !core.outlived.lock().contains(*id))
-        .filter(|id| !core.was_written_off(*id))
-        .collect()
-}
-
 impl Inquiry {
     fn now(&self) -> u64 {
         self.core.broker.clock().now()
@@ -187,16 +165,28 @@ impl Inquiry {
         self.now().checked_sub(self.lease.lock().lapses_at()?)
     }
 
+    /// Wait for the next round, which comes early while it could make the node sure.
+    async fn pause(&self) {
+        let end = Instant::now() + INTERVAL;
+        while Instant::now() < end && self.unsure_for().is_some_and(|lasted| lasted < SURE_FOR) {
+            sleep(self.core.pacing.retry_delay(HURRIED).clamp(HURRIED, INTERVAL)).await;
+            if self.readings.is_empty() || self.company() != Company::CutOff {
+                return;
+            }
+        }
+        sleep_until(end).await;
+    }
+
     async fn round(&mut self) {
         let began = self.now();
-        let answers = self.ask_peers().await;
+        let (answers, spared) = self.ask_peers().await;
         self.revise_outlived(&answers);
         if answers.is_empty() {
             // A clock does not become right because its witnesses are away. Those that are gone for good have no say.
             let view = self.core.view();
             self.readings.retain(|it| view.member(it.node).is_some() && !self.core.was_written_off(it.node));
         } else {
-            self.readings = answers.iter().filter_map(|answer| answer.reading).collect();
+            self.readings = answers.iter().filter_map(|answer| answer.reading).chain(spared).collect();
         }
 
         self.witnesses = clocks::witnesses(&self.readings, &self.witnesses, self.core.now());
@@ -288,18 +278,34 @@ impl Inquiry {
         }
     }
 
-    async fn ask_peers(&self) -> Vec<Answer> {
+    /// The newer reading of the usual two peers, if it can stand for one more round. A step of this node's clock shows against it.
+    fn spared_reading(&self, peers: &[Peer]) -> Option<Reading> {
+        let is_usual = |it: &Reading| peers.iter().take(ASKED).any(|peer| peer.id == it.node);
+        let is_calm = peers.len() >= IN_TURN_FROM
+            && self.unsure_for().is_none()
+            && self.readings.len() == ASKED
+            && self.readings.iter().all(|it| is_usual(it) && it.agrees(self.core.now()));
+        self.readings.iter().copied().max_by_key(|it| it.answered.elapsed).filter(|_| is_calm)
+    }
+
+    /// Return the answers, and the last reading of a peer that did not have to be asked.
+    async fn ask_peers(&self) -> (Vec<Answer>, Option<Reading>) {
         let core = &self.core;
-        let peers = if self.core.has_left() { Vec::new() } else { peers(&core.view()) };
-        let mut answers = ask_all(core, peers.iter().take(ASKED)).await;
+        let mut peers = if self.core.has_left() { Vec::new() } else { peers(&core.view()) };
+        let mut spared = self.spared_reading(&peers);
+        peers.truncate(ASKED_MAX);
+        peers.sort_by_key(|peer| spared.is_some_and(|it| it.node == peer.id));
+        let first = ASKED - usize::from(spared.is_some());
+        let mut answers = ask_all(core, peers.iter().take(first)).await;
 
         let agree =
             answers.iter().filter_map(|answer| answer.reading).all(|reading| reading.agrees(core.now()));
         let is_anybody_sure = self.unsure_for().is_none() || answers.iter().any(|answer| answer.is_sure);
-        if answers.len() < ASKED || !agree || !is_anybody_sure {
-            answers.extend(ask_all(core, peers.iter().take(ASKED_MAX).skip(ASKED)).await);
+        if answers.len() < first || !agree || !is_anybody_sure {
+            answers.extend(ask_all(core, peers.iter().skip(first)).await);
+            spared = None;
         }
-        answers
+        (answers, spared)
     }
 
     /// Fetch the policies that this node may have missed, and have the broker follow them. Return whether that has worked.

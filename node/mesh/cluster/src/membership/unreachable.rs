@@ -15,17 +15,18 @@ use crate::{
     transport::{fan_out::FanOut, quic::Pool},
 };
 
-/// The pause between two rounds of pings, and how long a stream may take before it counts as a doubt.
+/// The pause between two rounds of pings, and how long a stream may take before it counts as a doubt. Both grow in an overload.
 const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Keep pinging the members that are in doubt.
 pub(crate) async fn run(core: Arc<Core>, pool: Arc<Pool>) {
     loop {
-        sleep(INTERVAL).await;
+        sleep(INTERVAL.max(core.pacing.retry_delay(INTERVAL))).await;
         let indirect = core.state.lock().mesh.take_reached_indirectly();
         indirect.iter().for_each(|peer| pool.unanswered.lock().expect(peer));
 
-        let overdue = pool.unanswered.lock().overdue(&core.view(), INTERVAL);
+        let patience = INTERVAL + core.pacing.extra_time();
+        let overdue = pool.unanswered.lock().overdue(&core.view(), patience);
         let pings = overdue.into_iter().map(|peer| ping(Arc::clone(&pool), peer));
         FanOut::start(|job| core.env.background.spawn(job), pings).all().await;
     }

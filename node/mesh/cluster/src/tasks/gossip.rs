@@ -7,7 +7,7 @@ use std::{
 
 use bruit_broker::ChangedNames;
 use bruit_env::exit::Exiting;
-use bruit_gossip::{Event, Input, Output, Peer};
+use bruit_gossip::{Event, Input, Output, Peer, view_interval};
 use tokio::{
     select,
     time::{Instant, sleep_until},
@@ -24,7 +24,7 @@ use crate::{
     transport::socket::Datagrams,
 };
 
-/// Minimum time between two views. Readers see closer changes together.
+/// Minimum time between two views, if a client may wait for the second. Readers see closer changes together.
 const VIEW_EVERY: Duration = Duration::from_millis(10);
 
 enum Woken {
@@ -43,7 +43,7 @@ pub(crate) async fn run(core: Arc<Core>, socket: Option<Datagrams>, local: Local
 }
 
 async fn follow(core: Arc<Core>, detector: &Detector, mut local: Local, exit: Exiting) {
-    let mut shown = Shown { at: None, waits: true };
+    let mut shown = Shown { at: None, waits: true, interval: VIEW_EVERY };
     let mut told = 0;
     loop {
         // The detector wakes this task by then.
@@ -63,6 +63,7 @@ async fn follow(core: Arc<Core>, detector: &Detector, mut local: Local, exit: Ex
             Woken::Local(latest, changed) => {
                 local.changed(&core, changed);
                 told = latest;
+                shown.interval = VIEW_EVERY;
             }
             Woken::Machine => {}
         }
@@ -72,14 +73,15 @@ async fn follow(core: Arc<Core>, detector: &Detector, mut local: Local, exit: Ex
         }
 
         let now = core.now();
+        let has_joined = core.has_joined();
         let state = core.state.lock();
-        let has_heard = state.mesh.has_names();
+        let has_heard = has_joined || state.mesh.has_names();
         let news_heard = core.progress.news_heard.load(Relaxed);
         drop(state);
         act(&core, detector, &mut local);
         core.progress.news_followed.raise(news_heard);
         // Deliveries wait for this after a start, and must not find what was deleted meanwhile.
-        let has_names = core.has_joined() || (has_heard && core.has_caught_up());
+        let has_names = has_joined || (has_heard && core.has_caught_up());
         if has_names {
             contact::got_names(&core, now);
         }
@@ -91,7 +93,7 @@ async fn follow(core: Arc<Core>, detector: &Detector, mut local: Local, exit: Ex
         if shown.next() <= Instant::now() {
             // If the view is unchanged, the next change need not wait.
             let at = if core.show() { Some(Instant::now()) } else { shown.at };
-            shown = Shown { at, waits: false };
+            shown = Shown { at, waits: false, interval: view_interval(core.view().members().len()) };
             core.progress.shown_changes.raise(told);
             // Only now: a new topic takes its channels from the view.
             if has_names && core.joining.lock().reach(Stage::Joined) {
@@ -112,11 +114,12 @@ async fn follow(core: Arc<Core>, detector: &Detector, mut local: Local, exit: Ex
 struct Shown {
     at: Option<Instant>,
     waits: bool,
+    interval: Duration,
 }
 
 impl Shown {
     fn next(&self) -> Instant {
-        self.at.map_or_else(Instant::now, |at| at + VIEW_EVERY)
+        self.at.map_or_else(Instant::now, |at| at + self.interval)
     }
 }
 

@@ -1,0 +1,55 @@
+//! Which members count as missing, and the roll call by which a majority [outlives](crate::core::outlived) them.
+
+use std::{sync::Arc, time::Duration};
+
+use bruit_gossip::{MemberState, NodeId, View};
+use tokio::time::sleep;
+
+use crate::{core::Core, membership::recall};
+
+/// Least pause between two roll calls.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// So many members are called in one step. More responses at once could overflow the socket's buffer.
+const CALLED: usize = 64;
+const STEP: Duration = Duration::from_millis(250);
+/// Further steps, for lost packets and far peers.
+const SPARE_STEPS: usize = 8;
+
+/// The members that are down, and may be running out of reach.
+pub(super) fn missing(core: &Core, view: &View) -> Vec<NodeId> {
+    let down = view.members().iter().filter(|it| it.state == MemberState::Down).map(|it| it.peer.id);
+    // Sidecars come and go without a word. Those of one day would outnumber any mesh.
+    down.filter(|id| view.storage(*id).is_none_or(|disk| disk.holds_copies))
+        .filter(|id| !core.outlived.lock().contains(*id))
+        .filter(|id| !core.was_written_off(*id))
+        .collect()
+}
+
+/// Find out whether missing members are outlived. That takes a datagram to most peers, so it waits until they are many.
+pub(super) async fn outlive(core: Arc<Core>) {
+    // Until then, some that are away are not shown.
+    sleep(recall::PATIENCE + INTERVAL).await;
+    loop {
+        let view = core.view();
+        let others = view.members().iter().filter(|it| it.is_live() && it.peer.id != view.me());
+        let (peers, missing) = (Vec::from_iter(others.map(|it| it.peer.id)), missing(&core, &view));
+        let live = 1 + peers.len();
+        if !core.has_left() && (live.div_ceil(4)..live).contains(&missing.len()) {
+            call_roll(&core, &peers, &missing).await;
+        }
+        sleep(INTERVAL + core.pacing.extra_time()).await;
+    }
+}
+
+async fn call_roll(core: &Core, peers: &[NodeId], missing: &[NodeId]) {
+    core.state.lock().mesh.begin_roll_call();
+    for _ in 0..peers.len() / CALLED + SPARE_STEPS {
+        core.with_mesh(|mesh, _| mesh.call_roll(CALLED));
+        sleep(STEP + core.pacing.extra_time()).await;
+
+        let present = peers.iter().filter(|id| core.state.lock().mesh.is_present(**id)).count();
+        if core.outlived.lock().count(1 + present, 1 + peers.len(), missing) {
+            return;
+        }
+    }
+}
