@@ -30,6 +30,9 @@ const SELDOM: Duration = Duration::from_secs(10);
 const OFTEN: Duration = Duration::from_secs(2);
 /// An answer costs little up to so many topics in all, and so many with unfinished messages.
 const FEW_TOPICS: (usize, usize) = (1000, 20);
+/// Among this many live members, a node's two askers take turns while it has no backlog. Among fewer, one failure too often takes an
+/// asker along.
+const IN_TURN_FROM: usize = 6;
 
 /// Which of its queues a node is to report.
 pub enum QueuesRequest<'a> {
@@ -176,12 +179,25 @@ impl Watch {
         }
     }
 
+    /// Those of the neighbours that are asked in this round.
+    fn due_neighbours(&self, ids: &[NodeId]) -> Vec<NodeId> {
+        let takes_turns = self.mesh.view().members().iter().filter(|it| it.is_live()).count() >= IN_TURN_FROM;
+        // A node is the first neighbour of one asker and the second of the other, so one of them asks it in each round.
+        let round = (u128::from(self.now_ms()) + OFTEN.as_millis() / 2) / OFTEN.as_millis();
+        let in_turn = ids.get(round as usize % NEIGHBOURS);
+
+        let is_due = |id: &NodeId, Neighbour { asked, report, .. }: &Neighbour| {
+            let is_idle = report.topics.is_empty() && report.owners.is_empty() && !report.lacks_replica;
+            let is_left_to_other = takes_turns && is_idle && in_turn != Some(id);
+            (report.is_cheap && !is_left_to_other) || asked.elapsed() + OFTEN / 2 >= SELDOM
+        };
+        let known = self.neighbours.lock();
+        ids.iter().copied().filter(|id| known.get(id).is_none_or(|it| is_due(id, it))).collect()
+    }
+
     async fn ask_neighbours(&self) {
         let ids = neighbours(&self.mesh.view());
-        let is_due = |known: &Neighbour| known.report.is_cheap || known.asked.elapsed() + OFTEN / 2 >= SELDOM;
-        let due = Vec::from_iter(
-            ids.iter().copied().filter(|id| self.neighbours.lock().get(id).is_none_or(is_due)),
-        );
+        let due = self.due_neighbours(&ids);
         let sent_ms = self.now_ms();
         let answers = self.mesh.request(Who::Only(&due), &QueuesRequest::Backlog, NORMAL).await;
         let (view, now_ms) = (self.mesh.view(), self.now_ms());
