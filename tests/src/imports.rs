@@ -88,6 +88,18 @@ pub fn circles(imports: &BTreeSet<(Module, Module)>) -> Vec<String> {
     }
 }
 
+/// Imports that go against `layers`: all top modules of a crate, from the bottom up. The root is above them, with all that it
+/// re-exports.
+pub fn upwards(imports: &BTreeSet<(Module, Module)>, layers: &[&str]) -> Vec<String> {
+    let height = |module: &Module| {
+        let Some(top) = module.first() else { return layers.len() };
+        layers.iter().position(|layer| layer == top).unwrap_or_else(|| panic!("{top} is in no layer"))
+    };
+    let name = |module: &Module| if module.is_empty() { "crate".to_owned() } else { module.join("::") };
+    let found = imports.iter().filter(|(from, to)| height(from) < height(to));
+    found.map(|(from, to)| format!("{} -> {}", name(from), name(to))).collect()
+}
+
 /// The paths in `code` that begin with `crate`, `self` or `super`, one for each name in braces.
 fn paths(code: &str) -> Vec<Vec<&str>> {
     let words = words(code);
@@ -163,6 +175,22 @@ mod tests {
         let code = "use super::{a::{self, B}, c::d as e};\nlet x = crate::f::<u8>(self.g, crate::h::i());";
         let found: Vec<String> = paths(code).iter().map(|path| path.join("::")).collect();
         assert_eq!(found, ["super::a::self", "super::a::B", "super::c::d", "crate::f", "crate::h::i"]);
+    }
+
+    #[test]
+    fn an_import_from_above_is_found_however_it_is_written() {
+        let found = |code: &str| {
+            let sources = [("low", ""), ("low::inner", code), ("high", "use crate::low::inner::A;")];
+            let modules = Modules(sources.map(|(name, code)| (module(name), code.to_owned())).into());
+            upwards(&modules.imports(), &["low", "high"])
+        };
+        assert_eq!(found("use super::B;"), [""; 0]);
+        for code in ["use crate::high::B;", "use super::{super::high, B};", "super::super::high::b();"] {
+            assert_eq!(found(code), ["low::inner -> high"], "{code}");
+        }
+        for code in ["use crate::Exported;", "use super::super::*;"] {
+            assert_eq!(found(code), ["low::inner -> crate"], "{code}");
+        }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bruit_tests::{
-    imports::{Modules, circles},
+    imports::{Modules, circles, upwards},
     target,
     tree::{self, code},
 };
@@ -242,6 +242,25 @@ fn modules_do_not_import_in_circles() {
             &upwards,
             &format!("{folder}/src/lib.rs puts parts together: import from the module that defines"),
         );
+    }
+}
+
+/// The modules of the cluster, from the bottom up.
+const CLUSTER: [&str; 8] =
+    ["transport", "core", "membership", "changes", "tasks", "handle", "policies", "wiring"];
+
+#[test]
+fn the_clusters_imports_go_only_downwards() {
+    let found = upwards(&Modules::of("node/mesh/cluster/src").imports(), &CLUSTER);
+    assert_none(&found, "import from the module that defines, and move that down if it is above");
+}
+
+/// A method needs no import, so it could hide a call upwards.
+#[test]
+fn the_clusters_shared_types_keep_their_methods_together() {
+    for (block, module) in [("impl Core ", "/src/core"), ("impl MeshHandle ", "/src/handle")] {
+        let found = mentions(&["node/mesh/cluster/"], &[block], |path| path.contains(module));
+        assert_none(&found, &format!("write a function, or move the method to {module}"));
     }
 }
 
