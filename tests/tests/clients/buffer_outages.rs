@@ -176,3 +176,25 @@ fn a_held_topic_fails_only_the_requests_that_may_concern_its_messages() {
     wait::until("it succeeds", || purge() == 200);
     assert!(bodies(&node).is_empty());
 }
+
+#[test]
+fn a_cancel_waits_for_all_topics_if_routes_cannot_be_read_unless_they_never_can() {
+    for (lookup, cancel) in [(500, 503), (429, 503), (403, 200), (404, 200), (200, 200)] {
+        let node = App::start(move |request| {
+            let (status, body) = match request["path"].as_str() {
+                "/policies" if lookup == 200 => (200, json!({ "policies": [] })),
+                "/policies" => (lookup, json!({ "message": "NO" })),
+                path if path.contains("topic=source") => (408, json!({ "message": "REQUEST_TIMEOUT" })),
+                _ => (200, json!({})),
+            };
+            (status, "X-NSQ-Content-Type: nsq; version=1.0\r\n", body.to_string())
+        });
+        let dir = tempdir().unwrap();
+        let sidecar = ready(buffered(sidecar_of(&node.address.to_string()), &dir));
+        sidecar.http().post_ok("/publish?topic=source&delay=1h", "reminder");
+        wait_for(&sidecar, "/topics/source/hold/cause", "other");
+
+        let reply = sidecar.http().post("/messages/cancel?topic=t&contains=reminder", "");
+        assert_eq!(reply.status, cancel, "after a lookup that got {lookup}");
+    }
+}

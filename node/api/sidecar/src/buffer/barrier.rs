@@ -11,7 +11,7 @@ use bruit_wire::TopicName;
 use bytes::Bytes;
 use http::{Request, StatusCode, request::Parts};
 use serde_json::Value;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
 use super::{Buffer, CHANNEL};
 
@@ -78,11 +78,11 @@ impl Buffer {
         let mut earlier = self.earlier(change);
         let is_named = |it: &Earlier| *it.topic.name() == change.topic;
         if !earlier.iter().all(is_named) {
-            let routes = timeout_at(deadline, self.routes()).await.ok().flatten();
-            let leads_there = |name: &TopicName| {
-                routes.as_ref().is_some_and(|it| it.downstream_of(name).contains(&change.topic))
+            let routes = self.routes().await;
+            let may_lead_there = |name: &TopicName| {
+                routes.as_ref().is_none_or(|it| it.downstream_of(name).contains(&change.topic))
             };
-            earlier.retain(|it| is_named(it) || leads_there(it.topic.name()));
+            earlier.retain(|it| is_named(it) || may_lead_there(it.topic.name()));
         }
         for messages in earlier {
             while messages.are_waiting() {
@@ -103,10 +103,16 @@ impl Buffer {
         topics.map(|topic| Earlier { end: topic.end(), topic }).filter(Earlier::are_waiting).collect()
     }
 
-    /// The mesh's routes, as far as the token may see them.
+    /// The mesh's routes, as far as the token may see them. `None` if no node has told.
     async fn routes(&self) -> Option<Policies> {
         let request = Request::get("/policies").body(Bytes::new()).ok()?;
-        let listed: Value = serde_json::from_slice(self.nodes.ask(&request).await.ok()?.body()).ok()?;
+        let answer = self.nodes.ask(&request).await.ok()?;
+        // The token may see none, or the node's release has none. Trying again would not change that.
+        if matches!(answer.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND)
+        {
+            return Some(Policies::default());
+        }
+        let listed: Value = serde_json::from_slice(answer.body()).ok()?;
         let policies = listed["policies"].as_array()?.iter().filter_map(|row| {
             let text = |name: &str| row[name].as_str().map(str::to_owned);
             Some(Policy { pattern: text("pattern")?, key: text("key")?, value: text("value")? })
