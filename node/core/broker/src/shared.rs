@@ -90,7 +90,7 @@ pub(crate) struct Shared {
     /// The owners that retire or have just done so, and whose copies retain messages for such channels in their place.
     pub(super) retirees: Mutex<BTreeSet<u64>>,
     /// The [cancelled](crate::cancelled) messages of each log, which such channels do not get.
-    pub(super) cancelled: Mutex<BTreeMap<TopicKey, RangeSet>>,
+    pub(super) cancelled: Mutex<BTreeMap<TopicKey, Cancelled>>,
     /// The stamp of the newest message, for copies in which that lies in the future.
     pub(super) future_stamps: Mutex<BTreeMap<TopicKey, u64>>,
     pub(super) stamp_cache: Mutex<StampCache>,
@@ -101,6 +101,14 @@ pub(crate) struct Shared {
     pub(super) resyncs: Mutex<BTreeSet<Option<u64>>>,
     /// The next number for a topic or channel, unique over the node's life.
     pub(super) numbers: AtomicU64,
+}
+
+/// The cancelled messages of one log.
+#[derive(Debug, Default)]
+pub(crate) struct Cancelled {
+    pub(super) numbers: RangeSet,
+    /// Those of them that a copy had when it was last pruned.
+    pub(super) copied: RangeSet,
 }
 
 impl Shared {

@@ -14,7 +14,7 @@ use super::{
     Fixture,
     failover::{store, take_over},
 };
-use crate::{Chunk, Limits, ReplicaRecords, Signal};
+use crate::{CatchUp, Chunk, Limits, ReplicaRecords, Signal};
 
 /// Describe a replica with these channels, of which each begins with the message of this number.
 fn described(name: &TopicKey, channels: &[(&str, u64)], number: u64) -> Chunk {
@@ -96,4 +96,27 @@ async fn a_failover_uses_no_attempt_of_a_backlog_that_an_urgent_message_has_pass
     let holding = served.channel("c").unwrap().holding();
     assert_eq!([1, 2].map(|number| holding.find(number).1), [0, 1]);
     assert_eq!(replica.consumer(&served, "c").consume(1).await, ["1|waits"]);
+}
+
+#[tokio::test]
+async fn a_cancellation_that_comes_before_its_message_lasts_until_that_is_gone() {
+    let (owner, replica) = (Fixture::start(Limits::default()).await, Fixture::start(Limits::default()).await);
+    let topic = owner.topic("t");
+    owner.publish(&topic, &["job"]).await;
+    let (key, numbers) = (TopicKey::replica(7, topic.name()).unwrap(), topic.backlog());
+    let remembered = [(key.clone(), numbers.clone())];
+
+    store(&replica, owner.broker.describe(&topic, owner.broker.reserve_changes(), 1).unwrap()).await;
+    replica.broker.note_cancelled(&key, &numbers);
+    assert_eq!(replica.broker.prune_cancelled(), remembered, "the message may still come");
+
+    store(&replica, CatchUp::new(topic, numbers.clone()).read(1).await.unwrap().unwrap()).await;
+    assert_eq!(replica.broker.prune_cancelled(), remembered);
+
+    replica.broker.replicas.lock().retain_by_backlog(&key, |_, _| false);
+    assert!(replica.broker.prune_cancelled().is_empty(), "the message was reclaimed");
+
+    replica.broker.note_cancelled(&key, &numbers);
+    replica.broker.settled(replica.broker.release_replicas(7)).await.unwrap();
+    assert!(replica.broker.prune_cancelled().is_empty(), "the copy was released");
 }
