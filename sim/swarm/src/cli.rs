@@ -6,6 +6,7 @@ use bruit_sweep::{Seeds, no_scenario};
 use clap::Args;
 
 use super::{
+    fan_out,
     report::report,
     run::{run, usual_nodes},
     scenario::{SCENARIOS, Scenario},
@@ -23,6 +24,9 @@ pub struct SwarmArgs {
     /// --seeds, else `all`.
     #[arg(long)]
     scenario: Option<String>,
+    /// In place of a scenario, give each node a channel of one topic, and judge the size of the catalogues.
+    #[arg(long, conflicts_with_all = ["scenario", "report"])]
+    fan_out: bool,
     /// Measure instead of judging: the figure of this name, all whose names start with it, or all.
     #[arg(long, value_name = "FIGURE", num_args = 0..=1, default_missing_value = "", conflicts_with_all = ["nodes", "scenario", "trace"])]
     report: Option<String>,
@@ -44,5 +48,8 @@ pub fn swarm(args: &SwarmArgs) -> io::Result<ExitCode> {
         name => vec![Scenario::find(name).ok_or_else(|| no_scenario(name))?],
     };
     let nodes = |seed| args.nodes.unwrap_or_else(|| usual_nodes(seed)).max(1);
+    if args.fan_out {
+        return seeds.run(&[()], |seed, (), print| fan_out::run(seed, nodes(seed), print));
+    }
     seeds.run(&scenarios, |seed, scenario, print| run(seed, scenario, nodes(seed), print))
 }
