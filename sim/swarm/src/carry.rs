@@ -40,6 +40,9 @@ impl<S: Software> World<S> {
             Output::Broker(command) => self.plan(id, self.now(), Work::Broker(command)),
             Output::Event(event) => {
                 self.trace.event(format_args!("{id} says {event:?}"));
+                if let Event::Down(peer) = &event {
+                    self.guard.called_down.extend(self.host_of(peer).map(|of| (id, of)));
+                }
                 if let Event::Refused { sender, why: DEAF } = event {
                     self.found("DEAF", format!("host {id} got something from {sender}: {DEAF}"));
                 }

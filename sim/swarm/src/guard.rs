@@ -15,6 +15,8 @@ pub struct Guard {
     /// Nodes that were declared dead although nothing was ever done to them and the network was whole: by which
     /// host, which node, and when first.
     pub false_deaths: BTreeMap<(HostId, NodeId), Duration>,
+    /// Each time that the node of one host has logged that of another as down. A view may never show that.
+    pub(super) called_down: Vec<(HostId, HostId)>,
     deletions: BTreeMap<Name, HostId>,
 }
 

@@ -6,11 +6,12 @@
 //! Read in this order: [`run`] is one run; [`scenario`] plans what happens in it; [`world`] holds the hosts and
 //! the time, [`mod@host`] is one of the hosts, [`carry`] does the shell's work for a mesh, [`net`] is the network,
 //! and [`release`] runs several versions of the software, [`seals`] those of their datagrams; [`guard`] watches all the time, and [`mod@check`] judges
-//! at the end. [`figures`] and [`report`] measure instead of judging.
+//! at the end. `trials` are faults with time limits. [`figures`] and [`report`] measure instead of judging.
 
 mod carry;
 pub mod check;
 pub mod cli;
+pub mod fan_out;
 pub mod figures;
 pub mod first;
 pub mod guard;
@@ -24,4 +25,5 @@ pub mod run;
 pub mod scenario;
 pub mod seals;
 pub mod software;
+mod trials;
 pub mod world;

@@ -14,7 +14,7 @@ pub struct Regression {
 }
 
 /// All of them, oldest first.
-pub const REGRESSIONS: [Regression; 6] = [
+pub const REGRESSIONS: [Regression; 7] = [
     Regression {
         was: "a node that left and rejoined probed no member, so it never noticed that others had left too",
         scenario: "leave",
@@ -50,5 +50,11 @@ pub const REGRESSIONS: [Regression; 6] = [
         scenario: "upgrade",
         seed: 179,
         nodes: 44,
+    },
+    Regression {
+        was: "when a partition healed, nodes called members of their own side down that had only taken a new identity",
+        scenario: "lost-third",
+        seed: 1,
+        nodes: 24,
     },
 ];

@@ -124,6 +124,10 @@ impl Software for Versions {
         }
     }
 
+    fn set_slowness(&mut self, slowness: Duration) {
+        self.mesh.set_slowness(slowness);
+    }
+
     fn poll_output(&mut self) -> Option<Output> {
         if let Some(refused) = self.refused.pop_front() {
             return Some(Output::Event(refused));

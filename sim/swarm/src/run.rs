@@ -39,6 +39,8 @@ pub struct Verdict {
     pub exchanges: u64,
     /// Pairs of nodes in which one declared the other dead although it was healthy.
     pub false_deaths: usize,
+    /// What the phases with a time limit took, in words.
+    pub phases: Vec<String>,
 }
 
 /// Return how many nodes a seed has by default.
@@ -64,7 +66,7 @@ pub fn run_software<S: Software>(seed: u64, scenario: &Scenario, nodes: usize, p
     world.trace().event(format_args!("seed {seed} scenario {} nodes {nodes}", scenario.name));
     let end = Duration::from_millis(plan.end);
     let actions = plan.actions;
-    let mut stage = Stage { dice: dice.fork(6), twins: Vec::new() };
+    let mut stage = Stage { dice: dice.fork(6), twins: Vec::new(), phases: Vec::new() };
     let played = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         for (at, action) in actions {
             if at <= end {
@@ -74,7 +76,7 @@ pub fn run_software<S: Software>(seed: u64, scenario: &Scenario, nodes: usize, p
         }
         stage.step_to(&mut world, end);
         stage.heal(&mut world);
-        world.run_until(end + settling(&world));
+        world.run_for(settling(&world));
         let left = check(&world);
         if !left.is_empty() && left.iter().all(|finding| finding.text.ends_with("as Suspect")) {
             world.run_for(DOUBT);
@@ -102,6 +104,7 @@ pub fn run_software<S: Software>(seed: u64, scenario: &Scenario, nodes: usize, p
         datagrams: (0..world.hosts.len()).map(|host| world.net.sent(host).datagrams).sum(),
         exchanges: world.exchanges_begun,
         false_deaths: world.guard.false_deaths.len(),
+        phases: stage.phases,
     }
 }
 
@@ -145,6 +148,7 @@ struct Stage {
     dice: Dice,
     /// Hosts to take away, and when.
     twins: Vec<(Duration, HostId)>,
+    phases: Vec<String>,
 }
 
 impl Stage {
@@ -172,6 +176,8 @@ impl Stage {
             Action::Request(host, request) => world.request(host, request),
             Action::Put(host, side) => world.net.put(host, side),
             Action::Cut(from, to) => world.net.cut(from, to),
+            Action::LoseThird => self.phases = world.lose_third(&mut self.dice),
+            Action::StarveAll => world.starve_all(),
             Action::Heal => world.net.heal(),
             Action::Weather(weather) => world.net.weather = weather,
             Action::Clock(host, error) => world.hosts[host].wall_error = error,
@@ -246,6 +252,7 @@ impl fmt::Display for Verdict {
             self.trace_hash,
             self.events,
         )?;
+        self.phases.iter().try_for_each(|phase| writeln!(f, "  {phase}"))?;
         let replay =
             format!("swarm --seed {} --scenario {} --nodes {}", self.seed, self.scenario, self.nodes);
         write_findings(f, &self.findings, &replay)

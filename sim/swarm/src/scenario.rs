@@ -62,10 +62,14 @@ pub enum Action {
     Poison(HostId, Kind),
     /// Start this many nodes with one node as their seed, and take each away within a second.
     Flood(HostId, usize),
+    /// Cut a third off until all know, and heal that. This takes its own time, so it comes last in a plan.
+    LoseThird,
+    /// Starve all nodes at once. This too comes last.
+    StarveAll,
 }
 
 /// All scenarios; the first is the default.
-pub const SCENARIOS: [Scenario; 18] = [
+pub const SCENARIOS: [Scenario; 20] = [
     lenient("all", "a random mix of everything", all),
     strict("calm", "no faults", |_| {}),
     strict("join", "half of the nodes come at once, later", join),
@@ -84,6 +88,8 @@ pub const SCENARIOS: [Scenario; 18] = [
     strict("flood", "hundreds of nodes come, and vanish at once", flood),
     strict("upgrade", "node by node gets a newer version, and some go back", upgrade),
     strict("poison", "a member sends rubbish", poison),
+    lenient("lost-third", "a third is cut off: known in 30 s, and healed in 30 s", lost_third),
+    strict("starve-all", "all processes get hardly any time, and none is called down", starve_all),
 ];
 
 const fn strict(name: &'static str, about: &'static str, draw: fn(&mut Plan<'_>)) -> Scenario {
@@ -279,6 +285,10 @@ fn starve(plan: &mut Plan<'_>) {
     plan.at(at, Action::Starve(host, Duration::from_millis(length)));
 }
 
+fn starve_all(plan: &mut Plan<'_>) {
+    plan.at(plan.end, Action::StarveAll);
+}
+
 fn split(plan: &mut Plan<'_>) {
     let at = plan.some_time(10_000);
     let sides = plan.dice.between(2, 3);
@@ -294,6 +304,13 @@ fn split(plan: &mut Plan<'_>) {
             plan.at(at, Action::Cut(b, a));
         }
     }
+}
+
+fn lost_third(plan: &mut Plan<'_>) {
+    // With 1,000 nodes, most of the run would go into spreading names that make no difference here.
+    let uses_lasting_name = |action: &Action| matches!(action, Action::Request(_, Request::Use(name)) if !name.topic.as_str().ends_with("to-go"));
+    plan.actions.retain(|(_, action)| !uses_lasting_name(action));
+    plan.at(plan.end, Action::LoseThird);
 }
 
 fn one_way(plan: &mut Plan<'_>) {

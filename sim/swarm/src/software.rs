@@ -10,6 +10,7 @@ use bytes::Bytes;
 pub trait Software {
     fn new(setup: Setup, now: Now) -> Self;
     fn handle(&mut self, now: Now, input: Input<'_>);
+    fn set_slowness(&mut self, _slowness: Duration) {}
     fn poll_output(&mut self) -> Option<Output>;
     fn next_timeout(&self) -> Option<Duration>;
     fn view(&mut self, now: Now) -> Option<Arc<View>>;

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_gossip::{Input, MemberState, NodeId, Peer, Profile, Setup};
+use bruit_gossip::{Input, MemberState, NodeId, Peer, Profile, Setup, view_interval};
 use bruit_machine::{
     dice::Dice,
     trace::{SimClock, Trace},
@@ -26,8 +26,8 @@ use super::{
 /// How far behind the others a clock may be for its stamps to count, milliseconds.
 const BELIEVED_MS: i64 = 48 * 3_600_000;
 
-/// The shell looks at the mesh's view no more often than this.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// The slowness that the shell reports while its process is starved: the average wait for a turn.
+const STARVED_SLOWNESS: Duration = Duration::from_millis(1_500);
 /// The shell saves names no more often than this, unless a user waits for that.
 const SAVE_EVERY: Duration = Duration::from_secs(1);
 /// The resolution of timers, as in tokio.
@@ -254,11 +254,13 @@ impl<S: Software> World<S> {
             return;
         };
         process.is_frozen = false;
+        let is_starved = starved_until.is_some_and(|end| end > self.now);
+        process.mesh.set_slowness(if is_starved { STARVED_SLOWNESS } else { Duration::ZERO });
         for work in process.catch_up(timers_first) {
             self.work(id, work);
         }
         self.trace.event(format_args!("thaw {id}"));
-        if starved_until.is_some_and(|end| end > self.now) {
+        if is_starved {
             let next = self.now + self.dice.millis(0, 3_000);
             self.freeze(id, next, starved_until);
         }
@@ -404,7 +406,6 @@ impl<S: Software> World<S> {
             }
             return;
         }
-        process.look_from = now + LOOK_EVERY;
         let clocks = host::now(now, process.born, host.wall_error);
         if now >= process.save_from
             && let Some(names) = process.mesh.names_to_save()
@@ -413,6 +414,7 @@ impl<S: Software> World<S> {
             host.saved = Some(names.into());
         }
         if let Some(view) = process.mesh.view(clocks) {
+            process.look_from = now + view_interval(view.members().len());
             process.view = Arc::clone(&view);
             self.changed.push(id);
             self.watch(id);
