@@ -2,6 +2,7 @@
 
 mod broken_links;
 mod clocks;
+mod connections;
 mod distance;
 mod doubts;
 mod first_homes;
@@ -11,10 +12,13 @@ mod late_replicas;
 mod late_routes;
 mod leftovers;
 mod library;
+mod membership;
 mod moving;
 mod options;
+mod overload;
 mod placement;
 mod readers;
+mod replica_search;
 mod replicas;
 mod retirement;
 mod sqs;
