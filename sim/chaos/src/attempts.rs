@@ -88,6 +88,7 @@ pub(crate) enum Ordering {
 
 #[derive(Default)]
 struct Marks {
+    sends: u32,
     answered: Option<u64>,
     defer: u64,
     /// The positions of the filters that it does not pass.
@@ -195,6 +196,7 @@ impl Attempts {
 
         let marks = self.all.entry(attempt).or_insert_with(|| Marks { defer, ..Marks::default() });
         marks.defer = marks.defer.min(defer);
+        marks.sends += 1;
         marks.key = key;
         // Equal bodies of one millisecond share their marks, and may differ in a header.
         marks.possible_keys.extend(keys);
@@ -218,6 +220,11 @@ impl Attempts {
     pub(crate) fn of(&self, body: u64) -> impl DoubleEndedIterator<Item = Attempt> + use<'_> {
         let same = self.all.range(Attempt { body, sent: 0 }..=Attempt { body, sent: u64::MAX });
         same.map(|(attempt, _)| *attempt)
+    }
+
+    /// How often the body was sent in that millisecond. A node that has stalled reads a large publish together with its retry.
+    pub(crate) fn sends(&self, attempt: Attempt) -> u32 {
+        self.all.get(&attempt).map_or(0, |marks| marks.sends)
     }
 
     /// The body of each attempt.

@@ -31,12 +31,13 @@ pub(super) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut Violations
     }
     let arrived = |body: &u64| ids.get(body).map_or(0, BTreeSet::len);
     let times = |body: u64| attempts.of(body).map(|it| it.sent);
+    let sends = |body: u64| attempts.of(body).map(|it| (it.sent, attempts.sends(it)));
 
     // The last ones may still be on their way.
     let is_over = |body: &u64| times(*body).all(|sent| sent + TRANSIT_MS < ledger.settled);
     for batch in batches.iter().filter(|batch| batch.iter().all(is_over)) {
         found.judge(Check::Batches, 1);
-        for together in batch.chunk_by(|one, next| times(*one).eq(times(*next))) {
+        for together in batch.chunk_by(|one, next| sends(*one).eq(sends(*next))) {
             let most = together.iter().map(arrived).max().unwrap_or(0);
             for &body in together.iter().filter(|body| arrived(body) < most) {
                 let sent = times(body).next().unwrap_or(0);

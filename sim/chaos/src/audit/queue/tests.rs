@@ -51,6 +51,19 @@ fn a_batch_is_not_torn_even_if_a_retry_brings_the_rest() {
 }
 
 #[test]
+fn a_publish_and_its_retry_in_a_batch_may_be_read_in_one_millisecond() {
+    let mut scene = scene("");
+    ["a", "a", "b"].into_iter().for_each(|body| scene.send(body));
+    scene.now += 2000;
+    scene.evidence().batches.insert("orders".to_owned(), vec![vec![fingerprint(b"a"), fingerprint(b"b")]]);
+    ["a", "a", "b"]
+        .iter()
+        .zip(b'0'..)
+        .for_each(|(body, digit)| scene.deliver_as(BILLING, body, &[digit; 16]));
+    assert!(!fails(&scene, Check::Batches));
+}
+
+#[test]
 fn a_requeued_message_waits_for_its_delay_and_counts_one_more_attempt() {
     let again = |faults, attempt, after_ms: u64| {
         let (mut scene, mut holding) = (scene(faults), Holding::default());
