@@ -213,7 +213,9 @@ impl Watch {
             }
             stays
         });
-        for At { at, value: mut report } in answers.nodes {
+        // An empty node that has taken a member's address may have responded in its place, which would hide what is lost.
+        let is_live = |id| view.member(id).is_some_and(Member::is_live);
+        for At { at, value: mut report } in answers.nodes.into_iter().filter(|it| is_live(it.at.node)) {
             self.compare_clocks(&at.host, at.node, report.now_ms);
             let nearest = if report.now_ms == 0 { 0 } else { report.now_ms.max(sent_ms).min(now_ms) };
             let skew_ms = report.now_ms.wrapping_sub(nearest).cast_signed();
