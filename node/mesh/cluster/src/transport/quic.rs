@@ -187,7 +187,7 @@ impl Pool {
     /// Close the connections to a node that is gone.
     pub(crate) fn close(&self, peer: &Peer) {
         self.unanswered.lock().clear(peer.mesh());
-        self.connections.lock().close(peer.mesh(), "gone");
+        self.connections.lock().close(peer, "gone");
     }
 
     /// The number of open connections.
@@ -235,7 +235,7 @@ impl Pool {
         first: Option<&[u8]>,
     ) -> io::Result<PeerStream> {
         self.unanswered.lock().expect(peer);
-        let known = self.connections.lock().to(peer.mesh());
+        let known = self.connections.lock().to(peer);
         if let Some(connection) = known {
             match self.open_on(&connection, purpose, first).await {
                 Err(_) if !connection.is_open() => {}

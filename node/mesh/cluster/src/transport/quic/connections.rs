@@ -4,6 +4,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
+use bruit_gossip::{NodeId, Peer};
 use bruit_wire::peer::MOVES;
 use parking_lot::Mutex;
 use quinn::{Connection, VarInt};
@@ -27,6 +28,8 @@ const AHEAD_OF_GOSSIP: Duration = Duration::from_secs(3);
 /// A connection, and what its streams share.
 pub(crate) struct PeerConnection {
     pub(crate) quic: Connection,
+    /// The node at the other end, if its certificate names one.
+    pub(super) proven: Option<NodeId>,
     /// A random number that is the same at both ends.
     pub(crate) key: u64,
     /// The [version](bruit_wire::peer::VERSIONS) of the peer protocol.
@@ -54,7 +57,20 @@ impl PeerConnection {
         // This fails only for a long key.
         let _ = quic.export_keying_material(&mut key, b"bruit connection", b"");
         let (version, (users, bulk_streams, volume)) = (tls::version(&quic), Default::default());
-        Arc::new(Self { quic, key: u64::from_le_bytes(key), version, users, bulk_streams, volume })
+        Arc::new(Self {
+            proven: tls::peer_id(&quic),
+            quic,
+            key: u64::from_le_bytes(key),
+            version,
+            users,
+            bulk_streams,
+            volume,
+        })
+    }
+
+    /// A new node may have the address of one that is gone, and must not respond in its place.
+    pub(super) fn may_lead_to(&self, node: NodeId) -> bool {
+        self.proven.is_none_or(|proven| proven == node)
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -112,8 +128,8 @@ fn preferred(entries: &[Entry]) -> Option<&Arc<PeerConnection>> {
 
 impl Connections {
     /// The connection for a new stream.
-    pub(super) fn to(&self, address: SocketAddr) -> Option<Arc<PeerConnection>> {
-        preferred(self.0.get(&address)?).cloned()
+    pub(super) fn to(&self, peer: &Peer) -> Option<Arc<PeerConnection>> {
+        preferred(self.0.get(&peer.mesh())?).filter(|it| it.may_lead_to(peer.id)).cloned()
     }
 
     /// The same, or else any that can tell how far away the peer is.
@@ -153,8 +169,9 @@ impl Connections {
         entries.map(|it| if is_safe(it) { it.connection.quic.clone() } else { it.doubt() }).collect()
     }
 
-    pub(super) fn close(&mut self, address: SocketAddr, reason: &str) {
-        self.0.remove(&address).into_iter().flatten().for_each(|entry| entry.connection.close(reason));
+    pub(super) fn close(&self, peer: &Peer, reason: &str) {
+        let at_address = self.0.get(&peer.mesh()).into_iter().flatten().map(|entry| &entry.connection);
+        at_address.filter(|it| it.may_lead_to(peer.id)).for_each(|it| it.close(reason));
     }
 
     /// Close the connections that are dead or surplus, and forget the closed ones.

@@ -40,7 +40,8 @@ impl Dials {
     pub(super) fn succeed(&mut self, connection: &Arc<PeerConnection>) {
         let address = connection.quic.remote_address();
         let to_address = (address, NodeId::new(0))..=(address, NodeId::new(u64::MAX));
-        for caller in self.0.range_mut(to_address).flat_map(|(_, dial)| dial.callers.drain(..)) {
+        let dials = self.0.range_mut(to_address).filter(|((_, node), _)| connection.may_lead_to(*node));
+        for caller in dials.flat_map(|(_, dial)| dial.callers.drain(..)) {
             let _ = caller.send(Ok(Arc::clone(connection)));
         }
     }
@@ -83,7 +84,7 @@ impl Pool {
         let (caller, outcome) = oneshot::channel();
         // Locked first, so that no dial succeeds between the look at the connections and the wait.
         let mut dials = self.dials.lock();
-        if let Some(connection) = self.connections.lock().to(peer.mesh()) {
+        if let Some(connection) = self.connections.lock().to(peer) {
             let _ = caller.send(Ok(connection));
             return outcome;
         }

@@ -17,10 +17,7 @@ use super::{
     connections::{BEAT, Chores, PeerConnection},
     stream::{PeerStream, Receiver, STEP},
 };
-use crate::transport::{
-    pacing::{Turn, Work},
-    tls,
-};
+use crate::transport::pacing::{Turn, Work};
 
 /// Maximum number of peers with connections. Further incoming connections are refused.
 const CONNECTIONS_MAX: usize = 8_192;
@@ -91,7 +88,7 @@ impl Pool {
     }
 
     async fn serve_connection(self: Arc<Self>, connection: Arc<PeerConnection>, trust: u64, serve: Serve) {
-        let (proven, mut allowed) = (tls::peer_id(&connection.quic), STREAMS_AT_FIRST);
+        let (proven, mut allowed) = (connection.proven, STREAMS_AT_FIRST);
         loop {
             let accepted = select! {
                 biased;

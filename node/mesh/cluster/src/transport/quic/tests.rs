@@ -127,7 +127,7 @@ async fn no_connection_outlives_the_trust_that_it_was_made_with() {
     let (a, b) = (Node::start(1, "c", 7).await, Node::start(2, "c", 7).await);
     assert_eq!(a.ask(&b, b"abc").await.unwrap(), "cba");
     // Two connections from one address: both are served.
-    let first = std::mem::take(&mut *a.pool.connections.lock()).to(b.peer.mesh()).unwrap();
+    let first = std::mem::take(&mut *a.pool.connections.lock()).to(&b.peer).unwrap();
     assert_eq!(a.ask(&b, b"abc").await.unwrap(), "cba");
     b.pool.set_certificates(certificates(&b, 9).await);
     b.pool.mark_newer();
@@ -174,6 +174,14 @@ async fn nobody_answers_in_the_name_of_another_node() {
     let (a, b) = (Node::start(1, "c", 7).await, Node::start(2, "c", 7).await);
     let other = Peer { id: NodeId::new(3), ..b.peer };
     assert!(a.pool.request(&other, Purpose::Exchange, b"hello", 1_000).await.is_err());
+
+    assert_eq!(a.ask(&b, b"ab").await.unwrap(), "ba");
+    assert!(
+        a.pool.request(&other, Purpose::Exchange, b"hello", 1_000).await.is_err(),
+        "nor on an open connection"
+    );
+    a.pool.close(&other);
+    assert_eq!(a.pool.connections(), 1);
 }
 
 #[tokio::test]
