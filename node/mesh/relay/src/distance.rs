@@ -10,7 +10,10 @@
 //!
 //! **Invariant:** both end by themselves, at a known time. So no backlog starves, and no consumer stays idle beside one.
 
-use crate::credit::{self, Owner};
+use crate::{
+    FEW,
+    credit::{self, Owner},
+};
 
 /// Consumers spend one of so many parts of their time waiting for far messages while nearer ones are there.
 const PARTS: u64 = 10;
@@ -80,7 +83,15 @@ impl Pacing {
             rested.max(quiet).filter(|until| *until > self.now)
         };
         let ends = Vec::from_iter(owners.iter().map(stands_back_until));
-        let shares = divide_in_two_ranks(demand, |at| ends[at].is_some());
+        let mut shares = divide_in_two_ranks(demand, |at| ends[at].is_some());
+        if owners.len() > FEW {
+            // Each rank lends by itself, and owners change ranks all the time. Credit would gather at those that were once in a
+            // small one, and would have to be called back from all.
+            let part = (capacity / 2 / owners.len() as u64).max(1);
+            for (share, owner) in shares.iter_mut().zip(owners) {
+                *share = owner.waiting.saturating_add(part).min(*share);
+            }
+        }
 
         let away = owners.iter().zip(&shares).filter(|(owner, _)| delays_nearer(owner));
         let away: u64 = away.map(|(owner, share)| owner.held.max(*share)).sum();
@@ -162,6 +173,16 @@ mod tests {
         assert_eq!(pacing.divide(Demand { is_near_outranked: true, ..demand(1, &served) }).0, [1]);
         pacing.advance(210);
         assert_eq!(pacing.divide(demand(1, &served)), (vec![1], None));
+    }
+
+    #[test]
+    fn a_far_owner_among_many_is_lent_no_more_than_the_others() {
+        let (mut pacing, mut owners) = (Pacing::default(), [Owner { waiting: 0, ..backlog(0) }; 50]);
+        owners[0].distance = 70;
+        pacing.note_near_message();
+        assert_eq!(pacing.divide(demand(200, &owners)).0, [2; 50]);
+        owners[0].waiting = 1000;
+        assert_eq!(pacing.divide(demand(200, &owners)).0[0], 200, "but its backlog gets all");
     }
 
     proptest! {

@@ -502,11 +502,14 @@ impl FeedState {
     fn balance(&mut self) {
         self.own_waits = self.may_own_wait();
         let free = self.free();
-        let mut surplus = self.arrived().saturating_sub(free);
-        for link in self.links.values_mut().filter(|link| link.inbound.arrived() > 0) {
-            surplus -= link.inbound.give_back(surplus);
+        let arrived = self.arrived();
+        let mut surplus = arrived.saturating_sub(free);
+        if surplus > 0 {
+            for link in self.links.values_mut().filter(|link| link.inbound.arrived() > 0) {
+                surplus -= link.inbound.give_back(surplus);
+            }
         }
-        let capacity = free.saturating_sub(self.arrived());
+        let capacity = free.saturating_sub(arrived);
         let shares = self.shares(capacity);
         self.grant(capacity, &shares);
         self.wake_turned_away();
