@@ -104,20 +104,16 @@ fn alpn_tells_clusters_with_one_authority_apart() {
 
 #[test]
 fn the_highest_version_that_both_ends_speak_holds() {
-    const FIRST: &[u8] = b"bruit/1/2e7d2c03a9507ae2";
-    const SECOND: &[u8] = b"bruit/2/2e7d2c03a9507ae2";
-    const THIRD: &[u8] = b"bruit/3/2e7d2c03a9507ae2";
-    const FOURTH: &[u8] = b"bruit/4/2e7d2c03a9507ae2";
     for (ours, theirs, agreed) in
-        [(4_usize, 4_usize, FOURTH), (4, 3, THIRD), (4, 2, SECOND), (4, 1, FIRST), (1, 4, FIRST)]
+        [(5_usize, 5_usize, 5), (5, 4, 4), (5, 3, 3), (5, 2, 2), (5, 1, 1), (1, 5, 1)]
     {
         let (mut server, mut client) = node_of("c", &keyring(&[1]), A);
         // The first release offers only version 1.
-        let cut = |protocols: &mut Vec<Vec<u8>>, version| drop(protocols.drain(..4 - version));
+        let cut = |protocols: &mut Vec<Vec<u8>>, version| drop(protocols.drain(..5 - version));
         cut(&mut client.alpn_protocols, ours);
         cut(&mut server.alpn_protocols, theirs);
         for end in connect(client, server, &server_name(A)).unwrap() {
-            assert_eq!(end.alpn_protocol(), Some(agreed));
+            assert_eq!(end.alpn_protocol(), Some(format!("bruit/{agreed}/2e7d2c03a9507ae2").as_bytes()));
         }
     }
 }
