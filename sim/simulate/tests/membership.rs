@@ -8,8 +8,7 @@ use tokio::time::sleep;
 use crate::doubts::{story_of_plan, story_on};
 
 /// A run has to publish something that its report can follow. This leaves n1 idle.
-const LOAD_AT_N2: &str =
-    "topics.other = {}\nproducers.other = { topic = 'other', rate = '1/s', at = 'n2' }";
+const LOAD_AT_N2: &str = "topics.other = {}\nproducers.other = { topic = 'other', rate = '1/s', at = 'n2' }";
 
 #[test]
 fn an_idle_node_sends_little() {
