@@ -7,7 +7,7 @@
 //! | [`tasks`] | Drives gossip's machine, and saves what it knows |
 //! | [`changes`] | Has the broker follow creations, removals and policies |
 //! | [`membership`] | Joins the mesh, and knows who is in it |
-//! | [`core`](self::core) | The state that those share |
+//! | [`core`] | The state that those share |
 //! | [`transport`] | Carries bytes to other nodes |
 //!
 //! Each imports only those below it, and a test checks that.
