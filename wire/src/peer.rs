@@ -67,7 +67,7 @@ pub enum Purpose {
     /// Tell a node something ahead of gossip. The caller sends a piece of the catalogue's news, and gets an empty blob once
     /// the node has acted on it.
     News = 9,
-    /// Have a node follow a change before its user gets an answer: see `node/mesh/cluster/src/barrier`.
+    /// Have a node follow a change before its user gets an answer: see `node/mesh/cluster/src/changes/barrier`.
     Barrier = 10,
     /// Compare clocks. The caller gets a blob: the node's time in milliseconds since 1970 (u64 LE), and 1 if the node is sure
     /// to have the mesh's policies, or else 0. From 0.4.0 on, up to 120 ids follow (u64 LE): members that are down, and that a
