@@ -216,9 +216,10 @@ impl Watch {
         // An empty node that has taken a member's address may have responded in its place, which would hide what is lost.
         let is_live = |id| view.member(id).is_some_and(Member::is_live);
         for At { at, value: mut report } in answers.nodes.into_iter().filter(|it| is_live(it.at.node)) {
-            self.compare_clocks(&at.host, at.node, report.now_ms, sent_ms);
+            // It has read its clock between the request and now, which are far apart in an overload.
             let nearest = if report.now_ms == 0 { 0 } else { report.now_ms.max(sent_ms).min(now_ms) };
             let skew_ms = report.now_ms.wrapping_sub(nearest).cast_signed();
+            self.compare_clocks(&at.host, at.node, skew_ms);
             if let Some(earlier) = known.get(&at.node).filter(|it| it.report.started_ms != report.started_ms)
             {
                 self.check_return(at.node, &earlier.report);
@@ -307,15 +308,13 @@ impl Watch {
     }
 
     /// Warn if a neighbour's clock is far from this one's. Deferred messages are due by the clock of their node.
-    fn compare_clocks(&self, host: &str, id: NodeId, theirs_ms: u64, sent_ms: u64) {
-        // It has read its clock at some time between the request and now, which are far apart in an overload.
-        let ours_ms = theirs_ms.max(sent_ms).min(self.now_ms());
-        let apart = Duration::from_millis(ours_ms.abs_diff(theirs_ms));
-        if theirs_ms == 0 || apart <= SKEW_MAX {
+    fn compare_clocks(&self, host: &str, id: NodeId, skew_ms: i64) {
+        let apart = Duration::from_millis(skew_ms.unsigned_abs());
+        if apart <= SKEW_MAX {
             return;
         }
         if self.skews.due().is_some() {
-            let direction = if theirs_ms > self.now_ms() { "ahead of" } else { "behind" };
+            let direction = if skew_ms > 0 { "ahead of" } else { "behind" };
             tracing::warn!(
                 "the clock of {host} ({id}) is {} s {direction} this node's: delayed messages come early or late, and \
                  times in tables are wrong. Synchronise the clocks",
