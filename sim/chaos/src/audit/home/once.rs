@@ -24,6 +24,8 @@ use crate::{
 /// Two messages this close to the end of the window are not judged: a node reads its clock for the window and for the time
 /// stamp at different moments.
 const EDGE_MS: u64 = 100;
+/// How long a home may take to notice that its disk is full, and to pass the topic on.
+const FULL_NOTICED_MS: u64 = 10_000;
 
 /// Two messages of a channel that have one key, and were stored within its window.
 struct Twins<'a> {
@@ -149,11 +151,21 @@ impl Twins<'_> {
     }
 
     /// By how much a home ends keys early in case that a clock was wrong. It does so only for those that it has read from time
-    /// stamps, after a node has stopped or its disk has failed.
+    /// stamps, after a node has stopped or its disk has failed or run full.
     fn tolerance_ms(&self, period: &Period) -> u64 {
         let has_stopped = self.schedule.ledger.outages.iter().any(|it| period.contains(&it.from_ms));
         let has_failed = self.schedule.any(period, |fault| fault.kind == Kind::FailDisk);
-        if has_stopped || has_failed { Dedupe::CLOCK_TOLERANCE } else { 0 }
+        if has_stopped || has_failed || self.may_move_for_room(period) { Dedupe::CLOCK_TOLERANCE } else { 0 }
+    }
+
+    /// Whether a node that can be a home has found its disk full in `period`. One that knew so before has passed the topic on.
+    fn may_move_for_room(&self, period: &Period) -> bool {
+        let can_be_home = |node: &usize| self.schedule.plan.config_of(*node).copies.hold;
+        self.schedule.during(period).any(|(fault, lasts)| {
+            fault.kind == Kind::FillDisk
+                && lasts.start() + FULL_NOTICED_MS >= *period.start()
+                && fault.nodes().iter().any(can_be_home)
+        })
     }
 
     /// Whether a node or its disk died during a publish, and so may have kept it from its replica. The publisher may get `OK`

@@ -144,7 +144,7 @@ fn a_home_without_a_replica_may_refuse_what_it_has_stored_or_take_it_away() {
 }
 
 #[test]
-fn only_a_stop_or_a_failed_disk_in_between_excuses_the_last_two_seconds_of_the_window() {
+fn a_stop_or_a_failed_disk_in_between_excuses_the_last_two_seconds_of_the_window() {
     let with =
         |fault, at| passes(&twice(&format!("{HOME}\n{DEDUPE}\nfaults = '{fault}'"), true, ("a-1", at)));
     assert!(with("35s restart n2 for 1s", 48_500));
@@ -155,6 +155,18 @@ fn only_a_stop_or_a_failed_disk_in_between_excuses_the_last_two_seconds_of_the_w
     assert!(!with("35s fail-disk n2 for 7s", 47_500));
     assert!(!with("5s fail-disk n2 for 7s", 48_500));
     assert!(!with("55s fail-disk n2 for 7s", 48_500));
+}
+
+#[test]
+fn a_full_disk_excuses_the_last_two_seconds_only_if_it_can_have_moved_the_home_in_between() {
+    let plan = format!("{HOME}\n{DEDUPE}\nsettings.n3.hold_copies = false");
+    let with = |fault, at| passes(&twice(&format!("{plan}\nfaults = '{fault}'"), true, ("a-1", at)));
+    assert!(with("35s fill-disk n2 for 1m", 48_500));
+    assert!(with("29s fill-disk n2 for 1m", 48_500));
+    assert!(!with("35s fill-disk n2 for 1m", 47_500));
+    assert!(!with("35s fill-disk n3 for 1m", 48_500));
+    assert!(!with("5s fill-disk n2 for 1m", 48_500));
+    assert!(!with("55s fill-disk n2 for 1m", 48_500));
 }
 
 #[test]
