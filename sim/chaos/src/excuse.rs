@@ -142,6 +142,11 @@ pub enum Excuse {
     /// Its `OK` said that one disk had it, and the plan has destroyed that one.
     #[doc(hidden)]
     LoneOk,
+
+    // Of pushes.
+    /// Under `order`, it waits for the retry of a push that has found its application down.
+    #[doc(hidden)]
+    BehindBackoff,
 }
 
 /// The first [`Excuse`] whose condition holds, if any. Later conditions are not evaluated.

@@ -5,6 +5,7 @@
 //! [`leases`], [`pace`], [`progress`], [`queue`], [`read`] and [`removed`] judge afterwards what the nodes said and did. What looks wrong passes only with an [`Excuse`],
 //! for which they ask the [`schedule`] of faults.
 
+mod backoff;
 mod buffers;
 mod changes;
 mod conduct;

@@ -13,7 +13,7 @@ use crate::{
     ledger::{Ledger, Outage},
     line::QUEUE,
     operations::Verb,
-    plan::{Plan, SQS_CHANNEL, is_fifo},
+    plan::{Plan, SQS_CHANNEL, is_fifo, topic_of},
 };
 
 /// From when until when, in milliseconds since the plan began.
@@ -171,6 +171,14 @@ impl<'a> Schedule<'a> {
         }
         let policy = self.plan.policies_of(queue).into_iter().find(|it| it.key == "order")?;
         Some(Ordering::Policy(policy.pattern))
+    }
+
+    /// The key by which a channel orders a body, if that is known.
+    pub(super) fn order_key(&self, queue: &str, body: u64, ordering: &Ordering) -> Option<u64> {
+        let attempts = self.ledger.attempts.get(topic_of(queue))?;
+        let line = attempts.line(attempts.of(body).next()?, ordering);
+        // What has reached a FIFO queue by another protocol is in no group.
+        line.or(matches!(ordering, Ordering::Group).then_some(body))
     }
 
     /// How many disks each message of a topic has to be on, whichever node serves it.

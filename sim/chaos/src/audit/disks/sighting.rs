@@ -6,7 +6,7 @@ use bruit_wire::human::span;
 
 use super::{Copy, DAMAGE_FOUND_MS, DiskState, Disks, INTERVAL_MS, NOTICE_MS, Open, REPAIR_MS};
 use crate::{
-    audit::{Check, Schedule, schedule::before},
+    audit::{Check, Schedule, backoff::is_behind_backoff, schedule::before},
     excuse::{Excuse, first_excuse},
     fault::{Fault, Kind},
     loss::first_creation,
@@ -234,6 +234,7 @@ impl Sighting<'_> {
             schedule.has_turnover(&period) || schedule.any(&period, delays) => RecentFault,
             self.may_be_due_off_by(late_ms) => DueByWrongClock,
             self.who_says(queue, DiskState::PartlyDead).is_some() => OtherAttempt,
+            is_behind_backoff(schedule, queue, self.body, self.now) => BehindBackoff,
         };
         Some(Suspicion::new(excuse, || {
             let waited = span(self.now - self.message.due);

@@ -2,7 +2,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::{
-    evidence::FORGET_MS,
+    evidence::{FORGET_MS, Pushed},
     ledger::fingerprint,
     scene::{HOME, Scene},
 };
@@ -214,6 +214,34 @@ fn a_message_on_a_healthy_node_has_to_reach_a_consumer_that_is_there() {
     let plan = |fault| format!("consumers.billing.channel = 'orders/billing'\nfaults = '0s {fault} for 9m'");
     assert_eq!(audit(&plan("fail-disk n1"), Fixed(TWO, OPEN), 0, vec![]), [Check::Served]);
     assert_eq!(audit(&plan("kill billing"), Fixed(TWO, OPEN), 0, vec![]), []);
+}
+
+#[test]
+fn a_message_may_wait_behind_a_failed_push_of_its_key_only_until_the_retry_is_due() {
+    let checks = |policies: &str, outcomes: &[(u16, Option<bool>)]| {
+        let mut scene =
+            Scene::audited(&format!("{WITH_CONSUMER}\npolicies.'orders/billing' = {{ {policies} }}"));
+        scene.publish("first");
+        let (id, _) = scene.deliver("orders/billing", "first");
+        let pushes = outcomes.iter().map(|&(attempts, has_succeeded)| Pushed {
+            at: 0,
+            node: 0,
+            id,
+            attempts,
+            has_succeeded,
+        });
+        scene.evidence().pushes.insert("orders/billing".to_owned(), pushes.collect());
+        audit_in(scene, Fixed(TWO, OPEN), 0, vec![])
+    };
+    // The backoff is over 200 s after the ninth attempt, and at most 64 s after the seventh.
+    let (ordered, down) = ("order = 'all'", (9, None));
+    assert_eq!(checks(ordered, &[down]), []);
+    assert_eq!(checks(ordered, &[(7, None)]), [Check::Served], "the retry is overdue");
+    assert_eq!(checks(ordered, &[(9, Some(false))]), [Check::Served], "the application was up");
+    assert_eq!(checks(ordered, &[down, (9, Some(true))]), [Check::Served], "a retry has succeeded");
+    assert_eq!(checks("order = 'all', backoff = '1s'", &[down]), [Check::Served], "a short backoff");
+    assert_eq!(checks("order = 'by body'", &[down]), [Check::Served], "another key");
+    assert_eq!(checks("", &[down]), [Check::Served], "no order");
 }
 
 /// The checks that fail if a message waits for two minutes, while its channel delivers other bodies.

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use bruit_policy::Backoff;
-use bruit_wire::MessageId;
-
 use crate::{
-    attempts::{Attempt, Ordering},
-    audit::schedule::{HEAL_MS, Period, Schedule, overlap},
+    attempts::Attempt,
+    audit::{
+        backoff::push_backoffs,
+        schedule::{HEAL_MS, Period, Schedule, overlap},
+    },
     evidence::IDLE_MS,
     excuse::Excuse,
     fault::Kind,
@@ -86,7 +86,8 @@ impl Waits {
         let mut lines = BTreeMap::<Option<u64>, Line>::new();
         for (message, index) in steps {
             let step = &message.steps[index];
-            let key = ordering.as_ref().and_then(|ordering| channel.key(message, ordering));
+            let key =
+                ordering.as_ref().and_then(|ordering| schedule.order_key(queue, message.body, ordering));
             if step.attempt.is_some() {
                 let next = message.steps.get(index + 1).map_or(u64::MAX, |next| next.at);
                 flights.push(step.at..=next.min(step.at + lease_ms));
@@ -154,20 +155,6 @@ fn free_since(lines: &BTreeMap<Option<u64>, Line>, key: Option<u64>) -> u64 {
     latest.unwrap_or(0)
 }
 
-/// Unlike other deliveries, pushes back off without a policy. An application that is up asks for an immediate retry instead.
-fn push_backoffs(schedule: &Schedule<'_>, queue: &str) -> BTreeMap<(Id, u16), u64> {
-    let (topic, name) = queue.split_once('/').unwrap_or_default();
-    if schedule.plan.stages(queue, "backoff").all(|it| it.backoff(topic, name).is_some()) {
-        return BTreeMap::new();
-    }
-    let pushes = schedule.evidence.pushes.get(queue).into_iter().flatten();
-    let backoffs = pushes.filter(|push| push.has_succeeded.is_none()).filter_map(|push| {
-        let sequence = MessageId::from_hex(&push.id)?.sequence();
-        Some(((push.id, push.attempts), Backoff::DEFAULT.delay(sequence, push.attempts)))
-    });
-    backoffs.collect()
-}
-
 impl Line {
     fn record(&mut self, id: Id, step: &Step, due_again: u64) {
         if step.attempt.is_some() {
@@ -226,13 +213,6 @@ impl<'a> Channel<'a> {
             && !schedule
                 .has_request(queue, &(0..=delivered), |verb| matches!(verb, Verb::Replay | Verb::Delete));
         is_undisturbed.then_some(answered)
-    }
-
-    fn key(&self, message: &Delivered, ordering: &Ordering) -> Option<u64> {
-        let attempts = self.schedule.ledger.attempts.get(topic_of(self.queue))?;
-        let line = attempts.line(attempts.of(message.body).next()?, ordering);
-        // What has reached a FIFO queue by another protocol is in no group.
-        line.or(matches!(ordering, Ordering::Group).then_some(message.body))
     }
 
     /// When the delivery at an `index` of a message's steps was due. `None` if it follows a FIN, or a delivery that nobody saw.
