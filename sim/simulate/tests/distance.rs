@@ -173,3 +173,23 @@ fn a_forwarded_publish_may_take_long_on_a_thin_line() {
         }
     });
 }
+
+#[test]
+fn a_pull_that_a_quicker_owner_could_always_answer_gets_the_slower_ones_messages_too() {
+    for (line, batch) in [("", 10), ("", 600), (OCEAN, 10)] {
+        story("overtaken", line, async move |user| {
+            fill(user.at(5).await, "n1", 12 * batch).await;
+            fill(user, "n3", 2).await;
+            user.at(10).await;
+            let mut bodies = Vec::new();
+            for _ in 0..10 {
+                let pulled = pull(user, "n1", &format!("wait=1s&n={batch}")).await;
+                let messages = pulled["messages"].as_array().unwrap().iter();
+                bodies.extend(messages.map(|message| message["body"].as_str().unwrap().to_owned()));
+                sleep(Duration::from_millis(500)).await;
+            }
+            assert_eq!(count(&bodies, "n3"), 2, "{line:?}, batches of {batch}");
+            assert!(count(&bodies, "n1") >= 7 * batch, "{line:?}: only {}", bodies.len());
+        });
+    }
+}

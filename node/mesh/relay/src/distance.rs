@@ -33,6 +33,8 @@ pub(super) struct Demand<'a> {
     /// The consumers' free capacity and their total RDY.
     pub(super) capacity: u64,
     pub(super) ready: u64,
+    /// The most that an owner gets in one turn.
+    pub(super) chunk: u64,
     /// The turn of the node's own channel, if messages wait there.
     pub(super) own: Option<u64>,
     pub(super) owners: &'a [Owner],
@@ -67,10 +69,10 @@ impl Pacing {
 
     /// Return a share for each owner, as [`credit::divide`] does, and when the first one ceases to stand back.
     pub(super) fn divide(&mut self, demand: Demand<'_>) -> (Vec<u64>, Option<u64>) {
-        let Demand { capacity, ready, own, owners, is_near_outranked } = demand;
+        let Demand { capacity, ready, chunk, own, owners, is_near_outranked } = demand;
         if owners.iter().all(|owner| owner.distance == 0) {
             self.away = 0;
-            return (credit::divide(capacity, credit::chunk(ready), own, owners), None);
+            return (credit::divide(capacity, chunk, own, owners), None);
         }
 
         let waiting = owners.iter().filter(|owner| owner.waiting > 0);
@@ -101,9 +103,9 @@ impl Pacing {
 }
 
 fn divide_in_two_ranks(demand: Demand<'_>, stands_back: impl Fn(usize) -> bool) -> Vec<u64> {
-    let Demand { capacity: mut left, ready, own, owners, .. } = demand;
+    let Demand { capacity: mut left, chunk, own, owners, .. } = demand;
     let (back, front): (Vec<usize>, Vec<usize>) = (0..owners.len()).partition(|at| stands_back(*at));
-    let (mut shares, chunk) = (vec![0; owners.len()], credit::chunk(ready));
+    let mut shares = vec![0; owners.len()];
 
     // This credit would be used before a request to return it arrived.
     for &at in back.iter().filter(|at| owners[**at].waiting > 0) {
@@ -140,7 +142,14 @@ mod tests {
     }
 
     fn demand(ready: u64, owners: &[Owner]) -> Demand<'_> {
-        Demand { capacity: ready, ready, own: None, owners, is_near_outranked: false }
+        Demand {
+            capacity: ready,
+            ready,
+            chunk: credit::chunk(ready),
+            own: None,
+            owners,
+            is_near_outranked: false,
+        }
     }
 
     /// The percentage of its time that a consumer with RDY 1 spends on each of these owners.

@@ -34,6 +34,8 @@ pub(super) struct Inbound {
     pub(super) priority: i64,
     /// When messages last arrived, by the feed's count of deliveries.
     pub(super) turn: u64,
+    /// Whether the last messages went back because no consumer had room for them any more.
+    came_too_late: bool,
     arrived: VecDeque<Arrived>,
     arrived_count: u64,
     flight: Flight,
@@ -66,6 +68,7 @@ impl Inbound {
             served: false,
             priority: i64::MIN,
             turn: 0,
+            came_too_late: false,
             arrived: VecDeque::new(),
             arrived_count: 0,
             flight: Flight::default(),
@@ -84,6 +87,11 @@ impl Inbound {
     /// Whether messages wait at the owner that no consumer takes there, and none of them is on its way.
     pub(super) const fn is_due(&self) -> bool {
         self.waiting > 0 && !self.served && self.grant.outstanding() == 0
+    }
+
+    /// Whether messages wait that could lose the race against those of quicker owners for ever.
+    pub(super) const fn is_overtaken(&self) -> bool {
+        self.came_too_late && self.waiting > 0 && !self.served
     }
 
     /// Messages that wait for a consumer.
@@ -173,6 +181,7 @@ impl Inbound {
                 self.arrived.push_front(run);
             }
         }
+        self.came_too_late &= given == 0;
         (given, lost)
     }
 
@@ -194,6 +203,7 @@ impl Inbound {
                 self.arrived.push_back(run);
             }
         }
+        self.came_too_late |= left < count;
         count - left
     }
 

@@ -1,4 +1,7 @@
 //! Finds each link's share of the capacity, by its backlog, its priority and its [distance](crate::distance).
+//!
+//! A pull ends with its first messages, and what arrives later goes back. An owner that shares each pull with a quicker one would
+//! never be served. So once it has been overtaken, its next turn takes all the capacity.
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -6,7 +9,10 @@ use bruit_broker::millis;
 use bruit_gossip::NodeId;
 
 use super::{Feed, FeedState, Link};
-use crate::{credit::Owner, distance::Demand};
+use crate::{
+    credit::{self, Owner},
+    distance::Demand,
+};
 
 impl Feed {
     /// Say how far away the other end of a link is.
@@ -28,16 +34,23 @@ impl FeedState {
         let highest = self.rank_owners();
         let is_outranked = |link: &Link| link.inbound.waiting > 0 && link.inbound.priority < highest;
         let open = || self.links.values().filter(|link| !link.is_closing);
-        let owners = Vec::from_iter(open().map(|link| Owner {
-            waiting: if is_outranked(link) { 0 } else { link.inbound.waiting },
-            served: link.inbound.served,
-            held: link.inbound.grant.outstanding(),
-            turn: link.inbound.turn,
-            distance: link.distance,
+        let is_overtaken = |link: &Link| link.inbound.is_overtaken() && !is_outranked(link);
+        let ready: u64 = self.consumers.iter().map(|client| client.ready.load(Relaxed)).sum();
+        let owners = Vec::from_iter(open().map(|link| {
+            let for_its_turn =
+                |count: u64| if count > 0 && is_overtaken(link) { count.max(ready) } else { count };
+            Owner {
+                waiting: if is_outranked(link) { 0 } else { for_its_turn(link.inbound.waiting) },
+                served: link.inbound.served,
+                held: for_its_turn(link.inbound.grant.outstanding()),
+                turn: link.inbound.turn,
+                distance: link.distance,
+            }
         }));
         let demand = Demand {
             capacity,
-            ready: self.consumers.iter().map(|client| client.ready.load(Relaxed)).sum(),
+            ready,
+            chunk: if open().any(is_overtaken) { ready.max(1) } else { credit::chunk(ready) },
             own: (self.own_waits && !self.was_outranked).then_some(self.own_turn),
             owners: &owners,
             is_near_outranked: self.was_outranked
