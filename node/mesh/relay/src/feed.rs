@@ -7,6 +7,7 @@
 //!
 //! [`own`] has the part of the node's own channel, and [`parting`] what happens when a link ends in good order.
 
+mod answers;
 mod own;
 mod parting;
 mod priorities;
@@ -20,12 +21,12 @@ use std::{
     },
 };
 
-use bruit_broker::{Client, Delivery, NotYours, Output, Signal, Slot, Want};
+use bruit_broker::{Client, Delivery, Output, Signal, Slot, Want};
 use bruit_gossip::NodeId;
 use bruit_wire::{
     ChannelName, MessageId, TopicName,
-    peer::{LEASES, SIDECAR},
-    relay::{Ask, GiveBack, InvalidRelay, Tell},
+    peer::LEASES,
+    relay::{Ask, InvalidRelay, Tell},
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -228,59 +229,6 @@ impl Feed {
         state.balance();
     }
 
-    /// Finish messages. `refused` gets those that the client does not hold.
-    pub(super) fn finish(
-        &self,
-        client: &Client,
-        ids: &[MessageId],
-        mut refused: impl FnMut(MessageId, NotYours),
-    ) {
-        let mut state = self.state.lock();
-        let mut finished = 0;
-        for run in ids.chunk_by(|last, next| last.node() == next.node()) {
-            let Some((_, inbound)) = state.link_of(run[0]) else {
-                run.iter().for_each(|id| refused(*id, NotYours::NotInFlight));
-                continue;
-            };
-            let sequences: Vec<u64> = run.iter().map(|id| id.sequence()).collect();
-            let refused = |sequence, why| refused(MessageId::new(run[0].node(), sequence), why);
-            finished += inbound.finish(&sequences, client.id, refused);
-        }
-        client.in_flight.fetch_sub(finished, Ordering::Relaxed);
-        client.finish_count.fetch_add(finished, Ordering::Relaxed);
-    }
-
-    /// Have the owner requeue a message, at once or after `delay` ms.
-    ///
-    /// # Errors
-    /// The client does not hold the message.
-    pub(super) fn requeue(&self, client: &Client, id: MessageId, delay: u64) -> Result<(), NotYours> {
-        let mut state = self.state.lock();
-        let (_, inbound) = state.link_of(id).ok_or(NotYours::NotInFlight)?;
-        inbound.requeue(id.sequence(), client.id, delay)?;
-        client.in_flight.fetch_sub(1, Ordering::Relaxed);
-        client.requeue_count.fetch_add(1, Ordering::Relaxed);
-        Ok(())
-    }
-
-    /// Give a message that the client holds back to its owner.
-    ///
-    /// # Errors
-    /// The client does not hold the message.
-    pub(super) fn give_back(&self, client: &Client, id: MessageId, how: GiveBack) -> Result<(), NotYours> {
-        let mut state = self.state.lock();
-        let (far_end, inbound) = state.link_of(id).ok_or(NotYours::NotInFlight)?;
-        debug_assert!(how != GiveBack::Rejected || far_end.version >= SIDECAR, "it would close the link");
-        let how = if matches!(how, GiveBack::Postponed(_)) && far_end.version < SIDECAR {
-            GiveBack::Unseen
-        } else {
-            how
-        };
-        inbound.return_held(id.sequence(), client.id, how)?;
-        client.in_flight.fetch_sub(1, Ordering::Relaxed);
-        Ok(())
-    }
-
     /// The delivery of a message and the link that has brought it, if the client holds it.
     pub(super) fn delivery(&self, client: &Client, id: MessageId) -> Option<(FarEnd, Slot)> {
         let mut state = self.state.lock();
@@ -326,23 +274,6 @@ impl Feed {
         let is_idle =
             |Link { inbound, .. }: &Link| inbound.waiting + inbound.in_flight() + inbound.arrived() == 0;
         self.state.lock().links.get(&owner).is_some_and(is_idle)
-    }
-
-    /// Give the client more time for a message.
-    ///
-    /// # Errors
-    /// The client does not hold the message.
-    pub(super) fn touch(
-        &self,
-        now: u64,
-        client: &Client,
-        id: MessageId,
-        timeout: u32,
-        max: u32,
-    ) -> Result<(), NotYours> {
-        let mut state = self.state.lock();
-        let (_, inbound) = state.link_of(id).ok_or(NotYours::NotInFlight)?;
-        inbound.touch(now, id.sequence(), client.id, timeout, max)
     }
 
     /// Add an open link to an owner.

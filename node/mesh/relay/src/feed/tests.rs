@@ -5,8 +5,9 @@ use std::{
     time::SystemTime,
 };
 
+use bruit_broker::NotYours;
 use bruit_delivery::wait_queue::{WaitQueue, WaitState};
-use bruit_wire::{nsq, relay::Ask};
+use bruit_wire::{nsq, peer::SIDECAR, relay::Ask};
 use bytes::BytesMut;
 use proptest::prelude::*;
 
