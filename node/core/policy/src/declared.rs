@@ -8,7 +8,7 @@ use super::{Policies, Policy};
 const PREFIX: &str = "default:";
 
 /// The policies that an application may declare. The others decide where messages are stored, which is left to operators.
-pub const DECLARABLE: [&str; 15] = [
+pub const ALL_DECLARABLE: [&str; 17] = [
     "backoff",
     "concurrency",
     "dedupe",
@@ -24,7 +24,11 @@ pub const DECLARABLE: [&str; 15] = [
     "priority",
     "rate",
     "start",
+    "unclaimed",
+    "unused",
 ];
+/// The policies that an application could declare in 0.5.0. Their number is part of a released type.
+pub const DECLARABLE: [&str; 15] = *ALL_DECLARABLE.first_chunk().expect("keys are only added");
 
 /// The key under which the default for a policy is stored.
 pub fn default_key(key: &str) -> String {
@@ -33,7 +37,7 @@ pub fn default_key(key: &str) -> String {
 
 /// What a stored key decides, whether it is a default or not.
 pub fn plain_key(key: &str) -> &str {
-    key.strip_prefix(PREFIX).filter(|plain| DECLARABLE.contains(plain)).unwrap_or(key)
+    key.strip_prefix(PREFIX).filter(|plain| ALL_DECLARABLE.contains(plain)).unwrap_or(key)
 }
 
 impl Policy {

@@ -29,6 +29,9 @@ pub(super) struct Index {
     /// How many ask for each number of copies, and how many bound a channel. That would take a look at every policy.
     copies: [isize; COPIES_MAX + 1],
     bounds: isize,
+    /// The same for the policies of these names, unless they are off.
+    pub(super) unclaimed: isize,
+    pub(super) unused: isize,
     /// The pattern and the limit of each quota.
     pub(super) quotas: Arc<Vec<(String, u64)>>,
     /// Routes are kept apart: thousands may be about one topic, and none decides anything else.
@@ -107,6 +110,8 @@ impl Index {
             match value {
                 Value::Copies(Some(copies)) => self.copies[*copies] += step,
                 Value::Expire(..) | Value::MaxDepth(..) => self.bounds += step,
+                Value::Unclaimed(Some(_)) => self.unclaimed += step,
+                Value::Unused(Some(_)) => self.unused += step,
                 Value::Quota(limit) => {
                     let quotas = Arc::make_mut(&mut self.quotas);
                     let quota = (policy.pattern.clone(), *limit);

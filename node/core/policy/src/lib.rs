@@ -24,6 +24,7 @@ pub mod standing;
 mod strictness;
 mod throttle;
 mod trial;
+mod unattended;
 mod written;
 
 use std::{cmp::Reverse, sync::Arc};
@@ -34,8 +35,6 @@ use bruit_wire::{SharedMap, TopicName};
 
 use self::{bounds::Then, index::Index};
 
-#[doc(hidden)]
-pub use self::strictness::{is_part_of, is_stricter, widened};
 pub use self::{
     clearance::Clearance,
     comparison::Comparison,
@@ -55,9 +54,16 @@ pub use self::{
     throttle::{Rate, Throttle},
     trial::Trial,
 };
+#[doc(hidden)]
+pub use self::{
+    declared::ALL_DECLARABLE,
+    strictness::{is_part_of, is_stricter, widened},
+    unattended::{UNCLAIMED, UNUSED},
+};
 
 /// What a policy may decide, with what is to be written.
-pub const KEYS: [(&str, &str); 20] = [
+#[doc(hidden)]
+pub const ALL_KEYS: [(&str, &str); 22] = [
     (
         "backoff",
         "how long a failed message waits: \"1s 10m\" for a second at first, then twice as long each time up to ten \
@@ -124,9 +130,19 @@ pub const KEYS: [(&str, &str); 20] = [
     ),
     ("start", "where a new channel begins: first, or -1h for what was published in the last hour"),
     ("store", "off for a topic that only passes its messages on by routes, or on"),
+    (
+        UNCLAIMED,
+        "how long messages wait for a first channel while their topic has none, such as 10m (at least 1s), or off",
+    ),
+    (
+        UNUSED,
+        "after how long without a consumer a channel is deleted with its messages, such as 1h (at least 1s), or off",
+    ),
 ];
+/// The policies of 0.5.0. Their number is part of a released type.
+pub const KEYS: [(&str, &str); 20] = *ALL_KEYS.first_chunk().expect("keys are only added");
 /// Those that are about topics. The others are about channels.
-const OF_TOPICS: [&str; 7] = ["copies", "dedupe", "durability", "home", "keep", QUOTA, STORE];
+const OF_TOPICS: [&str; 8] = ["copies", "dedupe", "durability", "home", "keep", QUOTA, STORE, UNCLAIMED];
 /// Most copies that a policy may ask for.
 const COPIES_MAX: usize = 7;
 /// Longest time that a policy may name: ten years, in ms.
@@ -195,6 +211,9 @@ enum Value {
     /// How long ago, in ms.
     Start(u64),
     Store(bool),
+    /// In ms, like the next. `None` if it is off.
+    Unclaimed(Option<u64>),
+    Unused(Option<u64>),
 }
 
 /// All policies.
@@ -242,9 +261,9 @@ impl Policy {
             ));
         }
         let wanted = usize::from(!OF_TOPICS.contains(&key.as_str()));
-        let known = KEYS.iter().find(|(name, _)| name == key).map(|(_, what)| *what);
+        let known = ALL_KEYS.iter().find(|(name, _)| name == key).map(|(_, what)| *what);
         let Some(what) = known.or(carried::is_carried(key).then_some("what the SQS API has written")) else {
-            let names: Vec<&str> = KEYS.iter().map(|(name, _)| *name).collect();
+            let names: Vec<&str> = ALL_KEYS.iter().map(|(name, _)| *name).collect();
             return Err(format!("there is no policy {key:?}: there are {}", names.join(", ")));
         };
         if slashes != wanted {
@@ -287,6 +306,8 @@ impl Policy {
             "start" => start(value),
             "expire" => bounds::expire(value),
             "max-depth" => bounds::max_depth(value),
+            UNCLAIMED => unattended::limit(Value::Unclaimed, value),
+            UNUSED => unattended::limit(Value::Unused, value),
             _ => max_attempts(value),
         };
         parsed.ok_or_else(|| format!("{key} cannot be {value:?}: write {what}"))

@@ -6,6 +6,7 @@
 //! | | unsure of the policies, at first | and after [`PATIENCE`] | clock disagrees |
 //! |---|---|---|---|
 //! | `expire` | waits | delivers | delivers |
+//! | `unclaimed` | keeps | keeps | keeps |
 //! | `expire … dead` | waits | acts | delivers |
 //! | `max-depth … drop`, `keep` by size | keeps | keeps | acts |
 //! | `keep` by time | keeps | keeps | keeps |

@@ -24,7 +24,7 @@ pub fn is_stricter(pattern: &str, key: &str, value: Option<&str>, other: Option<
             is_lower(one.age, other.age) || is_lower(one.bytes, other.bytes)
         }
         ("keep", _, other) => other.is_some(),
-        ("expire" | "max-depth" | "max-attempts", one, other) => {
+        ("expire" | "max-depth" | "max-attempts" | "unclaimed" | "unused", one, other) => {
             is_lower(dropping_limit(pattern, one), dropping_limit(pattern, other))
         }
         _ => return None,
@@ -83,6 +83,7 @@ fn longer_history(one: Keep, other: Keep) -> String {
 fn dropping_limit(pattern: &str, value: Option<&Value>) -> Option<u64> {
     let (limit, then) = match value? {
         Value::Expire(limit, then) | Value::MaxDepth(limit, then) => (*limit, *then),
+        Value::Unclaimed(limit) | Value::Unused(limit) => return *limit,
         Value::MaxAttempts(max) => (max.attempts.into(), if max.drop { Then::Drop } else { Then::Dead }),
         _ => return None,
     };

@@ -65,7 +65,7 @@ impl Policy {
                 _ => time(value),
             },
             "backoff" => Vec::from_iter(range(value).iter().map(|part| time(part))).join(" "),
-            "lease" => time(value),
+            "lease" | super::UNCLAIMED | super::UNUSED => time(value),
             super::QUOTA => size(&quantities(value).join(" ")),
             "rate" => super::throttle::written_rate(value),
             "start" => {
