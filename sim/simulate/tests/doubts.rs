@@ -12,7 +12,7 @@ use tokio::{
 
 /// A user of the channel `t/c`.
 pub(crate) struct User {
-    net: Net,
+    pub(crate) net: Net,
     began: Instant,
 }
 

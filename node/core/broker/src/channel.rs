@@ -34,12 +34,14 @@ pub(crate) mod allowance;
 mod answers;
 pub(crate) mod boundaries;
 pub(super) mod bounds;
+pub(crate) mod consumed;
 mod failover;
 pub(crate) mod figures;
 mod gate;
 mod leases;
 pub(crate) mod picked;
 mod reading;
+mod relayed;
 mod replays;
 mod sorting;
 pub(crate) mod stay;
@@ -66,6 +68,8 @@ pub struct Channel {
     ranked: AtomicBool,
     /// Whether a failover ends, so that another node is about to serve the channel.
     is_halted: AtomicBool,
+    /// See [`Channel::is_only_relayed`].
+    has_own_use: AtomicBool,
     /// See [`Channel::priority`].
     priority: AtomicI64,
     state: Mutex<ChannelCore>,
@@ -96,6 +100,8 @@ struct ChannelCore {
     /// `None` unless it has the policy `rate` or `concurrency`.
     allowance: Option<Box<Allowance>>,
     deleted: bool,
+    /// See [`Channel::missed`].
+    missed: u64,
     known_replays: KnownReplays,
     /// Redeliveries of a failover that this process has queued or taken over, with their due times.
     resumed: RangeMap<u64>,
@@ -145,6 +151,7 @@ impl Channel {
             depth_elsewhere: 0,
             allowance: None,
             deleted: false,
+            missed: 0,
             known_replays: KnownReplays::default(),
             resumed,
             recovered: boundaries::Reentries::default(),
@@ -166,6 +173,7 @@ impl Channel {
             has_beginning,
             ranked,
             is_halted: AtomicBool::new(false),
+            has_own_use: AtomicBool::new(false),
             priority: AtomicI64::new(i64::MIN),
             state,
         })
@@ -227,6 +235,8 @@ impl Channel {
         }
         if client.is_relay() {
             state.queue.note_link(client.id);
+        } else {
+            self.note_own_use();
         }
         state.waiters.join(client);
         self.ranked.store(state.waiters.is_ranked(), Ordering::Relaxed);
@@ -336,7 +346,7 @@ impl Channel {
     }
 
     /// Accept the messages that the fan-out mark has passed, and wake a consumer. It has also passed so many `unused`
-    /// numbers. Return the cursor.
+    /// numbers. Return the lowest number that it still needs.
     pub(super) fn advance(self: &Arc<Self>, deferred: &[DeferredRecord], unused: u64) -> u64 {
         // Nothing that is published reaches a channel that gets only redeliveries.
         let deferred = if self.follows { deferred } else { &[] };
@@ -348,20 +358,24 @@ impl Channel {
         if state.queue.expect_unsorted() || !deferred.is_empty() {
             self.schedule(&mut state);
         }
+        let mut needed = state.queue.cursor.next;
         if state.queue.storage.depth_max < u64::MAX {
-            state.queue.keep_newest(&self.tail.lock());
+            self.overflow(&mut state, "--mem-queue-size", |queue, tail| {
+                queue.keep_newest(tail);
+                needed = queue.lowest_needed(tail);
+            });
         }
         if state.queue.bounds.max_depth.is_some() {
             self.watch_depth(&mut state);
         }
         state.waiters.wake_next();
-        state.queue.cursor.next
+        needed
     }
 
     /// Drop the messages below `end` that wait for their first delivery, and return the cursor.
     pub(super) fn drop_in_line_below(&self, end: u64) -> u64 {
         let mut state = self.change();
-        state.queue.drop_in_line_below(end, &self.tail.lock());
+        self.overflow(&mut state, "--mem-queue-bytes", |queue, tail| queue.drop_in_line_below(end, tail));
         state.queue.cursor.next
     }
 

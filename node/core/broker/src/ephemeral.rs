@@ -14,13 +14,14 @@
 //!   own name is ephemeral. Gossip adds no ephemeral channel later. Only consumers do, whether connected here or
 //!   to another node. The link from another node creates a channel with an ordinary name only if the mesh knows
 //!   the channel. Otherwise a channel that was just deleted would come back.
+//! - **Where they begin:** where their consumer has got to, which may be [in the past](Topic::resume_channel).
 
 use std::{cmp::Reverse, sync::Arc};
 
 use bruit_delivery::client::Client;
 use bruit_wire::ChannelName;
 
-use crate::{channel::Channel, log::commits::Ticket, registry::Broker, topic::Topic};
+use crate::{channel::Channel, gaps::Gaps, log::commits::Ticket, registry::Broker, topic::Topic};
 
 impl Topic {
     /// Find the channel for a consumer on another node, or create it if the rule allows that. `mesh_knows` says
@@ -42,6 +43,12 @@ impl Topic {
 }
 
 impl Broker {
+    /// What consumers of ephemeral queues have missed.
+    #[doc(hidden)]
+    pub fn gaps(&self) -> &Gaps {
+        &self.shared().gaps
+    }
+
     /// Drop waiting messages of ephemeral topics if they take too much memory. Return the first topic that lost some.
     pub(crate) fn trim_ephemeral_topics(&self) -> Option<Arc<Topic>> {
         let (in_line, limit) = (&self.shared().ephemeral.in_line, self.shared().limits.mem_queue_bytes);
@@ -79,7 +86,7 @@ impl Broker {
                 left.delete_channel(name, channel.number());
             }
         }
-        if topic.name().is_ephemeral() && topic.channels().is_empty() {
+        if topic.name().is_ephemeral() && topic.channels().is_empty() && !topic.awaits_link() {
             self.delete_topic(topic.name().as_str(), topic.number());
         }
         Some(ticket)

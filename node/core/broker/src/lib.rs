@@ -19,6 +19,7 @@ mod ephemeral;
 mod evictions;
 mod floors;
 mod full;
+mod gaps;
 mod leases;
 mod log;
 mod opening;
@@ -57,6 +58,8 @@ pub use bruit_delivery::{
     window::{NotYours, Slot, Window},
 };
 pub use bruit_journal::{admission::Refused, numbering::Numbering, ranges::RangeSet};
+#[doc(hidden)]
+pub use bruit_policy::{ALL_DECLARABLE, ALL_KEYS, UNCLAIMED, UNUSED, is_part_of, is_stricter, widened};
 pub use bruit_policy::{
     AND, ARRANGEMENTS, Backoff, Clearance, Comparison, Conditions, DEAD_ID, DEAD_TO, DECLARABLE, Dedupe,
     ERRORS, EVENTS, Gate, Gates, HOME, KEYS, Keep, Key, LEASE_MAX, MESSAGE_OVERHEAD, Order, Policies, Policy,
@@ -64,11 +67,7 @@ pub use bruit_policy::{
     default_key, glob_for, is_route, is_source, json_at, named_topic, plain_key, span,
     standing::{Pauses, PolicyTrust, SlowStamps, Standing},
 };
-#[doc(hidden)]
-pub use bruit_policy::{is_part_of, is_stricter, widened};
 
-#[doc(hidden)]
-pub use self::undo::Moment;
 pub use self::{
     changes::{ChangedNames, Changes},
     channel::{
@@ -113,5 +112,7 @@ pub use self::{
     },
     turns::Turns,
 };
+#[doc(hidden)]
+pub use self::{channel::consumed::Consumed, gaps::Gaps, undo::Moment};
 #[doc(hidden)]
 pub use bruit_delivery::queue::unanswered::Suspects;

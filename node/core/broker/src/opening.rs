@@ -127,6 +127,7 @@ impl Broker {
             full: Full::default(),
             quotas: Quotas::default(),
             ephemeral: Meters::default(),
+            gaps: crate::gaps::Gaps::default(),
             policies: Mutex::default(),
             reserves_events: false.into(),
             have_policies: Notify::new(),

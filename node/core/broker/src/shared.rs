@@ -27,6 +27,7 @@ use crate::{
     config::{LatencyConfig, Limits},
     damage_reports::DamageReports,
     full::Full,
+    gaps::Gaps,
     log::{commits::Commits, stamps::StampCache},
     quotas::Quotas,
     regrouping::Regrouping,
@@ -66,6 +67,7 @@ pub(crate) struct Shared {
     pub(super) quotas: Quotas,
     /// The memory of ephemeral topics.
     pub(super) ephemeral: Meters,
+    pub(super) gaps: Gaps,
     pub(super) policies: Mutex<Arc<Policies>>,
     /// Told once the policies are known.
     pub(super) have_policies: Notify,

@@ -28,6 +28,7 @@ use crate::{
     shared::Shared,
 };
 
+mod backlog;
 pub(crate) mod boundaries;
 pub(crate) mod browse;
 pub(crate) mod directory;
@@ -41,6 +42,7 @@ mod memory;
 mod recovery;
 mod released;
 mod replication;
+mod resume;
 pub(crate) mod stager;
 pub(crate) mod terms;
 pub(crate) mod times;
@@ -78,6 +80,7 @@ pub struct Topic {
 struct Core {
     channels: BTreeMap<ChannelName, Arc<Channel>>,
     paused: bool,
+    backlog: backlog::Backlog,
     /// See [`Topic::take_initial_pauses`].
     initial_pauses: Vec<Option<ChannelName>>,
     /// Whether others are still being asked which channels the topic begins with.
@@ -100,6 +103,8 @@ struct Core {
     reissued: RangeSet,
     /// The messages that earlier lives had left here by then. That disk may be a clone's, which has never seen them either.
     left_behind: RangeSet,
+    /// Only in a topic in memory.
+    grace: Option<resume::Grace>,
 }
 
 impl Core {
@@ -134,7 +139,8 @@ impl Topic {
         let syncs = AtomicBool::new(shared.syncs(key.name(), &policies));
         let is_replicated = AtomicBool::new(shared.replicates(&key, &policies));
         let entrance = entrance::Entrance::new(&policies, key.name().as_str());
-        let (core, moves) = (Mutex::new(Core { first: next, ..Core::default() }), Arc::default());
+        let grace = resume::Grace::of_new_topic(key.name(), &shared);
+        let (core, moves) = (Mutex::new(Core { first: next, grace, ..Core::default() }), Arc::default());
         Arc::new(Self {
             number,
             key,
@@ -408,7 +414,10 @@ impl Topic {
         drop(tail);
         let cursors = core.channels.values().map(|channel| channel.advance(&deferred, unused));
         if let Some(lowest) = cursors.min().filter(|_| !self.is_journalled()) {
-            self.tail.lock().forget_below(lowest);
+            let mut tail = self.tail.lock();
+            let kept = if core.grace.is_some() { self.shared.limits.mem_queue_size as u64 } else { 0 };
+            let lowest = lowest.min(tail.end().saturating_sub(kept));
+            tail.forget_below(lowest);
         }
     }
 

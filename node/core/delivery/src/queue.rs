@@ -383,6 +383,17 @@ impl Queue {
         in_flight.into_iter().chain(self.next_in_line(tail)).min()
     }
 
+    /// The lowest number that a topic in memory keeps for this channel. If a link breaks, the channel is made anew, and needs the
+    /// messages that were on their way.
+    #[doc(hidden)]
+    pub fn lowest_needed(&self, tail: &Tail) -> u64 {
+        let next = self.cursor.next;
+        if !self.storage.in_memory || self.links.is_empty() {
+            return next;
+        }
+        self.oldest(tail).map_or(next, |it| it.clamp(next.saturating_sub(self.storage.depth_max), next))
+    }
+
     /// The lowest number among the first messages that wait to be delivered again.
     fn oldest_requeued(&self) -> Option<u64> {
         self.requeued.ranges().take(REQUEUED_SEEN).map(|(first, _)| first).min()

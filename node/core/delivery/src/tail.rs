@@ -228,6 +228,29 @@ impl Tail {
         std::mem::take(&mut self.deferred)
     }
 
+    /// Move the mark up to `end` in a topic on disk without channels, but not into a deferred record. Return how many messages it
+    /// has passed. They stay, like finished ones.
+    #[doc(hidden)]
+    pub fn advance_to(&mut self, end: u64) -> u64 {
+        let unpassed = self.deferred.iter().filter(|record| record.span.end() > end);
+        let end = unpassed.map(|record| record.span.first).fold(end, u64::min).clamp(self.mark, self.end);
+        let (passed, deferred_before) = (self.count(self.mark..end), self.hidden.deferred);
+
+        self.mark = end;
+        self.shown += passed;
+        let records = self.hidden_records.partition_point(|record| record.span.end() <= end);
+        self.shown_records.extend(self.hidden_records.drain(..records));
+        self.deferred.retain(|record| record.span.first >= end);
+
+        // Damaged messages have left the index, and are still counted.
+        let waiting = match self.damaged.is_empty() {
+            true => self.hidden.waiting.saturating_sub(passed),
+            false => self.count(end..self.end),
+        };
+        self.hidden = Hidden { waiting, deferred: self.count_deferred() };
+        passed + deferred_before.saturating_sub(self.hidden.deferred)
+    }
+
     /// Move the mark back, in a topic without channels. The messages from there on wait for the first one again.
     pub fn rewind(&mut self, mark: u64) {
         // Deferred messages are handed over as whole runs.

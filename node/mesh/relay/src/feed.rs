@@ -30,10 +30,11 @@ use bruit_wire::{
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 pub use self::parting::Confirmation;
 use self::parting::{Confirmations, Parked};
-use super::{distance::Pacing, inbound::Inbound};
+use super::{distance::Pacing, inbound::Inbound, resume::history::History};
 
 /// Maximum number of owners whose alias is remembered, beyond those with a link.
 const ALIASES_MAX: usize = 1_024;
@@ -51,6 +52,8 @@ pub(super) struct Feed {
     settled: AtomicU64,
     /// A copy of [`FeedState::own_priority`] that can be read without the lock.
     own_priority: AtomicI64,
+    /// Only for an `#ephemeral` channel. Locked after the state.
+    pub(super) history: Option<Mutex<History>>,
     state: Mutex<FeedState>,
 }
 
@@ -134,6 +137,7 @@ pub(super) struct Handed {
 impl Feed {
     pub(super) fn new(topic: TopicName, channel: ChannelName, tag: u16) -> Self {
         Self {
+            history: channel.is_ephemeral().then(|| Mutex::new(History::new(Instant::now()))),
             topic,
             channel,
             tag,

@@ -12,9 +12,10 @@ use std::{
 
 use bruit_broker::{Channel, Client, Topic};
 use bruit_gossip::{Capability, NodeId, View};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::FEW;
+use super::{FEW, resume::reports::Reports};
 
 /// A link is idle once it has carried nothing for this long.
 const IDLE: Duration = Duration::from_secs(10);
@@ -53,6 +54,27 @@ pub(super) struct Visit {
     pub(super) is_dismissed: AtomicBool,
     /// Whether the link has moved to a trunk.
     pub(super) holds_trunk: AtomicBool,
+    /// Only if the link resumes an ephemeral channel of this node's own topic: the reports, and those that are yet to be sent.
+    pub(super) reports: Option<Mutex<(Reports, Vec<u8>)>>,
+}
+
+impl Visit {
+    /// Have the other node told how far the channel has got, if it has to be.
+    pub(super) fn report(&self) {
+        let Some(reports) = &self.reports else { return };
+        let (reports, unsent) = &mut *reports.lock();
+        let finished = self.client.finish_count.load(Relaxed);
+        if unsent.is_empty()
+            && let Some(report) = reports.due(self.channel.consumed(), finished, self.channel.missed())
+        {
+            report.put(unsent);
+            self.client.signal.wake();
+        }
+    }
+
+    pub(super) fn take_report(&self) -> Vec<u8> {
+        self.reports.as_ref().map(|reports| std::mem::take(&mut reports.lock().1)).unwrap_or_default()
+    }
 }
 
 /// A channel whose messages flow to other nodes, so that more of them are due a share.
@@ -133,6 +155,7 @@ impl Guests {
     /// End the links that are idle, and return the channels whose links are not.
     pub(super) fn tend(&mut self, view: &View, now: Instant, most: usize) -> Vec<Busy> {
         let mut guests = Vec::from_iter(self.all.values_mut());
+        guests.iter().for_each(|guest| guest.visit.report());
         let mut busy = Vec::new();
         for guests in guests.chunk_by_mut(|one, next| Arc::ptr_eq(&one.visit.channel, &next.visit.channel)) {
             busy.extend(note_use(guests, now));

@@ -5,7 +5,8 @@
 //! it has, [`credit`] how credit is divided, and [`distance`] when a far owner gets less.
 //!
 //! At the other end of a link, the [`owner`] treats this node as one more consumer. [`inviter`] asks for more links while messages
-//! wait, and [`guests`] ends those that are idle. [`report`] is what is shown of all this.
+//! wait, and [`guests`] ends those that are idle. [`report`] is what is shown of all this. An `#ephemeral` channel can [`resume`]
+//! with each new link.
 //!
 //! **Invariants:** a message stays with its owner until the consumer's FIN has reached it. A relay creates no
 //! topic, and creates a channel on another node only if the channel or its topic is `#ephemeral`. Consumers of
@@ -22,6 +23,7 @@ mod link;
 mod owner;
 mod reconcile;
 mod report;
+mod resume;
 mod subscription;
 mod suspects;
 
@@ -52,6 +54,8 @@ use self::{
     report::Totals,
 };
 
+#[doc(hidden)]
+pub use self::resume::bookmark::Bookmark;
 pub use self::{
     feed::Confirmation,
     report::{LinkReport, PeerReport, RelayReport},

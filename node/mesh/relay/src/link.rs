@@ -23,12 +23,13 @@ use bruit_wire::{
 use bytes::{Buf, BytesMut};
 use tokio::{
     select,
-    time::{sleep_until, timeout},
+    time::{Instant, sleep_until, timeout},
 };
 
 use super::{
     Origin, Relays,
     feed::{FarEnd, Feed},
+    resume::messages::{self, GOODBYE, Report, WHAT_AGE},
     suspects,
 };
 
@@ -121,9 +122,12 @@ pub(super) async fn run(
     let outcome = select! {
         biased;
         outcome = hear(relays, feed, link, (recv, input), stop) => outcome,
-        outcome = speak(relays, feed, (link, has_successor), &mut send, stop) => outcome,
+        outcome = speak(relays, feed, (link, origin, has_successor), &mut send, stop) => outcome,
         outcome = overdue => outcome,
     };
+    if outcome.is_err() && !stop.is_asked() {
+        note_end(feed, origin, send.version());
+    }
     if outcome.is_err() && !stop.by_owner.load(Ordering::Relaxed) {
         feed.drop_parked(link);
     }
@@ -135,6 +139,14 @@ pub(super) async fn run(
         Ok(()) => Ended::Unwanted,
         Err(error) => Ended::Lost(error),
     }
+}
+
+/// Note what an ephemeral channel still expects of an owner whose link ends.
+fn note_end(feed: &Feed, origin: &Origin, version: u8) {
+    let Some(history) = feed.history.as_ref().filter(|_| origin.owner == origin.at.id) else { return };
+    let stats = feed.link_stats(origin.owner).unwrap_or_default();
+    let owed = stats.waiting.saturating_add(stats.in_flight);
+    history.lock().close(origin.owner, owed, version >= messages::VERSION, Instant::now());
 }
 
 /// Wait until links have had their time to close. On a thin line, the leases that they hand over wait behind large copies.
@@ -161,15 +173,23 @@ async fn open(relays: &Relays, feed: &Feed, origin: &Origin) -> io::Result<Optio
         region: relays.place.region.clone(),
         zone: relays.place.zone.clone(),
     };
-    let open = open.to_bytes();
+    let mut open = open.to_bytes();
+    let history = feed.history.as_ref().filter(|_| send.version() >= messages::VERSION);
+    if let Some(history) = history {
+        open.extend(messages::end_of_open(&history.lock().consumed(origin.owner)));
+    }
     let patience = relays.mesh.patience(origin.at.id, STEP);
     patience.wait_for(send.write([&(open.len() as u32).to_le_bytes(), &open[..]].concat())).await??;
     let mut input = BytesMut::new();
     let answer = async {
         loop {
             if let Some((tell, len)) = Tell::decode(&input).map_err(io::Error::other)? {
-                input.advance(len);
-                return Ok(tell);
+                let is_question = input.split_to(len) == WHAT_AGE[..];
+                let Some(history) = history.filter(|_| is_question) else { return Ok(tell) };
+                let age = history.lock().age(origin.owner, Instant::now());
+                send.write(messages::age(age)).await?;
+                patience.renew();
+                continue;
             }
             recv.read_more(&mut input).await?;
         }
@@ -191,12 +211,24 @@ async fn hear(
     (mut recv, mut input): (RecvHalf, BytesMut),
     stop: &Stop,
 ) -> io::Result<()> {
+    let mut is_first_report = true;
     loop {
         feed.advance(relays.broker.clock().now());
         while let Some((tell, head)) = Tell::decode(&input).map_err(io::Error::other)? {
             let Tell::Messages { count, len } = tell else {
                 if let Some(delivery) = suspects::parse(&input[..head]) {
                     feed.note_suspect(link, delivery);
+                }
+                // Only owners report, so the link's key is the owner. One that is stopped may be of an earlier consumer.
+                if let Some(history) = feed.history.as_ref().filter(|_| !stop.is_asked())
+                    && let Some(report) = Report::parse(&input[..head])
+                {
+                    history.lock().take_report(
+                        link,
+                        report,
+                        std::mem::take(&mut is_first_report),
+                        Instant::now(),
+                    );
                 }
                 input.advance(head);
                 match tell {
@@ -226,7 +258,7 @@ async fn hear(
 async fn speak(
     relays: &Relays,
     feed: &Feed,
-    (link, has_successor): (NodeId, bool),
+    (link, origin, has_successor): (NodeId, &Origin, bool),
     send: &mut SendHalf,
     stop: &Stop,
 ) -> io::Result<()> {
@@ -234,8 +266,13 @@ async fn speak(
     let mut is_closing = false;
     loop {
         if stop.is_asked() && !std::mem::replace(&mut is_closing, true) {
+            note_end(feed, origin, send.version());
             // NSQ's consumers go with a node that stops, and get no further link from one that leaves the mesh.
             feed.begin_closing(clock.now(), link, has_successor && !relays.broker.is_handing_over());
+            let resumes = feed.history.is_some() && send.version() >= messages::VERSION;
+            if resumes && feed.is_idle() && !relays.broker.is_handing_over() {
+                send.write(GOODBYE.to_vec()).await?;
+            }
         }
         let (asks, next) = feed.take_asks(clock.now(), link);
         if let Some(asks) = asks {

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{LEASE_MAX, Output, SubscribeError, Want, millis};
+use bruit_broker::{Channel, Consumed, LEASE_MAX, Output, SubscribeError, Topic, Want, millis};
 use bruit_cluster::{BulkStream, MeshLimit, RecvHalf, SendHalf};
 use bruit_gossip::NodeId;
 use bruit_wire::{
@@ -30,6 +30,11 @@ use super::{
     guests::{Guest, Visit},
     inbound::GRACE,
     link::STEP,
+    resume::{
+        admission::first_wanted,
+        messages::{GOODBYE, parse_end_of_open},
+        reports::Reports,
+    },
     suspects,
 };
 
@@ -61,6 +66,14 @@ struct Account {
     confirms: Option<u32>,
     /// Whether the peer has been asked to close the link.
     is_closing: bool,
+    /// Whether it has said that its last consumer has gone.
+    has_said_goodbye: bool,
+}
+
+/// Where the peer's ephemeral channel goes on.
+struct Resumption {
+    first: u64,
+    consumed: Consumed,
 }
 
 /// This end of a link.
@@ -76,13 +89,21 @@ struct Host<'a> {
 /// The link broke, or the peer sent something invalid.
 pub(super) async fn serve(relays: &Relays, from: NodeId, stream: BulkStream) -> io::Result<()> {
     let BulkStream { mut send, mut recv, .. } = stream;
-    let open = relays.mesh.patience(from, STEP).wait_for(read_open(&mut recv)).await??;
+    let (open, consumed) = relays.mesh.patience(from, STEP).wait_for(read_open(&mut recv)).await??;
     // The link may bring answers for deliveries that a replica has made, and has yet to tell this node of.
     let until = Instant::now() + HELD_BACK_MAX;
     while relays.broker.holds_back() && Instant::now() < until {
         sleep(LOOK_EVERY).await;
     }
-    let Some(host) = Host::admit(relays, from, &open) else {
+    let topic = relays.broker.topic_here(&open.topic);
+    let mut resumption = None;
+    if let Some((topic, consumed)) = topic.as_ref().zip(consumed) {
+        let first = first_wanted(topic, &consumed, &mut send, &mut recv);
+        let first = relays.mesh.patience(from, 3 * STEP).wait_for(first).await??;
+        resumption = Some(Resumption { first, consumed });
+    }
+
+    let Some(host) = topic.and_then(|topic| Host::admit(relays, from, &open, topic, resumption)) else {
         send.write(bytes_of(Tell::Absent)).await?;
         // Dropping the stream ends it. What was written is still sent.
         return Ok(());
@@ -91,7 +112,9 @@ pub(super) async fn serve(relays: &Relays, from: NodeId, stream: BulkStream) -> 
     let used = (0, Instant::now());
     relays.guests.lock().add(Guest { node: from, generation: open.generation, visit, can_detach, used });
     let owner = host.visit.topic.key().owner().map(|owner| NodeId::new(owner).tag());
-    let opened = bytes_of(Tell::Opened { tag: owner.unwrap_or(relays.tag) });
+    host.visit.report();
+    let opened =
+        [bytes_of(Tell::Opened { tag: owner.unwrap_or(relays.tag) }), host.visit.take_report()].concat();
     let outcome = async {
         send.write(opened).await?;
         let mut hearing = pin!(host.hear(recv));
@@ -112,14 +135,18 @@ pub(super) async fn serve(relays: &Relays, from: NodeId, stream: BulkStream) -> 
 }
 
 /// Read what the peer wants. It sends nothing more until it has an answer.
-async fn read_open(recv: &mut RecvHalf) -> io::Result<Open> {
+async fn read_open(recv: &mut RecvHalf) -> io::Result<(Open, Option<Consumed>)> {
     let mut input = BytesMut::new();
     loop {
         recv.read_more(&mut input).await?;
         let Some((len, body)) = input.split_first_chunk() else { continue };
         match u32::from_le_bytes(*len) as usize {
             len if len > OPEN_MAX || body.len() > len => return Err(io::ErrorKind::InvalidData.into()),
-            len if body.len() == len => return Open::parse(body).map_err(io::Error::other),
+            len if body.len() == len => {
+                let open = Open::parse(body).map_err(io::Error::other)?;
+                let consumed = body.get(open.to_bytes().len()..).and_then(parse_end_of_open);
+                return Ok((open, consumed));
+            }
             _ => {}
         }
     }
@@ -131,10 +158,27 @@ fn bytes_of(tell: Tell) -> Vec<u8> {
     bytes
 }
 
+impl Resumption {
+    fn begin(self, topic: &Arc<Topic>, name: &ChannelName) -> Option<(Arc<Channel>, Option<Reports>)> {
+        // What the channel has missed before its first link is not this peer's concern.
+        let is_new = self.consumed.first_wanted().is_none();
+        let missed = topic.channel(name.as_str()).filter(|_| is_new).map_or(0, |channel| channel.missed());
+        let channel = topic.resume_channel(name, self.first, &self.consumed).ok()?;
+        // A copy passes over messages that its owner may still have.
+        Some((channel, (!topic.key().is_replica()).then(|| Reports::beyond(missed))))
+    }
+}
+
 impl<'a> Host<'a> {
     /// Make the peer a consumer of a channel, without creating a topic. `None` if there is no such channel, or no
     /// room.
-    fn admit(relays: &'a Relays, from: NodeId, open: &Open) -> Option<Self> {
+    fn admit(
+        relays: &'a Relays,
+        from: NodeId,
+        open: &Open,
+        topic: Arc<Topic>,
+        resumption: Option<Resumption>,
+    ) -> Option<Self> {
         let most = relays.limits.max_links;
         if !relays.guests.lock().has_room(most) {
             if relays.mesh.note_refusal(MeshLimit::Guests) {
@@ -145,11 +189,19 @@ impl<'a> Host<'a> {
             return None;
         }
         let name = ChannelName::new(&open.channel).ok()?;
-        let topic = relays.broker.topic_here(&open.topic)?;
-        let mesh_knows = || relays.mesh.view().knows_channel(topic.name().as_str(), &open.channel);
+        let (channel, reports) = match resumption.filter(|_| name.is_ephemeral()) {
+            // A node that stops would be left with a channel that no link deletes.
+            Some(_) if relays.broker.is_handing_over() => return None,
+            Some(resumption) => resumption.begin(&topic, &name)?,
+            None => {
+                let mesh_knows = || relays.mesh.view().knows_channel(topic.name().as_str(), &open.channel);
+                (topic.channel_for_relay(&name, mesh_knows)?, None)
+            }
+        };
+        if channel.is_handing_over() {
+            return None;
+        }
 
-        let channel =
-            topic.channel_for_relay(&name, mesh_knows).filter(|channel| !channel.is_handing_over())?;
         let view = relays.mesh.view();
         let address =
             view.member(from).map_or_else(|| from.to_string(), |member| member.peer.mesh().to_string());
@@ -168,6 +220,7 @@ impl<'a> Host<'a> {
                     client,
                     is_dismissed: false.into(),
                     holds_trunk: false.into(),
+                    reports: reports.map(|reports| Mutex::new((reports, Vec::new()))),
                 });
                 Some(Self { relays, visit, account: Mutex::default() })
             }
@@ -181,9 +234,17 @@ impl<'a> Host<'a> {
     fn leave(&self, node: NodeId) {
         let Visit { topic, channel, client, .. } = &*self.visit;
         self.relays.guests.lock().remove(&self.visit);
+        if self.visit.reports.is_some() && !self.account.lock().has_said_goodbye && !self.is_deleted() {
+            topic.await_link(channel.name());
+        }
         self.relays.broker.leave(topic, channel, client);
         self.relays.broker.disconnect(client);
         self.relays.invite_again(channel.number(), node);
+    }
+
+    fn is_deleted(&self) -> bool {
+        let Visit { topic, channel, .. } = &*self.visit;
+        topic.channel(channel.name().as_str()).is_none_or(|it| it.number() != channel.number())
     }
 
     /// Receive and carry out the peer's requests.
@@ -193,6 +254,9 @@ impl<'a> Host<'a> {
         loop {
             recv.read_more(&mut input).await?;
             while let Some((ask, len)) = Ask::decode(&input).map_err(io::Error::other)? {
+                if ask == Ask::Later && input.starts_with(&GOODBYE) {
+                    self.account.lock().has_said_goodbye = true;
+                }
                 input.advance(len);
                 match ask {
                     Ask::Finish { first, count } => {
@@ -281,7 +345,10 @@ impl<'a> Host<'a> {
                 let (count, state) = self.step(&mut frames);
                 // A confirmation goes ahead of messages, which may take long on a thin line.
                 let confirms = if count > 0 { self.account.lock().confirms.take() } else { None };
-                let mut tells = Vec::new();
+                if self.visit.channel.is_handing_over() {
+                    self.visit.report();
+                }
+                let mut tells = self.visit.take_report();
                 self.priority(send.version())
                     .into_iter()
                     .chain(state)
@@ -290,7 +357,7 @@ impl<'a> Host<'a> {
                 let has_news = count > 0 || !tells.is_empty();
                 if has_news { Poll::Ready(Some((confirms, count, tells))) } else { Poll::Pending }
             });
-            let Some((confirms, count, tells)) = next.await else { return Ok(()) };
+            let Some((confirms, count, tells)) = next.await else { return self.report_deletion(send).await };
             let mut chunks: Vec<Bytes> = Vec::with_capacity(frames.len() + 3);
             chunks.extend(confirms.map(|serial| bytes_of(Tell::Confirmed { serial }).into()));
             if count > 0 {
@@ -315,6 +382,16 @@ impl<'a> Host<'a> {
             send.write_pieces(chunks).await?;
             self.visit.holds_trunk.store(send.has_moved(), Relaxed);
         }
+    }
+
+    /// Without this, the next link would bring back the messages of a deleted channel.
+    async fn report_deletion(&self, send: &mut SendHalf) -> io::Result<()> {
+        if self.visit.reports.is_none() || !self.is_deleted() {
+            return Ok(());
+        }
+        let earlier = self.visit.take_report();
+        self.visit.report();
+        send.write([earlier, self.visit.take_report()].concat()).await
     }
 
     /// The highest priority that waits, if the peer believes that messages do and has been told another one.

@@ -26,6 +26,7 @@ use super::{
     FEW, Origin, Relays, TICK,
     feed::Feed,
     link::{self, Ended, Stop},
+    resume::history::History,
 };
 
 /// Shortest and longest delay before a failed or lost link is tried again.
@@ -217,8 +218,13 @@ impl Fed {
 }
 
 impl Relays {
-    /// Add a consumer to the feed of its channel.
-    pub(super) fn join(&self, topic: &TopicName, channel: &ChannelName, client: &Arc<Client>) -> Arc<Feed> {
+    /// Add a consumer to the feed of its channel. The first one of an ephemeral channel brings its `history`.
+    pub(super) fn join(
+        &self,
+        (topic, channel): (&TopicName, &ChannelName),
+        client: &Arc<Client>,
+        history: History,
+    ) -> Arc<Feed> {
         let (now, feeds) = (Instant::now(), &mut *self.feeds.lock());
         let fed = feeds.channels.entry((topic.clone(), channel.clone())).or_insert_with(|| {
             feeds.has_grown = true;
@@ -231,6 +237,9 @@ impl Relays {
             Fed { feed, hash, links, invitations, idle, began: now, due: None, has_parked: false, missing: 0 }
         });
         if fed.feed.is_idle() {
+            if let Some(earlier) = &fed.feed.history {
+                *earlier.lock() = history;
+            }
             fed.feed.set_settled(None);
             fed.look_by(now);
             self.woken.notify_one();
@@ -294,6 +303,9 @@ impl Relays {
             // A feed that has become due meanwhile stays so.
             let Some(origins) = origins.get(&name.0).filter(|_| fed.is_due(now)) else { return true };
             self.reconcile_feed(name, fed, origins, &mut look);
+            if is_review {
+                self.review_history(fed, view, now);
+            }
             let stays = !fed.links.is_empty() || !fed.feed.is_idle() || fed.has_parked;
             feeds.has_declined |= !stays && !fed.invitations.is_empty();
             stays
@@ -316,6 +328,19 @@ impl Relays {
             self.mesh.announce_interest(interest);
         }
         next
+    }
+
+    fn review_history(&self, Fed { feed, links, .. }: &Fed, view: &View, now: Instant) {
+        let Some(history) = &feed.history else { return };
+        let is_known = |owner| view.member(owner).is_some() || links.contains_key(&owner);
+        for (owner, count) in history.lock().review(now, is_known) {
+            self.broker.gaps().note(
+                &feed.topic,
+                &feed.channel,
+                count,
+                format_args!("node {owner} has gone with them"),
+            );
+        }
     }
 
     /// The interest to announce, if the view lacks some of it. Losing a channel is no hurry, and its consumers may soon be back.

@@ -11,10 +11,12 @@ use bruit_broker::{
 };
 use bruit_gossip::NodeId;
 use bruit_wire::{ChannelName, MessageId, TopicName, peer::SIDECAR, relay::GiveBack};
+use tokio::time::Instant;
 
 use super::{
     Relays,
     feed::{Confirmation, Feed},
+    resume::{bookmark::Bookmark, history::History},
 };
 
 /// A consumer's subscription. It lasts until [`leave`](Self::leave).
@@ -67,14 +69,34 @@ impl Relays {
     pub fn subscribe(
         self: &Arc<Self>,
         client: &Arc<Client>,
-        (topic_name, channel_name): (&TopicName, &ChannelName),
+        names: (&TopicName, &ChannelName),
         reach: Reach,
     ) -> Result<(Subscription, Option<Ticket>), NotSubscribed> {
+        self.resume(client, names, reach, None)
+    }
+
+    /// The same, and an `#ephemeral` channel goes on from the [`bookmark`](Subscription::bookmark) of an earlier subscription.
+    ///
+    /// # Errors
+    /// The client has not become a consumer.
+    #[doc(hidden)]
+    pub fn resume(
+        self: &Arc<Self>,
+        client: &Arc<Client>,
+        names @ (topic_name, channel_name): (&TopicName, &ChannelName),
+        reach: Reach,
+        bookmark: Option<&Bookmark>,
+    ) -> Result<(Subscription, Option<Ticket>), NotSubscribed> {
+        let was_deleted = || self.mesh.view().channel_was_deleted(topic_name.as_str(), channel_name.as_str());
+        let bookmark = bookmark.filter(|_| channel_name.is_ephemeral() && !was_deleted());
+        let now = Instant::now();
+        let history = bookmark.map(|it| History::from_bookmark(it, now, self.broker.clock().mesh_wall()));
+
         // An ephemeral channel may be disappearing just now; the second attempt creates it again.
         for _ in 0..2 {
             let topic = self.broker.topic_or_create(topic_name).map_err(NotSubscribed::Refused)?;
             let is_new = topic.channel(channel_name.as_str()).is_none() && !channel_name.is_ephemeral();
-            let channel = match topic.channel_or_create(channel_name) {
+            let channel = match self.own_channel(&topic, channel_name, history.as_ref()) {
                 Ok(channel) => channel,
                 Err(Refused::Exiting) => continue,
                 Err(why) => return Err(NotSubscribed::Refused(why)),
@@ -85,11 +107,36 @@ impl Relays {
                 Err(SubscribeError::TooManyConsumers) => return Err(NotSubscribed::TooManyConsumers),
             }
             let created = is_new.then(|| self.broker.barrier());
-            let feed = (reach == Reach::Mesh).then(|| self.join(topic_name, channel_name, client));
+            let history = history.unwrap_or_else(|| History::new(Instant::now()));
+            let feed = (reach == Reach::Mesh).then(|| self.join(names, client, history));
             let (relays, client) = (Arc::clone(self), Arc::clone(client));
             return Ok((Subscription { relays, client, topic, channel, feed }, created));
         }
         Err(NotSubscribed::Deleted)
+    }
+
+    /// Find or create a channel of this node's own topic.
+    fn own_channel(
+        &self,
+        topic: &Arc<Topic>,
+        name: &ChannelName,
+        history: Option<&History>,
+    ) -> Result<Arc<Channel>, Refused> {
+        let Some(history) = history else { return topic.channel_or_create(name) };
+        let (me, now) = (self.mesh.node_id(), Instant::now());
+        let consumed = history.consumed(me);
+        if let Some(first) = consumed.first_wanted() {
+            return topic.resume_channel(name, first, &consumed);
+        }
+
+        // The worker comes from a node that had no link to this one. Finding a time takes reads.
+        let channel = topic.channel_or_create(name)?;
+        let (topic, extended, age) = (Arc::clone(topic), Arc::clone(&channel), history.age(me, now));
+        self.env.spawn.spawn(Box::pin(async move {
+            let first = topic.first_younger_than(age + now.elapsed()).await;
+            topic.extend_resumed(&extended, first, &consumed);
+        }));
+        Ok(channel)
     }
 }
 
@@ -102,6 +149,21 @@ impl Subscription {
     /// The name of the channel.
     pub fn channel(&self) -> &ChannelName {
         self.channel.name()
+    }
+
+    /// What an `#ephemeral` channel has finished so far, in all logs. Any node can [resume](Relays::resume) from there.
+    #[doc(hidden)]
+    pub fn bookmark(&self) -> Option<Bookmark> {
+        let history = self.feed.as_ref()?.history.as_ref()?;
+        let own = (self.relays.mesh.node_id(), &self.channel.consumed());
+        Some(history.lock().bookmark(own, Instant::now(), self.relays.broker.clock().mesh_wall()))
+    }
+
+    /// How many messages an `#ephemeral` channel is known to have missed so far.
+    #[doc(hidden)]
+    pub fn missed(&self) -> u64 {
+        let history = self.feed.as_ref().and_then(|feed| feed.history.as_ref());
+        self.channel.missed().saturating_add(history.map_or(0, |history| history.lock().missed))
     }
 
     /// Take the consumer off its channel. Messages that it had in flight are delivered again at once.

@@ -22,7 +22,7 @@ use super::{Channel, ChannelCore};
 /// How long a node has to stay in touch after a drop until that is final, ms.
 const FINAL_AFTER: u64 = 30_000;
 /// By how much a later reading of the two clocks can come out lower, ms.
-const ROUNDING: u64 = 2;
+pub(crate) const ROUNDING: u64 = 2;
 /// How many replaced filters a channel remembers. Making up for an earlier one may repeat messages.
 const OLD_FILTERS_MAX: usize = 4;
 

@@ -33,7 +33,12 @@ pub(crate) async fn run(broker: Arc<Broker>) {
         let before = std::mem::take(&mut seen);
         let mut idle = Vec::new();
         for topic in broker.ephemeral.walk() {
-            if !topic.channels().is_empty() || topic.is_held_back() {
+            let has_waited_in_vain = topic.end_grace();
+            if !topic.channels().is_empty() || topic.is_held_back() || topic.awaits_link() {
+                continue;
+            }
+            // It would have gone with its last channel. What was published since waits for the next one.
+            if has_waited_in_vain && broker.delete_topic_at(&topic, topic.unseen_from(), false) {
                 continue;
             }
             let end = topic.end();

@@ -336,7 +336,10 @@ impl Topic {
         drop(core);
 
         self.note_change(name);
-        self.begin_in_the_past(&channel, start);
+        // An ephemeral channel that resumes has had its history.
+        if !(name.is_ephemeral() && removed.contains(0)) {
+            self.begin_in_the_past(&channel, start);
+        }
         Ok(channel)
     }
 
@@ -344,16 +347,17 @@ impl Topic {
     fn queue_from(&self, name: &ChannelName, first: u64) -> (u64, Queue) {
         let storage = self.storage(name);
         let mut tail = self.tail.lock();
-        let first = if self.key.is_replica() { first } else { tail.first_obtainable(first) };
+        let first =
+            if self.key.is_replica() || name.is_ephemeral() { first } else { tail.first_obtainable(first) };
         // No message has the number 0, which stands for a beginning that is not known.
         let first = first.max(1);
-        if first >= tail.mark() || !storage.follows || !storage.journalled {
+        if first >= tail.mark() || !storage.follows || !(storage.journalled || name.is_ephemeral()) {
             return (tail.mark(), Queue::new(&tail, storage));
         }
 
         // Reclaim and the replicas may take these messages for finished.
         tail.redeliveries += 1;
-        self.shared.has_backdated.store(true, Ordering::Relaxed);
+        self.shared.has_backdated.fetch_or(storage.journalled, Ordering::Relaxed);
         let clock = &self.shared.clock;
         let monotonic = |due| (due > clock.wall()).then(|| clock.monotonic(due));
         (first, Queue::beginning_at(first, &tail, storage, monotonic))

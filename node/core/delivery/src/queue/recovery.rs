@@ -65,7 +65,14 @@ impl Queue {
         let message_count = tail.existing(numbers).iter().map(|range| range.end - range.start).sum();
         let state =
             ChannelState { next: first, held: held.collect(), message_count, ..ChannelState::default() };
-        Self::recovered(&state, tail, storage, |due, _| monotonic(due))
+        let mut queue = Self::recovered(&state, tail, storage, |due, _| monotonic(due));
+        if storage.in_memory {
+            // Such a topic has no index to count by.
+            let waiting: u64 = tail.waiting(first..tail.mark()).iter().map(|it| it.end - it.start).sum();
+            queue.cursor.passed = tail.shown().saturating_sub(waiting);
+            queue.count_base = tail.mark().saturating_sub(waiting);
+        }
+        queue
     }
 
     /// Put messages where the table above says. `at` is when they are due, unless that has passed.

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use bruit_broker::{Client, NotYours};
 use bruit_wire::{MessageId, peer::SIDECAR, relay::GiveBack};
+use tokio::time::Instant;
 
 use super::Feed;
 
@@ -18,11 +19,15 @@ impl Feed {
         let mut state = self.state.lock();
         let mut finished = 0;
         for run in ids.chunk_by(|last, next| last.node() == next.node()) {
-            let Some((_, inbound)) = state.link_of(run[0]) else {
+            let Some((far_end, inbound)) = state.link_of(run[0]) else {
                 run.iter().for_each(|id| refused(*id, NotYours::NotInFlight));
                 continue;
             };
             let sequences: Vec<u64> = run.iter().map(|id| id.sequence()).collect();
+            if let Some(history) = &self.history {
+                let held = sequences.iter().copied().filter(|it| inbound.delivery(*it, client.id).is_some());
+                history.lock().finish(far_end.owner, &Vec::from_iter(held), Instant::now());
+            }
             let refused = |sequence, why| refused(MessageId::new(run[0].node(), sequence), why);
             finished += inbound.finish(&sequences, client.id, refused);
         }

@@ -29,6 +29,8 @@ pub fn render(sources: &NodeParts, topic: Option<String>) -> String {
     journal(&mut out, &node.journal);
     mesh(&mut out, &node.mesh);
     relay(&mut out, &node.relay);
+    let help = "Messages that connected consumers of `#ephemeral` queues are known to have missed.";
+    out.counter("ephemeral_missed_total", help).value(sources.broker.gaps().messages());
     copies(&mut out, &node.copies);
     pushes(&mut out, &sources.watch.pushes.figures());
     conditions(&mut out, &sources.watch.here().conditions);

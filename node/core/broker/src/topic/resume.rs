@@ -1,0 +1,226 @@
+//! Begins an `#ephemeral` channel where its consumer has got to, or where it has subscribed.
+//!
+//! Such a channel exists here only while it has a consumer or a link. Its consumer may be older than that: this node is new, has
+//! restarted, or was cut off. The messages in between are those that the topic keeps for [late channels](crate::unheard).
+//! A topic in memory keeps none of those, except during a [`Grace`].
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use bruit_journal::{LEFT_OUT, admission::Refused, ranges::RangeSet};
+use bruit_wire::{ChannelName, TopicName, nsq::MessageView};
+
+use super::{Topic, browse::split, times::came_before_in_memory};
+use crate::{
+    channel::{Channel, consumed::Consumed},
+    clock::millis,
+    shared::Shared,
+};
+
+/// A partition of a minute, and the time that the mesh takes to heal.
+const GRACE_MS: u64 = 90_000;
+/// If two ways to date a moment differ by more than this, the wall clock has been set since.
+const CLOCK_STEP_MS: u64 = 110;
+const NANOS_PER_MS: u64 = 1_000_000;
+
+/// A time in which a topic in memory expects links, and keeps the newest messages that its channels have passed.
+#[derive(Debug)]
+pub(super) struct Grace {
+    /// In ms of node time.
+    until: u64,
+    /// The channels whose links have broken. The topic stays for them.
+    awaited: BTreeSet<ChannelName>,
+}
+
+impl Grace {
+    /// Consumers on other nodes have yet to hear that this one has the topic.
+    pub(super) fn of_new_topic(name: &TopicName, shared: &Shared) -> Option<Self> {
+        let has_mesh = || !shared.kept_for_channels.lock().is_empty();
+        (name.is_ephemeral() && has_mesh())
+            .then(|| Self { until: shared.clock.now() + GRACE_MS, awaited: BTreeSet::new() })
+    }
+}
+
+/// What a channel gets of the messages before its beginning.
+struct Owed {
+    start: u64,
+    unwanted: RangeSet,
+    /// How many it misses because they exceed its limit, and because they are no longer stored.
+    surplus: u64,
+    gone: u64,
+}
+
+impl Topic {
+    /// Find or create an ephemeral channel, and have it get the messages from `first` on that are not `consumed`.
+    ///
+    /// # Errors
+    /// The topic is being deleted, or has reached its limit of channels.
+    #[doc(hidden)]
+    pub fn resume_channel(
+        self: &Arc<Self>,
+        name: &ChannelName,
+        first: u64,
+        consumed: &Consumed,
+    ) -> Result<Arc<Channel>, Refused> {
+        debug_assert!(name.is_ephemeral(), "the journal says where others begin");
+        if let Some(grace) = &mut self.core.lock().grace {
+            grace.awaited.remove(name);
+        }
+        if let Some(channel) = self.channel(name.as_str()) {
+            self.extend_resumed(&channel, first, consumed);
+            return Ok(channel);
+        }
+
+        let owed = self.owed(first, self.end(), consumed);
+        let channel = self.channel_or_create_at(name, owed.start, &owed.unwanted)?;
+        // Another thread may have created it first.
+        self.give_owed(&channel, &owed);
+        Ok(channel)
+    }
+
+    /// The same for a channel that exists. It has had everything since its beginning.
+    #[doc(hidden)]
+    pub fn extend_resumed(&self, channel: &Arc<Channel>, first: u64, consumed: &Consumed) {
+        self.give_owed(channel, &self.owed(first, channel.began(), consumed));
+    }
+
+    fn owed(&self, first: u64, end: u64, consumed: &Consumed) -> Owed {
+        // Numbers beyond the topic's end are those of a life that the disk has lost.
+        let (first, mut unwanted) = match first > self.end() && !self.key.is_replica() {
+            true => (self.first_after(first), RangeSet::default()),
+            false => (first, consumed.0.clone()),
+        };
+        unwanted.extend(self.cancelled().iter());
+
+        let present = self.present(first, end);
+        let wanted = present.difference(&unwanted);
+        let surplus = wanted.count().saturating_sub(self.shared.limits.mem_queue_size as u64);
+        let start = nth(&wanted, surplus).unwrap_or(end);
+
+        // What a copy lacks, its owner may yet bring.
+        let can_tell = consumed.first_wanted().is_some() && !self.key.is_replica();
+        let gone = if can_tell { self.count_gone(first, end, &present.union(unwanted.clone())) } else { 0 };
+        Owed { start, unwanted, surplus, gone }
+    }
+
+    fn give_owed(&self, channel: &Arc<Channel>, owed: &Owed) {
+        self.extend_channel(channel, owed.start..channel.began(), &owed.unwanted);
+        channel.note_missed(owed.surplus, "it is behind by more than --mem-queue-size");
+        channel.note_missed(owed.gone, "this node no longer has them");
+    }
+
+    /// Whether it has any message that a channel could still get.
+    #[doc(hidden)]
+    pub fn has_messages_from(&self, first: u64) -> bool {
+        self.with_tail(|tail| match self.is_journalled() {
+            true => tail.run_from(first).is_some(),
+            false => tail.in_memory().any(|(span, _)| span.end() > first),
+        })
+    }
+
+    fn present(&self, first: u64, end: u64) -> RangeSet {
+        if first >= end {
+            return RangeSet::default();
+        }
+        if self.is_journalled() {
+            return self.with_tail(|tail| tail.existing(first..end)).into_iter().collect();
+        }
+        let all: RangeSet =
+            self.with_tail(|tail| tail.in_memory().map(|(span, _)| (span.first, span.end())).collect());
+        all.within(first, end).collect()
+    }
+
+    /// How many numbers from `first` to `end` stood for messages, apart from those that are `accounted_for`.
+    fn count_gone(&self, first: u64, end: u64, accounted_for: &RangeSet) -> u64 {
+        // Each start leaves numbers out, so only a part of a hole that spans one can be counted.
+        let started = self.core.lock().first;
+        let (end, published) = self.with_tail(|tail| (end.min(tail.mark()), tail.message_count));
+        let holes = |first: u64, end: u64| -> u64 {
+            let sizes = accounted_for.missing(first.min(end), end).map(|(first, end)| end - first);
+            sizes.filter(|size| *size < LEFT_OUT / 2).sum()
+        };
+        let of_earlier_starts = if self.is_journalled() { holes(first, end.min(started)) } else { 0 };
+        (of_earlier_starts + holes(first.max(started), end)).min(published)
+    }
+
+    /// Where the messages begin that are younger than `age`. A publish and a subscription can follow each other within a
+    /// millisecond, so this is more exact than [`first_within`](Self::first_within).
+    #[doc(hidden)]
+    pub async fn first_younger_than(&self, age: Duration) -> u64 {
+        let clock = &self.shared.clock;
+        if self.key.is_replica() {
+            return match self.noted_end(millis(age)) {
+                Some(end) => end,
+                None => self.first_since(clock.mesh_wall().saturating_sub(millis(age))).await,
+            };
+        }
+
+        let age_ns = u64::try_from(age.as_nanos()).unwrap_or(u64::MAX);
+        let mut since_ns = clock.timestamp().unsigned_abs().saturating_sub(age_ns);
+        let lowest_ms = clock.stamp_before(millis(age));
+        if lowest_ms + CLOCK_STEP_MS < since_ns / NANOS_PER_MS {
+            since_ns = lowest_ms * NANOS_PER_MS;
+        }
+        let first = self.first_since_exactly(since_ns).await;
+        if millis(age) > clock.now() { first.min(self.core.lock().first) } else { first }
+    }
+
+    async fn first_since_exactly(&self, since_ns: u64) -> u64 {
+        let since_ms = since_ns / NANOS_PER_MS;
+        let (first, records) = if self.is_journalled() {
+            let first = self.first_since(since_ms).await;
+            let Some(run) = self.with_tail(|tail| tail.run_from(first)) else { return first };
+            (first, self.read_run(&run).await.unwrap_or_default())
+        } else {
+            self.with_tail(|tail| {
+                let first = came_before_in_memory(tail, 0, since_ms, self.shared.clock.wall());
+                let later = tail.in_memory().filter(|(span, _)| span.end() > first);
+                (first, later.map(|(span, frames)| (span, frames.clone())).collect())
+            })
+        };
+
+        let is_older = |frame: &[u8]| {
+            MessageView::parse_frame(frame).is_some_and(|it| it.timestamp.unsigned_abs() < since_ns)
+        };
+        let messages = records.iter().flat_map(|(span, frames)| (span.first..).zip(split(frames)));
+        let older =
+            messages.skip_while(|(number, _)| *number < first).take_while(|(_, frame)| is_older(frame));
+        older.last().map_or(first, |(number, _)| number + 1)
+    }
+
+    /// Say that a link to an ephemeral channel has ended, and that its consumer may be back.
+    #[doc(hidden)]
+    pub fn await_link(&self, channel: &ChannelName) {
+        if self.is_journalled() {
+            return;
+        }
+        let mut core = self.core.lock();
+        let mut awaited = core.grace.take().map(|grace| grace.awaited).unwrap_or_default();
+        if awaited.len() < self.shared.limits.max_channels {
+            awaited.insert(channel.clone());
+        }
+        core.grace = Some(Grace { until: self.shared.clock.now() + GRACE_MS, awaited });
+    }
+
+    pub(crate) fn awaits_link(&self) -> bool {
+        self.core.lock().grace.as_ref().is_some_and(|grace| !grace.awaited.is_empty())
+    }
+
+    /// End a grace whose time is up. Return whether a link was awaited in vain.
+    pub(crate) fn end_grace(&self) -> bool {
+        let now = self.shared.clock.now();
+        let Some(grace) = self.core.lock().grace.take_if(|grace| grace.until <= now) else { return false };
+        self.drop_oldest(0);
+        !grace.awaited.is_empty()
+    }
+}
+
+/// The number in a set that has so many others below it.
+fn nth(numbers: &RangeSet, mut below: u64) -> Option<u64> {
+    for (first, end) in numbers.iter() {
+        if below < end - first {
+            return Some(first + below);
+        }
+        below -= end - first;
+    }
+    None
+}

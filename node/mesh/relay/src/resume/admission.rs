@@ -1,0 +1,56 @@
+//! Finds where an `#ephemeral` channel begins for a link that opens.
+//!
+//! The caller tells an age, and not a time, so the two wall clocks need not agree. The owner counts it from its own question.
+//! A slow line can then add a message that is a little older than the subscription, but never leaves one out.
+
+use std::{io, time::Duration};
+
+use bruit_broker::{Consumed, Topic};
+use bruit_cluster::{RecvHalf, SendHalf};
+use bytes::BytesMut;
+use tokio::time::Instant;
+
+use super::messages::{AGE_LEN, WHAT_AGE, parse_age};
+
+/// The question is repeated while messages depend on the answer, unless that has come as quickly as this.
+const QUICK: Duration = Duration::from_micros(500);
+const QUESTIONS_MAX: usize = 3;
+
+/// The first message that the caller wants.
+///
+/// # Errors
+/// The link broke, or the peer sent something invalid.
+pub(crate) async fn first_wanted(
+    topic: &Topic,
+    consumed: &Consumed,
+    send: &mut SendHalf,
+    recv: &mut RecvHalf,
+) -> io::Result<u64> {
+    if let Some(first) = consumed.first_wanted() {
+        return Ok(first);
+    }
+
+    let mut first = 0;
+    for _ in 0..QUESTIONS_MAX {
+        if !topic.has_messages_from(first) {
+            break;
+        }
+        let asked = Instant::now();
+        let age = ask_age(send, recv).await?;
+        let doubt = asked.elapsed();
+        first = first.max(topic.first_younger_than(age.saturating_add(doubt)).await);
+        if doubt < QUICK {
+            break;
+        }
+    }
+    Ok(first)
+}
+
+async fn ask_age(send: &mut SendHalf, recv: &mut RecvHalf) -> io::Result<Duration> {
+    send.write(WHAT_AGE.to_vec()).await?;
+    let mut input = BytesMut::new();
+    while input.len() < AGE_LEN {
+        recv.read_more(&mut input).await?;
+    }
+    parse_age(&input).ok_or_else(|| io::ErrorKind::InvalidData.into())
+}
