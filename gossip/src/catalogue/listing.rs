@@ -1,8 +1,9 @@
 //! Which of its channels a node lists in its fact.
 //!
 //! A durable channel is created wherever its topic is. So it is *implied* by the topic and the names, and its node does not list
-//! it: all facts together would grow with hosts times channels. A fact has only topics, ephemeral channels, and channels that the
-//! node had before their name was made.
+//! it: all facts together would grow with hosts times channels. Likewise, an `#ephemeral` channel is *relayed* from wherever its topic
+//! is, and only the nodes whose own users have asked for it list it. A fact has those, topics, the other channels of ephemeral topics,
+//! and channels that the node had before their name was made.
 //!
 //! A node lists all its channels while it lacks one that would be implied, or while a member runs a release before 0.6.0. Its
 //! [note](super::storage) then says from which change on the list is complete. Without that word, no reader concludes that a
@@ -17,7 +18,7 @@ use bruit_wire::ChannelName;
 
 use super::{Catalogue, Statement};
 use crate::{
-    Capabilities, Capability, Name, NodeId, Now,
+    Capabilities, Capability, LocalChange, Name, NodeId, Now,
     fact::{Fact, Segment, holds},
     names::Handle,
 };
@@ -29,6 +30,8 @@ pub(super) struct Listing {
     pub(super) complete_from: Option<u64>,
     /// The channels that it holds and does not list. Each counts as a user of its name.
     implied: BTreeSet<Handle>,
+    /// The channels that it holds only for the links of other nodes, whether it lists them or not.
+    relayed: BTreeSet<Handle>,
     /// Channels that would be implied, and that it does not hold.
     lacked: BTreeSet<Name>,
     /// The nodes that need lists, by what they have last said of themselves.
@@ -45,6 +48,9 @@ impl Catalogue {
 
     /// Record that this node holds a name, or no longer does. List that unless it `is_implied`.
     pub(super) fn hold(&mut self, handle: Handle, held: bool, is_implied: bool) {
+        if !held {
+            self.listing.relayed.remove(&handle);
+        }
         if self.listing.implied.contains(&handle) {
             if !held {
                 self.listing.implied.remove(&handle);
@@ -62,6 +68,25 @@ impl Catalogue {
             self.changed += 1;
         } else {
             self.state(handle, held);
+        }
+    }
+
+    /// Like [`local`](Self::local), for a channel that was `created` for the link of another node.
+    pub(crate) fn note_relayed(&mut self, now: Now, created: &LocalChange) {
+        self.tick(now);
+        let Some(handle) = self.intern(&created.name) else { return };
+        self.created(now, handle, created);
+        self.listing.relayed.insert(handle);
+        self.hold(handle, true, true);
+        self.names.release(handle);
+    }
+
+    /// List a channel that was only relayed so far.
+    pub(crate) fn note_own_use(&mut self, name: &Name) {
+        let Some(handle) = self.find(name) else { return };
+        if self.listing.relayed.remove(&handle) && self.listing.implied.remove(&handle) {
+            self.state(handle, true);
+            self.names.release(handle);
         }
     }
 
@@ -116,7 +141,8 @@ impl Catalogue {
     /// half a list, or the fact without its note, and whatever was added to a copy for an older node goes.
     fn restate(&mut self, lists_all: bool) {
         let Some(fact) = self.facts.get(&self.me) else { return };
-        let stays = |handle| lists_all || !self.names.name(handle).is_some_and(|name| self.is_implied(name));
+        let is_implied = |handle| self.names.name(handle).is_some_and(|name| self.is_implied(name));
+        let stays = |handle| lists_all || !(is_implied(handle) || self.listing.relayed.contains(&handle));
         let items = fact.items.iter().map(|item| (item.handle, item.version, true));
         let (mut changes, dropped): (Vec<_>, Vec<_>) = items.partition(|(handle, ..)| stays(*handle));
 

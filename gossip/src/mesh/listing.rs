@@ -1,13 +1,29 @@
-//! The exceptions to the rule that a node has the durable channels of its topics.
+//! The exceptions to the rule that a node lists its ephemeral channels, and has all durable ones of its topics.
 
 use super::Mesh;
-use crate::{Member, Name, Now, View};
+use crate::{LocalChange, Member, Name, Now, View};
 
 impl Mesh {
     /// Say that this node could not create a channel, or has lost it while its topic stays. A deleted one is ignored.
     #[doc(hidden)]
     pub fn note_lack(&mut self, now: Now, channel: &Name) {
         self.catalogue.note_lack(channel);
+        self.follow_catalogue(now);
+        self.spur(now);
+    }
+
+    /// Say that this node has `created` an `#ephemeral` channel for the link of another node, which lists it.
+    #[doc(hidden)]
+    pub fn note_relayed(&mut self, now: Now, created: &LocalChange) {
+        self.catalogue.note_relayed(now, created);
+        self.follow_catalogue(now);
+        self.spur(now);
+    }
+
+    /// Say that such a channel has got a consumer on this node. Any other channel is ignored.
+    #[doc(hidden)]
+    pub fn note_own_use(&mut self, now: Now, channel: &Name) {
+        self.catalogue.note_own_use(channel);
         self.follow_catalogue(now);
         self.spur(now);
     }

@@ -1,5 +1,7 @@
 //! Which node holds which channel. Most are implied by their topic, and are worked out only when a reader asks.
 
+use bruit_wire::ChannelName;
+
 use super::{Holding, Member, View};
 use crate::{
     Name, NodeId,
@@ -9,7 +11,7 @@ use crate::{
 
 impl View {
     /// Return what a live node or a registrant holds, by topic. Deleted names are left out, whatever the node
-    /// says.
+    /// says. So are the `#ephemeral` channels that it holds only for consumers at other nodes.
     #[must_use]
     pub fn holdings(&self, id: NodeId) -> Vec<Holding> {
         let topics = self.listed(id).filter(|_| self.implies_channels(id));
@@ -24,16 +26,17 @@ impl View {
         self.by_topic(id, self.listed(id))
     }
 
-    /// Whether a live node or a registrant holds a channel, or is about to create it.
+    /// Whether a live node or a registrant holds a channel, or is about to create it. An `#ephemeral` channel of one member counts
+    /// for all with its topic, since its consumers open links to them.
     #[must_use]
     pub fn holds_channel(&self, id: NodeId, topic: &str, channel: &str) -> bool {
         let [topic, channel] = [None, Some(channel)].map(|channel| self.names.find(topic, channel));
         self.held_by(id).zip(channel).is_some_and(|(held, channel)| {
-            holds(held, channel) || (self.follows(id, held, topic) && self.names.is_durable_channel(channel))
+            holds(held, channel) || (self.follows(id, held, topic) && self.is_implied(channel))
         })
     }
 
-    /// Return the nodes that are not live and were last known to hold the topic, or the channel, by id. A durable channel may
+    /// Return the nodes that are not live and were last known to hold the topic, or the channel, by id. A channel may
     /// count as held although it was created after the node went.
     pub fn absent(&self, topic: &str, channel: Option<&str>) -> impl Iterator<Item = &Member> {
         self.absent_by(topic, channel, |_, _| None)
@@ -49,7 +52,7 @@ impl View {
         let [topic, wanted] = [None, channel].map(|channel| self.names.find(topic, channel));
         let was_implied = move |channel: Handle, member: &Member| {
             let known = self.names.name(channel).and_then(|name| had(name, member));
-            known.unwrap_or_else(|| self.names.is_durable_channel(channel))
+            known.unwrap_or_else(|| self.is_implied(channel))
         };
         let holders = self.members.iter().zip(&self.missed).filter(move |(member, held)| {
             wanted.is_some_and(|it| {
@@ -59,7 +62,17 @@ impl View {
         holders.map(|(member, _)| member)
     }
 
-    /// Whether a node has the durable channels of a topic without listing them.
+    /// Whether a channel is taken to be wherever its topic is.
+    fn is_implied(&self, channel: Handle) -> bool {
+        let name = self.names.name(channel).and_then(|name| name.channel.as_ref());
+        if name.is_some_and(ChannelName::is_ephemeral) {
+            self.held.iter().any(|held| holds(held, channel))
+        } else {
+            self.names.is_durable_channel(channel)
+        }
+    }
+
+    /// Whether a node has those channels of a topic without listing them.
     fn follows(&self, id: NodeId, held: &[Item], topic: Option<Handle>) -> bool {
         topic.is_some_and(|topic| holds(held, topic)) && self.implies_channels(id)
     }

@@ -136,3 +136,52 @@ fn a_node_that_is_away_keeps_the_channels_with_which_it_went() {
     channels.retain(|channel| view.absent_by("t", Some(channel), had).count() == 1);
     assert_eq!(channels, ["a", "b", "earlier", "twice"]);
 }
+
+const EPHEMERAL: &str = "e#ephemeral";
+
+/// An owner that holds a channel for the consumer's node, which comes second.
+fn relaying() -> (Node, Node, LocalChange) {
+    let (mut owner, mut reader) = owner_and_reader();
+    let created = LocalChange { name: name("t/e#ephemeral"), number: 99, what: LocalWhat::Created };
+    reader.make(now(0), &created.name);
+    owner.news();
+    owner.catalogue.note_relayed(now(0), &created);
+    (owner, reader, created)
+}
+
+#[test]
+fn a_relayed_channel_is_no_news_and_counts_while_another_node_lists_it() {
+    let (mut owner, mut reader, created) = relaying();
+    assert!(reader.view(&[&owner, &reader]).holds_channel(owner.id, "t", EPHEMERAL));
+    reader.lose(now(1), &created.name);
+    assert!(!reader.view(&[&owner, &reader]).holds_channel(owner.id, "t", EPHEMERAL));
+
+    owner.catalogue.local(now(1), &LocalChange { what: LocalWhat::Gone, ..created });
+    assert!(owner.news().is_empty());
+    assert_eq!(owner.catalogue.names.find("t", Some(EPHEMERAL)), None);
+}
+
+#[test]
+fn a_relayed_channel_is_listed_beside_an_older_node_and_once_it_has_a_consumer_here() {
+    let (mut owner, mut reader, created) = relaying();
+    let mut older = started(3, "0.5.0+83b3bd1");
+    tell(&mut older, &mut owner);
+    tell(&mut owner, &mut older);
+    assert_eq!(listed(&older, &owner), ["a", "b", EPHEMERAL]);
+
+    older.restart(now(1));
+    tell(&mut older, &mut owner);
+    tell(&mut owner, &mut reader);
+    assert!(listed(&reader, &owner).is_empty());
+
+    owner.catalogue.note_own_use(&created.name);
+    tell(&mut owner, &mut reader);
+    assert_eq!(listed(&reader, &owner), [EPHEMERAL]);
+}
+
+#[test]
+fn a_deletion_takes_a_relayed_channel() {
+    let (mut owner, _, LocalChange { name, number, .. }) = relaying();
+    owner.catalogue.delete(now(1), &name);
+    assert_eq!(owner.catalogue.take_command(), Some(Command::Delete { name, number }));
+}

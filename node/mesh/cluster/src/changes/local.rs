@@ -39,13 +39,17 @@ impl Held {
     fn compare_channel(&mut self, core: &Core, topic: &Topic, channel: &ChannelName) {
         let entry = |number| (channel.clone(), number);
         let before = self.channels.range(entry(0)..=entry(u64::MAX)).next().map(|(_, number)| *number);
-        let after = topic.channel(channel.as_str()).map(|channel| channel.number());
+        let held = topic.channel(channel.as_str());
+        let after = held.as_ref().map(|channel| channel.number());
+        let name = Name::channel(topic.name().clone(), channel.clone());
         if before == after {
+            if channel.is_ephemeral() && held.is_some_and(|it| !it.is_only_relayed()) {
+                core.with_mesh(|mesh, now| mesh.note_own_use(now, &name));
+            }
             return;
         }
-        let name = Name::channel(topic.name().clone(), channel.clone());
-        let report =
-            |number, what| core.input(Input::Local(LocalChange { name: name.clone(), number, what }));
+
+        let report = |number, what| report(core, LocalChange { name: name.clone(), number, what });
         if let Some(number) = before {
             self.channels.remove(&entry(number));
             report(number, LocalWhat::Gone);
@@ -148,12 +152,23 @@ impl Local {
         let held = held(&core.broker, topic);
         let told = self.told.get(topic);
         for change in differences(topic, told, held.as_ref(), came) {
-            core.input(Input::Local(change));
+            report(core, change);
         }
         match held {
             Some(held) => self.told.insert(topic.clone(), held),
             None => self.told.remove(topic),
         };
+    }
+}
+
+fn report(core: &Core, change: LocalChange) {
+    let Name { topic, channel } = &change.name;
+    let ephemeral = channel.as_ref().filter(|it| it.is_ephemeral() && change.what == LocalWhat::Created);
+    let held = ephemeral.and_then(|it| core.broker.topic(topic.as_str())?.channel(it.as_str()));
+    if held.is_some_and(|it| it.is_only_relayed()) {
+        core.with_mesh(|mesh, now| mesh.note_relayed(now, &change));
+    } else {
+        core.input(Input::Local(change));
     }
 }
 

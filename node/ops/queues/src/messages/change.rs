@@ -311,7 +311,9 @@ fn local_parts(node: &NodeParts, change: &Change) -> Result<Vec<Queue>, Messages
         };
         let channel = match target.channel.as_ref().map(|name| (name, topic.channel(name.as_str()))) {
             Some((name, None)) if !create && !is_new(name) => continue,
-            Some((name, None)) if !dry => Some(topic.channel_or_create(name)?),
+            Some((name, None)) if !dry => {
+                Some(topic.channel_or_create(name).inspect(|it| it.note_own_use())?)
+            }
             found => found.and_then(|(_, channel)| channel),
         };
         queues.push((topic, channel));
