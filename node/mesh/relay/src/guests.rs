@@ -15,7 +15,11 @@ use bruit_gossip::{Capability, NodeId, View};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{FEW, resume::reports::Reports};
+use super::{
+    FEW,
+    resume::reports::Reports,
+    room::{Counts, Kind},
+};
 
 /// A link is idle once it has carried nothing for this long.
 const IDLE: Duration = Duration::from_secs(10);
@@ -30,7 +34,8 @@ const GIVING_WAY: usize = 16;
 #[derive(Default)]
 pub(super) struct Guests {
     all: BTreeMap<(u64, u64), Guest>,
-    /// Whether a link was refused for lack of room since the last look.
+    counts: Counts,
+    /// Whether the link of a durable channel was refused for lack of room since the last look.
     is_crowded: bool,
 }
 
@@ -59,6 +64,10 @@ pub(super) struct Visit {
 }
 
 impl Visit {
+    fn kind(&self) -> Kind {
+        Kind::of(self.topic.name(), self.channel.name())
+    }
+
     /// Have the other node told how far the channel has got, if it has to be.
     pub(super) fn report(&self) {
         let Some(reports) = &self.reports else { return };
@@ -88,10 +97,9 @@ pub(super) struct Busy {
 impl Guest {
     /// Whether an invitation would bring it back, and it has had no message for this `long`.
     fn may_go(&self, view: &View, now: Instant, long: Duration) -> bool {
-        let Visit { topic, channel, is_dismissed, .. } = &*self.visit;
         now >= self.used.1 + long
-            && !is_dismissed.load(Relaxed)
-            && !(topic.name().is_ephemeral() || channel.name().is_ephemeral())
+            && !self.visit.is_dismissed.load(Relaxed)
+            && self.visit.kind() == Kind::Durable
             && self.can_detach
             && view.can(self.node, Capability::Invitations)
     }
@@ -104,17 +112,21 @@ impl Guest {
 
 impl Guests {
     /// Whether there is room for one more. If not, idle ones give way soon.
-    pub(super) fn has_room(&mut self, most: usize) -> bool {
-        self.is_crowded |= self.all.len() >= most;
-        self.all.len() < most
+    pub(super) fn has_room(&mut self, kind: Kind, most: usize) -> bool {
+        let has_room = self.counts[kind] < most;
+        self.is_crowded |= !has_room && kind == Kind::Durable;
+        has_room
     }
 
     pub(super) fn add(&mut self, guest: Guest) {
+        self.counts[guest.visit.kind()] += 1;
         self.all.insert((guest.visit.channel.number(), guest.visit.client.id), guest);
     }
 
     pub(super) fn remove(&mut self, visit: &Visit) {
-        self.all.remove(&(visit.channel.number(), visit.client.id));
+        if self.all.remove(&(visit.channel.number(), visit.client.id)).is_some() {
+            self.counts[visit.kind()] -= 1;
+        }
     }
 
     pub(super) fn count(&self) -> usize {
@@ -201,7 +213,8 @@ fn note_use(guests: &mut [&mut Guest], now: Instant) -> Option<Busy> {
 
 /// End the idle links of a channel, beyond those that it keeps for its next message.
 fn dismiss_surplus(guests: &[&mut Guest], view: &View, now: Instant) {
-    let Some(Visit { topic, channel, .. }) = guests.first().map(|guest| &*guest.visit) else { return };
+    let visit = guests.first().map(|guest| &*guest.visit).filter(|visit| visit.kind() == Kind::Durable);
+    let Some(Visit { topic, channel, .. }) = visit else { return };
     // An owner that is away expects no further message, and a node that only consumes not even a first one.
     let has_published = topic.stats().message_count > 0;
     let is_source = has_published && !topic.key().is_replica();

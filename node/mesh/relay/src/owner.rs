@@ -35,6 +35,7 @@ use super::{
         messages::{GOODBYE, parse_end_of_open},
         reports::Reports,
     },
+    room::Kind,
     suspects,
 };
 
@@ -179,16 +180,17 @@ impl<'a> Host<'a> {
         topic: Arc<Topic>,
         resumption: Option<Resumption>,
     ) -> Option<Self> {
-        let most = relays.limits.max_links;
-        if !relays.guests.lock().has_room(most) {
+        let name = ChannelName::new(&open.channel).ok()?;
+        let (kind, most) = (Kind::of(topic.name(), &name), relays.limits.max_links);
+        if !relays.guests.lock().has_room(kind, most) {
             if relays.mesh.note_refusal(MeshLimit::Guests) {
                 tracing::warn!(
-                    "there are {most} links from other nodes: more are refused until some are idle"
+                    "there are {most} links from other nodes: more are refused {}",
+                    kind.until_room()
                 );
             }
             return None;
         }
-        let name = ChannelName::new(&open.channel).ok()?;
         let (channel, reports) = match resumption.filter(|_| name.is_ephemeral()) {
             // A node that stops would be left with a channel that no link deletes.
             Some(_) if relays.broker.is_handing_over() => return None,

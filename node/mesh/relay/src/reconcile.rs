@@ -27,6 +27,7 @@ use super::{
     feed::Feed,
     link::{self, Ended, Stop},
     resume::history::History,
+    room::{Counts, Kind},
 };
 
 /// Shortest and longest delay before a failed or lost link is tried again.
@@ -52,6 +53,8 @@ pub(super) struct Feeds {
     /// The count of views and whether the node handed over, at the last look at all of them.
     reviewed: (u64, bool),
     review_at: Option<Instant>,
+    /// What the ephemeral feeds of each topic go by. Nothing else in a view concerns them, and each of thousands makes a new view.
+    origins: BTreeMap<TopicName, Origins>,
     /// The serial of this node's interest.
     serial: u8,
     /// Whether an invitation has come to nothing since that was last raised.
@@ -63,6 +66,7 @@ pub(super) struct Feeds {
 /// A channel with consumers here.
 struct Fed {
     feed: Arc<Feed>,
+    kind: Kind,
     /// What it adds to this node's interest.
     hash: Option<ChannelHash>,
     links: BTreeMap<NodeId, Attempt>,
@@ -77,6 +81,8 @@ struct Fed {
     has_parked: bool,
     /// How many links there was no room for then.
     missing: usize,
+    /// Whether it had all the links that it wanted then.
+    is_settled: bool,
 }
 
 /// A link to an owner, or an attempt to open one.
@@ -114,7 +120,7 @@ struct Look<'a> {
     shown: u64,
     now: Instant,
     /// The links and attempts of all feeds.
-    count: usize,
+    counts: Counts,
 }
 
 impl Feeds {
@@ -137,10 +143,43 @@ impl Feeds {
         std::mem::take(&mut self.has_grown)
     }
 
+    /// Count the links, and find the topics whose origins are needed. Each comes with whether an ephemeral feed needs them.
+    fn survey(
+        &mut self,
+        now: Instant,
+        is_new_view: bool,
+        is_review: bool,
+    ) -> (Counts, Vec<(TopicName, bool)>) {
+        let (mut counts, mut topics) = (Counts::default(), Vec::<(TopicName, bool)>::new());
+        for ((topic, _), fed) in &mut self.channels {
+            counts[fed.kind] += fed.links.len();
+            let is_ephemeral = fed.kind == Kind::Ephemeral;
+            if is_review || (is_new_view && !is_ephemeral) {
+                fed.look_by(now);
+            }
+            if is_new_view || fed.missing > 0 || fed.is_due(now) {
+                match topics.last_mut() {
+                    Some((last, has_ephemeral)) if last == topic => *has_ephemeral |= is_ephemeral,
+                    _ => topics.push((topic.clone(), is_ephemeral)),
+                }
+            }
+        }
+        (counts, topics)
+    }
+
+    /// Remember the origins of a topic with ephemeral feeds, and return whether they have changed.
+    fn note_origins(&mut self, topic: &TopicName, origins: &Origins) -> bool {
+        let have_changed = self.origins.get(topic) != Some(origins);
+        if have_changed {
+            self.origins.insert(topic.clone(), origins.clone());
+        }
+        have_changed
+    }
+
     /// End up to `wanted` idle links, counting those that are ending already.
     fn make_room(&mut self, wanted: usize, now: Instant) {
-        let ending =
-            self.links().filter(|(.., it)| it.state == LinkState::Open && it.stop.is_asked()).count();
+        let durable = self.links().filter(|(feed, ..)| !feed.is_ephemeral());
+        let ending = durable.filter(|(.., it)| it.state == LinkState::Open && it.stop.is_asked()).count();
         let mut wanted = wanted.saturating_sub(ending);
         for Fed { feed, links, invitations, idle, .. } in self.channels.values_mut() {
             for (key, Attempt { origin, stop, state, since, may_give_way, .. }) in links.iter() {
@@ -165,7 +204,7 @@ impl Fed {
     }
 
     fn is_due(&self, now: Instant) -> bool {
-        self.missing > 0 || self.due.is_some_and(|due| due <= now)
+        self.due.is_some_and(|due| due <= now)
     }
 
     fn look_by(&mut self, time: Instant) {
@@ -193,7 +232,7 @@ impl Fed {
         origins: &Origins,
         parked: &[NodeId],
     ) -> BTreeMap<NodeId, (Origin, Reason)> {
-        let first = self.first_holders(view, origins);
+        let first = if self.kind == Kind::Durable { self.first_holders(view, origins) } else { Vec::new() };
         let has_consumers = !self.feed.is_idle();
         let reason = |key: &NodeId, origin @ Origin { owner, at }: &Origin| {
             let is_open =
@@ -234,7 +273,19 @@ impl Relays {
             let is_announced = self.opens_links && !feed.is_ephemeral();
             let hash = is_announced.then(|| ChannelHash::of(topic.as_str(), channel.as_str()));
             let (links, invitations, idle) = Default::default();
-            Fed { feed, hash, links, invitations, idle, began: now, due: None, has_parked: false, missing: 0 }
+            Fed {
+                feed,
+                kind: Kind::of(topic, channel),
+                hash,
+                links,
+                invitations,
+                idle,
+                began: now,
+                due: None,
+                has_parked: false,
+                missing: 0,
+                is_settled: false,
+            }
         });
         if fed.feed.is_idle() {
             if let Some(earlier) = &fed.feed.history {
@@ -282,26 +333,35 @@ impl Relays {
         let is_review = feeds.review_at.is_none_or(|at| at <= now);
         if is_review {
             feeds.review_at = Some(now + REVIEW_EVERY);
+            feeds.origins.clear();
         }
-        if std::mem::replace(&mut feeds.reviewed, (shown, hands_over)) != (shown, hands_over) || is_review {
-            feeds.channels.values_mut().for_each(|fed| fed.look_by(now));
-        }
-        let due = feeds.channels.iter().filter(|(_, fed)| fed.is_due(now));
-        let topics = BTreeSet::from_iter(due.map(|((topic, _), _)| topic.clone()));
+        let is_new_view = std::mem::replace(&mut feeds.reviewed, (shown, hands_over)) != (shown, hands_over);
+        let (counts, topics) = feeds.survey(now, is_new_view, is_review);
         drop(feeds);
 
         // Look up the owners without the lock: consumers that come and go wait for it.
         let origins_of =
             |topic: &TopicName| if hands_over { Origins::new() } else { self.owners(view, topic) };
-        let origins = BTreeMap::from_iter(topics.iter().map(|topic| (topic, origins_of(topic))));
+        let origins = BTreeMap::from_iter(topics.iter().map(|(topic, _)| (topic, origins_of(topic))));
 
         let mut locked = self.feeds.lock();
         let feeds = &mut *locked;
-        let mut look =
-            Look { view, shown, now, count: feeds.channels.values().map(|fed| fed.links.len()).sum() };
+        let ephemeral = topics.iter().filter(|(_, has_ephemeral)| *has_ephemeral).map(|(topic, _)| topic);
+        let changed =
+            BTreeSet::from_iter(ephemeral.filter(|topic| feeds.note_origins(topic, &origins[topic])));
+        let mut look = Look { view, shown, now, counts };
         feeds.channels.retain(|name, fed| {
+            let has_room = fed.missing > 0 && look.counts[fed.kind] < self.limits.max_links;
+            if !(has_room || fed.is_due(now) || changed.contains(&name.0)) {
+                // One that has a time has had news since its last look.
+                if is_new_view && fed.is_settled && fed.due.is_none() {
+                    fed.feed.set_settled(Some(shown));
+                }
+                return true;
+            }
+
             // A feed that has become due meanwhile stays so.
-            let Some(origins) = origins.get(&name.0).filter(|_| fed.is_due(now)) else { return true };
+            let Some(origins) = origins.get(&name.0) else { return true };
             self.reconcile_feed(name, fed, origins, &mut look);
             if is_review {
                 self.review_history(fed, view, now);
@@ -311,23 +371,29 @@ impl Relays {
             stays
         });
 
-        let missing: usize = feeds.channels.values().map(|fed| fed.missing).sum();
-        if missing > 0 {
-            feeds.make_room(missing, now);
-            if self.mesh.note_refusal(MeshLimit::Links) {
-                let most = self.limits.max_links;
-                tracing::warn!(
-                    "there are {most} links to other nodes: {missing} more wait until some are idle"
-                );
-            }
-        }
-        let next = feeds.channels.values().filter_map(|fed| fed.due).min();
+        let mut missing = Counts::default();
+        let waiting = feeds.channels.values().inspect(|fed| missing[fed.kind] += fed.missing);
+        let next = waiting.filter_map(|fed| fed.due).min();
+        self.note_missing(feeds, missing, now);
         let interest = self.new_interest(feeds, view, is_review);
         drop(locked);
         if let Some(interest) = interest {
             self.mesh.announce_interest(interest);
         }
         next
+    }
+
+    /// Make room for the links that are `missing`, and say so.
+    fn note_missing(&self, feeds: &mut Feeds, missing: Counts, now: Instant) {
+        if missing[Kind::Durable] > 0 {
+            feeds.make_room(missing[Kind::Durable], now);
+        }
+        if let Some(kind) = [Kind::Durable, Kind::Ephemeral].into_iter().find(|kind| missing[*kind] > 0)
+            && self.mesh.note_refusal(MeshLimit::Links)
+        {
+            let (most, missing, until) = (self.limits.max_links, missing[kind], kind.until_room());
+            tracing::warn!("there are {most} links to other nodes: {missing} more wait {until}");
+        }
     }
 
     fn review_history(&self, Fed { feed, links, .. }: &Fed, view: &View, now: Instant) {
@@ -373,11 +439,11 @@ impl Relays {
                 attempt.stop.stop();
             }
         }
-        look.count -= fed.links.len();
+        look.counts[fed.kind] -= fed.links.len();
         fed.links.retain(|key, attempt| {
             !matches!(attempt.state, LinkState::Waiting(_)) || wanted.contains_key(key)
         });
-        look.count += fed.links.len();
+        look.counts[fed.kind] += fed.links.len();
 
         // Links that nobody has asked for leave half of the room to the others.
         let room = |reason| self.limits.max_links / if reason == Reason::IsAmongFirst { 2 } else { 1 };
@@ -392,10 +458,10 @@ impl Relays {
                 Some((LinkState::Open, _)) => continue,
                 Some((LinkState::Opening, _)) => {}
                 Some((LinkState::Waiting(until), _)) if until > now => fed.look_by(until),
-                None if look.count >= room(reason) && reason == Reason::IsAmongFirst => continue,
-                None if look.count >= room(reason) => fed.missing += 1,
+                None if look.counts[fed.kind] >= room(reason) && reason == Reason::IsAmongFirst => continue,
+                None if look.counts[fed.kind] >= room(reason) => fed.missing += 1,
                 _ => {
-                    look.count += usize::from(known.is_none());
+                    look.counts[fed.kind] += usize::from(known.is_none());
                     let backoff = known.map_or(BACKOFF.first, |(_, backoff)| backoff);
                     let (stop, state) = (Arc::default(), LinkState::Opening);
                     let attempt = Attempt { origin, stop, state, backoff, since: now, may_give_way };
@@ -410,7 +476,8 @@ impl Relays {
         if is_news {
             fed.look_by(fed.began + NEWS_TAKES);
         }
-        fed.feed.set_settled((is_settled && !is_news).then_some(shown));
+        fed.is_settled = is_settled && !is_news;
+        fed.feed.set_settled(fed.is_settled.then_some(shown));
     }
 
     /// Start the task of a link.

@@ -26,8 +26,8 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::quic::STREAMS_MAX;
-
+/// Most streams, as in every release. Further ones take QUIC.
+const STREAMS_MAX: u32 = 4_096;
 /// How often each end sends a heartbeat.
 const BEAT: Duration = Duration::from_secs(2);
 /// After this many beats without a frame, the connection counts as dead. TCP would take minutes to notice.

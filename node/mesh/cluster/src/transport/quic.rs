@@ -36,16 +36,15 @@ use quinn::{AsyncUdpSocket, ClientConfig, Connection, Endpoint, SendStream};
 use rand::{SeedableRng, rngs::StdRng};
 use tokio::{sync::mpsc, time::Instant};
 
-pub(crate) use self::{
-    config::STREAMS_MAX,
-    connections::{PeerConnection, Tally},
-    serving::{Incoming, Serve},
-    stream::{PeerStream, Receiver, STEP},
-};
 use self::{
     config::{prepare_client, prepare_server},
     connections::Connections,
     dials::Dials,
+};
+pub(crate) use self::{
+    connections::{PeerConnection, Tally},
+    serving::{Incoming, Serve},
+    stream::{PeerStream, Receiver, STEP},
 };
 use super::{
     pacing::Pacing,

@@ -15,8 +15,8 @@ use rand::{RngExt, rngs::StdRng};
 
 /// Close a connection after this long without use. Opening it again costs a handshake.
 const IDLE: Duration = Duration::from_secs(10 * 60);
-/// Maximum number of streams that a peer may have open, nearly all of them links. More wait at the peer.
-pub(crate) const STREAMS_MAX: u32 = 4_096;
+/// Maximum number of streams that a peer may have open. More wait at the peer, so all its links together must leave room for requests.
+pub(super) const STREAMS_MAX: u32 = 40_000;
 /// How many it may have at first. quinn sets 84 bytes aside for each, so the limit rises only with use.
 pub(super) const STREAMS_AT_FIRST: u32 = 32;
 /// Acknowledge after this many packets, or when no more come.
