@@ -61,7 +61,7 @@ pub struct Broker {
     pub(super) served: Directory,
     /// Whoever moves messages into or out of the dead letters has this, from queueing them until finishing them.
     pub(super) moving: tokio::sync::Mutex<()>,
-    beginnings: OnceLock<Box<dyn Beginnings>>,
+    pub(super) beginnings: OnceLock<Box<dyn Beginnings>>,
     /// Serialises the creation and deletion of topics. Holds the first sequence numbers for new ones.
     floors: Mutex<Floors>,
     clients: Mutex<BTreeMap<u64, Arc<Client>>>,

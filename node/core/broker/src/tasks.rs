@@ -1,5 +1,6 @@
 //! The broker's tasks: the commit loop, and the maintenance that runs beside it.
 
+mod backlogs;
 pub(crate) mod bounds;
 pub(crate) mod checkpoints;
 pub(crate) mod committer;

@@ -2,6 +2,7 @@
 //!
 //! A channel notices by itself that the next message is too old, and delivers none until this task has taken out all that
 //! are. Besides, the task looks at every channel with bounds once a second, for a channel without consumers ages too.
+//! So do the [backlogs] of topics without channels.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -11,6 +12,7 @@ use bruit_wire::nsq::MessageView;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::backlogs;
 use crate::{
     channel::{Channel, bounds::Age},
     registry::Broker,
@@ -19,6 +21,8 @@ use crate::{
 
 /// Time between two looks at all channels.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// Time between two records of how far ephemeral channels have got. Each costs a sync.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// Longest time between two looks for what came since messages with stamps in the future.
 const RECHECK_MAX: Duration = Duration::from_secs(60);
 /// Most topics, and most messages and bytes of each, on which a policy `only` is tried.
@@ -36,6 +40,7 @@ struct Ahead {
 /// Hold channels to their bounds until the node exits.
 pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
     let mut round = Instant::now() + INTERVAL;
+    let mut progress_recorded = Instant::now();
     let mut ahead = BTreeMap::new();
     loop {
         let over_bounds = &broker.shared().over_bounds;
@@ -44,6 +49,11 @@ pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
             () = exit.told() => return,
             () = tokio::time::sleep_until(round) => {
                 look_at_all(&broker, &mut ahead).await;
+                backlogs::expire(&broker).await;
+                if progress_recorded.elapsed() >= PROGRESS_INTERVAL {
+                    backlogs::record_progress(&broker);
+                    progress_recorded = Instant::now();
+                }
                 round = Instant::now() + INTERVAL;
             }
             channels = over_bounds.next() => {
@@ -94,7 +104,7 @@ async fn enforce(channel: &Arc<Channel>, age: Age) {
 pub struct Loss {
     /// The topic.
     pub topic: String,
-    /// The channel. `None` if everybody was done with the messages, and the topic kept them.
+    /// The channel. `None` if the topic kept the messages, as history or for a first channel.
     pub channel: Option<String>,
     /// How many.
     pub messages: u64,
@@ -167,7 +177,9 @@ impl Broker {
                 }
             };
             let [before, after] = [&now, policies].map(|policies| policies.keep(name));
-            if before != after {
+            if now.unclaimed(name) != policies.unclaimed(name) {
+                note(None, backlogs::loss(self, topic, policies).await.unwrap_or(0), Then::Drop);
+            } else if before != after {
                 note(None, topic.history_between(before, after).await, Then::Drop);
             }
             for channel in topic.channels() {
