@@ -10,6 +10,7 @@ pub(crate) mod released;
 pub(crate) mod route_effects;
 pub(crate) mod sifting;
 pub(crate) mod source;
+mod unattended;
 
 use bruit_broker::{HOME, plain_key};
 use bruit_cluster::{ask::Missing, defaults::Stored, policies::Setting};

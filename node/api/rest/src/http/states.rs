@@ -66,7 +66,10 @@ async fn a_queue_that_nobody_reads_is_named_everywhere_once_its_messages_are_old
     clock.0.fetch_add(600_000, Ordering::Relaxed);
     node.watch.measure().await;
     let names = ["t/c unread", "u/ unread"].map(str::to_owned).to_vec();
-    let findings = ["t / c has no consumer. 1 message waits.", "u has no channel. 1 message waits."];
+    let findings = [
+        "t / c has no consumer. 1 message waits.",
+        "u has no channel. 1 message waits. If it needs no channel, set the policy unclaimed.",
+    ];
     let mut told = told(&node).await;
     told.findings.sort_unstable();
     let findings = findings.map(str::to_owned).to_vec();

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, env, process::ExitCode};
 use anyhow::{anyhow, bail};
 use bruit_access::http_client::escaped;
 use bruit_admin::http::{HomeRow, Losses, PolicyRow};
-use bruit_broker::{KEYS, SQS_HOME, is_route};
+use bruit_broker::{ALL_KEYS, SQS_HOME, UNCLAIMED, UNUSED, is_route, plain_key};
 use bruit_cluster::ask::{At, Missing};
 use bruit_wire::human::{counted, grouped};
 use clap::{Args, Subcommand};
@@ -36,7 +36,7 @@ const QUEUES_NAMED: usize = 5;
 #[command(after_help = format!(
     "Policies:\n{}\nFor each of them the most specific pattern decides. A change applies to all nodes. Those that are \
      down pick it up when they return.",
-    KEYS.iter().map(|(key, what)| format!("  {key:<14} {what}\n")).collect::<String>()
+    ALL_KEYS.iter().map(|(key, what)| format!("  {key:<14} {what}\n")).collect::<String>()
 ))]
 pub(crate) struct PolicyArgs {
     #[command(subcommand)]
@@ -149,7 +149,7 @@ pub(crate) async fn confirm(
 }
 
 fn accept(key: &str, found: &Losses, careful: Confirmation) -> anyhow::Result<()> {
-    let consequence = format!("{key}: {}", describe(found));
+    let consequence = format!("{key}: {}", describe(plain_key(key), found));
     if careful.dry_run {
         table::print(&format!("{consequence}\n"))?;
         return if found.missing.is_empty() { Ok(()) } else { Err(Stop(exit_code(&found.missing)).into()) };
@@ -214,17 +214,21 @@ pub(super) fn author() -> String {
 }
 
 /// What happens to which queues.
-fn describe(found: &Losses) -> String {
+fn describe(key: &str, found: &Losses) -> String {
+    let dropped = match key {
+        UNCLAIMED => "will no longer wait for a first channel",
+        UNUSED => "will be deleted with the channel",
+        _ => "will be dropped",
+    };
     let mut queues: BTreeMap<(String, &str), u64> = BTreeMap::new();
-    let lost = found
-        .losses
-        .iter()
-        .map(|lost| (lost, if lost.value.dead { "become dead letters" } else { "will be dropped" }));
+    let lost =
+        found.losses.iter().map(|lost| (lost, if lost.value.dead { "become dead letters" } else { dropped }));
     let unseen =
         if found.filtered_more { "or more will be finished unseen" } else { "will be finished unseen" };
     for (At { value: lost, .. }, fate) in lost.chain(found.filtered.iter().map(|lost| (lost, unseen))) {
         let queue = match &lost.channel {
             Some(channel) => format!("{}/{channel}", lost.topic),
+            None if key == UNCLAIMED => lost.topic.clone(),
             None => format!("the history of {}", lost.topic),
         };
         *queues.entry((queue, fate)).or_default() += lost.messages;

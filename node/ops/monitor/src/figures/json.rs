@@ -20,8 +20,20 @@ pub fn render(
     figures: Figures<impl IntoIterator<Item = TopicRow>>,
     memory: bool,
 ) -> impl Stream<Item = Vec<u8>> {
+    render_with(figures, memory, |_| 0)
+}
+
+/// The same with the `unclaimed_count` of each topic, for which the released rows have no field.
+#[doc(hidden)]
+pub fn render_with(
+    figures: Figures<impl IntoIterator<Item = TopicRow>>,
+    memory: bool,
+    unclaimed_count: impl Fn(&str) -> u64,
+) -> impl Stream<Item = Vec<u8>> {
     let outline = item(&Outline::of(&figures, memory));
-    filled(outline, "topics", stream::iter(figures.topics.into_iter().flatten().map(|row| item(&Nsq(&row)))))
+    let topic =
+        move |row: TopicRow| item(&TopicJson { row: &row, unclaimed_count: unclaimed_count(&row.topic) });
+    filled(outline, "topics", stream::iter(figures.topics.into_iter().flatten().map(topic)))
 }
 
 /// The answer without its topics.
@@ -76,9 +88,14 @@ where
     if value == T::default() { Ok(()) } else { map.serialize_entry(key, &value) }
 }
 
-impl Serialize for Nsq<'_, TopicRow> {
+struct TopicJson<'a> {
+    row: &'a TopicRow,
+    unclaimed_count: u64,
+}
+
+impl Serialize for TopicJson<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let (row, stats) = (self.0, &self.0.local.stats);
+        let (row, stats) = (self.row, &self.row.local.stats);
         let mut map = serializer.serialize_map(None)?;
         map.serialize_entry("topic_name", &row.topic)?;
         map.serialize_entry("channels", &each(&row.channels))?;
@@ -88,6 +105,7 @@ impl Serialize for Nsq<'_, TopicRow> {
         map.serialize_entry("message_bytes", &stats.message_bytes)?;
         unless_empty(&mut map, "repeat_count", stats.repeat_count)?;
         unless_empty(&mut map, "unrouted_count", stats.unrouted_count)?;
+        unless_empty(&mut map, "unclaimed_count", self.unclaimed_count)?;
         map.serialize_entry("paused", &stats.paused)?;
         map.serialize_entry("e2e_processing_latency", &LatencyJson::of(row.local.latency.as_ref()))?;
         map.serialize_entry("durability", row.local.durability)?;

@@ -81,6 +81,8 @@ pub(super) struct Series {
     rows: Vec<TopicRow>,
     /// Whether there is room for what policies have done.
     shows_policies: bool,
+    /// The topics from which the policy `unclaimed` has taken messages, with their number.
+    unclaimed: Vec<(String, u64)>,
     /// The policies, if there is room to show `dead_total` at 0 where they make dead letters. `rate()` misses the first
     /// rise of a counter that appears with it.
     policies: Option<Arc<Policies>>,
@@ -119,6 +121,11 @@ impl Series {
         let channels = || rows.iter().flat_map(|row| &row.channels);
         let more: usize =
             POLICIES.iter().map(|(.., value)| channels().filter(|row| value(row) > 0).count()).sum();
+        let unclaimed = Vec::from_iter(rows.iter().filter_map(|row| {
+            let count = sources.broker.topic(&row.topic)?.unclaimed_count();
+            (count > 0).then(|| (row.topic.clone(), count))
+        }));
+        let more = more + unclaimed.len();
         let shows_policies = more <= room;
         if !shows_policies {
             omitted += more;
@@ -139,6 +146,7 @@ impl Series {
         Self {
             rows,
             shows_policies,
+            unclaimed: if shows_policies { unclaimed } else { Vec::new() },
             policies: shows_zeros.then_some(policies),
             troubles,
             is_unsettled,
@@ -164,6 +172,8 @@ impl Series {
             out.family(format!("nsq_topic_{name}"), kind, help);
             out.by("topic", self.rows.iter().map(|row| (&row.topic, value(row))));
         }
+        out.counter("topic_unclaimed_total", "Messages that waited too long for a first channel.")
+            .by("topic", self.unclaimed.iter().map(|(topic, count)| (topic, count)));
         let quantile = |latency: &Option<Latency>, at: usize| Some(latency.as_ref()?.quantiles.get(at)?.1);
         for (at, name) in self.latencies() {
             out.family(format!("nsq_topic_{name}"), Gauge, "Nanoseconds from publishing to FIN.");

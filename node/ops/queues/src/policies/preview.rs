@@ -19,6 +19,7 @@ use super::{
     route_effects::{bypassed_quota, refusing_behind},
     sifting::{self, Lost},
     source::Source,
+    unattended,
 };
 use crate::{error::Error, messages::Reach, queues::Queues};
 
@@ -83,7 +84,13 @@ impl Queues {
         if reach == Reach::Mesh {
             let answers = self.node.mesh.request(Who::All, &PreviewRequest(&setting), SCAN).await;
             answers.nodes.into_iter().for_each(|theirs| report.add(theirs.value));
-            let missing = self.away_with_topics_of(&setting).into_iter().chain(answers.missing);
+            // A note names the nodes that refuse the question because they do not know the policy.
+            let view = self.node.mesh.view();
+            let unanswered = answers
+                .missing
+                .into_iter()
+                .filter(|it| !unattended::ignores(&view, it.at.node, &setting.key));
+            let missing = self.away_with_topics_of(&setting).into_iter().chain(unanswered);
             report.missing = BTreeMap::from_iter(missing.map(|it| (it.at.node, it))).into_values().collect();
             report.notes.extend(self.note_on_unasked(&setting, &report.missing));
         }
@@ -138,7 +145,8 @@ impl Queues {
             .filter(|id| view.orphaned_replicas(*id).next().is_none())
             .count();
 
-        let can_drop = ["expire", "max-depth", "keep", "only"].contains(&plain_key(&setting.key));
+        let can_drop =
+            ["expire", "max-depth", "keep", "only", "unclaimed", "unused"].contains(&plain_key(&setting.key));
         (can_drop && unasked > 0).then(|| {
             let nodes = counted(unasked as u64, "absent node");
             format!("{nodes} had no such topic when last heard from; what was published there since is not counted")
@@ -165,11 +173,14 @@ impl Queues {
 
         let mut found = node.broker.losses(&topics, &after).await;
         // A node that has just started retains all history for a while. That it ceases to is not this change's doing.
-        let retention = |policies: &Policies, topic: &str| (policies.keep(topic), policies.history(topic));
+        let retention = |policies: &Policies, topic: &str| {
+            (policies.keep(topic), policies.history(topic), policies.unclaimed(topic))
+        };
         found.retain(|it| {
             it.channel.is_some()
                 || retention(&before, it.topic.as_str()) != retention(&after, it.topic.as_str())
         });
+        found.extend(unattended::losses(&topics, &view, &before, &after));
         let (filtered, filtered_more) = sifting::filtered(&topics, &before, &after).await;
 
         let here = |value| At { at: node.mesh.name(), value };
@@ -184,6 +195,7 @@ impl Queues {
             report.only = Broker::sift(&topics, &policy).await;
             report.keyed = sifting::keyed(&topics, &policy).await;
             report.notes = notes::before_setting(&policy, &view, &after, grant);
+            report.notes.extend(unattended::notes(&policy, &view, &after));
             report.value = Some(policy.value);
         }
         report

@@ -18,7 +18,7 @@ const LATEST_MAX: (u64, usize) = (1000, 4 << 20);
 #[derive(Serialize, Deserialize)]
 pub struct Lost {
     pub topic: String,
-    /// `None` for the topic's retained history.
+    /// `None` for the topic's retained history, or what waits for its first channel.
     pub channel: Option<String>,
     pub messages: u64,
     /// Whether they become dead letters.

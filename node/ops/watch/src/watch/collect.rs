@@ -84,9 +84,10 @@ impl Watch {
         let unsure_ms = standing.unsure_for(self.broker.clock().now());
         let charted_ms = Some(self.charts.lock().whole_ms(self.now_ms()));
         HostFigures {
-            unsure_ms: unsure_ms
-                .filter(|_| has_policy(&["expire", "keep", "max-depth", "max-attempts", "only"])),
-            held_by_clock_ms: standing.clock_ahead.filter(|_| has_policy(&["expire", "keep"])),
+            unsure_ms: unsure_ms.filter(|_| {
+                has_policy(&["expire", "keep", "max-depth", "max-attempts", "only", "unclaimed"])
+            }),
+            held_by_clock_ms: standing.clock_ahead.filter(|_| has_policy(&["expire", "keep", "unclaimed"])),
             stuck_routes: self.mesh.stuck_routes().map(|(waited, why)| (waited.as_millis() as u64, why)),
             unreachable: self.unreachable(),
             uptime_s: self.started.elapsed().as_secs(),

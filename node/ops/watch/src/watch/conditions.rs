@@ -13,7 +13,7 @@ mod secrets;
 
 use std::{collections::BTreeSet, time::Duration};
 
-use bruit_broker::millis;
+use bruit_broker::{Policies, millis};
 use bruit_config::Alarms;
 
 use super::{
@@ -106,7 +106,13 @@ impl Snapshot {
 
     /// Check every condition.
     pub fn diagnose(&mut self, alarms: &Alarms) {
-        self.topics.iter_mut().for_each(|topic| topic.diagnose(alarms));
+        self.diagnose_under(alarms, &Policies::default());
+    }
+
+    /// The same with the policies that make a backlog harmless.
+    #[doc(hidden)]
+    pub fn diagnose_under(&mut self, alarms: &Alarms, policies: &Policies) {
+        self.topics.iter_mut().for_each(|topic| topic.diagnose_under(alarms, policies));
         self.name_full_line();
         self.unsettled = queues::unsettled(self, alarms);
         self.unanswered = nodes::unanswered(self);

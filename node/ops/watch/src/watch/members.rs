@@ -83,8 +83,12 @@ impl Watch {
             return BTreeSet::new();
         }
         let all = policies::of(view, &self.config.policies);
-        let ignored =
-            all.filter(|it| capability_for(&it.key, &it.value).is_some_and(|needed| view.lacks(id, needed)));
+        let needs = |policy: &bruit_broker::Policy| match bruit_broker::plain_key(&policy.key) {
+            // These may be set beside such a node.
+            "unused" | "unclaimed" if policy.value != "off" => Some(Capability::UnusedChannels),
+            _ => capability_for(&policy.key, &policy.value),
+        };
+        let ignored = all.filter(|it| needs(it).is_some_and(|needed| view.lacks(id, needed)));
         ignored
             .map(|policy| if bruit_broker::is_route(&policy.key) { "routes".to_owned() } else { policy.key })
             .collect()

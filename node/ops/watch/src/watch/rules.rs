@@ -1,6 +1,6 @@
 //! What counts as wrong with a queue. The web UI, `bruit doctor`, `bruit channels` and `/metrics` have no rules of their own.
 
-use bruit_broker::{is_dead_letter_channel, millis};
+use bruit_broker::{Policies, is_dead_letter_channel, millis};
 use bruit_config::Alarms;
 
 use super::rows::{ChannelRow, Reason, TopicRow, Trouble, Wait};
@@ -11,9 +11,15 @@ const FEW: u64 = 5;
 impl TopicRow {
     /// Set `trouble` for the topic and its channels, and say why their messages wait.
     pub fn diagnose(&mut self, alarms: &Alarms) {
+        self.diagnose_under(alarms, &Policies::default());
+    }
+
+    /// The same, but a topic with the policy `unclaimed` is expected to do without channels.
+    #[doc(hidden)]
+    pub fn diagnose_under(&mut self, alarms: &Alarms, policies: &Policies) {
         let has_no_reader = !self.paused && self.channel_count == 0 && self.channels.is_empty();
         let is_unread = has_no_reader && self.depth > 0 && self.oldest_ms > Some(millis(alarms.unread));
-        self.trouble = is_unread.then_some(Trouble::Unread);
+        self.trouble = (is_unread && policies.unclaimed(&self.topic).is_none()).then_some(Trouble::Unread);
         let waits = Vec::from_iter(self.channels.iter().map(|channel| Wait::of(self, channel)));
         for (channel, wait) in self.channels.iter_mut().zip(waits) {
             channel.wait = wait;

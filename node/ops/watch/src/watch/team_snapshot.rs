@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, mem::take};
 
+use bruit_broker::Policies;
 use bruit_broker::Policy;
 use bruit_config::Alarms;
 
@@ -52,6 +53,12 @@ impl Snapshot {
     /// Check the conditions for a team's queues, and leave out what it may not see. The reports have to be
     /// [restricted](NodeReport::restrict) before they are summed.
     pub fn diagnose_for(&mut self, team: &Team, alarms: &Alarms) {
+        self.diagnose_for_team(team, alarms, &Policies::default());
+    }
+
+    /// The same [under these policies](Self::diagnose_under).
+    #[doc(hidden)]
+    pub fn diagnose_for_team(&mut self, team: &Team, alarms: &Alarms, policies: &Policies) {
         let refusals = self.refusals_by_shared_quotas(team);
         let owner = team.owner();
         for node in self.nodes.iter_mut().chain(&mut self.stopped) {
@@ -62,7 +69,7 @@ impl Snapshot {
                 pushes.retain(|push| team.owns(&push.topic, &push.channel));
             }
         }
-        self.diagnose(alarms);
+        self.diagnose_under(alarms, policies);
         self.findings.splice(..0, refusals);
 
         let [findings, pending] = [&mut self.findings, &mut self.pending]

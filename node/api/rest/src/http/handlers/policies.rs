@@ -1,7 +1,7 @@
 //! `/policies`: mesh-wide settings for the topics and channels that match a pattern.
 
 use bruit_access::auth::lacks;
-use bruit_broker::{DEAD_TO, KEYS, Policies, Policy, QUOTA, default_key, is_route, plain_key};
+use bruit_broker::{ALL_KEYS, DEAD_TO, Policies, Policy, QUOTA, default_key, is_route, plain_key};
 use bruit_cluster::{
     ask::NodeName,
     policies::{self, Setting},
@@ -88,7 +88,7 @@ pub(crate) async fn list(call: Call) -> Answer {
         PolicyRow { pattern, key, value, by: "settings of this node".into(), set_ms: None, holds: None }
     });
     let mut all: Vec<PolicyRow> = shared.chain(own).collect();
-    let keys = KEYS.iter().map(|(key, says)| Key { key, says }).collect();
+    let keys = ALL_KEYS.iter().map(|(key, says)| Key { key, says }).collect();
     let Some(topic) = query.text("topic") else {
         if let Some(team) = call.team() {
             all.retain(|policy| team.manages_part_of(topics_of(&policy.pattern)));

@@ -81,10 +81,10 @@ async fn all_queues(call: &Call, topic: Option<String>) -> Answer {
     let holds = Holds(Holds::topics(sums.own_topics()).0 + sums.bytes_of_others());
 
     // Only a sum can be diagnosed: a backlog on one node may have its consumers on another.
-    let config = Arc::clone(&call.state.config);
+    let (config, policies) = (Arc::clone(&call.state.config), call.state.broker.policies());
     let rows = stream::unfold(sums, |mut sums| async { Some((sums.next().await?, sums)) });
     let rows = rows.filter(move |row| ready(is_shown(row))).map(move |mut row| {
-        row.diagnose(&config.alarms);
+        row.diagnose_under(&config.alarms, &policies);
         row
     });
 

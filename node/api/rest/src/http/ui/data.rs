@@ -172,8 +172,8 @@ async fn snapshot(call: &Call) -> Snapshot {
         Snapshot::of(&wanted, query.text("node").as_deref(), now_ms, round.rows(), round.reports);
     (snapshot.topic_count, snapshot.found) = (topic_count, names.len() as u64);
     match &team {
-        Some(team) => snapshot.diagnose_for(team, &state.config.alarms),
-        None => snapshot.diagnose(&state.config.alarms),
+        Some(team) => snapshot.diagnose_for_team(team, &state.config.alarms, &state.broker.policies()),
+        None => snapshot.diagnose_under(&state.config.alarms, &state.broker.policies()),
     }
     // Other screens have only some of the queues, and so cannot say what holds.
     if !query.is("sort", "both") || rows == 0 || !wanted.find.is_empty() || query.first("topic").is_some() {

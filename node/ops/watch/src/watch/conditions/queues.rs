@@ -83,8 +83,11 @@ fn of_topic(topic: &TopicRow) -> Vec<Finding> {
         ..Finding::default()
     };
     let TopicRow { trouble: outside, depth, oldest_ms, .. } = *topic;
-    let outside = outside
-        .map(|trouble| finding(None, trouble, format!("has no channel. {}", waiting(depth)), oldest_ms));
+    let outside = outside.map(|trouble| {
+        let says =
+            format!("has no channel. {} If it needs no channel, set the policy unclaimed.", waiting(depth));
+        finding(None, trouble, says, oldest_ms)
+    });
     let inside = topic.channels.iter().filter_map(|row| {
         let trouble = row.trouble?;
         let (says, for_ms) = match trouble {
@@ -334,7 +337,10 @@ mod tests {
         let topic = &mut mesh.topics[0];
         topic.channels.clear();
         (topic.channel_count, topic.depth, topic.oldest_ms) = (0, 1, Some(1_200_000));
-        assert_eq!(told(&mesh), ["orders has no channel. 1 message waits."]);
+        assert_eq!(
+            told(&mesh),
+            ["orders has no channel. 1 message waits. If it needs no channel, set the policy unclaimed."]
+        );
     }
 
     #[test]

@@ -111,8 +111,13 @@ const housed = ({ node, host, waiting }, { nodes }, channel) => {
   return `The topic’s home is ${name}.${held.length > 0 ? ` Messages of earlier homes come first in ${held.join(', ')}.` : ''}`
 }
 
+const fates = {
+  unclaimed: 'will no longer wait for a first channel',
+  unused: 'will be deleted with channels that have no consumer',
+}
+
 /** What a change costs at once, as the nodes have counted it: `{ losses }`. */
-const costs = (report) => {
+const costs = (report, key) => {
   const sum = (dead) => report.losses.reduce((sum, lost) => sum + (lost.dead === dead ? lost.messages : 0), 0)
   const [dropped, dead] = [sum(false), sum(true)]
   const away = report.missing.map(({ host }) => host).join(', ')
@@ -127,7 +132,7 @@ const costs = (report) => {
       ),
     unseen > 0 && h('b', ` ${report.filtered_more ? 'At least ' : ''}${counted(unseen, 'waiting message')} will be finished unseen.`),
     notes.map((note) => ` Note that ${note}.`),
-    dropped > 0 && h('b', ` ${counted(dropped, 'message')} will be dropped. This cannot be undone.`),
+    dropped > 0 && h('b', ` ${counted(dropped, 'message')} ${fates[key] ?? 'will be dropped'}. This cannot be undone.`),
     dead > 0 && h('b', ` ${counted(dead, 'message')} will be put aside as dead.`),
     away && ` ${away} did not say what it loses.`,
   ]
@@ -144,7 +149,7 @@ const setting = (tools, { who }, keys, row) => {
         const { pattern, key, value } = values(form)
         return pattern && value && `../policies/losses?${query({ pattern, key, value })}`
       },
-      says: (_, report) => ['It applies on all nodes, also on those that are away, when they are back.', report && costs(report)],
+      says: (form, report) => ['It applies on all nodes, also on those that are away, when they are back.', report && costs(report, values(form).key)],
       command: (form) => {
         const { pattern, key, value } = values(form)
         return `bruit policy set ${quoted(pattern || 'PATTERN')} ${key}=${value ? quoted(value) : 'VALUE'}`
@@ -175,7 +180,7 @@ const unsetting = (tools, { who }, { pattern, key, value }) =>
     title: `Unset ${key} for ${pattern}?`,
     method: 'GET',
     counts: () => `../policies/losses?${query({ pattern, key })}`,
-    says: (_, report) => [`It is ${value} now. The next pattern that fits decides instead, or none.`, report && costs(report)],
+    says: (_, report) => [`It is ${value} now. The next pattern that fits decides instead, or none.`, report && costs(report, key)],
     command: `bruit policy unset ${quoted(pattern)} ${key}`,
     doing: 'Unset policy',
     act: async () => {

@@ -1,0 +1,67 @@
+//! Setting `unclaimed` and `unused`: previews, declarations, counters, and what `doctor` says.
+
+use bruit_tests::{Mesh, Node, Options, command::said, wait};
+
+fn figure(node: &Node, topic: &str, key: &str) -> u64 {
+    node.topic_stats(topic).and_then(|stats| stats[key].as_u64()).unwrap_or(0)
+}
+
+#[test]
+fn unclaimed_messages_are_counted_before_and_after_they_go() {
+    let mesh = Mesh::start(2);
+    for node in mesh.iter() {
+        ["t", "too"].iter().for_each(|topic| node.client().publish_all(topic, &["1", "2", "3"]));
+    }
+    said(&mesh[0], &["policy", "set", "too", "unclaimed=off"]);
+    wait::until("all are old enough", || {
+        said(&mesh[0], &["policy", "set", "t*", "unclaimed=1s", "--dry-run"])
+            == "unclaimed: 6 messages of t will no longer wait for a first channel\n"
+    });
+    assert_eq!(figure(&mesh[0], "t", "depth"), 3);
+
+    said(&mesh[0], &["policy", "set", "t*", "unclaimed=1s", "--yes"]);
+    for node in mesh.iter() {
+        wait::until("they have gone", || figure(node, "t", "unclaimed_count") == 3);
+        assert_eq!(["t", "too"].map(|topic| figure(node, topic, "depth")), [0, 3]);
+        let metrics = node.http().get("/metrics").text();
+        assert!(metrics.contains("bruit_topic_unclaimed_total{topic=\"t\"} 3\n"), "{metrics}");
+    }
+}
+
+#[test]
+fn a_topic_with_a_limit_may_lack_a_channel() {
+    let node = Options::new().arg("--warn-unread=1s").arg("--policy=bounded: unclaimed=1h").start();
+    ["bounded", "growing"].iter().for_each(|topic| node.client().publish(topic, "x"));
+    let findings = || node.http().get("/ui/data?rows=5&sort=both&fresh=1").json()["findings"].to_string();
+    wait::until("the other one is named", || findings().contains("growing"));
+    assert!(findings().contains("set the policy unclaimed") && !findings().contains("bounded"));
+    assert!(node.http().get("/mesh/queues?topic=bounded").json()["topics"][0]["trouble"].is_null());
+}
+
+#[test]
+fn the_preview_of_unused_counts_the_channels_that_would_go() {
+    let node = Node::start();
+    for channel in ["idle", "consumed", "paused", "exempt"] {
+        said(&node, &["channel", "create", "t", channel]);
+    }
+    node.http().post_ok("/channel/pause?topic=t&channel=paused", "");
+    said(&node, &["policy", "set", "t/exempt", "unused=off"]);
+    let _consumer = node.consumer("t", "consumed", 0);
+    node.client().publish_all("t", &["1", "2"]);
+
+    let preview = |value| said(&node, &["policy", "set", "t/*", value, "--dry-run"]);
+    assert_eq!(preview("unused=1h"), "unused: 2 messages of t/idle will be deleted with the channel\n");
+    said(&node, &["policy", "set", "t/*", "unused=1h", "--yes"]);
+    assert_eq!(preview("unused=2h"), "unused: no message is lost now\n");
+}
+
+#[test]
+fn an_old_instance_does_not_shorten_a_declared_limit_again() {
+    let node = Node::start();
+    for (queue, key) in [("topic=t&channel=c", "unused"), ("topic=t", "unclaimed")] {
+        let declare = |value| node.http().post(&format!("/declare?{queue}&{key}={value}"), "").json();
+        let [.., rolled_back] = ["1h", "2h", "1h"].map(declare);
+        assert_eq!(rolled_back["kept"][key], "2h", "{rolled_back}");
+        assert!(said(&node, &["export"]).contains(&format!("default:{key}")));
+    }
+}
