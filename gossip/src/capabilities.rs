@@ -64,6 +64,9 @@ pub enum Capability {
     /// It knows that a node has the durable channels of its topics, and needs no list of them.
     #[doc(hidden)]
     ImpliedChannels = 27,
+    /// It follows the policies `unused` and `unclaimed`, and tells when its channels were last used.
+    #[doc(hidden)]
+    UnusedChannels = 30,
 }
 
 /// A set of capabilities. It may contain some that this version does not know.
@@ -103,6 +106,7 @@ impl Capabilities {
         .with(Capability::Ages)
         .with(Capability::Buffers)
         .with(Capability::ImpliedChannels)
+        .with(Capability::UnusedChannels)
         .with(Capability::Saving);
 
     /// What a node without a note can do at least. Its release may write none, or the note is still on its way.
@@ -114,7 +118,7 @@ impl Capabilities {
         } else if ["0.0.", "0.3.", "0.4.", "0.5."].iter().any(|release| version.starts_with(release)) {
             Self::OF_0_3
         } else {
-            Self::OF_0_3.with(Capability::ImpliedChannels)
+            Self::OF_0_3.with(Capability::ImpliedChannels).with(Capability::UnusedChannels)
         }
     }
 

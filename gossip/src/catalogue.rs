@@ -63,6 +63,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 mod unlisted;
+mod unused;
 
 pub use boundaries::{Absence, Boundary, BoundaryId, Entry, Verb};
 pub use defaults::Step;

@@ -67,6 +67,13 @@ impl Interest {
         self.hashes.as_ref().is_none_or(|hashes| hashes.binary_search(&channel).is_ok())
     }
 
+    /// The channels that it names. `None` if it covers all.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn hashes(&self) -> Option<&[ChannelHash]> {
+        self.hashes.as_deref()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.hashes.as_ref().is_some_and(|hashes| hashes.is_empty())
     }

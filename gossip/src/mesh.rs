@@ -20,6 +20,7 @@ mod swim;
 #[cfg(test)]
 mod tests;
 mod unlisted;
+mod unused;
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -47,7 +47,7 @@ impl Verb {
 /// Identifies a command. Its stamp only orders commands, and says nothing about messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct BoundaryId {
-    stamp: Stamp,
+    pub(super) stamp: Stamp,
     /// The node that was asked.
     pub author: NodeId,
     /// What it was asked for.
@@ -121,10 +121,14 @@ pub(super) fn restamped((name, id, entry): &Keyed, stamp: Stamp) -> Option<Vec<u
     to_note(name, BoundaryId { stamp, ..*id }, *entry, None)
 }
 
+pub(super) fn key(name: &Name, id: BoundaryId, entry: Entry) -> Option<Vec<u8>> {
+    postcard::to_extend(&(name, id, entry), PREFIX.to_vec()).ok()
+}
+
 /// Notes that have the same `slot` in place of their command's stamp replace each other.
 fn to_note(name: &Name, id: BoundaryId, entry: Entry, slot: Option<Stamp>) -> Option<Vec<u8>> {
     let in_key = BoundaryId { stamp: slot.unwrap_or(id.stamp), ..id };
-    let key = postcard::to_extend(&(name, in_key, entry), PREFIX.to_vec()).ok()?;
+    let key = key(name, in_key, entry)?;
     debug_assert!(key.len() <= 240, "a note has to fit into a record of the saved names");
     Some(Note { stamp: id.stamp, key: &key, value: &[] }.to_bytes())
 }
@@ -268,7 +272,7 @@ impl Catalogue {
     }
 
     /// The entries about this very name.
-    fn entries_of<'a>(&'a self, name: &'a Name) -> impl Iterator<Item = &'a Keyed> {
+    pub(super) fn entries_of<'a>(&'a self, name: &'a Name) -> impl Iterator<Item = &'a Keyed> {
         self.entries_within(name).take_while(move |(about, ..)| about == name)
     }
 

@@ -15,7 +15,7 @@
 //! ```text
 //! 1   more about a node than `About` has room for: see `storage`. The value begins with the generation that it
 //!     applies to, so that it means nothing once the node runs an older version again.
-//! 2   an order for a name: see `orders` and `boundaries`
+//! 2   an order for a name: see `orders`, `boundaries` and `unused`
 //! 3   a policy: see `policies` and `defaults`
 //! 4   a node that will not come back: see `departures`
 //! 5   of whose messages a node has copies: see `failovers`
@@ -273,7 +273,7 @@ impl Catalogue {
             Some(_) => self.clock.observe_apart(note.stamp),
             None => self.clock.observe(note.stamp),
         }
-        if !self.notes.take(note, bytes) {
+        if self.is_obsolete(&note) || !self.notes.take(note, bytes) {
             return None;
         }
         if note.is_saved() {
@@ -285,6 +285,7 @@ impl Catalogue {
         self.note_lag(&note);
         self.note_log_end(&note);
         self.note_home(&note);
+        self.forget_obsolete(&note);
         Some(())
     }
 

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use super::{Catalogue, NewsKey, Removal, departures::GONE, notes::Note, policies::POLICY};
 use crate::{Command, Name, Now, Order, stamp::Stamp};
 
-const NAME: u8 = 2;
+pub(super) const NAME: u8 = 2;
 const PAUSE: u8 = 1;
 const EMPTY: u8 = 2;
 const BACKDATE: u8 = 3;
@@ -150,7 +150,7 @@ impl Note<'_> {
     }
 }
 
-fn key(kind: u8, name: &Name) -> Vec<u8> {
+pub(super) fn key(kind: u8, name: &Name) -> Vec<u8> {
     let channel = name.channel.as_ref().map_or("", ChannelName::as_str);
     [&[NAME, kind], name.topic.as_str().as_bytes(), &[0xff], channel.as_bytes()].concat()
 }
@@ -165,14 +165,18 @@ fn parse(note: &Note<'_>) -> Option<(Name, Order)> {
         (BACKDATE, value) => Order::Backdate { since_ms: u64::from_le_bytes(value.try_into().ok()?) },
         _ => return None,
     };
+    Some((parse_name(names)?, order))
+}
+
+/// Read what follows the kind in a [`key`].
+pub(super) fn parse_name(names: &[u8]) -> Option<Name> {
     let end = names.iter().position(|byte| *byte == 0xff)?;
     let text = |bytes| str::from_utf8(bytes).ok();
     let topic = TopicName::new(text(names.get(..end)?)?).ok()?;
-    let name = match text(names.get(end + 1..)?)? {
+    Some(match text(names.get(end + 1..)?)? {
         "" => Name::topic(topic),
         channel => Name::channel(topic, ChannelName::new(channel).ok()?),
-    };
-    Some((name, order))
+    })
 }
 
 #[cfg(test)]
