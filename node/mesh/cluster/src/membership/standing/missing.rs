@@ -5,15 +5,13 @@ use std::{sync::Arc, time::Duration};
 use bruit_gossip::{MemberState, NodeId, View};
 use tokio::time::sleep;
 
-use crate::{core::Core, membership::recall};
+use crate::{
+    core::Core,
+    membership::{recall, roll_call},
+};
 
 /// Least pause between two roll calls.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// So many members are called in one step. More responses at once could overflow the socket's buffer.
-const CALLED: usize = 64;
-const STEP: Duration = Duration::from_millis(250);
-/// Further steps, for lost packets and far peers.
-const SPARE_STEPS: usize = 8;
 
 /// The members that are down, and may be running out of reach.
 pub(super) fn missing(core: &Core, view: &View) -> Vec<NodeId> {
@@ -35,21 +33,9 @@ pub(super) async fn outlive(core: Arc<Core>) {
         let (peers, missing) = (Vec::from_iter(others.map(|it| it.peer.id)), missing(&core, &view));
         let live = 1 + peers.len();
         if !core.has_left() && (live.div_ceil(4)..live).contains(&missing.len()) {
-            call_roll(&core, &peers, &missing).await;
+            let is_enough = |present| core.outlived.lock().count(present, live, &missing);
+            roll_call::call(&core, &[&peers[..], &[core.id()]].concat(), is_enough).await;
         }
         sleep(INTERVAL + core.pacing.extra_time()).await;
-    }
-}
-
-async fn call_roll(core: &Core, peers: &[NodeId], missing: &[NodeId]) {
-    core.state.lock().mesh.begin_roll_call();
-    for _ in 0..peers.len() / CALLED + SPARE_STEPS {
-        core.with_mesh(|mesh, _| mesh.call_roll(CALLED));
-        sleep(STEP + core.pacing.extra_time()).await;
-
-        let present = peers.iter().filter(|id| core.state.lock().mesh.is_present(**id)).count();
-        if core.outlived.lock().count(1 + present, 1 + peers.len(), missing) {
-            return;
-        }
     }
 }
