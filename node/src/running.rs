@@ -360,6 +360,7 @@ async fn serve_http(
     let sqs = (state.config.role == Role::Node).then(|| bruit_sqs::start(&state, exiting));
     let queues = Arc::clone(&state.as_ref().queues);
     state.env.spawn_until(exiting, Arc::clone(&queues.router).route_late(state.config.policies.clone()));
+    state.env.spawn_until(exiting, Arc::clone(&queues).delete_unused_channels());
     state
         .env
         .spawn_until(exiting, Arc::clone(&queues).move_dead_letters(Arc::new(bruit_queues::DeadTo(queues))));

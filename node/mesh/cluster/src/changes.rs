@@ -10,6 +10,7 @@
 //!
 //! [`local`] connects gossip's machine to the broker, and [`cancellations`] saves what was cancelled. A node that goes away
 //! leaves its [`log_ends`] and what its channels have [`skipped`], and hands over its [`unshared`] changes.
+//! Nodes watch the [`usage`] of channels, so that one of them can delete those that are [`unused`].
 
 pub(crate) mod barrier;
 pub(crate) mod barrier_messages;
@@ -25,3 +26,5 @@ pub(crate) mod older;
 pub(crate) mod policies;
 pub(crate) mod skipped;
 pub(crate) mod unshared;
+pub mod unused;
+pub(crate) mod usage;

@@ -20,7 +20,7 @@
 //! The rest is pure state, which the modules above this one write and read:
 //!
 //! - Of membership: [`joining`], [`probation`], [`lateness`], [`out_of_reach`] and [`outlived`].
-//! - Of changes: [`agenda`], [`requests`], [`subscriptions`], [`policy_changes`] and [`untold`].
+//! - Of changes: [`agenda`], [`requests`], [`subscriptions`], [`policy_changes`], [`untold`] and [`unused`].
 //! - For operators: [`limits`] and [`report`].
 
 pub(crate) mod agenda;
@@ -42,6 +42,7 @@ pub(crate) mod requests;
 mod saves;
 pub(crate) mod subscriptions;
 pub(crate) mod untold;
+pub(crate) mod unused;
 mod views;
 
 use std::{
@@ -84,6 +85,7 @@ use self::{
     saves::Saves,
     subscriptions::Subscriptions,
     untold::Untold,
+    unused::Unused,
 };
 pub(super) use self::{dropped::Dropped, late_policies::LATE_FILES, namesakes::Clones, saves::SAVE_TIMEOUT};
 use crate::transport::{
@@ -144,6 +146,7 @@ pub(super) struct Core {
     /// Told when that has got an entry.
     pub(super) has_untold: Notify,
     pub(super) outlived: Mutex<Outlived>,
+    pub(super) unused: Mutex<Unused>,
     /// Whether a member may be beyond a partition, or has just come back from one.
     pub(super) is_anybody_silent: AtomicBool,
     pub(super) partition: Mutex<Option<Partition>>,
@@ -218,6 +221,7 @@ impl Core {
             untold: Mutex::default(),
             has_untold: Notify::new(),
             outlived: Mutex::default(),
+            unused: Mutex::default(),
             is_anybody_silent: AtomicBool::new(false),
             partition: Mutex::default(),
             has_news_to_spread: Notify::new(),

@@ -11,6 +11,7 @@ mod notes;
 mod older;
 mod policies;
 mod questions;
+mod unused;
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 

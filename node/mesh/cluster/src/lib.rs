@@ -23,12 +23,6 @@ mod tasks;
 mod transport;
 mod wiring;
 
-#[doc(hidden)]
-pub use self::{
-    changes::defaults,
-    core::out_of_reach::Partition,
-    transport::{pacing, patience},
-};
 pub use self::{
     changes::{
         barrier::commands::{Creation, Removal, Removed},
@@ -51,4 +45,10 @@ pub use self::{
         fan_out, framed,
     },
     wiring::{MeshReady, Opening, Started, error::MeshError, start, start_after, start_at},
+};
+#[doc(hidden)]
+pub use self::{
+    changes::{defaults, unused},
+    core::out_of_reach::Partition,
+    transport::{pacing, patience},
 };

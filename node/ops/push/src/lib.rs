@@ -194,6 +194,13 @@ impl Pushes {
         pusher.is_some_and(|pusher| pusher.paused(Instant::now()).is_some())
     }
 
+    /// Whether a channel is pushed, however its application is.
+    #[doc(hidden)]
+    pub fn has(&self, topic: &TopicName, channel: &ChannelName) -> bool {
+        let queue = Queue { topic: topic.clone(), channel: channel.clone() };
+        self.pushers.lock().as_ref().is_some_and(|pushers| pushers.contains_key(&queue))
+    }
+
     /// The channels that go on, although their last request has failed.
     pub fn failing(&self) -> Vec<TroubledPush> {
         let now = Instant::now();

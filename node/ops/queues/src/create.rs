@@ -17,13 +17,13 @@ pub fn subscribing(mesh: &MeshHandle, name: Name) -> Option<BoxFut<'static, Resu
 }
 
 fn establishing(mesh: &MeshHandle, name: Name) -> Option<BoxFut<'static, Result<(), Refused>>> {
-    if mesh.is_established(&name) {
+    if mesh.admit_consumer(&name) {
         return None;
     }
     let mesh = mesh.clone();
     Some(Box::pin(async move {
         mesh.establish(&name, Creation::Subscription).await?;
-        if !mesh.is_established(&name) {
+        if !mesh.admit_consumer(&name) {
             // It was deleted while the barrier waited for a slow node.
             mesh.establish(&name, Creation::Subscription).await?;
         }

@@ -32,6 +32,7 @@ mod sqs_id;
 mod sqs_name;
 mod sums;
 mod survey;
+mod unused;
 
 pub use bruit_watch::watch::callers::Caller;
 

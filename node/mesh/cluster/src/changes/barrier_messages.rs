@@ -17,10 +17,22 @@ pub(crate) enum Request {
     /// Write the catalogue to disk now. Answered by a [`Reply`] once it is there.
     Save,
     /// Answered by the [age](crate::changes::channel_ages) in ms of each of these creations, if the node knows it. Releases up to 0.5.0 end the stream
-    /// at this request and the next.
+    /// at this request and those below.
     Ages(Vec<BoundaryId>),
     /// Answered by a [`Reply`].
     Cancelled(Cancelled),
+    /// Like `Prepare`, for a deletion by the policy `unused`. A node that does not agree ends the stream.
+    PrepareUnused(Name),
+    /// A question about the [usage](crate::changes::usage) of channels.
+    Usage(UsageQuestion),
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum UsageQuestion {
+    /// How long ago channels were used at the node that is asked.
+    OwnUses,
+    /// What it has watched of the whole mesh.
+    Watched,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]

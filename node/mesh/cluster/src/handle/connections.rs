@@ -3,7 +3,7 @@
 use std::{io, time::Duration};
 
 use bruit_env::Conn;
-use bruit_gossip::{Input, Interest, NodeId, Peer};
+use bruit_gossip::{Interest, NodeId, Peer};
 use bruit_wire::{invitation::Invitation, peer::Purpose};
 use quinn::Connection;
 use tokio::time::Instant;
@@ -119,7 +119,7 @@ impl MeshHandle {
 
     /// Say which channels this node consumes. Only the view tells whether that has had an effect.
     pub fn announce_interest(&self, interest: Interest) {
-        self.core.input(Input::Interest(interest));
+        self.core.announce_interest(Some(interest));
     }
 
     /// Have `accept` take the invitations of other nodes. Only the first call has an effect.

@@ -21,6 +21,7 @@ use crate::{
         cancellations::Cancelled,
         follow::strangers::ANY_OTHER,
         older,
+        usage::{self, Consent, Hindrance},
     },
     core::Core,
     membership::ask::{At, Missing, NodeName, own_name},
@@ -30,6 +31,8 @@ use crate::{
 const STARTING: Duration = Duration::from_secs(3);
 const JOINED_BY: Duration = Duration::from_millis(750);
 const STEP: Duration = Duration::from_millis(10);
+/// For how long this node relies on the others' [`Consent`]. They wait longer than that for the decision.
+const CONSENT_LASTS: Duration = Duration::from_secs(4);
 /// What the answer to a removal says of a node that may still be accepting messages. The commands of 0.4.0 look for these words.
 const KEEPS: &str = "keeps what has no copy in reach";
 /// Why a node that still seeks its mesh has told nobody.
@@ -141,6 +144,33 @@ pub(crate) async fn delete_with_last_channels(
     .await
 }
 
+/// Delete a channel if all live nodes agree that it is unused. Return how many messages went, or `None` if it is no longer due.
+pub(crate) async fn delete_unused(
+    core: &Arc<Core>,
+    name: &Name,
+    asked_by: &str,
+) -> Result<Option<u64>, Hindrance> {
+    let Some(_consent) = Consent::give(core, name) else { return Ok(None) };
+    let command = Command::prepare_by(core, name, Verb::Delete, Request::PrepareUnused(name.clone())).await;
+
+    // Members may have come or gone meanwhile, and this process may have stood still.
+    core.show();
+    if !usage::is_due(core, name)? {
+        return Ok(None);
+    }
+    let has_not_agreed =
+        |it: &&Member| it.is_live() && !command.attendance.prepared.contains_key(&it.peer.id);
+    if let Some(member) = core.view().members().iter().find(has_not_agreed) {
+        return Err(Hindrance::Unconfirmed(NodeName::of(member)));
+    }
+    if command.began.elapsed() > CONSENT_LASTS {
+        return Err(Hindrance::Slow);
+    }
+
+    let removal = remove_everywhere(core, command, Verb::Delete, asked_by.to_owned()).await?;
+    Ok(removal.map(|it| it.removed.done.iter().map(|part| part.value).fold(0, u64::saturating_add)))
+}
+
 /// See [`MeshHandle::spread_policies`](crate::MeshHandle::spread_policies).
 pub(crate) async fn spread_policies(core: &Arc<Core>, policies: &[(&str, &str)]) -> Vec<Missing> {
     if policies.is_empty() {
@@ -237,7 +267,7 @@ fn hold(core: &Core, name: &Name, creation: Creation) -> Result<bool, Refused> {
         (Creation::NameOnly, _) => None,
     };
     if let Some((topic, channel)) = topic.as_ref().zip(name.channel.as_ref()) {
-        topic.channel_or_create(channel)?;
+        topic.channel_or_create(channel)?.note_own_use();
     }
     Ok(topic.is_some())
 }
@@ -324,6 +354,10 @@ struct Command {
 impl Command {
     /// Collect the positions of all nodes, and what they know of the name.
     async fn prepare(core: &Arc<Core>, name: &Name, verb: Verb) -> Self {
+        Self::prepare_by(core, name, verb, Request::Prepare { name: name.clone(), verb }).await
+    }
+
+    async fn prepare_by(core: &Arc<Core>, name: &Name, verb: Verb, request: Request) -> Self {
         let began = Instant::now();
         while !core.has_settled() && core.now().elapsed < STARTING && began.elapsed() < JOINED_BY {
             sleep(STEP).await;
@@ -338,8 +372,7 @@ impl Command {
         // Without its facts, nobody knows what a member had.
         let may_have_topic =
             |it: &Member| it.about.is_none() || has_copy(it) || view.missed(it.peer.id, name.topic.as_str());
-        let mut round =
-            Round::open(core, &Request::Prepare { name: name.clone(), verb }, began, may_have_topic);
+        let mut round = Round::open(core, &request, began, may_have_topic);
         let mut prepared = round.prepared().await;
         if verb.removes() {
             core.follow_news().await;
@@ -364,7 +397,9 @@ impl Command {
             && core.view().members().iter().all(|it| prepared.contains_key(&it.peer.id));
         let expects_peers = core.config.secret.is_some();
         let without_topic = if had_settled { without_topic(&view, &name.topic) } else { BTreeSet::new() };
-        let attendance = Attendance { prepared, absent, without_topic, is_whole_mesh, expects_peers };
+        let is_by_policy = matches!(request, Request::PrepareUnused(_));
+        let attendance =
+            Attendance { prepared, absent, without_topic, is_whole_mesh, expects_peers, is_by_policy };
         let is_known_everywhere = is_whole_mesh && all_agree;
         Self {
             core: Arc::clone(core),
@@ -414,6 +449,9 @@ impl Command {
             let mut news = mesh.record(now, &self.name, id, &entries);
             if verb == Verb::Delete {
                 mesh.delete_defaults(&self.name, self.attendance.is_whole_mesh, &mut news);
+            }
+            if self.attendance.is_by_policy {
+                mesh.note_unused(&self.name, &mut news);
             }
             (id, news)
         });

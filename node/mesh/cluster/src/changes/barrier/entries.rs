@@ -14,6 +14,9 @@ use crate::changes::{
 const RANGES_MAX: usize = 256;
 /// Most nodes that are told at once that others have failed to follow. When all are slow, a round with all would add to that.
 const TOLD_MAX: usize = 8;
+/// Most entries of a deletion by the policy `unused`. There is one for each host that is replaced, so they must not grow with the
+/// hosts too. Without positions, a next channel of that name may get some of the deleted messages.
+const OF_UNUSED_MAX: usize = 16;
 
 /// Who has taken part in a command.
 pub(super) struct Attendance {
@@ -27,6 +30,8 @@ pub(super) struct Attendance {
     pub(super) is_whole_mesh: bool,
     /// Whether this node is meant to have peers. One that has yet to join may be creating the name.
     pub(super) expects_peers: bool,
+    /// Whether the command comes from the policy `unused`.
+    pub(super) is_by_policy: bool,
 }
 
 impl Attendance {
@@ -90,6 +95,9 @@ impl Attendance {
             let ended = self.absent.get(&owner).copied().flatten();
             entries.push(Entry::Missed { owner, absence: Absence { ended, dead_letters } });
         }
+        if self.is_by_policy && entries.len() > OF_UNUSED_MAX {
+            return vec![Entry::Given];
+        }
         entries
     }
 
@@ -142,7 +150,14 @@ mod tests {
         let log = Log { owner: OTHER, is_served, mark: 8, end: 9, used: vec![(5, 9)], dead_letters: (5, 6) };
         let prepared = [(ME, Prepared { logs: vec![log], ..Prepared::default() })].into();
         let (absent, without_topic) = Default::default();
-        Attendance { prepared, absent, without_topic, is_whole_mesh: true, expects_peers: false }
+        Attendance {
+            prepared,
+            absent,
+            without_topic,
+            is_whole_mesh: true,
+            expects_peers: false,
+            is_by_policy: false,
+        }
     }
 
     fn channel() -> Name {
@@ -182,6 +197,14 @@ mod tests {
             entries.iter().filter(|it| matches!(it, Entry::Missed { .. })).count()
         };
         assert_eq!([Verb::Create, Verb::Empty].map(missed), [2, 98]);
+    }
+
+    #[test]
+    fn a_deletion_by_the_policy_names_no_hosts_if_they_are_many() {
+        let mut attendance = Attendance { is_by_policy: true, ..with_copy(false) };
+        assert_eq!(attendance.entries(&channel(), Verb::Delete).len(), 3);
+        attendance.absent.extend((2..100).map(|node| (NodeId::new(node), None)));
+        assert_eq!(attendance.entries(&channel(), Verb::Delete), [Entry::Given]);
     }
 
     #[test]

@@ -13,6 +13,7 @@ use crate::{
         barrier_messages::{Decision, Followed, Log, Prepared, Reply, Request, encode, receive},
         channel_ages,
         follow::{beginnings, cuts},
+        usage::{Consent, questions},
     },
     core::Core,
     membership::recall,
@@ -137,6 +138,12 @@ fn expected_members(core: &Core) -> usize {
 pub(crate) async fn serve(core: &Arc<Core>, sender: NodeId, mut stream: PeerStream) -> io::Result<()> {
     let reply = match receive(&mut stream).await? {
         Request::Prepare { name, verb } => take_part(core, sender, &mut stream, &name, verb).await?,
+        Request::PrepareUnused(name) => {
+            let _consent =
+                Consent::give(core, &name).ok_or_else(|| io::Error::other("the channel has to stay"))?;
+            take_part(core, sender, &mut stream, &name, Verb::Delete).await?
+        }
+        Request::Usage(question) => return questions::answer(core, stream, question).await,
         Request::News(news) => {
             let is_accepted = core.with_mesh(|mesh, now| mesh.accept_excerpt(now, sender, &news));
             timeout(STEP, core.follow_policies()).await?;

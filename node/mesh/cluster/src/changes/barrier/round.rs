@@ -143,7 +143,7 @@ impl Round {
             began,
             extra_time: Duration::ZERO,
             request: encode(request).into(),
-            has_decision: matches!(request, Request::Prepare { .. }),
+            has_decision: matches!(request, Request::Prepare { .. } | Request::PrepareUnused(_)),
             subject: Arc::new(subject),
             participants: BTreeMap::new(),
             reporter,

@@ -1,0 +1,173 @@
+//! Every node's part in the policy `unused`: watching the channels, answering [`questions`], and agreeing to deletions.
+
+pub(crate) mod questions;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use bruit_broker::{Refused, dead_letter_channel, is_dead_letter_channel};
+use bruit_gossip::{Capability, Member, Name, View};
+use tokio::sync::OwnedMutexGuard;
+
+use crate::{
+    core::{
+        Core,
+        unused::{
+            idleness::{Idleness, Watched},
+            is_used_in,
+            quorum::{Node, Voters},
+        },
+    },
+    membership::{ask::NodeName, recall},
+};
+
+/// Why a node deletes nothing.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Hindrance {
+    #[error(
+        "{0} runs a release that cannot tell which channels it uses. Upgrade it, or have it forgotten if it is gone"
+    )]
+    OlderMember(NodeName),
+    #[error(
+        "this node reaches only {live} of the {all} nodes that keep copies. If nodes are gone for good, run `bruit members \
+         --forget NODE`"
+    )]
+    NoMajority { live: usize, all: usize },
+    #[error("this node is out of touch with its mesh, or waits for a seed")]
+    OutOfTouch,
+    #[error("this node's clock disagrees with its peers'. Synchronise the clocks")]
+    Clock,
+    #[error("{0} does not confirm that a channel is unused. Check that it responds, and has the same policy")]
+    Unconfirmed(NodeName),
+    #[error("the nodes take too long to respond")]
+    Slow,
+    #[error("this node cannot store a deletion: {0}")]
+    Disk(#[from] Refused),
+}
+
+/// Count the time since the last look. If this node may be missing uses, forget all that it has counted.
+pub(crate) fn look(core: &Core) -> Result<(), Hindrance> {
+    let (view, now) = (core.view(), core.now().elapsed);
+    check_sight(core, &view).inspect_err(|_| core.unused.lock().idleness = None)?;
+
+    let live = view.members().iter().filter(|it| it.is_live()).map(|it| (it.peer.id, it.peer.generation));
+    let interest = |(id, generation)| {
+        view.member(id).filter(|it| it.peer.generation == generation).and(view.interest(id))
+    };
+    core.unused.lock().idleness.get_or_insert_with(|| Idleness::new(now)).look(
+        now,
+        &live.collect(),
+        interest,
+    );
+    Ok(())
+}
+
+fn check_sight(core: &Core, view: &View) -> Result<(), Hindrance> {
+    let voters = voters(core, view);
+    if let Some(older) = view.members().iter().find(|it| view.lacks(it.peer.id, Capability::UnusedChannels)) {
+        return Err(Hindrance::OlderMember(NodeName::of(older)));
+    }
+    let live = voters.live.len();
+    if !voters.is_majority(live) {
+        return Err(Hindrance::NoMajority { live, all: live + voters.missing.len() });
+    }
+    let is_apart = !core.has_settled() || core.has_left() || core.lateness(|it, now| it.is_waiting(now));
+    if is_apart || core.broker.is_unsure() {
+        return Err(Hindrance::OutOfTouch);
+    }
+    Ok(())
+}
+
+pub(crate) fn voters(core: &Core, view: &View) -> Voters {
+    // The view shows a member from before the start only after a while, if that stays away.
+    let is_starting = core.now().elapsed < 2 * recall::PATIENCE;
+    let unseen =
+        core.previous_life.members.iter().copied().filter(|id| is_starting && view.member(*id).is_none());
+    let nodes = view.members().iter().map(|it| it.peer.id).chain(unseen).map(|id| Node {
+        id,
+        is_live: view.member(id).is_some_and(Member::is_live),
+        keeps_copies: view.storage(id).is_none_or(|disk| disk.holds_copies),
+    });
+    let nodes = Vec::from_iter(nodes.filter(|it| it.is_live || !core.was_written_off(it.id)));
+    core.unused.lock().quorum.count(&nodes)
+}
+
+/// Find the channels under the policy, and which of them are in use here. Return how many names that has looked at.
+pub(crate) fn scan(core: &Core, is_pushed: impl Fn(&Name) -> bool) -> usize {
+    let view = core.view();
+    let (mut all, mut in_use, mut count) = (BTreeMap::new(), Vec::new(), 0);
+    for topic in view.topics() {
+        let channels = view.lasting_channels(topic.as_str());
+        count += 1 + channels.len();
+        // Dead letters wait for a person, and so have no consumer while all is well.
+        let has_dead_letters = channels.iter().any(is_dead_letter_channel);
+        let sources = channels.iter().filter(|_| has_dead_letters);
+        let spared = BTreeSet::from_iter(sources.filter_map(|it| dead_letter_channel(&topic, it)));
+
+        let logs = core.broker.topics_named(topic.as_str());
+        for channel in channels.into_iter().filter(|it| !spared.contains(it)) {
+            let name = Name::channel(topic.clone(), channel);
+            let Some(watched) = watched(core, &name) else { continue };
+            if logs.iter().any(|log| is_used_in(log, &name)) || is_pushed(&name) {
+                in_use.push(name.clone());
+            }
+            all.insert(name, watched);
+        }
+    }
+
+    // New channels count from this look.
+    let _ = look(core);
+    let mut unused = core.unused.lock();
+    unused.uses.get_or_insert_default().scan(core.now().elapsed, in_use, |name| all.contains_key(name));
+    if let Some(idleness) = &mut unused.idleness {
+        idleness.watch(all);
+    }
+    count
+}
+
+fn watched(core: &Core, name: &Name) -> Option<Watched> {
+    let limit = core.unused_limit(name)?;
+    Some(Watched { limit, deleted_ms: core.state.lock().mesh.deleted_ms(name) })
+}
+
+/// Whether a channel is to go by all that this node knows now.
+pub(crate) fn is_due(core: &Core, name: &Name) -> Result<bool, Hindrance> {
+    look(core)?;
+    let Some(watched) = watched(core, name) else { return Ok(false) };
+    Ok(core.unused.lock().idleness.as_ref().is_some_and(|it| it.is_due(name, watched)))
+}
+
+/// This node's word that a channel is unused. While it exists, consumers wait, and then get the old channel or a new one.
+pub(crate) struct Consent {
+    core: Arc<Core>,
+    name: Name,
+    _turn: OwnedMutexGuard<()>,
+}
+
+impl Consent {
+    /// `None` if the channel has to stay, or another node is deleting it.
+    pub(crate) fn give(core: &Arc<Core>, name: &Name) -> Option<Self> {
+        let limit = core.unused_limit(name)?;
+        let turn = core.agenda.lock().turn(name).try_lock_owned().ok()?;
+        let is_in_use = core.broker.topics_named(name.topic.as_str()).iter().any(|log| {
+            // The link may come from a node that the asker takes to be down.
+            let is_linked =
+                log.channels_named(name.channel.as_ref()).iter().any(|it| it.stats().relay_client_count > 0);
+            is_linked || is_used_in(log, name)
+        });
+
+        let is_closed =
+            !is_in_use && core.unused.lock().uses.as_mut()?.close(name, limit, core.now().elapsed);
+        is_closed.then(|| Self { core: Arc::clone(core), name: name.clone(), _turn: turn })
+    }
+}
+
+impl Drop for Consent {
+    fn drop(&mut self) {
+        if let Some(uses) = &mut self.core.unused.lock().uses {
+            uses.open(&self.name);
+        }
+    }
+}

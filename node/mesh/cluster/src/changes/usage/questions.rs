@@ -1,0 +1,117 @@
+//! What nodes ask each other about the use of channels. One answer covers all channels.
+
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+
+use bruit_gossip::{Capability, Member, MemberState, Name, NodeId};
+use bruit_wire::peer::Purpose;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tokio::time::Instant;
+
+use super::{Hindrance, look, voters};
+use crate::{
+    changes::barrier_messages::{Request, UsageQuestion, encode, receive},
+    core::{Core, unused::idleness::IdleTime},
+    membership::ask::{NORMAL, NodeName},
+    transport::{fan_out::FanOut, quic::PeerStream},
+};
+
+/// Most channels in an answer, so that it fits with the longest names. Leaving one out deletes nothing.
+const CHANNELS_MAX: usize = 25_000;
+/// How many peers are asked what they have watched. One may be new itself.
+const WITNESSES: usize = 2;
+
+/// How long ago channels were used at one node.
+type OwnUses = Vec<(Name, Duration)>;
+
+/// What a node has watched.
+#[derive(Serialize, Deserialize)]
+struct Record {
+    channels: Vec<IdleTime>,
+    /// The absent members that it does not miss.
+    outlived: Vec<NodeId>,
+}
+
+/// Have every live node say what it has used.
+pub(crate) async fn collect_uses(core: &Arc<Core>) -> Result<(), Hindrance> {
+    let view = core.view();
+    let peers = Vec::from_iter(view.members().iter().filter(|it| it.is_live() && it.peer.id != core.id()));
+    let mut answers = ask::<OwnUses>(core, &peers, UsageQuestion::OwnUses).await;
+    answers.insert(core.id(), own_uses(core));
+
+    look(core)?;
+    if let Some(idleness) = &mut core.unused.lock().idleness {
+        answers.values().flatten().for_each(|(name, ago)| idleness.note_use(name, *ago));
+    }
+    let silent = peers.into_iter().find(|it| !answers.contains_key(&it.peer.id));
+    silent.map_or(Ok(()), |member| Err(Hindrance::Unconfirmed(NodeName::of(member))))
+}
+
+/// Take over what some peers have watched, or nodes that live shorter than a limit would never reach it. Each `turn` asks others.
+pub(crate) async fn inherit(core: &Arc<Core>, turn: usize) {
+    let (view, asked) = (core.view(), Instant::now());
+    let can_tell = |it: &&Member| {
+        it.state == MemberState::Alive
+            && it.peer.id != core.id()
+            && view.can(it.peer.id, Capability::UnusedChannels)
+    };
+    let mut peers = Vec::from_iter(view.members().iter().filter(can_tell));
+    peers.sort_by_key(|it| it.peer.id < core.id());
+    let Some(witnesses) = peers.chunks(WITNESSES).nth(turn % peers.len().div_ceil(WITNESSES).max(1)) else {
+        return;
+    };
+
+    let records = ask::<Option<Record>>(core, witnesses, UsageQuestion::Watched).await;
+    let waited = asked.elapsed();
+    for Record { channels, outlived } in records.into_values().flatten() {
+        core.unused.lock().quorum.outlive(&outlived);
+        let _ = look(core);
+        if let Some(idleness) = core.unused.lock().idleness.as_mut().filter(|it| it.watched_for() > waited) {
+            idleness.inherit(channels);
+        }
+    }
+}
+
+async fn ask<T>(core: &Arc<Core>, members: &[&Member], question: UsageQuestion) -> BTreeMap<NodeId, T>
+where
+    T: DeserializeOwned + Send + 'static,
+{
+    let jobs = members.iter().map(|member| {
+        let (core, peer, request) = (Arc::clone(core), member.peer, encode(&Request::Usage(question)));
+        async move {
+            let mut stream = core.pool()?.open_with(&peer, Purpose::Barrier, Some(&request)).await?;
+            io::Result::Ok((peer.id, receive::<T>(&mut stream).await?))
+        }
+    });
+    let running = FanOut::start(|job| core.env.background.spawn(job), jobs);
+    running.until(Instant::now() + NORMAL + core.pacing.extra_time()).await.into_iter().flatten().collect()
+}
+
+/// # Errors
+/// The stream broke.
+pub(crate) async fn answer(core: &Core, mut stream: PeerStream, question: UsageQuestion) -> io::Result<()> {
+    let answer = match question {
+        UsageQuestion::OwnUses => encode(&own_uses(core)),
+        UsageQuestion::Watched => encode(&record(core)),
+    };
+    stream.send(&answer).await?;
+    stream.finish().await;
+    Ok(())
+}
+
+fn own_uses(core: &Core) -> OwnUses {
+    let unused = core.unused.lock();
+    let ages = unused.uses.iter().flat_map(|uses| uses.ages(core.now().elapsed));
+    ages.take(CHANNELS_MAX).map(|(name, age)| (name.clone(), age)).collect()
+}
+
+/// `None` unless this node is watching.
+fn record(core: &Core) -> Option<Record> {
+    core.unused.lock().uses.as_ref()?;
+    look(core).ok()?;
+
+    let view = core.view();
+    let missing = voters(core, &view).missing;
+    let absent = view.members().iter().filter(|it| !it.is_live()).map(|it| it.peer.id);
+    let channels = core.unused.lock().idleness.as_ref()?.to_hand_on().take(CHANNELS_MAX).collect();
+    Some(Record { channels, outlived: absent.filter(|id| !missing.contains(id)).collect() })
+}
