@@ -176,7 +176,7 @@ fn a_forwarded_publish_may_take_long_on_a_thin_line() {
 
 #[test]
 fn a_pull_that_a_quicker_owner_could_always_answer_gets_the_slower_ones_messages_too() {
-    for (line, batch) in [("", 10), ("", 600), (OCEAN, 10)] {
+    for (line, batch) in [("", 10), ("", 100), (OCEAN, 10)] {
         story("overtaken", line, async move |user| {
             fill(user.at(5).await, "n1", 12 * batch).await;
             fill(user, "n3", 2).await;

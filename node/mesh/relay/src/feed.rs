@@ -484,6 +484,7 @@ impl FeedState {
         }
         for (link, &share) in self.links.values_mut().filter(|link| !link.is_closing).zip(shares) {
             if let Some(ask) = link.inbound.grant.lower(share, timeout) {
+                link.inbound.came_too_late |= capacity < outstanding && link.inbound.waiting > 0;
                 link.inbound.put(ask);
             }
         }

@@ -34,8 +34,8 @@ pub(super) struct Inbound {
     pub(super) priority: i64,
     /// When messages last arrived, by the feed's count of deliveries.
     pub(super) turn: u64,
-    /// Whether the last messages went back because no consumer had room for them any more.
-    came_too_late: bool,
+    /// Whether the last messages went back, or their credit, because no consumer had room for them any more.
+    pub(super) came_too_late: bool,
     arrived: VecDeque<Arrived>,
     arrived_count: u64,
     flight: Flight,
