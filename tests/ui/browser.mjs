@@ -223,6 +223,16 @@ await step('looks', 'messages are shown as they come, and stay text', async () =
   await page.close()
 })
 
+await step('looks', 'the live tail shows the whole first batch of another node', async () => {
+  await put('pub?topic=ui.burst', 'first')
+  const page = await open('topics/ui.burst')
+  await page.locator('.tail li time').waitFor()
+  await fetch(`http://${nodes[1]}/mpub?topic=ui.burst`, { method: 'POST', body: 'more\n'.repeat(100) })
+  await page.locator('.tail li time').nth(100).waitFor()
+  await page.close()
+  await put('topic/delete?topic=ui.burst')
+})
+
 await step('looks', 'binary, long and deeply nested bodies are shown', async () => {
   await put('topic/create?topic=ui.bodies')
   await put('channel/create?topic=ui.bodies&channel=mail')

@@ -17,6 +17,13 @@ use super::{
 };
 use crate::{error::Error, queues::Queues};
 
+/// How many messages of one owner a follower can be behind without missing any, as after a partition.
+const BEHIND_MAX: u64 = 10_000;
+/// In a cursor: the owner was out of reach at the first page, so nobody knows which of its messages are new.
+const UNKNOWN: u64 = 0;
+/// For an owner that is not in the cursor. It got the topic later, so all its messages are new.
+const BEGINNING: u64 = 1;
+
 /// One node's messages.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct NodePage {
@@ -58,8 +65,12 @@ pub struct Tail {
 }
 
 impl Tail {
+    fn wants_all(&self) -> bool {
+        self.after.is_some() && self.last == 0
+    }
+
     fn limit(&self) -> usize {
-        if self.after.is_some() && self.last == 0 { MESSAGES_MAX } else { self.last.min(MESSAGES_MAX) }
+        if self.wants_all() { MESSAGES_MAX } else { self.last.min(MESSAGES_MAX) }
     }
 
     fn filter(&self) -> Result<Filter, MessagesError> {
@@ -88,17 +99,15 @@ impl Queues {
         let node = &self.node;
         let filter = tail.filter()?;
         let Some(own) = node.broker.topic(&tail.topic) else { return Ok(None) };
-        let since =
-            |owner, default| tail.after.as_ref().map(|it| it.0.get(&owner).copied().unwrap_or(default));
+        let since = |owner| tail.after.as_ref().map(|it| it.0.get(&owner).copied().unwrap_or(BEGINNING));
 
-        // A node that is not in the cursor got the topic after the last call.
-        let mut mine = newest(node, tail, &own, &filter, since(node.mesh.node_id(), 0)).await;
+        let mut mine = newest(node, tail, &own, &filter, since(node.mesh.node_id())).await;
         for served in
             node.broker.topics_named(&tail.topic).iter().filter(|it| node.replication.answers_for(it))
         {
             let Some(owner) = served.key().owner().map(NodeId::new) else { continue };
-            // An owner that is not in the cursor was already away at the last call.
-            let page = newest(node, tail, served, &filter, since(owner, served.end())).await;
+            let since = since(owner).map(|next| if next == UNKNOWN { served.end() } else { next });
+            let page = newest(node, tail, served, &filter, since).await;
             mine.messages.extend(page.messages);
             mine.skipped += page.skipped;
             mine.served.push((owner, page.next));
@@ -128,7 +137,16 @@ impl Queues {
             name_earlier_releases(node, needed, &mut missing);
         }
 
-        let mut cursor = tail.after.clone().unwrap_or_default();
+        let mut cursor = tail.after.clone().unwrap_or_else(|| {
+            let view = node.mesh.view();
+            let absent = view.absent(&tail.topic, None).map(|member| member.peer.id);
+            let unreached =
+                absent.chain(view.failed_over(&tail.topic)).chain(missing.iter().map(|it| it.at.node));
+            Cursor(unreached.map(|owner| (owner, UNKNOWN)).collect())
+        });
+        if tail.wants_all() {
+            keep_oldest_pages(&mut nodes);
+        }
         let (mut messages, mut skipped) = (Vec::new(), 0);
         for At { at, value: page } in nodes {
             skipped += page.skipped;
@@ -137,10 +155,23 @@ impl Queues {
             cursor.0.extend(page.served);
         }
         messages.sort_by_key(|message| message.value.timestamp);
-        let surplus = messages.drain(..messages.len().saturating_sub(tail.limit())).len();
-        skipped += if tail.after.is_some() { surplus as u64 } else { 0 };
+        if !tail.wants_all() {
+            let surplus = messages.drain(..messages.len().saturating_sub(tail.limit())).len();
+            skipped += if tail.after.is_some() { surplus as u64 } else { 0 };
+        }
         Ok(Page { messages, after: cursor.to_text(), skipped, missing, only })
     }
+}
+
+/// Keep what fits into one response, and at least one page with messages. The cursor stays before the others.
+fn keep_oldest_pages(pages: &mut Vec<At<NodePage>>) {
+    pages.sort_by_key(|page| page.value.messages.first().map(|message| message.value.timestamp));
+    let mut count = 0;
+    pages.retain(|page| {
+        let fits = count == 0 || count + page.value.messages.len() <= MESSAGES_MAX;
+        count += if fits { page.value.messages.len() } else { 0 };
+        fits
+    });
 }
 
 /// The newest messages of one owner, none of them before sequence number `since`.
@@ -152,8 +183,12 @@ async fn newest(
     since: Option<u64>,
 ) -> NodePage {
     let limit = tail.limit();
-    // The last matches of a filter may lie far back.
-    let span = if *filter == Filter::All { limit } else { MESSAGES_MAX } as u64;
+    let span = match filter {
+        _ if tail.wants_all() && since != Some(UNKNOWN) => BEHIND_MAX,
+        Filter::All => limit as u64,
+        // The last matches of a filter may lie far back.
+        _ => MESSAGES_MAX as u64,
+    };
     let from = topic.last(span).max(since.unwrap_or(0));
     let browsed = match topic.browse(from, MESSAGES_MAX, BYTES_MAX).await {
         Ok(browsed) => browsed,
@@ -172,8 +207,9 @@ async fn newest(
     let meant = if matches!(filter, Filter::Only(_)) { wanted.len() } else { browsed.messages.len() };
     wanted.drain(..wanted.len().saturating_sub(limit));
     let left_out = (meant - wanted.len()) as u64;
-    let skipped =
-        since.map_or(0, |since| left_out + if since == 0 { 0 } else { topic.published_between(since, from) });
+    let skipped = since.map_or(0, |since| {
+        left_out + if since == UNKNOWN { 0 } else { topic.published_between(since, from) }
+    });
     let cut = tail.cut.unwrap_or(usize::MAX);
     let messages = wanted.iter().map(|message| here(node, Message::new(message, cut))).collect();
     NodePage { messages, next: browsed.next.max(1), skipped, served: Vec::new() }

@@ -7,12 +7,14 @@ import { brief, headerLines, read, size, whole } from './messages.js'
 import { button, icon, panel, search } from './parts.js'
 
 const EVERY = 1000
-/** Most messages of one look, most that are kept, and most bytes of each. */
+/** Most messages of a look on average, most that are kept, and most bytes of each. */
 const [NEW, KEPT, CUT] = [20, 200, 65_536]
 
 const fresh = { topic: null, messages: [], paused: false, filter: '', open: null, seen: 0, passed: 0, refused: null }
 let tail = fresh
 let after = null
+/** How many the next look may bring. Quiet looks save up for a burst, as from a node that was cut off. */
+let allowance = KEPT
 let timer = null
 let round = 0
 
@@ -29,12 +31,13 @@ async function look(set) {
   if (!topic || tail.paused) return
   if (!document.hidden) {
     try {
-      const wanted = { topic, filter, cut: CUT, last: after ? NEW : 40, after }
+      const wanted = { topic, filter, cut: CUT, last: after == null ? 40 : allowance, after }
       const found = await ask(`../mesh/messages?${query(wanted)}`)
       if (mine !== round) return
       const first = after == null
       after = found.after
       const came = found.messages.map(read).reverse()
+      allowance = first ? KEPT : Math.min(allowance - came.length + NEW, KEPT)
       change(set, {
         refused: null,
         messages: [...came, ...tail.messages].slice(0, KEPT),
