@@ -335,7 +335,7 @@ fn a_token_has_to_allow_the_very_channel() {
         node.http().exchange(request.as_bytes()).status
     };
     assert_eq!(status("/pull?topic=t&channel=c&wait=0", "worker"), 200);
-    for path in ["/pull", "/ack", "/nack", "/extend"] {
+    for path in ["/pull", "/ack", "/nack", "/extend", "/unsubscribe"] {
         assert_eq!(status(&format!("{path}?topic=t&channel=c"), "stranger"), 401, "{path}");
         assert_eq!(status(&format!("{path}?topic=t&channel=other"), "worker"), 403, "{path}");
         assert_eq!(status(&format!("{path}?topic=t&channel="), "worker"), 400, "{path}");

@@ -45,7 +45,7 @@ use crate::{
 };
 
 /// The POSTs that are passed on beside SQS's. None does harm if a node gets it twice, apart from a repeated message.
-const PASSED: [&str; 14] = [
+const PASSED: [&str; 15] = [
     "/pub",
     "/mpub",
     "/publish",
@@ -54,6 +54,7 @@ const PASSED: [&str; 14] = [
     "/ack",
     "/nack",
     "/extend",
+    "/unsubscribe",
     "/read",
     "/topic/create",
     "/channel/create",

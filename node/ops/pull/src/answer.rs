@@ -201,6 +201,12 @@ impl Round {
             // An earlier release says this of a lease that is with its issuer, too.
             Fate::Over if is_silent(receipt.issuer) => Fate::Unserved,
             Fate::Unknown if knows_all && is_gone() => Fate::Finished,
+            // No replica inherits the leases of such a channel, and waiting would keep the worker from all other messages.
+            Fate::Unknown | Fate::Unserved
+                if knows_all && queue.channel.is_ephemeral() && !view.serves_itself(receipt.owner) =>
+            {
+                Fate::Over
+            }
             fate => fate,
         }
     }

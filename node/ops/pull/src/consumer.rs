@@ -12,7 +12,7 @@ use std::{
 };
 
 use bruit_broker::{Client, LEASE_MAX, Output, Want};
-use bruit_relay::{Confirmation, Prospect, Subscription};
+use bruit_relay::{Bookmark, Confirmation, Prospect, Subscription};
 use bruit_wire::{
     MessageId,
     nsq::{self, MessageView},
@@ -105,6 +105,28 @@ impl PullConsumer {
         Some(Request { consumer: Arc::clone(self), pull, taken: Vec::new() })
     }
 
+    /// Count as used, so that it stays for a request that is about to come. `None` if it has left or is about to.
+    pub(crate) fn renewed(self: &Arc<Self>) -> Option<Arc<Self>> {
+        let mut state = self.state.lock();
+        state.last_used = Instant::now();
+        (!state.has_left && !self.client.is_closing()).then(|| Arc::clone(self))
+    }
+
+    /// Tells it from the consumers of other nodes and other starts.
+    pub(crate) fn id(&self) -> u64 {
+        self.issuer.node.bits() ^ (u64::from(self.issuer.start) << 32) ^ self.client.id
+    }
+
+    /// `None` once it has left: its channel may be gone, with messages that nobody has finished.
+    pub(crate) fn bookmark(&self) -> Option<Bookmark> {
+        let state = self.state.lock();
+        if state.has_left { None } else { self.subscription.bookmark() }
+    }
+
+    pub(crate) fn missed(&self) -> u64 {
+        self.subscription.missed()
+    }
+
     pub(crate) fn make_room(self: &Arc<Self>, messages: u64) -> Room {
         let mut state = self.state.lock();
         state.expected += messages;
@@ -130,10 +152,23 @@ impl PullConsumer {
                 () = sleep(IDLE_MAX / 4) => {}
             }
             let mut state = self.state.lock();
-            if state.wanted == 0 && self.in_flight() == 0 && state.last_used.elapsed() >= IDLE_MAX {
+            if self.is_idle(&state) && state.last_used.elapsed() >= IDLE_MAX {
                 return self.leave(&mut state);
             }
         }
+    }
+
+    /// Return whether it has left.
+    pub(crate) fn leave_if_idle(&self) -> bool {
+        let mut state = self.state.lock();
+        if self.is_idle(&state) {
+            self.leave(&mut state);
+        }
+        state.has_left
+    }
+
+    fn is_idle(&self, state: &State) -> bool {
+        state.wanted == 0 && self.in_flight() == 0
     }
 
     /// Leave because the node stops. Workers keep their leases, and answer at another node or after the restart.

@@ -13,6 +13,7 @@ mod error_text;
 mod errors;
 mod overlap;
 mod receipt;
+mod resume;
 
 use std::{
     collections::BTreeMap,
@@ -26,14 +27,17 @@ use bruit_cluster::MeshHandle;
 use bruit_config::Config;
 use bruit_env::{BoxFut, Env, exit::Exiting};
 use bruit_gossip::NodeId;
-use bruit_relay::{NotSubscribed, Reach, Relays};
+use bruit_relay::{Bookmark, NotSubscribed, Reach, Relays};
 use bruit_wire::{ChannelName, TopicName};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use self::consumer::{PullConsumer, Request};
+use self::consumer::PullConsumer;
 #[doc(hidden)]
-pub use self::overlap::HeadStart;
+pub use self::{
+    overlap::HeadStart,
+    resume::{InvalidProgress, Progress, Resumed},
+};
 pub use bruit_broker::Outcome;
 
 pub use self::{
@@ -194,7 +198,7 @@ impl Pulls {
         if let Some(barrier) = self.barrier.get().and_then(|barrier| barrier(queue)) {
             barrier.await?;
         }
-        let (request, created) = self.request((queue.clone(), via), pull)?;
+        let (request, created) = self.with_consumer((queue.clone(), via), None, |it| it.request(pull))?;
         if let Some(created) = created {
             // An answer, even an empty one, means that the channel survives a restart.
             self.issuer.broker.settled(created).await?;
@@ -202,21 +206,22 @@ impl Pulls {
         Ok(request.messages().await)
     }
 
-    /// Join the line of a consumer, which may have to be made first.
-    fn request(
+    /// Use a consumer, which may have to be made first. `enter` returns `None` for one that has left.
+    fn with_consumer<T>(
         self: &Arc<Self>,
         key: (Queue, Via),
-        pull: Pull,
-    ) -> Result<(Request, Option<Ticket>), PullError> {
+        bookmark: Option<&Bookmark>,
+        enter: impl Fn(&Arc<PullConsumer>) -> Option<T>,
+    ) -> Result<(T, Option<Ticket>), PullError> {
         let mut consumers = self.consumers.lock();
         let consumers = consumers.as_mut().ok_or(Refused::Exiting)?;
-        if let Some(request) = consumers.get(&key).and_then(|consumer| consumer.request(pull)) {
-            return Ok((request, None));
+        if let Some(entered) = consumers.get(&key).and_then(&enter) {
+            return Ok((entered, None));
         }
         if consumers.len() >= CONSUMERS_MAX && !consumers.contains_key(&key) {
             return Err(PullError::TooManyChannels);
         }
-        let (consumer, created) = self.subscribe(&key.0, key.1)?;
+        let (consumer, created) = self.subscribe(&key.0, key.1, bookmark)?;
         consumers.insert(key.clone(), Arc::clone(&consumer));
 
         let (pulls, running) = (Arc::clone(self), Arc::clone(&consumer));
@@ -226,17 +231,22 @@ impl Pulls {
             running.run().await;
             pulls.forget(&key, &running);
         }));
-        Ok((consumer.request(pull).ok_or(PullError::Deleted)?, created))
+        Ok((enter(&consumer).ok_or(PullError::Deleted)?, created))
     }
 
-    fn subscribe(&self, queue: &Queue, via: Via) -> Result<(Arc<PullConsumer>, Option<Ticket>), PullError> {
+    fn subscribe(
+        &self,
+        queue: &Queue,
+        via: Via,
+        bookmark: Option<&Bookmark>,
+    ) -> Result<(Arc<PullConsumer>, Option<Ticket>), PullError> {
         let broker = &self.issuer.broker;
         let client = broker.connect(format!("{via}:{queue}"), self.host.clone(), self.env.wall.now());
         client.stands_for(&via.to_string(), &self.host, &self.place.region, &self.place.zone);
         client.locate(&self.place, &self.place.region, &self.place.zone, false);
         client.msg_timeout.store(self.usual_lease, Relaxed);
         client.gives_receipts.store(true, Relaxed);
-        let subscribed = self.relays.subscribe(&client, (&queue.topic, &queue.channel), Reach::Mesh);
+        let subscribed = self.relays.resume(&client, (&queue.topic, &queue.channel), Reach::Mesh, bookmark);
         let (subscription, created) = subscribed.map_err(|why| {
             broker.disconnect(&client);
             match why {

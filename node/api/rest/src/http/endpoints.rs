@@ -2,7 +2,7 @@
 //!
 //! Whatever requires `Admin` is audited unless its row says otherwise. A test holds the manual's page `http` to this table.
 
-use bruit_broker::DECLARABLE;
+use bruit_broker::ALL_DECLARABLE;
 use bruit_http::{
     guard::Right::{Admin, Anyone, Consume, LookUp, Publish, Read, Screen, Token},
     own::Own,
@@ -93,7 +93,7 @@ fn changes() -> Vec<Route> {
         post("/declare", Admin, change::declare)
             .or_own(Own::Channel)
             .takes(&QUEUE)
-            .takes(&DECLARABLE.map(text))
+            .takes(&ALL_DECLARABLE.map(text))
             .takes(&[flag("force")]),
         post("/policies/set", Admin, policies::set)
             .or_own(Own::Pattern("pattern"))
@@ -133,6 +133,7 @@ fn workers() -> Vec<Route> {
             text("error"),
         ]),
         post("/extend", Consume, leases::extend).takes(&RECEIPTS).takes(&[text("lease")]),
+        post("/unsubscribe", Consume, pull::unsubscribe).takes(&[text("topic"), text("channel")]),
         post("/read", Consume, read::read).waiting().takes(&[
             text("topic"),
             text("from"),
@@ -283,7 +284,7 @@ mod tests {
                 "/mesh/buffers" if route.method == "POST" => Publish,
                 "/lookup" => LookUp,
                 "/messages" | "/messages/find" | "/messages/errors" | "/mesh/messages" | "/pull" | "/ack"
-                | "/nack" | "/extend" | "/read" => Consume,
+                | "/nack" | "/extend" | "/unsubscribe" | "/read" => Consume,
                 "/ui/data" | "/policies/losses" => Screen,
                 "/routes/explain" => Read,
                 _ if route.method == "GET" => Read,

@@ -3,7 +3,7 @@
 //! A test holds the manual to the table, so each endpoint is described in one place. The manual also names the parameters of
 //! NSQ's endpoints, which the table lacks because they are not checked.
 
-use bruit_broker::KEYS;
+use bruit_broker::ALL_KEYS;
 use bruit_config::BRUIT_VERSION;
 use bruit_http::guard::Right;
 use serde_json::{Map, Value, json};
@@ -14,7 +14,7 @@ const MANUAL: &str = include_str!("../../../../manual/http.md");
 const COMPONENTS: &str = include_str!("openapi.json");
 
 /// The schema of each answer that has one. Other answers are described by the manual alone.
-const ANSWERS: [(&str, &str); 19] = [
+const ANSWERS: [(&str, &str); 20] = [
     ("/mesh/buffers", "Buffers"),
     ("/declare", "Declared"),
     ("/publish/batch", "PublishedBatch"),
@@ -24,6 +24,7 @@ const ANSWERS: [(&str, &str); 19] = [
     ("/ack", "Settled"),
     ("/nack", "Settled"),
     ("/extend", "Settled"),
+    ("/unsubscribe", "Unsubscribed"),
     ("/messages", "Messages"),
     ("/messages/find", "Found"),
     ("/messages/finish", "Changed"),
@@ -63,7 +64,8 @@ fn operation(route: &Route, components: &Value) -> Value {
         Vec::from_iter(names.iter().map(|name| parameter(route, name, &components["parameters"])));
     let names_client = publishes(route) || route.path == "/pull";
     let kept = KEPT_HEADERS.into_iter().filter(|_| route.path == "/publish");
-    for name in kept.chain(names_client.then_some("Bruit-Client")) {
+    let bookmark = (route.path == "/pull").then_some("Bruit-Bookmark");
+    for name in kept.chain(names_client.then_some("Bruit-Client")).chain(bookmark) {
         let description = &components["headers"][name];
         parameters.push(json!({ "name": name, "in": "header", "description": description, "schema": { "type": "string" } }));
     }
@@ -147,7 +149,7 @@ fn parameter(route: &Route, name: &str, descriptions: &Value) -> Value {
     }
     let description =
         [format!("{} {name}", route.path), name.to_owned()].into_iter().find_map(|key| descriptions.get(key));
-    let of_policy = KEYS.iter().find(|(key, _)| *key == name && route.path == "/declare");
+    let of_policy = ALL_KEYS.iter().find(|(key, _)| *key == name && route.path == "/declare");
     let description =
         of_policy.map_or_else(|| json!(description), |(_, what)| json!(format!("The default for {what}")));
     json!({ "name": name, "in": "query", "required": is_required(route, name), "description": description, "schema": schema })

@@ -10,7 +10,7 @@ use bruit_http::{
     reply::{self, Answer, ApiError},
     sidecar::{PUSHES, Terms},
 };
-use bruit_pull::{HeadStart, Leased, Pull, Queue, Settled};
+use bruit_pull::{HeadStart, Leased, Progress, Pull, Queue, Resumed, Settled};
 use bruit_queues::Error;
 use bruit_queues::messages::message::{JSON_OVERHEAD, Message};
 use bruit_wire::nsq::MessageView;
@@ -27,8 +27,10 @@ pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 const DEFAULTS: &str = "bruit-defaults";
 /// The header with the last deletion of its queue that a worker knows of. After a later one, it has to declare the queue again.
 const LAST_DELETION: &str = "bruit-last-deletion";
+/// The header with which the worker of an ephemeral channel says how far it has got.
+const BOOKMARK: &str = "bruit-bookmark";
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct Pulled {
     messages: Vec<PulledMessage>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -39,6 +41,10 @@ struct Pulled {
     defaults: Option<BTreeMap<String, String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     last_deletion: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bookmark: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    missed: Option<u64>,
 }
 
 #[derive(Serialize)]
@@ -69,6 +75,11 @@ pub(crate) async fn pull(call: Call) -> Answer {
     let defaults =
         call.request.headers.contains_key(DEFAULTS).then(|| call.queues().defaults_in_force(&name()));
     let known_deletion = call.request.headers.get(LAST_DELETION).and_then(|it| rank(it.to_str().ok()?));
+    // Before the acks, which may be for a channel that has to come back first.
+    let resumed = resume(&call, &queue)?;
+    if resumed.as_ref().is_some_and(Resumed::is_new) {
+        pull.wait = Duration::ZERO;
+    }
     let holder = Holder::of(call.grant());
     // The request's head would keep a read buffer alive for as long as the pull waits.
     let (caller, state) = (call.caller(), call.into_state());
@@ -84,22 +95,43 @@ pub(crate) async fn pull(call: Call) -> Answer {
         pull.wait = pull.wait.saturating_sub(began.elapsed());
     }
     let last_deletion = known_deletion.and_then(|known| deletion_after(&state, &name(), known));
-    if last_deletion.is_some() {
+    let mut pulled = Pulled { terms, acked, defaults, last_deletion, ..Pulled::default() };
+    if pulled.last_deletion.is_some() {
         // Pulling would create the channel without its defaults.
-        return Ok(reply::json(&Pulled { messages: Vec::new(), terms, acked, defaults, last_deletion }));
+        return Ok(reply::json(&pulled));
     }
     let pulling = pin!(state.front.queues.pull_for(&holder, &queue, pull));
     let leased = match head_start.pass_to(pulling).await {
         Err(error @ Error::TooManyPulls) => return Ok(reply::turned_away(error.into())),
-        pulled => pulled?,
+        leased => leased?,
     };
     state.watch.callers.note_leases(&caller, &queue, &leased, pull.lease);
 
-    let messages = leased.iter().filter_map(|leased| message(&state, &queue, leased)).collect();
+    if let Some(resumed) = resumed {
+        let (progress, missed) = resumed.advance().map_err(Error::from)?;
+        (pulled.bookmark, pulled.missed) = (Some(progress.to_string()), (missed > 0).then_some(missed));
+    }
+    pulled.messages = leased.iter().filter_map(|leased| message(&state, &queue, leased)).collect();
     let mut json = Vec::with_capacity(leased.iter().map(|leased| leased.frame.len() + JSON_OVERHEAD).sum());
-    serde_json::to_writer(&mut json, &Pulled { messages, terms, acked, defaults, last_deletion: None })
-        .map_err(|_| ApiError::internal())?;
+    serde_json::to_writer(&mut json, &pulled).map_err(|_| ApiError::internal())?;
     Ok(reply::json_bytes(state.front.output(json)))
+}
+
+/// `POST /unsubscribe?topic=&channel=`
+pub(crate) async fn unsubscribe(call: Call) -> Answer {
+    let queue = queue(&call.query)?;
+    call.refuse_body().await?;
+    Ok(reply::json(&serde_json::json!({ "unsubscribed": call.state.pulls.unsubscribe(&queue) })))
+}
+
+/// Subscribe from the request's bookmark, if it has one. Other channels keep their place themselves.
+fn resume(call: &Call, queue: &Queue) -> Result<Option<Resumed>, ApiError> {
+    let Some(header) = call.request.headers.get(BOOKMARK).filter(|_| queue.channel.is_ephemeral()) else {
+        return Ok(None);
+    };
+    let progress = header.to_str().unwrap_or_default().parse::<Progress>();
+    let progress = progress.map_err(|why| ApiError::invalid(why.to_string()))?;
+    Ok(Some(call.state.pulls.resume(queue, progress).map_err(Error::from)?))
 }
 
 fn deletion_after(state: &HttpState, name: &Name, known: u64) -> Option<String> {
