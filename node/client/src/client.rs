@@ -145,6 +145,20 @@ impl Client {
         Worker::new(self.api.clone(), queue_query(topic, Some(channel)), Arc::clone(&self.isolation))
     }
 
+    /// Prepare a worker that gets every message of a topic while it runs, on a channel of its own that goes with it.
+    ///
+    /// ```no_run
+    /// # async fn example(client: bruit_client::Client) -> Result<(), bruit_client::Error> {
+    /// client.broadcast("prices").run(async |job| {
+    ///     println!("{} has changed", str::from_utf8(job.body())?);
+    ///     Ok(())
+    /// }).await
+    /// # }
+    /// ```
+    pub fn broadcast(&self, topic: &str) -> Worker {
+        Worker::new(self.api.clone(), queue_query(topic, None), Arc::clone(&self.isolation)).broadcasting()
+    }
+
     /// Consume a channel, which is created if it is missing, with up to 16 messages in flight.
     ///
     /// # Errors

@@ -48,6 +48,14 @@ impl Failure {
         Self { then: Then::Postpone(delay), ..why.into() }
     }
 
+    pub(crate) fn text(&self) -> &str {
+        &self.text
+    }
+
+    pub(crate) const fn is_rejection(&self) -> bool {
+        matches!(self.then, Then::Reject)
+    }
+
     /// The parameters of `/nack`.
     pub(crate) fn query(&self) -> String {
         let then = match self.then {

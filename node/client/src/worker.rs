@@ -27,6 +27,7 @@ use tokio::{
 
 use crate::{
     api::{Api, post},
+    broadcast::{OnReset, OwnChannel},
     declared::policies,
     error::{Error, ErrorKind},
     failure::Failure,
@@ -54,13 +55,15 @@ const WAIT: Duration = Duration::from_secs(2);
 #[must_use]
 pub struct Worker {
     api: Api,
-    /// The parameters that name its channel, unless a name is invalid.
+    /// The parameters that name its channel, or its topic if it is for a broadcast, unless a name is invalid.
     queue: Result<String, Error>,
     concurrency: usize,
     lease: Duration,
     timeout: Duration,
     isolation: Arc<Isolation>,
     isolates: bool,
+    is_broadcast: bool,
+    on_reset: Option<OnReset>,
 }
 
 /// A job that may start. A suspect has a place.
@@ -68,7 +71,32 @@ type Admitted<'a> = (Job, Option<Place<'a>>);
 
 impl Worker {
     pub(crate) const fn new(api: Api, queue: Result<String, Error>, isolation: Arc<Isolation>) -> Self {
-        Self { api, queue, concurrency: 1, lease: LEASE, timeout: Duration::MAX, isolation, isolates: true }
+        Self {
+            api,
+            queue,
+            concurrency: 1,
+            lease: LEASE,
+            timeout: Duration::MAX,
+            isolation,
+            isolates: true,
+            is_broadcast: false,
+            on_reset: None,
+        }
+    }
+
+    pub(crate) fn broadcasting(self) -> Self {
+        Self { is_broadcast: true, ..self }
+    }
+
+    /// For a [broadcast](crate::Client::broadcast): await `reset` once the subscription stands, and again whenever messages were
+    /// missed. That is the time to clear or fill a cache. No job starts meanwhile. After an error, the next pull calls it again.
+    pub fn on_reset<F>(self, reset: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<(), Failure>> + Send + 'static,
+    {
+        let needless = || Error::new(ErrorKind::Invalid, "on_reset needs a worker of Client::broadcast");
+        let queue = if self.is_broadcast { self.queue } else { Err(needless()) };
+        Self { queue, on_reset: Some(OnReset(Arc::new(move || Box::pin(reset())))), ..self }
     }
 
     /// Run up to so many jobs at a time. The default is 1.
@@ -119,6 +147,8 @@ impl Worker {
         if let Ok(queue) = &self.queue {
             tracing::info!("working on {queue}, up to {} at a time", self.concurrency);
         }
+        let topic = self.queue.as_ref().ok().filter(|_| self.is_broadcast);
+        let own_channel = topic.map(|topic| OwnChannel::new(&self.api, topic, self.on_reset.clone()));
         let handler = Arc::new(handler);
         let mut stop = pin!(stop.map(drop));
         let mut running = FuturesUnordered::new();
@@ -127,7 +157,7 @@ impl Worker {
         let mut pulls = FuturesUnordered::new();
         let outcome = loop {
             if pulls.is_empty() && running.len() < self.concurrency {
-                pulls.push(self.pull(self.concurrency - running.len(), &has_pulled));
+                pulls.push(self.pull(self.concurrency - running.len(), &has_pulled, own_channel.as_ref()));
             }
             select! {
                 biased;
@@ -146,17 +176,29 @@ impl Worker {
             }
         };
         tokio::join!(biased; give_back, running.collect::<()>());
+        if let Some(own_channel) = &own_channel {
+            own_channel.leave(&self.api).await;
+        }
         outcome
     }
 
-    async fn pull(&self, room: usize, has_pulled: &AtomicBool) -> Result<Vec<Admitted<'_>>, Error> {
+    async fn pull(
+        &self,
+        room: usize,
+        has_pulled: &AtomicBool,
+        own_channel: Option<&OwnChannel>,
+    ) -> Result<Vec<Admitted<'_>>, Error> {
         let queue = self.queue.as_ref().map_err(Error::clone)?;
+        let queue = own_channel.map_or(queue, |it| &it.queue);
         let count = room.min(BATCH_MAX);
         let target =
             format!("/pull?{queue}&n={count}&wait={}s&lease={}ms", WAIT.as_secs(), self.lease.as_millis());
         let mut request = post(&target, Bytes::new())?;
         if !has_pulled.load(Relaxed) {
             request.headers_mut().insert("bruit-defaults", HeaderValue::from_static("true"));
+        }
+        if let Some(own_channel) = own_channel {
+            request.headers_mut().insert("bruit-bookmark", own_channel.bookmark());
         }
         let response = match self.api.call(request).await {
             Err(why) if why.is_transient() => {
@@ -178,6 +220,10 @@ impl Worker {
             .as_array()
             .and_then(parse)
             .ok_or_else(|| Error::new(ErrorKind::Foreign, "the response has no messages"))?;
+        if let Some(own_channel) = own_channel {
+            own_channel.note(&response);
+            own_channel.reset_if_needed().await;
+        }
         Ok(self.admit(jobs).await)
     }
 
@@ -256,6 +302,11 @@ impl Worker {
         let _answering = self.isolation.answering();
         let settled = match &result {
             Ok(()) => job.ack().await,
+            // Without dead letters, a nack would bring it back.
+            Err(failure) if self.is_broadcast && failure.is_rejection() => {
+                tracing::warn!("message {} is rejected, and dropped: {}", job.id(), failure.text());
+                job.ack().await
+            }
             Err(failure) => job.nack(failure).await,
         };
         if let Err(why) = settled {

@@ -54,7 +54,8 @@ const commands = {
   },
   work({ topic, channel, concurrency, lease_ms, timeout_ms, cron }) {
     const times = { lease: lease_ms, timeout: timeout_ms ?? undefined, stopTimeout: Infinity }
-    worker = bruit.worker(`${topic}/${channel}`, { client, concurrency, cron, ...times }, hold)
+    const broadcast = channel ? {} : { broadcast: true, onReset: () => say({ event: 'reset' }) }
+    worker = bruit.worker(channel ? `${topic}/${channel}` : topic, { client, concurrency, cron, ...times, ...broadcast }, hold)
     return worker.start()
   },
   finish({ job, how, ...details }) {

@@ -60,7 +60,7 @@ class Driver:
     def declare(self, topic: str, channel: str | None, policies: dict[str, str]) -> object:
         return self.client.declare(f"{topic}/{channel}" if channel else topic, **policies)
 
-    def work(self, topic: str, channel: str, concurrency: int, lease_ms: int, timeout_ms: int | None = None,
+    def work(self, topic: str, channel: str | None, concurrency: int, lease_ms: int, timeout_ms: int | None = None,
              cron: str | None = None) -> object:
         def handle(message: bruit.Message) -> None:
             self.begin(message).result()
@@ -72,8 +72,9 @@ class Driver:
                     await asyncio.wait([finished])
             finished.result()
 
-        worker = bruit.worker(f"{topic}/{channel}", client=self.client, concurrency=concurrency, lease=lease_ms / 1000, stop_timeout=600,
-                              timeout=timeout_ms and timeout_ms / 1000, cron=cron)
+        worker = bruit.worker(f"{topic}/{channel}" if channel else topic, client=self.client, concurrency=concurrency,
+                              lease=lease_ms / 1000, stop_timeout=600, timeout=timeout_ms and timeout_ms / 1000, cron=cron,
+                              broadcast=not channel, on_reset=None if channel else lambda: say(event="reset"))
         self.running = worker(handle if IS_SYNC else handle_async).running()
         return (self.running.__enter__ if IS_SYNC else self.running.__aenter__)()
 

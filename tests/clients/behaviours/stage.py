@@ -40,6 +40,7 @@ class Driver:
         self.replies: dict[int, Event] = {}
         self.jobs: list[Event] = []
         self.lost: set[int] = set()
+        self.resets = 0
         self.finished: set[int] = set()
         threading.Thread(target=self.listen, daemon=True).start()
 
@@ -50,6 +51,8 @@ class Driver:
                 self.replies[event["ref"]] = event
             elif event["event"] == "job":
                 self.jobs.append(event)
+            elif event["event"] == "reset":
+                self.resets += 1
             else:
                 self.lost.add(event["job"])
 
@@ -83,7 +86,7 @@ class Driver:
     def publish(self, body: str, **fields: object) -> Any:
         return self.reply(self.start_publish(body, **fields))
 
-    def work(self, concurrency: int = 1, channel: str = CHANNEL, **fields: object) -> None:
+    def work(self, concurrency: int = 1, channel: str | None = CHANNEL, **fields: object) -> None:
         self.call("work", topic=TOPIC, channel=channel, concurrency=concurrency, lease_ms=self.lease * 1000, **fields)
 
     def job(self, number: int) -> Event:

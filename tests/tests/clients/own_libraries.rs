@@ -54,7 +54,10 @@ fn python_behaves(style: &str) {
 
 #[test]
 fn the_rust_client_behaves() {
-    passes(behaviours(&["behaviours", "jobs"]).arg(binary::bruit().with_file_name("behaviour-driver")));
+    passes(
+        behaviours(&["behaviours", "jobs", "broadcast"])
+            .arg(binary::bruit().with_file_name("behaviour-driver")),
+    );
 }
 
 #[test]

@@ -1,12 +1,14 @@
 // One run of a worker, from its start to its stop: pulls as many messages as it has free slots, and runs the handler.
 
 import { Abandoned } from './abandoned.js'
+import { type Broadcast, OwnChannel, type Progress } from './broadcast.js'
 import { asyncHooks, nextTurn, sleep } from './builtins.js'
 import type { Connection, Query } from './connection.js'
 import { Cron, RUN_HEADER } from './cron.js'
 import { Declaration } from './declaration.js'
 import { after } from './duration.js'
 import { BruitError } from './errors.js'
+import { nackFor } from './failure.js'
 import { FormerCron } from './former-cron.js'
 import { BATCH_MAX, Leases } from './leases.js'
 import { Message, type RawMessage } from './message.js'
@@ -25,6 +27,8 @@ export interface Settings {
   timeout: number
   stopTimeout: number
   schedule?: Schedule
+  /** With this, the channel of `queue` is `broadcast`, as in spans. Each run adds the rest of its name. */
+  broadcast?: Broadcast
   isolate: boolean
   failFast: boolean
   maxAbandoned: number
@@ -36,7 +40,7 @@ export interface Settings {
 }
 
 type Delivery = RawMessage & { receipt: string; unanswered?: boolean }
-type Pulled = { messages: Delivery[]; defaults?: Record<string, string>; last_deletion?: string }
+type Pulled = Progress & { messages: Delivery[]; defaults?: Record<string, string>; last_deletion?: string }
 
 interface Job {
   receipt: string
@@ -75,6 +79,9 @@ export class Consumer {
   failure?: BruitError
   /** Whether a node has responded to its first pull. */
   hasPulled = false
+  private readonly ownChannel?: OwnChannel
+  /** The one that it pulls from. */
+  private readonly queue: Queue
   private readonly leases: Leases
   private readonly abandoned: Abandoned
   private readonly declaration: Declaration
@@ -103,7 +110,9 @@ export class Consumer {
     private readonly connection: Connection,
     private readonly settings: Settings,
   ) {
-    this.leases = new Leases(connection, settings.queue, settings.lease, settings.report)
+    this.ownChannel = settings.broadcast && new OwnChannel(settings.queue, settings.broadcast, settings.report, this.stopping.signal)
+    this.queue = this.ownChannel?.queue ?? settings.queue
+    this.leases = new Leases(connection, this.queue, settings.lease, settings.report)
     const giveUp = (error: BruitError) => {
       this.failure = error
       this.stop()
@@ -141,6 +150,10 @@ export class Consumer {
     return this.abandoned.isFull && !this.isBusy
   }
 
+  private get headers(): Record<string, string> {
+    return (this.ownChannel ?? this.declaration).headers
+  }
+
   private get isStopping(): boolean {
     return this.stopping.signal.aborted
   }
@@ -155,8 +168,8 @@ export class Consumer {
 
   /** Under `failFast` it throws, unlike later pulls, so a program with a wrong address or token fails at its start. */
   private async start(): Promise<void> {
-    const { queue, policies, lease, failFast, report } = this.settings
-    const { connection, cron, declaration } = this
+    const { policies, lease, failFast, report } = this.settings
+    const { connection, queue, cron, declaration } = this
     const { signal } = this.stopping
     const step = <T>(work: () => Promise<T>) => (failFast ? tryOnce(work) : keepTrying(work, signal, report))
     try {
@@ -164,7 +177,7 @@ export class Consumer {
       await step(() => declaration.start())
       if (cron) await step(() => cron.start())
 
-      const headers = { ...declaration.headers, 'bruit-defaults': 'true' }
+      const headers = { ...this.headers, 'bruit-defaults': 'true' }
       const pulled = await step(() => connection.call<Pulled>('/pull', { ...queue, wait: '1ms', lease: `${lease}ms` }, { signal, headers }))
       if (pulled.last_deletion) await step(() => declaration.repeatAfter(pulled.last_deletion!))
       this.hasPulled = true
@@ -191,6 +204,7 @@ export class Consumer {
     }
     clearTimeout(this.stopTimer)
     await this.leases.close()
+    await this.ownChannel?.leave(this.connection)
     consumers.delete(this)
   }
 
@@ -224,12 +238,12 @@ export class Consumer {
   }
 
   private async pull(count: number, acks: string[]): Promise<void> {
-    const { queue, lease, longPoll } = this.settings
+    const { lease, longPoll } = this.settings
     const isLong = acks.length === 0
     // A suspect may block the event loop before it kills the process. A waiting pull would take the other suspects meanwhile.
     const isWary = hasSuspects()
     const wait = isWary ? 0 : Math.min(longPoll, isLong ? Infinity : SHORT_POLL)
-    const query = { ...queue, n: count, wait: `${wait}ms`, lease: `${lease}ms`, ack: acks.join() || undefined }
+    const query = { ...this.queue, n: count, wait: `${wait}ms`, lease: `${lease}ms`, ack: acks.join() || undefined }
     this.pulls++
     this.reserved += count
     if (isWary && isLong) await sleep(WARY_PAUSE)
@@ -250,7 +264,7 @@ export class Consumer {
   }
 
   private async request(query: Query, acks: string[]): Promise<Pulled> {
-    const { headers } = this.declaration
+    const { headers } = this
     const request = this.connection.call<Pulled>('/pull', query, { headers, once: true, timeout: PULL_TIMEOUT, nodeTimeout: PULL_TIMEOUT })
     if (acks.length > 0) this.leases.ackWith(request, acks)
     this.open.add(request)
@@ -267,7 +281,9 @@ export class Consumer {
     await sleep(Math.min(10 * 2 ** this.failures, 500) * (0.5 + Math.random()))
   }
 
-  private async accept({ messages }: Pulled): Promise<void> {
+  private async accept(pulled: Pulled): Promise<void> {
+    const { messages } = pulled
+    if (this.ownChannel) await this.ownChannel.note(pulled)
     if (this.isStopping) return this.leases.giveBack(messages.map(({ receipt }) => receipt))
     const { isolate, concurrency } = this.settings
     const suspects: Job[] = []
@@ -354,7 +370,9 @@ export class Consumer {
 
   private fail(job: Job, error: unknown): void {
     if (!this.end(job)) return
-    this.leases.fail(job.receipt, error)
+    // Without dead letters, a nack would bring a rejected message back.
+    if (this.ownChannel && nackFor(error).dead) this.acks.push(job.receipt)
+    else this.leases.fail(job.receipt, error)
     this.settings.report(error, job.message)
   }
 

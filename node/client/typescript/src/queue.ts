@@ -19,6 +19,8 @@ export interface ChannelPolicies {
   priority?: string | null
   rate?: string | null
   start?: string | null
+  /** Deletes the channel once it has had no consumer for so long. */
+  unused?: string | null
   /** Lets a default go back to an earlier value that drops or deletes more. */
   force?: boolean
 }
@@ -29,6 +31,8 @@ export interface TopicPolicies {
   dedupe?: string | null
   home?: string | null
   keep?: string | null
+  /** How long messages wait while the topic has no channel. */
+  unclaimed?: string | null
   /** Lets a default go back to an earlier value that drops or deletes more. */
   force?: boolean
 }

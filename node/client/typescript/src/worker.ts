@@ -1,3 +1,4 @@
+import { checkedBroadcast } from './broadcast.js'
 import { Client } from './client.js'
 import { Consumer, type Settings } from './consumer.js'
 import { type Duration, milliseconds } from './duration.js'
@@ -41,6 +42,10 @@ export interface WorkerOptions extends Omit<ChannelPolicies, 'concurrency' | 'le
   exitWhenStuck?: Duration
   /** Whether the start waits for a node, and can fail. If not, the worker keeps trying in the background. True by default. */
   failFast?: boolean
+  /** Get every message of the topic, on a channel that belongs to this process and goes with it. Name only the topic. */
+  broadcast?: boolean
+  /** With `broadcast`: called and awaited once the subscription stands, and again whenever messages were missed. */
+  onReset?: () => unknown
   /** Hears of failed jobs, with their message, and of trouble with nodes. By default they go to `console.error`. */
   onError?: (error: unknown, message?: Message) => unknown
 }
@@ -60,7 +65,9 @@ export class Worker<T = unknown> {
     handler: Handler<T>,
   ) {
     const { client, concurrency = 1, lease = '30s', timeout = Infinity, stopTimeout = '25s', onError, cron, zone, failFast = true, ...rest } = options
-    const { around, isolate = true, maxAbandoned = Math.max(concurrency, ABANDONED_MIN), exitWhenStuck = Infinity, ...policies } = rest
+    const { around, isolate = true, maxAbandoned = Math.max(concurrency, ABANDONED_MIN), exitWhenStuck = Infinity, ...others } = rest
+    const { broadcast, onReset, ...declared } = others
+    const policies = policyParameters(declared)
     if (typeof handler !== 'function') {
       throw new InvalidRequestError('the handler is not a function: write worker(queue, options, handler)')
     }
@@ -74,12 +81,16 @@ export class Worker<T = unknown> {
     if (zone !== undefined && cron === undefined) {
       throw new InvalidRequestError("zone is the time zone of cron: give that too, or give a node's zone to the client")
     }
+    if (onReset !== undefined && !(broadcast && typeof onReset === 'function')) {
+      throw new InvalidRequestError('onReset has to be a function, and needs broadcast: true')
+    }
     const log = (error: unknown, message?: Message) => logError(queue, error, message)
     const notify = async (error: unknown, message?: Message) => await (onError ?? log)(error, message)
     this.#client = client ?? new Client()
     this.settings = {
-      queue: parseQueue(queue),
-      policies: policyParameters(policies),
+      broadcast: broadcast ? checkedBroadcast(queue, Object.keys(policies), cron, onReset) : undefined,
+      queue: parseQueue(broadcast ? `${queue}/broadcast` : queue),
+      policies,
       concurrency,
       lease: milliseconds('lease', lease, 100),
       timeout: milliseconds('timeout', timeout, 1),
@@ -156,7 +167,7 @@ function logError(queue: string, error: unknown, message?: Message): void {
   else console.error(`${job} failed at attempt ${message.attempts}:`, error)
 }
 
-/** Makes a worker for `TOPIC/CHANNEL`. */
+/** Makes a worker for `TOPIC/CHANNEL`, or with `broadcast` for `TOPIC`. */
 export function worker<T = unknown>(queue: string, handler: Handler<T>): Worker<T>
 export function worker<T = unknown>(queue: string, options: WorkerOptions, handler: Handler<T>): Worker<T>
 export function worker<T>(queue: string, ...rest: [Handler<T>] | [WorkerOptions, Handler<T>]): Worker<T> {

@@ -27,6 +27,7 @@ pub(super) const PAGES: &[Page] = pages![
     "django",
     "celery",
     "consuming",
+    "broadcast",
     "pull",
     "push",
     "sqs",

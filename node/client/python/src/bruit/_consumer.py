@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 import os
 import threading
@@ -9,6 +10,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 
 from . import _requests
+from ._broadcast import OwnChannel
 from ._cron import Cron
 from ._declared import log_inherited, reported
 from ._errors import BruitError, PermissionDeniedError, Reject, StuckError, UnavailableError
@@ -50,7 +52,9 @@ class Consumer:
         self._options = options
         self._log = Log(options.queue)
         on_deletion = self._declare_again if options.policies else None
-        self._leases = Leases(transport, options.queue, options.lease, self._log, on_deletion)
+        loop = asyncio.get_running_loop() if is_async(handler) else None
+        self.own_channel = OwnChannel(options.queue, options.broadcast, self._log, loop) if options.broadcast else None
+        self._leases = Leases(transport, options.queue, options.lease, self._log, on_deletion, self.own_channel)
         self._jobs = Jobs(options, self._conclude)
         wrapped = Wrapped(options.queue, handler, options.around)
         self._handlers = (
@@ -257,6 +261,10 @@ class Consumer:
         if isinstance(error, Interrupted):
             self._log.warning("message %s %s, and goes back", message.id, error)
             self._leases.nack([lease], unseen="true")
+        elif isinstance(error, Reject) and self.own_channel:
+            # Without dead letters, a nack would bring it back.
+            self._log.warning("message %s is rejected, and dropped: %s", message.id, text)
+            self._leases.ack(lease)
         elif isinstance(error, Reject):
             self._log.warning("message %s is rejected: %s", message.id, text)
             self._leases.nack([lease], dead="true", backoff="true", error=text)

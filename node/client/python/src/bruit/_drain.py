@@ -38,6 +38,7 @@ class Drain:
         self._client = client
         self._timeout = timeout
         self._deadline = now() + timeout
+        workers = [_with_durable_channel(each) for each in workers]
         self._queues = [
             _Queue(client, name, [each for each in workers if each._options.queue == name])
             for name in dict.fromkeys(each._options.queue for each in workers)
@@ -88,6 +89,15 @@ class Drain:
 
     async def _topics(self) -> set[str]:
         return set((await self._client._call(Request("/topics", {}, method="GET")))["topics"])
+
+
+def _with_durable_channel(worker: Worker[Any]) -> Worker[Any]:
+    """A broadcast worker has to get what the test has published before, and to go on there in the next drain."""
+    options = worker._options
+    if not options.broadcast:
+        return worker
+    queue = f"{options.queue}.{options.broadcast.worker_id}"
+    return Worker(worker.handler, replace(options, queue=queue, broadcast=None), worker._client)
 
 
 class _Queue:

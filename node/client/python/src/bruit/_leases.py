@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 
+from ._broadcast import OwnChannel
 from ._errors import BruitError, InvalidRequestError
 from ._log import Log
 from ._message import Message, parse_message
@@ -29,10 +30,17 @@ class Lease:
 
 class Leases:
     def __init__(
-        self, transport: Transport, queue: str, length: float, log: Log, on_deletion: Callable[[], None] | None
+        self,
+        transport: Transport,
+        queue: str,
+        length: float,
+        log: Log,
+        on_deletion: Callable[[], None] | None,
+        own_channel: OwnChannel | None,
     ) -> None:
         self._transport = transport
-        self._names = names(queue)
+        self._own_channel = own_channel
+        self._names = names(own_channel.queue if own_channel else queue)
         self._length = length
         self._log = log
         # The declared defaults of the channel, which the first pull brings.
@@ -57,6 +65,8 @@ class Leases:
         self._closed.set()
         self._has_acks.set()
         self.confirm_acks()
+        if self._own_channel:
+            self._own_channel.leave(self._transport)
 
     def pull(self, room: int, wait: float, give_up: threading.Event) -> list[Lease]:
         query = {**self._names, "n": str(min(room, BATCH_MAX)), "wait": duration(wait), "lease": duration(self._length)}
@@ -66,6 +76,8 @@ class Leases:
         headers = {"Bruit-Last-Deletion": self._last_deletion} if self._on_deletion else {}
         if self.defaults is None:
             headers["Bruit-Defaults"] = "true"
+        if self._own_channel:
+            headers["Bruit-Bookmark"] = self._own_channel.bookmark
         try:
             response = self._transport.send(Request("/pull", query, headers=headers, wait=wait), give_up=give_up)
         except BruitError:
@@ -84,6 +96,9 @@ class Leases:
         if self._on_deletion and "last_deletion" in response:
             self._on_deletion()
             self._last_deletion = response["last_deletion"]
+        if self._own_channel:
+            self._own_channel.note(response)
+            self._own_channel.reset_if_needed(give_up)
         return leases
 
     def ack(self, lease: Lease) -> None:

@@ -6,6 +6,7 @@ import math
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
+from ._broadcast import Broadcast
 from ._message import Message
 from ._requests import Policy
 from ._schedule import Schedule
@@ -27,6 +28,8 @@ class Options:
     exit_when_stuck: float | None
     schedule: Schedule | None
     fail_fast: bool
+    broadcast: Broadcast | None = None
+    """With this, `queue` is `TOPIC/broadcast`, as in logs and spans. Each run adds the rest of its channel's name."""
     wait: float = 1.0
     """How long a pull waits. A stop waits for it too: hanging up could cost messages on their way an attempt."""
     observe: Callable[[Message, Outcome], None] | None = None

@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import atexit
+import os
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent import futures
+from dataclasses import replace
 from datetime import tzinfo
 from typing import Any, Generic, TypeVar
 
 from . import _exit
+from ._broadcast import Broadcast
 from ._client import AsyncClient, Client
 from ._consumer import Consumer
 from ._errors import InvalidRequestError
 from ._executor import TrackingExecutor
+from ._fork_gate import ForkGate
+from ._late_patch import spawn_after_patch
 from ._message import Message
 from ._options import Options
 from ._requests import Duration, Policy, queue_names, seconds
@@ -37,6 +43,7 @@ class Worker(Generic[R]):
         self.handler = handler
         self._options = options
         self._client = client
+        self._background: _Background | None = None
 
     def __call__(self, message: Message) -> R:
         return self.handler(message)
@@ -48,6 +55,16 @@ class Worker(Generic[R]):
     def running(self) -> Running:
         """Work beside the rest of the program, for the length of a `with` or `async with`."""
         return Running(self.handler, self._options, self._client)
+
+    def start(self) -> None:
+        """Work beside the rest of the program until it exits, as in a WSGI application.
+
+        With `broadcast`, each process that this thread forks later gets a worker and a channel of its own.
+        """
+        if is_async(self.handler):
+            raise InvalidRequestError("an async handler needs an event loop: write `async with worker.running()`")
+        if not (self._background and self._background.pid == os.getpid()):
+            self._background = _Background(self)
 
 
 def worker(
@@ -66,12 +83,14 @@ def worker(
     max_abandoned: int | None = None,
     exit_when_stuck: Duration | None = None,
     fail_fast: bool = True,
+    broadcast: bool = False,
+    on_reset: Callable[[], object] | None = None,
     **policies: Policy,
 ) -> Callable[[Callable[[Message], R]], Worker[R]]:
     """Make a worker of a function, plain or async. A message is finished when it returns, and retried if it raises.
 
     Args:
-        queue: `TOPIC/CHANNEL`.
+        queue: `TOPIC/CHANNEL`, or `TOPIC` with `broadcast`.
         client: Says where the nodes are. By default the environment does.
         concurrency: How many jobs run at a time.
         lease: How soon a message comes again if this process dies. It is extended while the job runs.
@@ -85,8 +104,15 @@ def worker(
         max_abandoned: Pull nothing while so many handlers run beyond `timeout`. By default `concurrency`, at least 8.
         exit_when_stuck: End with `StuckError` after so long at that bound without another job.
         fail_fast: Whether the start waits for a node, and can fail. If not, the worker keeps trying in the background.
+        broadcast: Get every message of the topic, on a channel that belongs to this process and goes with it.
+        on_reset: With `broadcast`, called once the subscription stands, and again whenever messages were missed.
         policies: Declared at the start, such as `max_attempts=3` or `backoff="1s 10m"`. `None` removes one.
     """
+    if broadcast:
+        _check_broadcast(queue, cron, policies)
+        queue += "/broadcast"
+    if on_reset is not None and not (broadcast and callable(on_reset)):
+        raise InvalidRequestError("on_reset has to be a function, and needs broadcast=True")
     queue_names(queue)
     _check_count("concurrency", concurrency)
     if max_abandoned is not None:
@@ -108,10 +134,28 @@ def worker(
         inherit_context=inherit_context,
         isolate=isolate,
         fail_fast=fail_fast,
+        broadcast=Broadcast(on_reset) if broadcast else None,
         max_abandoned=max_abandoned or max(concurrency, ABANDONED_MIN),
         exit_when_stuck=None if exit_when_stuck is None else seconds("exit_when_stuck", exit_when_stuck),
     )
-    return lambda handler: Worker(handler, options, client or Client())
+
+    def decorate(handler: Callable[[Message], R]) -> Worker[R]:
+        if on_reset and is_async(on_reset) and not is_async(handler):
+            raise InvalidRequestError("an async on_reset needs an async handler, on whose event loop it runs")
+        return Worker(handler, options, client or Client())
+
+    return decorate
+
+
+def _check_broadcast(topic: str, cron: str | None, policies: Mapping[str, Policy]) -> None:
+    if not isinstance(topic, str) or not topic or "/" in topic:
+        raise InvalidRequestError(f"{topic!r} is no topic: broadcast names its own channel, so write only TOPIC")
+    if cron is not None:
+        raise InvalidRequestError("cron runs once for all workers, and broadcast in each: choose one")
+    if policies:
+        raise InvalidRequestError(
+            f"a broadcast worker cannot declare {', '.join(policies)}: use `bruit policy set '{topic}/broadcast.*'`"
+        )
 
 
 def _check_count(option: str, count: int) -> None:
@@ -172,6 +216,58 @@ class Running:
 
     def _stop(self) -> None:
         self._consumer.stop()
+
+
+class _Background:
+    """A run that lasts as long as its process."""
+
+    def __init__(self, worker: Worker[Any]) -> None:
+        self._worker = worker
+        self._options = worker._options
+        # The id of the thread whose fork it follows. In the child, gevent replaces the object of that thread.
+        self._forking: int | None = None
+        self._starting: futures.Future[Any] | None = None
+        self._prepare()
+        self._running.__enter__()
+
+        atexit.register(self._stop)
+        if self._options.broadcast and hasattr(os, "register_at_fork"):
+            os.register_at_fork(
+                before=self._before_fork, after_in_parent=self._after_fork, after_in_child=self._in_child
+            )
+
+    def _prepare(self) -> None:
+        self.pid, self._thread = os.getpid(), threading.current_thread()
+        self._gate, options = ForkGate(), self._options
+        if (broadcast := options.broadcast) and broadcast.on_reset:
+            options = replace(options, broadcast=replace(broadcast, on_reset=self._gate.guard(broadcast.on_reset)))
+        self._running = Running(self._gate.guard(self._worker.handler), options, self._worker._client)
+
+    def _before_fork(self) -> None:
+        # Not the fork of a handler, whose child would get the same message, and fork again.
+        if threading.current_thread() is self._thread:
+            self._forking = threading.get_ident()
+            self._gate.close()
+
+    def _after_fork(self) -> None:
+        if self._forking == threading.get_ident():
+            self._gate.open()
+
+    def _in_child(self) -> None:
+        if self._forking != threading.get_ident():
+            return
+        broadcast, has_started = self._options.broadcast, self._starting is None or self._starting.done()
+        if broadcast and has_started and (of_parent := self._running._consumer.own_channel):
+            broadcast = replace(broadcast, bookmark=of_parent.bookmark)
+
+        self._options = replace(self._options, broadcast=broadcast, fail_fast=False)
+        self._prepare()
+        # This must not wait: under gevent, the parent's greenlets would run in a child that is about to exec.
+        self._starting = spawn_after_patch(self._running._start)
+
+    def _stop(self) -> None:
+        if self.pid == os.getpid() and not (self._starting and (self._starting.cancel() or self._starting.exception())):
+            self._running.__exit__()
 
 
 def run(first: Worker[Any], *others: Worker[Any]) -> None:

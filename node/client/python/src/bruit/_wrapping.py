@@ -18,7 +18,7 @@ Around = Callable[[Message], Hook]
 Outcome = BaseException | None
 
 
-def is_async(handler: Handler) -> bool:
+def is_async(handler: Callable[..., object]) -> bool:
     return inspect.iscoroutinefunction(handler) or inspect.iscoroutinefunction(type(handler).__call__)
 
 
@@ -33,7 +33,7 @@ class Wrapped:
     def call(self, message: Message) -> Outcome:
         try:
             with _tracing.processing(self.queue, message), _django.recycling(), _plain(self._hook(message)):
-                _check_done(self.handler(message))
+                check_done(self.handler(message))
         except BaseException as error:
             return error
         return None
@@ -45,10 +45,10 @@ class Wrapped:
                     hook = self._hook(message)
                     if isinstance(hook, AbstractAsyncContextManager):
                         async with hook:
-                            _check_done(await self.handler(message))
+                            check_done(await self.handler(message))
                     else:
                         with _plain(hook):
-                            _check_done(await self.handler(message))
+                            check_done(await self.handler(message))
         except BaseException as error:
             return error
         return None
@@ -63,7 +63,7 @@ def _plain(hook: Hook) -> AbstractContextManager[object]:
     return hook
 
 
-def _check_done(result: object) -> None:
+def check_done(result: object) -> None:
     """An ack for work that has never started would lose the message."""
     if inspect.iscoroutine(result):
         result.close()

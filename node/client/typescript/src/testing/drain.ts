@@ -31,8 +31,8 @@ export class Drain {
     workers: readonly Worker[],
     private readonly timeout: number,
   ) {
-    const names = new Set(workers.map(({ queue }) => queue))
-    this.queues = [...names].map((name) => new DrainedQueue(api, name, workers.filter(({ queue }) => queue === name)))
+    const names = new Set(workers.map(queueOf))
+    this.queues = [...names].map((name) => new DrainedQueue(api, name, workers.filter((worker) => queueOf(worker) === name)))
     this.deadline = now() + timeout
   }
 
@@ -86,6 +86,11 @@ export class Drain {
   }
 }
 
+/** A broadcast worker has to get what the test has published before, and to go on there in the next drain. So its channel is durable. */
+function queueOf({ queue, settings }: Worker): string {
+  return settings.broadcast ? `${queue}/broadcast.${settings.broadcast.workerId}` : queue
+}
+
 /** A queue, its workers, and how their jobs have ended. */
 class DrainedQueue {
   readonly names: Queue
@@ -114,6 +119,8 @@ class DrainedQueue {
     for (const { settings } of this.workers) {
       const consumer = new Consumer(this.api.connection, {
         ...settings,
+        queue: this.names,
+        broadcast: undefined,
         stopTimeout: 0,
         longPoll: 20,
         schedule: undefined,

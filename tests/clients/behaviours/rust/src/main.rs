@@ -85,8 +85,15 @@ impl Driver {
             }
             "declare" => client.declare(&format!("{topic}/{channel}"), &pairs(&command["policies"])).await?,
             "work" => {
-                let worker = client
-                    .worker(topic, channel)
+                let reset = async || {
+                    println!("{}", json!({ "event": "reset" }));
+                    Ok(())
+                };
+                let worker = match command["channel"].is_null() {
+                    true => client.broadcast(topic).on_reset(reset),
+                    false => client.worker(topic, channel),
+                };
+                let worker = worker
                     .concurrency(number(&command["concurrency"]))
                     .lease(time(&command["lease_ms"]))
                     .timeout(command["timeout_ms"].as_u64().map_or(Duration::MAX, Duration::from_millis));

@@ -26,7 +26,7 @@ from django.utils.json import normalize_json
 
 from .. import Message, Retry
 from .._failure import unwrapped
-from .._wrapping import _check_done
+from .._wrapping import check_done
 from . import _call, _names
 
 log = logging.getLogger("bruit")
@@ -119,7 +119,7 @@ def _attempt(result: TaskResult[..., Any], message: Message) -> Retry | None:
         _update(result, status=TaskResultStatus.READY)
         return retry
 
-    _check_done(value)
+    check_done(value)
     # Nothing stores the value, so one that is not JSON is no reason to do the work again.
     with suppress(TypeError, ValueError, RecursionError):
         _update(result, _return_value=normalize_json(value))

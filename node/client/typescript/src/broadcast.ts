@@ -1,0 +1,96 @@
+// A channel that belongs to one run of a worker, and the bookmark from which any node can make it again.
+
+import { crypto, os } from './builtins.js'
+import type { Connection } from './connection.js'
+import { BruitError, InvalidRequestError, reason } from './errors.js'
+import type { Queue } from './queue.js'
+
+/** With this, a name has at most 64 characters. */
+const HOST_MAX = 24
+/** In place of a bookmark, this asks for the first. */
+const NEW = 'new'
+/** A channel that is not given up within this time goes a minute later. */
+const LEAVE_TIMEOUT = 2000
+
+/** What a worker's options say of it. */
+export interface Broadcast {
+  onReset?: () => unknown
+  /** For the test fixture, which gives each worker a durable channel. */
+  workerId: string
+}
+
+/** What the response to a pull says of it. */
+export type Progress = { bookmark?: string; missed?: number }
+
+const randomHex = () => crypto.randomBytes(4).toString('hex')
+
+export function checkedBroadcast(topic: string, policies: string[], cron?: string, onReset?: () => unknown): Broadcast {
+  if (!topic || topic.includes('/')) {
+    throw new InvalidRequestError(`'${topic}' is not a topic: broadcast names its own channel, so write only TOPIC`)
+  }
+  if (cron !== undefined) throw new InvalidRequestError('cron runs once for all workers, and broadcast in each: choose one')
+  if (policies.length > 0) {
+    throw new InvalidRequestError(`a broadcast worker cannot declare ${policies.join(', ')}: use bruit policy set '${topic}/broadcast.*'`)
+  }
+  return { onReset, workerId: randomHex() }
+}
+
+export class OwnChannel {
+  readonly queue: Queue
+  private bookmark = NEW
+  private needsReset = true
+  private hasWarned = false
+  /** Pulls overlap, but resets must not. */
+  private resets = Promise.resolve()
+
+  constructor(
+    { topic, channel }: Queue,
+    private readonly options: Broadcast,
+    private readonly report: (error: unknown) => void,
+    private readonly stopping: AbortSignal,
+  ) {
+    const host = os.hostname().split('.')[0]!.replace(/[^\w-]/g, '-').slice(0, HOST_MAX) || 'host'
+    this.queue = { topic, channel: `${channel}.${host}.${process.pid}.${randomHex()}#ephemeral` }
+  }
+
+  get headers(): Record<string, string> {
+    return { 'bruit-bookmark': this.bookmark }
+  }
+
+  /** Resolves once `onReset` has ended, if that is due, or the worker stops. */
+  note({ bookmark, missed }: Progress): Promise<void> {
+    if (bookmark) {
+      this.bookmark = bookmark
+    } else if (!this.hasWarned) {
+      this.hasWarned = true
+      console.warn(`bruit: ${this.queue.topic}: the node is older than 0.6.0, so messages may be missed without notice`)
+    }
+    if (missed) {
+      this.report(new BruitError(`this process has missed ${missed} messages`))
+      this.needsReset = true
+    }
+    return (this.resets = this.resets.then(() => this.resetIfNeeded()))
+  }
+
+  async leave(connection: Connection): Promise<void> {
+    if (this.bookmark === NEW) return
+    await connection.call('/unsubscribe', this.queue, { once: true, nodeTimeout: LEAVE_TIMEOUT, timeout: LEAVE_TIMEOUT }).catch(() => {})
+  }
+
+  private async resetIfNeeded(): Promise<void> {
+    const { onReset } = this.options
+    if (!this.needsReset || !onReset || this.stopping.aborted) return
+    this.needsReset = false
+
+    let giveUp = () => {}
+    const stopped = new Promise<void>((resolve) => (giveUp = resolve))
+    this.stopping.addEventListener('abort', giveUp)
+    try {
+      await Promise.race([onReset(), stopped])
+    } catch (cause) {
+      this.needsReset = true
+      this.report(new BruitError(`onReset has failed, and will be called again: ${reason(cause)}`, { cause }))
+    }
+    this.stopping.removeEventListener('abort', giveUp)
+  }
+}

@@ -1,0 +1,140 @@
+"""The group `broadcast` of README.md: workers with a channel of their own."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import re
+import signal
+from collections.abc import Iterator
+from typing import Any
+
+from behaviours import behaviour, numbered, same
+from harness import BRUIT, Node, Process, request, until
+from stage import CHANNEL, TOPIC, Driver, Stage, unused_address
+
+
+def subscribed(driver: Driver, concurrency: int = 10) -> Driver:
+    driver.work(concurrency, channel=None)
+    driver.until("the subscription stands", lambda: driver.resets)
+    return driver
+
+
+def publish(node: Node, *bodies: str) -> None:
+    status, _ = request(node.http, f"/mpub?topic={TOPIC}", "POST", "\n".join(bodies), headers={"Authorization": "Bearer operator"})
+    same(status, 200)
+
+
+def own_channels(node: Node) -> list[dict[str, Any]]:
+    [topic] = node.get(f"/stats?format=json&topic={TOPIC}")["topics"]
+    return [channel for channel in topic["channels"] if channel["channel_name"] != CHANNEL]
+
+
+def receive(driver: Driver, *bodies: str) -> None:
+    driver.ack_until(f"{bodies} have come", lambda: set(bodies) <= set(driver.bodies()))
+
+
+def stop(driver: Driver) -> None:
+    stopping = driver.send("stop")
+    driver.ack_until("it has stopped", lambda: stopping in driver.replies)
+    driver.reply(stopping)
+
+
+@contextlib.contextmanager
+def frozen(driver: Driver) -> Iterator[None]:
+    """Otherwise it might subscribe again before the test publishes."""
+    driver.process.send_signal(signal.SIGSTOP)
+    os.waitpid(driver.process.pid, os.WUNTRACED)
+    yield
+    driver.process.send_signal(signal.SIGCONT)
+
+
+@behaviour
+def own_channel(stage: Stage) -> None:
+    tokens = [
+        {"token": "operator", "scopes": ["admin"], "authorizations": [{"topic": ".*", "permissions": ["publish"]}]},
+        {"token": "web", "authorizations": [{"topic": f"^{TOPIC}$", "permissions": ["subscribe"]}]},
+    ]
+    node = stage.start(f"--auth-tokens-file={stage.write('tokens.json', json.dumps({'tokens': tokens}))}", "--http-auth=changes")
+    token, address = stage.write("token", "web"), unused_address()
+    flags = [f"--node={node.http}", f"--token-file={token}", f"--http-address={address}", "--tcp-address=127.0.0.1:0"]
+    stage.callback(Process([BRUIT, "sidecar", *flags], stage.folder).crash)
+
+    publish(node, "earlier")
+    drivers = [subscribed(stage.driver(token_file=token)), subscribed(stage.driver(address))]
+    names = [re.fullmatch(r"broadcast\.[\w-]+\.(\d+)\.[0-9a-f]{8}#ephemeral", it["channel_name"]) for it in own_channels(node)]
+    same({name and int(name[1]) for name in names}, {driver.process.pid for driver in drivers})
+
+    publish(node, *numbered(20))
+    for driver in drivers:
+        receive(driver, *numbered(20))
+        stop(driver)
+        same((driver.bodies(), driver.resets), (numbered(20), 1))
+    # Sooner than an idle channel would go by itself.
+    until("the channels are gone", lambda: not own_channels(node), timeout=45)
+
+
+@behaviour
+def own_failures(stage: Stage) -> None:
+    node = stage.start()
+    driver = subscribed(stage.driver())
+    publish(node, "bad")
+    driver.finish(driver.job(1), "fail", "not now")
+    same(driver.job(2)["attempts"], 2)
+
+    driver.finish(driver.job(2), "reject", "never")
+    until("it is dropped", lambda: not any(map(own_channels(node)[0].get, ["depth", "in_flight_count", "deferred_count"])))
+    same(len(driver.jobs), 2)
+
+
+@behaviour
+def own_node_restarts(stage: Stage) -> None:
+    publish(stage.start(), "earlier")
+    driver = subscribed(stage.driver())
+    for end in (Node.stop, Node.crash):
+        with frozen(driver):
+            end(stage.nodes[0])
+            stage.start_again()
+            publish(stage.nodes[0], end.__name__)
+        receive(driver, end.__name__)
+    same((set(driver.bodies()), driver.resets), ({"stop", "crash"}, 1))
+
+
+@behaviour
+def own_node_dies(stage: Stage) -> None:
+    publish(stage.start(count=3), "earlier")
+    driver = subscribed(stage.driver(*(node.http for node in stage.nodes)), concurrency=1)
+    stage.wait_until_safe()
+    publish(stage.nodes[0], "running", "waiting")
+    driver.job(1)
+
+    with frozen(driver):
+        stage.nodes[0].crash()
+        publish(stage.nodes[1], "second")
+        publish(stage.nodes[2], "third")
+    receive(driver, "running", "waiting", "second", "third")
+    assert "earlier" not in driver.bodies()
+
+
+@behaviour
+def gap(stage: Stage) -> None:
+    node = stage.start("--mem-queue-size=5")
+    driver = subscribed(stage.driver(), concurrency=1)
+    publish(node, "slow")
+    driver.job(1)
+
+    publish(node, *numbered(20))
+    receive(driver, *numbered(20)[-5:])
+    same((len(driver.jobs), driver.resets), (6, 2))
+
+
+@behaviour
+def no_bookmarks(stage: Stage) -> None:
+    node = stage.start()
+    # It passes no headers on.
+    driver = subscribed(stage.driver(stage.proxy(lambda target, method, body: request(node.http, target, method, body))))
+    publish(node, "a")
+    receive(driver, "a")
+    stop(driver)
+    same(driver.resets, 1)
