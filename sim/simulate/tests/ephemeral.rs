@@ -167,6 +167,21 @@ fn nothing_from_before_the_subscription_comes_whatever_the_clocks_say() {
 }
 
 #[test]
+fn a_clock_that_is_set_back_makes_no_message_young() {
+    const FAST: &str = "6s clock n3 by 8s for 14s";
+    for faults in [&[FAST][..], &[FAST, "19500ms restart n3 for 1s"]] {
+        story("ephemeral-set-back", 3, faults, async |user| {
+            let _durable = Listener::new(user.at(5).await, "n2", "t", "c").await;
+            publish(user.at(19).await, &["t"], "old").await;
+            let listener = Listener::new(user.at(23).await, "n1", "t", "c#ephemeral").await;
+            publish(user, &["t"], "new").await;
+            user.at(70).await;
+            listener.expect("new");
+        });
+    }
+}
+
+#[test]
 fn a_restart_repeats_nothing_that_another_consumer_has_finished_or_a_command_has_removed() {
     story("ephemeral-shared", 3, &["20s kill n3 for 2s"], async |user| {
         let _durable = Listener::new(user.at(5).await, "n2", "t", "c").await;

@@ -28,6 +28,7 @@ use crate::{
     shared::Shared,
 };
 
+mod ages;
 mod backlog;
 pub(crate) mod boundaries;
 pub(crate) mod browse;
@@ -103,6 +104,7 @@ struct Core {
     reissued: RangeSet,
     /// The messages that earlier lives had left here by then. That disk may be a clone's, which has never seen them either.
     left_behind: RangeSet,
+    commit_times: ages::CommitTimes,
     /// Only in a topic in memory.
     grace: Option<resume::Grace>,
 }
@@ -551,9 +553,10 @@ impl CommitSource for Topic {
 
     fn committed(&self, parts: Vec<Committed>) {
         let stored = parts.iter().filter_map(|part| part.run).map(|run| u64::from(run.own)).sum();
-        let core = self.core.lock();
+        let mut core = self.core.lock();
         self.moves.fetch_add(1, Ordering::Relaxed);
         let mut tail = self.tail.lock();
+        core.commit_times.note(&self.shared.clock, tail.end());
         parts.into_iter().for_each(|part| tail.push(part));
         if !self.is_journalled() && !core.flows() {
             tail.keep_newest(self.shared.limits.mem_queue_size as u64);

@@ -4,23 +4,19 @@
 //! restarted, or was cut off. The messages in between are those that the topic keeps for [late channels](crate::unheard).
 //! A topic in memory keeps none of those, except during a [`Grace`].
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc};
 
 use bruit_journal::{LEFT_OUT, admission::Refused, ranges::RangeSet};
-use bruit_wire::{ChannelName, TopicName, nsq::MessageView};
+use bruit_wire::{ChannelName, TopicName};
 
-use super::{Topic, browse::split, times::came_before_in_memory};
+use super::Topic;
 use crate::{
     channel::{Channel, consumed::Consumed},
-    clock::millis,
     shared::Shared,
 };
 
 /// A partition of a minute, and the time that the mesh takes to heal.
 const GRACE_MS: u64 = 90_000;
-/// If two ways to date a moment differ by more than this, the wall clock has been set since.
-const CLOCK_STEP_MS: u64 = 110;
-const NANOS_PER_MS: u64 = 1_000_000;
 
 /// A time in which a topic in memory expects links, and keeps the newest messages that its channels have passed.
 #[derive(Debug)]
@@ -140,51 +136,6 @@ impl Topic {
         };
         let of_earlier_starts = if self.is_journalled() { holes(first, end.min(started)) } else { 0 };
         (of_earlier_starts + holes(first.max(started), end)).min(published)
-    }
-
-    /// Where the messages begin that are younger than `age`. A publish and a subscription can follow each other within a
-    /// millisecond, so this is more exact than [`first_within`](Self::first_within).
-    #[doc(hidden)]
-    pub async fn first_younger_than(&self, age: Duration) -> u64 {
-        let clock = &self.shared.clock;
-        if self.key.is_replica() {
-            return match self.noted_end(millis(age)) {
-                Some(end) => end,
-                None => self.first_since(clock.mesh_wall().saturating_sub(millis(age))).await,
-            };
-        }
-
-        let age_ns = u64::try_from(age.as_nanos()).unwrap_or(u64::MAX);
-        let mut since_ns = clock.timestamp().unsigned_abs().saturating_sub(age_ns);
-        let lowest_ms = clock.stamp_before(millis(age));
-        if lowest_ms + CLOCK_STEP_MS < since_ns / NANOS_PER_MS {
-            since_ns = lowest_ms * NANOS_PER_MS;
-        }
-        let first = self.first_since_exactly(since_ns).await;
-        if millis(age) > clock.now() { first.min(self.core.lock().first) } else { first }
-    }
-
-    async fn first_since_exactly(&self, since_ns: u64) -> u64 {
-        let since_ms = since_ns / NANOS_PER_MS;
-        let (first, records) = if self.is_journalled() {
-            let first = self.first_since(since_ms).await;
-            let Some(run) = self.with_tail(|tail| tail.run_from(first)) else { return first };
-            (first, self.read_run(&run).await.unwrap_or_default())
-        } else {
-            self.with_tail(|tail| {
-                let first = came_before_in_memory(tail, 0, since_ms, self.shared.clock.wall());
-                let later = tail.in_memory().filter(|(span, _)| span.end() > first);
-                (first, later.map(|(span, frames)| (span, frames.clone())).collect())
-            })
-        };
-
-        let is_older = |frame: &[u8]| {
-            MessageView::parse_frame(frame).is_some_and(|it| it.timestamp.unsigned_abs() < since_ns)
-        };
-        let messages = records.iter().flat_map(|(span, frames)| (span.first..).zip(split(frames)));
-        let older =
-            messages.skip_while(|(number, _)| *number < first).take_while(|(_, frame)| is_older(frame));
-        older.last().map_or(first, |(number, _)| number + 1)
     }
 
     /// Say that a link to an ephemeral channel has ended, and that its consumer may be back.
