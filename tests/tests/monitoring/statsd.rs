@@ -211,3 +211,36 @@ fn metrics_have_the_names_of_dashboards_and_stay_bounded() {
     let text = node.http().get("/metrics").text();
     assert!(text.contains("topic=\"d\"") && text.contains("\nbruit_metrics_omitted_series 0\n"), "{text}");
 }
+
+#[test]
+fn broadcast_channels_share_their_series_and_their_row() {
+    const ALL: &str = "broadcast.*#ephemeral";
+    const OWN: &str = "broadcast.own#ephemeral";
+    let statsd = Statsd::start();
+    let node = options(&statsd).arg("--max-metrics-series=50").start();
+    let workers = (0..30).map(|pid| format!("broadcast.web.{pid}.0000000a#ephemeral"));
+    let _consumers = Vec::from_iter(workers.chain([OWN.to_owned()]).map(|it| node.consumer("t", &it, 0)));
+    node.client().publish_all("t", &["1", "2"]);
+
+    let lines = statsd.lines("channel.broadcast._#ephemeral.depth:60|g", 508).concat();
+    assert!(!lines.contains(".web.") && !lines.contains("_#ephemeral.message_count"), "{lines}");
+
+    let metrics = node.http().get("/metrics").text();
+    let value = |name: &str, channel: &str| {
+        let series = format!("nsq_topic_channel_{name}{{topic=\"t\",channel=\"{channel}\"}} ");
+        metrics.lines().find_map(|line| line.strip_prefix(&series))
+    };
+    assert_eq!(
+        ["depth", "clients", "message_count"].map(|it| value(it, ALL)),
+        [Some("60"), Some("30"), None]
+    );
+    assert_eq!(value("message_count", OWN), Some("2"));
+    assert!(!metrics.contains(".web."), "{metrics}");
+
+    let rows =
+        |target: &str| node.http().get(target).json()["topics"][0]["channels"].as_array().unwrap().len();
+    assert_eq!(["/ui/data?topic=t", "/ui/data?rows=5"].map(rows), [2; 2]);
+    assert_eq!(["/ui/data?topic=t&find=broadcast.", "/stats?format=json", "/mesh/queues"].map(rows), [31; 3]);
+    let listed = |output| command::said(&node, &["channels", "-o", output]).matches("t/broadcast.").count();
+    assert_eq!(["table", "wide"].map(listed), [2, 31]);
+}

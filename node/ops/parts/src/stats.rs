@@ -12,7 +12,10 @@ use bruit_gossip::NodeId;
 use bruit_journal::Durability;
 use bruit_relay::RelayReport;
 use bruit_replication::ReplicationReport;
-use bruit_watch::watch::rows::{Latency, TopicRow};
+use bruit_watch::watch::{
+    broadcast::shown_name,
+    rows::{Latency, TopicRow},
+};
 
 use crate::NodeParts;
 
@@ -125,7 +128,7 @@ impl NodeParts {
     }
 
     /// The wanted topics for which `has_room` accepts the number of channels. `None` if the requested topic does
-    /// not exist. Each row is made when it is asked for.
+    /// not exist. Each row is made when it is asked for. All broadcast channels count as one, since they share their series.
     pub fn topics<F: FnMut(usize) -> bool>(
         &self,
         wanted: &Wanted,
@@ -149,7 +152,7 @@ impl NodeParts {
             let channels = wanted.channels(&topic);
             let backlogs = Vec::from_iter(backlogs.iter().map(|backlog| (backlog, wanted.channels(backlog))));
             let all = channels.iter().chain(backlogs.iter().flat_map(|(_, channels)| channels));
-            let count = BTreeSet::from_iter(all.map(|channel| channel.name())).len();
+            let count = BTreeSet::from_iter(all.map(|channel| shown_name(channel.name().as_str()))).len();
             if (count == 0 && wanted.channel.is_some()) || !has_room(count) {
                 return None;
             }

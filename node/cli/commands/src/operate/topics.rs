@@ -124,6 +124,9 @@ async fn list(rows: Rows, topic: Option<&TopicName>, args: &ListArgs) -> anyhow:
         if let Some(topic) = topic {
             queues.keep(topic.as_str(), None);
         }
+        if output == Output::Table {
+            queues.topics.iter_mut().for_each(TopicRow::fold_broadcasts);
+        }
         let table = || shown(&queues, rows, args.sort, output == Output::Wide);
         let is_read = match (output, args.watch) {
             (Output::Json, true) => table::write(&mut stdout(), format!("{document}\n"))?,

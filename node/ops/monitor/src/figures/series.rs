@@ -9,6 +9,7 @@ use std::{fmt::Display, sync::Arc};
 use bruit_broker::Policies;
 use bruit_parts::NodeParts;
 use bruit_watch::watch::{
+    broadcast,
     rows::{ChannelRow, Latency, TopicRow, Trouble},
     team::Team,
 };
@@ -60,11 +61,23 @@ const POLICIES: [Figure<ChannelRow>; 5] = [
     }),
 ];
 
+/// A topic's row with one row for all its broadcast channels.
+pub(crate) fn folded(mut row: TopicRow) -> TopicRow {
+    row.fold_broadcasts();
+    row
+}
+
+/// Whether a row has figures of this kind. A sum of counters would fall whenever a process ends, which reads as a reset.
+pub(crate) fn has_kind(row: &ChannelRow, kind: Kind) -> bool {
+    matches!(kind, Gauge) || row.channel != broadcast::ALL
+}
+
 /// Whether a policy makes dead letters of a channel's messages, and has made none so far.
 fn awaits_dead_letters(policies: &Policies, topic: &TopicRow, row: &ChannelRow) -> bool {
     let max = policies.max_attempts(&topic.topic, &row.channel);
     let bounds = policies.bounds(&topic.topic, &row.channel);
     row.local.stats.dead_count == 0
+        && has_kind(row, Counter)
         && ((max.attempts > 0 && !max.drop) || bounds != bounds.without_dead_letters())
 }
 
@@ -111,12 +124,13 @@ impl Series {
             true
         };
         let rows = match team {
-            Some(team) => {
-                rows_of(team, sources, topic.as_deref()).filter(|row| has_room(row.channels.len())).collect()
-            }
+            Some(team) => rows_of(team, sources, topic.as_deref())
+                .map(folded)
+                .filter(|row| has_room(row.channels.len()))
+                .collect(),
             None => sources
                 .topics(&Wanted { topic: topic.clone(), ..Wanted::numbers() }, has_room)
-                .map_or_else(Vec::new, Vec::from_iter),
+                .map_or_else(Vec::new, |rows| rows.map(folded).collect()),
         };
         let channels = || rows.iter().flat_map(|row| &row.channels);
         let more: usize =
@@ -184,7 +198,7 @@ impl Series {
         }
         for (name, kind, help, value) in CHANNEL {
             out.family(format!("nsq_topic_channel_{name}"), kind, help);
-            self.by_channel(out, |channel| Some(value(channel)));
+            self.by_channel(out, |channel| has_kind(channel, kind).then(|| value(channel)));
         }
         out.gauge("topic_channel_oldest_seconds", "Age of the oldest message that waits.");
         self.by_channel(out, |channel| Some(channel.oldest_ms.unwrap_or(0) as f64 / 1_000.0));
@@ -198,7 +212,9 @@ impl Series {
         out.gauge("unsettled", help).value(u8::from(self.is_unsettled));
         for (name, kind, help, value) in POLICIES {
             out.family(format!("bruit_topic_channel_{name}"), kind, help);
-            self.by_channel(out, |channel| Some(value(channel)).filter(|n| self.shows_policies && *n > 0));
+            self.by_channel(out, |channel| {
+                Some(value(channel)).filter(|n| self.shows_policies && *n > 0 && has_kind(channel, kind))
+            });
             if name == "dead_total" {
                 self.without_dead_letters(out);
             }

@@ -9,7 +9,7 @@ use crate::figures::{
     GO_MEMORY,
     exposition::Kind,
     latency_name,
-    series::{CHANNEL, Figure, TOPIC},
+    series::{CHANNEL, Figure, TOPIC, has_kind},
 };
 
 /// The values of each queue at the last pass, to compute differences. Queues that are gone are forgotten at the next.
@@ -31,16 +31,17 @@ pub(super) fn datagrams(
         counters.insert(key, values);
         packer.latency(&name, row.local.latency.as_ref());
         for channel in &row.channels {
-            let name = format!("{name}.channel.{}", channel.channel);
+            let name = format!("{name}.channel.{}", without_stars(&channel.channel));
             let key = (row.topic.clone(), channel.channel.clone());
-            let values = packer.figures(&name, &CHANNEL, channel, before.get(&key));
+            let figures =
+                Vec::from_iter(CHANNEL.into_iter().filter(|(_, kind, ..)| has_kind(channel, *kind)));
+            let values = packer.figures(&name, &figures, channel, before.get(&key));
             counters.insert(key, values);
             packer.latency(&name, channel.local.latency.as_ref());
         }
     }
     for PushFigures { topic, channel, requests, .. } in pushes {
-        // Graphite would take a `*` for a pattern of its own.
-        let name = format!("topic.{}.channel.{channel}.push", topic.replace('*', "_"));
+        let name = format!("topic.{}.channel.{channel}.push", without_stars(topic));
         for (status, count) in requests {
             // No channel's name has a blank.
             let key = (topic.clone(), format!("{channel} {status}"));
@@ -54,6 +55,11 @@ pub(super) fn datagrams(
         packer.line("mem", "gc_runs", 0, 'c');
     }
     packer.datagrams
+}
+
+/// Graphite would take a `*` for a pattern of its own.
+fn without_stars(name: &str) -> String {
+    name.replace('*', "_")
 }
 
 /// The prefix of all lines. `%s` in `pattern` stands for the node's address, with `_` for the characters that

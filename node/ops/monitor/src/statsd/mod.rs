@@ -20,7 +20,7 @@ use quinn::{AsyncUdpSocket, udp::Transmit};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::lines::Counters;
-use crate::figures::Wanted;
+use crate::figures::{Wanted, series::folded};
 
 /// The datagrams of a pass are spread over the interval minus this, so that a pass ends before the next.
 const REST: Duration = Duration::from_secs(1);
@@ -47,7 +47,7 @@ pub fn start(figures: &NodeParts, http_port: u16, exit: &Exiting) {
 fn pass(figures: &NodeParts, prefix: &str, packet_max: usize, counters: &mut Counters) -> Vec<String> {
     let config = &figures.config.statsd;
     let wanted = Wanted { ephemeral: !config.exclude_ephemeral, ..Wanted::numbers() };
-    let topics = Vec::from_iter(figures.topics(&wanted, |_| true).into_iter().flatten());
+    let topics = Vec::from_iter(figures.topics(&wanted, |_| true).into_iter().flatten().map(folded));
     let pushes = figures.watch.pushes.figures();
     lines::datagrams(prefix, config.packet_size.min(packet_max), (&topics, &pushes), config.memory, counters)
 }

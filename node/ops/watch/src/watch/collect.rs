@@ -12,6 +12,7 @@ pub(super) use super::active::DEAD_LETTER_QUEUES_MAX;
 pub use super::active::TROUBLED_MAX;
 use super::{
     Watch,
+    broadcast::is_broadcast,
     charts::{Measure, STEP_MS},
     queues::WINDOW,
     report::{Activity, Guards, HostFigures, LimitReached, NodeReport, ReportQuery},
@@ -24,6 +25,8 @@ use super::{
 const CHANNELS_MAX: usize = 200;
 /// Most channels per topic in a report of several.
 const CHANNELS_AMONG_MANY: usize = 20;
+/// Most broadcast channels of a topic that keep their own rows because they have trouble.
+const TROUBLED_BROADCASTS: usize = 3;
 const CLIENTS_MAX: usize = 1000;
 /// Most consumers per channel in a report of several.
 const SLOWEST: usize = 3;
@@ -179,6 +182,10 @@ impl Watch {
             None if is_alone => channels.retain(|channel| channel.name().as_str().contains(&wanted.find)),
             None => {}
         }
+        // These become one row, and must not crowd out the others.
+        let folds = wanted.folds_broadcasts();
+        let broadcasts =
+            Vec::from_iter(channels.extract_if(.., |it| folds && is_broadcast(it.name().as_str())));
         let most = if is_alone { CHANNELS_MAX } else { CHANNELS_AMONG_MANY };
         if channels.len() > most {
             let mut troubled = 0;
@@ -190,6 +197,7 @@ impl Watch {
             });
             channels.truncate(troubled.clamp(most, CHANNELS_MAX));
         }
+        channels.extend(broadcasts);
         let mut row = self.exact_row(topic, &channels).await;
         row.published =
             self.charts.lock().read(topic.number(), Measure::Published, wanted.range, wanted.until);
@@ -207,6 +215,12 @@ impl Watch {
             clients.extend(workers);
             let screen = self.detail(channel.number(), figures, clients, wanted);
             figures.detail.get_or_insert_default().screen = Some(screen);
+        }
+        if folds {
+            let mut places = 0..TROUBLED_BROADCASTS;
+            row.fold_broadcasts_except(|it| {
+                trouble(&self.config.alarms, it).is_some() && places.next().is_some()
+            });
         }
         row
     }

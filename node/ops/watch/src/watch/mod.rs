@@ -7,10 +7,12 @@
 //! `vanished` and `restores` account for it,
 //! and `incidents` remembers what was lost. `membership` and
 //! `problems` turn what changes into events. [`callers`] lists the clients that keep no connection, with their `worker_stats`.
-//! `buffers` keeps the reports of buffering sidecars.
+//! `buffers` keeps the reports of buffering sidecars. `folding` makes one row of all `broadcast` channels.
 //! [`team`] says what a team's token may see of all this, and `team_snapshot` applies that.
 
 mod active;
+#[doc(hidden)]
+pub mod broadcast;
 #[doc(hidden)]
 mod buffer_row;
 #[doc(hidden)]
@@ -21,6 +23,7 @@ mod clones;
 pub mod collect;
 mod conditions;
 pub mod findings;
+mod folding;
 mod incidents;
 mod lapses;
 mod lone_oks;

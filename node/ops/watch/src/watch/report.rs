@@ -359,6 +359,12 @@ pub(crate) struct Holding {
 }
 
 impl ReportQuery {
+    /// Whether the broadcast channels of a topic are one row. They are not if channels are sought by name.
+    #[doc(hidden)]
+    pub fn folds_broadcasts(&self) -> bool {
+        self.channel.is_none() && (self.find.is_empty() || self.topics.len() != 1)
+    }
+
     /// Whether `find` occurs in the name of the topic or of one of its channels.
     pub fn finds(&self, view: &View, topic: &str) -> bool {
         topic.contains(&self.find)

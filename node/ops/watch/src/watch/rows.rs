@@ -10,6 +10,8 @@ use bruit_cluster::ask::At;
 use bruit_relay::LinkReport;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::SerializeSeq};
 
+use super::broadcast::{is_broadcast, shown_name};
+
 /// A topic.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -360,8 +362,15 @@ impl TopicRow {
 
     /// What is wrong with the topic (no channel name) and its channels.
     pub fn troubles(&self) -> impl Iterator<Item = (&str, Trouble)> {
-        let channels = self.channels.iter().filter_map(|row| Some((row.channel.as_str(), row.trouble?)));
+        let channels = self.troubled_channels().map(|(row, trouble)| (shown_name(&row.channel), trouble));
         self.trouble.map(|trouble| ("", trouble)).into_iter().chain(channels)
+    }
+
+    /// The channels that have trouble. One broadcast channel stands for all with the same.
+    pub(crate) fn troubled_channels(&self) -> impl Iterator<Item = (&ChannelRow, Trouble)> {
+        let mut of_broadcasts = BTreeSet::new();
+        let all = self.channels.iter().filter_map(|row| Some((row, row.trouble?)));
+        all.filter(move |(row, trouble)| !is_broadcast(&row.channel) || of_broadcasts.insert(trouble.name()))
     }
 }
 

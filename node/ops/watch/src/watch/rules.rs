@@ -3,7 +3,10 @@
 use bruit_broker::{Policies, is_dead_letter_channel, millis};
 use bruit_config::Alarms;
 
-use super::rows::{ChannelRow, Reason, TopicRow, Trouble, Wait};
+use super::{
+    broadcast::{self, is_broadcast},
+    rows::{ChannelRow, Reason, TopicRow, Trouble, Wait},
+};
 
 /// Fewer failures than this count only if nothing was finished meanwhile.
 const FEW: u64 = 5;
@@ -25,7 +28,9 @@ impl TopicRow {
             channel.wait = wait;
             channel.trouble = trouble(alarms, channel).filter(|_| !self.paused);
             let is_consumed = channel.served_ms.is_some() && !self.paused && !channel.paused;
+            // In a fleet, some broadcast worker has always just started.
             channel.unsettled = is_consumed
+                && !is_broadcast(&channel.channel)
                 && channel.depth > 0
                 && channel.change_per_s.is_none()
                 && channel.trouble.is_none();
@@ -36,6 +41,10 @@ impl TopicRow {
 pub(super) fn trouble(alarms: &Alarms, row: &ChannelRow) -> Option<Trouble> {
     // Dead letters are not expected to have a consumer.
     if row.paused || is_dead_letter_channel(&row.channel) || row.unfinished() == 0 {
+        return None;
+    }
+    // A node sums the broadcast channels that it has found sound.
+    if row.channel == broadcast::ALL {
         return None;
     }
     let waits_ms = row.oldest_ms.unwrap_or_default();

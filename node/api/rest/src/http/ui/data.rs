@@ -175,6 +175,9 @@ async fn snapshot(call: &Call) -> Snapshot {
         Some(team) => snapshot.diagnose_for_team(team, &state.config.alarms, &state.broker.policies()),
         None => snapshot.diagnose_under(&state.config.alarms, &state.broker.policies()),
     }
+    if wanted.folds_broadcasts() {
+        snapshot.topics.iter_mut().for_each(|topic| topic.fold_broadcasts());
+    }
     // Other screens have only some of the queues, and so cannot say what holds.
     if !query.is("sort", "both") || rows == 0 || !wanted.find.is_empty() || query.first("topic").is_some() {
         snapshot.conditions.clear();

@@ -6,6 +6,7 @@ use bruit_wire::human::{count, rate, span};
 
 use super::Outcome;
 use crate::watch::{
+    broadcast::{is_broadcast, shown_name},
     findings::{Finding, Severity},
     report::DeadLetters,
     rows::{ChannelRow, ClientRow, Reason, TopicRow, Trouble},
@@ -88,8 +89,7 @@ fn of_topic(topic: &TopicRow) -> Vec<Finding> {
             format!("has no channel. {} If it needs no channel, set the policy unclaimed.", waiting(depth));
         finding(None, trouble, says, oldest_ms)
     });
-    let inside = topic.channels.iter().filter_map(|row| {
-        let trouble = row.trouble?;
+    let inside = topic.troubled_channels().map(|(row, trouble)| {
         let (says, for_ms) = match trouble {
             Trouble::Unread => {
                 (format!("has no consumer. {}", waiting(row.depth)), row.idle_ms.or(row.oldest_ms))
@@ -98,9 +98,18 @@ fn of_topic(topic: &TopicRow) -> Vec<Finding> {
             Trouble::Failing => (joined(failing(row), row.explanation()), row.oldest_ms),
             Trouble::Behind => (behind(topic, row), row.oldest_ms),
         };
-        Some(finding(Some(&row.channel), trouble, says, for_ms))
+        finding(Some(shown_name(&row.channel)), trouble, joined(says, which_broadcast(topic, row)), for_ms)
     });
     outside.into_iter().chain(inside).collect()
+}
+
+/// Name the broadcast channel that a finding describes. Nodes report only a few of them, so the others cannot be counted.
+fn which_broadcast(topic: &TopicRow, row: &ChannelRow) -> Option<String> {
+    is_broadcast(&row.channel).then(|| {
+        let alike = topic.channels.iter().filter(|it| it.trouble == row.trouble && is_broadcast(&it.channel));
+        let others = if alike.count() > 1 { ", and others have the same trouble" } else { "" };
+        format!("That is {}{others}.", row.channel)
+    })
 }
 
 /// Behind a gate, sound consumers get little else than the few messages that keep it closed.
@@ -260,6 +269,27 @@ mod tests {
             ..TopicRow::default()
         };
         Snapshot { topics: vec![topic], ..Snapshot::default() }
+    }
+
+    #[test]
+    fn broadcast_channels_share_a_finding_and_sound_ones_do_not_hide_it() {
+        let worker = |pid: u64| ChannelRow {
+            channel: format!("broadcast.web.{pid}.0000000a#ephemeral"),
+            depth: 1,
+            idle_ms: Some(0),
+            served_ms: Some(1),
+            finished_lately: if pid < 98 { 1000 } else { 0 },
+            failed_lately: if pid < 98 { 0 } else { 9 },
+            ..ChannelRow::default()
+        };
+        let mut topic =
+            TopicRow { topic: "t".into(), channels: (0..100).map(worker).collect(), ..TopicRow::default() };
+        topic.diagnose(&Alarms::default());
+        let [finding] = &of_topic(&topic)[..] else { panic!("there is not just one") };
+        assert_eq!(finding.what, "t / broadcast.*#ephemeral");
+        assert!(finding.says.ends_with("web.98.0000000a#ephemeral, and others have the same trouble."));
+        assert_eq!(Vec::from_iter(topic.troubles()), [("broadcast.*#ephemeral", Trouble::Failing)]);
+        assert!(topic.channels.iter().all(|row| !row.unsettled));
     }
 
     #[test]

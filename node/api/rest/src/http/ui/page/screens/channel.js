@@ -7,12 +7,16 @@ import { aside, query } from '../live.js'
 import { brief, read } from '../messages.js'
 import { badge, button, choice, crumbs, drops, figures, findings, heading, isForWorkers, link, listing, may, panel, ranges, waitReason, wire } from '../parts.js'
 import { holding } from './policies.js'
-import { absent } from './topic.js'
+import { BROADCASTS, absent, topic as topicScreen } from './topic.js'
+
+/** The screen of all broadcast channels is that of their topic, with a row for each. */
+const seekingBroadcasts = (state) => ({ ...state, find: state.find || 'broadcast.' })
 
 export const channel = {
-  ask: (_, [topic, channel]) => ({ topic, channel }),
+  ask: (state, [topic, channel]) => (channel === BROADCASTS ? topicScreen.ask(seekingBroadcasts(state), [topic]) : { topic, channel }),
 
   draw(data, state, set, [topicName, name], tools) {
+    if (name === BROADCASTS) return topicScreen.draw(data, seekingBroadcasts(state), set, [topicName], tools)
     const topic = data.topics[0]
     const channel = topic?.channels.find((one) => one.channel === name)
     if (!channel) return absent(name, data)
@@ -21,7 +25,7 @@ export const channel = {
     const [connected, workers] = [false, true].map((isWorker) => channel.clients.filter((client) => Boolean(client.via) === isWorker))
     const ready = connected.reduce((sum, client) => sum + client.ready, 0)
     const direct = connected.filter((client) => workers.length === 0 || !isForWorkers(client))
-    const found = data.findings.filter(({ at }) => at[2] === name)
+    const found = data.findings.filter(({ at }) => at[2] === name || at[2] === BROADCASTS)
     return [
       crumbs(['topics'], ['topics', topicName]),
       heading(

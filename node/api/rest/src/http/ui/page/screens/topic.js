@@ -8,13 +8,16 @@ import { liveTail } from '../tail.js'
 import { holding, quotas } from './policies.js'
 import { routing } from './routes.js'
 
+/** The row that stands for the channels of all broadcast workers. */
+export const BROADCASTS = 'broadcast.*#ephemeral'
+
 export const topic = {
   ask: ({ find }, [topic]) => ({ topic, find }),
 
   draw(data, state, set, [name], tools) {
     const topic = data.topics[0]
     if (!topic) return absent(name, data)
-    const channels = topic.channels.map((one) => one.channel).filter((one) => !one.endsWith('.dead'))
+    const channels = topic.channels.map((one) => one.channel).filter((one) => !one.endsWith('.dead') && one !== BROADCASTS)
     return [
       crumbs(['topics']),
       heading(
@@ -67,7 +70,7 @@ function numbers(topic, data, state, set, tools) {
             row.paused && badge('', 'Paused'),
             waitReason(row),
             ...drops(row),
-            ailment(data, name, row.channel),
+            ailment(data, name, row.channel) ?? (row.trouble && ailment(data, name, BROADCASTS)),
           ],
         },
         { name: 'Waiting', number: true, cell: (row) => (row.depth ? count(row.depth) : '') },
