@@ -122,7 +122,7 @@ impl Broker {
             changes: Changes::default(),
             failing: Worklist::default(),
             over_bounds: Worklist::default(),
-            unclaimed: Arc::default(),
+            underserved: Arc::default(),
             throttled: Arc::default(),
             full: Full::default(),
             quotas: Quotas::default(),

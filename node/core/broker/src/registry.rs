@@ -185,15 +185,15 @@ impl Broker {
         drop(self.beginnings.set(beginnings));
     }
 
-    /// Take the channels that are new, or that may have [unclaimed](Channel::unclaimed) messages again. Ephemeral ones are never
+    /// Take the channels that are new, or that may have [untaken](Channel::unclaimed) messages again. Ephemeral ones are never
     /// among them.
     pub fn unclaimed_channels(&self) -> Vec<Arc<Channel>> {
-        self.shared.unclaimed.take()
+        self.shared.underserved.take()
     }
 
     /// Wait until there may be [more of them](Self::unclaimed_channels).
     pub async fn has_unclaimed_channels(&self) {
-        self.shared.unclaimed.has_grown.notified().await;
+        self.shared.underserved.has_grown.notified().await;
     }
 
     /// Wait for channels that need a keeper: see [`Channel::need`].

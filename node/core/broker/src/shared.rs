@@ -23,6 +23,7 @@ use tokio::sync::Notify;
 
 use crate::{
     changes::Changes,
+    channel_list::ChannelList,
     clock::Clock,
     config::{LatencyConfig, Limits},
     damage_reports::DamageReports,
@@ -32,7 +33,6 @@ use crate::{
     quotas::Quotas,
     regrouping::Regrouping,
     timer::Timer,
-    unclaimed::Unclaimed,
     worklist::Worklist,
 };
 
@@ -60,9 +60,10 @@ pub(crate) struct Shared {
     pub(super) failing: Worklist,
     /// Channels with messages that are too old or too many.
     pub(super) over_bounds: Worklist,
-    pub(super) unclaimed: Arc<Unclaimed>,
+    /// The channels with messages that none of their consumers takes.
+    pub(super) underserved: Arc<ChannelList>,
     /// The channels that need a share of their `rate` or `concurrency`, and have no keeper.
-    pub(super) throttled: Arc<Unclaimed>,
+    pub(super) throttled: Arc<ChannelList>,
     pub(super) full: Full,
     pub(super) quotas: Quotas,
     /// The memory of ephemeral topics.

@@ -274,7 +274,7 @@ impl Topic {
         let channel = Channel::new(number, self.key.clone(), name, Arc::clone(&self.shared), shown, queue);
         // It may begin with a backlog. Ephemeral channels exist only where they have a consumer or a link.
         if self.storage(channel.name()).journalled {
-            self.shared.unclaimed.bell(&channel).wake();
+            self.shared.underserved.bell(&channel).wake();
         }
         channel
     }

@@ -1,6 +1,6 @@
 //! Invites nodes that have consumers to open links, while messages wait that no consumer takes.
 //!
-//! The broker names a channel once, and again only after this module has found nothing unclaimed in it. In between the channel is
+//! The broker names a channel once, and again only after this module has found nothing untaken in it. In between the channel is
 //! a *case* here. So a channel costs nothing for each message, also while there is nobody to invite.
 //!
 //! ```text
@@ -8,7 +8,7 @@
 //!  broker --names--> due ---------------> resting
 //!    ^               | ^ ^                   |
 //!    +--nothing is --+ | +-- a new consumer, +
-//!       unclaimed      |     or a link ends
+//!       untaken        |     or a link ends
 //!                invites, twice as many each round
 //! ```
 
@@ -48,7 +48,7 @@ pub(super) struct Inviter {
     draws: u64,
 }
 
-/// A channel that may have unclaimed messages.
+/// A channel that may have untaken messages.
 struct Case {
     channel: Weak<Channel>,
     hash: ChannelHash,
@@ -164,8 +164,8 @@ impl Inviter {
             return;
         }
 
-        let unclaimed = usize::try_from(channel.unclaimed()).unwrap_or(usize::MAX);
-        if unclaimed == 0 {
+        let untaken = usize::try_from(channel.unclaimed()).unwrap_or(usize::MAX);
+        if untaken == 0 {
             case.wave = 0;
             // Those that did not come must not be asked again at every burst.
             if case.invited.is_empty() {
@@ -174,7 +174,7 @@ impl Inviter {
             return;
         }
         let linked = relays.guests.lock().nodes_of(number).count();
-        let wave = unclaimed.max(FEW.saturating_sub(linked)).max(2 * usize::from(case.wave)).min(WAVE_MAX);
+        let wave = untaken.max(FEW.saturating_sub(linked)).max(2 * usize::from(case.wave)).min(WAVE_MAX);
         case.wave = wave as u8;
         for member in nodes.into_iter().take(wave) {
             case.invited.insert(member.peer.id, now);

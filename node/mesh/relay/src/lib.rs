@@ -198,7 +198,7 @@ impl Relays {
         view.member(view.me()).map_or(0, |member| member.peer.generation)
     }
 
-    /// Look at both ends of links whenever the mesh changes, a consumer or a link comes or goes, or messages are unclaimed.
+    /// Look at both ends of links whenever the mesh changes, a consumer or a link comes or goes, or nobody takes messages.
     async fn run(self: Arc<Self>, exit: Exiting) {
         let (mut inviter, mut tick, mut seen) = (Inviter::new(&self), Instant::now(), 0);
         loop {

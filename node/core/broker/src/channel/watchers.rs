@@ -49,10 +49,12 @@ impl Channel {
 
     /// How many messages wait that none of its consumers takes. If there are none, the broker
     /// [names the channel](crate::Broker::unclaimed_channels) once there may be some.
+    ///
+    /// These released names have nothing to do with the policy `unclaimed`, which is about topics without channels.
     pub fn unclaimed(self: &Arc<Self>) -> u64 {
         let mut state = self.state.lock();
         let waiting = self.deliverable(&state);
-        state.waiters.unclaimed(waiting, || self.shared.unclaimed.bell(self))
+        state.waiters.unclaimed(waiting, || self.shared.underserved.bell(self))
     }
 
     pub(super) fn deliverable(&self, state: &ChannelCore) -> u64 {

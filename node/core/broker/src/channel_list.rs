@@ -13,18 +13,18 @@ use tokio::sync::Notify;
 type AnyChannel = dyn Any + Send + Sync;
 
 #[derive(Debug, Default)]
-pub(crate) struct Unclaimed {
+pub(crate) struct ChannelList {
     listed: Mutex<Vec<Weak<AnyChannel>>>,
     pub(crate) has_grown: Notify,
 }
 
 /// Puts a channel on the list.
 struct Bell {
-    list: Arc<Unclaimed>,
+    list: Arc<ChannelList>,
     channel: Weak<AnyChannel>,
 }
 
-impl Unclaimed {
+impl ChannelList {
     /// A waker that lists a channel, and does not keep it alive.
     pub(crate) fn bell(self: &Arc<Self>, channel: &Arc<impl Any + Send + Sync>) -> Waker {
         Arc::new(Bell { list: Arc::clone(self), channel: Arc::downgrade(channel) as Weak<AnyChannel> }).into()
