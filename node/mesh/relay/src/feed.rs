@@ -464,9 +464,9 @@ impl FeedState {
             // While more than half of the share is outstanding, raising it is not worth a message.
             let raised = if now > share / 2 { now } else { share.min(now + pool) };
             pool -= raised.saturating_sub(now);
-            if link.inbound.waiting > 0 {
-                missing += share.saturating_sub(raised.max(now));
-            }
+            // The rest of a share is only lent. Calling credit back for that would cost a round trip on many links.
+            let needed = if link.inbound.is_overtaken() { share } else { share.min(link.inbound.waiting) };
+            missing += needed.saturating_sub(raised.max(now));
             if let Some(ask) = link.inbound.grant.raise(raised, timeout) {
                 link.inbound.put(ask);
             }

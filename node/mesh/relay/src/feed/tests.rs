@@ -353,3 +353,30 @@ fn news_of_messages_gets_credit_or_else_one_pass() {
     assert_eq!([answer(2, 1), answer(2, 9)], [Some(Ask::Pass), None]);
     assert_eq!(answer(3, 1), None, "an earlier release");
 }
+
+#[test]
+fn the_first_message_of_a_new_owner_moves_the_credit_of_few_others() {
+    for count in [15, 30, 60, 120] {
+        let (feed, client) = (feed(0), client(1, 200));
+        feed.join(&client);
+        let mut owners = Vec::new();
+        for new in 1..=count {
+            feed.open(id(new), far_end(new, new as u16), Arc::default());
+            // This crosses the first credit.
+            feed.told(id(new), Tell::State { serial: 0, limit: 0, waiting: 1, served: false }).unwrap();
+            owners.push(Model { backlog: 1, ..Model::default() });
+            for _ in 0..3 {
+                for (owner, number) in owners.iter_mut().zip(1..) {
+                    owner.turn(&feed, number);
+                    owner.arrive(&feed, number);
+                }
+                feed.finish(&client, &take(&feed, &client).1, |id, why| panic!("{id:?}: {why}"));
+                feed.balance(0);
+            }
+        }
+
+        assert!(owners.iter().all(|owner| owner.finished == 1));
+        let grants: u64 = owners.iter().map(|owner| u64::from(owner.serial)).sum();
+        assert!(grants <= 3 * count, "{grants} for {count} owners");
+    }
+}
