@@ -52,6 +52,17 @@ pub(crate) struct Evidence {
     pub(crate) pauses: Vec<Pause>,
     /// By `topic/channel`.
     pub(crate) counts: BTreeMap<String, Vec<Count>>,
+    /// By `topic/channel` under the policy `unused`: when a node has listed it.
+    pub(crate) listed: BTreeMap<String, Vec<u64>>,
+    /// What the mesh's events say that this policy has deleted.
+    pub(crate) deletions: Vec<Deletion>,
+}
+
+pub(crate) struct Deletion {
+    pub(crate) queue: String,
+    pub(crate) host: String,
+    /// Milliseconds since the plan began, by that host's clock.
+    pub(crate) stamped: i64,
 }
 
 /// A consumer has had more messages than it was `ready` for.

@@ -147,6 +147,23 @@ pub enum Excuse {
     /// Under `order`, it waits for the retry of a push that has found its application down.
     #[doc(hidden)]
     BehindBackoff,
+
+    // Of consumers that come and go.
+    /// The channel has been without a consumer in reach for as long as its policy `unused` allows.
+    #[doc(hidden)]
+    Unused,
+    /// The message was older than `unclaimed` allows when its topic got a channel.
+    #[doc(hidden)]
+    Unclaimed,
+    /// An ephemeral channel may have taken it from the topic's backlog.
+    #[doc(hidden)]
+    Broadcast,
+    /// Faults have kept it from an ephemeral channel for over a minute.
+    #[doc(hidden)]
+    LongCut,
+    /// As many messages as an ephemeral channel keeps have followed it.
+    #[doc(hidden)]
+    Overflow,
 }
 
 /// The first [`Excuse`] whose condition holds, if any. Later conditions are not evaluated.

@@ -247,7 +247,14 @@ impl Fault {
     /// Whether the fault is aimed at the consumers of a `topic/channel`.
     pub(crate) fn hits_consumers_of(&self, queue: &str) -> bool {
         let Target::Consumers(name) = &self.target else { return false };
-        name.as_ref().is_none_or(|name| queue == name || queue.rsplit('/').next() == Some(name))
+        // A group with `broadcast` has a star in place of the last part of its channels' names.
+        let is_of_group = |name: &str| {
+            name.split_once(".*").is_some_and(|(group, end)| {
+                queue.rsplit_once('.').is_some_and(|(stem, rest)| stem == group && rest.ends_with(end))
+            })
+        };
+        name.as_ref()
+            .is_none_or(|name| queue == name || queue.rsplit('/').next() == Some(name) || is_of_group(name))
     }
 
     /// Whether the fault is a request about a `topic/channel`, or about its topic.

@@ -22,6 +22,7 @@ use crate::{
     operations::{Operation, PolicyChange, REJOIN_MS, Subscription, Verb},
     outside::{KEY_HEADER, Outside},
     plan::{Plan, Producer, topic_of},
+    uses::Uses,
 };
 
 /// Most repeated messages that are listed, and the bytes of each body that are kept. The rest are only counted.
@@ -37,6 +38,8 @@ pub(crate) type Messages = BTreeMap<Id, Delivered>;
 pub(crate) struct Ledger {
     /// When the plan began, in milliseconds since 1970.
     pub(crate) began: Option<u64>,
+    /// When its policies were about to be set, by the same clock.
+    pub(crate) prepared: Option<u64>,
     /// When its faults and producers ended.
     pub(crate) ended: Option<u64>,
     /// When the nodes last said what they have left.
@@ -78,6 +81,7 @@ pub(crate) struct Ledger {
     /// By `topic/channel`: those that may have made it.
     pub(crate) subscriptions: BTreeMap<String, Vec<Subscription>>,
     pub(crate) policies: Vec<PolicyChange>,
+    pub(crate) uses: Uses,
     pub(crate) conduct: Conduct,
     pub(crate) outside: Outside,
     /// How many messages each of the plan's producers has taken up, by its name.
@@ -232,6 +236,7 @@ impl Ledger {
     }
 
     pub(crate) fn subscribed(&mut self, plan: &Plan, queue: &str, subscription: Subscription) {
+        self.uses.note_sign(queue, subscription.node, subscription.answered);
         let deletions = self.operations.iter().filter(|it| it.verb == Verb::Delete && it.is_about(queue));
         let deleted = deletions.map(Operation::over).max();
         let is_current = |it: &Subscription| deleted.is_none_or(|deleted| it.sent > deleted);

@@ -76,9 +76,11 @@ mod sidecars;
 mod socket;
 mod sqs;
 mod sqs_client;
+mod staying;
 mod story;
 mod tap;
 mod traffic;
+mod uses;
 mod waits;
 
 // Releases have offered it by this name.

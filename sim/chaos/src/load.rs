@@ -28,6 +28,7 @@ use crate::{
     posting::post_all,
     pulling::pull_at,
     sqs_client::{receive_at, send_all},
+    staying::Staying,
     tap::SIZE_MAX,
 };
 
@@ -290,13 +291,16 @@ pub(crate) async fn consume<F: Future<Output = ()>>(
         }
         kind => kind.stops() && fault.hits_consumers_of(&consumer.queue),
     };
-    loop {
+    for starts in 1.. {
+        let consumer = &consumer.process(number, starts);
         let life = async {
+            // A worker that pulls keeps its place from one node to the next.
+            let mut staying = None;
             for node in nearest.iter().cycle() {
                 // Every error means the same: try the next node.
                 let _ = match consumer.protocol {
                     Protocol::Nsq => consume_at(board, consumer, *node, &mut work).await,
-                    Protocol::Http => pull_at(board, consumer, *node, &mut work).await,
+                    Protocol::Http => pull_at(board, consumer, *node, &mut staying, &mut work).await,
                     Protocol::Sqs => receive_at(board, consumer, *node, &mut work).await,
                     Protocol::Push => application::serve(board, consumer, &mut work).await,
                 };
@@ -331,6 +335,14 @@ async fn consume_at<F: Future<Output = ()>>(
     let ready = consumer.ready.min(limits.max_rdy_count);
     let mut connection = Connection::subscribing(board, node, consumer, heartbeat)?;
     nsq::put_ready(&mut connection.out, ready);
+    let staying = Staying::begin(board, consumer);
+    if let Some(staying) = &staying {
+        for command in ["IDENTIFY", "SUB"] {
+            ensure!(connection.next(TIMEOUT).await?.1 == b"OK", "{command} is refused");
+        }
+        staying.confirm(node);
+    }
+
     let mut handled = 0_u64;
     // A bundle waits for the whole bundle before it, where a message would have waited for one message.
     let blur_ms = consumer.takes.mul_f64((board.plan.bundle() - 1) as f64).as_millis() as u64;

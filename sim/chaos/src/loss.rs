@@ -11,6 +11,7 @@
 pub(crate) mod depth;
 mod lone_oks;
 mod terms;
+pub(crate) mod unused;
 mod versions;
 
 use std::{

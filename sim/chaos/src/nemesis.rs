@@ -50,6 +50,7 @@ use crate::{
     judge,
     ledger::Event,
     load::{self, Publisher},
+    loss::unused,
     message::Message,
     observer::Observer,
     plan::{Consumer, Plan},
@@ -160,6 +161,9 @@ impl Nemesis {
         if plan.is_inspected {
             board.spawn(Observer::new(board).consult());
         }
+        if !unused::audited(plan).is_empty() {
+            board.spawn(Observer::new(board).list_channels());
+        }
         for topic in &plan.readers {
             board.spawn(reading::read(Arc::clone(board), topic.clone()));
         }
@@ -226,7 +230,8 @@ impl Nemesis {
         self.examiner().wait_for_stranded(cut_short).await;
         let observer = Observer::new(&self.board);
         observer.compare_policies(cut_short).await?;
-        observer.settle(cut_short).await
+        observer.settle(cut_short).await?;
+        observer.list_deletions().await
     }
 
     /// What looks at the consumers once the faults are over.

@@ -6,6 +6,7 @@ mod policies;
 mod sampling;
 mod settling;
 mod setup;
+mod unused;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -66,7 +67,13 @@ impl Observer {
     }
 
     pub(crate) async fn ask(&self, method: Method, node: SocketAddr, target: &str) -> Result<Value> {
-        let answer = self.exchange(method, node, target).await?;
+        self.send(node, Request::builder().method(method).uri(target).body(Bytes::new())?).await
+    }
+
+    /// The same for a request with headers.
+    pub(crate) async fn send(&self, node: SocketAddr, request: Request<Bytes>) -> Result<Value> {
+        let target = request.uri().clone();
+        let answer = self.http.ask(&HttpServer::plain(node.into()), request, BOUNDS).await?;
         ensure!(
             answer.status() == 200,
             "a node refuses {target}: {}",

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use bruit_access::http_client::escaped;
-use http::Method;
+use bytes::Bytes;
+use http::Request;
 use tokio::time::timeout;
 
 use crate::{
@@ -18,36 +19,48 @@ use crate::{
     observer::Observer,
     operations::Subscription,
     plan::Consumer,
+    staying::Staying,
 };
 
 /// Most messages in one pull.
 const BATCH_MAX: u64 = 100;
 
 /// Pull at a node until that fails, do the `work` of one message at a time, and answer for each batch.
-pub(crate) async fn pull_at<F: Future<Output = ()>>(
-    board: &Arc<Board>,
-    consumer: &Consumer,
+pub(crate) async fn pull_at<'a, F: Future<Output = ()>>(
+    board: &'a Arc<Board>,
+    consumer: &'a Consumer,
     node: usize,
+    staying: &mut Option<Staying<'a>>,
     work: &mut impl FnMut(Message) -> F,
 ) -> Result<()> {
     let (topic, channel) = consumer.queue.split_once('/').unwrap_or_default();
     let queue = format!("topic={}&channel={}", escaped(topic), escaped(channel));
     let party = Arc::new(Party { client: consumer.name.clone(), node: board.plan.nodes[node].0.clone() });
     let observer = Observer::new(board);
-    let post = &async |node: usize, path: &str, parameters: String, patience| {
+    let post = &async |node: usize, path: &str, parameters: String, bookmark: Option<String>, patience| {
         let address = board.now.lock().running.get(&node).context("the node is down")?.http;
-        timeout(patience, observer.ask(Method::POST, address, &format!("{path}?{queue}&{parameters}")))
-            .await?
+        let mut request = Request::post(format!("{path}?{queue}&{parameters}"));
+        if let Some(bookmark) = bookmark {
+            request = request.header("bruit-bookmark", bookmark);
+        }
+        timeout(patience, observer.send(address, request.body(Bytes::new())?)).await?
     };
     board.ledger.lock().channel(&consumer.queue);
 
+    *staying = staying.take().or_else(|| Staying::begin(board, consumer));
     let mut idling = None;
     loop {
         idling = idling.or_else(|| Idling::begin(board, consumer, Some(node)));
         let sent = board.clock();
-        let pulled =
-            post(node, "/pull", format!("n={}&wait=3s", consumer.ready.min(BATCH_MAX)), TIMEOUT).await?;
+        let parameters = format!("n={}&wait=3s", consumer.ready.min(BATCH_MAX));
+        let bookmark = staying.as_ref().map(|it| it.bookmark.clone());
+        let pulled = post(node, "/pull", parameters, bookmark, TIMEOUT).await?;
         let messages = Leased::pulled(&pulled).context("/pull responds with something else")?;
+        if let Some(staying) = staying {
+            staying.confirm(node);
+            pulled["bookmark"].as_str().inspect(|latest| staying.bookmark = (*latest).to_owned());
+        }
+
         let now = board.clock();
         board.ledger.lock().subscribed(
             &board.plan,
@@ -79,7 +92,7 @@ pub(crate) async fn pull_at<F: Future<Output = ()>>(
             let (answered, receipts) = (&answered, &receipts);
             let ask = |node| async move {
                 let answer =
-                    post(node, path, format!("receipt={receipts}{more}"), answering::TIMEOUT).await?;
+                    post(node, path, format!("receipt={receipts}{more}"), None, answering::TIMEOUT).await?;
                 ensure!(answer["done"].is_u64(), "{path} answers {answer}");
                 let expired = list(&answer["expired"]);
                 Ok(Vec::from_iter(answered.iter().map(|(_, receipt)| expired.iter().all(|it| it != receipt))))

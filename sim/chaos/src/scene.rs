@@ -83,6 +83,11 @@ impl Scene {
         self.ledger.acknowledge("orders.fifo".to_owned(), self.attempt(body));
     }
 
+    /// Be a consumer at each of these `seconds`.
+    pub(crate) fn consume(&mut self, queue: &str, seconds: impl IntoIterator<Item = u64>) {
+        seconds.into_iter().for_each(|second| self.ledger.uses.note_sign(queue, 0, second * 1000));
+    }
+
     /// Return the message's id and fingerprint.
     pub(crate) fn deliver(&mut self, queue: &str, body: &str) -> (Id, u64) {
         self.deliver_as(queue, body, &id(body));

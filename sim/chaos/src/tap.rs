@@ -56,6 +56,8 @@ pub(crate) struct NsqTap {
     has_headers: bool,
     /// The subscribed `topic/channel`.
     queue: String,
+    /// The position of its node, once that has confirmed the subscription.
+    subscribed_at: Option<usize>,
     holding: Holding,
 }
 
@@ -92,6 +94,7 @@ impl NsqTap {
             samples: false,
             has_headers: false,
             queue,
+            subscribed_at: None,
             holding: Holding::default(),
         }
     }
@@ -192,6 +195,7 @@ impl NsqTap {
                 }
                 Some(Awaited::Subscribe { sent }) if !self.samples => {
                     let node = self.party.position(&self.board.plan);
+                    self.subscribed_at = Some(node);
                     ledger.subscribed(
                         &self.board.plan,
                         &self.queue,
@@ -262,6 +266,9 @@ impl Tap for NsqTap {
             taken += length;
         }
         self.from_node = input.split_off(taken);
+        if let Some(node) = self.subscribed_at {
+            self.board.ledger.lock().uses.note_sign(&self.queue, node, now);
+        }
     }
 }
 

@@ -28,6 +28,10 @@ const OF_TOPICS: [Choice; 5] = [
 /// From what a few messages fill to what only history or a long pause does.
 const QUOTA: Choice = ("quota", USUAL, &["2KiB", "8KiB", "32KiB"]);
 
+/// Consumers stay away for up to 15 s, and a deleted channel for 2 s.
+const UNUSED: Choice = ("unused", USUAL, &["8s", "1h"]);
+const UNCLAIMED: Choice = ("unclaimed", USUAL, &["1s", "1h"]);
+
 const OF_CHANNELS: [Choice; 10] = [
     ("backoff", 400, &["100ms 1s", "25s"]),
     ("concurrency", USUAL, &["2", "50"]),
@@ -91,6 +95,8 @@ pub(crate) fn draw(seed: u64) -> String {
     let length_s = draft.nodes();
     faults::add_details(&mut draft.faults, &mut draft.dice);
     draft.policy("orders*", QUOTA);
+    draft.policy("orders*", UNCLAIMED);
+    draft.policy(&format!("{}/*", draft.topic), UNUSED);
     draft.changes(length_s * 1000, Dice::new(seed).fork(1));
 
     let faults = String::from_iter(draft.faults.iter().map(|line| format!("    {line:?},\n")));

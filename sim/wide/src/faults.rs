@@ -25,6 +25,8 @@ pub(crate) enum Size {
     LostDisk,
     /// See [`stand_in`](crate::stand_in).
     NarrowLostDisk,
+    /// See [`pub_sub`](crate::pub_sub).
+    NarrowPubSub,
 }
 
 /// The one kind of request that some plans are about. They make it for every channel, and have only two kinds of faults.

@@ -20,6 +20,7 @@ mod narrow;
 mod outage;
 mod pairs;
 mod paths;
+mod pub_sub;
 #[cfg(test)]
 mod rollout;
 mod single;
@@ -60,6 +61,9 @@ struct Cli {
     /// Draw only plans that destroy one disk at any moment: wide ones, or with `--narrow` tiny ones.
     #[arg(long, conflicts_with_all = ["file", "short", "storage", "buffers", "slow_links", "older"])]
     lost_disk: bool,
+    /// With `--narrow`: draw plans about ephemeral channels, and the policies `unused` and `unclaimed`.
+    #[arg(long, requires = "narrow", conflicts_with_all = ["lost_disk", "older"])]
+    pub_sub: bool,
     /// Put every plan on slow links: far regions, a thin line, or both.
     #[arg(long, conflicts_with_all = ["file", "storage", "narrow", "older"])]
     slow_links: bool,
@@ -102,6 +106,7 @@ fn run(cli: &Cli) -> Result<bool> {
         (true, ..) => Size::Short,
         (_, true, _) => Size::Storage,
         (.., true) if cli.lost_disk => Size::NarrowLostDisk,
+        (.., true) if cli.pub_sub => Size::NarrowPubSub,
         (.., true) => Size::Narrow,
         _ if cli.lost_disk => Size::LostDisk,
         _ if cli.buffers => Size::Buffers,

@@ -15,7 +15,7 @@ use crate::{
     changes::Changes,
     clones, combined, cpus, damaged,
     faults::{self, Focus, Targets},
-    links, narrow, outage, stand_in, storage,
+    links, narrow, outage, pub_sub, stand_in, storage,
 };
 
 /// What a plan is drawn for.
@@ -84,6 +84,9 @@ pub(crate) fn draw(seed: u64, size: Size, hosts: Hosts, older: Option<&Path>) ->
     if size == Size::NarrowLostDisk {
         return stand_in::draw(seed);
     }
+    if size == Size::NarrowPubSub {
+        return pub_sub::draw(seed);
+    }
     if size == Size::LostDisk {
         return lost_disk::draw(seed, hosts);
     }
@@ -145,7 +148,10 @@ pub(crate) fn draw(seed: u64, size: Size, hosts: Hosts, older: Option<&Path>) ->
     if !is_mixed {
         faults.extend(draft.changes(first, length_s * 1000, &faults, dice.fork(11)));
     }
-    let text = draft.text(seed, length_s, &faults);
+    let mut text = draft.text(seed, length_s, &faults);
+    if size == Size::Full && !is_mixed && dice.fork(18).chance(400) {
+        text = pub_sub::add(&text, seed, length_s * 1000, draft.targets.nodes());
+    }
     let has_buffers = size == Size::Full && !is_mixed && !draft.is_large() && dice.fork(15).chance(150);
     if has_buffers { buffers::add(&text, seed, length_s * 1000) } else { text }
 }
@@ -191,8 +197,8 @@ impl Draft {
     fn length_s(&mut self) -> u64 {
         match (self.size, self.is_large()) {
             (Size::LostDisk | Size::NarrowLostDisk, _) => 45,
-            (Size::Short | Size::Storage | Size::Narrow | Size::Buffers, true) => 10,
-            (Size::Short | Size::Storage | Size::Narrow | Size::Buffers, false) => 30,
+            (Size::Short | Size::Storage | Size::Narrow | Size::NarrowPubSub | Size::Buffers, true) => 10,
+            (Size::Short | Size::Storage | Size::Narrow | Size::NarrowPubSub | Size::Buffers, false) => 30,
             _ if self.hosts == Hosts::Real => 150,
             (Size::Full, true) => 40,
             _ if self.targets.focus.is_some() => 60,

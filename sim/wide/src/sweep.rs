@@ -53,7 +53,10 @@ struct Totals {
 pub(crate) fn run(seeds: &Seeds, count: u64, size: Size, slow: Slow) -> Result<bool> {
     let mut totals = Totals {
         is_short: size != Size::Full,
-        is_narrow: matches!(size, Size::Narrow | Size::Buffers | Size::LostDisk | Size::NarrowLostDisk),
+        is_narrow: matches!(
+            size,
+            Size::Narrow | Size::Buffers | Size::LostDisk | Size::NarrowLostDisk | Size::NarrowPubSub
+        ),
         expected_checks: expected_checks(size),
         ..Totals::default()
     };
@@ -79,6 +82,9 @@ fn expected_checks(size: Size) -> Vec<&'static str> {
         Size::Narrow => vec!["lost", "removed", "policies", "progress"],
         Size::Buffers => vec!["lost", "buffer_order", "buffer_keys", "buffer_progress"],
         Size::LostDisk => vec!["lost", "stored", "finished", "replayed"],
+        Size::NarrowPubSub => {
+            vec!["lost", "broadcast", "broadcast_start", "in_use", "unused", "backlog", "unclaimed"]
+        }
         Size::NarrowLostDisk => vec!["lost", "replayed"],
     }
 }
@@ -141,7 +147,7 @@ impl Totals {
                 let first = Vec::from_iter(seeds.iter().take(NAMED).map(u64::to_string)).join(" ");
                 text += &format!("{:5}  {check:15} {first}\n", seeds.len());
             }
-            text += "shrink one: cargo run --bin bruit-wide -- [--short|--storage|--narrow|--buffers] [--slow-links|--slow-cpus|--lost-disk] --seed SEED --check CHECK --out FOLDER\n";
+            text += "shrink one: cargo run --bin bruit-wide -- [--short|--storage|--narrow|--buffers] [--slow-links|--slow-cpus|--lost-disk|--pub-sub] --seed SEED --check CHECK --out FOLDER\n";
         }
         text.extend(
             self.missed().iter().map(|path| format!("FAILED: no seed has reached this path: {path}\n")),

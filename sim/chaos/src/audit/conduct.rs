@@ -35,7 +35,10 @@ pub(super) fn judge(schedule: &Schedule<'_>, found: &mut Violations) {
     false_alarms(schedule, found);
     for queue in &schedule.plan.channels {
         answers(schedule, queue, found);
-        repeats(schedule, queue, found);
+        // No disk has the FINs of an ephemeral channel.
+        if !queue.contains("#ephemeral") {
+            repeats(schedule, queue, found);
+        }
         found.judge(Check::Ids, schedule.ledger.messages(queue).count());
         if let Some(message) = schedule.ledger.displaced.get(queue).and_then(|all| all.first()) {
             let id = String::from_utf8_lossy(&message.id);

@@ -2,7 +2,7 @@
 //!
 //! A loss needs a bug and then a fault that hits the right disk at the right time. These checks find the bug alone:
 //! [`disks`] compares what is stored with what was acknowledged while the run goes on, and [`changes`], [`conduct`], [`home`],
-//! [`leases`], [`pace`], [`progress`], [`queue`], [`read`] and [`removed`] judge afterwards what the nodes said and did. What looks wrong passes only with an [`Excuse`],
+//! [`leases`], [`pace`], [`progress`], [`pub_sub`], [`queue`], [`read`] and [`removed`] judge afterwards what the nodes said and did. What looks wrong passes only with an [`Excuse`],
 //! for which they ask the [`schedule`] of faults.
 
 mod backoff;
@@ -16,6 +16,7 @@ mod lines;
 mod outage;
 mod pace;
 mod progress;
+mod pub_sub;
 mod queue;
 mod read;
 mod removed;
@@ -26,6 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use self::disks::{Copy, DiskState, Disks};
 pub(crate) use self::{
     disks::{DAMAGE_FOUND_MS, DiskAudit, INTERVAL_MS},
+    pub_sub::misses_pub_sub,
     queue::misses_replayed,
     schedule::Schedule,
 };
@@ -143,6 +145,18 @@ checks! {
     BufferKeys => "buffer_keys",
     /// It forwards whenever nothing hinders it.
     BufferProgress => "buffer_progress",
+    /// An ephemeral channel gets all that is published while its consumer stays.
+    Broadcast => "broadcast",
+    /// It gets nothing older.
+    BroadcastStart => "broadcast_start",
+    /// The policy `unused` deletes no channel that is in use.
+    InUse => "in_use",
+    /// It deletes one that is not.
+    Unused => "unused",
+    /// A topic's first channel gets its backlog.
+    Backlog => "backlog",
+    /// That is no older than the policy `unclaimed` allows.
+    Unclaimed => "unclaimed",
 }
 
 impl Tally {
@@ -204,15 +218,19 @@ impl Report {
         outage::judge(&schedule, &mut violations);
         for queue in &plan.channels {
             removed::judge(&schedule, queue, &mut violations);
-            leases::judge(&schedule, queue, &mut violations);
-            home::order::judge(&schedule, queue, &mut violations);
             home::once::judge(&schedule, queue, &mut violations);
             pace::judge(&schedule, queue, &mut violations);
             queue::judge(&schedule, queue, &mut violations);
-            progress::judge(&schedule, queue, &mut violations);
+            // An ephemeral channel forgets its leases with each link, and catches up late.
+            if !queue.contains("#ephemeral") {
+                leases::judge(&schedule, queue, &mut violations);
+                home::order::judge(&schedule, queue, &mut violations);
+                progress::judge(&schedule, queue, &mut violations);
+            }
         }
         buffers::judge(&schedule, &mut violations);
         changes::judge(&schedule, &mut violations);
+        pub_sub::judge(&schedule, &mut violations);
         read::judge(&schedule, &mut violations);
 
         self.checks.add(&violations.tally);

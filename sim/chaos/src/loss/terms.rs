@@ -9,7 +9,7 @@
 //!
 //! Only the last removal matters, since it may take all that came before. All times are those of the one clock that the
 //! clients share. No node's clock counts, nor the time that news takes to spread, nor any fault, except for which of
-//! two repeats [arrives first](unrouted), which of two [policies](super::versions) wins, and [`lone_oks`].
+//! two repeats [arrives first](unrouted), which of two [policies](super::versions) wins, [`lone_oks`] and [`unused`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,7 +19,7 @@ use std::{
 use bruit_policy::{DEAD_SUFFIX, Policy, span};
 
 use super::{
-    lone_oks,
+    lone_oks, unused,
     versions::{Filter, Versions},
 };
 use crate::{
@@ -39,6 +39,8 @@ const NEVER: u64 = u64::MAX;
 pub(crate) struct Terms<'a> {
     /// When its last removal was answered, if it had one.
     removed: Option<u64>,
+    /// Until when the policy `unused` may last have deleted it.
+    unused: Option<u64>,
     /// When a client was first told that it exists, since its last deletion. `None` if it always has.
     created: Option<u64>,
     /// The same, but counting subscriptions that [ended with their node](is_cut_short).
@@ -80,6 +82,11 @@ impl<'a> Terms<'a> {
             |it: &&Operation| it.verb == Verb::Delete && it.channel.is_none() && it.missing.is_empty();
         Self {
             removed,
+            unused: both
+                .iter()
+                .filter_map(|queue| unused::lapses(plan, ledger, queue, now).pop())
+                .map(|it| *it.end())
+                .max(),
             promoted: operations.iter().filter(|it| it.verb == Verb::Promote).map(|it| it.over()).max(),
             topic_deletions: operations.iter().copied().filter(deletes_topic).collect(),
             created: created(plan, ledger, queue, Subscribers::Lasting).map(|(at, _)| at),
@@ -136,6 +143,7 @@ impl<'a> Terms<'a> {
             self.filters.iter().any(|it| attempt.sent <= it.until && self.rejects(it, attempt)) => Filtered,
             Some(due) <= self.expired => Expired,
             Some(due) <= self.expired_out_of_reach => ExpiredOutOfReach,
+            Some(attempt.sent) <= self.unused => Unused,
         }
     }
 

@@ -414,3 +414,18 @@ fn a_later_message_with_the_same_key_stands_only_for_one_that_is_routed_late() {
     assert!(is_lost(route, new_node, 30_000) && is_lost("", new_node, 12_000));
     assert!(is_lost(route, "'10s partition n3 for 5s'", 12_000));
 }
+
+#[test]
+fn unused_excuses_only_its_own_channel_and_only_until_that_has_a_consumer_again() {
+    let losses = |published: u64, back: u64| {
+        let mut scene = Scene::new("policies.'orders/*'.unused = '10s'");
+        scene.consume("orders/mail", 0..=30);
+        scene.consume(BILLING, (0..=5).chain(back..=30));
+        scene.now = published * 1000;
+        scene.publish("a");
+        scene.now = 30_000;
+        settle(&mut scene, 0, 0);
+        [BILLING, "orders/mail"].map(|queue| lost(&scene, queue).unwrap())
+    };
+    assert_eq!([losses(8, 15), losses(8, 14), losses(16, 15)], [[0, 1], [1, 1], [1, 1]]);
+}

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Observer, POLL_INTERVAL};
 use crate::{
-    audit::misses_replayed,
+    audit::{misses_pub_sub, misses_replayed},
     fault::Queue,
     ledger::{Backlog, Id},
     leftovers,
@@ -85,6 +85,8 @@ impl Observer {
             let queues = self.ask(Method::GET, node, "/mesh/queues").await?;
             let queues = Queues::deserialize(queues).context("a node lists its queues in an unknown form")?;
             let mut backlogs = backlogs(&queues, since_ms);
+            // Such a channel outlives a worker that pulls by a minute, and nobody comes back for it.
+            backlogs.retain(|queue, _| !self.board.ledger.lock().uses.is_left(queue));
             if self.board.plan.tests_program() {
                 for queue in with_deferred(&queues) {
                     scheduled.entry(queue).or_default();
@@ -172,6 +174,7 @@ impl Observer {
     fn misses_messages(&self) -> bool {
         let (plan, ledger) = (&self.board.plan, self.board.ledger.lock());
         ledger.is_partial
+            || misses_pub_sub(plan, &ledger)
             || loss::channels(plan, &ledger).iter().any(|queue| {
                 loss::judge(plan, &ledger, queue).count() > Some(0) || misses_replayed(plan, &ledger, queue)
             })

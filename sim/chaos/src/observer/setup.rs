@@ -19,6 +19,7 @@ impl Observer {
             self.until(node, "/nodes", |nodes| self.is_whole(nodes))
                 .await
                 .context("the nodes do not find each other")?;
+            self.board.ledger.lock().prepared.get_or_insert(self.board.env.wall_ms());
             for target in plan.first_requests() {
                 self.ask(Method::POST, node, target).await?;
             }

@@ -1,5 +1,6 @@
 //! The plan: a mesh, its load, what fails when, and what the user expects.
 
+mod broadcast;
 mod buffers;
 mod changes;
 mod features;
@@ -144,7 +145,7 @@ pub(crate) struct Producer {
 #[derive(Debug, Clone)]
 pub(crate) struct Consumer {
     pub(crate) name: String,
-    /// `topic/channel`.
+    /// `topic/channel`. In a group with [`broadcast`], a star stands for what differs among its processes.
     pub(crate) queue: String,
     pub(crate) count: u64,
     /// The nodes that it tries before all others.
@@ -162,6 +163,8 @@ pub(crate) struct Consumer {
     pub(crate) has_health: bool,
     pub(crate) protocol: Protocol,
     pub(crate) down: Down,
+    /// Whether each of its processes has an ephemeral channel of its own.
+    pub(crate) is_broadcast: bool,
     /// Whether it reaches the nodes through sidecars.
     pub(crate) has_sidecar: bool,
 }
@@ -182,6 +185,7 @@ impl Consumer {
             fails: 0,
             poison: 0,
             has_health: false,
+            is_broadcast: false,
             down: Down::Refuses,
             has_sidecar: false,
             protocol: Protocol::Nsq,
@@ -273,7 +277,10 @@ impl Plan {
 
     /// How many deliveries a run makes, if each message is delivered once to each channel of its topic.
     pub fn deliveries(&self) -> u64 {
-        let channels = |topic: &str| self.channels.iter().filter(|queue| topic_of(queue) == topic).count();
+        let channels = |topic: &str| {
+            self.channels.iter().filter(|queue| topic_of(queue) == topic).count()
+                + self.broadcast_channels(topic)
+        };
         let each = self.producers.iter().map(|it| self.messages_of(it) * channels(&it.topic).max(1) as u64);
         each.fold(0, u64::saturating_add) / self.bundle()
     }

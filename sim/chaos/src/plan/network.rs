@@ -81,7 +81,8 @@ impl Plan {
 
         let channels = self.channels.iter().filter(|queue| topic_of(queue) == producer.topic);
         let consumed = channels.filter(|queue| self.consumers.iter().any(|it| it.queue == **queue));
-        segment_bytes(producer.size + OVERHEAD) * (copies - 1 + consumed.count())
+        segment_bytes(producer.size + OVERHEAD)
+            * (copies - 1 + consumed.count() + self.broadcast_channels(&producer.topic))
     }
 
     /// The bytes a second on one direction of a line, if all messages of the plan's producers pass it.

@@ -423,10 +423,17 @@ impl<'a> Reader<'a> {
     fn consumer(&mut self, name: &str, value: &'a Value<'a>) {
         let table = self.table(
             Some(value),
-            "channel count at takes ready reconnect replaced_after fails poison protocol down health sidecar",
+            "channel broadcast count at takes ready reconnect replaced_after fails poison protocol down health sidecar",
         );
-        let queue = table.get("channel").map_or("", |channel| self.text_of(channel)).to_owned();
-        if !self.plan.channels.contains(&queue) {
+        let [channel, broadcast] =
+            ["channel", "broadcast"].map(|key| table.get(key).map(|it| self.text_of(it)));
+        let queue = match broadcast {
+            Some(topic) => super::broadcast::pattern(topic, name),
+            None => channel.unwrap_or_default().to_owned(),
+        };
+        if broadcast.is_some() && channel.is_some() {
+            self.complain(value, format!("{name} can have channel or broadcast, but not both"));
+        } else if broadcast.is_none() && !self.plan.channels.contains(&queue) {
             self.complain(
                 value,
                 format!("{name} needs a channel that the plan has under [topics], as \"topic/channel\""),
@@ -462,8 +469,12 @@ impl<'a> Reader<'a> {
             poison: self.field(&table, "poison", share).unwrap_or(usual.poison),
             has_health: self.field(&table, "health", switch).unwrap_or(usual.has_health),
             down: self.field(&table, "down", super::Down::parse).unwrap_or(usual.down),
+            is_broadcast: broadcast.is_some(),
             ..usual
         };
+        if let Some(problem) = broadcast.and_then(|_| consumer.broadcast_problem(&self.plan)) {
+            self.complain(value, format!("broadcast: {problem}"));
+        }
         if consumer.replaced_after.is_some() && (protocol != Protocol::Nsq || consumer.ready > 1) {
             self.complain(value, "replaced_after needs the protocol \"nsq\", and ready = 1".to_owned());
         }

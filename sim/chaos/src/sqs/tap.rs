@@ -127,6 +127,7 @@ impl Recorder<'_> {
                 self.ledger.refuse(&self.party.node, Some(topic), text(&said["message"]), self.now);
             }
             Asked::Receive { queue } if status.is_success() => {
+                self.ledger.uses.note_sign(&queue, self.node, self.now);
                 list(&said["Messages"]).iter().for_each(|message| self.deliver(&queue, message));
             }
             Asked::Operate(index) => {
