@@ -76,6 +76,7 @@ mod docs {
 /// The HTTP API, with pull and push.
 mod http {
     mod admin;
+    mod bookmarks;
     mod headers;
     mod openapi;
     mod publish;
@@ -173,6 +174,8 @@ mod policies {
     mod priority_and_fair;
     mod rate_and_concurrency;
     mod routes;
+    mod unattended;
+    mod unused;
 }
 
 /// The SQS API, through Amazon's SDKs.
