@@ -227,9 +227,8 @@ mod tests {
         answer
     }
 
-    /// With one link allowed, one node needs two links, and the owner is asked for three.
-    #[test]
-    fn limits_on_links_are_named_and_idle_links_give_way() {
+    /// Run a `test` on three nodes that may have one link each way.
+    fn with_one_link(test: impl AsyncFnOnce(&Nodes)) {
         let background = serve::background().unwrap();
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
@@ -240,6 +239,23 @@ mod tests {
                 Nodes::start(3, None, &root, limits, &real::net(None), &log, background.handle().clone())
                     .await
                     .unwrap();
+            timeout(Duration::from_secs(120), test(&nodes)).await.expect("all messages arrive");
+            nodes.stop().await;
+        });
+    }
+
+    async fn until_both_limits_are_named(node: &Ready) {
+        for kind in ["link_limit", "guest_limit"] {
+            while !findings(node).await.contains(kind) {
+                sleep(Duration::from_millis(200)).await;
+            }
+        }
+    }
+
+    /// One node needs two links, and the owner is asked for three.
+    #[test]
+    fn limits_on_links_are_named_and_idle_links_give_way() {
+        with_one_link(async |nodes| {
             let (ready, may_finish) = (nodes.ready(), Rising::default());
             let mut producer = connect(&ready[0]).await;
             for topic in ["a", "b", "c"] {
@@ -248,20 +264,38 @@ mod tests {
             }
 
             let watching = async {
-                for kind in ["link_limit", "guest_limit"] {
-                    while !findings(&ready[0]).await.contains(kind) {
-                        sleep(Duration::from_millis(200)).await;
-                    }
-                }
+                until_both_limits_are_named(&ready[0]).await;
                 may_finish.raise(1);
             };
-            let consuming = async {
-                let [a, b, c] =
-                    [(1, "a"), (1, "b"), (2, "c")].map(|(at, topic)| consume(&ready[at], topic, &may_finish));
-                tokio::join!(biased; watching, a, b, c)
-            };
-            timeout(Duration::from_secs(120), consuming).await.expect("all messages arrive");
-            nodes.stop().await;
+            let [a, b, c] =
+                [(1, "a"), (1, "b"), (2, "c")].map(|(at, topic)| consume(&ready[at], topic, &may_finish));
+            tokio::join!(biased; watching, a, b, c);
+        });
+    }
+
+    #[test]
+    fn ephemeral_channels_leave_links_for_a_durable_one() {
+        with_one_link(async |nodes| {
+            let (ready, may_finish) = (nodes.ready(), Rising::default());
+            let mut producer = connect(&ready[0]).await;
+            for topic in ["a", "b", "c", "durable"] {
+                nsq::put_publish(producer.out(), topic, b"x");
+                assert_eq!(producer.next().await.unwrap(), Reply::Ok);
+            }
+
+            let mut listeners = Vec::new();
+            for (at, topic) in [(1, "a"), (1, "b"), (2, "c")] {
+                let mut listener = connect(&ready[at]).await;
+                nsq::put_subscribe(listener.out(), topic, "c#ephemeral");
+                assert_eq!(listener.next().await.unwrap(), Reply::Ok);
+                listeners.push(listener);
+            }
+            until_both_limits_are_named(&ready[0]).await;
+
+            may_finish.raise(1);
+            consume(&ready[1], "durable", &may_finish).await;
+            // The listeners have not timed out meanwhile.
+            until_both_limits_are_named(&ready[0]).await;
         });
     }
 }
