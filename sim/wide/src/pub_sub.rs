@@ -198,6 +198,47 @@ mod tests {
     use super::*;
     use crate::mesh::{self, Size};
 
+    /// Settings that the checks know nothing of play the part of a bug.
+    #[test]
+    fn checks_fail_if_nodes_do_not_keep_to_the_plan() {
+        let plan = |setting: &str| {
+            let text = format!(
+                r#"
+                length = "18s"
+                faults = ["1s kill guest for 4s", "1s kill back for 8s", "1s kill gone for 1m", "12s create inbox/first"]
+                audit = "clients"
+                nodes = 2
+                settings = {{ {setting} }}
+                topics = {{ news.channels = ["stays", "back", "gone"], inbox.channels = ["first"] }}
+                policies = {{ "*/back".unused = "1m", "*/gone".unused = "5s", "in*".unclaimed = "6s" }}
+                producers = {{ p = {{ topic = "news", rate = "2/s" }}, q = {{ topic = "inbox", rate = "2/s" }} }}
+                settle = "1s"
+                [consumers]
+                guest.broadcast = "news"
+                stays.channel = "news/stays"
+                back.channel = "news/back"
+                gone.channel = "news/gone"
+                first.channel = "inbox/first"
+                "#
+            );
+            Plan::parse(&text, "plan".as_ref(), Mode::Simulation).unwrap()
+        };
+        let failed = |setting: &str| {
+            let mut misled = plan("");
+            misled.config = plan(setting).config;
+            crate::paths::simulate(&misled, 1, false).unwrap().0.failed
+        };
+        assert_eq!(failed(""), [""; 0]);
+        for (setting, checks) in [
+            ("relay = 'off'", &["broadcast"][..]),
+            ("policy = 'news/back: unused=1s,inbox: unclaimed=1s'", &["in_use", "lost", "backlog"]),
+            ("policy = 'news/gone: unused=1h,inbox: unclaimed=1h'", &["unused", "unclaimed"]),
+        ] {
+            let failed = failed(setting);
+            assert!(checks.iter().all(|check| failed.contains(check)), "{setting}: {failed:?}");
+        }
+    }
+
     #[test]
     fn every_seed_draws_a_valid_plan_and_most_are_brief() {
         let seconds: u64 =
