@@ -337,6 +337,13 @@ impl View {
         lasting.map(|(_, channel, _)| channel.clone()).collect()
     }
 
+    /// Whether a member has an `#ephemeral` channel of this topic, or had one when it went.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_ephemeral_channels(&self, topic: &str) -> bool {
+        self.names.channels(topic).any(|(_, channel, mark)| channel.is_ephemeral() && !mark.is_dead())
+    }
+
     /// Whether the mesh knows this topic.
     #[must_use]
     pub fn knows(&self, topic: &str) -> bool {

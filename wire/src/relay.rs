@@ -26,6 +26,8 @@
 //!           132 10 u16 | sequence u64 | attempts u16       unanswered; `bruit-relay` reads and writes it
 //! ```
 //!
+//! `bruit-relay` also has the asks 132 and 133, the tells 133 and 134, and the end of an open, for `#ephemeral` channels.
+//!
 //! Codes from 128 on are followed by a length u16 and that many bytes. A node skips those that it does not know,
 //! and also extra bytes at the end of an open. Neither may be sent to the first release: see
 //! [`VERSIONS`](crate::peer::VERSIONS).

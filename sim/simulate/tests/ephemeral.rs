@@ -134,7 +134,14 @@ fn what_is_published_beyond_a_partition_comes_after_it() {
 
 #[test]
 fn a_slow_consumer_gets_what_waited_at_a_host_that_has_stopped() {
-    for fault in ["restart n3 for 2s", "kill n3 for 2s", "kill n3 for 40s", "drain n3 for 70s"] {
+    for fault in [
+        "restart n3 for 2s",
+        "kill n3 for 2s",
+        "kill n3 for 40s",
+        "drain n3 for 70s",
+        "restart n3 for 69s",
+        "destroy n3",
+    ] {
         story("ephemeral-slow", 3, &[&format!("20s {fault}")], async |user| {
             let _durable = Listener::new(user.at(5).await, "n1", "t", "c").await;
             let mut slow = Vec::new();
@@ -144,6 +151,29 @@ fn a_slow_consumer_gets_what_waited_at_a_host_that_has_stopped() {
             publish(user, &TOPICS[..2], "a b c").await;
             user.at(80).await;
             slow.iter().for_each(|it| it.expect("a b c"));
+        });
+    }
+}
+
+#[test]
+fn what_a_host_has_left_during_a_partition_comes_from_its_replica() {
+    // One of these nodes is the replica itself, and has only the earlier messages.
+    for (node, leaves) in [("n1", "restart"), ("n2", "kill"), ("n4", "restart"), ("n1", "drain")] {
+        let (cut, gone) = (format!("10s partition {node} for 40s"), format!("35s {leaves} n3 for 54s"));
+        story("ephemeral-left", 4, &[&cut, &gone], async move |user| {
+            let _durable = Listener::new(user.at(5).await, "n3", "t", "c").await;
+            let _quick = Listener::new(user, "n3", "bare", "quick#ephemeral").await;
+            let mut cut_off = Vec::new();
+            for topic in &TOPICS[..2] {
+                cut_off.push(Listener::new(user, node, topic, "far#ephemeral").await);
+            }
+            publish(user, &TOPICS[..2], "a").await;
+            publish(user.at(20).await, &TOPICS[..2], "b c").await;
+
+            let later = Listener::new(user.at(70).await, "n1", "t", "later#ephemeral").await;
+            user.at(85).await;
+            cut_off.iter().for_each(|it| it.expect("a b c"));
+            later.expect("");
         });
     }
 }

@@ -9,6 +9,7 @@
 //! lock is held over an await. No task or timer exists per message. No module imports one that imports it.
 
 mod boundaries;
+mod broadcasts;
 mod cancelled;
 mod changes;
 mod channel;

@@ -138,6 +138,7 @@ impl Broker {
             is_handing_over: AtomicBool::new(false),
             has_holders: AtomicBool::new(false),
             doubts_drops: false.into(),
+            broadcasts: Mutex::default(),
             kept_for_channels: Mutex::default(),
             out_of_reach: Mutex::default(),
             retirees: Mutex::default(),

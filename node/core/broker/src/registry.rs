@@ -44,6 +44,12 @@ pub trait Beginnings: Send + Sync {
         Vec::new()
     }
 
+    /// Whether the mesh knows ephemeral ones too.
+    #[doc(hidden)]
+    fn has_ephemeral_channels(&self, _topic: &TopicName) -> bool {
+        false
+    }
+
     /// Whether others must be asked for more channels. The topic then hides its messages from its channels until
     /// [`Topic::release`].
     fn must_ask(&self, topic: &Arc<Topic>) -> bool;

@@ -92,6 +92,8 @@ pub(crate) struct Shared {
     pub(super) out_of_reach: Mutex<(BTreeSet<u64>, Keep)>,
     /// The owners that retire or have just done so, and whose copies retain messages for such channels in their place.
     pub(super) retirees: Mutex<BTreeSet<u64>>,
+    /// When each topic was last seen to be one of the [broadcasts](crate::broadcasts), in ms of node time.
+    pub(super) broadcasts: Mutex<BTreeMap<TopicName, u64>>,
     /// The [cancelled](crate::cancelled) messages of each log, which such channels do not get.
     pub(super) cancelled: Mutex<BTreeMap<TopicKey, Cancelled>>,
     /// The stamp of the newest message, for copies in which that lies in the future.

@@ -5,7 +5,7 @@
 //! alarm, and hold up a drain only while a replica is taking them, or the node is cut off.
 //!
 //! So may a stranger: a new node that cannot reach its mesh. Nothing tells of one, so owners keep some finished messages at all
-//! times. Replicas get those only when the owner retires.
+//! times. Replicas get those only when the owner retires, or for [broadcasts](crate::broadcasts).
 
 use std::{collections::BTreeSet, sync::atomic::Ordering};
 
@@ -18,7 +18,7 @@ use crate::{registry::Broker, topic::Topic};
 /// How many bytes of finished messages a node keeps for strangers, of all its topics together.
 const FOR_STRANGERS_BYTES: u64 = 64 << 20;
 /// What a replica keeps of each topic in its place. Only the owner knows the topic's share.
-const OF_RETIREES: Keep = Keep { age: Some(Broker::FOR_STRANGERS_MS), bytes: Some(FOR_STRANGERS_BYTES) };
+const LATEST: Keep = Keep { age: Some(Broker::FOR_STRANGERS_MS), bytes: Some(FOR_STRANGERS_BYTES) };
 
 impl Broker {
     /// For how long a node keeps finished messages for strangers.
@@ -49,17 +49,18 @@ impl Broker {
         *self.shared().retirees.lock() = owners;
     }
 
-    fn is_of_retiree(&self, key: &TopicKey) -> bool {
+    /// Whether the copies of a topic retain what its owner keeps for strangers.
+    fn copies_latest(&self, key: &TopicKey) -> bool {
         let retires = match key.owner() {
             Some(owner) => self.shared().retirees.lock().contains(&owner),
             None => self.is_draining(),
         };
-        retires && !self.is_reserved(key.name().as_str())
+        (retires && !self.is_reserved(key.name().as_str())) || self.is_copy_of_broadcast(key)
     }
 
     /// What the copies of a topic retain for either reason. A partition asks for no less than a retirement.
     pub(crate) fn kept_for_unheard(&self, key: &TopicKey) -> Option<Keep> {
-        self.kept_for_parted(key).or_else(|| self.is_of_retiree(key).then_some(OF_RETIREES))
+        self.kept_for_parted(key).or_else(|| self.copies_latest(key).then_some(LATEST))
     }
 
     /// The lowest number that an owner keeps for strangers. This applies to every topic at all times, so it reads nothing.
@@ -76,7 +77,7 @@ impl Broker {
 
     /// Whether the copies of a topic retain finished messages, for any reason.
     pub fn copies_finished(&self, key: &TopicKey) -> bool {
-        self.copies_history(key) || self.is_of_retiree(key)
+        self.copies_history(key) || self.copies_latest(key)
     }
 
     /// Whether they do so as history, or for a member that is out of reach.

@@ -93,6 +93,10 @@ impl Beginnings for KnownChannels {
             .collect()
     }
 
+    fn has_ephemeral_channels(&self, topic: &TopicName) -> bool {
+        self.mesh.borrow().has_ephemeral_channels(topic.as_str())
+    }
+
     fn must_ask(&self, topic: &Arc<Topic>) -> bool {
         self.lookups.queue_if_needed(topic)
     }

@@ -364,7 +364,10 @@ impl Replication {
             self.mesh.announce_storage(storage);
         }
 
-        let announcement = (generation(view), state.control.announcement());
+        let (mut served, mut others) = state.control.announcement();
+        let with_broadcasts = BTreeSet::from_iter(self.broker.owners_with_broadcasts());
+        served.extend(others.extract_if(.., |owner| with_broadcasts.contains(&owner.bits())));
+        let announcement = (generation(view), (served, others));
         let is_nothing =
             |(served, others): &(Vec<NodeId>, Vec<NodeId>)| served.is_empty() && others.is_empty();
         let is_news = match is_nothing(&announcement.1) && is_nothing(&state.announced.1) {

@@ -22,7 +22,8 @@ pub(super) async fn expire(broker: &Broker) {
 
 /// Tell the replicas how far ephemeral channels have got.
 pub(super) fn record_progress(broker: &Broker) {
-    let moved = broker.topics().filter(|topic| topic.unrecorded_progress().is_some());
+    let moved =
+        broker.topics().chain(broker.failover_topics()).filter(|topic| topic.unrecorded_progress().is_some());
     moved.filter(|topic| !may_get_channel(broker, topic)).for_each(|topic| topic.record_progress());
 }
 

@@ -123,7 +123,8 @@ impl Topic {
             return None;
         }
         let recorded = core.backlog.recorded.max(core.hidden_at_start.start);
-        let mark = self.with_tail(|tail| (tail.message_count > 0).then_some(tail.mark()));
+        let mark =
+            self.with_tail(|tail| (tail.message_count > 0 || self.key.is_replica()).then_some(tail.mark()));
         let mark = mark.filter(|mark| *mark > recorded)?;
 
         let unfinished = followers().map(|channel| {
