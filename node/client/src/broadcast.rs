@@ -25,8 +25,11 @@ pub(crate) struct OwnChannel {
     state: Mutex<State>,
 }
 
+#[derive(Default)]
 struct State {
     bookmark: Option<HeaderValue>,
+    /// The client's count of failed attempts at the last response, if that had no bookmark.
+    failures_at_old_node: Option<u64>,
     needs_reset: bool,
     has_warned: bool,
 }
@@ -36,7 +39,7 @@ impl OwnChannel {
     pub(crate) fn new(api: &Api, topic: &str, on_reset: Option<OnReset>) -> Self {
         let system = rustix::system::uname();
         let name = name(&system.nodename().to_string_lossy(), std::process::id(), api.nodes.random() as u32);
-        let state = Mutex::new(State { bookmark: None, needs_reset: true, has_warned: false });
+        let state = Mutex::new(State { needs_reset: true, ..State::default() });
         Self { queue: format!("{topic}&channel={}", bruit_fetch::escaped(name)), on_reset, state }
     }
 
@@ -45,7 +48,7 @@ impl OwnChannel {
         self.state.lock().bookmark.clone().unwrap_or(HeaderValue::from_static("new"))
     }
 
-    pub(crate) fn note(&self, pulled: &Value) {
+    pub(crate) fn note(&self, pulled: &Value, failed_attempts: u64) {
         let mut state = self.state.lock();
         if let Some(bookmark) = pulled["bookmark"].as_str().and_then(|text| text.parse().ok()) {
             state.bookmark = Some(bookmark);
@@ -59,6 +62,11 @@ impl OwnChannel {
             tracing::warn!("{} has missed {missed} messages", self.queue);
             state.needs_reset = true;
         }
+
+        // An older node reports no gaps. There may be one after any failure, and on the way to or from such a node.
+        let failures = pulled["bookmark"].is_null().then_some(failed_attempts);
+        state.needs_reset |= failures != state.failures_at_old_node;
+        state.failures_at_old_node = failures;
     }
 
     pub(crate) async fn reset_if_needed(&self) {

@@ -97,6 +97,7 @@ struct Shared {
     /// Set once requests need not wait for the choice of a node.
     has_chosen: OnceCell<()>,
     failovers: AtomicU64,
+    failed_attempts: AtomicU64,
     /// Asks for a look at the mesh before its time.
     doubted: Notify,
 }
@@ -141,6 +142,7 @@ impl Nodes {
             choice: choice.into(),
             has_chosen: OnceCell::new_with((!waits_for_choice).then_some(())),
             failovers: AtomicU64::new(0),
+            failed_attempts: AtomicU64::new(0),
             doubted: Notify::new(),
         });
         let (exit, exiting) = exit::channel();
@@ -274,6 +276,9 @@ impl Nodes {
             if traffic == Traffic::Publish && answer.status().is_success() {
                 self.shared.choice.lock().has_published = true;
             }
+            if answer.status().is_server_error() {
+                self.count_failed_attempt(traffic);
+            }
             Attempt::Final(Ok(answer))
         };
         self.insist(traffic, Instant::now() + self.patience(), sending, attempt).await
@@ -382,6 +387,9 @@ impl Nodes {
                     outcome = attempt(Arc::clone(&node)) => outcome,
                     why = silent => Attempt::Failed(Err(why)),
                 };
+                if !matches!(outcome, Attempt::Final(_)) {
+                    self.count_failed_attempt(traffic);
+                }
                 let failure = match outcome {
                     Attempt::Final(result) => return result,
                     Attempt::Failed(result) => result,
@@ -407,6 +415,17 @@ impl Nodes {
                 return failure;
             }
             sleep(PAUSE).await;
+        }
+    }
+
+    /// How many attempts at requests other than publishes have failed, even if a retry has succeeded.
+    pub(crate) fn failed_attempts(&self) -> u64 {
+        self.shared.failed_attempts.load(Relaxed)
+    }
+
+    fn count_failed_attempt(&self, traffic: Traffic) {
+        if traffic != Traffic::Publish {
+            self.shared.failed_attempts.fetch_add(1, Relaxed);
         }
     }
 

@@ -88,7 +88,7 @@ impl Worker {
         Self { is_broadcast: true, ..self }
     }
 
-    /// For a [broadcast](crate::Client::broadcast): await `reset` once the subscription stands, and again whenever messages were
+    /// For a [broadcast](crate::Client::broadcast): await `reset` once the subscription stands, and again whenever messages may have been
     /// missed. That is the time to clear or fill a cache. No job starts meanwhile. After an error, the next pull calls it again.
     pub fn on_reset<F>(self, reset: impl Fn() -> F + Send + Sync + 'static) -> Self
     where
@@ -221,7 +221,7 @@ impl Worker {
             .and_then(parse)
             .ok_or_else(|| Error::new(ErrorKind::Foreign, "the response has no messages"))?;
         if let Some(own_channel) = own_channel {
-            own_channel.note(&response);
+            own_channel.note(&response, self.api.nodes.failed_attempts());
             own_channel.reset_if_needed().await;
         }
         Ok(self.admit(jobs).await)

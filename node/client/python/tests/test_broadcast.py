@@ -165,7 +165,8 @@ def test_the_fixture_gives_each_worker_each_message_once(bruit_node: Node) -> No
     ("queue", "options", "says"),
     [
         ("prices/web", {}, "write only TOPIC"),
-        ("prices", {"max_attempts": 3}, "cannot declare max_attempts"),
+        ("prices", {"max_attempts": 3}, r"cannot declare max_attempts: .* 'prices/broadcast\.\*' max-attempts="),
+        ("prices", {"unclaimed": "1m"}, "use `bruit policy set 'prices' unclaimed=VALUE`"),
         ("prices", {"cron": "* * * * *"}, "choose one"),
         ("prices", {"on_reset": asyncio.sleep}, "needs an async handler"),
         ("prices/web", {"broadcast": False, "on_reset": print}, "needs broadcast=True"),

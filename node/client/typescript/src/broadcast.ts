@@ -11,6 +11,7 @@ const HOST_MAX = 24
 const NEW = 'new'
 /** A channel that is not given up within this time goes a minute later. */
 const LEAVE_TIMEOUT = 2000
+const TOPIC_POLICIES = ['copies', 'dedupe', 'durability', 'home', 'keep', 'quota', 'store', 'unclaimed']
 
 /** What a worker's options say of it. */
 export interface Broadcast {
@@ -30,9 +31,15 @@ export function checkedBroadcast(topic: string, policies: string[], cron?: strin
   }
   if (cron !== undefined) throw new InvalidRequestError('cron runs once for all workers, and broadcast in each: choose one')
   if (policies.length > 0) {
-    throw new InvalidRequestError(`a broadcast worker cannot declare ${policies.join(', ')}: use bruit policy set '${topic}/broadcast.*'`)
+    const commands = policies.map((key) => commandToSet(topic, key)).join(' and ')
+    throw new InvalidRequestError(`a broadcast worker cannot declare ${policies.join(', ')}: use ${commands}`)
   }
   return { onReset, workerId: randomHex() }
+}
+
+function commandToSet(topic: string, key: string): string {
+  const pattern = TOPIC_POLICIES.includes(key) ? topic : `${topic}/broadcast.*`
+  return `bruit policy set '${pattern}' ${key}=VALUE`
 }
 
 export class OwnChannel {
@@ -40,6 +47,8 @@ export class OwnChannel {
   private bookmark = NEW
   private needsReset = true
   private hasWarned = false
+  /** The connection's count of failed attempts at the last response, if that had no bookmark. */
+  private failuresAtOldNode?: number
   /** Pulls overlap, but resets must not. */
   private resets = Promise.resolve()
 
@@ -58,7 +67,7 @@ export class OwnChannel {
   }
 
   /** Resolves once `onReset` has ended, if that is due, or the worker stops. */
-  note({ bookmark, missed }: Progress): Promise<void> {
+  note({ bookmark, missed }: Progress, failedAttempts: number): Promise<void> {
     if (bookmark) {
       this.bookmark = bookmark
     } else if (!this.hasWarned) {
@@ -69,6 +78,11 @@ export class OwnChannel {
       this.report(new BruitError(`this process has missed ${missed} messages`))
       this.needsReset = true
     }
+
+    // An older node reports no gaps. There may be one after any failure, and on the way to or from such a node.
+    const failures = bookmark ? undefined : failedAttempts
+    this.needsReset ||= failures !== this.failuresAtOldNode
+    this.failuresAtOldNode = failures
     return (this.resets = this.resets.then(() => this.resetIfNeeded()))
   }
 

@@ -67,6 +67,8 @@ const OWN_FIELDS: Record<string, string[]> = {
 
 export class Connection {
   readonly timeout: number
+  /** Of requests other than publishes, even if a retry has succeeded. */
+  failedAttempts = 0
   private readonly nodes: Nodes
   private readonly token: Token
   private readonly transport: Transport
@@ -106,6 +108,7 @@ export class Connection {
       } catch (error) {
         if (error instanceof BruitError) throw error
         failures.set(node.url, error)
+        if (traffic !== 'publish') this.failedAttempts++
       }
       await this.discovery.afterFailure(traffic, node, deadline - performance.now())
 

@@ -44,7 +44,7 @@ export interface WorkerOptions extends Omit<ChannelPolicies, 'concurrency' | 'le
   failFast?: boolean
   /** Get every message of the topic, on a channel that belongs to this process and goes with it. Name only the topic. */
   broadcast?: boolean
-  /** With `broadcast`: called and awaited once the subscription stands, and again whenever messages were missed. */
+  /** With `broadcast`: called and awaited once the subscription stands, and again whenever messages may have been missed. */
   onReset?: () => unknown
   /** Hears of failed jobs, with their message, and of trouble with nodes. By default they go to `console.error`. */
   onError?: (error: unknown, message?: Message) => unknown

@@ -43,7 +43,9 @@ test('the fixture gives each worker each message once', async ({ bruitNode }) =>
 test('options that make no sense are refused', () => {
   const nothing = () => {}
   expect(() => worker('prices/web', { broadcast: true }, nothing)).toThrow('write only TOPIC')
-  expect(() => worker('prices', { broadcast: true, maxAttempts: 3 }, nothing)).toThrow('cannot declare max-attempts')
+  expect(() => worker('prices', { broadcast: true, maxAttempts: 3 }, nothing)).toThrow("set 'prices/broadcast.*' max-attempts=")
+  const forTopics = { broadcast: true, unclaimed: '1m' }
+  expect(() => worker('prices', forTopics, nothing)).toThrow("cannot declare unclaimed: use bruit policy set 'prices' unclaimed=")
   expect(() => worker('prices', { broadcast: true, cron: '* * * * *' }, nothing)).toThrow('choose one')
   expect(() => worker('prices/web', { onReset: nothing }, nothing)).toThrow('needs broadcast: true')
 })

@@ -58,8 +58,10 @@ class OwnChannel:
         self._loop = loop
         self._needs_reset = True
         self._has_warned = False
+        # The transport's count of failed attempts at the last response, if that had no bookmark.
+        self._failures_at_old_node: int | None = None
 
-    def note(self, pulled: Response) -> None:
+    def note(self, pulled: Response, failed_attempts: int) -> None:
         if "bookmark" in pulled:
             self.bookmark = pulled["bookmark"]
         elif not self._has_warned:
@@ -68,6 +70,11 @@ class OwnChannel:
         if missed := pulled.get("missed"):
             self._log.warning("this process has missed %d messages", missed)
             self._needs_reset = True
+
+        # An older node reports no gaps. There may be one after any failure, and on the way to or from such a node.
+        failures = None if "bookmark" in pulled else failed_attempts
+        self._needs_reset |= failures != self._failures_at_old_node
+        self._failures_at_old_node = failures
 
     def reset_if_needed(self, stopping: threading.Event) -> None:
         """Wait for `on_reset`, unless the worker stops."""

@@ -65,6 +65,8 @@ class Transport:
     name: str
     timeout: float
     pid: int = field(default_factory=os.getpid)
+    failed_attempts: int = 0
+    """Of requests other than publishes, even if a retry has succeeded."""
 
     def send(
         self, request: Request, *, timeout: float | None = None, give_up: threading.Event | None = None
@@ -85,6 +87,8 @@ class Transport:
                 response = self._authorized(node, request, token, request.wait + share)
             except UnavailableError as failure:
                 failures.setdefault(node, failure)
+                if traffic != "publish":
+                    self.failed_attempts += 1
                 self._fail_over(traffic, node, deadline - now())
             else:
                 if failures:

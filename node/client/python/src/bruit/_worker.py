@@ -105,7 +105,7 @@ def worker(
         exit_when_stuck: End with `StuckError` after so long at that bound without another job.
         fail_fast: Whether the start waits for a node, and can fail. If not, the worker keeps trying in the background.
         broadcast: Get every message of the topic, on a channel that belongs to this process and goes with it.
-        on_reset: With `broadcast`, called once the subscription stands, and again whenever messages were missed.
+        on_reset: With `broadcast`, called once the subscription stands, and whenever messages may have been missed.
         policies: Declared at the start, such as `max_attempts=3` or `backoff="1s 10m"`. `None` removes one.
     """
     if broadcast:
@@ -153,9 +153,14 @@ def _check_broadcast(topic: str, cron: str | None, policies: Mapping[str, Policy
     if cron is not None:
         raise InvalidRequestError("cron runs once for all workers, and broadcast in each: choose one")
     if policies:
-        raise InvalidRequestError(
-            f"a broadcast worker cannot declare {', '.join(policies)}: use `bruit policy set '{topic}/broadcast.*'`"
-        )
+        commands = " and ".join(_command_to_set(topic, key.replace("_", "-")) for key in policies)
+        raise InvalidRequestError(f"a broadcast worker cannot declare {', '.join(policies)}: use {commands}")
+
+
+def _command_to_set(topic: str, key: str) -> str:
+    is_for_topics = key in ("copies", "dedupe", "durability", "home", "keep", "quota", "store", "unclaimed")
+    pattern = topic if is_for_topics else f"{topic}/broadcast.*"
+    return f"`bruit policy set '{pattern}' {key}=VALUE`"
 
 
 def _check_count(option: str, count: int) -> None:
