@@ -1,6 +1,10 @@
 //! Setting `unclaimed` and `unused`: previews, declarations, counters, and what `doctor` says.
 
-use bruit_tests::{Mesh, Node, Options, command::said, wait};
+use bruit_tests::{
+    Mesh, Node, Options,
+    command::{asked, said},
+    wait,
+};
 
 fn figure(node: &Node, topic: &str, key: &str) -> u64 {
     node.topic_stats(topic).and_then(|stats| stats[key].as_u64()).unwrap_or(0)
@@ -53,6 +57,13 @@ fn the_preview_of_unused_counts_the_channels_that_would_go() {
     assert_eq!(preview("unused=1h"), "unused: 2 messages of t/idle will be deleted with the channel\n");
     said(&node, &["policy", "set", "t/*", "unused=1h", "--yes"]);
     assert_eq!(preview("unused=2h"), "unused: no message is lost now\n");
+
+    let notes = |pattern| asked(&node, &["policy", "set", pattern, "unused=2h", "--dry-run"]).stderr;
+    wait::until("only one channel is named", || notes("t/*").contains("bruit: t/idle will be deleted"));
+    node.http().post_ok("/topic/pause?topic=t", "");
+    assert!(!notes("t/*").contains("will be deleted"));
+    let never_applies = |pattern| notes(pattern).contains("unused does not apply");
+    assert_eq!(["t/a#ephemeral", "t#ephemeral/*", "t/*"].map(never_applies), [true, true, false]);
 }
 
 #[test]

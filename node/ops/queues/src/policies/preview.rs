@@ -195,7 +195,7 @@ impl Queues {
             report.only = Broker::sift(&topics, &policy).await;
             report.keyed = sifting::keyed(&topics, &policy).await;
             report.notes = notes::before_setting(&policy, &view, &after, grant);
-            report.notes.extend(unattended::notes(&policy, &view, &after));
+            report.notes.extend(unattended::notes(&policy, &view, &after, node.mesh.pause_test()));
             report.value = Some(policy.value);
         }
         report
