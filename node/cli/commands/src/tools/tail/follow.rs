@@ -1,12 +1,16 @@
 //! Shows messages beside the channels: nothing is taken, and no topic or channel is created.
 
-use std::{collections::BTreeSet, io::Write, process::ExitCode};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::Write,
+    process::ExitCode,
+};
 
 use anyhow::{Context, anyhow, bail};
 use bruit_access::http_client::escaped;
 use bruit_admin::http::{Message, Page};
 use bruit_broker::{AND, Conditions};
-use bruit_cluster::ask::Missing;
+use bruit_cluster::ask::{Missing, NodeName};
 use bruit_env::Backoff;
 use bruit_gossip::NodeId;
 use bruit_wire::TopicName;
@@ -56,6 +60,7 @@ pub(super) async fn follow(
         .topics()
         .map(|topic| View { topic, only: only.as_ref(), after: None, last: args.count, shown: 0 })
         .collect();
+    let mut absences = Absences::default();
     let (mut missing, mut pause) = (BTreeSet::new(), POLL_INTERVAL.first);
     loop {
         let mut page = Vec::new();
@@ -68,7 +73,14 @@ pub(super) async fn follow(
                 (view.after, view.last) = (None, if ends { args.count } else { LAST_MAX });
                 continue;
             };
-            report(view.topic, &answer, &mut missing);
+            if answer.skipped > 0 {
+                remark!("bruit: {} messages of {} came too fast to be shown", answer.skipped, view.topic);
+            }
+            for change in absences.update(view.topic.as_str(), &answer.missing) {
+                remark!("bruit: {change}");
+            }
+            missing.extend(answer.missing.iter().map(|it| it.at.node));
+
             let room = if ends { args.count - view.shown } else { u64::MAX };
             let messages = answer.messages.into_iter().take(usize::try_from(room).unwrap_or(usize::MAX));
             let before = page.len();
@@ -127,15 +139,31 @@ impl View<'_> {
     }
 }
 
-/// Name what the answer lacks; each node once.
-fn report(topic: &TopicName, answer: &Page, missing: &mut BTreeSet<NodeId>) {
-    if answer.skipped > 0 {
-        remark!("bruit: {} messages of {topic} came too fast to be shown", answer.skipped);
-    }
-    for Missing { at, why, .. } in &answer.missing {
-        if missing.insert(at.node) {
-            remark!("bruit: messages on {at} are missing: {}", table::printable(why));
+/// The nodes that are missing now, each with the topics whose last answers lacked it.
+#[derive(Default)]
+struct Absences<'a>(BTreeMap<NodeId, (NodeName, BTreeSet<&'a str>)>);
+
+impl<'a> Absences<'a> {
+    /// Return a remark for each absence that begins or ends with an answer about `topic`.
+    fn update(&mut self, topic: &'a str, missing: &[Missing]) -> Vec<String> {
+        let mut changes = Vec::new();
+        for (_, topics) in self.0.values_mut() {
+            topics.remove(topic);
         }
+        for Missing { at, why } in missing {
+            let (_, topics) = self.0.entry(at.node).or_insert_with(|| {
+                changes.push(format!("messages on {at} are missing: {}", table::printable(why)));
+                (at.clone(), BTreeSet::new())
+            });
+            topics.insert(topic);
+        }
+        self.0.retain(|_, (at, topics)| {
+            if topics.is_empty() {
+                changes.push(format!("{at} is back, or other nodes serve what is left of its messages"));
+            }
+            !topics.is_empty()
+        });
+        changes
     }
 }
 
@@ -205,6 +233,22 @@ mod tests {
         let expected = ["topic=order&last=0", "topic=order&after=a+b", "topic=order&after=c"];
         assert_eq!(asked[..3], expected.map(|query| format!("GET /mesh/messages?{query}")));
         assert_eq!(asked[3], "GET /mesh/queues");
+    }
+
+    #[test]
+    fn each_absence_is_told_once_and_ends_when_no_topic_lacks_the_node() {
+        let away = [Missing { at: NodeName { node: NodeId::new(4), host: "h4".into() }, why: "down".into() }];
+        let mut absences = Absences::default();
+        for _ in 0..2 {
+            assert_eq!(absences.update("t", &away), ["messages on h4 are missing: down"]);
+            for (topic, missing) in [("u", &[][..]), ("t", &away), ("u", &away), ("t", &[])] {
+                assert!(absences.update(topic, missing).is_empty());
+            }
+            assert_eq!(
+                absences.update("u", &[]),
+                ["h4 is back, or other nodes serve what is left of its messages"]
+            );
+        }
     }
 
     #[tokio::test]
