@@ -32,7 +32,7 @@ struct History {
 }
 
 /// Call an action. `None` if it fails in a way that SDKs retry.
-async fn call(net: &Net, node: &str, action: &str, parameters: &Value) -> Option<Value> {
+pub(crate) async fn call(net: &Net, node: &str, action: &str, parameters: &Value) -> Option<Value> {
     let body = parameters.to_string();
     let request = format!(
         "POST / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nX-Amz-Target: AmazonSQS.{action}\r\nContent-Length: {}\r\n\r\n{body}",

@@ -2,14 +2,17 @@
 
 use std::{cell::RefCell, io, rc::Rc, time::Duration};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWriteExt},
     task::JoinHandle,
     time::sleep,
 };
 
-use crate::doubts::{User, story_of_plan};
+use crate::{
+    doubts::{User, story_of_plan},
+    sqs,
+};
 
 /// An NSQ consumer of the topic `t`. It never reconnects, and hangs up when it is dropped.
 pub(crate) struct Consumer {
@@ -123,6 +126,23 @@ fn a_lease_is_a_use_also_after_its_node_has_restarted() {
         user.set_unused("10s").await;
         expect(user, 109, "n1", &["c"]).await;
         expect(user, 125, "n1", &[]).await;
+    });
+}
+
+#[test]
+fn an_sqs_worker_is_a_use_although_it_receives_nothing() {
+    story("sqs", 190, "", &[], async |user| {
+        sqs::call(&user.net, "n1", "CreateQueue", &json!({ "QueueName": "t" })).await.unwrap();
+        user.set_unused("10s").await;
+        // For longer than the minute by which a node's consumer outlasts a request.
+        for second in (5..=100).step_by(5) {
+            sqs::call(&user.at(second).await.net, "n3", "ReceiveMessage", &json!({ "QueueUrl": "t" }))
+                .await
+                .unwrap();
+        }
+        expect(user, 109, "n1", &["sqs"]).await;
+        assert_eq!(events(user, "who", "policy unused").await.len(), 1, "only t/c has gone");
+        expect(user, 185, "n1", &[]).await;
     });
 }
 
