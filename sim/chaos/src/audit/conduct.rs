@@ -35,8 +35,7 @@ pub(super) fn judge(schedule: &Schedule<'_>, found: &mut Violations) {
     false_alarms(schedule, found);
     for queue in &schedule.plan.channels {
         answers(schedule, queue, found);
-        // No disk has the FINs of an ephemeral channel.
-        if !queue.contains("#ephemeral") {
+        if !schedule.may_have_resumed(queue) {
             repeats(schedule, queue, found);
         }
         found.judge(Check::Ids, schedule.ledger.messages(queue).count());

@@ -221,8 +221,7 @@ impl Report {
             home::once::judge(&schedule, queue, &mut violations);
             pace::judge(&schedule, queue, &mut violations);
             queue::judge(&schedule, queue, &mut violations);
-            // An ephemeral channel forgets its leases with each link, and catches up late.
-            if !queue.contains("#ephemeral") {
+            if !schedule.may_have_resumed(queue) {
                 leases::judge(&schedule, queue, &mut violations);
                 home::order::judge(&schedule, queue, &mut violations);
                 progress::judge(&schedule, queue, &mut violations);

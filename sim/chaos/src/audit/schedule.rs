@@ -89,6 +89,11 @@ impl<'a> Schedule<'a> {
         self.during(period).any(|(fault, _)| !fault.hits_disk_of_buffer() && holds(fault))
     }
 
+    /// Whether a fault may have ended a link of an ephemeral channel. That forgets its leases and latest FINs, and catches up late.
+    pub(super) fn may_have_resumed(&self, queue: &str) -> bool {
+        queue.contains("#ephemeral") && self.faults().next().is_some()
+    }
+
     pub(super) fn name(&self, node: usize) -> &'a str {
         &self.plan.nodes[node].0
     }

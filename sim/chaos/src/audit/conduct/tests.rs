@@ -101,6 +101,21 @@ fn a_returning_node_repeats_what_was_finished_only_while_a_node_that_knows_is_do
 }
 
 #[test]
+fn an_ephemeral_channel_may_repeat_a_message_only_in_a_plan_with_faults() {
+    let checks = |faults: &str| {
+        let mut scene = Scene::audited(&format!("faults = {faults}\ntopics.live.channels = ['c#ephemeral']"));
+        scene.now = 10_000;
+        scene.deliver("live/c#ephemeral", "a");
+        scene.finish("live/c#ephemeral", "a");
+        scene.now = 20_000;
+        scene.deliver("live/c#ephemeral", "a");
+        judged(&scene)
+    };
+    assert_eq!(checks("['10s restart n2 for 9s']"), []);
+    assert_eq!(checks("[]"), [Check::CalmRepeats]);
+}
+
+#[test]
 fn a_node_goes_on_refusing_only_while_a_fault_lasts() {
     let consumers = "consumers.a.channel = 'orders/billing'\nconsumers.b.channel = 'orders/mail'";
     let checks = |lasts: &str| {
