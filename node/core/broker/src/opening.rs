@@ -24,6 +24,7 @@ use crate::{
     damage_reports::DamageReports,
     floors::Floors,
     full::Full,
+    gaps::Gaps,
     log::commits::Commits,
     quotas::Quotas,
     registry::{Broker, Checkpoints},
@@ -127,7 +128,7 @@ impl Broker {
             full: Full::default(),
             quotas: Quotas::default(),
             ephemeral: Meters::default(),
-            gaps: crate::gaps::Gaps::default(),
+            gaps: Gaps::default(),
             policies: Mutex::default(),
             reserves_events: false.into(),
             have_policies: Notify::new(),
@@ -150,12 +151,8 @@ impl Broker {
             numbers: AtomicU64::new(1),
         });
         let floors = Floors::new(recovered.sequence_floor, numbering, clock.wall());
-        let broker = Arc::new(Self::new(
-            Arc::clone(&shared),
-            floors,
-            Checkpoints { fallback: fallback_from, newest: replay_from },
-            kept,
-        ));
+        let checkpoints = Checkpoints { fallback: fallback_from, newest: replay_from };
+        let broker = Arc::new(Self::new(Arc::clone(&shared), floors, checkpoints, kept));
         for topic in recovered.topics {
             let Ok(name) = TopicName::new(&topic.state.name) else { continue };
             let replays = notes.replays.remove(name.as_str()).unwrap_or_default();
