@@ -1,6 +1,6 @@
 //! The policy `unused`: deletes the channels that have had no consumer at any node for some time.
 //!
-//! 1. Every node watches the [usage](super::usage) of channels, by the interests that gossip brings anyway.
+//! 1. Every node watches the [usage] of channels, by the interests that gossip brings anyway.
 //! 2. One node is chosen to delete. When a channel is due by its count, it asks each live node once for all of that node's uses.
 //! 3. What is still due gets an ordinary deletion, in whose first round trip every live node has to agree.
 //!
