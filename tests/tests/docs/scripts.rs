@@ -1,4 +1,4 @@
-//! The tutorial, and the recipe for live updates: runs the Python tests of this folder.
+//! The tutorial, README's recording and the recipe for live updates: runs the Python tests of this folder.
 
 use bruit_tests::{
     needs::{Need, lacks},
@@ -27,4 +27,9 @@ fn the_tutorial_in_go() {
     if !lacks(&[Need::Python, Need::Program("go")]) {
         python(&["docs/tutorial.py", "Go"], TUTORIAL);
     }
+}
+
+#[test]
+fn the_recording_of_readme_can_be_remade() {
+    python(&["docs/recording.py"], &[Need::Namespaces]);
 }
