@@ -1,6 +1,6 @@
 //! The parts that deliver, and what they do for running jobs before the node stops or leaves the mesh.
 //!
-//! "The steps of a shutdown" in the manual's `operating.md` has the order, and what users see of it.
+//! "The steps of a shutdown" in the manual's `operating-reference.md` has the order, and what users see of it.
 
 use std::{
     sync::{

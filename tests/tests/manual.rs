@@ -260,11 +260,13 @@ fn every_link_between_pages_leads_to_its_heading() {
 fn no_link_leaves_the_manual() {
     // The binary and the packages have nothing else of the source.
     let manual = tree::root().join("node/manual").canonicalize().unwrap();
+    let is_page =
+        |path: &&String| path.starts_with("node/manual/") && path.ends_with(".md") || *path == "CHANGELOG.md";
     let mut outside = Vec::new();
-    for path in tree::files().iter().filter(|path| path.starts_with("node/manual/") && path.ends_with(".md"))
-    {
+    for path in tree::files().iter().filter(is_page) {
         let text = tree::text(path);
         let files = text.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
+        let files = files.filter(|file| !["", "../../CHANGELOG.md"].contains(file));
         let is_outside = |file: &&str| {
             tree::root()
                 .join(path)

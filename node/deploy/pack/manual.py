@@ -24,7 +24,10 @@ def files() -> dict[str, bytes]:
     def is_needed(name: str) -> bool:
         return f"]({name})".encode() in pages if name.endswith(".png") else not name.endswith(".gitignore")
 
+    def relinked(content: bytes) -> bytes:
+        return content.replace(b"](../../CHANGELOG.md", b"](../CHANGELOG.md")
+
     return {
         "CHANGELOG.md": (ROOT / "CHANGELOG.md").read_bytes().replace(b"](node/manual/", b"](manual/"),
-        **{f"manual/{name}": content for name, content in found.items() if is_needed(name)},
+        **{f"manual/{name}": relinked(content) for name, content in found.items() if is_needed(name)},
     }

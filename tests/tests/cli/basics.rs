@@ -271,6 +271,16 @@ fn help_answers_a_question_with_commands_that_show_sections() {
     assert_eq!(run("bruit help xyzzy").code, Some(2));
 }
 
+#[test]
+fn help_follows_a_heading_that_has_moved_and_has_the_changelog() {
+    let help = |words: &str| bruit(&["help", words]).stdout;
+    assert!(help("mesh overloaded hosts").starts_with("## Overloaded hosts\n"));
+    assert_eq!(help("mesh#overloaded-hosts"), help("mesh-reference#overloaded-hosts"));
+    assert!(help("python overloaded hosts").starts_with("bruit help "), "that page never had it");
+    assert!(help("changelog").starts_with("# Changelog\n"));
+    assert!(help("upgrading the four builds of 0.1.0").contains("# The four builds of 0.1.0\n"));
+}
+
 /// Value and origin of a setting in `config show`.
 fn setting(ended: &Ended, name: &str) -> (serde_json::Value, String) {
     assert_eq!(ended.code, Some(0), "{ended:?}");

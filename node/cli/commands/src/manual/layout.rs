@@ -5,6 +5,8 @@
 
 use std::iter::Peekable;
 
+use super::pages::linked_name;
+
 /// Left margins of text and of code.
 const MARGIN: usize = 2;
 const CODE_MARGIN: usize = 4;
@@ -271,11 +273,9 @@ fn unlink(markdown: &str) -> String {
     while let Some((before, label, target, after)) = next_link(rest) {
         // A terminal shows no pictures.
         text.extend(before.strip_suffix('!').map_or([before, label], |before| [before, ""]));
-        let page = target.split('#').next().and_then(|file| file.strip_suffix(".md"));
-        match page {
-            Some(page) if !page.contains('/') => {
-                text.push_str(&format!(" (`bruit help {}`)", target.replace(".md", "")))
-            }
+        let (file, anchor) = target.split_at(target.find('#').unwrap_or(target.len()));
+        match linked_name(file) {
+            Some(page) => text.push_str(&format!(" (`bruit help {page}{anchor}`)")),
             _ if target.starts_with("https://") => text.push_str(&format!(" ({target})")),
             _ if target.starts_with("examples") => text.push_str(&format!(" (`node/manual/{target}`)")),
             _ => {}
@@ -341,6 +341,8 @@ mod tests {
         let text = "  See Mesh (bruit help mesh#ports), NSQ (https://nsq.io) and the code.\n";
         assert_eq!(lay_out(markdown, 100, false), text);
         assert_eq!(unlink("[Go](examples/go)"), "Go (`node/manual/examples/go`)");
+        assert_eq!(unlink("[New](../../CHANGELOG.md#060)"), "New (`bruit help changelog#060`)");
+        assert_eq!(unlink("[Mesh](node/manual/mesh.md)"), "Mesh (`bruit help mesh`)");
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! `bruit help`: the help of a command, a page of the manual, or the sections that answer a question.
 //!
-//! The pages are the Markdown files of `node/manual`, compiled in so that the manual matches the binary. On a
+//! The pages are the Markdown files of `node/manual` and the changelog, compiled in so that the manual matches the binary. On a
 //! terminal they are laid out and paged; elsewhere they are printed unchanged.
 
 mod index;
@@ -22,7 +22,7 @@ use clap::Args;
 pub(super) use self::pages::contents;
 use self::{
     index::Index,
-    pages::page_named,
+    pages::{NAME_WIDTH, page_named},
     search::{Found, Hit},
     sections::Section,
 };
@@ -71,7 +71,13 @@ pub(super) fn run(args: &HelpArgs, mut root: clap::Command) -> anyhow::Result<Ex
 /// The text of the section that `PAGE HEADING` or `PAGE#ANCHOR` names.
 fn section_named(words: &str) -> Option<String> {
     let (page, heading) = words.split_once([' ', '#'])?;
-    sections::under_heading(page_named(page)?, heading)
+    let page = page_named(page)?;
+    sections::under_heading(page, heading).or_else(|| {
+        // Scripts and alerts still name a section by its guide after it has moved to the reference.
+        let mut elsewhere = pages::references_of(page).flat_map(sections::sections);
+        let moved = elsewhere.find(|section| section.level > 1 && section.is_named(heading))?;
+        sections::under_heading(moved.page, heading)
+    })
 }
 
 /// Show the page or section that some words name, or list the sections that match them best.
@@ -100,7 +106,7 @@ fn find(words: &str) -> anyhow::Result<ExitCode> {
 fn command_for(section: &Section) -> String {
     let mut heading = section.heading.replace('\'', "’");
     heading.retain(|c| c.is_alphanumeric() || " ’-_,.:/=".contains(c));
-    format!("bruit help {:<16} {heading}", section.page.name)
+    format!("bruit help {:<NAME_WIDTH$} {heading}", section.page.name)
 }
 
 fn width() -> usize {
@@ -235,8 +241,10 @@ mod tests {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../manual");
         let files = fs::read_dir(folder).unwrap().map(|file| file.unwrap().file_name());
         let files = files.map(|name| name.into_string().unwrap());
-        let files: BTreeSet<String> =
-            files.filter(|name| name.ends_with(".md") && name != "README.md").collect();
+        let files: BTreeSet<String> = files
+            .filter(|name| name.ends_with(".md") && name != "README.md")
+            .chain(["changelog.md".to_owned()])
+            .collect();
         assert_eq!(files, PAGES.iter().map(|page| format!("{}.md", page.name)).collect());
         let cli = Cli::command();
         for page in PAGES {

@@ -2,13 +2,13 @@
 //!
 //! A question is turned into clues: its words, its pairs of neighbouring words, and names such as `max-attempts`. A section
 //! need not have all of them. It scores for each one that it has, by BM25, and again for those that its best line has
-//! together: the answer is often one row of a long table.
+//! together: the answer is often one row of a long table. History comes last, unless the question is about a release.
 
 use std::collections::BTreeMap;
 
 use super::{
     index::{Entry, Index, Line},
-    pages::{PAGES, Page},
+    pages::{CHANGELOG, PAGES, Page},
     sections::Section,
     vocabulary::{
         AMBIGUOUS, PHRASES, SPECIAL_PAGES, SUBJECTS, Term, names, stem, stems, stop_words, synonyms, words,
@@ -106,10 +106,27 @@ pub(super) fn search(index: &Index, question: &str) -> Found {
     let judge = |entry: &Entry| hit(index, entry, &clues, biases[entry.section.page.name]);
     let mut hits = Vec::from_iter(index.entries.iter().map(judge).filter(|hit| hit.score > 0.0));
     hits.sort_by(|a, b| b.score.total_cmp(&a.score));
+    if !names_a_release(question) && !typed.contains(&stem(CHANGELOG.name)) {
+        hits.sort_by_key(|hit| is_history(&hit.section));
+    }
     let least = hits.first().map_or(0.0, |best| best.score * SCORE_SHARE_MIN);
     hits.retain(|hit| hit.score >= least);
     hits.truncate(HITS_MAX);
     Found { hits, unknown }
+}
+
+/// Whether a section is about one release, and so may describe what is no longer true.
+fn is_history(section: &Section) -> bool {
+    section.page.name == CHANGELOG.name || names_a_release(section.heading)
+}
+
+/// Whether a text has a version such as `0.5.0` or `v0.5`.
+fn names_a_release(text: &str) -> bool {
+    let numbers =
+        text.split(|c: char| !c.is_ascii_digit() && c != '.').map(|number| number.trim_end_matches('.'));
+    numbers
+        .filter(|number| number.contains('.'))
+        .any(|number| CHANGELOG.text.contains(&format!("\n## {number}")))
 }
 
 fn is_stop_word(word: &str) -> bool {
@@ -158,7 +175,8 @@ enum Bias {
 impl Bias {
     fn of(page: &Page, typed: &[Term]) -> Self {
         let is_typed = |phrase: &str| has_phrase(typed, phrase);
-        let signs = SPECIAL_PAGES.iter().find(|(name, _)| *name == page.name).map(|(_, signs)| signs);
+        let guide = page.name.trim_end_matches("-reference");
+        let signs = SPECIAL_PAGES.iter().find(|(name, _)| *name == guide).map(|(_, signs)| signs);
         if typed.starts_with(&stems(page.name))
             || other_names(page).filter(|name| !AMBIGUOUS.contains(name)).any(is_typed)
         {
@@ -245,6 +263,33 @@ mod tests {
         let missed =
             Vec::from_iter(found.filter(|(_, page, found)| !found.iter().take(3).any(|it| it == *page)));
         assert!(missed.is_empty(), "{missed:?}");
+    }
+
+    #[test]
+    fn history_comes_last_unless_it_is_asked_for() {
+        let index = Index::new();
+        for question in
+            ["can a partition lose messages", "message loss fixed", "other fixes", "listen on 0.0.0.0"]
+        {
+            let history =
+                Vec::from_iter(search(&index, question).hits.iter().map(|hit| is_history(&hit.section)));
+            assert!(!history[0] && history.is_sorted(), "{question}: {history:?}");
+        }
+        for question in ["what is new in 0.5.0?", "message loss fixed in v0.4", "changelog partition"] {
+            assert_eq!(pages(&index, question)[0], "changelog", "{question}");
+        }
+    }
+
+    #[test]
+    fn questions_about_the_design_lead_to_its_page() {
+        let index = Index::new();
+        for question in [
+            "how do nodes discover each other",
+            "how many nodes can there be",
+            "how soon is a failure detected",
+        ] {
+            assert_eq!(pages(&index, question)[0], "how-it-works", "{question}");
+        }
     }
 
     #[test]

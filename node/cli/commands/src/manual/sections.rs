@@ -13,6 +13,13 @@ pub(super) struct Section {
     pub(super) text: &'static str,
 }
 
+impl Section {
+    /// Case and punctuation do not matter, so a link's anchor will do.
+    pub(super) fn is_named(&self, heading: &str) -> bool {
+        words(self.heading).concat() == words(heading).concat()
+    }
+}
+
 pub(super) fn sections(page: &'static Page) -> Vec<Section> {
     let mut headings = Vec::new();
     let (mut offset, mut is_code) = (0, false);
@@ -37,11 +44,10 @@ pub(super) fn sections(page: &'static Page) -> Vec<Section> {
     headings.iter().zip(ends).map(section).collect()
 }
 
-/// The text under a heading, with its subsections. Case and punctuation do not matter, so a link's anchor will do. So will
-/// the first words, if no other heading begins with them.
+/// The text under a heading, with its subsections. The first words will do, if no other heading begins with them.
 pub(super) fn under_heading(page: &'static Page, heading: &str) -> Option<String> {
     let (all, wanted) = (sections(page), words(heading));
-    let exact = all.iter().position(|section| words(section.heading).concat() == wanted.concat());
+    let exact = all.iter().position(|section| section.is_named(heading));
     let begun = Vec::from_iter((0..all.len()).filter(|at| words(all[*at].heading).starts_with(&wanted)));
     let start = exact.or_else(|| (begun.len() == 1).then(|| begun[0]))?;
 
