@@ -5,6 +5,7 @@ import re
 import shutil
 import subprocess
 import sys
+import textwrap
 from pathlib import Path
 
 import crates
@@ -72,7 +73,7 @@ def debian(files, version, architecture, description):
         "Architecture": architecture,
         "Depends": f"libc6 (>= 2.{glibc}), libgcc-s1 | libgcc1, init-system-helpers (>= 1.52), "
                    "systemd | systemd-sysusers, systemd | systemd-tmpfiles",
-        "Description": f"message queue mesh that speaks NSQ\n {description}",
+        "Description": "message queue mesh that finds itself by gossip\n " + "\n ".join(textwrap.wrap(description)),
     }, files, {name: Executable(script) for name, script in read_tree(DEPLOY / "debian").items()})
     yield f"bruit-nsq_{version}_all.deb", deb.package({
         "Package": "bruit-nsq",
@@ -101,6 +102,7 @@ def main(arch, stage, tools, output):
     made.update(debian(files, version.replace("-", "~"), architecture, bruit["description"]))
     if (tools / "runtime").exists():
         labels = {"title": "bruit", "version": version, "revision": os.environ.get("BRUIT_COMMIT", "")}
+        labels["description"] = bruit["description"]
         # NSQ's image has its programs at the root, too.
         rootfs = image.base(tools, arch) | below("usr", essentials) | LINKS | {name: Link("usr/bin/bruit") for name in NSQ}
         rootfs["usr/share/doc/bruit/sbom.cdx.json"] = crates.sbom(bruit, dependencies, image.components(tools, arch))

@@ -49,7 +49,8 @@ use self::{
     tools::{publish, read, stat, tail, to_file, to_http, to_mesh},
 };
 
-/// A message queue that speaks NSQ and keeps every message it acknowledged
+/// A message queue like NSQ, without a lookup service or a leader. Its nodes find each other by gossip, keep each message on two
+/// disks, and are tested in simulation. Try `bruit dev`, or read `bruit help how-it-works`
 #[derive(Debug, Parser)]
 #[command(
     name = "bruit",
