@@ -64,7 +64,7 @@ struct Cli {
     /// With `--narrow`: draw plans about ephemeral channels, and the policies `unused` and `unclaimed`.
     #[arg(long, requires = "narrow", conflicts_with_all = ["lost_disk", "older"])]
     pub_sub: bool,
-    /// Put every plan on slow links: far regions, a thin line, or both.
+    /// Put every plan on slow links: far regions, low bandwidth, or both.
     #[arg(long, conflicts_with_all = ["file", "storage", "narrow", "older"])]
     slow_links: bool,
     /// Make one, some or all hosts of every plan short of CPU for a while.

@@ -35,7 +35,7 @@ impl Variant {
             Self::Declare => "is declared",
             Self::Set => "gets another policy",
             Self::Promote => "has its scheduled messages promoted",
-            Self::Throttle => "has a thin line",
+            Self::Throttle => "has a slow link",
             Self::SlowCpu => "is short of CPU",
         }
     }
