@@ -184,7 +184,7 @@ fn texts_name_the_limits_that_are_set() {
 fn what_the_disk_refuses_is_told_to_each_publisher() {
     // No disk has this much free space.
     let node = Options::new().arg("--min-free-disk=1000000TiB").start();
-    let hint = "and 1048576000000 MiB are to stay free; free some space, or lower --min-free-disk";
+    let hint = "and 1048576000000 MiB are to stay free; free some space, or lower --min-free-disk on a node";
     for (bytes, code, name) in [
         (command("PUB t", b"x"), "E_PUB_FAILED", "PUB"),
         (multi_publish("t", &["x", "y"]), "E_MPUB_FAILED", "MPUB"),

@@ -73,7 +73,7 @@ pub async fn keep(
 fn too_little(store: &Store, free: u64, min: u64) -> String {
     let (free, min, dir) = (free >> 20, min >> 20, store.dir.display());
     format!(
-        "disk full: {free} MiB free in {dir}, and {min} MiB are to stay free; free some space, or lower --min-free-disk"
+        "disk full: {free} MiB free in {dir}, and {min} MiB are to stay free; free some space, or lower --min-free-disk on a node"
     )
 }
 
