@@ -15,6 +15,7 @@ import yaml
 ROOT = Path(__file__).resolve().parents[2]
 ENV = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")} | {"KUBECONFIG": "/dev/null"}
 SIDECAR = {"mode": "sidecar", "app": {"podSpec": {"containers": [{"name": "app", "image": "app"}]}}}
+TOKEN_SIDECAR = SIDECAR | {"app": SIDECAR["app"] | {"tokenSecretName": "shop"}}
 ACCOUNTS = {"serviceAccounts": {"enabled": True, "issuer": "https://issuer.test"}}
 KINDS = {
     "v1": ["Service", "ServiceAccount"],
@@ -175,14 +176,16 @@ class ServiceMeshes(unittest.TestCase):
 
     def test_istio_knows_the_address_of_every_node_at_the_http_port(self) -> None:
         # With --reuse-values, `service` is missing.
-        for values in [SIDECAR, {"mode": "daemonset"}, {"service": None}]:
+        for values in [TOKEN_SIDECAR, TOKEN_SIDECAR | {"service": None}, ACCOUNTS, {"service": {"inspectHttp": False}}]:
             self.assertEqual(self.http_ports(values), 3 * [{"name": "http", "port": 4151, "appProtocol": "tcp"}])
         headless = render({"mode": "daemonset"})["Service/queue-mesh"]["spec"]
         self.assertTrue(headless["publishNotReadyAddresses"])
         self.assertNotIn("internalTrafficPolicy", headless)
 
-    def test_a_value_keeps_the_port_for_rules_on_paths(self) -> None:
-        self.assertEqual(self.http_ports({"service": {"inspectHttp": True}}), 3 * [{"name": "http", "port": 4151}])
+    def test_the_port_keeps_its_rules_on_paths_on_request_or_if_no_sidecar_needs_it(self) -> None:
+        with_tls = SIDECAR | {"app": TOKEN_SIDECAR["app"] | {"tls": True}}
+        for values in [{}, {"mode": "daemonset", "service": None}, SIDECAR, with_tls, TOKEN_SIDECAR | {"service": {"inspectHttp": True}}]:
+            self.assertEqual(self.http_ports(values), 3 * [{"name": "http", "port": 4151}])
 
     def test_all_services_take_annotations(self) -> None:
         services = self.services({"service": {"annotations": {"ports": 4150}}})

@@ -39,8 +39,10 @@ class Application(unittest.TestCase):
     def test_a_push_entry_passes_policies_on_as_they_are(self) -> None:
         entry = {"url": "http://a/", "max_attempts": 1000000, "only": 'kind = "$(POD_ZONE), b"', "rate": "", "lease": None}
         flag = r'--push=t/c=http://a/ concurrency=16 max-attempts="1000000" only="kind = \"$$(POD_ZONE), b\"" rate=""'
-        for mode in [APP, SIDECAR]:
+        for mode in [APP, SIDECAR | ACCOUNTS]:
             self.assertIn(flag, self.args(mode, push={"t/c": entry}))
+        self.assertIn(flag, self.args(SIDECAR, push={"t/c": entry}, declarePolicies=True))
+        self.assertIn("--push=t/c=http://a/ concurrency=16", self.args(SIDECAR, push={"t/c": entry}), "as in 0.5.0")
 
     def test_an_unknown_key_of_a_push_entry_is_refused_only_where_it_was_never_taken(self) -> None:
         push = {"t/c": {"url": "http://a/", "owner": "shop"}}
@@ -77,10 +79,17 @@ class IgnoredValues(unittest.TestCase):
             ("serviceAccount.enabled=true", r"did you mean serviceAccounts\?\n.* open to every client"),
             ("serviceAccounts.enable=true", "open to every client"),
             ("mesh.namepsace=a", "mesh.namepsace is no value"),
+            ("app.push.t/c.url=http://a/,app.push.t/c.expire=1h", "needs app.declarePolicies=true"),
             (self.LIST, "one text or number as only"),
         ]:
             self.assertRegex(self.notes(SIDECAR, f"--set={value}"), warning)
         self.assertNotIn("only=", json.dumps(render(SIDECAR, f"--set={self.LIST}")))
+
+    def test_istio_gets_a_warning_until_the_port_is_tcp_or_chosen(self) -> None:
+        istio = "--api-versions=networking.istio.io/v1beta1"
+        self.assertIn("no mTLS", self.notes({}, istio))
+        for values in [ACCOUNTS, {"service": {"inspectHttp": True}}]:
+            self.assertEqual(self.notes(values, istio), "")
 
     def test_new_ones_are_refused(self) -> None:
         for values, value, advice in [

@@ -32,8 +32,9 @@ podAnnotations: {}
 # For all three Services.
 service:
   annotations: {}
-  # Leave port 4151 without `appProtocol: tcp`, for a proxy's rules on paths. Under Istio, sidecars then need app.tls.
-  inspectHttp: false
+  # false declares port 4151 as TCP, which Istio needs for mTLS. true leaves it HTTP, for a proxy's rules on paths.
+  # Unset, it is TCP with serviceAccounts.enabled, or if this release has a `bruit sidecar` without app.tls.
+  inspectHttp: null
 
 # Nodes demand a token of every client, and take those of Kubernetes' service accounts. See `bruit help kubernetes`.
 serviceAccounts:
@@ -98,6 +99,8 @@ app:
   # Channels that each sidecar posts to its application, such as `orders/billing: {url: "http://127.0.0.1:8080/orders"}`.
   # An entry can declare the channel's policies too, such as `max-attempts: 3`. See `bruit help push`.
   push: {}
+  # Whether those policies apply. They always do in the mode app, and with serviceAccounts.enabled.
+  declarePolicies: false
 
 monitoring:
   # A PodMonitor and a PrometheusRule, for the Prometheus Operator.

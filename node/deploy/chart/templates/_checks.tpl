@@ -16,7 +16,7 @@
 {{- define "bruit.ignoredValues" -}}
 {{- $app := .Values.app | default dict }}
 {{- range $section, $known := dict
-  "app" "replicas tokenSecretName tls caConfigMapName sidecarArgs sidecarEnv buffer sidecarResources sidecarMetricsPort podLabels podSpec push"
+  "app" "replicas tokenSecretName tls caConfigMapName sidecarArgs sidecarEnv buffer sidecarResources sidecarMetricsPort podLabels podSpec push declarePolicies"
   "image" "repository tag"
   "mesh" "release namespace"
   "monitoring" "prometheus labels endpoint sidecarEndpoint scrapeClass dashboard"
@@ -36,6 +36,8 @@
 - app.push has the unknown key {{ $key }} for {{ $queue }}. It takes url, concurrency, health, content-type, {{ $policies }}
 {{- else if has (kindOf $value) (list "slice" "map") }}
 - app.push needs one text or number as {{ $key }} for {{ $queue }}, as in `only: "json:/country = de,at"`
+{{- else if not (include "bruit.declaresPolicies" $) }}
+- app.push has the policy {{ $key }} for {{ $queue }}, which needs app.declarePolicies=true
 {{- end }}
 {{- end }}
 {{- end }}

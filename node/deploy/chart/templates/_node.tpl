@@ -163,6 +163,18 @@ volumeMounts:
 {{- if or (eq .Values.mode "app") (and (eq .Values.mode "sidecar") $hasToken) }}yes{{ end }}
 {{- end }}
 
+{{/*
+Not empty if the Services declare 4151 as TCP. That ends a proxy's rules on paths, which releases of 0.5.0 may have.
+So by default it happens only where tokens are known to cross that port.
+*/}}
+{{- define "bruit.isHttpOpaque" -}}
+{{- $inspects := (.Values.service).inspectHttp }}
+{{- if kindIs "invalid" $inspects }}
+{{- $hasPlainSidecar := and (include "bruit.hasTokenSidecar" .) (not (.Values.app).tls) }}
+{{- if or $hasPlainSidecar (.Values.serviceAccounts).enabled }}yes{{ end }}
+{{- else if not $inspects }}yes{{ end }}
+{{- end }}
+
 {{/* The container of `bruit sidecar`. Takes the chart's context as `root`, the entries to `push`, its `buffer` and the pod's `grace` period. */}}
 {{- define "bruit.tokenSidecar" -}}
 {{- $app := .root.Values.app -}}

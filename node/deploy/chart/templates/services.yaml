@@ -6,7 +6,7 @@
 At an HTTP port, Istio routes by Host, and passes requests for a pod's address on without mTLS. At a TCP port it knows
 those addresses. A pod's proxy has one protocol for a port, so all three Services have to agree.
 */}}
-{{- $isOpaque := not (.Values.service).inspectHttp }}
+{{- $isOpaque := include "bruit.isHttpOpaque" . }}
 {{- $annotations := dict }}
 {{- range $key, $value := (.Values.service).annotations }}{{ $_ := set $annotations $key (toString $value) }}{{ end }}
 # For clients.

@@ -5,7 +5,7 @@
 {{- range $queue, $to := .Values.app.push }}
 {{- if kindIs "string" $to }}{{ $to = dict "url" $to }}{{ end }}
 {{- if not (kindIs "map" $to) }}{{ fail (printf "app.push needs a url for %s" $queue) }}{{ end }}
-{{- $push = append $push (include "bruit.pushEntry" (dict "queue" $queue "to" $to)) }}
+{{- $push = append $push (include "bruit.pushEntry" (dict "root" $ "queue" $queue "to" $to)) }}
 {{- end }}
 {{- $pod := include "bruit.pod" . | fromYaml }}
 {{- $buffer := .Values.app.buffer | default dict }}
