@@ -101,18 +101,33 @@ def test_jobs_that_block_the_loop_do_not_add_up(bruit_node: Node) -> None:
     assert (sorted(done), bruit_node.dead(QUEUE)) == (list(range(30)), [])
 
 
-def test_plain_jobs_share_nothing_that_a_library_keeps_for_each_thread(bruit_node: Node) -> None:
-    seen = [decimal.getcontext()]
+@pytest.mark.parametrize(("inherit", "contexts", "connection"), [(None, 5, None), (True, 1, "main")])
+def test_plain_jobs_share_thread_local_state_only_if_asked(
+    bruit_node: Node, inherit: bool | None, contexts: int, connection: str | None
+) -> None:
+    # As asgiref makes it. Its later versions check the thread themselves, and would pass anyway.
+    local: ContextVar[str] = ContextVar("asgiref.local")
+    local.set("main")
+    decimals, connections = [], []
+
+    @bruit.worker(QUEUE, concurrency=2, inherit_context=inherit)
+    def handle(_: bruit.Message) -> None:
+        decimals.append(decimal.getcontext())
+        connections.append(local.get(None))
+
     bruit_node.client.publish_many("orders", range(4))
-    bruit_node.drain(bruit.worker(QUEUE, concurrency=2)(lambda _: seen.append(decimal.getcontext())))
-    assert len(set(map(id, seen))) == 5
+    with decimal.localcontext(decimal.Context(prec=6)) as main:
+        bruit_node.drain(handle)
+    assert len({id(it) for it in [main, *decimals]}) == contexts
+    assert ([it.prec for it in decimals], connections) == ([6] * 4, [connection] * 4)
 
 
 @pytest.mark.parametrize(
-    ("is_async", "inherit", "tenant"), [(False, False, None), (False, True, "before"), (True, False, "before")]
+    ("is_async", "inherit", "tenant"),
+    [(False, None, "before"), (False, False, None), (False, True, "before"), (True, None, "before")],
 )
 def test_each_job_starts_from_the_same_context(
-    bruit_node: Node, is_async: bool, inherit: bool, tenant: str | None
+    bruit_node: Node, is_async: bool, inherit: bool | None, tenant: str | None
 ) -> None:
     seen = []
 

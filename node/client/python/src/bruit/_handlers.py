@@ -1,7 +1,6 @@
 """Where handlers run: a plain one on threads, an async one on the program's event loop.
 
-Each job has a context of its own. A task's is a copy of that in which the worker was started. A thread's begins empty:
-a copy is shallow, so threads would share what libraries keep there for each, such as Django's cache connection.
+Each job gets its own copy of the context in which the worker was started. `_context` has the exceptions for threads.
 """
 
 from __future__ import annotations
@@ -14,6 +13,7 @@ from contextlib import suppress
 from functools import partial
 
 from . import _django
+from ._context import JobContexts
 from ._executor import track_calls
 from ._jobs import Jobs
 from ._leases import Lease
@@ -22,10 +22,10 @@ from ._wrapping import Outcome, Wrapped
 
 
 class Threads:
-    def __init__(self, handler: Wrapped, jobs: Jobs, inherit_context: bool) -> None:
+    def __init__(self, handler: Wrapped, jobs: Jobs, inherit_context: bool | None) -> None:
         self._handler = handler
         self._jobs = jobs
-        self._context = contextvars.copy_context() if inherit_context else contextvars.Context()
+        self._contexts = JobContexts(inherit_context)
         self._pool = Pool(f"bruit-{handler.queue}", at_thread_end=_django.close_connections)
 
     def start(self, leases: Sequence[Lease]) -> None:
@@ -39,7 +39,7 @@ class Threads:
         self._pool.close()
 
     def _handle(self, lease: Lease) -> Outcome:
-        return self._context.copy().run(self._handler.call, lease.message) if self._jobs.begin(lease) else None
+        return self._contexts.create().run(self._handler.call, lease.message) if self._jobs.begin(lease) else None
 
 
 class Tasks:

@@ -22,7 +22,7 @@ class Options:
     stop_timeout: float
     policies: Mapping[str, Policy]
     around: Around | None
-    inherit_context: bool
+    inherit_context: bool | None
     isolate: bool
     max_abandoned: int
     exit_when_stuck: float | None

@@ -78,7 +78,7 @@ def worker(
     cron: str | None = None,
     zone: str | tzinfo | None = None,
     around: Around | None = None,
-    inherit_context: bool = False,
+    inherit_context: bool | None = None,
     isolate: bool = True,
     max_abandoned: int | None = None,
     exit_when_stuck: Duration | None = None,
@@ -99,7 +99,8 @@ def worker(
         cron: Run at these times, such as `"0 3 * * *"`: once, however many workers there are.
         zone: The time zone of `cron`, such as `"Europe/Berlin"`. By default UTC.
         around: Takes the message, and returns a context manager in which the handler runs.
-        inherit_context: Give a plain handler the context variables of the worker's start, as an async one always has.
+        inherit_context: Whether a plain handler shares all context variables of the worker's start, or none.
+            By default it shares all but those that `decimal` and Django keep for each thread.
         isolate: Whether the messages of a worker that has died are tried apart from each other.
         max_abandoned: Pull nothing while so many handlers run beyond `timeout`. By default `concurrency`, at least 8.
         exit_when_stuck: End with `StuckError` after so long at that bound without another job.
