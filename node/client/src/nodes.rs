@@ -339,6 +339,7 @@ impl Nodes {
             for node in self.shared.in_order(traffic) {
                 if node.is_out_of_reach()
                     || (node.has_failed() && full.is_some())
+                    || (matches!(foreign, Some(Ok(_))) && node.is_down())
                     || refusals.skips(&node, time_left())
                 {
                     continue;
@@ -400,6 +401,8 @@ impl Nodes {
             match foreign {
                 // Proxies that all refuse a request would do so again.
                 Some(result) if first.is_none() && full.is_none() => return result,
+                // An address that is down may stay so for days, and must not hold up every refusal until then.
+                Some(Ok(page)) => return more_telling(first, Ok(page)),
                 Some(result) => first = Some(more_telling(first, result)),
                 None => {}
             }

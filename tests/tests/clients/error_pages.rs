@@ -112,6 +112,16 @@ fn what_all_gateways_refuse_is_passed_on_and_fails_none_of_them() {
 }
 
 #[test]
+fn a_page_is_passed_on_after_one_round_while_another_address_is_down() {
+    let node = node_with_channel();
+    let (refusing, down) = (refusing_publishes(&node, 403), gateway(&node, |_| 502));
+    let sidecar = ready(behind(&refusing, &down));
+
+    assert_eq!(sidecar.http().post("/pub?topic=t", "x").status, 403);
+    assert_eq!(refusing.all("path").iter().filter(|it| *it == "/pub?topic=t").count(), 1);
+}
+
+#[test]
 fn a_sidecar_passes_the_fields_of_a_refusal_on_and_has_its_own() {
     let node = node_with_channel();
     let sidecar = ready(sidecar_of(&node.http_address().to_string()));

@@ -83,6 +83,21 @@ def test_a_413_is_final_and_so_is_what_all_proxies_refuse(node: Node) -> None:
         assert fields(bruit.Client([one, other]), "b") == (bruit.PermissionDeniedError, None, None, None)
 
 
+def test_an_address_that_is_down_gets_one_try_after_a_page(node: Node, unused_address: str) -> None:
+    seen = []
+
+    class Forbidding(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            seen.append(self.rfile.read(int(self.headers["Content-Length"])))
+            self.send_error(403)
+
+    with serving(Forbidding) as page:
+        with pytest.raises(bruit.PermissionDeniedError):
+            bruit.Client([page, unused_address]).publish("orders", "a")
+        assert len(seen) == 1
+        assert bruit.Client([page, unused_address, node.address]).publish("orders", "a")
+
+
 def test_a_call_that_gives_up_has_the_code_of_the_node() -> None:
     with Node("--when-alone=refuse") as alone:
         client = bruit.Client(alone.address, timeout=0.5)

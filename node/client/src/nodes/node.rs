@@ -12,6 +12,8 @@ use crate::error::Error;
 
 /// How long other nodes are preferred to one that was full, or has not taken the token. No probe tells when that ends.
 const AVOIDED_FOR: Duration = Duration::from_secs(30);
+/// A failed node that still responds to probes is heard more often than this.
+const DOWN_AFTER: Duration = Duration::from_secs(5);
 
 /// One node of the mesh, or an address that leads to several.
 #[derive(Debug)]
@@ -131,6 +133,11 @@ impl Node {
     /// Whether the mesh has named it, and it was tried, but has never answered. Such an address is probably internal to the mesh.
     pub(super) fn is_out_of_reach(&self) -> bool {
         !self.is_seed && self.has_failed() && !self.has_answered()
+    }
+
+    /// Whether it does not respond at all. One that is only not ready may still serve a request.
+    pub(super) fn is_down(&self) -> bool {
+        self.has_failed() && self.heard().elapsed() > DOWN_AFTER
     }
 
     pub(super) fn avoid(&self, traffic: Traffic) {

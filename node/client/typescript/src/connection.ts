@@ -99,7 +99,7 @@ export class Connection {
       // A node that does not take the token names no others.
       if (!isTokenRefused || this.nodes.named.length > 0) await this.discovery.searchBeyond(node, deadline - performance.now())
       // The token may be wrong everywhere, and a proxy may refuse this request alone. That gets one round, and moves no other call.
-      if (isTokenRefused || errors.every((it) => it instanceof ProxyRefusal)) {
+      if (isTokenRefused || errors.some((it) => it instanceof ProxyRefusal)) {
         const isOver = failures.has(this.nodes.nextAfter(traffic, failures).url) || performance.now() >= deadline
         if (isOver) throw unserved(endpoint, failures)
         continue

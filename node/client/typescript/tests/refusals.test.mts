@@ -41,6 +41,23 @@ test('any page but a 413 leads to the next address, and what all proxies refuse 
   expect(await publish(await page(403), await page(403))).toEqual(['PermissionDeniedError'])
 })
 
+test('an address that is down gets one try after a page', async () => {
+  const node = await startNode()
+  const seen: number[] = []
+  const page = async (status: number) => {
+    const before = ({ pathname }: URL, response: ServerResponse) => {
+      if (pathname === '/publish') seen.push(status)
+      return response.writeHead(status).end('<html>')
+    }
+    return (await proxy(node, { before })).nodes
+  }
+  const nodes = [await page(403), await page(502)]
+
+  expect(await fields(new Client({ nodes }).publish('orders', 'a'))).toEqual(['PermissionDeniedError'])
+  expect(seen).toEqual([403, 502])
+  expect(await fields(new Client({ nodes: [...nodes, node.address] }).publish('orders', 'a'))).toEqual([])
+})
+
 test('a call that gives up has the code of the node', async () => {
   const client = new Client({ nodes: (await startNode('--when-alone=refuse')).address, timeout: '500ms' })
   await expect.poll(() => fields(client.publish('orders', 'a'))).toEqual(['UnavailableError', 'too_few_nodes', 2])

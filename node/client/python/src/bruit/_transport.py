@@ -69,7 +69,8 @@ class Transport:
                 if self.nodes.named:  # This node would name none.
                     self._search(node, deadline - now())
             except (UnavailableError, ProxyError) as failure:
-                failures.setdefault(node, failure)
+                if node not in failures or isinstance(failure, ProxyError):
+                    failures[node] = failure
                 if traffic != "publish":
                     self.failed_attempts += 1
                 self._search(node, deadline - now())
@@ -77,8 +78,6 @@ class Transport:
                 if not all(isinstance(it, ProxyError) for it in [failure, *failures.values()]):
                     with _lock():
                         self.nodes.move_on(traffic, node)
-                elif self.nodes.next_after(traffic, failures) in failures:
-                    break
             else:
                 if failures:
                     with _lock():
@@ -88,8 +87,9 @@ class Transport:
                 self._refresh_if_due(node)
                 return response
 
-            # A token that is wrong everywhere gets one round.
-            if _token_refusal(failures) and self.nodes.next_after(traffic, failures) in failures:
+            # A refused token or request gets one round, also while another address is down.
+            is_refused = any(isinstance(it, (TokenRefusedError, ProxyError)) for it in failures.values())
+            if is_refused and self.nodes.next_after(traffic, failures) in failures:
                 break
             tries += 1
             if tries % len(self.nodes.all) == 0:
