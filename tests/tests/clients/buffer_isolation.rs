@@ -114,6 +114,27 @@ fn the_reserve_opens_for_a_refusal_and_not_for_an_outage_and_is_bounded() {
 }
 
 #[test]
+fn a_restart_grants_no_second_reserve() {
+    let (dir, mut node) = (tempdir().unwrap(), Node::start());
+    let mut sidecar = ready(buffered(beside(&node), &dir).arg(SMALL));
+    sidecar.http().post_ok("/pub?topic=photos", "x".repeat(3_000_000));
+    wait::until("it is full", || status(&sidecar)["refusing"].to_string().contains("dead letters"));
+    wait_for(&sidecar, "/messages", 0);
+    node.kill();
+    assert_eq!(fill(&sidecar, "t"), 6);
+    sidecar.kill();
+
+    let sidecar = cut_off(&dir).arg(SMALL).start();
+    wait::until("it is measured", || status(&sidecar)["bytes"] != 0);
+    assert_eq!(fill(&sidecar, "t"), 0);
+    wait::until("dropping them frees it", || {
+        said(&sidecar, &["skip", "--buffer", "t/upstream", "--to=now", "--yes"]);
+        sidecar.http().get("/health/ready").status == 200
+    });
+    assert_eq!(fill(&sidecar, "t"), 6);
+}
+
+#[test]
 fn dead_letters_that_fill_the_buffer_stop_only_their_topic() {
     let (dir, node) = (tempdir().unwrap(), Node::start());
     let sidecar = ready(buffered(beside(&node), &dir).arg(SMALL));

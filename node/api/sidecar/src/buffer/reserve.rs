@@ -15,27 +15,37 @@ const SMALL_MAX: u64 = 32 << 10;
 
 /// Counts the bytes of headers and bodies.
 pub(super) struct Reserve {
+    size: u64,
     limit: u64,
+    /// What earlier runs may still have in it. That is all of it, until the buffer has been measured.
+    inherited: u64,
     used: u64,
     by_topic: BTreeMap<TopicName, u64>,
 }
 
 impl Reserve {
     pub(super) fn beyond(size: u64) -> Self {
-        Self { limit: (size / PART).min(BYTES_MAX), used: 0, by_topic: BTreeMap::new() }
+        let limit = (size / PART).min(BYTES_MAX);
+        Self { size, limit, inherited: limit, used: 0, by_topic: BTreeMap::new() }
     }
 
     pub(super) const fn has_room(&self) -> bool {
-        self.used < self.limit
+        self.inherited + self.used < self.limit
     }
 
     /// Dead letters keep their room until somebody removes them. So what may well become one has to leave half of it free.
     pub(super) const fn admits(&self, bytes: u64, has_dead_letters: bool) -> bool {
         if has_dead_letters || bytes > SMALL_MAX {
-            self.used + bytes <= self.limit / 2
+            self.inherited + self.used + bytes <= self.limit / 2
         } else {
             self.has_room()
         }
+    }
+
+    /// Note the bytes of all topics, and of the largest. The disk does not say which messages came through the reserve, so all
+    /// beyond the size count, unless the largest topic alone has exceeded that.
+    pub(super) fn note_stored(&mut self, all: u64, largest: u64) {
+        self.inherited = self.inherited.min(all.saturating_sub(self.size.max(largest)));
     }
 
     pub(super) fn take(&mut self, topic: &TopicName, bytes: u64) {
@@ -63,11 +73,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_start_inherits_only_what_other_topics_have_beyond_the_size() {
+        for (all, largest, has_room) in
+            [(1100, 1000, false), (1100, 600, false), (1050, 600, true), (3050, 3000, true)]
+        {
+            let mut reserve = Reserve::beyond(1000);
+            reserve.note_stored(all, largest);
+            assert_eq!(reserve.has_room(), has_room, "{largest} of {all}");
+        }
+    }
+
+    #[test]
     fn what_may_stay_for_good_leaves_room_for_others() {
         for (bytes, has_dead_letters, count) in
             [(1_500_000, false, 0), (200_000, false, 2), (1000, true, 500)]
         {
             let (mut reserve, topic) = (Reserve::beyond(10_000_000), TopicName::new("t").unwrap());
+            reserve.note_stored(0, 0);
             while reserve.admits(bytes, has_dead_letters) {
                 reserve.take(&topic, bytes);
             }

@@ -108,6 +108,13 @@ impl Buffer {
         reserve.retain(|name| is_full && (lanes.contains_key(name) || with_dead_letters.contains(name)));
     }
 
+    fn note_measured(&self, measured: BTreeMap<TopicName, Measured>) {
+        let bytes = || measured.values().map(|it| it.bytes);
+        let mut state = self.state.lock();
+        state.reserve.note_stored(bytes().sum(), bytes().max().unwrap_or(0));
+        state.measured = measured;
+    }
+
     /// Measure the topics, for good. This also finds the messages that no publish announces: those from before the start, and
     /// redriven ones.
     pub(super) async fn survey(self: Arc<Self>) {
@@ -130,7 +137,7 @@ impl Buffer {
                 };
                 measured.insert(topic.name().clone(), figures);
             }
-            self.state.lock().measured = measured;
+            self.note_measured(measured);
             sleep(pause).await;
         }
     }
