@@ -167,7 +167,7 @@ fn a_held_topic_fails_only_the_requests_that_may_concern_its_messages() {
         cancel(&format!("topic=t&id={}", by_id["id"].as_str().unwrap())).json()["done"][0]["messages"],
         1
     );
-    assert_eq!(cancel("topic=t&contains=third").status, 503);
+    assert_eq!(cancel("topic=t&contains=h").status, 503, "it means both `third` and `held`");
     node.wait_for("t", "c", "deferred_count", 0);
 
     // The first one makes the room that the held messages need.
@@ -175,6 +175,30 @@ fn a_held_topic_fails_only_the_requests_that_may_concern_its_messages() {
     assert_eq!(purge(), 503);
     wait::until("it succeeds", || purge() == 200);
     assert!(bodies(&node).is_empty());
+}
+
+#[test]
+fn a_cancel_waits_only_for_scheduled_messages_that_it_selects_also_after_a_restart() {
+    let (dir, node) = (tempdir().unwrap(), Node::start());
+    said(&node, &["channel", "create", "t", "c"]);
+    node.http().post_ok("/policies/set?pattern=t/c&key=max-depth&value=1+refuse&force=true", "");
+    wait::until("it is full", || node.http().post("/pub?topic=t", "x").status != 200);
+
+    for order in [1, 2] {
+        let mut sidecar = ready(buffered(beside(&node), &dir));
+        let cancel =
+            |query: &str| sidecar.http().post(&format!("/messages/cancel?topic=t&{query}"), "").status;
+        sidecar.http().post_ok("/mpub?topic=t", "backlog\n".repeat(1500));
+        let reminder =
+            json!({ "body": "reminder", "delay": "1h", "headers": { "Order": order.to_string() } });
+        sidecar.http().post_ok("/publish/batch?topic=t", json!({ "messages": [reminder] }).to_string());
+
+        assert_eq!(cancel("contains=backlog"), 200);
+        assert_eq!(cancel("only=header:order%3D3"), 200);
+        assert_eq!(cancel(&format!("only=header:order%3D{order}")), 503);
+        assert_eq!(cancel("only=header:bruit.time%3E0"), 503);
+        sidecar.kill();
+    }
 }
 
 #[test]

@@ -256,7 +256,7 @@ impl Front {
             Some(Intake::Sends(sends)) => return Ok(buffer.send(sends).await),
             Some(Intake::Url(assumed)) => return Ok(self.queue_url(request, body).await.unwrap_or(assumed)),
             Some(Intake::Invalid(refusal)) => return Ok(refusal),
-            Some(Intake::Removal(topic)) => Some(Change { topic, is_of_scheduled: false }),
+            Some(Intake::Removal(topic)) => Some(Change { topic, scheduled: None }),
             None => Change::of(&request),
         };
         match change {

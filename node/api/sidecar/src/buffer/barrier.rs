@@ -2,26 +2,38 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_broker::{Policies, Policy, Topic, is_route};
+use bruit_broker::{Conditions, Policies, Policy, Selector, Topic, is_route};
 use bruit_http::{
     query::Query,
     reply::{Answer, ApiError},
 };
-use bruit_wire::TopicName;
+use bruit_wire::{TopicName, nsq::MessageView};
 use bytes::Bytes;
 use http::{Request, StatusCode, request::Parts};
 use serde_json::Value;
-use tokio::time::{Instant, sleep};
+use tokio::{
+    task::yield_now,
+    time::{Instant, sleep},
+};
 
-use super::{Buffer, CHANNEL};
+use super::{
+    Buffer, CHANNEL, Due,
+    batch::{SEND, TIME},
+    stamp::Stamp,
+};
 
 const POLL: Duration = Duration::from_millis(10);
+/// Most bytes that are searched for one request. Whatever lies beyond them is waited for.
+const SEARCHED_MAX: usize = 64 << 20;
+/// How many messages and bytes are read at once.
+const READ_COUNT: usize = 1000;
+const READ_BYTES: usize = 1 << 20;
 
 /// A request that cancels, promotes or removes messages.
 pub(crate) struct Change {
     pub(crate) topic: TopicName,
-    /// Whether it leaves alone those that are due at once.
-    pub(crate) is_of_scheduled: bool,
+    /// Which scheduled messages it may mean. `None` if it takes all messages, also those that are due at once.
+    pub(crate) scheduled: Option<Selector>,
 }
 
 /// A topic's messages from before a request. Later ones do not delay it.
@@ -38,17 +50,58 @@ impl Change {
         let query = Query::lenient(&request.uri);
         // A message that has an id is in the mesh.
         let topic = query.get("topic").filter(|_| query.get("id").is_none_or(|id| id.is_empty()))?;
-        Some(Self { topic: TopicName::new(&topic).ok()?, is_of_scheduled: true })
+
+        // A message gets its times only on its way to the mesh, so those rule none out.
+        let only = query.get("only").filter(|it| !it.to_ascii_lowercase().contains(TIME));
+        let selector = Selector {
+            contains: query.first("contains").unwrap_or_default().into_bytes(),
+            only: only.and_then(|it| Conditions::typed(&it).ok()).map(Arc::new),
+            ..Selector::default()
+        };
+        Some(Self { topic: TopicName::new(&topic).ok()?, scheduled: Some(selector) })
     }
 }
 
 impl Earlier {
-    fn are_waiting(&self) -> bool {
-        self.topic
-            .channel(CHANNEL)
-            .and_then(|channel| channel.oldest())
-            .is_some_and(|oldest| oldest < self.end)
+    fn oldest(&self) -> Option<u64> {
+        self.topic.channel(CHANNEL)?.oldest().filter(|oldest| *oldest < self.end)
     }
+
+    fn are_waiting(&self) -> bool {
+        self.oldest().is_some()
+    }
+
+    /// Whether one of them is scheduled and selected, or that is still open after a `budget` of bytes.
+    async fn may_include(&self, selector: &Selector, budget: &mut usize) -> bool {
+        let mut next = 0;
+        while let Some(from) = self.oldest().map(|oldest| oldest.max(next)).filter(|from| *from < self.end) {
+            if *budget == 0 {
+                return true;
+            }
+            let Ok(read) = self.topic.browse(from, READ_COUNT, READ_BYTES).await else { return true };
+            // The rest has yet to be written, so nobody has an `OK` for it.
+            if read.next == from {
+                break;
+            }
+            for (_, frame) in read.messages.iter().take_while(|(sequence, _)| *sequence < self.end) {
+                if may_select(selector, frame) {
+                    return true;
+                }
+                *budget = budget.saturating_sub(frame.len());
+            }
+            next = read.next;
+            yield_now().await;
+        }
+        false
+    }
+}
+
+/// Whether a stored message may be scheduled and selected once it is in the mesh.
+fn may_select(selector: &Selector, frame: &[u8]) -> bool {
+    let Some(message) = MessageView::parse_frame(frame) else { return true };
+    // Only a node knows the delay of an SQS queue, and makes headers of a send's attributes.
+    message.headers.get(SEND).is_some()
+        || (Stamp::of(frame).is_none_or(|stamp| stamp.due != Due::NOW) && selector.fits(&message))
 }
 
 impl Buffer {
@@ -57,7 +110,7 @@ impl Buffer {
         let Some(late) = self.await_earlier(change).await else { return pass.await };
 
         // A backlog must not make it too late to cancel what the mesh has, and a purge may be what ends a refusal.
-        let is_urgent = change.is_of_scheduled || self.recent_hold(&late).is_some();
+        let is_urgent = change.scheduled.is_some() || self.recent_hold(&late).is_some();
         let mut effect = "";
         if is_urgent && self.state.lock().hold.is_none() {
             let response = pass.await?;
@@ -84,10 +137,18 @@ impl Buffer {
             };
             earlier.retain(|it| is_named(it) || may_lead_there(it.topic.name()));
         }
-        if !earlier.is_empty() {
+
+        let (mut concerned, mut budget) = (Vec::new(), SEARCHED_MAX);
+        for messages in earlier {
+            match &change.scheduled {
+                Some(selector) if !messages.may_include(selector, &mut budget).await => {}
+                _ => concerned.push(messages),
+            }
+        }
+        if !concerned.is_empty() {
             self.hasten();
         }
-        for messages in earlier {
+        for messages in concerned {
             while messages.are_waiting() {
                 if Instant::now() >= deadline {
                     return Some(messages.topic.name().clone());
@@ -101,7 +162,8 @@ impl Buffer {
     /// What waits in all topics, unless it is not of the kind that is changed.
     fn earlier(&self, change: &Change) -> Vec<Earlier> {
         let state = self.state.lock();
-        let lanes = state.lanes.iter().filter(|(_, lane)| lane.may_have_scheduled || !change.is_of_scheduled);
+        let lanes =
+            state.lanes.iter().filter(|(_, lane)| lane.may_have_scheduled || change.scheduled.is_none());
         let topics = lanes.filter_map(|(name, _)| self.broker.topic(name.as_str()));
         topics.map(|topic| Earlier { end: topic.end(), topic }).filter(Earlier::are_waiting).collect()
     }
