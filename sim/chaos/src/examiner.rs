@@ -168,6 +168,12 @@ impl<'a> Examiner<'a> {
         }
     }
 
+    /// Note, before the faults begin, that a command is going to check the program's data.
+    #[doc(hidden)]
+    pub fn note_check(self) {
+        self.board.ledger.lock().outside.has_check = true;
+    }
+
     /// [Terminate](Program::terminate) the program, and record how it takes that.
     #[doc(hidden)]
     pub async fn terminate(self, program: &Program) -> Option<ExitStatus> {

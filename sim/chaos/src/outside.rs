@@ -24,6 +24,9 @@ pub(crate) struct Outside {
     pub(crate) consumed: BTreeMap<String, Via>,
     /// The position of the node at which it has last consumed, or else published.
     pub(crate) node: Option<usize>,
+    pub(crate) uses_sqs: bool,
+    /// Whether a command of the user's is going to check its data.
+    pub(crate) has_check: bool,
     pub(crate) last_pull: Option<u64>,
     /// How many messages it has got.
     pub(crate) received: u64,

@@ -28,11 +28,22 @@ def sqs(action, **fields):
     headers = {"X-Amz-Target": f"AmazonSQS.{action}", "Content-Type": "application/x-amz-json-1.0"}
     return json.load(urllib.request.urlopen(urllib.request.Request(os.environ["AWS_ENDPOINT_URL_SQS"], body, headers)))
 def poll(seconds):
-    for message in sqs("ReceiveMessage", WaitTimeSeconds=seconds).get("Messages", []):
+    for message in sqs("ReceiveMessage", WaitTimeSeconds=seconds, VisibilityTimeout=10).get("Messages", []):
         table.append(message["MessageId"])
         sqs("DeleteMessage", ReceiptHandle=message["ReceiptHandle"])
 table, signals = [], []
 signal.signal(signal.SIGTERM, lambda *_: signals.append(1))
+"""
+# It outlasts a broken connection, but not its node, which is the last one.
+FRAIL = """
+import http.client
+os.environ["AWS_ENDPOINT_URL_SQS"] = "http://" + os.environ["BRUIT_NODES"].split(",")[-1]
+while not signals:
+    try:
+        poll(1)
+    except (OSError, http.client.HTTPException) as error:
+        if isinstance(getattr(error, "reason", None), ConnectionRefusedError):
+            raise
 """
 SENDER = """
 import boto3, os, time
@@ -58,10 +69,11 @@ def plan(length: str, *faults: str) -> str:
 
 
 class Runs(Case):
-    def begin(self, text: str, *program: str | Path, **env: str) -> Process:
+    def begin(self, text: str, *program: str | Path, check: str = "", **env: str) -> Process:
         path = Path(tempfile.mkdtemp(dir=self.dir), "plan.toml")
         path.write_text(text)
-        return self.start(BRUIT, "dev", f"--chaos={path}", "--", *program, AWS_EC2_METADATA_DISABLED="true", **env)
+        flags = [f"--check={check}"] if check else []
+        return self.start(BRUIT, "dev", f"--chaos={path}", *flags, "--", *program, AWS_EC2_METADATA_DISABLED="true", **env)
 
     def work(self, faults: str, way: str, kind: str, **env: str) -> Process:
         text = faults + (FIFO_LOAD if way == "fifo" else LOAD)
@@ -120,6 +132,8 @@ class Waits(Runs):
         logs_at_exit = polling(f"while not signals: poll(20)\n{logs_twice}")
         slow = polling("while not signals: poll(20)\nsignal.pause()")
         deaf = polling("while True: poll(5)")
+        jobs = 'faults = "jobs"\n' + LOAD
+        unaimed, aimed = (self.begin(jobs, sys.executable, "-c", POLLER + FRAIL, check=it) for it in ["", "true"])
 
         for run, node in [(nsq, "n3"), (push, r"n\d")]:
             said = self.ends(run, 0, f"kill {node} for 1s")
@@ -128,6 +142,8 @@ class Waits(Runs):
         self.assertNotIn("was killed", self.ends(logs_at_exit, 5, "worked on twice"))
         self.ends(slow, 0, "did not exit in time after SIGTERM, and was killed after 30 s")
         self.ends(deaf, 5, "ignored SIGTERM")
+        self.ends(unaimed, 0, "(?s)kill n1 for 1s.*only a run with --check aims it")
+        self.assertNotIn("aims it", self.ends(aimed, 1, "kill n3 for 1s"))
 
 
 if __name__ == "__main__":

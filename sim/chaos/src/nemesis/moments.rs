@@ -22,6 +22,8 @@ use crate::{
 const START_WAIT: Duration = Duration::from_secs(30);
 /// How long a kill waits for each ack or delivery.
 const MOMENT_WAIT: Duration = Duration::from_secs(2);
+/// The time between the last kill of the program and that of a node, as `jobs` schedules them.
+const NODE_KILL_GAP_MS: u64 = 2500;
 /// How long an ack takes to reach its node.
 const ACK_TRANSIT: Duration = Duration::from_millis(15);
 /// How long a node may take to notice that a connection has closed.
@@ -61,6 +63,13 @@ impl Nemesis {
             return Ok(());
         }
         let _turn = self.aiming.lock().await;
+        if let Some(pause) = self.pause_before_unaimed_kill() {
+            let _ = timeout(pause, strike.stage.cut_short.told()).await;
+            let note =
+                "the node's kill may have missed the program: over SQS, only a run with --check aims it";
+            self.notes.lock().push(note.to_owned());
+            return self.begin_now(strike);
+        }
         self.await_start(strike).await?;
         // One of its workers may be up while another still declares its channel.
         let acked = self.board.ledger.lock().outside.acked;
@@ -76,6 +85,15 @@ impl Nemesis {
             }
         }
         Ok(())
+    }
+
+    /// Programs for SQS, such as Celery, expect an endpoint that stays up, and get one from a sidecar or a load balancer.
+    /// Their runs from before `--check` have to keep passing, so there the kill stays at the first node and waits for no start.
+    fn pause_before_unaimed_kill(&self) -> Option<Duration> {
+        let now = self.board.clock();
+        let outside = &self.board.ledger.lock().outside;
+        let due = outside.stops.last().map_or(now, |stop| stop + NODE_KILL_GAP_MS);
+        (outside.uses_sqs && !outside.has_check).then(|| Duration::from_millis(due.saturating_sub(now)))
     }
 
     /// Hold a kill of the program back until it does harm.

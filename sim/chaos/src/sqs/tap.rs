@@ -53,6 +53,7 @@ pub(crate) enum Asked {
 
 impl Recorder<'_> {
     pub(crate) fn request(&mut self, call: &Call) -> Option<Asked> {
+        self.ledger.outside.uses_sqs |= self.is_of_program;
         let queue = call.queue.clone();
         if matches!(call.action.as_str(), "CreateQueue" | "SetQueueAttributes") {
             self.configure(call);

@@ -95,6 +95,9 @@ pub(super) async fn run(
     say(&format!("{} in one process, {root}", counted(plan.nodes.len() as u64, "node")));
     let (length, msg_timeout) = (show_duration(plan.length), show_duration(plan.config.limits.msg_timeout));
     say(&format!("{}, {length}, seed {seed}. A message times out after {msg_timeout} here.", path.display()));
+    if args.chaos.check.is_some() {
+        nemesis.examiner().note_check();
+    }
     let outcome = async {
         nemesis.prepare().await?;
         exercise(args, &plan, &nemesis, &ports, signal).await
