@@ -2,12 +2,15 @@
 //!
 //! A question is turned into clues: its words, its pairs of neighbouring words, and names such as `max-attempts`. A section
 //! need not have all of them. It scores for each one that it has, by BM25, and again for those that its best line has
-//! together: the answer is often one row of a long table. History comes last, unless the question is about a release.
+//! together: the answer is often one row of a long table. It gains if its heading has nothing but the question's words, and
+//! if it opens as the question is worded. Guides come before the reference.
+//!
+//! History comes last, unless the question is about a release.
 
 use std::collections::BTreeMap;
 
 use super::{
-    index::{Entry, Index, Line},
+    index::{Entry, Index, Terms},
     pages::{CHANGELOG, PAGES, Page},
     sections::Section,
     vocabulary::{
@@ -24,15 +27,25 @@ const WORDS_MAX: usize = 60;
 /// Shorter words have too many neighbours to guess what was meant.
 const TYPO_LETTERS_MIN: usize = 6;
 const PREFIX_LETTERS_MIN: usize = 3;
+/// The pages before this one are guides.
+const FIRST_REFERENCE: &str = "settings";
+/// How the name ends of a page that has a guide's exact rules and rare cases.
+const RARE_CASES: &str = "-reference";
 
 /// Weights beside that of a word as it was typed, which is 1.
 const SYNONYM: f64 = 0.8;
-const PAIR: f64 = 0.4;
-const IN_ONE_LINE: f64 = 0.7;
+const WHOLE_NAME: f64 = 2.0;
+const PAIR: f64 = 0.25;
+const IN_ONE_LINE: f64 = 0.25;
+const WHOLE_HEADING: f64 = 0.5;
+const SAME_WORDING: f64 = 0.55;
 /// Added to the sections of a page if the question has another name for its subject. That is as much as a rare word adds.
-const ON_SUBJECT: f64 = 4.0;
+const ON_SUBJECT: f64 = 6.0;
 /// The share of its score that a page for another kind of reader keeps.
 const FOR_OTHERS: f64 = 0.7;
+/// The same for a page of the reference, and for one of rare cases.
+const FOR_REFERENCE: f64 = 0.85;
+const FOR_RARE_CASES: f64 = 0.75;
 
 pub(super) struct Found {
     /// The best comes first.
@@ -66,6 +79,10 @@ impl Clue {
         clue
     }
 
+    fn has(&self, term: &str) -> bool {
+        self.0.iter().any(|(own, _)| own == term)
+    }
+
     fn score(&self, presence: impl Fn(&str) -> f64) -> f64 {
         self.0.iter().map(|(term, weight)| weight * presence(term)).fold(0.0, f64::max)
     }
@@ -89,9 +106,10 @@ pub(super) fn search(index: &Index, question: &str) -> Found {
 
     let mut clues = Vec::from_iter(asked.iter().map(|word| Clue::of_word(index, word)));
     let pairs = asked.windows(2).map(|pair| (stems(&pair.join(" ")).join(" "), PAIR));
-    let whole_names = names(question).take(WORDS_MAX).map(|name| (name, 1.0));
+    let whole_names = names(question).take(WORDS_MAX).map(|name| (name, WHOLE_NAME));
     clues.extend(pairs.chain(whole_names).map(|term| Clue::new(index, [term])));
 
+    let wording = wording(index, &typed);
     let typed = stems(&typed.join(" "));
     for (_, ours) in
         PHRASES.iter().filter(|(phrases, _)| phrases.split(", ").any(|it| has_phrase(&typed, it)))
@@ -102,9 +120,13 @@ pub(super) fn search(index: &Index, question: &str) -> Found {
         ));
     }
 
-    let biases = BTreeMap::from_iter(PAGES.iter().map(|page| (page.name, Bias::of(page, &typed))));
-    let judge = |entry: &Entry| hit(index, entry, &clues, biases[entry.section.page.name]);
-    let mut hits = Vec::from_iter(index.entries.iter().map(judge).filter(|hit| hit.score > 0.0));
+    let mut biases = BTreeMap::from_iter(PAGES.iter().map(|page| (page.name, Bias::of(page, &typed))));
+    if names_a_release(question) {
+        biases.insert(CHANGELOG.name, Bias::OnSubject);
+    }
+    let judge = |entry: &Entry| hit(index, entry, &clues, &wording, biases[entry.section.page.name]);
+    let with_text = index.entries.iter().filter(|entry| !entry.lines.is_empty());
+    let mut hits = Vec::from_iter(with_text.map(judge).filter(|hit| hit.score > 0.0));
     hits.sort_by(|a, b| b.score.total_cmp(&a.score));
     if !names_a_release(question) && !typed.contains(&stem(CHANGELOG.name)) {
         hits.sort_by_key(|hit| is_history(&hit.section));
@@ -113,6 +135,15 @@ pub(super) fn search(index: &Index, question: &str) -> Found {
     hits.retain(|hit| hit.score >= least);
     hits.truncate(HITS_MAX);
     Found { hits, unknown }
+}
+
+/// The pairs of neighbouring words that have a stop word. They tell "how many nodes" from "which node".
+fn wording(index: &Index, typed: &[String]) -> Vec<Clue> {
+    let clue = |pair: Term| {
+        index.rarity_of(|entry| entry.opening.has(&pair)).map(|rarity| Clue(vec![(pair, rarity)]))
+    };
+    let pairs = typed.windows(2).filter(|pair| pair.iter().any(|word| is_stop_word(word)));
+    pairs.map(|pair| stems(&pair.join(" ")).join(" ")).filter_map(clue).collect()
 }
 
 /// Whether a section is about one release, and so may describe what is no longer true.
@@ -175,7 +206,7 @@ enum Bias {
 impl Bias {
     fn of(page: &Page, typed: &[Term]) -> Self {
         let is_typed = |phrase: &str| has_phrase(typed, phrase);
-        let guide = page.name.trim_end_matches("-reference");
+        let guide = page.name.trim_end_matches(RARE_CASES);
         let signs = SPECIAL_PAGES.iter().find(|(name, _)| *name == guide).map(|(_, signs)| signs);
         if typed.starts_with(&stems(page.name))
             || other_names(page).filter(|name| !AMBIGUOUS.contains(name)).any(is_typed)
@@ -197,17 +228,39 @@ impl Bias {
     }
 }
 
-fn hit(index: &Index, entry: &Entry, clues: &[Clue], bias: Bias) -> Hit {
-    let in_section: f64 = clues.iter().map(|clue| clue.score(|term| index.prominence(entry, term))).sum();
-    let in_line = |line: &Line| -> f64 {
-        clues.iter().map(|clue| clue.score(|term| line.terms.has(term).into())).sum()
-    };
-    // Of equal lines, `max_by` takes the last.
-    let lines = entry.lines.iter().rev().map(|line| (in_line(line), line.text.as_str()));
-    let (in_best_line, excerpt) = lines.max_by(|a, b| a.0.total_cmp(&b.0)).unwrap_or_default();
+/// The share of its score that a page keeps, whatever the question. Most questions are about the common case.
+fn standing(page: &Page) -> f64 {
+    let mut guides = PAGES.iter().take_while(|other| other.name != FIRST_REFERENCE);
+    if page.name == CHANGELOG.name || guides.any(|guide| guide.name == page.name) {
+        1.0
+    } else if page.name.ends_with(RARE_CASES) {
+        FOR_RARE_CASES
+    } else {
+        FOR_REFERENCE
+    }
+}
 
-    let score = bias.apply(in_section + IN_ONE_LINE * in_best_line);
-    Hit { section: entry.section, excerpt: excerpt.to_owned(), score }
+fn hit(index: &Index, entry: &Entry, clues: &[Clue], wording: &[Clue], bias: Bias) -> Hit {
+    let scored = clues.iter().map(|clue| (clue, clue.score(|term| index.prominence(entry, term))));
+    let (found, scores): (Vec<&Clue>, Vec<f64>) = scored.filter(|(_, score)| *score > 0.0).unzip();
+    let found_in =
+        |terms: &Terms| -> f64 { found.iter().map(|clue| clue.score(|term| terms.has(term).into())).sum() };
+
+    // Of equal lines, `max_by` takes the last.
+    let lines = entry.lines.iter().rev().map(|line| (found_in(&line.terms), line.text.as_str()));
+    let (in_best_line, excerpt) = lines.max_by(|a, b| a.0.total_cmp(&b.0)).unwrap_or_default();
+    let heading_share = entry.heading.share(|term| found.iter().any(|clue| clue.has(term)));
+    let mut score = scores.iter().sum::<f64>()
+        + IN_ONE_LINE * in_best_line
+        + WHOLE_HEADING * heading_share * found_in(&entry.heading);
+
+    // Stop words alone find nothing.
+    if !found.is_empty() {
+        let alike = wording.iter().map(|clue| clue.score(|pair| entry.opening.has(pair).into()));
+        score += SAME_WORDING * alike.sum::<f64>();
+    }
+    score *= standing(entry.section.page);
+    Hit { section: entry.section, excerpt: excerpt.to_owned(), score: bias.apply(score) }
 }
 
 #[cfg(test)]
@@ -263,6 +316,31 @@ mod tests {
         let missed =
             Vec::from_iter(found.filter(|(_, page, found)| !found.iter().take(3).any(|it| it == *page)));
         assert!(missed.is_empty(), "{missed:?}");
+    }
+
+    #[test]
+    fn an_everyday_question_has_its_answer_first() {
+        let index = Index::new();
+        let questions = [
+            ("what is the difference between a topic and a channel", "concepts", "Topics and channels"),
+            ("what if both copies are lost", "guarantees", "If both copies are lost"),
+            // The reference has these words too.
+            ("do sqs fifo queues work", "sqs", "FIFO queues"),
+            // Other sections have these in their links.
+            ("unit test my python handler", "python", "A worker and its test"),
+            // All but one of these are stop words.
+            ("when should I not use bruit", "choosing", "When it does not"),
+        ];
+        for (question, page, heading) in questions {
+            let best = search(&index, question).hits[0].section;
+            assert_eq!((best.page.name, best.heading), (page, heading), "{question}");
+        }
+    }
+
+    #[test]
+    fn guides_stand_above_the_reference_and_rare_cases_below_it() {
+        let of = |name| standing(page_about(name).unwrap());
+        assert!(of("quotas") > of("settings") && of("limits") > of("mesh-reference"));
     }
 
     #[test]

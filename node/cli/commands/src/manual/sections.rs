@@ -1,6 +1,9 @@
 //! A page, cut at its headings. Pure.
 
-use super::{pages::Page, vocabulary::words};
+use super::{
+    pages::{Page, page_named},
+    vocabulary::words,
+};
 
 /// A heading with the text up to the next one.
 #[derive(Clone, Copy)]
@@ -13,10 +16,34 @@ pub(super) struct Section {
     pub(super) text: &'static str,
 }
 
+/// A link to a section of the manual.
+pub(super) struct Link {
+    pub(super) label: &'static str,
+    pub(super) target: Address,
+}
+
+/// A page's name, and the letters and digits of a heading. A page's title has none.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Address(&'static str, String);
+
 impl Section {
     /// Case and punctuation do not matter, so a link's anchor will do.
     pub(super) fn is_named(&self, heading: &str) -> bool {
         words(self.heading).concat() == words(heading).concat()
+    }
+
+    pub(super) fn address(&self) -> Address {
+        Address(self.page.name, if self.level == 1 { String::new() } else { words(self.heading).concat() })
+    }
+
+    pub(super) fn links(self) -> impl Iterator<Item = Link> {
+        self.text.split('[').skip(1).filter_map(move |rest| {
+            let (label, rest) = rest.split_once("](")?;
+            let (target, _) = rest.split_once(')')?;
+            let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
+            let page = if file.is_empty() { self.page } else { page_named(file)? };
+            Some(Link { label, target: Address(page.name, words(anchor).concat()) })
+        })
     }
 }
 
@@ -69,6 +96,17 @@ mod tests {
     fn a_comment_in_code_is_no_heading() {
         let found = Vec::from_iter(sections(&PAGE).iter().map(|section| (section.level, section.heading)));
         assert_eq!(found, [(1, "Title"), (2, "A node's `id`"), (3, "Inner"), (2, "Next")]);
+    }
+
+    #[test]
+    fn a_link_has_the_address_of_its_section() {
+        static LINKS: Page = Page {
+            name: "p",
+            text: "# Title\n[node] [near](#a-nodes-id), [far](mesh.md), [out](https://nsq.io)\n## A node's `id`\n",
+        };
+        let (here, mesh) = (sections(&LINKS), sections(page_named("mesh").unwrap()));
+        let found = Vec::from_iter(here[0].links().map(|link| (link.label, link.target)));
+        assert_eq!(found, [("near", here[1].address()), ("far", mesh[0].address())]);
     }
 
     #[test]

@@ -25,7 +25,7 @@ pub(super) const SUBJECTS: &[(&str, &str)] = &[
     ("memory", "ram, oom, out of memory"),
     ("mesh", "cluster, firewall, split brain, network split"),
     ("metrics", "prometheus, grafana, alerting, observability"),
-    ("operating", "decommission, scale down, remove node, dead node, dead server, node died, server died"),
+    ("operating", "decommission, scale down, remove node, dead node, dead server"),
     ("ordering", "order, fifo, dedupe, dedup, deduplication, duplicates, idempotency, partition key"),
     ("policies", "declare"),
     ("pull", "worker, ack, nack, long polling"),
@@ -141,12 +141,12 @@ pub(super) const SPECIAL_PAGES: &[(&str, &str)] = &[
 /// Words that make a question, and say nothing of its subject.
 const STOP_WORDS: &str = "\
     a about actually after all almost already also am an and another any anything are aren as at be because been before \
-    being between bruit bunch but by can cannot could d did didn do does doesn doing don each else everything for from get \
-    gets getting go goes got had halfway happen happens has have how hundred i if in instead into is isn it its just let \
-    like ll m make many me much my need now of on one onto or our out please possible re really right s should so some \
-    somehow someone something still such support supported sure t ten than that the their them then there these they thing \
-    things this those through to today too us use using ve very want was way we were what whats when where whether which \
-    while who why will with without won would yesterday you your";
+    being between bruit bunch but by can cannot could d did didn do does doesn doing don during each else ever \
+    everything for from get gets getting go goes got had halfway happen happens has have how hundred i if in instead \
+    into is isn it its just let like ll m make many me much my need now of on one onto or our out please possible re \
+    really right s should so some somehow someone something still such support supported sure t ten than that the their \
+    them then there these they thing things this those through to today too under us use using ve very want was way we \
+    went were what whats when where whether which while who why will with without won would yesterday you your";
 
 /// The stem of a word, a whole name such as `max-attempts`, or two of those with a space between.
 pub(super) type Term = String;
