@@ -133,6 +133,38 @@ fn a_renamed_mesh_comes_together_and_takes_new_nodes() {
 }
 
 #[test]
+fn a_renamed_seed_takes_new_nodes_unless_it_had_other_seeds_before() {
+    for was_seed in [true, false] {
+        let mut mesh = staging(2, &[EXPIRE]);
+        let (own, other) = (mesh[0].gossip_address(), mesh[1].gossip_address());
+        let in_place = |name| named(name).arg(format!("--gossip-address={own}"));
+        let seed = if was_seed { own } else { other };
+        let mut server = restarted(&mut mesh[0], in_place("staging").join_address(seed));
+        expect_together(&[&server, &mesh[1]]);
+
+        // The other node stands for the sidecars, which come back with empty directories.
+        let server = restarted(&mut server, in_place("renamed").join_address(own));
+        let new = named("renamed").join(&server).start();
+        if was_seed {
+            expect_together(&[&server, &new]);
+        } else {
+            doctor_says(&server, 5, REFUSAL);
+            assert_eq!((new.members().len(), policies(&new)), (1, 0));
+        }
+    }
+}
+
+#[test]
+fn a_host_stays_out_if_its_unchanged_seed_leads_to_another_mesh() {
+    let mut staging = staging(2, &[EXPIRE]);
+    let seed = staging[0].gossip_address();
+    staging[0].terminate();
+    let production = named("production").arg(format!("--gossip-address={seed}")).start();
+    let moved = restarted(&mut staging[1], named("production").join_address(seed));
+    expect_apart(&moved, &production);
+}
+
+#[test]
 fn a_node_that_has_missed_a_rotation_joins_with_the_new_secret() {
     let [(_old_folder, old), (_new_folder, new)] = ['1', '2'].map(secret_file);
     let mut mesh = Mesh::start_with(2, &Options::new().secret(&old));

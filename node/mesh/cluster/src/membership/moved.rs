@@ -7,19 +7,24 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use bruit_gossip::MemberState;
 use tokio::time::{Instant, sleep};
 
-use super::seeds::{self, Remembered, Seeds};
+use super::{
+    peers::Peers,
+    seeds::{self, Remembered, Seeds},
+};
 use crate::core::Core;
 
 /// Far below the time in which gossip gives up a member that it cannot probe.
 const CHECK: Duration = Duration::from_millis(100);
 const LOGGED_EVERY: Duration = Duration::from_secs(60);
 
-/// Run for as long as the node is on probation. `remembered` are the members that were alive when it stopped.
-pub(crate) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, remembered: Remembered) {
+/// Run for as long as the node is on probation. `former` is what it knew under its old settings.
+pub(crate) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, former: Peers) {
     let mut logged: Option<Instant> = None;
     while core.is_on_probation() {
         if has_new_member(&core)
-            || (has_most_members(&core, &remembered) && has_familiar_seeds(&core, &seeds, &remembered))
+            || has_kept_its_seeds(&core, &seeds, &former)
+            || (has_most_members(&core, &former.members)
+                && has_familiar_seeds(&core, &seeds, &former.members))
         {
             return core.end_probation("its former peers have them too");
         }
@@ -39,6 +44,18 @@ fn has_new_member(core: &Core) -> bool {
     let mut others =
         view.members().iter().filter(|it| it.state == MemberState::Alive && it.peer.id != view.me());
     others.any(|it| !core.talks_to(it.peer.id))
+}
+
+/// Whether the node names the same seeds as before, and most of them are itself or former members with the new settings.
+///
+/// Most members may never return, since sidecars come back with empty directories. The names alone show nothing: in another
+/// network, they lead to other nodes.
+fn has_kept_its_seeds(core: &Core, seeds: &Seeds, former: &Peers) -> bool {
+    let Some(round) = seeds.last_round() else { return false };
+    let is_complete = round.unresolved.is_none() && !round.lacks_list;
+    is_complete
+        && former.seeds == Some(round.fingerprint)
+        && 2 * seeds::missing(core, &round.seeds).len() < round.seeds.len()
 }
 
 /// Whether more than half of the former mesh has the new settings, counting this node.

@@ -19,7 +19,8 @@ use crate::core::{
 };
 
 /// Gossip addresses of members, one at the beginning of each line, and lines such as `join host:4160`, `cluster NAME FINGERPRINT`,
-/// `self 10.0.0.1:4160 offline`, `since 1800000000000`, `new 1800000000000` and `node 10.0.0.2:4160 0011223344556677`. The members to [`recall`](super::recall) come last.
+/// `seeds FINGERPRINT`, `self 10.0.0.1:4160 offline`, `since 1800000000000`, `new 1800000000000` and
+/// `node 10.0.0.2:4160 0011223344556677`. The members to [`recall`](super::recall) come last.
 pub(crate) const PEERS: &str = "peers";
 /// Maximum size of a saved list of peers, in bytes.
 pub(crate) const PEERS_MAX: usize = 512 * 1024;
@@ -45,6 +46,8 @@ pub(crate) struct Peers {
     began_empty: bool,
     /// The settings under which it has known them. Releases before 0.6.0 neither write nor keep this.
     cluster: Option<Cluster>,
+    /// The fingerprint of the seeds that it had under those settings.
+    pub(crate) seeds: Option<u64>,
     /// All other members, also those that are away.
     pub(crate) known: Vec<Known>,
 }
@@ -66,6 +69,7 @@ pub(crate) async fn save(core: &Core, seeds: &Seeds, to_recall: &[Known], saved:
         member_since: None,
         began_empty: saved.began_empty,
         cluster: saved.cluster.clone(),
+        seeds: saved.seeds,
         known: known.take(REMEMBERED).collect(),
         new_since: saved.new_since.filter(|_| {
             !core.has_joined() || core.joining.lock().seniority(core.now()) != Seniority::Established
@@ -80,6 +84,7 @@ pub(crate) async fn save(core: &Core, seeds: &Seeds, to_recall: &[Known], saved:
         peers.members = saved.members.clone().into_iter().chain(peers.members).take(REMEMBERED).collect();
     } else if core.pool.is_some() && !peers.members.is_empty() {
         peers.cluster = Some(Cluster::of(&core.config.cluster_name, &core.state.lock().keyring));
+        peers.seeds = seeds.last_round().map(|round| round.fingerprint).or(saved.seeds);
     }
     peers.own = Some(core.me.gossip).filter(|_| !peers.members.is_empty());
     if core.lacks_address.load(Relaxed) {
@@ -186,8 +191,10 @@ impl Peers {
             self.members.iter().filter_map(|(address, id)| Some(format!("node {address} {}\n", (*id)?)));
         let known = self.known.iter().map(|known| format!("{known}\n"));
         let cluster = self.cluster.iter().map(|cluster| format!("cluster {cluster}\n"));
+        let seeds = self.seeds.iter().map(|fingerprint| format!("seeds {fingerprint}\n"));
         members
             .chain(cluster)
+            .chain(seeds)
             .chain(own)
             .chain(since)
             .chain(new)
@@ -201,7 +208,7 @@ impl Peers {
     /// wrote them.
     pub(crate) fn parse(text: &[u8]) -> Self {
         let mut peers = Self::default();
-        for line in text.split(|byte| *byte == b'\n').take(4 * REMEMBERED + 4) {
+        for line in text.split(|byte| *byte == b'\n').take(4 * REMEMBERED + 5) {
             let mut words = str::from_utf8(line).unwrap_or_default().split_whitespace();
             match words.next() {
                 Some("join") => {
@@ -217,6 +224,7 @@ impl Peers {
                     peers.began_empty = words.next() == Some("empty");
                 }
                 Some("cluster") => peers.cluster = Cluster::parse(words),
+                Some("seeds") => peers.seeds = words.next().and_then(|it| it.parse().ok()),
                 Some("member") => peers.known.extend(Known::parse(words)),
                 Some("node") => {
                     let address = words.next().and_then(|address| address.parse().ok());

@@ -12,6 +12,7 @@ use bruit_env::{Env, exit::Exiting};
 use bruit_gossip::{Input, MemberState, NodeId, Seniority};
 use bruit_wire::Endpoint;
 use parking_lot::Mutex;
+use ring::digest::{SHA256, digest};
 use tokio::{
     select,
     sync::Notify,
@@ -61,6 +62,8 @@ pub(crate) struct Seeds {
 #[derive(Default)]
 pub(crate) struct Round {
     pub(crate) seeds: BTreeSet<SocketAddr>,
+    /// See [`Seeds::fingerprint`].
+    pub(crate) fingerprint: u64,
     /// The other members, of now and from before the start.
     pub(crate) members: BTreeSet<SocketAddr>,
     /// A seed without an address, and why.
@@ -106,6 +109,14 @@ impl Seeds {
     fn names(&self) -> BTreeSet<Endpoint> {
         let listed = self.listed.lock();
         self.joined.lock().keys().chain(&self.configured).chain(listed.values().flatten()).cloned().collect()
+    }
+
+    /// Stands for the seeds that are configured or listed. It goes by names, since a restarted pod has another address.
+    fn fingerprint(&self) -> u64 {
+        let listed = self.listed.lock();
+        let names = BTreeSet::from_iter(self.configured.iter().chain(listed.values().flatten()));
+        let text = Vec::from_iter(names.iter().map(ToString::to_string)).join(" ");
+        digest(&SHA256, text.as_bytes()).as_ref().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
     }
 
     fn keep(&self, peer: Endpoint) -> Result<(), JoinError> {
@@ -243,6 +254,7 @@ async fn join_missing(
     let (mut silent, mut round) = (Vec::new(), Round::default());
     let mut has_missing = seeds.listed.lock().len() < core.config.seed_sources.len();
     let lists = seeds.listed.lock().values().filter(|list| !list.is_empty()).count();
+    round.fingerprint = seeds.fingerprint();
     round.lacks_list = lists < core.config.seed_sources.len();
     // A seed that is known as a member has answered somebody, even if it is away now.
     let mut misses_seed = has_missing;
@@ -284,7 +296,11 @@ async fn join_missing(
     let view = core.view();
     let others = view.members().iter().filter(|it| it.peer.id != core.id()).map(|it| it.peer.gossip);
     round.members = others.chain(remembered.keys().copied()).collect();
-    *seeds.last_round.lock() = Some(Arc::new(round));
+    let fingerprint = round.fingerprint;
+    let previous = seeds.last_round.lock().replace(Arc::new(round));
+    if previous.is_none_or(|it| it.fingerprint != fingerprint) && !is_alone(core) {
+        core.saves.ask();
+    }
 
     let alone = is_alone(core);
     if !misses_seed && core.joining.lock().hear_seeds() {

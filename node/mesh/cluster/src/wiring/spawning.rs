@@ -57,8 +57,7 @@ pub(super) fn spawn(
         }
     }
     if core.is_on_probation() {
-        core.env
-            .spawn_until(exit, moved::run(Arc::clone(core), Arc::clone(seeds), remembered.members.clone()));
+        core.env.spawn_until(exit, moved::run(Arc::clone(core), Arc::clone(seeds), remembered.clone()));
     }
     core.env.spawn_until(exit, barrier::commands::spread_news(Arc::clone(core)));
     core.env.spawn_until(exit, barrier::reminders::run(Arc::clone(core)));
