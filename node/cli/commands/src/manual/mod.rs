@@ -241,11 +241,10 @@ mod tests {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../manual");
         let files = fs::read_dir(folder).unwrap().map(|file| file.unwrap().file_name());
         let files = files.map(|name| name.into_string().unwrap());
-        let files: BTreeSet<String> = files
-            .filter(|name| name.ends_with(".md") && name != "README.md")
-            .chain(["changelog.md".to_owned()])
-            .collect();
-        assert_eq!(files, PAGES.iter().map(|page| format!("{}.md", page.name)).collect());
+        let files: BTreeSet<String> =
+            files.filter(|name| name.ends_with(".md") && name != "README.md").collect();
+        let own = PAGES.iter().filter(|page| page.name != pages::CHANGELOG.name);
+        assert_eq!(files, own.map(|page| format!("{}.md", page.name)).collect());
         let cli = Cli::command();
         for page in PAGES {
             assert!(

@@ -136,7 +136,8 @@ pub(super) fn references_of(guide: &Page) -> impl Iterator<Item = &'static Page>
     files.filter_map(page_named).filter(|page| is_reference(page))
 }
 
-fn is_reference(page: &Page) -> bool {
+/// Whether the index lists a page after the guides.
+pub(super) fn is_reference(page: &Page) -> bool {
     let group = INDEX.lines().skip_while(|line| !line.starts_with("## Reference"));
     group.filter_map(entry).any(|(name, _)| name == page.name)
 }

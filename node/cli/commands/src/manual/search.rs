@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use super::{
     index::{Entry, Index, Terms},
-    pages::{CHANGELOG, PAGES, Page},
+    pages::{CHANGELOG, PAGES, Page, is_reference},
     sections::Section,
     vocabulary::{
         AMBIGUOUS, PHRASES, SPECIAL_PAGES, SUBJECTS, Term, names, stem, stems, stop_words, synonyms, words,
@@ -27,8 +27,6 @@ const WORDS_MAX: usize = 60;
 /// Shorter words have too many neighbours to guess what was meant.
 const TYPO_LETTERS_MIN: usize = 6;
 const PREFIX_LETTERS_MIN: usize = 3;
-/// The pages before this one are guides.
-const FIRST_REFERENCE: &str = "settings";
 /// How the name ends of a page that has a guide's exact rules and rare cases.
 const RARE_CASES: &str = "-reference";
 
@@ -230,8 +228,7 @@ impl Bias {
 
 /// The share of its score that a page keeps, whatever the question. Most questions are about the common case.
 fn standing(page: &Page) -> f64 {
-    let mut guides = PAGES.iter().take_while(|other| other.name != FIRST_REFERENCE);
-    if page.name == CHANGELOG.name || guides.any(|guide| guide.name == page.name) {
+    if page.name == CHANGELOG.name || !is_reference(page) {
         1.0
     } else if page.name.ends_with(RARE_CASES) {
         FOR_RARE_CASES

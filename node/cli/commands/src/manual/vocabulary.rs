@@ -25,7 +25,7 @@ pub(super) const SUBJECTS: &[(&str, &str)] = &[
     ("memory", "ram, oom, out of memory"),
     ("mesh", "cluster, firewall, split brain, network split"),
     ("metrics", "prometheus, grafana, alerting, observability"),
-    ("operating", "decommission, scale down, remove node, dead node, dead server"),
+    ("operating", "decommission, scale down, remove node, dead node, dead server, node died, server died"),
     ("ordering", "order, fifo, dedupe, dedup, deduplication, duplicates, idempotency, partition key"),
     ("policies", "declare"),
     ("pull", "worker, ack, nack, long polling"),
@@ -48,7 +48,7 @@ pub(super) const SUBJECTS: &[(&str, &str)] = &[
 ];
 
 /// Those of them that mean the page only if they are the whole question.
-pub(super) const AMBIGUOUS: [&str; 4] = ["cluster", "go", "user", "worker"];
+pub(super) const AMBIGUOUS: [&str; 6] = ["cluster", "go", "node died", "server died", "user", "worker"];
 
 /// Words that people use, and what the manual says for them.
 const SYNONYMS: &[(&str, &str)] = &[
