@@ -25,6 +25,7 @@ mod replicas;
 mod retirement;
 mod sqs;
 mod tail;
+mod topology;
 mod traffic;
 mod unclaimed;
 mod unlisted;

@@ -1,7 +1,5 @@
 //! Conditions with `<`, `>` and `!=`: what they select in commands, searches and the live tail.
 
-use std::io::{ErrorKind, Write as _};
-
 use bruit_tests::{
     Node, Options,
     command::{asked, said},
@@ -44,21 +42,6 @@ fn conditions_are_limited_but_one_key_may_differ_from_many_values() {
     assert_eq!(peek(joined(256, "keyN!%3D1")).status, 200);
     let refused = peek(joined(257, "keyN!%3D1"));
     assert!(refused.status == 400 && refused.text().contains("at most 256"), "{}", refused.text());
-}
-
-#[test]
-fn metrics_are_answered_while_a_search_has_many_conditions() {
-    let node = Node::start();
-    node.http().post_ok("/mpub?topic=t", "{\"id\":1999}\n".repeat(50_000));
-    let only = joined(2000, "id!%3DN");
-    // This is far more work than all that follows, and ends when its client goes.
-    let mut search = node.http().connect();
-    write!(search, "GET /messages?topic=t&only={only} HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
-    for _ in 0..10 {
-        assert_eq!(node.http().get("/metrics").status, 200);
-    }
-    search.set_nonblocking(true).unwrap();
-    assert_eq!(search.peek(&mut [0]).map_err(|it| it.kind()), Err(ErrorKind::WouldBlock));
 }
 
 #[test]

@@ -252,41 +252,6 @@ fn what_a_direct_consumer_has_no_room_for_goes_to_another() {
 }
 
 #[test]
-fn the_nearest_node_comes_first() {
-    let place = |region: &str, zone: &str| {
-        Options::new().arg(format!("--topology-region={region}")).arg(format!("--topology-zone={zone}"))
-    };
-    let mut mesh = Mesh::start_with(1, &place("eu", "a"));
-    for (region, zone) in [("eu", "a"), ("eu", "b"), ("us", "c")] {
-        let node = place(region, zone).join(&mesh[0]).start();
-        mesh.push(node);
-    }
-    mesh.wait_until_whole();
-    shared(&mesh);
-    // The farthest consumer comes first, so that the order of arrival cannot explain the result.
-    let mut consumers = [3, 2, 1].map(|place| mesh[place].consumer("t", "c", 10));
-    // A link gets credit only after it has opened, and a node without credit is never preferred.
-    mesh[0].wait_for_ready("t", "c", 3);
-    for (nearest, key) in
-        [(2, "zone_local_msg_count"), (1, "region_local_msg_count"), (0, "global_msg_count")]
-    {
-        let counted = || mesh[0].channel_stats("t", "c").and_then(|stats| stats[key].as_u64()).unwrap_or(0);
-        // On a busy host, a node may count as far for a while. If the nodes took turns, none would get five in a row.
-        wait::until(&format!("five messages in a row add to {key}"), || {
-            (0..5).all(|_| {
-                let before = counted();
-                mesh[0].client().publish("t", "x");
-                let got = take_turns(&mut consumers, 1);
-                mesh[0].wait_until_done("t", "c");
-                got[nearest] == ["x"] && counted() == before + 1
-            })
-        });
-        consumers[nearest].ready(0);
-        consumers[nearest].settle();
-    }
-}
-
-#[test]
 fn of_consumers_that_say_where_they_are_the_nearest_comes_first() {
     let node = Options::new().arg("--topology-region=eu").arg("--topology-zone=a").start();
     // The farthest consumer comes first, so that the order of arrival cannot explain the result.

@@ -174,3 +174,35 @@ proptest! {
         }
     }
 }
+
+/// All of it runs on one thread and in memory, so the count follows from the search's pauses, and not from its speed.
+#[tokio::test]
+async fn metrics_are_answered_while_a_search_has_many_conditions() {
+    let node = Fixture::start().await;
+    let bodies = "{\"id\":199}\n".repeat(500) + "{\"id\":777}\n" + &"{\"id\":199}\n".repeat(499);
+    assert_eq!(node.post("/mpub?topic=t", &bodies).await.0, 200);
+    let only = Vec::from_iter((0..200).map(|id| format!("id!%3D{id}"))).join("+%26%26+");
+
+    for search in [
+        "/messages?topic=t&only",
+        "/messages/find?pattern=t&q=id&only",
+        "/mesh/messages?topic=t&last=9&filter",
+    ] {
+        let (target, mut answered) = (format!("{search}={only}"), 0);
+        let scrape = async {
+            loop {
+                assert_eq!(node.read("/metrics").await.0, 200);
+                answered += 1;
+                tokio::task::yield_now().await;
+            }
+        };
+        let (status, found) = tokio::select! {
+            biased;
+            response = node.read(&target) => response,
+            never = scrape => never,
+        };
+        assert!(status == 200 && found.contains(":777}"), "{search}: {found}");
+        // The conditions go through about 9 MB, which is over 30 turns.
+        assert!(answered >= 20, "{search}: {answered} responses meanwhile");
+    }
+}
