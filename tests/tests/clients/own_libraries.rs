@@ -28,7 +28,9 @@ const RELEASES: [Release; 2] = [
 const PYTHON_FILTER: &str = "not test_each_job_starts_from_the_context_of_the_workers_start[False] \
     and not test_a_failing_repeat_fails_the_drain[Reject-None] \
     and not test_the_dead_letters_of_a_misspelt_queue_are_an_error";
-const TYPESCRIPT_FILTER: &str = "^(?!.*a failing repeat fails the drain: 2)";
+/// This one also leaves out a count of requests that depends on the host's speed. Today's test of it has a fake clock.
+const TYPESCRIPT_FILTER: &str =
+    "^(?!.*(a failing repeat fails the drain: 2|quick jobs share their requests))";
 
 /// These programs limit each of their waits themselves.
 fn passes(command: &mut Command) {

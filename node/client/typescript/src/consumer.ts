@@ -62,8 +62,12 @@ const WARY_PAUSE = 200
 const REPORT_EVERY = 60
 /** Fewer failures are an ordinary failover. */
 const REPORT_AFTER = PULLS_MAX + 2
-/** How long acks are gathered while the jobs of a pull start. Longer than a busy host pauses a process, or each pause costs a request. */
-const GATHER = 100
+/**
+ * How long acks are gathered while the jobs of a pull start. A crash repeats the jobs of that time, but each request costs
+ * about 0.5 ms of CPU. With jobs that block for 1 ms, 5 ms lost a quarter of the throughput. 100 ms gained a tenth, and left
+ * five times as many jobs to repeat.
+ */
+const GATHER = 20
 /** After a job has blocked the event loop for so long, requests get a pause. One on a new connection needs several turns. */
 const BLOCKED = 100
 const PAUSE = 10

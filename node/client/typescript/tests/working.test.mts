@@ -3,7 +3,7 @@ import type { ServerResponse } from 'node:http'
 
 import { Client, InvalidRequestError, type Message, Reject, worker } from 'bruit'
 import { test } from 'bruit/vitest'
-import { expect, vi } from 'vitest'
+import { expect, onTestFinished, vi } from 'vitest'
 
 import { program, proxy, QUEUE, received, started, stats } from './stage.mjs'
 
@@ -57,12 +57,32 @@ test('more jobs than fit into a request run at once, and are all extended and ac
   expect(await stats(bruitNode)).toMatchObject({ depth: 10, in_flight_count: 0, timeout_count: 0 })
 })
 
-test('quick jobs share their requests', async ({ bruitNode }) => {
-  const { nodes, urls } = await proxy(bruitNode)
-  await bruitNode.client.publishMany('orders', numbers(1000))
-  await started(worker(QUEUE, { client: new Client({ nodes }), concurrency: 50 }, () => {}))
-  await expect.poll(() => stats(bruitNode)).toMatchObject({ depth: 0, in_flight_count: 0 })
-  expect(urls.length).toBeLessThan(100)
+test.for([
+  { takes: 0, batches: [50] },
+  { takes: 1, batches: [20, 20, 10] },
+  { takes: 20, batches: Array(50).fill(1) },
+])('jobs of $takes ms share a request for 20 ms', async ({ takes, batches }, { bruitNode }) => {
+  // Only the handler moves the clock, and the first pull brings all jobs.
+  let now = Math.ceil(performance.now())
+  const clock = vi.spyOn(performance, 'now').mockImplementation(() => now)
+  onTestFinished(() => clock.mockRestore())
+  const waiting = numbers(50).map((number) => ({ id: `${number}`, receipt: `${number}`, timestamp: 0, attempts: 1, body: '' }))
+  const acks: number[][] = []
+  const { nodes } = await proxy(bruitNode, {
+    before({ pathname, searchParams }, response) {
+      if (pathname !== '/pull' && pathname !== '/ack') return
+      const receipts = searchParams.get('ack') ?? searchParams.get('receipt')
+      if (receipts) acks.push(receipts.split(',').map(Number))
+      response.end(JSON.stringify(pathname === '/pull' ? { messages: waiting.splice(0) } : { expired: [] }))
+    },
+  })
+
+  await started(worker(QUEUE, { client: new Client({ nodes }), concurrency: 50, lease: '1h' }, () => (now += takes)))
+  await expect.poll(() => acks.flat()).toHaveLength(50)
+  // Requests on several connections arrive in any order.
+  acks.sort(([one], [other]) => one - other)
+  expect(acks.flat()).toEqual(numbers(50))
+  expect(acks.map(({ length }) => length)).toEqual(batches)
 })
 
 test('an ack neither waits for an open pull, nor is lost with the pull that carries it', async ({ bruitNode }) => {
