@@ -6,7 +6,7 @@ use axum::body::Body;
 use bruit_parts::NodeParts;
 use bruit_queues::{Author, Queues};
 use bruit_watch::watch::callers::{Caller, over_tls};
-use bruit_wire::auth::Grant;
+use bruit_wire::{auth::Grant, human::cut};
 use http::{
     HeaderName,
     header::{HOST, USER_AGENT},
@@ -17,6 +17,7 @@ use crate::{
     body::{Bodies, Received},
     expensive::Expensive,
     guard::Guard,
+    header_text::header_text,
     query::Query,
     reply::ApiError,
     serve::{ClientAddress, has_tls, scheme},
@@ -74,13 +75,13 @@ impl Front {
 
     /// Who has sent a request.
     pub fn author(&self, request: &Parts) -> Author {
-        let header = |name| request.headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
-        let host = header(HOST).unwrap_or_else(|| self.node().config.hostname.as_str().into());
+        let host = request.headers.get(HOST).map(|host| String::from_utf8_lossy(host.as_bytes()));
+        let host = host.unwrap_or_else(|| self.node().config.hostname.as_str().into());
         let target = request.uri.path_and_query().map_or("/", |target| target.as_str());
         Author {
             name: authors_name(request),
             ip: request.extensions.get().map(|ClientAddress(from)| from.ip()),
-            user_agent: header(USER_AGENT).unwrap_or_default().into_owned(),
+            user_agent: header_text(&request.headers, USER_AGENT),
             url: format!("{}://{host}{target}", scheme(request)),
         }
     }
@@ -89,9 +90,9 @@ impl Front {
 /// Who has sent a request `via` HTTP or SQS, for the list of clients.
 pub fn caller(request: &Parts, via: &'static str, grant: Option<&Grant>) -> Caller {
     let header = |name| {
-        let text = request.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-        // It is ASCII.
-        text.get(..CALLER_MAX).unwrap_or(text).to_owned()
+        let mut text = header_text(&request.headers, name);
+        cut(&mut text, CALLER_MAX);
+        text
     };
     let mut agent = header(USER_AGENT);
     // SDKs go on with the features that each request has used.

@@ -20,7 +20,9 @@ use parking_lot::Mutex;
 use ring::digest;
 use tokio::time::sleep;
 
-use super::{cookie::Cookies, own::Own, query::Query, reply::ApiError, serve::ClientAddress};
+use super::{
+    cookie::Cookies, header_text::header_text, own::Own, query::Query, reply::ApiError, serve::ClientAddress,
+};
 
 /// Most decisions of servers that are remembered. Each is a grant, and most are small.
 const REMEMBERED: usize = 1024;
@@ -177,13 +179,12 @@ impl Guard {
         if self.is_enforced() {
             return false;
         }
-        let agent = request.headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok());
         let client = request.extensions.get::<ClientAddress>();
         drop(self.auth.tolerate(Caller {
             ip: client.map_or(Ipv4Addr::UNSPECIFIED.into(), |ClientAddress(client)| client.ip()),
             via: Via::Http,
             host: String::new(),
-            user_agent: agent.unwrap_or_default().to_owned(),
+            user_agent: header_text(&request.headers, USER_AGENT),
             identity: grant.map(|grant| grant.identity.clone()).unwrap_or_default(),
             request: format!("{} {}", request.method, request.uri.path()),
             why: why.to_owned(),

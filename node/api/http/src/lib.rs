@@ -14,6 +14,7 @@ pub mod expensive;
 pub mod extension;
 pub mod front;
 pub mod guard;
+mod header_text;
 pub mod listen;
 #[doc(hidden)]
 pub mod local;

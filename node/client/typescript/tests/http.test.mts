@@ -80,6 +80,12 @@ test('a name cannot break the request', async ({ bruitNode }) => {
   expect([...names]).toEqual(['a??b: ?'])
 })
 
+test('a name need not be ASCII', async ({ bruitNode }) => {
+  await new Client({ nodes: bruitNode.address, name: 'köln-東京' }).publish('orders', 1)
+  const clients = async () => (await fetch(`http://${bruitNode.address}/ui/data?clients=1`)).text()
+  await expect.poll(clients).toContain('köln-東京')
+})
+
 test('clients share their connections', async ({ bruitNode }) => {
   const { nodes, sockets } = await proxy(bruitNode)
   const publish = () => new Client({ nodes, timeout: '2m' }).publish('orders', 1)

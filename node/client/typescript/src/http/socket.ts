@@ -10,7 +10,7 @@ export interface Request {
   method: string
   /** Percent-encoded. */
   path: string
-  /** In a value, what is not printable ASCII becomes `?`. */
+  /** Values are sent in UTF-8. In one that has control characters, all but printable ASCII becomes `?`. */
   headers: Record<string, string>
   body?: Uint8Array
   timeout: number
@@ -34,7 +34,10 @@ const IDLE_TIMEOUT = 30_000
 const IDLE_MAX = 128
 /** A node refuses too large a body early and hangs up, and the failed write would hide why. So it is asked first. */
 const ASK_FIRST_BYTES = 256 * 1024
+const CONTROL = /\p{Cc}/u
 const UNPRINTABLE = /[^ -~]/g
+
+const headerValue = (text: string) => (CONTROL.test(text) ? text.replace(UNPRINTABLE, '?') : text)
 
 /** By destination. The last is taken first, so those that only a burst needed time out. */
 const idle = new Map<string, HttpSocket[]>()
@@ -68,7 +71,7 @@ export class HttpSocket {
   send(host: string, { method, path, headers, body, timeout }: Request): Promise<Response> {
     const withheld = body && body.length > ASK_FIRST_BYTES ? body : undefined
     let head = `${method} ${path} HTTP/1.1\r\nhost: ${host}\r\n`
-    for (const name of Object.keys(headers)) head += `${name}: ${headers[name]!.replace(UNPRINTABLE, '?')}\r\n`
+    for (const name of Object.keys(headers)) head += `${name}: ${headerValue(headers[name]!)}\r\n`
     if (method !== 'GET') head += `content-length: ${body?.length ?? 0}\r\n`
     if (withheld) head += 'expect: 100-continue\r\n'
     head += '\r\n'
