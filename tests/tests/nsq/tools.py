@@ -5,6 +5,8 @@ import unittest
 
 from harness import BRUIT, Case, until
 
+ON_TERMINAL = [sys.executable, "-c", "import pty, sys; pty.spawn(sys.argv[1:])"]
+
 
 class Redirects(Case):
     def to_http(self, *flags):
@@ -49,7 +51,6 @@ class Terminal(Case):
     def test_a_terminal_gets_no_escape_sequences_and_a_pipe_every_byte(self):
         node, body = self.node(), "\x1b]0;title\x07\x9b31m\tü".encode()
         node.post("/mpub?topic=t", body + b"\n" + body)
-        on_terminal = [sys.executable, "-c", "import pty, sys; pty.spawn(sys.argv[1:])"]
         at = ["--node", node.address()]
         for words in (
             ["journal", "dump", "data", "--bodies"],
@@ -57,8 +58,28 @@ class Terminal(Case):
             ["tail", "t", "-n1", "--channel=c", "--yes", *at],
         ):
             self.assertIn(body.decode(), self.call(BRUIT, *words))
-            self.assertIn("]0;title31m\tü", self.call(*on_terminal, BRUIT, *words))
-        self.assertNotIn("\x9b", self.call(*on_terminal, BRUIT, "peek", "t", "-o", "json", *at))
+            self.assertIn("]0;title31m\tü", self.call(*ON_TERMINAL, BRUIT, *words))
+        self.assertNotIn("\x9b", self.call(*ON_TERMINAL, BRUIT, "peek", "t", "-o", "json", *at))
+
+    def test_no_name_or_body_reverses_a_line(self):
+        name, spelt = "köln\u202e7", r"köln\u202e7"
+        node = self.node(f"--topology-zone={name}")
+        at = ["--node", node.address()]
+        node.post("/pub?topic=t", name.encode())
+        node.post("/mesh/buffers", {"run": {"key": "k", "sequence": 1}, "name": name, "contents": {"damaged": True}})
+        for command in ("doctor", "doctor -o json", "members -o wide", "members -o json", "peek t", "find t 7", "tail t -n1"):
+            with self.subTest(command):
+                shown = self.call(*ON_TERMINAL, BRUIT, *command.split(), *at)
+                self.assertIn(spelt, shown)
+                self.assertNotIn(name, shown)
+        self.assertIn(name, self.call(BRUIT, "tail", "t", "-n1", *at))
+
+        with self.subTest("the log"):
+            sidecar = self.start(BRUIT, "sidecar", f"--name={name}", "--tcp-address=127.0.0.1:0", "--http-address=127.0.0.1:0", *at)
+            self.assertEqual(sidecar.says(r"sidecar (köln\S+)\s")[1], spelt)
+        stats = f"curl -s {node.address()}/stats"
+        until("the sidecar is listed", lambda: "köln" in self.sh(stats))
+        self.assertNotIn(name, self.sh(stats))
 
 
 class Files(Case):

@@ -1,6 +1,7 @@
 //! The log, written to standard error: as text in bruit's own format or in NSQ's, or as JSON. A separate thread
 //! writes it, so that a slow reader never delays a client.
 
+mod directions;
 mod json;
 mod lines;
 
@@ -25,7 +26,10 @@ use tracing_subscriber::{
 };
 
 use self::json::JsonFormat;
-pub use self::lines::{flush, latest};
+pub use self::{
+    directions::escape_directions,
+    lines::{flush, latest},
+};
 
 /// The format of this process's log, once logging has started.
 static FORMAT: OnceLock<LogFormat> = OnceLock::new();

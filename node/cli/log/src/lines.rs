@@ -16,6 +16,8 @@ use std::{
 use parking_lot::Mutex;
 use tracing::Level;
 
+use crate::directions::escape_directions;
+
 /// Most lines that may wait for the reader of the log. Further lines are lost.
 const WAITING_MAX: usize = 4096;
 /// Lines that are kept for those who look at the node, and most characters of each.
@@ -63,7 +65,7 @@ pub(super) fn start() -> io::Result<Lines> {
 pub(super) fn print(text: &str) {
     match LINES.get() {
         Some(lines) => lines.push(text.as_bytes()),
-        None => eprint!("{text}"),
+        None => eprint!("{}", escape_directions(text)),
     }
 }
 
@@ -80,8 +82,7 @@ pub fn latest() -> Vec<String> {
 }
 
 impl Counts {
-    fn keep(&self, text: &[u8]) {
-        let text = String::from_utf8_lossy(text);
+    fn keep(&self, text: &str) {
         let mut latest = self.latest.lock();
         latest.extend(text.lines().map(|line| plain(line).chars().take(LINE_MAX).collect::<String>()));
         let surplus = latest.len().saturating_sub(LATEST);
@@ -145,8 +146,9 @@ fn write(entries: &Receiver<Entry>, counts: &Counts, mut out: impl Write) {
         });
         match entry {
             Ok(Entry::Line(line)) => {
+                let line = String::from_utf8_lossy(&line);
                 counts.keep(&line);
-                let _ = out.write_all(&line);
+                let _ = out.write_all(escape_directions(&line).as_bytes());
                 counts.waiting.fetch_sub(1, Ordering::Relaxed);
             }
             Ok(Entry::Flush(written)) => {

@@ -22,6 +22,7 @@ use crate::{
     system::wall_ms,
     terminal::{
         consent,
+        escapes::guarded,
         exit::{NOT_FOUND, stop},
         table::{self, Output, Table},
     },
@@ -106,7 +107,7 @@ async fn watch(http: &Http, output: Output) -> anyhow::Result<ExitCode> {
             // Round trips are measured all the time; a line for each would hide the changes.
             let lasting = without_rtt(&members);
             last.replace(lasting.clone()) == Some(lasting)
-                || table::write(&mut stdout(), format!("{members}\n"))?
+                || table::write(&mut guarded(stdout()), format!("{members}\n"))?
         } else {
             repaint(&text(http, &members, output).await)?
         };
@@ -120,7 +121,7 @@ async fn watch(http: &Http, output: Output) -> anyhow::Result<ExitCode> {
 /// Print `text` in place of what the terminal shows. Return `false` if the reader has stopped reading.
 pub(crate) fn repaint(text: &str) -> io::Result<bool> {
     let clear = if stdout().is_terminal() { CLEAR } else { "" };
-    table::write(&mut stdout(), format!("{clear}{text}"))
+    table::write(&mut stdout(), format!("{clear}{}", bruit_log::escape_directions(text)))
 }
 
 /// The members, and what those that do not answer were last known to hold.

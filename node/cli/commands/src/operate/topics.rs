@@ -18,7 +18,10 @@ use crate::{
         queue_name::QueueName,
         queues::{self, Queues},
     },
-    terminal::table::{self, Output, Table},
+    terminal::{
+        escapes::guarded,
+        table::{self, Output, Table},
+    },
 };
 
 const COLUMNS: &str = "INFLT counts messages that consumers are working on, DEF those that are delayed. IN/S and \
@@ -129,10 +132,10 @@ async fn list(rows: Rows, topic: Option<&TopicName>, args: &ListArgs) -> anyhow:
         }
         let table = || shown(&queues, rows, args.sort, output == Output::Wide);
         let is_read = match (output, args.watch) {
-            (Output::Json, true) => table::write(&mut stdout(), format!("{document}\n"))?,
-            (Output::Json, false) => table::write(&mut stdout(), format!("{document:#}\n"))?,
+            (Output::Json, true) => table::write(&mut guarded(stdout()), format!("{document}\n"))?,
+            (Output::Json, false) => table::write(&mut guarded(stdout()), format!("{document:#}\n"))?,
             (_, true) => members::repaint(&table())?,
-            (_, false) => table::write(&mut stdout(), table())?,
+            (_, false) => table::write(&mut guarded(stdout()), table())?,
         };
         if !args.watch || !is_read {
             return Ok(queues.exit_code());

@@ -2,8 +2,10 @@
 
 use std::io::{self, IsTerminal, Write};
 
+use bruit_log::escape_directions;
+
 /// Passes every byte to a file or a pipe. A terminal would obey escape sequences, so it gets no control characters but tabs
-/// and newlines.
+/// and newlines. Direction controls are spelt out for it.
 pub(crate) struct Guarded<W> {
     output: W,
     is_terminal: bool,
@@ -21,7 +23,7 @@ impl<W: Write> Write for Guarded<W> {
         }
         let text =
             String::from_utf8_lossy(bytes).replace(|c: char| c.is_control() && !matches!(c, '\t' | '\n'), "");
-        self.output.write_all(text.as_bytes()).map(|()| bytes.len())
+        self.output.write_all(escape_directions(&text).as_bytes()).map(|()| bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

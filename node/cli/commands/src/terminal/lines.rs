@@ -3,10 +3,19 @@
 //! These are for remarks, whose loss changes nothing. A command's result goes through [`super::table::print`], which reports
 //! a full disk.
 
+use std::{fmt, io::Write};
+
+use bruit_log::escape_directions;
+
+/// Write a remark, which may quote what others have chosen.
+pub(crate) fn write(output: &mut dyn Write, text: fmt::Arguments<'_>) {
+    drop(output.write_all(escape_directions(&text.to_string()).as_bytes()));
+}
+
 /// Like `println!`.
 macro_rules! say {
     ($($text:tt)*) => {
-        drop(std::io::Write::write_fmt(&mut std::io::stdout(), format_args!("{}\n", format_args!($($text)*))))
+        $crate::terminal::lines::write(&mut std::io::stdout(), format_args!("{}\n", format_args!($($text)*)))
     };
 }
 
@@ -20,6 +29,6 @@ macro_rules! remark {
 /// Like `eprint!`.
 macro_rules! begin_remark {
     ($($text:tt)*) => {
-        drop(std::io::Write::write_fmt(&mut std::io::stderr(), format_args!($($text)*)))
+        $crate::terminal::lines::write(&mut std::io::stderr(), format_args!($($text)*))
     };
 }

@@ -1,7 +1,7 @@
 //! What commands print, what they ask, and how they end.
 
 #[macro_use]
-mod lines;
+pub(crate) mod lines;
 
 pub(crate) mod consent;
 pub(crate) mod escapes;

@@ -5,6 +5,7 @@ use std::{
     process::ExitCode,
 };
 
+use bruit_log::escape_directions;
 use clap::ValueEnum;
 use jiff::{Timestamp, tz::TimeZone};
 
@@ -72,9 +73,9 @@ pub(crate) fn local_time(ms: u64) -> String {
     time.to_zoned(TimeZone::system()).strftime("%Y-%m-%d %H:%M").to_string()
 }
 
-/// `text` without control characters.
+/// `text` without control characters, and with direction controls spelt out.
 pub(crate) fn printable(text: &str) -> String {
-    text.chars().filter(|c| !c.is_control()).collect()
+    escape_directions(text).chars().filter(|c| !c.is_control()).collect()
 }
 
 /// Write to standard output. A reader that has stopped reading is not an error.
@@ -82,7 +83,8 @@ pub(crate) fn printable(text: &str) -> String {
 /// # Errors
 /// Standard output cannot be written.
 pub(crate) fn print(text: &str) -> anyhow::Result<ExitCode> {
-    write(&mut io::stdout(), text)?;
+    let text = if io::stdout().is_terminal() { escape_directions(text) } else { text.into() };
+    write(&mut io::stdout(), text.as_bytes())?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -166,7 +166,8 @@ fn write_producer(out: &mut String, client: &ClientStats, now: SystemTime) -> fm
 fn identity(client: &ClientStats) -> String {
     let port = client.remote_address.rsplit_once(':').map_or("", |(_, port)| port);
     let said = format!("{}:{port} {}", client.hostname, client.user_agent);
-    said.replace(char::is_control, "\u{fffd}")
+    let sets_direction = |c| matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    said.replace(|c: char| c.is_control() || sets_direction(c), "\u{fffd}")
 }
 
 fn connected(client: &ClientStats, now: SystemTime) -> GoDuration {
