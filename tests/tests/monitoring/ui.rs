@@ -220,6 +220,17 @@ fn a_bad_deploy_shows_on_the_page_and_an_order_is_found_there() {
 }
 
 #[test]
+fn long_and_foreign_names_can_be_read_on_the_page() {
+    if lacks(&[Need::Browser]) {
+        return;
+    }
+    let (node, mut browser) = (Node::start(), program("names.mjs"));
+    browser.args([node.http_address(), node.tcp_address()].map(|address| address.to_string()));
+    let ended = run_in_steps(browser);
+    assert_eq!(ended.code, Some(0), "{}\n{}", ended.stderr, ended.stdout);
+}
+
+#[test]
 fn a_browser_signs_in_with_a_token() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     browse("enters", &[&guarded(&dir).start()]);

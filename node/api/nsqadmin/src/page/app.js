@@ -1,6 +1,6 @@
 // nsqadmin's screens on top of nsqadmin's API. The fragment of the address is the path below `/api/`.
 
-import { h, patch } from './dom.js'
+import { h, patch, textCell } from './dom.js'
 
 const pathOf = (names) => names.map(encodeURIComponent).join('/')
 const link = (...names) => h('a', { href: `#/${pathOf(names)}` }, names.at(-1))
@@ -36,7 +36,7 @@ const CLIENT = {
 function table(rows, columns) {
   const isNumber = (column) => typeof column === 'string'
   const head = Object.entries(columns).map(([title, column]) => h(isNumber(column) ? 'th.number' : 'th', title))
-  const cell = (row) => (column) => (isNumber(column) ? h('td.number', row[column]?.toLocaleString('en')) : h('td', column(row)))
+  const cell = (row) => (column) => (isNumber(column) ? h('td.number', row[column]?.toLocaleString('en')) : textCell(column(row)))
   const body = (rows ?? []).map((row) => h('tr', Object.values(columns).map(cell(row))))
   return h('section.panel.scroll', h('table', h('thead', h('tr', head)), h('tbody', body)), !body.length && h('p.empty', 'None.'))
 }

@@ -1,6 +1,6 @@
 // What screens are made of.
 
-import { h } from './dom.js'
+import { h, textCell } from './dom.js'
 import { count, span } from './format.js'
 
 const icons = {
@@ -113,7 +113,7 @@ export const table = ({ columns, rows, id, label, empty, current, sort, onsort }
           h(
             'tr',
             { key: id(row), 'aria-current': current === id(row) && 'true' },
-            columns.map((column) => h('td', { class: look(column) }, column.cell(row))),
+            columns.map((column) => (column.number ? h('td', { class: look(column) }, column.cell(row)) : textCell(column.cell(row), look(column)))),
           ),
         ),
         rows.length === 0 && h('tr.empty', h('td', { colspan: columns.length }, empty)),
