@@ -1,6 +1,6 @@
 //! A replica that is late, far away or behind a thin line is not taken for lost. n1 is the owner, and prefers n2.
 
-use std::{cell::Cell, rc::Rc};
+use std::{cell::Cell, rc::Rc, time::Duration};
 
 use bruit_simulate::{Mesh, simulate};
 
@@ -165,6 +165,36 @@ fn a_large_message_crosses_a_thin_line_once() {
             assert!(sent < 2_600_000, "{sent}");
         });
     }
+}
+
+/// Publish a message of 1 MB until it gets `OK`. Return how many simulated seconds that took.
+async fn insist_on_a_huge_message(user: &User) -> u64 {
+    let began = tokio::time::Instant::now();
+    for _ in 0..25 {
+        if user.response_to("n1", "POST /pub?topic=t", &"x".repeat(1_000_000)).await.ends_with("OK") {
+            return began.elapsed().as_secs();
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    panic!("it is refused every time");
+}
+
+#[test]
+fn a_publish_that_is_refused_while_it_crosses_a_slow_link_gets_more_time_at_its_retry() {
+    for transport in TRANSPORTS {
+        story("huge", &["hosts.n1.link_rate = '1Mbit/s'", transport, REFUSE], async |user, _| {
+            let seconds = insist_on_a_huge_message(user.at(3).await).await;
+            assert!(seconds < 35, "{seconds}");
+        });
+    }
+}
+
+#[test]
+fn a_publisher_does_not_wait_for_a_replicas_slow_link_if_another_node_is_quicker() {
+    story("huge-to-slow", &["hosts.n2.link_rate = '256kbit/s'", REFUSE], async |user, _| {
+        let seconds = insist_on_a_huge_message(user.at(3).await).await;
+        assert!(seconds < 8, "{seconds}");
+    });
 }
 
 #[test]

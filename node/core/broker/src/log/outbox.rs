@@ -25,7 +25,7 @@ use bruit_delivery::Signal;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-use self::pace::{PATIENCE_MS, Pace, RECEIVING_MS, Verdict};
+use self::pace::{PATIENCE_MS, Pace, Verdict};
 use super::chunk::Scattered;
 use crate::config::{Limits, ReplicationConfig};
 
@@ -338,6 +338,9 @@ impl Outbox {
                 Some(batch) => stream.pace.judge(now, batch.since, extra, self.copied() < batch.number),
                 None => Verdict::Prompt,
             };
+            if let Some(batch) = owed {
+                stream.pace.note_transfer(now, batch.since);
+            }
             match stream.pace.verdict {
                 Verdict::Prompt => {}
                 Verdict::Slow | Verdict::Late => overdue.slow.push(*id),
@@ -492,10 +495,10 @@ impl OutboxState {
         let counting = || self.streams.values().filter(|stream| stream.counts);
         let have = counting().filter(|stream| stream.has(batch.parcel.number)).count();
         let may_get_more = self.expects_replica || have < counting().count();
-        let is_arriving =
-            config.refuses_alone() && counting().any(|stream| stream.pace.is_receiving(self.now));
-        let patience =
-            PATIENCE_MS + self.extra_ms + batch.allowance + if is_arriving { RECEIVING_MS } else { 0 };
+        let mut patience = PATIENCE_MS + self.extra_ms + batch.allowance;
+        if config.refuses_alone() {
+            patience += counting().map(|stream| stream.pace.time_to_receive(self.now)).max().unwrap_or(0);
+        }
         let waits = have < config.others_synced() && may_get_more && self.now < batch.posted + patience;
         (!waits).then_some(have)
     }

@@ -6,9 +6,11 @@ pub(super) const PATIENCE_MS: u64 = 900;
 pub(super) const SLOW_MS: u64 = 400;
 /// After how long without any word a stream is given up.
 pub(super) const SILENT_MS: u64 = 6_000;
-/// How much longer a batch waits for a replica that is receiving, if it would otherwise be refused. On a thin line, a large
+/// How much longer a batch waits for a replica that is receiving, if it would otherwise be refused. On a slow link, a large
 /// one would be refused each time, and stored each time.
 pub(super) const RECEIVING_MS: u64 = 4_000;
+/// The most that this grows to for a replica that has needed longer.
+const RECEIVING_MAX_MS: u64 = 60_000;
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Verdict {
@@ -32,12 +34,33 @@ pub(super) struct Pace {
     pub(super) received: Option<u64>,
     /// As of the last tick.
     pub(super) verdict: Verdict,
+    /// The greatest age at which a batch was still arriving, after its publishers had been answered.
+    pub(super) longest_transfer: u64,
 }
 
 impl Pace {
     /// A line that is full drops packets, so this allows for a gap.
     pub(super) fn is_receiving(&self, now: u64) -> bool {
         self.received.is_some_and(|at| now < at + PATIENCE_MS + self.allowance)
+    }
+
+    /// How much longer a batch waits for this replica before it is refused.
+    ///
+    /// That is short at first, since another replica may be quicker. If this one keeps its place, the retry of a batch needs
+    /// as long as the first attempt did, and may share the link with a delivery.
+    pub(super) fn time_to_receive(&self, now: u64) -> u64 {
+        if self.is_receiving(now) {
+            (2 * self.longest_transfer).clamp(RECEIVING_MS, RECEIVING_MAX_MS)
+        } else {
+            0
+        }
+    }
+
+    /// Note, after the verdict, that it has owed a confirmation `since` then.
+    pub(super) fn note_transfer(&mut self, now: u64, since: u64) {
+        if self.verdict == Verdict::Late && self.is_receiving(now) {
+            self.longest_transfer = self.longest_transfer.max(now.saturating_sub(since));
+        }
     }
 
     pub(super) fn is_advancing(&self, now: u64) -> bool {

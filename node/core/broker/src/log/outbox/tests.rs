@@ -1,5 +1,5 @@
 use super::{
-    pace::{SILENT_MS, SLOW_MS},
+    pace::{RECEIVING_MS, SILENT_MS, SLOW_MS},
     *,
 };
 use crate::WhenAlone;
