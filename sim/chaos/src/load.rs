@@ -41,6 +41,8 @@ const TICK: Duration = Duration::from_millis(20);
 const SLACK: Duration = Duration::from_millis(10);
 /// A batch ends once it has this many bytes.
 const BATCH_MAX: usize = 1 << 20;
+/// The same if it begins with a message that has failed. On a slow link, ever larger retries would all time out.
+const RETRIED_BATCH_MAX: usize = 64 << 10;
 /// Most messages in a batch that is deferred.
 const DEFERRED_BATCH_MAX: usize = 1000;
 /// The same over HTTP, where each one waits for the answer to the one before.
@@ -73,12 +75,17 @@ impl Outbox {
             Protocol::Nsq => DEFERRED_BATCH_MAX,
             _ => POSTED_BATCH_MAX,
         };
+        let largest = if self.again.is_empty() {
+            self.largest_batch
+        } else {
+            self.largest_batch.min(RETRIED_BATCH_MAX)
+        };
         while bytes < BATCH_MAX && numbers.len() < most && (self.next < due || !self.again.is_empty()) {
             let number = self.again.first().copied().unwrap_or(self.next);
             let body = body(producer, number);
             bytes += body.len() + 4 + self.key_bytes;
             // Catching up must not make a batch too large. Only the plan's own `batch` can.
-            if numbers.len() >= producer.batch && 4 + bytes > self.largest_batch {
+            if numbers.len() >= producer.batch && 4 + bytes > largest {
                 break;
             }
             self.again.remove(&number);
