@@ -23,13 +23,16 @@ const LOSING_PERCENT: u8 = 20;
 fn lapse(schedule: &Schedule<'_>, period: &Period) -> Option<Excuse> {
     // Two homes outlast their cause until the nodes have met again.
     let lately = period.start().saturating_sub(REJOIN_MS)..=*period.end();
-    let is_split =
-        |(fault, lasts): (&Fault, Period)| silences(fault) && lasts.end() - lasts.start() >= SILENT_MS;
     first_excuse! {
         schedule.during(&lately).any(is_split) => TwoHomes,
         schedule.any(&lately, Fault::sets_disk_back) => DiskSetBack,
         schedule.has_two_away(period) => TwoAway,
     }
+}
+
+/// Whether a fault lasts long enough for nodes that run to take each other for gone.
+fn is_split((fault, lasts): (&Fault, Period)) -> bool {
+    silences(fault) && lasts.end() - lasts.start() >= SILENT_MS
 }
 
 /// Whether a fault can make a node that runs look gone to another.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bruit_policy::Dedupe;
 use bruit_wire::{MessageId, human::span};
 
-use super::{lapse, may_be_on_absent_disk};
+use super::{is_split, lapse, may_be_on_absent_disk};
 use crate::{
     attempts::{Attempt, Attempts, Ordering},
     audit::{Check, Schedule, Violations, schedule::Period},
@@ -87,12 +87,17 @@ pub(in crate::audit) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut 
 
 /// Whether two deliveries are of one stored message. A node whose disk has failed gets its own messages from a replica, and gives
 /// their ids another beginning to tell them from those that it has delivered itself. So does a consumer's node that reaches
-/// two servers of one owner, as at the end of a partition.
+/// two servers of one owner, as at the end of a partition or of heavy packet loss.
 fn is_renamed(schedule: &Schedule<'_>, one: &Delivered, other: &Delivered) -> bool {
     let identity =
         |it: &Delivered| (MessageId::from_hex(&it.id).map(MessageId::sequence), it.body, it.published);
-    let renames = |fault: &Fault| matches!(fault.kind, Kind::FailDisk | Kind::Partition);
-    identity(one) == identity(other) && schedule.any(&(one.published..=one.first.max(other.first)), renames)
+    let renames = |(fault, lasts): (&Fault, Period)| match fault.kind {
+        Kind::FailDisk | Kind::Partition => !fault.hits_disk_of_buffer(),
+        Kind::Delay => is_split((fault, lasts)),
+        _ => false,
+    };
+    identity(one) == identity(other)
+        && schedule.during(&(one.published..=one.first.max(other.first))).any(renames)
 }
 
 fn tries(schedule: &Schedule<'_>, topic: &str, attempts: &Attempts, bodies: [u64; 2]) -> Vec<Try> {
