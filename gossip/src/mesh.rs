@@ -288,6 +288,13 @@ impl Mesh {
         self.roster.exactly(peer).is_some_and(|entry| entry.left) || self.catalogue.is_gone_for_good(peer)
     }
 
+    /// Whether this life of a node has retired, or was forgotten at a user's request.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_gone_for_good(&self, peer: &Peer) -> bool {
+        self.catalogue.is_gone_for_good(peer)
+    }
+
     /// Whether a node that is no member has retired, or was forgotten at a user's request.
     #[must_use]
     pub fn was_written_off(&self, node: NodeId) -> bool {

@@ -91,21 +91,76 @@ fn what_is_recent_or_unanswered_is_neither_wrong_nor_well() {
     wait_for_metric(&mesh[0], "copies", 0);
 }
 
-#[test]
-fn a_node_that_does_not_come_back_from_a_power_cut_is_missed_until_it_is_forgotten() {
+/// Kill all of three nodes, and start the first `returning` again. Return the id of the last one too.
+fn after_a_power_cut(returning: usize) -> (Mesh, String) {
     let mut mesh = Mesh::start_with(3, &impatient());
     let id = mesh[2].id();
     let is_saved =
         || fs::read_to_string(mesh[0].data_path().join("peers")).is_ok_and(|peers| peers.contains(&id));
     wait::until("the first node has saved the last one", is_saved);
     (0..3).for_each(|place| mesh[place].kill());
-    (0..2).for_each(|place| mesh[place].start_again());
-    mesh[1].http().post_ok(&format!("/mesh/join?peer={}", mesh[0].gossip_address()), "");
+    (0..returning).for_each(|place| mesh[place].start_again());
+    for place in 1..returning {
+        mesh[place].http().post_ok(&format!("/mesh/join?peer={}", mesh[0].gossip_address()), "");
+    }
+    (mesh, id)
+}
+
+/// What `bruit health safe` calls the node that is down.
+fn name_of_the_dead(node: &Node) -> String {
+    let verdict = node.http().get("/health/safe").json();
+    let mut reasons = verdict["reasons"].as_array().unwrap().iter();
+    reasons.find_map(|it| it["message"].as_str()?.split_once(" is down")).unwrap().0.to_owned()
+}
+
+#[test]
+fn a_node_that_does_not_come_back_from_a_power_cut_is_missed_until_it_is_forgotten() {
+    let (mesh, id) = after_a_power_cut(2);
+    let ignoring = mesh[0].http().get("/health/safe?ignore_away=0s");
+    assert!(!ignoring.text().contains(&id), "{}", ignoring.text());
+    wait::until("it is marked down, and no rollout goes on before", || {
+        for probe in ["/health/safe", "/health/safe?ignore_away=1h"] {
+            assert_eq!(mesh[0].http().get(probe).status, 503, "{probe}");
+        }
+        mesh[0].members().contains_key(&id)
+    });
     mesh[1].wait_for_state(&id, "down");
     doctor_says(&mesh[1], 5, "is down");
 
-    assert_eq!(asked(&mesh[1], &["members", "--forget", &id]).code, Some(0));
+    // Only its address is known by now.
+    assert_eq!(asked(&mesh[1], &["members", "--forget", &name_of_the_dead(&mesh[1])]).code, Some(0));
     doctor_says(&mesh[1], 0, "Nothing is wrong");
+    wait_until_rollout_may_go_on(&mesh[0]);
+}
+
+#[test]
+fn nobody_is_missed_once_all_are_back_from_a_power_cut() {
+    let (mesh, _) = after_a_power_cut(3);
+    mesh.wait_until_whole();
+    let verdict = mesh[0].http().get("/health/safe");
+    assert!(!verdict.text().contains("has not been heard of"), "{}", verdict.text());
+    wait_until_rollout_may_go_on(&mesh[0]);
+}
+
+#[test]
+fn a_node_that_shares_its_host_is_forgotten_by_its_printed_name_and_with_consent() {
+    let mesh = Mesh::start_with(2, &impatient().arg("--copies=1"));
+    fill(&mesh[1], "t", 5);
+    mesh[0].wait_for_producers("t", &[mesh[1].tcp_address().port()].into());
+    stop_once_known(&mesh[1], &mesh[0], "last had 5 unread messages");
+    let name = name_of_the_dead(&mesh[0]);
+    let (host, _) = name.rsplit_once(':').unwrap();
+
+    for (name, code, says) in [
+        (name.clone(), 2, "lost unless that node comes back"),
+        (format!("{host}:{}", mesh[0].http_address().port()), 1, "is alive"),
+        (format!("{host}:1"), 3, "no member is called"),
+    ] {
+        let refused = asked(&mesh[0], &["members", "--forget", &name]);
+        assert!(refused.code == Some(code) && refused.stderr.contains(says), "{refused:?}");
+    }
+    assert_eq!(asked(&mesh[0], &["members", "--forget", &name, "--yes"]).code, Some(0));
+    wait::until("it is forgotten", || mesh[0].members().len() == 1);
 }
 
 #[test]

@@ -21,7 +21,7 @@ use tokio::sync::watch;
 
 use crate::{
     core::{Core, report::MeshReport},
-    membership::{keys::Challenges, obstacle, renewal::Renewal, seeds::Seeds},
+    membership::{keys::Challenges, obstacle, recall::ToRecall, renewal::Renewal, seeds::Seeds},
     transport::{bulk::Handlers, trunk::Trunks},
 };
 
@@ -30,6 +30,7 @@ use crate::{
 pub struct MeshHandle {
     pub(crate) core: Arc<Core>,
     pub(crate) seeds: Arc<Seeds>,
+    pub(crate) to_recall: Arc<ToRecall>,
     pub(crate) trunks: Arc<Trunks>,
     /// Who serves the links and copies of peers.
     pub(crate) handlers: Arc<Handlers>,

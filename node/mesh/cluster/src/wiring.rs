@@ -215,6 +215,7 @@ fn handle_of(core: Core, remembered: &Peers, renewal: Option<Arc<Renewal>>) -> M
     let trunks = Trunks::new(core.env.clone(), &core.config, core.pool.clone(), Arc::clone(&handlers));
     MeshHandle {
         seeds: Arc::new(Seeds::new(&core.config.join, remembered.awaited.clone())),
+        to_recall: Arc::new(Mutex::new(remembered.known.clone())),
         trunks: Arc::new(trunks),
         handlers,
         challenges: Arc::new(Mutex::new(Challenges::of(&core.env))),

@@ -49,7 +49,7 @@ pub(crate) struct MembersArgs {
     /// Repeat every second until Ctrl-C; as JSON, print a line for each change
     #[arg(long)]
     watch: bool,
-    /// Have all nodes forget one that is down and will not come back, by its id or host
+    /// Have all nodes forget one that is down and will not come back, by its id, host or HOST:HTTP_PORT
     #[arg(long, value_name = "NODE", conflicts_with = "watch")]
     forget: Option<String>,
     /// Forget it without asking
@@ -77,8 +77,12 @@ pub(crate) async fn run(args: &MembersArgs) -> anyhow::Result<ExitCode> {
 
 async fn forget(http: &Http, node: &str, yes: bool) -> anyhow::Result<ExitCode> {
     let queues = queues::all(http).await.unwrap_or_default();
-    let held =
-        queues.missing.iter().find(|missing| missing.at.host == node || missing.at.node.to_string() == node);
+    let listed = members(http).await.unwrap_or_default();
+    let http_port = |id: String| {
+        let member = listed["members"].as_array()?.iter().find(|member| member["id"] == id)?;
+        u16::try_from(member["http_port"].as_u64()?).ok()
+    };
+    let held = queues.missing.iter().find(|it| it.at.is_called(node, http_port(it.at.node.to_string())));
     if let Some(held) = held.filter(|held| !held.unread().is_empty()) {
         consent::obtain(&format!("{held}. They are lost unless that node comes back"), yes)?;
     }

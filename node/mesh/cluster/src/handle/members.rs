@@ -1,6 +1,6 @@
 //! Joining and leaving, and what is known of the members.
 
-use std::{collections::BTreeSet, net::SocketAddr};
+use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use bruit_gossip::{About, Input, Name, NodeId, Peer, Storage, Unlisted};
 use bruit_wire::{Endpoint, TopicName};
@@ -90,6 +90,26 @@ impl MeshHandle {
             self.core.input(Input::About(About { draining, ..about.clone() }));
             self.core.show();
         }
+    }
+
+    /// The members from before this node's start that it will soon show as away, unless it hears of them. Each comes with how
+    /// long it has been away. Call this before taking a view, so that none falls between the two.
+    #[doc(hidden)]
+    pub fn unheard_of(&self) -> Vec<(Peer, Duration)> {
+        if self.core.pool.is_none() || self.core.has_left() {
+            return Vec::new();
+        }
+        let to_recall = self.to_recall.lock().clone();
+        let (view, now) = (self.view(), self.core.now());
+
+        let unheard_of = to_recall.iter().filter_map(|known| {
+            let Input::Absent { peer, age, .. } = known.absence(now)? else { return None };
+            // A node that has taken its address has replaced it.
+            let is_shown =
+                view.members().iter().any(|it| it.peer.id == peer.id || it.peer.gossip == peer.gossip);
+            (!is_shown && !self.core.state.lock().mesh.is_gone_for_good(&peer)).then_some((peer, age))
+        });
+        unheard_of.collect()
     }
 
     /// Have every node forget a node that is down.

@@ -109,6 +109,15 @@ impl NodeName {
         let host = member.about.as_ref().map(|about| about.hostname.clone()).filter(|host| !host.is_empty());
         Self { node: member.peer.id, host: host.unwrap_or_else(|| member.peer.gossip.ip().to_string()) }
     }
+
+    /// Whether a user means this node by `name`: its id, its host, or what reports call nodes that share a host. That is the
+    /// host with the HTTP port, or with the id if the port is not known.
+    #[doc(hidden)]
+    pub fn is_called(&self, name: &str, http_port: Option<u16>) -> bool {
+        let Self { node, host } = self;
+        [node.to_string(), host.clone(), format!("{host}:{node}")].iter().any(|it| it == name)
+            || http_port.is_some_and(|port| name == format!("{host}:{port}"))
+    }
 }
 
 /// The host, or else the id. Control characters are left out, since another node chose the name.

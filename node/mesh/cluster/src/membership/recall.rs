@@ -13,11 +13,15 @@ use std::{
 };
 
 use bruit_gossip::{Input, Member, MemberState, Now, Peer, REMEMBERED};
+use parking_lot::Mutex;
 
 /// How long after its start a node waits for news of the members that it knew.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 /// How often the time is saved at which the live members were last seen.
 pub(crate) const REFRESH: Duration = Duration::from_secs(3600);
+
+/// The members from before the start. It is emptied once the view shows those that stay away.
+pub(crate) type ToRecall = Mutex<Vec<Known>>;
 
 /// A member, as it is saved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -21,7 +21,7 @@ use crate::{
     core::{Core, SAVE_TIMEOUT, policy_changes::PolicyChange},
     membership::{
         peers::{self, Peers},
-        recall::{self, Known},
+        recall::{self, Known, ToRecall},
         seeds::Seeds,
     },
 };
@@ -44,7 +44,7 @@ struct OnDisk {
     late: [Vec<PolicyChange>; 2],
     cancelled: Vec<Cancelled>,
     /// The members from before the start, until it is time to miss them.
-    to_recall: Vec<Known>,
+    to_recall: Arc<ToRecall>,
     /// The generation in the node's identity.
     generation: u64,
     /// How long the last save took.
@@ -56,10 +56,11 @@ pub(crate) async fn run(
     core: Arc<Core>,
     seeds: Arc<Seeds>,
     peers: Peers,
+    to_recall: Arc<ToRecall>,
     late: [Vec<PolicyChange>; 2],
     exit: Exiting,
 ) {
-    let (to_recall, generation) = (peers.known.clone(), core.me.generation);
+    let generation = core.me.generation;
     let mut kept = OnDisk { peers, late, to_recall, generation, ..OnDisk::default() };
     loop {
         let mut exiting = select! {
@@ -67,7 +68,7 @@ pub(crate) async fn run(
             () = exit.told() => true,
             () = core.saves.woken.notified() => false,
             () = sleep(RETRY), if kept.names.has_unsaved() => false,
-            () = sleep_until(core.instant(recall::PATIENCE)), if !kept.to_recall.is_empty() => false,
+            () = sleep_until(core.instant(recall::PATIENCE)), if !kept.to_recall.lock().is_empty() => false,
             () = sleep(recall::REFRESH), if !kept.peers.known.is_empty() => false,
         };
         let together = Instant::now() + BATCH_DELAY.max(kept.took * IDLE_FACTOR).min(SAVE_TIMEOUT);
@@ -92,10 +93,12 @@ pub(crate) async fn run(
 /// Write what has changed. Names that could not be written are tried again.
 async fn save(core: &Core, seeds: &Seeds, kept: &mut OnDisk) {
     let asked = core.saves.asked.load(Relaxed);
+    let mut to_recall = kept.to_recall.lock().clone();
     if core.now().elapsed >= recall::PATIENCE {
-        miss(core, &std::mem::take(&mut kept.to_recall));
+        miss(core, &std::mem::take(&mut to_recall));
+        kept.to_recall.lock().clear();
     }
-    peers::save(core, seeds, &kept.to_recall, &mut kept.peers).await;
+    peers::save(core, seeds, &to_recall, &mut kept.peers).await;
     save_generation(core, &mut kept.generation).await;
     cancellations::save(core, &mut kept.cancelled).await;
     kept.names.gather(core);

@@ -64,9 +64,11 @@ pub(super) fn spawn(
 
     let late = core.late_lists().map(|list| list.lock().all().to_vec());
     let seeding = seeds::run(Arc::clone(core), Arc::clone(seeds), remembered.members.clone(), exit.clone());
+    let to_recall = Arc::clone(&handle.to_recall);
+    let saving = saved::run(Arc::clone(core), Arc::clone(seeds), remembered, to_recall, late, exit.clone());
     [
         watched(&core.env, gossip::run(Arc::clone(core), socket, local, exit.clone())),
-        watched(&core.env, saved::run(Arc::clone(core), Arc::clone(seeds), remembered, late, exit.clone())),
+        watched(&core.env, saving),
         watched(&core.env, seeding),
     ]
 }

@@ -4,7 +4,10 @@
 use std::net::SocketAddr;
 
 use axum::response::Response;
-use bruit_cluster::{GOSSIP_PORT, MeshReport, ask::INTERACTIVE};
+use bruit_cluster::{
+    GOSSIP_PORT, MeshReport,
+    ask::{INTERACTIVE, NodeName},
+};
 use bruit_gossip::{About, Member, MemberState, NodeId};
 use bruit_http::reply::{self, Answer, ApiError};
 use bruit_relay::RelayReport;
@@ -161,14 +164,13 @@ pub(crate) async fn log_level(Call { state, query, .. }: Call) -> Answer {
     Ok(reply::empty())
 }
 
-/// `POST /mesh/forget?node=`: declares that a down node, named by id or host, will never come back.
+/// `POST /mesh/forget?node=`: declares that a down node, named by id, host or `host:port`, will never come back.
 pub(crate) async fn forget(Call { state, query, .. }: Call) -> Answer {
     let text = query.text("node");
     let text = text.ok_or(ApiError::bad("MISSING_ARG_NODE"))?;
     let view = state.mesh.view();
     let is_named = |member: &&Member| {
-        let host = member.about.as_ref().map(|about| about.hostname.as_str());
-        member.peer.id.to_string() == text || host == Some(&text)
+        NodeName::of(member).is_called(&text, member.about.as_ref().map(|about| about.http_port))
     };
     let named: Vec<&Member> = view.members().iter().filter(is_named).collect();
     let gone: Vec<&Member> = named.iter().copied().filter(|member| !member.is_live()).collect();

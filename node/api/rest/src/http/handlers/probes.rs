@@ -28,7 +28,16 @@ pub(crate) async fn ready(Call { state, .. }: Call) -> Response {
 /// `GET /health/safe`: whether a rollout may stop the next node. It asks all nodes and names them, so it needs the right to read.
 pub(crate) async fn safe(call: Call) -> Result<Response, ApiError> {
     let ignore_away = call.query.duration("ignore_away", Duration::ZERO..=Duration::MAX)?;
-    let hazards = ui::hazards(&call, ignore_away).await;
+    let mut unheard_of = call.state.mesh.unheard_of();
+    unheard_of.retain(|(_, away)| ignore_away.is_none_or(|limit| *away < limit));
+
+    let mut hazards = ui::hazards(&call, ignore_away).await;
+    hazards.extend(unheard_of.iter().map(|(peer, _)| {
+        (
+            "unanswered",
+            format!("{} at {} has not been heard of since this node started.", peer.id, peer.gossip),
+        )
+    }));
     Ok(verdict(&Vec::from_iter(hazards.into_iter().map(|(code, message)| Reason { code, message }))))
 }
 
