@@ -96,6 +96,9 @@ fn find(words: &str) -> anyhow::Result<ExitCode> {
     }
     let Found { hits, unknown } = search::search(&Index::new(), words);
     if hits.is_empty() {
+        if let Some(page) = search::overview_for(words) {
+            return show(page.text);
+        }
         remark!(
             "bruit: {words:?} is neither a command nor in the manual; `bruit help` lists commands and pages"
         );

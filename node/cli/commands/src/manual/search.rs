@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use super::{
     index::{Entry, Index, Terms},
-    pages::{CHANGELOG, PAGES, Page, is_reference},
+    pages::{CHANGELOG, PAGES, Page, is_reference, page_named},
     sections::Section,
     vocabulary::{
         AMBIGUOUS, PHRASES, SPECIAL_PAGES, SUBJECTS, Term, names, stem, stems, stop_words, synonyms, words,
@@ -90,6 +90,13 @@ impl Clue {
 pub(super) fn page_about(subject: &str) -> Option<&'static Page> {
     let wanted = stems(subject);
     PAGES.iter().find(|page| other_names(page).chain([page.name]).any(|name| stems(name) == wanted))
+}
+
+/// The overview, if a question has no subject but bruit itself. That name is on every page, so a search ignores it.
+pub(super) fn overview_for(question: &str) -> Option<&'static Page> {
+    let typed = words(question);
+    let is_general = typed.iter().any(|word| word == "bruit") && typed.iter().all(|word| is_stop_word(word));
+    is_general.then(|| page_named("how-it-works"))?
 }
 
 fn other_names(page: &Page) -> impl Iterator<Item = &'static str> {
@@ -282,6 +289,16 @@ mod tests {
             }
         }
         assert!(SPECIAL_PAGES.iter().all(|(name, _)| PAGES.iter().any(|page| page.name == *name)));
+    }
+
+    #[test]
+    fn a_question_about_bruit_itself_gets_the_overview() {
+        for question in ["What is bruit?", "why use bruit", "what does Bruit do"] {
+            assert_eq!(overview_for(question).map(|page| page.name), Some("how-it-works"), "{question}");
+        }
+        for question in ["what is a bruit channel", "how do I", ""] {
+            assert!(overview_for(question).is_none(), "{question}");
+        }
     }
 
     #[test]
