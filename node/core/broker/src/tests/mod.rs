@@ -172,7 +172,7 @@ impl Consumer {
             whole_keys: false,
         };
         self.channel.take(&self.client, want, &mut out);
-        let mut frames: Vec<u8> = out.into_iter().flatten().collect();
+        let mut frames = Vec::from_iter(out).concat();
         let mut taken = Vec::new();
         while let Some(len) = nsq::message_frame_len(&frames) {
             let rest = frames.split_off(len);
