@@ -14,7 +14,7 @@ use crate::{
     link::{CHUNK, pipe},
     passage::Passage,
     plan::Protocol,
-    socket::Socket,
+    socket::ClientEnd,
 };
 
 #[derive(Clone)]
@@ -60,7 +60,7 @@ impl FaultProxy {
                 let fault_proxy = board
                     .and_then(|board| Self::at_port(board, port))
                     .ok_or(io::ErrorKind::ConnectionRefused)?;
-                let conn = fault_proxy.open(&name, CHUNK)?;
+                let conn = fault_proxy.open(&name, CHUNK, ClientEnd::Library)?;
                 Ok(tokio::io::join(conn.reader, conn.writer))
             }
         })
@@ -82,19 +82,19 @@ impl FaultProxy {
         }
         // A sidecar whose only address is that of a node which the plan has yet to add could not find the mesh.
         if !board.plan.has_sidecar(name) || board.now.lock().absent.contains(node) {
-            return self.open(name, unread_max);
+            return self.open(name, unread_max, ClientEnd::Plain);
         }
         let builder = Self::client(board, *node, name);
         let (near, far) = pipe();
         board.sidecars.lock().connect(&board.env, (name, *node), *is_http, builder, far).map(|()| near)
     }
 
-    fn open(&self, name: &str, unread_max: usize) -> io::Result<Conn> {
+    fn open(&self, name: &str, unread_max: usize, end: ClientEnd) -> io::Result<Conn> {
         if !self.accepts(&self.board.now.lock()) {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
         let (commands, answers) = (duplex(CHUNK), duplex(unread_max));
-        self.attach(Conn { reader: Box::new(commands.1), writer: Box::new(answers.1) }, name, None);
+        self.attach(Conn { reader: Box::new(commands.1), writer: Box::new(answers.1) }, name, end);
         Ok(Conn { reader: Box::new(answers.0), writer: Box::new(commands.0) })
     }
 
@@ -104,12 +104,12 @@ impl FaultProxy {
         listens || now.running.contains_key(&self.node) || now.is_dark(self.node)
     }
 
-    /// Let a `client` through. One in another process comes with its `socket`.
-    pub(crate) fn attach(&self, client: Conn, name: &str, socket: Option<Socket>) {
-        let number = self.board.change(|now| self.admit(now, name, socket.is_some()));
+    /// Let a `client` through.
+    pub(crate) fn attach(&self, client: Conn, name: &str, end: ClientEnd) {
+        let number = self.board.change(|now| self.admit(now, name, end.is_outside()));
         let protocol = if self.is_http { Protocol::Http } else { Protocol::Nsq };
         let (fault_proxy, passage) =
-            (self.clone(), Passage::new(Arc::clone(&self.board), number, name, protocol, socket));
+            (self.clone(), Passage::new(Arc::clone(&self.board), number, name, protocol, end));
         self.board.spawn(passage.run(client, async move {
             let address = fault_proxy.inside().ok_or(io::ErrorKind::ConnectionRefused)?;
             fault_proxy.board.env.net.connect(address).await
@@ -120,7 +120,7 @@ impl FaultProxy {
     pub(crate) fn lead_out(board: &Arc<Board>, node: usize, application: Conn, name: &str) -> Conn {
         let fault_proxy = Self { board: Arc::clone(board), node, is_http: true };
         let (number, (theirs, near)) = (board.change(|now| fault_proxy.admit(now, name, false)), pipe());
-        let passage = Passage::new(Arc::clone(board), number, name, Protocol::Push, None);
+        let passage = Passage::new(Arc::clone(board), number, name, Protocol::Push, ClientEnd::Plain);
         board.spawn(passage.run(application, async { Ok(near) }));
         theirs
     }

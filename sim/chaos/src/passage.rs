@@ -30,7 +30,7 @@ use crate::{
     observer::Observer,
     outside::UNTIL_KILLED,
     plan::Protocol,
-    socket::Socket,
+    socket::ClientEnd,
     tap::{NsqTap, Tap},
 };
 
@@ -52,8 +52,7 @@ pub(crate) struct Passage {
     node: usize,
     protocol: Protocol,
     tap: Mutex<Box<dyn Tap>>,
-    /// A client in this process has none.
-    socket: Option<Socket>,
+    end: ClientEnd,
     /// Whether the client has only the first piece of a frame.
     is_mid_frame: AtomicBool,
 }
@@ -64,7 +63,7 @@ impl Passage {
         number: u64,
         name: &str,
         protocol: Protocol,
-        socket: Option<Socket>,
+        end: ClientEnd,
     ) -> Self {
         let node = board.now.lock().clients[&number].node;
         let party = Party { client: name.to_owned(), node: board.plan.nodes[node].0.clone() };
@@ -78,7 +77,7 @@ impl Passage {
             node,
             protocol,
             tap: Mutex::new(tap),
-            socket,
+            end,
             is_mid_frame: AtomicBool::new(false),
         }
     }
@@ -87,8 +86,8 @@ impl Passage {
     pub(crate) async fn run(self, mut client: Conn, node: impl Future<Output = io::Result<Conn>>) {
         let ended = self.pass(&mut client, node).await;
         // Errors here mean that the client has closed its end already.
-        let _ = match (&self.socket, ended) {
-            (Some(socket), Err(error)) if error.kind() == io::ErrorKind::HostUnreachable => {
+        let _ = match (&self.end, ended) {
+            (ClientEnd::Outside(socket), Err(error)) if error.kind() == io::ErrorKind::HostUnreachable => {
                 socket.reset_on_close()
             }
             _ => client.writer.shutdown().await,
@@ -158,7 +157,7 @@ impl Passage {
     }
 
     async fn keep_alive_probe(&self) {
-        match self.socket.as_ref().and_then(Socket::next_keep_alive) {
+        match self.end.next_keep_alive() {
             Some(wait) => sleep(wait).await,
             None => pending().await,
         }
@@ -243,7 +242,7 @@ impl Passage {
 
     /// The client has sent something, or has hung up.
     fn heard(&self, has_hung_up: bool) {
-        if self.socket.is_none() {
+        if !self.end.is_outside() {
             return;
         }
         if !has_hung_up {
@@ -267,7 +266,7 @@ impl Passage {
         let mut chunk = Vec::with_capacity(CHUNK);
         loop {
             chunk.clear();
-            let may_interfere = self.socket.is_some() && self.tap.lock().is_between_frames();
+            let may_interfere = self.end.is_outside() && self.tap.lock().is_between_frames();
             let probe_is_due = self.board.until(|now| now.clients[&self.number].manner.probe == Probe::Due);
             let read = select! {
                 biased;
@@ -347,7 +346,7 @@ impl Passage {
         if probe == Probe::Sent {
             consumers.given_up_by = Some(node.clone());
         }
-        if self.socket.is_some() {
+        if self.end.is_outside() {
             consumers.departure = Some(Moment { node, at });
         }
     }

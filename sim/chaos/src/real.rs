@@ -37,7 +37,7 @@ use crate::{
     link,
     nemesis::Nemesis,
     plan::Plan,
-    socket::Socket,
+    socket::{ClientEnd, Socket},
 };
 
 #[expect(clippy::disallowed_types, reason = "clients reach real nodes over real sockets")]
@@ -247,7 +247,7 @@ fn attach(fault_proxy: &FaultProxy, stream: Stream) -> io::Result<()> {
     let Ok(client) = stream.peer_addr() else { return Ok(()) };
     let handle = stream.as_fd().try_clone_to_owned()?;
     let socket = Socket { handle, client_port: client.port(), fault_proxy_port: stream.local_addr()?.port() };
-    fault_proxy.attach(conn(stream), OUTSIDER, Some(socket));
+    fault_proxy.attach(conn(stream), OUTSIDER, ClientEnd::Outside(socket));
     Ok(())
 }
 

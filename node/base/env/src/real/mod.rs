@@ -24,6 +24,8 @@ use std::{sync::Arc, time::SystemTime};
 
 use tokio::runtime::Handle;
 
+#[doc(hidden)]
+pub use self::net::KEEP_ALIVE;
 pub use self::{
     cgroup::memory_limit,
     platform::{HeldPort, Platform, Usage, WriteWatch},

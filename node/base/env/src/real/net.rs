@@ -21,8 +21,9 @@ use super::{
 /// Connections that the kernel completes before they are accepted; further ones wait or are refused.
 const BACKLOG: u32 = 1024;
 /// Idle time before the first TCP keep-alive probe, and between probes, as in nsqd. Nothing else detects a vanished
-/// client that has turned heartbeats off.
-const KEEP_ALIVE: Duration = Duration::from_secs(15);
+/// client that has turned heartbeats off, or a server that has forgotten one connection and responds on new ones.
+#[doc(hidden)]
+pub const KEEP_ALIVE: Duration = Duration::from_secs(15);
 
 pub(super) struct RealNet(pub(super) Option<Budget>);
 
@@ -47,7 +48,7 @@ impl Net for RealNet {
     }
 
     fn connect(&self, address: SocketAddr) -> BoxFut<'_, io::Result<Conn>> {
-        Box::pin(async move { Ok(conn(TcpStream::connect(address).await?, false)) })
+        Box::pin(async move { Ok(conn(tcp_socket(address)?.connect(address).await?, false)) })
     }
 
     fn bind_udp(&self, address: SocketAddr) -> BoxFut<'_, io::Result<Arc<dyn AsyncUdpSocket>>> {
@@ -107,18 +108,23 @@ fn listen_everywhere(port: u16) -> io::Result<TcpListener> {
     }
 }
 
-fn listen_at(address: SocketAddr) -> io::Result<TcpListener> {
+/// A socket with keep-alive, which accepted connections inherit.
+fn tcp_socket(address: SocketAddr) -> io::Result<TcpSocket> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    set_socket_keepalive(&socket, true)?;
+    set_tcp_keepidle(&socket, KEEP_ALIVE)?;
+    set_tcp_keepintvl(&socket, KEEP_ALIVE)?;
+    Ok(socket)
+}
+
+fn listen_at(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = tcp_socket(address)?;
     if address.is_ipv6() {
         // By default, some systems do not accept IPv4 on [::].
         set_ipv6_v6only(&socket, false)?;
     }
     // Let a restarted node reuse its port while old connections linger in TIME_WAIT.
     socket.set_reuseaddr(true)?;
-    // Accepted connections inherit these.
-    set_socket_keepalive(&socket, true)?;
-    set_tcp_keepidle(&socket, KEEP_ALIVE)?;
-    set_tcp_keepintvl(&socket, KEEP_ALIVE)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
 }
@@ -205,6 +211,21 @@ mod tests {
         }
         let error = NET.listen(([0, 0, 0, 0], port).into()).await.err().unwrap();
         assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn both_ends_of_a_connection_send_keep_alive_probes() {
+        use crate::real::platform::{Platform, eventually};
+
+        let mut listener = NET.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
+        let server = listener.local_addr().unwrap();
+        let _opened = NET.connect(server).await.unwrap();
+        let (_accepted, client) = listener.accept().await.unwrap();
+        for (local, remote) in [(server, client), (client, server)] {
+            let next_probe = || Platform::NATIVE.next_keep_alive(local.port(), remote.port());
+            eventually(|| next_probe().is_some_and(|wait| wait <= KEEP_ALIVE));
+        }
     }
 
     #[tokio::test]
