@@ -38,6 +38,32 @@ def bill(message):
     connection.ensure_connection()
 """
 
+ACTIVATED = """
+import django, bruit, bruit.testing
+from django.conf import settings
+from django.core.cache import caches
+from django.urls import get_script_prefix
+from django.utils import timezone, translation
+
+settings.configure(FORCE_SCRIPT_NAME="/shop")
+django.setup()
+translation.activate("de")
+timezone.activate("Europe/Berlin")
+main_cache = caches["default"]
+seen = []
+
+@bruit.worker("orders/billing", inherit_context={inherit})
+def bill(message):
+    zone = timezone.get_current_timezone_name()
+    seen.append((translation.get_language(), zone, get_script_prefix(), caches["default"] is main_cache))
+    translation.activate("fr")
+
+with bruit.testing.Node() as node:
+    node.client.publish_many("orders", range(2))
+    node.drain(bill)
+assert seen == [{expected}] * 2, seen
+"""
+
 
 def test_a_worker_neither_imports_nor_configures_django(programs: Programs, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("DJANGO_SETTINGS_MODULE", raising=False)
@@ -55,3 +81,18 @@ def test_the_command_runs_a_plain_worker_on_django_5(bruit_node: Node, programs:
     worker.terminate()
     assert worker.wait(TIMEOUT) == 0
     assert "second has None" in programs.log()
+
+
+@pytest.mark.parametrize(
+    ("inherit", "expected"),
+    [
+        (None, ("de", "Europe/Berlin", "/shop/", False)),
+        (True, ("de", "Europe/Berlin", "/shop/", True)),
+        (False, ("en-us", "America/Chicago", "/", False)),
+    ],
+)
+def test_plain_jobs_inherit_what_django_has_activated_but_not_its_cache(
+    programs: Programs, inherit: bool | None, expected: tuple[str, str, str, bool]
+) -> None:
+    programs.run(sys.executable, "-c", ACTIVATED.format(inherit=inherit, expected=expected))
+    assert "Traceback" not in programs.log()

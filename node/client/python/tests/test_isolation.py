@@ -101,25 +101,21 @@ def test_jobs_that_block_the_loop_do_not_add_up(bruit_node: Node) -> None:
     assert (sorted(done), bruit_node.dead(QUEUE)) == (list(range(30)), [])
 
 
-@pytest.mark.parametrize(("inherit", "contexts", "connection"), [(None, 5, None), (True, 1, "main")])
-def test_plain_jobs_share_thread_local_state_only_if_asked(
-    bruit_node: Node, inherit: bool | None, contexts: int, connection: str | None
+@pytest.mark.parametrize(("inherit", "contexts"), [(None, 5), (True, 1)])
+def test_plain_jobs_share_a_decimal_context_only_if_asked(
+    bruit_node: Node, inherit: bool | None, contexts: int
 ) -> None:
-    # As asgiref makes it. Its later versions check the thread themselves, and would pass anyway.
-    local: ContextVar[str] = ContextVar("asgiref.local")
-    local.set("main")
-    decimals, connections = [], []
+    decimals = []
 
     @bruit.worker(QUEUE, concurrency=2, inherit_context=inherit)
     def handle(_: bruit.Message) -> None:
         decimals.append(decimal.getcontext())
-        connections.append(local.get(None))
 
     bruit_node.client.publish_many("orders", range(4))
     with decimal.localcontext(decimal.Context(prec=6)) as main:
         bruit_node.drain(handle)
     assert len({id(it) for it in [main, *decimals]}) == contexts
-    assert ([it.prec for it in decimals], connections) == ([6] * 4, [connection] * 4)
+    assert [it.prec for it in decimals] == [6] * 4
 
 
 @pytest.mark.parametrize(

@@ -100,7 +100,7 @@ async def _with_own_thread() -> AsyncIterator[None]:
     """Gives the job its own thread for `sync_to_async`, so that a query that waits holds up no other job."""
     from asgiref.sync import SyncToAsync, ThreadSensitiveContext, sync_to_async
 
-    async with ThreadSensitiveContext() as context:
+    async with ThreadSensitiveContext() as context:  # type: ignore[no-untyped-call, unused-ignore]
         # The first call makes the thread. Under `async_to_sync`, as in an async `TestCase`, none does: calls go to the
         # caller's thread, whose connections are not ours to close.
         threads = SyncToAsync.context_to_thread_executor

@@ -100,7 +100,7 @@ def worker(
         zone: The time zone of `cron`, such as `"Europe/Berlin"`. By default UTC.
         around: Takes the message, and returns a context manager in which the handler runs.
         inherit_context: Whether a plain handler shares all context variables of the worker's start, or none.
-            By default it shares all but those that `decimal` and Django keep for each thread.
+            By default it shares all, but has its own `decimal` context and its own connections to Django's caches.
         isolate: Whether the messages of a worker that has died are tried apart from each other.
         max_abandoned: Pull nothing while so many handlers run beyond `timeout`. By default `concurrency`, at least 8.
         exit_when_stuck: End with `StuckError` after so long at that bound without another job.
