@@ -38,15 +38,34 @@ def bill(message):
     connection.ensure_connection()
 """
 
+PREFIXED = """
+import bruit
+from django.urls import path, reverse
+
+INSTALLED_APPS = ["bruit.django"]
+FORCE_SCRIPT_NAME = {prefix!r}
+ROOT_URLCONF = "shop"
+urlpatterns = [path("orders/", print, name="orders")]
+
+@bruit.worker("orders/billing")
+def bill(message):
+    print("the bill links to " + reverse("orders"), flush=True)
+
+@bruit.worker("receipts/mail")
+async def mail(message):
+    print("the mail links to " + reverse("orders"), flush=True)
+"""
+
 ACTIVATED = """
 import django, bruit, bruit.testing
 from django.conf import settings
 from django.core.cache import caches
-from django.urls import get_script_prefix
+from django.urls import get_script_prefix, set_script_prefix
 from django.utils import timezone, translation
 
 settings.configure(FORCE_SCRIPT_NAME="/shop")
 django.setup()
+set_script_prefix("/own")
 translation.activate("de")
 timezone.activate("Europe/Berlin")
 main_cache = caches["default"]
@@ -86,9 +105,9 @@ def test_the_command_runs_a_plain_worker_on_django_5(bruit_node: Node, programs:
 @pytest.mark.parametrize(
     ("inherit", "expected"),
     [
-        (None, ("de", "Europe/Berlin", "/shop/", False)),
-        (True, ("de", "Europe/Berlin", "/shop/", True)),
-        (False, ("en-us", "America/Chicago", "/", False)),
+        (None, ("de", "Europe/Berlin", "/own/", False)),
+        (True, ("de", "Europe/Berlin", "/own/", True)),
+        (False, ("en-us", "America/Chicago", "/shop/", False)),
     ],
 )
 def test_plain_jobs_inherit_what_django_has_activated_but_not_its_cache(
@@ -96,3 +115,17 @@ def test_plain_jobs_inherit_what_django_has_activated_but_not_its_cache(
 ) -> None:
     programs.run(sys.executable, "-c", ACTIVATED.format(inherit=inherit, expected=expected))
     assert "Traceback" not in programs.log()
+
+
+@pytest.mark.parametrize(("prefix", "link"), [("/shop", "/shop/orders/"), (None, "/orders/")])
+def test_jobs_of_the_command_make_links_as_requests_do(
+    bruit_node: Node, programs: Programs, prefix: str | None, link: str
+) -> None:
+    (programs.folder / "shop.py").write_text(PREFIXED.format(prefix=prefix))
+    for topic in ("orders", "receipts"):
+        bruit_node.client.publish(topic, 1)
+    flags = ["--settings=shop", "--no-tasks", "--worker=shop.bill", "--worker=shop.mail"]
+    programs.start(sys.executable, "-m", "django", "bruit_worker", *flags)
+    for job in ("bill", "mail"):
+        programs.wait_for(f"the {job} links to")
+        assert f"the {job} links to {link}" in programs.log()

@@ -1,4 +1,4 @@
-"""Recycles Django's database connections around each job, as Django does around each request.
+"""Does around each job what Django does around each request: sets the URL prefix, and recycles database connections.
 
 A connection belongs to one thread, and only that thread may close it. Django is never imported from here.
 """
@@ -22,6 +22,16 @@ if TYPE_CHECKING:
     from django.db.backends.base.base import BaseDatabaseWrapper as Connection
 
 log = logging.getLogger("bruit")
+
+
+def set_url_prefix() -> None:
+    """`django.setup()` sets it only for its own thread and context, so `reverse()` would leave it out in a job."""
+    if not _is_configured():
+        return
+    urls, prefix = sys.modules.get("django.urls"), sys.modules["django.conf"].settings.FORCE_SCRIPT_NAME
+    # One that the job has inherited stays.
+    if urls and prefix and urls.get_script_prefix() == "/":
+        urls.set_script_prefix(prefix)
 
 
 def recycling() -> AbstractContextManager[None]:

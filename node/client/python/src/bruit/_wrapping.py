@@ -32,6 +32,7 @@ class Wrapped:
 
     def call(self, message: Message) -> Outcome:
         try:
+            _django.set_url_prefix()
             with _tracing.processing(self.queue, message), _django.recycling(), _plain(self._hook(message)):
                 check_done(self.handler(message))
         except BaseException as error:
@@ -40,6 +41,7 @@ class Wrapped:
 
     async def call_async(self, message: Message) -> Outcome:
         try:
+            _django.set_url_prefix()
             with _tracing.processing(self.queue, message):
                 async with _django.recycling_async():
                     hook = self._hook(message)
