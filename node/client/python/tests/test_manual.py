@@ -72,6 +72,6 @@ def test_the_worker_without_a_client_takes_one_job_and_finishes_it(bruit_node: N
 
 def test_the_worker_of_the_readme(bruit_node: Node, programs: Programs) -> None:
     [code] = examples("../../README.md")
-    bruit_node.client.publish("orders", {"total": 42})
+    bruit_node.client.publish("orders", 42)
     programs.start(sys.executable, "-u", "-c", code)
-    programs.wait_for("charging 42")
+    programs.wait_for("charging order 42")
