@@ -207,6 +207,17 @@ class Simulate(Case):
         self.assertAlmostEqual(large["caught_up_ms"], small["caught_up_ms"], delta=1_500)
         self.assertIn("work on it begins", self.simulate(slow.replace("ready = 2", "ready = 500"), "--explain=longest_wait"))
 
+    def test_a_buffer_that_stops_right_after_an_outage_forwards_first(self):
+        def longest_wait(outage):
+            faults = f"1s partition till.buffer for {outage}", "102s restart till.buffer for 60s"
+            till = 'producers.till = { topic = "orders", rate = "1/s", protocol = "http", buffer = "1MiB" }'
+            notes = self.report(plan("170s", *faults, more=till).replace("24/s", "1/s"))["notes"]
+            return int(re.search(r"waited up to (\d+) min", " ".join(notes))[1])
+
+        self.assertEqual(longest_wait("100s"), 1)
+        # While the outage lasts, the messages stay for the next start.
+        self.assertEqual(longest_wait("150s"), 2)
+
     def test_a_recovery_is_told_once_and_when_it_has_happened(self):
         def told(fault, what):
             text = plan("30s", fault).replace("24/s", "100/s").replace('"100ms", ready = 2', '"10ms"')

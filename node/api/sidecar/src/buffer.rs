@@ -63,6 +63,8 @@ pub const DEAD_CHANNEL: &str = "upstream.dead";
 const REQUESTS_MAX: usize = 8;
 /// How often a stop looks whether all is forwarded.
 const STOP_POLL: Duration = Duration::from_millis(20);
+/// How long a stop waits for a response of a mesh that was out of reach. It is enough for a TLS handshake over a satellite.
+const LAST_TRY: Duration = Duration::from_secs(3);
 
 /// See the [module](self). It runs until it is [closed](Self::close).
 pub struct Buffer {
@@ -111,6 +113,12 @@ struct State {
     clock: Clock,
     last_success: Option<Instant>,
     forwarded: u64,
+}
+
+impl State {
+    fn was_unreachable(&self) -> bool {
+        self.hold.as_ref().is_some_and(|hold| hold.cause == Cause::Unreachable)
+    }
 }
 
 impl Buffer {
@@ -173,11 +181,30 @@ impl Buffer {
         !topic.is_ephemeral() && ![EVENTS, ERRORS].contains(&topic.as_str())
     }
 
+    /// Find out whether an outage still lasts, before a [`flush`](Self::flush) goes by that. The last try may be 20 s ago.
+    pub(crate) async fn recheck_outage(&self, patience: Duration) {
+        let is_cut_off = || {
+            let state = self.state.lock();
+            state.was_unreachable() && !state.is_in_touch
+        };
+        if self.state.lock().was_unreachable() {
+            self.hasten();
+        }
+        let waiting = async {
+            while is_cut_off() {
+                sleep(STOP_POLL).await;
+            }
+        };
+        let _ = timeout(patience.min(LAST_TRY), waiting).await;
+    }
+
     /// Wait up to `patience`, for as long as the mesh is taking messages.
     pub async fn flush(&self, patience: Duration) {
         let is_moving = || {
             let state = self.state.lock();
-            state.hold.is_none() && state.lanes.values().any(|lane| lane.hold.is_none())
+            // The hold lasts until the first batch is stored, which takes a while on a slow link.
+            let is_resuming = state.was_unreachable() && state.is_in_touch;
+            (state.hold.is_none() || is_resuming) && state.lanes.values().any(|lane| lane.hold.is_none())
         };
         let flushing = async {
             while is_moving() {

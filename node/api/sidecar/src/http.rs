@@ -135,7 +135,14 @@ impl Front {
             // Nor would it empty a full buffer.
             "/health/startup" if self.buffer.is_some() => Some(health(None)),
             "/health/ready" | "/health/startup" => Some(health(self.trouble())),
-            "/health/empty" => Some(health(self.buffer.as_deref().and_then(left_in))),
+            "/health/empty" => {
+                let left = self.buffer.as_deref().and_then(left_in);
+                if left.is_some() {
+                    // Somebody waits for the buffer, perhaps for less time than a pause takes after a long outage.
+                    self.nodes.end_pauses();
+                }
+                Some(health(left))
+            }
             _ => None,
         }
     }

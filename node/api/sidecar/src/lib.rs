@@ -170,6 +170,9 @@ impl Sidecar {
         let began = Instant::now();
         // Everything else goes on meanwhile: a running job may publish its result.
         let _ = timeout(patience.saturating_add(LAST_ANSWERS), self.pushes.stop(patience)).await;
+        if let Some(buffer) = self.front.buffer.as_ref().filter(|_| !drains) {
+            buffer.recheck_outage(patience.saturating_sub(began.elapsed())).await;
+        }
         self.exit.tell();
         let _ = timeout(LAST_ANSWERS, self.served).await;
         if let Some(buffer) = &self.front.buffer {
