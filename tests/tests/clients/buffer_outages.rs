@@ -10,10 +10,11 @@ use std::{
 
 use bruit_tests::{
     Node, Options,
-    buffers::{bodies, buffered, cut_off, wait_for},
+    buffers::{bodies, buffered, cut_off, received, wait_for},
     command::said,
     copies::{copying, wait_until_safe},
     homes::{home, homed, ids},
+    needs::{Need, lacks},
     push::App,
     sidecars::{beside, ready, sidecar_of},
     sqs::{sqs, sqs_as},
@@ -116,6 +117,38 @@ fn a_message_from_a_wrong_clock_keeps_its_time_when_it_is_sent_again() {
     let mut sent = node.all("body");
     sent.retain(|body| body.contains("bruit.time"));
     assert!(sent.len() > 1 && sent.iter().all(|it| *it == sent[0] && it.contains(r#":"410244"#)), "{sent:?}");
+}
+
+#[test]
+fn times_from_an_unset_clock_keep_their_distance_and_end_before_the_next_start() {
+    if lacks(&[Need::Program("faketime")]) {
+        return;
+    }
+    let (dir, gap) = (tempdir().unwrap(), Duration::from_secs(2));
+    let mut sidecar = ready(cut_off(&dir));
+    sidecar.http().post_ok("/pub?topic=t", "of an earlier run");
+    sidecar.kill();
+
+    // `boot` is forwarded first, and its last message is not the last of this run.
+    let unset = cut_off(&dir)
+        .variable("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1".into())
+        .variable("FAKETIME", "@1970-01-02 00:00:00".into())
+        .variable("FAKETIME_DONT_FAKE_MONOTONIC", "1".into());
+    let mut sidecar = ready(unset);
+    sidecar.http().post_ok("/pub?topic=boot", "x");
+    sidecar.http().post_ok("/pub?topic=t", "first");
+    wait::pause(gap);
+    sidecar.http().post_ok("/pub?topic=t", "last");
+    sidecar.terminate();
+
+    let node = Node::start();
+    let sidecar = ready(buffered(beside(&node), &dir));
+    sidecar.http().post_ok("/pub?topic=t", "after the start");
+    wait_for(&sidecar, "/messages", 0);
+    let time = |it: &Value| it["headers"]["bruit.time"].as_str().unwrap().parse::<u128>().unwrap();
+    let times = Vec::from_iter(received(&node).iter().map(time));
+    let [_, first, last, after] = times[..] else { panic!("{times:?}") };
+    assert!(first + gap.as_millis() <= last && last <= after, "{times:?}");
 }
 
 #[test]

@@ -289,7 +289,7 @@ impl Buffer {
         let found = topic.read_waiting(channel, (count, bytes)).await;
         self.save_damage().await;
         let waiting = found.map_err(|why| Hold::new(Cause::Disk, &why))?;
-        let times = self.times_of(topic, &waiting).await;
+        let times = self.times_of(&waiting).await;
         let (of_sqs, sends) = sqs_batch::batch(&waiting, bytes, &times).unzip();
         let Some(batch) = of_sqs.or_else(|| Batch::of(topic.name(), &waiting, bytes, &times)) else {
             return Ok(None);

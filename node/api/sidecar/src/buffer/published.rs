@@ -46,7 +46,7 @@ impl Times {
 
 impl Buffer {
     /// Without the file, the worst is a duplicate. So a disk that is full or damaged does not hold the messages.
-    pub(super) async fn times_of(&self, topic: &Topic, waiting: &[Seen]) -> Times {
+    pub(super) async fn times_of(&self, waiting: &[Seen]) -> Times {
         let mut saved = self.corrections.lock().await;
         if saved.is_none() {
             let content = self.env.disk.read_small(self.dir(), FILE, FILE_MAX).await.ok().flatten();
@@ -55,7 +55,7 @@ impl Buffer {
         let saved = saved.get_or_insert_default();
 
         let (clock, mut corrections) = (self.state.lock().clock, saved.clone());
-        for Seen { sequence, frame, .. } in waiting {
+        for Seen { frame, .. } in waiting {
             if let Some(stamp) = Stamp::of(frame)
                 && let Some(period) = stamp.doubtful_period()
                 && corrections.of(stamp).is_none()
@@ -63,7 +63,7 @@ impl Buffer {
                 let mut error_ms = clock.error_ms(stamp, self.now());
                 // A stamp whose age is unknown counts as made at this start. That would put its successors into the future.
                 if error_ms != 0
-                    && let Some(last) = last_of(period, topic, *sequence).await
+                    && let Some(last) = self.last_of(period).await
                 {
                     error_ms = clock.error_ms(last, self.now());
                 }
@@ -80,18 +80,45 @@ impl Buffer {
         }
         Times { clock, now: self.now(), corrections }
     }
+
+    /// The last stamp of a period. All topics count, since they share its correction.
+    async fn last_of(&self, period: Period) -> Option<Stamp> {
+        let mut stamps = Vec::new();
+        for (topic, _) in Vec::from_iter(self.backlogs()) {
+            stamps.extend(last_in(&topic, period).await);
+        }
+        stamps.into_iter().max_by_key(|stamp| stamp.time_ms)
+    }
 }
 
-/// Search for a topic's last stamp of a period, behind the message `within` it.
-async fn last_of(period: Period, topic: &Topic, mut within: u64) -> Option<Stamp> {
-    let (mut beyond, mut last) = (topic.end(), None);
+/// A topic's last stamp of a period. Periods have no order to search by, so this steps over the earlier ones.
+async fn last_in(topic: &Topic, wanted: Period) -> Option<Stamp> {
+    let mut from = 0;
+    for _ in 0..CORRECTIONS_MAX {
+        let (sequence, last) = end_of_period(topic, stamp_from(topic, from).await?).await;
+        if wanted.has(last) {
+            return Some(last);
+        }
+        from = sequence + 1;
+    }
+    None
+}
+
+/// Search for the last message of the period that has this one.
+async fn end_of_period(topic: &Topic, (mut within, mut last): (u64, Stamp)) -> (u64, Stamp) {
+    let (period, mut beyond) = (last.period(), topic.end());
     while within + 1 < beyond {
         let middle = within.midpoint(beyond);
-        let found = topic.browse(middle, 1, 1).await.ok()?.messages.pop();
-        match found.and_then(|(_, frame)| Stamp::of(&frame)).filter(|stamp| period.has(*stamp)) {
-            Some(stamp) => (within, last) = (middle, Some(stamp)),
+        match stamp_from(topic, middle).await.filter(|(_, stamp)| period.has(*stamp)) {
+            Some(found) => (within, last) = found,
             None => beyond = middle,
         }
     }
-    last
+    (within, last)
+}
+
+/// The sequence number and the stamp of the first stored message from this number on.
+async fn stamp_from(topic: &Topic, from: u64) -> Option<(u64, Stamp)> {
+    let (sequence, frame) = topic.browse(from, 1, 1).await.ok()?.messages.pop()?;
+    Some((sequence, Stamp::of(&frame)?))
 }

@@ -51,10 +51,9 @@ pub(super) struct Period {
 
 impl Period {
     pub(super) fn has(self, stamp: Stamp) -> bool {
-        stamp.doubtful_period().is_some_and(|its| {
-            (its.run, its.is_compared) == (self.run, self.is_compared)
-                && its.started_ms.abs_diff(self.started_ms) <= TOLERANCE_MS
-        })
+        let its = stamp.period();
+        (its.run, its.is_compared) == (self.run, self.is_compared)
+            && its.started_ms.abs_diff(self.started_ms) <= TOLERANCE_MS
     }
 }
 
@@ -74,9 +73,12 @@ impl Stamp {
 
     /// `None` if this host and the mesh agreed on the time.
     pub(super) fn doubtful_period(self) -> Option<Period> {
+        (!self.is_compared || self.is_overruled).then(|| self.period())
+    }
+
+    pub(super) const fn period(self) -> Period {
         let Self { run, is_compared, .. } = self;
-        let started_ms = self.time_ms.wrapping_sub(self.uptime_ms).cast_signed();
-        (!is_compared || self.is_overruled).then_some(Period { run, started_ms, is_compared })
+        Period { run, started_ms: self.time_ms.wrapping_sub(self.uptime_ms).cast_signed(), is_compared }
     }
 
     /// Four numbers of 64 bits, little-endian, and the flags. Later releases have to read this, and may append to it.
