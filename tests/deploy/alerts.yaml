@@ -180,6 +180,13 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: b}
             exp_annotations: {summary: "Clients are refused because their tokens cannot be checked. See `bruit doctor`."}
+  # One client keeps showing a wrong secret to an authorisation server that works.
+  - interval: 1m
+    input_series:
+      - {series: 'bruit_auth_source_up{job="b",instance="a",source="server"}', values: 1x20}
+      - {series: 'bruit_auth_decisions_total{job="b",instance="a",outcome="undecided"}', values: 0+6x20}
+    alert_rule_test:
+      - {alertname: BruitTokensUndecided, eval_time: 20m}
   # Two sidecars have a forbidden push until minute 10. One of them starts slowly, and later finds no node.
   - interval: 1m
     input_series:

@@ -108,7 +108,10 @@ groups:
           summary: "Nodes cannot use the {{ $labels.source }} by which they check tokens. See `bruit doctor`."
       - alert: BruitTokensUndecided
         # It waits longer than it looks back, so one failure pages nobody.
-        expr: sum by (job) (increase(bruit_auth_decisions_total{outcome="undecided"}[3m])) > 0
+        # A working server's 403 for a wrong secret counts as undecided too.
+        expr: >-
+          sum by (job) (increase(bruit_auth_decisions_total{outcome="undecided"}[3m])) > 0
+          and min by (job) (min_over_time(bruit_auth_source_up[3m])) == 0
         for: 4m
         labels: {severity: critical}
         annotations:
