@@ -156,20 +156,35 @@ impl Twins<'_> {
     }
 
     /// By how much a home ends keys early in case that a clock was wrong. It does so only for those that it has read from time
-    /// stamps, after a node has stopped or its disk has failed or run full.
+    /// stamps, after a node has stopped or begun to drain, or its disk has failed or run full.
     fn tolerance_ms(&self, period: &Period) -> u64 {
         let has_stopped = self.schedule.ledger.outages.iter().any(|it| period.contains(&it.from_ms));
         let has_failed = self.schedule.any(period, |fault| fault.kind == Kind::FailDisk);
-        if has_stopped || has_failed || self.may_move_for_room(period) { Dedupe::CLOCK_TOLERANCE } else { 0 }
+        let may_move = self.may_move_for_room(period) || self.may_move_for_drain(period);
+        if has_stopped || has_failed || may_move { Dedupe::CLOCK_TOLERANCE } else { 0 }
+    }
+
+    /// Whether a node that can be a home is draining in `period`. It passes its topics on before it stops.
+    fn may_move_for_drain(&self, period: &Period) -> bool {
+        self.schedule.during(period).any(|(fault, lasts)| {
+            let before = *lasts.start()..*period.start();
+            let ends_it = |it: &Outage| it.kind == Kind::Drain && before.contains(&it.from_ms);
+            fault.kind == Kind::Drain
+                && self.can_hit_home(fault)
+                && !self.schedule.ledger.outages.iter().any(ends_it)
+        })
+    }
+
+    fn can_hit_home(&self, fault: &Fault) -> bool {
+        fault.nodes().iter().any(|node| self.schedule.plan.config_of(*node).copies.hold)
     }
 
     /// Whether a node that can be a home has found its disk full in `period`. One that knew so before has passed the topic on.
     fn may_move_for_room(&self, period: &Period) -> bool {
-        let can_be_home = |node: &usize| self.schedule.plan.config_of(*node).copies.hold;
         self.schedule.during(period).any(|(fault, lasts)| {
             fault.kind == Kind::FillDisk
                 && lasts.start() + FULL_NOTICED_MS >= *period.start()
-                && fault.nodes().iter().any(can_be_home)
+                && self.can_hit_home(fault)
         })
     }
 

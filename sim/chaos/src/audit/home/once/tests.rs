@@ -174,6 +174,21 @@ fn a_full_disk_excuses_the_last_two_seconds_only_if_it_can_have_moved_the_home_i
 }
 
 #[test]
+fn a_drain_excuses_the_last_two_seconds_only_if_it_can_have_moved_the_home_in_between() {
+    let plan = format!("{HOME}\n{DEDUPE}\nsettings.n3.hold_copies = false");
+    let with = |fault, stops_at, at| {
+        let mut scene = twice(&format!("{plan}\nfaults = '{fault}'"), true, ("a-1", at));
+        scene.ledger.outages[0].from_ms = stops_at;
+        passes(&scene)
+    };
+    assert!(with("45s drain n2 for 20s", 50_000, 48_500));
+    assert!(!with("45s drain n2 for 20s", 50_000, 47_500));
+    assert!(!with("45s drain n3 for 20s", 50_000, 48_500));
+    assert!(!with("20s drain n2 for 40s", 25_000, 48_500));
+    assert!(!with("55s drain n2 for 20s", 60_000, 48_500));
+}
+
+#[test]
 fn a_key_survives_a_change_of_the_window_but_not_of_its_source() {
     let after =
         |value: &str| passes(&repeated(&format!("faults = '40s set orders with dedupe={value}'"), true));
