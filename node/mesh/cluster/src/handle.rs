@@ -21,7 +21,7 @@ use tokio::sync::watch;
 
 use crate::{
     core::{Core, report::MeshReport},
-    membership::{keys::Challenges, obstacle, recall::ToRecall, renewal::Renewal, seeds::Seeds},
+    membership::{keys::Challenges, obstacle, recall::ToRecall, renewal::Renewal, seeds::Seeds, standing},
     transport::{bulk::Handlers, trunk::Trunks},
 };
 
@@ -81,6 +81,19 @@ impl MeshHandle {
     /// Wait until the mesh has noticed more than `seen` own changes.
     pub async fn own_change_after(&self, seen: u64) {
         self.core.progress.own_changes.reaches(seen + 1).await;
+    }
+
+    /// Whether this node has just found its peers, and does not know yet if its clock is wrong.
+    #[doc(hidden)]
+    pub fn is_clock_unchecked(&self) -> bool {
+        standing::is_clock_unchecked(&self.core)
+    }
+
+    /// Wait a few seconds at most for that to end. A time that a client names has to: a home would get its message as due too
+    /// early, and `expire` could drop that before its time.
+    #[doc(hidden)]
+    pub async fn until_clock_checked(&self) {
+        Box::pin(standing::until_clock_checked(&self.core)).await;
     }
 
     /// Show readers the current view at once.

@@ -34,4 +34,7 @@ pub(crate) struct Progress {
     pub(crate) views_shown: Rising,
     /// How many views had been shown when the broker last got the policies.
     pub(crate) policies_followed: Rising,
+
+    /// Rises to 1 once the broker has the mesh's time, or this node's first attempts have found none.
+    pub(crate) clock_checked: Rising,
 }

@@ -16,7 +16,7 @@ use bruit_env::exit::Exiting;
 use bruit_gossip::{Capability, MemberState, MeshTime, NodeId, Peer, REMEMBERED, View};
 use bruit_wire::peer::Purpose;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::{
     clocks::{Agreement, Reading},
@@ -41,6 +41,8 @@ const ASKED: usize = 2;
 const ASKED_MAX: usize = 6;
 /// With this many peers, the usual two are asked in turn. Among fewer, a single clock or failure can tip the majority.
 const IN_TURN_FROM: usize = 5;
+/// A node may know only one peer at its first round, and find a majority at the next. A mesh of two never has one.
+const CHECKS_MAX: u32 = 2;
 /// Longest answer, in bytes.
 const ANSWER_MAX: usize = 1024;
 
@@ -102,12 +104,28 @@ pub(crate) fn start(core: &Arc<Core>, saved: &Peers, exit: &Exiting) {
     core.env.spawn_until(exit, beat(Arc::clone(core), Arc::clone(&inquiry.lease)));
     core.env.spawn_until(exit, outlive(Arc::clone(core)));
     core.env.spawn_until(exit, async move {
+        let mut checks = 0;
         loop {
             inquiry.pause().await;
+            checks += u32::from(is_clock_unchecked(&inquiry.core));
             inquiry.round().await;
             inquiry.tell_broker();
+            if inquiry.agreement.is_some() || checks == CHECKS_MAX {
+                inquiry.core.progress.clock_checked.raise(1);
+            }
         }
     });
+}
+
+/// Whether the node has peers to compare its clock with, and is still finding out the mesh's time.
+pub(crate) fn is_clock_unchecked(core: &Core) -> bool {
+    let has_peer = |view: &View| view.members().iter().any(|it| it.is_live() && it.peer.id != view.me());
+    core.progress.clock_checked.now() == 0 && has_peer(&core.view())
+}
+
+/// Wait for that. It takes a round trip, or seconds if a peer is silent or disagrees.
+pub(crate) async fn until_clock_checked(core: &Core) {
+    let _ = timeout(INTERVAL + ask::NORMAL, core.progress.clock_checked.reaches(1)).await;
 }
 
 async fn beat(core: Arc<Core>, lease: Arc<Mutex<Lease>>) {

@@ -21,6 +21,8 @@ use super::publish::{Published, answer, due, key_hint, schedule, too_big, unforg
 use crate::http::call::Call;
 
 const TRACE: &str = "traceparent";
+/// The field in which a message names its time.
+const AT: &[u8] = br#""at""#;
 
 #[derive(Serialize)]
 struct Response {
@@ -34,6 +36,11 @@ pub(crate) async fn publish(call: Call) -> Result<axum::response::Response, Type
     let body =
         call.body(limits.max_body_size, "the body is beyond --max-body-size: send fewer messages").await;
     let body = body.map_err(|error| error.with_body_limit(limits.max_body_size))?;
+
+    // A search is enough here, since a false match only waits in vain.
+    if state.mesh.is_clock_unchecked() && body.windows(AT.len()).any(|it| it == AT) {
+        state.mesh.until_clock_checked().await;
+    }
 
     // Only then is the body decoded, so that no second copy of it waits outside the budget for bodies.
     let publisher = state.front.queues.publisher().await;

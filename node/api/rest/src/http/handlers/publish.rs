@@ -114,9 +114,12 @@ pub(crate) async fn publish_with_headers(call: Call) -> Result<Response, TypedEr
         return Err(ApiError::bad("the message is empty: send it as the body of the request").into());
     }
 
-    let publisher = state.front.queues.publisher().await;
-    // Only now, or the time that the body and the wait have taken would be added to `at`.
     let [delay, at] = ["delay", "at"].map(|key| call.query.get(key));
+    if at.is_some() && state.mesh.is_clock_unchecked() {
+        state.mesh.until_clock_checked().await;
+    }
+    let publisher = state.front.queues.publisher().await;
+    // Only now, or the time that the body and the waits have taken would be added to `at`.
     let now_ms = state.broker.clock().wall_for_schedules();
     if call.is_check_only() {
         let due = due(delay.as_deref(), at.as_deref(), limits, now_ms)?;
