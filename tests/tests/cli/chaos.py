@@ -53,13 +53,21 @@ class Correct(Chaos):
         faults = ["1s delay n1 by 50ms for 1s", "1s slow-disk n2 by 50ms for 1s", "2s disconnect billing"]
         faults += ["3s fill-disk all for 8s", "4s partition billing for 2s", "6s partition n2 for 1s"]
         faults += ["7s kill program", "0s destroy n3 for 1s", "12s kill n1", "13s power-off n2 for 1s"]
-        self.play(orders("16s", *faults, "15s restart all"), *NSQJS)
+        self.play(orders("15s", *faults), *NSQJS)
         report = self.report()
         billing = report["channels"]["orders/billing"]
-        self.assertEqual((len(report["faults"]), billing["left"]), (11, 0))
+        self.assertEqual((len(report["faults"]), billing["left"]), (10, 0))
         self.assertEqual(billing["finished"], billing["published"])
         self.assertEqual(billing["repeated"], len(report["repeated_messages"]))
         self.assertGreater(min(billing["finished"], report["refused"]), 0)
+
+    def test_a_consumer_gets_through_a_rolling_restart(self):
+        # In a plan of its own: it is skipped if a node that another fault has stopped is slow to start.
+        self.play(orders("3s", "2s restart all"), *NSQJS)
+        report = self.report()
+        billing = report["channels"]["orders/billing"]
+        self.assertEqual((len(report["faults"]), billing["left"]), (1, 0))
+        self.assertEqual(billing["finished"], billing["published"])
 
     def test_the_examples_of_the_manual_pass(self):
         self.play(orders("2s", "1s delay all by 20ms"), *PYNSQ)
