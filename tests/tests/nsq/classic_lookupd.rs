@@ -1,5 +1,7 @@
 //! A node that registers at classic nsqlookupds, as nsqd does.
 
+use std::ops::Range;
+
 use bruit_tests::{Node, Options, classic::Lookupd, texts, wait};
 
 fn registering_at(lookupds: &[&Lookupd]) -> Options {
@@ -156,15 +158,18 @@ fn a_lookupd_that_does_not_answer_keeps_no_topic_of_a_crowd_back_for_longer_than
     hanging.hang();
     let is_registered = || [&hanging, &lookupd].iter().all(|lookupd| !lookupd.descriptions().is_empty());
     wait::until("the node is registered", is_registered);
-    // So many topics that the test would take minutes if they waited for the answer one after another.
-    lookupd.create("t499", "c");
     let mut producer = node.client();
-    for number in 0..500 {
-        producer.publish(&format!("t{number}"), "m");
-    }
-    node.http().post_ok("/channel/create?topic=t498&channel=local", "");
-    node.wait_for("t498", "local", "depth", 1);
-    node.wait_for("t499", "c", "depth", 1);
+    let mut publish_to = |topics: Range<u32>| topics.for_each(|it| producer.publish(&format!("t{it}"), "m"));
+
+    // More topics than an nsqlookupd gets questions at a time, and too few to make a busy node miss the other's response.
+    lookupd.create("t39", "c");
+    publish_to(0..40);
+    node.wait_for("t39", "c", "depth", 1);
+
+    // So many that the test would take minutes if they waited for the answer one after another.
+    publish_to(40..500);
+    node.http().post_ok("/channel/create?topic=t499&channel=local", "");
+    node.wait_for("t499", "local", "depth", 1);
 }
 
 /// An address where the system accepts connections, but no program serves them.
