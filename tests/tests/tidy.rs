@@ -57,7 +57,9 @@ fn cargo_tree(arguments: &[&str]) -> String {
 fn every_crate_is_tested_with_the_same_features() {
     let whole = cargo_tree(&["--workspace"]);
     let members = cargo_tree(&["--workspace", "--depth=0"]);
-    let members = members.lines().filter_map(|line| Some(format!("--package={}", line.split_once(' ')?.0)));
+    // The macros have no tests. With that dev-dependency, `cargo test --doc` would build all its crates again, for the host.
+    let members = members.lines().filter(|line| !line.contains("(proc-macro)"));
+    let members = members.filter_map(|line| Some(format!("--package={}", line.split_once(' ')?.0)));
 
     let mut findings = Vec::new();
     // The last is what `cargo build` and `cargo run` see.
