@@ -57,7 +57,7 @@ fn cargo_tree(arguments: &[&str]) -> String {
 fn every_crate_is_tested_with_the_same_features() {
     let whole = cargo_tree(&["--workspace"]);
     let members = cargo_tree(&["--workspace", "--depth=0"]);
-    // The macros have no tests. With that dev-dependency, `cargo test --doc` would build all its crates again, for the host.
+    // The macros have no tests. If they used `bruit-features`, `cargo test --doc` would build its crates again for the host.
     let members = members.lines().filter(|line| !line.contains("(proc-macro)"));
     let members = members.filter_map(|line| Some(format!("--package={}", line.split_once(' ')?.0)));
 
