@@ -29,6 +29,16 @@ impl Channel {
         marked.map(|(first, end, _)| (first, end)).collect()
     }
 
+    /// Those of another node's redeliveries that are unfinished here, and were queued for the same time.
+    pub(crate) fn queued_like(&self, theirs: &RangeMap<u64>) -> RangeSet {
+        let state = self.state.lock();
+        let same = theirs.iter().zip(theirs.values()).flat_map(|((first, end), due)| {
+            let ours = state.queue.since().overlapping(first, end);
+            ours.filter(move |(.., ours)| ours / GRAIN == due / GRAIN).map(|(first, end, _)| (first, end))
+        });
+        same.collect()
+    }
+
     /// Redeliver what another node had left to redeliver, at the same due times. It has `delivered` some already. Return
     /// whether any of it was new.
     pub(crate) fn resume_redeliveries(self: &Arc<Self>, theirs: &RangeMap<u64>, delivered: &[Held]) -> bool {

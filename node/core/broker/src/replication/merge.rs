@@ -25,7 +25,7 @@ use bruit_journal::{
 };
 use bruit_wire::{ChannelName, TopicKey};
 
-use super::description::Description;
+use super::description::{ChannelDescription, Description};
 use crate::{
     channel::Channel,
     log::{chunk::Chunk, rest},
@@ -65,8 +65,9 @@ impl Broker {
         resumed.extend(resume_redeliveries(topic, theirs, is_deleted)?);
         resumed.extend(self.resume_unmarked(topic, theirs));
         self.learn_leases(topic, theirs, &ours);
-        if !resumed.is_empty() {
-            resumed.iter().for_each(|channel| topic.note_redeliveries(channel));
+        resumed.iter().for_each(|channel| topic.note_redeliveries(channel));
+        let half_done = half_done_redrives(topic, theirs);
+        if !resumed.is_empty() || !half_done.is_empty() {
             // A redriven message must be safe in its channel before it leaves the dead letters.
             self.settled(self.barrier()).await?;
             if topic.is_closed() {
@@ -78,9 +79,13 @@ impl Broker {
             let _moving = self.moving.lock().await;
             // A redriven message that is not in its channel here is a dead letter again.
             let dead_again = theirs.redriven(name).difference(&held_by_source(topic, name));
+            let mut outdated = theirs.missed_there(&ours, name);
+            if let Some(redriven) = half_done.get(name) {
+                outdated = outdated.difference(redriven);
+            }
             topic.finish_elsewhere(
                 name,
-                &channel.removed.difference(&dead_again).difference(&theirs.missed_there(&ours, name)),
+                &channel.removed.difference(&dead_again).difference(&outdated),
                 &DeadLetters::new(),
                 &channel.replays,
             );
@@ -205,6 +210,22 @@ impl Broker {
         let dead = theirs.dead_letters(key.name(), &name).into_values();
         dead.chain([theirs.redriven(&name)]).fold(replayed, RangeSet::union)
     }
+}
+
+/// The other node's redrives that are half done here: the messages are queued in their channel, and are still dead letters.
+/// By the name of the dead-letter channel.
+///
+/// A stream can end, or this node crash, while a merge waits for the disk. The next merge then finds a replay here that the other
+/// node has not heard of. But the due times show that it is that node's own redrive, so its description is not out of date.
+fn half_done_redrives(topic: &Topic, theirs: &Description) -> BTreeMap<ChannelName, RangeSet> {
+    let of_channel = |(name, described): (&ChannelName, &ChannelDescription)| {
+        let dead_name = dead_letter_channel(topic.name(), name)?;
+        let continued = topic.channel(name.as_str())?.queued_like(&described.redeliveries);
+        let redriven = continued.intersection(&theirs.redriven(&dead_name));
+        let left = redriven.difference(&topic.channel(dead_name.as_str())?.finished_among(&redriven));
+        (!left.is_empty()).then_some((dead_name, left))
+    };
+    theirs.channels.iter().filter(|(_, it)| !it.redeliveries.is_empty()).filter_map(of_channel).collect()
 }
 
 /// The messages that the source of a dead-letter channel holds apart from its cursor, as it does with redriven ones.

@@ -1,7 +1,12 @@
 //! Replays and dead letters at nodes that have missed a replay, or lack the bodies.
 
-use std::sync::Arc;
+use std::{
+    sync::Arc,
+    task::{Context, Waker},
+    time::Duration,
+};
 
+use bruit_delivery::queued_at::GRAIN;
 use bruit_journal::{known_replays::is_marker, record::Record};
 use bruit_wire::TopicKey;
 
@@ -233,4 +238,60 @@ async fn a_stand_in_passes_on_dead_letters_and_retries_whose_bodies_it_lacks() {
     let served = meet(&third, &replica).await;
     let [queue, dead] = ["c", "c.dead"].map(|name| served.channel(name).unwrap().stats());
     assert_eq!((queue.depth, queue.deferred_count, dead.depth), (1, 2, 2));
+}
+
+/// An owner with two dead letters, and a replica that has redriven them in a failover.
+async fn redriven_in_failover() -> (Fixture, Arc<Topic>, Fixture) {
+    let (owner, replica) = (node().await, node().await);
+    let topic = owner.topic("t");
+    drop(owner.consumer(&topic, "c"));
+    owner.publish(&topic, &["1", "2"]).await;
+    follow(&owner, &[("t", "keep", "7d"), ("t/c", "max-attempts", "1")]);
+    fail_two(&owner, &topic, 0).await;
+    owner.broker.dead_letters_moved().await;
+    replicate(&owner, &topic, &replica, ALL).await;
+
+    let served = serve(&replica).await.unwrap();
+    let [dead, source] = ["c.dead", "c"].map(|name| served.channel(name).unwrap());
+    let redriven = replica.broker.redrive(&served, (&dead, &source), &Selector::default(), 0, false).await;
+    assert_eq!(redriven.unwrap().messages, 2);
+    commit(&replica).await;
+    (owner, topic, replica)
+}
+
+fn queued_and_dead(node: &Fixture) -> [u64; 2] {
+    ["c", "c.dead"].map(|name| node.topic("t").channel(name).unwrap().unfinished())
+}
+
+#[tokio::test]
+async fn a_redrive_in_a_failover_is_completed_after_an_interrupted_merge() {
+    for is_killed in [false, true] {
+        let (owner, topic, replica) = redriven_in_failover().await;
+        let theirs = greeting(&replica, &topic).1;
+        // The stream ends while the merge waits for the disk.
+        let mut merge = Box::pin(owner.broker.merge(&topic, &theirs, |_| false));
+        assert!(merge.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        drop(merge);
+        assert_eq!(queued_and_dead(&owner), [2, 2]);
+
+        let owner = if is_killed { owner.killed().await } else { owner };
+        left_after_return(&owner, &replica).await;
+        assert_eq!(queued_and_dead(&owner), [2, 0], "killed: {is_killed}");
+    }
+}
+
+#[tokio::test]
+async fn a_redrive_in_a_failover_leaves_letters_that_have_died_again_even_if_they_are_replayed() {
+    let (owner, topic, replica) = redriven_in_failover().await;
+    left_after_return(&owner, &replica).await;
+    fail_two(&owner, &topic, 0).await;
+    owner.broker.dead_letters_moved().await;
+    left_after_return(&owner, &replica).await;
+    assert_eq!(queued_and_dead(&owner), [0, 2]);
+
+    // Due times tell the replay from the redrive.
+    tokio::time::sleep(Duration::from_millis(2 * GRAIN)).await;
+    replay(&topic).await;
+    left_after_return(&owner, &replica).await;
+    assert_eq!(queued_and_dead(&owner), [2, 2]);
 }
