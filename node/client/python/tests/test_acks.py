@@ -1,15 +1,16 @@
 """Acks share requests. No test lets their timer run while it acks, so none depends on the speed of its host."""
 
 import threading
-from typing import Any
+from typing import Any, cast
 
 import pytest
 from conftest import QUEUE, until
 
 import bruit
-from bruit._leases import Leases
+from bruit._leases import Lease, Leases
 from bruit._log import Log
 from bruit._requests import Request
+from bruit._transport import Transport
 
 
 class FakeTransport:
@@ -39,10 +40,10 @@ def transport() -> FakeTransport:
 
 @pytest.fixture
 def leases(transport: FakeTransport) -> Leases:
-    return Leases(transport, QUEUE, length=3600, log=Log(QUEUE), on_deletion=None, own_channel=None)
+    return Leases(cast(Transport, transport), QUEUE, length=3600, log=Log(QUEUE), on_deletion=None, own_channel=None)
 
 
-def pull(leases: Leases, count: int) -> list[Any]:
+def pull(leases: Leases, count: int) -> list[Lease]:
     return leases.pull(count, wait=0, give_up=threading.Event())
 
 
