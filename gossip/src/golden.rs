@@ -19,7 +19,7 @@ use crate::{
 
 const FIRST: &str = include_str!("golden/first.txt");
 const SECOND: &str = include_str!("golden/second.txt");
-const SEALED: [&str; 7] = [
+const SEALED: [&str; 8] = [
     include_str!("golden/sealed-3d1ae9f.txt"),
     include_str!("golden/sealed-b85ef82.txt"),
     include_str!("golden/sealed-5d12dc6.txt"),
@@ -27,6 +27,7 @@ const SEALED: [&str; 7] = [
     include_str!("golden/sealed-2e00695.txt"),
     include_str!("golden/sealed-40b4e93.txt"),
     include_str!("golden/sealed-83b3bd1.txt"),
+    include_str!("golden/sealed-1448bb8.txt"),
 ];
 const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: 1_800_000_000_000 };
 

@@ -1,7 +1,8 @@
 //! bruit's own clients: the behaviours that all of them share, and the tests of each package.
 //!
 //! They also have to pass the tests and drivers of each release since 0.4.0, whose copies never change. A copy runs only if it differs
-//! from the next release's file, or else from today's, since the same test would otherwise run twice.
+//! from the next release's file, or else from today's, since the same test would otherwise run twice. A file that a release has not
+//! changed is a link to the earlier copy.
 
 use std::{fs, process::Command};
 
@@ -19,9 +20,10 @@ struct Release {
 }
 
 /// Oldest first.
-const RELEASES: [Release; 2] = [
+const RELEASES: [Release; 3] = [
     Release { commit: "40b4e93", groups: &["behaviours"] },
     Release { commit: "83b3bd1", groups: &["behaviours", "jobs", "recurring"] },
+    Release { commit: "1448bb8", groups: &["behaviours", "jobs", "recurring", "broadcast"] },
 ];
 
 /// These filters leave out the cases in which 0.5.0 had broken with 0.4.0, whose behaviour is back.
@@ -121,7 +123,13 @@ impl Release {
     fn has_changed(&self, released: &str, current: &str) -> bool {
         let next = RELEASES.iter().skip_while(|it| it.commit != self.commit).nth(1);
         let later = next.map_or_else(|| current.to_owned(), |next| next.path(released));
-        tree::text(&self.path(released)) != fs::read_to_string(tree::root().join(later)).unwrap_or_default()
+        // A copy lies one folder deeper than today's file, and so counts one more on its way to the root.
+        let text = |path| {
+            fs::read_to_string(tree::root().join(path))
+                .unwrap_or_default()
+                .replace("parents[5]", "parents[4]")
+        };
+        text(self.path(released)) != text(later)
     }
 
     /// Its files of tests that have changed since: all, if the `shared` file that they import has.

@@ -29,8 +29,8 @@ use bruit_tests::{
 use flate2::read::GzDecoder;
 use serde_json::Value;
 
-const RELEASES: [&str; 8] =
-    ["3d1ae9f", "b85ef82", "3795c73", "5d12dc6", "8e7a05d", "2e00695", "40b4e93", "83b3bd1"];
+const RELEASES: [&str; 9] =
+    ["3d1ae9f", "b85ef82", "3795c73", "5d12dc6", "8e7a05d", "2e00695", "40b4e93", "83b3bd1", "1448bb8"];
 /// What a node has before each command.
 const UNCHANGED: &str = "billing:3, reports:3, stale";
 
@@ -98,7 +98,7 @@ fn opens_whole(release: &str) {
     wait::until("late routes are made up for", || !path.join("late-routes").exists());
     // The node may have begun to serve the copies of an absent owner by now.
     let mut own = queues(&node);
-    own.retain(|line| !line.starts_with("queue theirs "));
+    own.retain(|line| !line.starts_with("queue theirs"));
     assert_eq!(own, of("queue "));
     let http = node.http();
     for line in of("due ") {
@@ -176,6 +176,12 @@ fn a_directory_of_the_eighth_release_opens_whole() {
     opens_whole(RELEASES[7]);
 }
 
+/// It has the ids of replays: in checkpoints, after the last one, of a redrive, and in the copies of another node.
+#[test]
+fn a_directory_of_the_ninth_release_opens_whole() {
+    opens_whole(RELEASES[8]);
+}
+
 /// A message and the creation of a channel are damaged. 0.5.0 has started on that without its replica, so its checkpoints mark all
 /// topics as in doubt.
 #[test]
@@ -197,9 +203,24 @@ fn a_buffer_of_the_eighth_release_opens_whole() {
     assert!(said(&sidecar, &["dead", "--buffer", "t/upstream"]).contains("may have 200 bytes"));
     said(&sidecar, &["dead", "redrive", "--buffer", "t/upstream", "--yes"]);
     wait::until("the dead letters are forwarded", || status()["forwarded"] == 9);
+    has_forwards(&node, "83b3bd1/buffer", &["t", "jobs"]);
+}
 
-    let recorded = lines("83b3bd1/buffer", "forwards.txt");
-    for topic in ["t", "jobs"] {
+/// Two of its messages were taken by a clock that was 400 days behind. Only the file `clock` has the times that 0.6.0 gave them.
+#[test]
+fn a_buffer_of_the_ninth_release_keeps_the_times_of_its_publishes() {
+    let directory = tempfile::tempdir().unwrap();
+    unpack("1448bb8/buffer", &directory.path().join("buffer"));
+    let node = Node::start();
+    let sidecar = ready(beside(&node).arg(format!("--buffer={}", directory.path().display())));
+    wait::until("all are forwarded", || sidecar.http().get("/buffer").json()["forwarded"] == 3);
+    has_forwards(&node, "1448bb8/buffer", &["t"]);
+}
+
+/// Compare the messages of `topics` with the `forwards.txt` of a recorded buffer.
+fn has_forwards(node: &Node, buffer: &str, topics: &[&str]) {
+    let recorded = lines(buffer, "forwards.txt");
+    for topic in topics {
         let expected = recorded.iter().filter_map(|line| line.strip_prefix(topic));
         let expected = Vec::from_iter(expected.map(|json| serde_json::from_str::<Value>(json).unwrap()));
         let mut found = node.http().get(&format!("/messages?topic={topic}")).json()["messages"].take();

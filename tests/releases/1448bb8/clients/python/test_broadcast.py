@@ -1,0 +1,177 @@
+"""What is particular to Python in a broadcast. The shared behaviours have restarts and gaps."""
+
+import asyncio
+import json
+import re
+import sys
+import threading
+from typing import Any
+from urllib.request import Request, urlopen
+
+import pytest
+from conftest import TIMEOUT, Programs, until
+from test_manual import examples
+
+import bruit
+from bruit.testing import Node
+
+WORKERS = 2
+TELL_PID = """
+import os
+@app.after_request
+def tell_pid(response):
+    response.headers["pid"] = os.getpid()
+    return response
+"""
+FORK_DURING_JOB = """
+import os, threading, time, bruit
+lock, has_begun, has_second = threading.Lock(), threading.Event(), threading.Event()
+
+@bruit.worker("prices", broadcast=True)
+def slow(message):
+    with lock:
+        (has_begun if message.json() == 1 else has_second).set()
+        time.sleep(0.3)
+
+slow.start()
+bruit.Client().publish_many("prices", [1, 2])
+has_begun.wait()
+child = os.fork()
+assert has_second.wait(60)
+assert child == 0 or os.wait()[1] == 0
+"""
+FORKING_HANDLER = """
+import os, threading, time, bruit
+done = threading.Event()
+
+@bruit.worker("prices", broadcast=True)
+def fork(message):
+    if os.fork() == 0:
+        time.sleep(0.5)
+        os._exit(threading.active_count())
+    print("threads of the child:", os.waitstatus_to_exitcode(os.wait()[1]))
+    done.set()
+
+fork.start()
+fork.start()
+bruit.Client().publish("prices", 1)
+done.wait()
+"""
+
+
+def channels(node: Node) -> list[str]:
+    with urlopen(f"http://{node.address}/stats?format=json&topic=prices", timeout=TIMEOUT) as response:
+        return [it["channel_name"] for topic in json.load(response)["topics"] or [] for it in topic["channels"]]
+
+
+@pytest.mark.parametrize(
+    ("flags", "prelude"),
+    [
+        ("", ""),
+        ("--preload", ""),
+        ("--preload", "import gevent.monkey"),
+        ("--preload --worker-class=gevent", ""),
+        ("--preload --worker-class=gevent", "import gevent.monkey; gevent.monkey.patch_all()"),
+    ],
+)
+def test_the_manuals_cache_is_invalidated_in_each_worker_of_gunicorn(
+    bruit_node: Node, programs: Programs, unused_address: str, flags: str, prelude: str
+) -> None:
+    [code] = examples("broadcast.md")
+    (programs.folder / "prices.py").write_text(f"{prelude}\n{code}{TELL_PID}")
+    words = [f"--workers={WORKERS}", f"--bind={unused_address}", f"--timeout={TIMEOUT}", "--no-control-socket"]
+    server = programs.start(sys.executable, "-m", "gunicorn", *words, *flags.split(), "prices:app")
+    until(lambda: len(channels(bruit_node)) == WORKERS + ("--preload" in flags))
+    url, by_pid = f"http://{unused_address}/prices/7", {}
+
+    def change_to(price: bytes) -> None:
+        def all_have_it() -> bool:
+            with urlopen(url, timeout=TIMEOUT) as response:
+                by_pid[response.headers["pid"]] = response.read()
+            return list(by_pid.values()) == [price] * WORKERS
+
+        urlopen(Request(url, price, method="PUT"), timeout=TIMEOUT).close()
+        until(all_have_it)
+
+    change_to(b"10")
+    change_to(b"11")
+    bruit_node.crash()
+    change_to(b"12")
+
+    server.terminate()
+    assert server.wait(TIMEOUT) == 0
+    assert channels(bruit_node) == []
+    assert "Traceback" not in programs.log()
+
+
+def test_a_child_gets_no_locked_lock_and_goes_on_where_its_parent_was(bruit_node: Node, programs: Programs) -> None:
+    programs.run(sys.executable, "-c", FORK_DURING_JOB)
+
+
+def test_a_process_has_one_worker_and_the_child_of_a_handler_has_none(bruit_node: Node, programs: Programs) -> None:
+    programs.run(sys.executable, "-c", FORKING_HANDLER)
+    assert re.findall(r"threads of the child: (\d+)", programs.log()) == ["1"]
+
+
+def test_any_host_makes_a_valid_name(bruit_node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("socket.gethostname", lambda: "Zoë's " + "x" * 60 + ".example")
+    with bruit.worker("prices", broadcast=True, client=bruit_node.client)(print).running():
+        assert channels(bruit_node)[0].startswith("broadcast.Zo--s-xxx")
+
+
+def test_a_message_waits_until_the_cache_is_filled(bruit_node: Node) -> None:
+    async def main() -> None:
+        events: asyncio.Queue[str] = asyncio.Queue()
+
+        async def fill() -> None:
+            await bruit.AsyncClient().publish("prices", "changed")
+            await asyncio.sleep(0.1)
+            events.put_nowait("filled")
+
+        @bruit.worker("prices", broadcast=True, on_reset=fill)
+        async def forget(message: bruit.Message) -> None:
+            events.put_nowait(message.text())
+
+        async with forget.running():
+            assert [events.get_nowait(), await asyncio.wait_for(events.get(), TIMEOUT)] == ["filled", "changed"]
+
+    asyncio.run(main())
+
+
+def test_a_reset_that_fails_is_repeated_and_one_that_hangs_holds_up_no_stop(bruit_node: Node) -> None:
+    failures, hangs, may_end = [OSError("no database")], threading.Event(), threading.Event()
+
+    def reset() -> None:
+        if failures:
+            raise failures.pop()
+        hangs.set()
+        may_end.wait()
+
+    with bruit.worker("prices", broadcast=True, on_reset=reset)(print).running():
+        assert hangs.wait(TIMEOUT)
+    may_end.set()
+
+
+def test_the_fixture_gives_each_worker_each_message_once(bruit_node: Node) -> None:
+    messages: list[bruit.Message] = []
+    workers = [bruit.worker("prices", broadcast=True)(messages.append) for _ in range(2)]
+    for body in "ab":
+        bruit_node.client.publish("prices", body)
+        bruit_node.drain(*workers)
+    assert [message.text() for message in messages] == ["a", "a", "b", "b"]
+
+
+@pytest.mark.parametrize(
+    ("queue", "options", "says"),
+    [
+        ("prices/web", {}, "write only TOPIC"),
+        ("prices", {"max_attempts": 3}, r"cannot declare max_attempts: .* 'prices/broadcast\.\*' max-attempts="),
+        ("prices", {"unclaimed": "1m"}, "use `bruit policy set 'prices' unclaimed=VALUE`"),
+        ("prices", {"cron": "* * * * *"}, "choose one"),
+        ("prices", {"on_reset": asyncio.sleep}, "needs an async handler"),
+        ("prices/web", {"broadcast": False, "on_reset": print}, "needs broadcast=True"),
+    ],
+)
+def test_options_that_make_no_sense_are_refused(queue: str, options: dict[str, Any], says: str) -> None:
+    with pytest.raises(bruit.InvalidRequestError, match=says):
+        bruit.worker(queue, **{"broadcast": True, **options})(print)

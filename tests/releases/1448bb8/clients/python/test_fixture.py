@@ -1,0 +1,1 @@
+../../../83b3bd1/clients/python/test_fixture.py

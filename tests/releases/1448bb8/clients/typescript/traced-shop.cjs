@@ -1,0 +1,1 @@
+../../../83b3bd1/clients/typescript/traced-shop.cjs
