@@ -175,6 +175,7 @@ mod policies {
     mod dead_letter_errors;
     mod dead_letters;
     mod declarations;
+    mod dedupe_deploys;
     mod failing_messages;
     mod filter_and_order;
     mod key_order;

@@ -61,6 +61,24 @@ class Upgrade(Case):
         self.everywhere("it is still scheduled", f"/stats?format=json&{queue}",
                         lambda answer: answer["topics"][0]["channels"][0]["deferred_count"] == 1)
 
+    def test_no_release_drops_by_one_of_two_dedupe_keys(self):
+        self.nodes = [self.run_node(at, binary) for at, binary in enumerate([OLD, BRUIT, BRUIT])]
+        self.wait_until_whole()
+        for key in ("id", "key", "id"):
+            self.nodes[1].post(f"/declare?topic=orders&dedupe=1h+by+json:/{key}")
+
+        def publish(node, number):
+            """Return how many messages the node has after three that one version or the other wants."""
+            for one, other in ((0, 0), (0, 1), (1, 0)):
+                node.post("/pub?topic=orders", f'{{"id":"{number}.{one}","key":"{number}.{other}"}}')
+            return request(node.address(), "/stats?format=json&topic=orders")[1]["topics"][0]["depth"]
+
+        self.assertEqual([publish(node, 1) for node in self.nodes], [3, 3, 3])
+        self.assertEqual(publish(self.nodes[1], 1), 3)
+        self.assertEqual(self.nodes[1].stop(), 0)
+        self.nodes[1] = self.run_node(1, OLD)
+        self.assertEqual(publish(self.nodes[1], 2), 6)
+
     def test_nothing_is_lost(self):
         steps = [(at, binary) for binary in (BRUIT, OLD) for at in random.sample(range(3), 3)]
         print("order:", [at for at, _ in steps])

@@ -93,7 +93,13 @@ fn a_return_to_a_value_that_loses_other_messages_keeps_those_of_both_versions() 
     let node = Node::start();
     for (queue, key, old, new, both) in [
         ("channel=c&", "only", "body+%3D+a", "header:x+~+a*", "either header:x ~ a* || body = a"),
-        ("", "dedupe", "1h+by+json:/id", "1h+by+json:/customer", ""),
+        (
+            "",
+            "dedupe",
+            "1h+by+json:/id",
+            "1h+by+json:/customer",
+            "both 1h by json:/customer && 1h by json:/id",
+        ),
         ("", "keep", "1d+2GiB", "2d+1GiB", "2d 2GiB"),
         ("", "keep", "1d", "1GiB", "3650d"),
     ] {

@@ -60,7 +60,9 @@ pub use bruit_delivery::{
 };
 pub use bruit_journal::{admission::Refused, numbering::Numbering, ranges::RangeSet};
 #[doc(hidden)]
-pub use bruit_policy::{ALL_DECLARABLE, ALL_KEYS, UNCLAIMED, UNUSED, is_part_of, is_stricter, widened};
+pub use bruit_policy::{
+    ALL_DECLARABLE, ALL_KEYS, Deduplication, UNCLAIMED, UNUSED, is_part_of, is_stricter, widened,
+};
 pub use bruit_policy::{
     AND, ARRANGEMENTS, Backoff, Clearance, Comparison, Conditions, DEAD_ID, DEAD_TO, DECLARABLE, Dedupe,
     ERRORS, EVENTS, Gate, Gates, HOME, KEYS, Keep, Key, LEASE_MAX, MESSAGE_OVERHEAD, Order, Policies, Policy,

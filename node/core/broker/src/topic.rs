@@ -133,7 +133,7 @@ impl Topic {
     fn build(key: TopicKey, shared: Arc<Shared>, next: u64, mut tail: Tail, is_restored: bool) -> Arc<Self> {
         let policies = shared.policies();
         let mut stage = Stage::new(shared.node, next);
-        stage.follow(policies.dedupe(key.name().as_str()), &shared.secret);
+        stage.follow(policies.deduplication(key.name().as_str()), &shared.secret);
         let stage = Mutex::new(stage);
         let number = shared.numbers.fetch_add(1, Ordering::Relaxed);
         tail.read_cache = shared.read_cache.of_topic(number);
@@ -190,7 +190,7 @@ impl Topic {
 
     /// Take and deliver messages as the policies say from now on.
     pub(super) fn follow_policies(&self, policies: &Policies) {
-        self.stage.lock().follow(policies.dedupe(self.name().as_str()), &self.shared.secret);
+        self.stage.lock().follow(policies.deduplication(self.name().as_str()), &self.shared.secret);
         self.syncs.store(self.shared.syncs(self.name(), policies), Ordering::Relaxed);
         self.entrance.follow(policies, self.name().as_str());
         let is_replicated = self.shared.replicates(&self.key, policies);

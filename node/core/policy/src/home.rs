@@ -94,7 +94,9 @@ impl Policies {
     /// Whether a topic is that of an SQS FIFO queue. Such a queue has a home without a policy that 0.2.0 would not know.
     pub fn is_fifo(&self, topic: &str) -> bool {
         self.index.naming(topic).iter().any(|(policy, value)| match value {
-            Value::Dedupe(dedupe) => matches!(&dedupe.key, Key::Header(name) if name == SQS_DEDUPE),
+            Value::Dedupe(dedupe) => {
+                matches!(dedupe.single_key(), Some(Key::Header(name)) if name == SQS_DEDUPE)
+            }
             _ => policy.key == SQS_HOME,
         })
     }

@@ -1,6 +1,6 @@
 //! Policies that look at the keys of messages. Pure.
 
-use std::{borrow::Cow, num::NonZeroU64, ops::RangeInclusive, sync::Arc};
+use std::{borrow::Cow, num::NonZeroU64, sync::Arc};
 
 use bruit_journal::matches;
 use bruit_wire::nsq::{Content, Headers};
@@ -137,8 +137,7 @@ impl Dedupe {
     /// The key by which a message may repeat another. Dropping it is final, so there is none in doubt: an empty key is what an
     /// unset variable sends, and a moved dead letter shares its key with its original and with other channels' letters.
     pub fn key_of<'a>(&self, content: impl Into<Content<'a>>) -> Option<Cow<'a, [u8]>> {
-        let content = content.into();
-        self.key.read(content).filter(|key| !key.is_empty() && content.headers.get(DEAD_ID).is_none())
+        repeatable(&self.key, content.into())
     }
 
     /// Parse `5m by KEY`. The key has to be named: two equal bodies may both be meant.
@@ -147,6 +146,11 @@ impl Dedupe {
         let within = span(within).filter(|within| (1..=TIME_MAX).contains(within))?;
         Some(Self { within, key: Key::parse(key.trim())? })
     }
+}
+
+/// See [`Dedupe::key_of`].
+pub(super) fn repeatable<'a>(key: &Key, content: Content<'a>) -> Option<Cow<'a, [u8]>> {
+    key.read(content).filter(|key| !key.is_empty() && content.headers.get(DEAD_ID).is_none())
 }
 
 /// A buffer delivers hours of messages in one moment. So the window lies between two publishes, and not two arrivals.
@@ -158,18 +162,6 @@ impl Dedupe {
     pub fn time_of(headers: Headers<'_>) -> Option<NonZeroU64> {
         str::from_utf8(headers.get(Self::TIME)?).ok()?.parse().ok()
     }
-
-    /// Whether two publishes lie within one window, even if they are `doubt` ms further apart. Either may be the earlier one.
-    pub const fn spans(&self, one_ms: u64, other_ms: u64, doubt: u64) -> bool {
-        one_ms.abs_diff(other_ms).saturating_add(doubt) < self.within
-    }
-
-    /// Where a sorted map has the messages with this `hash` whose [`TIME`](Self::TIME) is within a window of `time_ms`.
-    pub fn around<H: Copy>(&self, hash: H, time_ms: u64) -> RangeInclusive<(H, Option<NonZeroU64>)> {
-        let reach = self.within.saturating_sub(1);
-        let bound = |time_ms: u64| (hash, NonZeroU64::new(time_ms.max(1)));
-        bound(time_ms.saturating_sub(reach))..=bound(time_ms.saturating_add(reach))
-    }
 }
 
 impl Policy {
@@ -177,7 +169,7 @@ impl Policy {
     pub fn message_key(&self) -> Option<Key> {
         match self.parse().ok()? {
             Value::Order(order) => order.0.clone(),
-            Value::Dedupe(dedupe) => Some(dedupe.key.clone()),
+            Value::Dedupe(dedupe) => dedupe.single_key().cloned(),
             Value::Sort(sort) => Some(sort.key().clone()),
             _ => None,
         }
@@ -193,11 +185,10 @@ impl Policy {
 }
 
 impl Policies {
+    /// The topic's `dedupe`, if that has one key. Nodes go by [`deduplication`](Self::deduplication).
     pub fn dedupe(&self, topic: &str) -> Option<Arc<Dedupe>> {
-        self.index.candidates(topic).find_map(|(policy, value)| match value {
-            Value::Dedupe(dedupe) if policy.is_about(topic, None) => Some(Arc::clone(dedupe)),
-            _ => None,
-        })
+        let all = self.deduplication(topic)?;
+        Some(Arc::new(Dedupe { within: all.within, key: all.single_key()?.clone() }))
     }
 
     pub fn order(&self, topic: &str, channel: &str) -> Option<Arc<Order>> {

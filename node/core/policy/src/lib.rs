@@ -11,6 +11,7 @@ mod comparison;
 mod conditions;
 mod date;
 mod declared;
+mod deduplication;
 mod doubts;
 mod home;
 mod index;
@@ -57,6 +58,7 @@ pub use self::{
 #[doc(hidden)]
 pub use self::{
     declared::ALL_DECLARABLE,
+    deduplication::Deduplication,
     strictness::{is_part_of, is_stricter, widened},
     unattended::{UNCLAIMED, UNUSED},
 };
@@ -191,7 +193,7 @@ enum Value {
     /// How many nodes keep each message; `None` for as many as `--copies` says.
     Copies(Option<usize>),
     DeadTo(TopicName),
-    Dedupe(Arc<Dedupe>),
+    Dedupe(Arc<Deduplication>),
     Durability(Durability),
     /// In ms.
     Expire(u64, Then),
@@ -296,7 +298,7 @@ impl Policy {
             "keep" => keep(value),
             QUOTA => scaled(value, &SIZES).filter(|bytes| *bytes > 0).map(Value::Quota),
             "lease" => retries::lease(value),
-            "dedupe" => Dedupe::parse(value).map(|dedupe| Value::Dedupe(Arc::new(dedupe))),
+            "dedupe" => Deduplication::parse(value).map(|dedupe| Value::Dedupe(Arc::new(dedupe))),
             "order" => Order::parse(value).map(|order| Value::Order(Arc::new(order))),
             "only" => Only::parse_filter(value).map(|only| Value::Only(Arc::new(only))),
             "priority" => Sort::parse(Sort::Priority, value),
@@ -446,7 +448,7 @@ impl Policies {
     }
 
     fn kept_for_dedupe(&self, topic: &str) -> Option<Keep> {
-        Some(Keep { age: Some(self.dedupe(topic)?.within), bytes: None })
+        Some(Keep { age: Some(self.deduplication(topic)?.within), bytes: None })
     }
 
     /// How many nodes keep a topic's messages, if a policy says so. `default` is the value of `--copies`.

@@ -3,6 +3,7 @@
 use super::{
     DEAD_SUFFIX, Keep, Only, Policy, SIZES, TIME_MAX, TIMES, Value,
     bounds::Then,
+    deduplication,
     keyed::{EITHER, OR, alternatives},
     plain_key,
     written::in_units,
@@ -16,9 +17,7 @@ pub fn is_stricter(pattern: &str, key: &str, value: Option<&str>, other: Option<
 
     Some(match (plain_key(key), value.as_ref(), other.as_ref()) {
         (_, Some(Value::Only(one)), Some(Value::Only(other))) => !one.includes(other),
-        (_, Some(Value::Dedupe(one)), Some(Value::Dedupe(other))) => {
-            one.key != other.key || one.within > other.within
-        }
+        (_, Some(Value::Dedupe(one)), Some(Value::Dedupe(other))) => one.is_stricter(other),
         ("only" | "dedupe", one, _) => one.is_some(),
         (_, Some(Value::Keep(one)), Some(Value::Keep(other))) => {
             is_lower(one.age, other.age) || is_lower(one.bytes, other.bytes)
@@ -31,8 +30,8 @@ pub fn is_stricter(pattern: &str, key: &str, value: Option<&str>, other: Option<
     })
 }
 
-/// The strictest value that keeps all that the `present` or the `wanted` one does. A new filter has at most `room` bytes. `None` if
-/// it takes having no policy, as for `dedupe` by two keys.
+/// The strictest value that keeps all that the `present` or the `wanted` one does. `None` if it takes having no policy, as when
+/// two filters, or two keys of `dedupe`, do not fit into `room` bytes.
 pub fn widened(
     pattern: &str,
     key: &str,
@@ -47,21 +46,22 @@ pub fn widened(
         return laxer.map(str::to_owned);
     }
 
-    match (parse(pattern, key, present)?, parse(pattern, key, wanted)?) {
-        (Value::Keep(one), Value::Keep(other)) => Some(longer_history(one, other)),
+    let joined = match (parse(pattern, key, present)?, parse(pattern, key, wanted)?) {
+        (Value::Keep(one), Value::Keep(other)) => return Some(longer_history(one, other)),
         (Value::Only(_), Value::Only(_)) => {
-            let either = format!("{EITHER}{}", [present?, wanted?].map(alternatives).concat().join(OR));
-            // A condition may itself contain the sign between alternatives.
-            let is_right = Only::parse_filter(&either).is_some() && keeps_both(Some(&either));
-            (is_right && either.len() <= room).then_some(either)
+            format!("{EITHER}{}", [present?, wanted?].map(alternatives).concat().join(OR))
         }
-        _ => None,
-    }
+        (Value::Dedupe(_), Value::Dedupe(_)) => deduplication::joined(present?, wanted?)?,
+        _ => return None,
+    };
+    // A part may itself contain the sign between parts.
+    let is_right = parse(pattern, key, Some(&joined)).is_some() && keeps_both(Some(&joined));
+    (is_right && joined.len() <= room).then_some(joined)
 }
 
-/// Whether a `filter` was [`widened`] to pass this `condition`.
-pub fn is_part_of(condition: &str, filter: &str) -> bool {
-    alternatives(filter).contains(&condition)
+/// Whether a value of `only` or `dedupe` was [`widened`] to include this `part`.
+pub fn is_part_of(part: &str, whole: &str) -> bool {
+    alternatives(whole).contains(&part) || deduplication::parts(whole).contains(&part)
 }
 
 fn parse(pattern: &str, key: &str, value: Option<&str>) -> Option<Value> {
@@ -136,12 +136,39 @@ mod tests {
             ("t", "dedupe", "2m by body", "1m by body", first),
             ("t", "dedupe", "1m by body", "", first),
             ("t", "dedupe", "1m by body", "1m by header:x", both),
+            ("t", "dedupe", "1m by body", "both 1m by body && 1h by header:x", first),
+            ("t", "dedupe", "1s by body", "both 1m by body && 1h by header:x", both),
+            (
+                "t",
+                "dedupe",
+                "both 1m by header:x && 1m by body",
+                "both 1m by body && 1h by header:x",
+                neither,
+            ),
         ] {
             let [one, other] = [one, other].map(|value| Some(value).filter(|it| !it.is_empty()));
             let found = [is_stricter(pattern, key, one, other), is_stricter(pattern, key, other, one)];
             assert_eq!(found, expected.map(Some), "{key}: {one:?} and {other:?}");
         }
         assert_eq!(is_stricter("t/c", "rate", Some("1/s"), None), None);
+    }
+
+    #[test]
+    fn dedupe_gets_the_keys_of_all_versions() {
+        let join = |present, wanted, room| widened("t", "dedupe", Some(present), Some(wanted), room);
+        let two = "both 1h by body && 5m by header:x";
+        for (present, wanted, expected) in [
+            ("1h by body", "5m by header:x", two),
+            (two, "2h by body", two),
+            (two, "1m by body", "both 1m by body && 5m by header:x"),
+            (two, "1d by json:/id", "both 1h by body && 5m by header:x && 1d by json:/id"),
+        ] {
+            assert_eq!(join(present, wanted, expected.len()).as_deref(), Some(expected));
+        }
+        assert_eq!(join("1h by body", "5m by header:x", two.len() - 1), None);
+        for present in ["1h by upto:a && b", "1h by upto:a && 1h by body"] {
+            assert_eq!(join(present, "5m by header:x", 100), None, "{present}");
+        }
     }
 
     #[test]

@@ -341,7 +341,7 @@ impl Line {
 
     /// Put what a link has left unanswered in front again, if sending it again cannot store it twice.
     fn take_back(&self, node: &Node, end: &End) {
-        let dedupe = node.broker.policies().dedupe(self.topic.as_str());
+        let dedupe = node.broker.policies().deduplication(self.topic.as_str());
         let is_recognised = |frame: &[u8]| {
             let all = dedupe.as_ref().zip(batch::messages(frame));
             all.is_some_and(|(dedupe, all)| all.iter().all(|(content, _)| dedupe.key_of(*content).is_some()))

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use bruit_broker::{ARRANGEMENTS, default_key, plain_key};
+use bruit_broker::{ARRANGEMENTS, Deduplication, default_key, plain_key};
 use bruit_cluster::{Creation, ask::Missing, defaults::Declaring, policies::Setting};
 use bruit_gossip::Name;
 use serde::Serialize;
@@ -99,6 +99,11 @@ impl Queues {
         let mut answer =
             Declaration { declared, inherited: self.defaults_in_force(name), ..Declaration::default() };
         answer.inherited.retain(|key, _| !wanted.contains_key(key.as_str()));
+        if wanted.is_empty() {
+            // Cron workers ask in this way, and stop at any `dedupe` but their own. An old instance that has added its key to theirs
+            // must not stop them.
+            answer.inherited.retain(|key, value| !has_several_keys(key, value));
+        }
         for setting in &withheld {
             let kept = mesh.view().policy(&pattern, &setting.key).map(|it| it.value.clone());
             let was = before.policy(&pattern, &setting.key).map(|it| it.value.as_str());
@@ -176,13 +181,22 @@ fn compete(key: &str, other: &str) -> bool {
 fn warning(withheld: &Setting, was: Option<&str>, kept: Option<&str>) -> String {
     let verb = if was == kept { "stays" } else { "is now" };
     let shown = |value: Option<&str>| value.map_or_else(|| "unset".to_owned(), |it| format!("'{it}'"));
+    let key = plain_key(&withheld.key);
+    let meanwhile = match kept.is_some_and(|kept| has_several_keys(key, kept)) {
+        true => ". Until then, a message that lacks one of these keys is never a duplicate",
+        false => "",
+    };
     format!(
-        "the default for {} {verb} {}: {} may be an earlier value, and could lose what another version wants. To apply it, \
-         declare it once with force",
-        plain_key(&withheld.key),
+        "the default for {key} {verb} {}: {} may be an earlier value, and could lose what another version wants. To apply it, \
+         declare it once with force{meanwhile}",
         shown(kept),
         shown(withheld.value.as_deref())
     )
+}
+
+/// Whether this is a `dedupe` with the keys of several versions.
+fn has_several_keys(key: &str, value: &str) -> bool {
+    key == "dedupe" && Deduplication::parse(value).is_some_and(|it| it.single_key().is_none())
 }
 
 fn defaults<'a>(name: &Name, typed: &'a [(&str, String)]) -> Result<Defaults<'a>, Error> {

@@ -14,7 +14,7 @@ use std::{
 
 use bruit_delivery::queue::Moment;
 use bruit_journal::ranges::RangeSet;
-use bruit_policy::Dedupe;
+use bruit_policy::{Dedupe, Deduplication};
 use bruit_wire::nsq::Content;
 use hashbrown::{HashTable, hash_table::Entry};
 use siphasher::sip128::SipHasher13;
@@ -32,7 +32,7 @@ const COMPARED_MAX: usize = 16;
 /// What a topic remembers of the messages that were published.
 #[derive(Debug)]
 pub(crate) struct DedupeWindow {
-    pub(crate) policy: Arc<Dedupe>,
+    pub(crate) policy: Arc<Deduplication>,
     secret: [u8; 16],
     /// The messages, oldest first.
     seen: VecDeque<Published>,
@@ -82,14 +82,14 @@ struct TableEntry {
 }
 
 impl DedupeWindow {
-    pub(crate) fn new(policy: Arc<Dedupe>, secret: [u8; 16]) -> Self {
+    pub(crate) fn new(policy: Arc<Deduplication>, secret: [u8; 16]) -> Self {
         let (seen, times, places, displaced) = Default::default();
         Self { policy, secret, seen, first: 0, times, places, displaced, found: 0 }
     }
 
     /// Go on with another length of the window. It applies to the messages that are remembered too.
-    pub(crate) fn resize(&mut self, policy: Arc<Dedupe>) {
-        debug_assert_eq!(policy.key, self.policy.key, "the hashes would mean nothing");
+    pub(crate) fn resize(&mut self, policy: Arc<Deduplication>) {
+        debug_assert_eq!(policy.keys, self.policy.keys, "the hashes would mean nothing");
         self.policy = policy;
     }
 
@@ -245,7 +245,7 @@ mod tests {
     const STARTED: u64 = 1_800_000_000_000;
 
     fn dedupe(within: u64) -> DedupeWindow {
-        DedupeWindow::new(Arc::new(Dedupe::parse(&format!("{within}ms by body")).unwrap()), [7; 16])
+        DedupeWindow::new(Arc::new(Deduplication::parse(&format!("{within}ms by body")).unwrap()), [7; 16])
     }
 
     const fn at(node: u64) -> Moment {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bruit_delivery::{Signal, tail::Committed};
 use bruit_journal::Span;
-use bruit_policy::Dedupe;
+use bruit_policy::Deduplication;
 use bruit_wire::{
     MessageId,
     nsq::{self, Content},
@@ -80,9 +80,9 @@ impl Stage {
     }
 
     /// Leave out publishes that repeat an earlier one, or no longer.
-    pub(crate) fn follow(&mut self, policy: Option<Arc<Dedupe>>, secret: &[u8; 16]) {
+    pub(crate) fn follow(&mut self, policy: Option<Arc<Deduplication>>, secret: &[u8; 16]) {
         match (&mut self.dedupe, policy) {
-            (Some(window), Some(policy)) if window.policy.key == policy.key => window.resize(policy),
+            (Some(window), Some(policy)) if window.policy.keys == policy.keys => window.resize(policy),
             (window, policy) => *window = policy.map(|policy| Box::new(DedupeWindow::new(policy, *secret))),
         }
     }

@@ -149,7 +149,7 @@ impl PublishRouter {
         let would_drop = |topic: &str| {
             let home = view.home(topic).and_then(|home| home.current());
             let is_older = home.is_some_and(|home| view.lacks(home.node, Capability::MovedLetters));
-            is_older && policies.has_home(topic) && policies.dedupe(topic).is_some()
+            is_older && policies.has_home(topic) && policies.deduplication(topic).is_some()
         };
         match self.reach(&policies, target, letters)?.iter().find(|it| would_drop(it.topic.as_str())) {
             Some(it) => {
