@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use bruit_policy::{Dedupe, Only, Order, Policies, Policy, Sort};
+use bruit_policy::{Deduplication, Only, Order, Policies, Policy, Sort};
 use bruit_wire::nsq::{Content, Headers};
 
 use crate::plan::Plan;
@@ -27,9 +27,9 @@ pub(crate) struct Attempts {
     /// The same for `priority`.
     priorities: Vec<(String, Sort)>,
     /// Each value that `dedupe` has during the run.
-    dedupes: Vec<Arc<Dedupe>>,
-    /// For how long a key counts under all of them. `None` if there is a time without the policy, or with another key.
-    lasting_ms: Option<u64>,
+    dedupes: Vec<Arc<Deduplication>>,
+    /// What is a repeat under all of them. `None` if there is a time without the policy.
+    lasting: Option<Deduplication>,
     all: BTreeMap<Attempt, Marks>,
     /// The attempts that have the same key, in the order in which they were sent.
     by_key: BTreeMap<u64, Vec<Attempt>>,
@@ -65,8 +65,11 @@ pub(crate) struct DedupeKey {
 }
 
 impl DedupeKey {
-    fn of(dedupe: &Dedupe, content: Content<'_>) -> Option<Self> {
-        Some(Self { hash: fingerprint(&dedupe.key.read(content)?), within_ms: dedupe.within })
+    fn of(dedupe: &Deduplication, content: Content<'_>) -> Option<Self> {
+        let hashes = dedupe.keys.iter().map(|key| Some(fingerprint(&key.read(content)?)));
+        let hash =
+            hashes.reduce(|all, next| Some(fingerprint(&[all?, next?].map(u64::to_le_bytes).concat())))??;
+        Some(Self { hash, within_ms: dedupe.within })
     }
 }
 
@@ -96,6 +99,8 @@ struct Marks {
     /// The key that nodes have to recognise, and all that they may.
     key: Option<DedupeKey>,
     possible_keys: Vec<DedupeKey>,
+    /// The hash of the former for each send, and of those that the user's program declares.
+    distinct_keys: Vec<u64>,
     group: Option<u64>,
     /// The hash of its key for each of the orders. Empty if it is deferred, and so has no place in any.
     lines: Vec<Option<u64>>,
@@ -110,14 +115,14 @@ impl Attempts {
         let matching = policies.iter().filter(|it| it.matches_topic(topic));
         let orders = matching.clone().filter(|it| it.key == "order");
         let priorities = matching.clone().filter(|it| it.key == "priority");
-        let dedupes = Vec::from_iter(plan.stages(topic, "dedupe").map(|it| it.dedupe(topic)));
+        let dedupes = Vec::from_iter(plan.stages(topic, "dedupe").map(|it| it.deduplication(topic)));
         Self {
             priorities: priorities
                 .filter_map(|it| Some((it.pattern.clone(), Sort::Priority(it.message_key()?))))
                 .collect(),
             orders: orders.filter_map(|it| Some((it.pattern.clone(), Order::parse(&it.value)?))).collect(),
             filters: matching.chain(changes).filter_map(|it| Some((it.value.clone(), it.only()?))).collect(),
-            lasting_ms: lasting_ms(&dedupes),
+            lasting: lasting(&dedupes),
             dedupes: dedupes.into_iter().flatten().collect(),
             all: BTreeMap::new(),
             by_key: BTreeMap::new(),
@@ -134,7 +139,7 @@ impl Attempts {
         let is_new = policy.matches_topic(topic) && !self.adopted.contains(policy);
         let Some(kept) = self.kept.as_ref().filter(|_| is_new) else { return };
         let only = policy.only();
-        let dedupe = Policies::new(std::iter::once(policy.clone())).dedupe(topic);
+        let dedupe = Policies::new(std::iter::once(policy.clone())).deduplication(topic);
 
         for Kept { attempt, headers, body } in kept {
             let content = Content { headers: Headers::stored(headers), body };
@@ -144,6 +149,7 @@ impl Attempts {
             }
             if let Some(key) = dedupe.as_ref().and_then(|dedupe| DedupeKey::of(dedupe, content)) {
                 marks.possible_keys.push(key);
+                marks.distinct_keys.push(key.hash);
                 let same = self.by_key.entry(key.hash).or_default();
                 same.insert(same.partition_point(|other| other.sent <= attempt.sent), *attempt);
             }
@@ -191,11 +197,9 @@ impl Attempts {
         let attempt = Attempt { body: fingerprint(content.body), sent };
         self.keep(attempt, content);
         self.count = self.count.map(|count| count + 1);
-        let read = |dedupe: &Arc<Dedupe>| DedupeKey::of(dedupe, content);
+        let read = |dedupe: &Arc<Deduplication>| DedupeKey::of(dedupe, content);
         let keys = fifo.map_or_else(|| self.dedupes.iter().filter_map(read).collect(), |it| vec![it.dedupe]);
-        let key = fifo
-            .map(|it| it.dedupe)
-            .or_else(|| Some(DedupeKey { within_ms: self.lasting_ms?, ..*keys.first()? }));
+        let key = fifo.map(|it| it.dedupe).or_else(|| DedupeKey::of(self.lasting.as_ref()?, content));
         for hash in BTreeSet::from_iter(keys.iter().map(|key| key.hash)) {
             self.by_key.entry(hash).or_default().push(attempt);
         }
@@ -206,6 +210,7 @@ impl Attempts {
         marks.key = key;
         // Equal bodies of one millisecond share their marks, and may differ in a header.
         marks.possible_keys.extend(keys);
+        marks.distinct_keys.extend(key.map(|key| key.hash));
         marks.group = fifo.map(|it| it.group);
         if defer == 0 {
             marks.lines = self.orders.iter().map(|(_, order)| order.key_hash(content)).collect();
@@ -249,6 +254,11 @@ impl Attempts {
         !self.dedupes.is_empty()
     }
 
+    /// Whether `dedupe` reads other keys at some time. Nodes then forget the earlier ones.
+    pub(crate) fn changes_keys(&self) -> bool {
+        self.dedupes.windows(2).any(|pair| pair[0].keys != pair[1].keys)
+    }
+
     /// When an attempt got `OK`.
     pub(crate) fn answered(&self, attempt: Attempt) -> Option<u64> {
         self.all.get(&attempt)?.answered
@@ -260,7 +270,7 @@ impl Attempts {
 
     /// The hashes of all keys of an attempt. One request may have a body twice, under different keys.
     pub(crate) fn keys_of(&self, attempt: Attempt) -> impl Iterator<Item = u64> {
-        self.all.get(&attempt).into_iter().flat_map(|it| &it.possible_keys).map(|key| key.hash)
+        self.all.get(&attempt).into_iter().flat_map(|it| &it.distinct_keys).copied()
     }
 
     /// The same number for all messages that have to come one after the other. `None` for one that waits for no other.
@@ -319,10 +329,11 @@ impl Attempts {
     }
 }
 
-/// The shortest window of some values of `dedupe`, if all read the same key.
-fn lasting_ms(dedupes: &[Option<Arc<Dedupe>>]) -> Option<u64> {
-    let first = dedupes.first()?.as_ref()?;
-    dedupes.iter().map(|it| it.as_ref().filter(|it| it.key == first.key).map(|it| it.within)).min()?
+/// All keys of some values of `dedupe`, with the shortest window.
+fn lasting(dedupes: &[Option<Arc<Deduplication>>]) -> Option<Deduplication> {
+    let within = dedupes.iter().map(|it| it.as_ref().map(|it| it.within)).min()??;
+    let keys = dedupes.iter().flatten().flat_map(|it| it.keys.clone()).collect();
+    Some(Deduplication { within, keys })
 }
 
 /// A publisher learns no id, so its messages are recognised by their bodies.

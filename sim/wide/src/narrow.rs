@@ -235,7 +235,7 @@ mod tests {
         assert!(seconds < 500 * 30, "{seconds}");
 
         let all = String::from_iter((1..=500).map(draw));
-        let words = "as new,over nsq,delete t/c,route:t=all,set t/c,by force,promote,dedupe=,lease=,concurrency,add n,drain n,n3 from n1,by -72h,70000ms";
+        let words = "as new,over nsq,delete t/c,route:t=all,set t/c,by force,promote,dedupe=,dedupe=both,by json:/number,lease=,concurrency,add n,drain n,n3 from n1,by -72h,70000ms";
         words.split(',').for_each(|word| assert!(all.contains(word), "{word}"));
     }
 }

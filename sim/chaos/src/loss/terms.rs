@@ -175,7 +175,7 @@ impl<'a> Terms<'a> {
     /// Whether buffers have taken two messages more than a window apart, however close they have arrived.
     fn were_buffered_apart(&self, one: Attempt, other: Attempt) -> bool {
         let apart = self.buffers.and_then(|all| buffered::apart_ms(all, [one.body, other.body]));
-        let key = self.attempts.and_then(|all| all.dedupe_key(one));
+        let key = self.attempts.filter(|all| !all.changes_keys()).and_then(|all| all.dedupe_key(one));
         apart.zip(key).is_some_and(|(apart, key)| *apart.start() > key.within_ms)
     }
 

@@ -27,7 +27,7 @@ pub(super) const LATE_NEWS: [fn(&mut Draft); 9] = [
 /// Those that need a mesh that is whole, or nearly so.
 pub(super) const OTHERS: [fn(&mut Draft); 6] = [
     Draft::filter_after_a_backlog,
-    Draft::other_window,
+    Draft::other_dedupe,
     Draft::rival_declarations,
     Draft::promotion,
     Draft::schedule_by_a_slow_clock,
@@ -144,14 +144,22 @@ impl Draft {
         self.fault(at, format!("set t/c at n1 with only={value}"));
     }
 
-    /// A producer repeats its publishes while the window of `dedupe` changes.
-    fn other_window(&mut self) {
+    /// A producer repeats its publishes while the window of `dedupe` changes, or a deploy changes its key and is rolled back.
+    fn other_dedupe(&mut self) {
         let (verb, key) = self.one_of(&[("set", "dedupe"), ("declare", "default:dedupe")]);
+        // Many messages share a kind, so a node that went by that key alone would lose them.
+        let keys = self.one_of(&["", "both 1h by json:/kind && "]);
         self.line(format!(
-            "policies.t = {{ home = 'one', '{key}' = '10m by body' }}\nproducers.p.repeats = '25%'"
+            "policies.t = {{ home = 'one', '{key}' = '{keys}10m by body' }}\nproducers.p.repeats = '25%'"
         ));
         let (node, window) = (self.any_node(), self.one_of(&["5m", "20m"]));
-        self.fault(self.from, format!("{verb} t at {node} with dedupe={window} by body"));
+        if verb == "declare" && keys.is_empty() && self.dice.chance(700) {
+            self.fault(100, format!("declare t at n1 with dedupe={window} by json:/number"));
+            self.fault(1000, format!("declare t at {node} with dedupe=10m by body"));
+            self.end = self.from;
+        } else {
+            self.fault(self.from, format!("{verb} t at {node} with dedupe={keys}{window} by body"));
+        }
         if self.dice.chance(300) {
             self.until = self.from;
             self.interrupt();

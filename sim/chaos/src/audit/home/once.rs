@@ -50,6 +50,7 @@ pub(in crate::audit) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut 
     let topic = topic_of(queue);
     let Some(attempts) = schedule.ledger.attempts.get(topic) else { return };
     let asks_for_home = schedule.plan.asks_for_home(topic);
+    let judged_from = if attempts.changes_keys() { after_last_change(schedule, topic) } else { 0 };
 
     let mut in_order = Vec::from_iter(schedule.ledger.messages(queue));
     in_order.sort_by_key(|message| message.published);
@@ -57,7 +58,7 @@ pub(in crate::audit) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut 
     let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
     for message in in_order {
         let is_promised = |it: &Attempt| asks_for_home || attempts.line(*it, &Ordering::Group).is_some();
-        let first = attempts.of(message.body).next().filter(is_promised);
+        let first = attempts.of(message.body).next().filter(|it| it.sent >= judged_from).filter(is_promised);
         let Some(key) = first.and_then(|first| attempts.dedupe_key(first)) else { continue };
         found.judge(Check::Once, 1);
 
@@ -83,6 +84,16 @@ pub(in crate::audit) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut 
             format!("{queue} delivers {one} and {other}, which have one key and are {} apart", span(apart_ms))
         });
     }
+}
+
+/// From when all nodes follow the last request that may have changed a topic's `dedupe`. Never, if one has not answered it.
+fn after_last_change(schedule: &Schedule<'_>, topic: &str) -> u64 {
+    let may_change = |it: &&Operation| {
+        matches!(it.verb, Verb::Create | Verb::Set) && it.topic == topic && it.channel.is_none()
+    };
+    let followed =
+        |it: &Operation| if it.missing.is_empty() { it.over().saturating_add(1) } else { u64::MAX };
+    schedule.ledger.operations.iter().filter(may_change).map(followed).max().unwrap_or(0)
 }
 
 /// Whether two deliveries are of one stored message. A node whose disk has failed gets its own messages from a replica, and gives

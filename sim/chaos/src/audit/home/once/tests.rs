@@ -197,6 +197,14 @@ fn a_key_survives_a_change_of_the_window_but_not_of_its_source() {
 }
 
 #[test]
+fn after_a_rollback_a_repeat_under_both_keys_gives_one_message() {
+    let faults = "faults = ['1s declare orders with dedupe=1h by body', '2s declare orders with dedupe=20s by upto:-']";
+    let plan = format!("{HOME}\npolicies.orders.'default:dedupe' = '20s by upto:-'\n{faults}");
+    let with = |second| passes(&twice(&plan, true, second));
+    assert_eq!([("a-1", 45_000), ("a-2", 45_000), ("a-1", 50_000)].map(with), [false, true, true]);
+}
+
+#[test]
 fn a_body_gives_one_message_for_each_of_its_keys() {
     let with = |keys: &[&str]| {
         let mut scene = Scene::audited(&format!("{HOME}\npolicies.orders.dedupe = '20s by header:key'"));
