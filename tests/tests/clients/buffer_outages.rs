@@ -16,8 +16,9 @@ use bruit_tests::{
     homes::{home, homed, ids},
     needs::{Need, lacks},
     push::App,
-    sidecars::{beside, ready, sidecar_of},
+    sidecars::{beside, ready, sidecar_of, token_file},
     sqs::{sqs, sqs_as},
+    teams::{ask, guarded},
     wait,
 };
 use serde_json::{Value, json};
@@ -235,12 +236,48 @@ fn a_cancel_waits_only_for_scheduled_messages_that_it_selects_also_after_a_resta
 }
 
 #[test]
-fn a_cancel_waits_for_all_topics_if_routes_cannot_be_read_unless_they_never_can() {
-    for (lookup, cancel) in [(500, 503), (429, 503), (403, 200), (404, 200), (200, 200)] {
+fn a_token_that_cannot_list_the_routes_waits_for_their_sources_and_for_no_other_topic() {
+    let (dir, (options, tokens)) = (tempdir().unwrap(), guarded(Options::new()));
+    let node = options.start();
+    for target in [
+        "/topic/create?topic=shop.mail",
+        "/channel/create?topic=shop.mail&channel=c",
+        "/topic/create?topic=shop.other",
+        "/channel/create?topic=shop.other&channel=c",
+        "/routes/add?source=pay.*&target=between",
+        "/routes/add?source=between&target=shop.mail",
+    ] {
+        assert_eq!(ask(node.http(), "root", &format!("POST {target}"), "", "").status, 200, "{target}");
+    }
+    // The token may not publish there, so the message stays in the buffer.
+    let sidecar = ready(buffered(beside(&node), &dir).arg(token_file(&tokens, "shop")));
+    sidecar.http().post_ok("/publish?topic=pay.events&delay=1h", "reminder");
+
+    for (topic, status) in [("shop.mail", 503), ("shop.other", 200)] {
+        for verb in ["cancel", "promote"] {
+            let reply = sidecar.http().post(&format!("/messages/{verb}?topic={topic}&contains=reminder"), "");
+            assert_eq!(reply.status, status, "{verb} in {topic}");
+        }
+    }
+    let purge = |topic| {
+        let url = json!({ "QueueUrl": format!("http://localhost/000000000000/{topic}/c") });
+        sqs_as(sidecar.http(), "", "PurgeQueue", &url).status
+    };
+    assert_eq!([purge("shop.mail"), purge("shop.other")], [503, 200]);
+}
+
+#[test]
+fn a_cancel_waits_for_all_topics_unless_a_node_says_which_lead_to_its_own() {
+    let (refusal, older) = (json!({ "message": "NO" }), json!({ "policies": [] }));
+    for (lookup, says, cancel) in [
+        (500, refusal.clone(), 503),
+        (403, refusal, 503),
+        (200, older, 503),
+        (200, json!({ "upstream": ["other"] }), 200),
+    ] {
         let node = App::start(move |request| {
             let (status, body) = match request["path"].as_str() {
-                "/policies" if lookup == 200 => (200, json!({ "policies": [] })),
-                "/policies" => (lookup, json!({ "message": "NO" })),
+                "/policies?topic=t" => (lookup, says.clone()),
                 path if path.contains("topic=source") => (408, json!({ "message": "REQUEST_TIMEOUT" })),
                 _ => (200, json!({})),
             };

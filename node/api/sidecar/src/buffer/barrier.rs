@@ -2,7 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bruit_broker::{Conditions, Policies, Policy, Selector, Topic, is_route};
+use bruit_broker::{Conditions, Selector, Topic, is_source};
+use bruit_fetch::escaped;
 use bruit_http::{
     query::Query,
     reply::{Answer, ApiError},
@@ -131,9 +132,9 @@ impl Buffer {
         let mut earlier = self.earlier(change);
         let is_named = |it: &Earlier| *it.topic.name() == change.topic;
         if !earlier.iter().all(is_named) {
-            let routes = self.routes().await;
+            let upstream = self.upstream_of(&change.topic).await;
             let may_lead_there = |name: &TopicName| {
-                routes.as_ref().is_none_or(|it| it.downstream_of(name).contains(&change.topic))
+                upstream.as_ref().is_none_or(|all| all.iter().any(|source| is_source(source, name.as_str())))
             };
             earlier.retain(|it| is_named(it) || may_lead_there(it.topic.name()));
         }
@@ -168,20 +169,13 @@ impl Buffer {
         topics.map(|topic| Earlier { end: topic.end(), topic }).filter(Earlier::are_waiting).collect()
     }
 
-    /// The mesh's routes, as far as the token may see them. `None` if no node has told.
-    async fn routes(&self) -> Option<Policies> {
-        let request = Request::get("/policies").body(Bytes::new()).ok()?;
-        let answer = self.nodes.ask(&request).await.ok()?;
-        // The token may see none, or the node's release has none. Trying again would not change that.
-        if matches!(answer.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND)
-        {
-            return Some(Policies::default());
-        }
-        let listed: Value = serde_json::from_slice(answer.body()).ok()?;
-        let policies = listed["policies"].as_array()?.iter().filter_map(|row| {
-            let text = |name: &str| row[name].as_str().map(str::to_owned);
-            Some(Policy { pattern: text("pattern")?, key: text("key")?, value: text("value")? })
-        });
-        Some(Policies::new(policies.filter(|policy| is_route(&policy.key))))
+    /// The sources of all routes that lead to a topic. `None` if no node has told, as those up to 0.6.0 cannot.
+    ///
+    /// A list of routes would not do, since it leaves out those that the token does not manage.
+    async fn upstream_of(&self, topic: &TopicName) -> Option<Vec<String>> {
+        let target = format!("/policies?topic={}", escaped(topic.as_str()));
+        let answer = self.nodes.ask(&Request::get(target).body(Bytes::new()).ok()?).await.ok()?;
+        let mut document: Value = serde_json::from_slice(answer.body()).ok()?;
+        serde_json::from_value(document.get_mut("upstream")?.take()).ok()
     }
 }

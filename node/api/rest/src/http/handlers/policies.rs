@@ -1,7 +1,9 @@
 //! `/policies`: mesh-wide settings for the topics and channels that match a pattern.
 
+use std::collections::BTreeSet;
+
 use bruit_access::auth::lacks;
-use bruit_broker::{ALL_KEYS, DEAD_TO, Policies, Policy, QUOTA, default_key, is_route, plain_key};
+use bruit_broker::{ALL_KEYS, DEAD_TO, Policies, Policy, QUOTA, Route, default_key, is_route, plain_key};
 use bruit_cluster::{
     ask::NodeName,
     policies::{self, Setting},
@@ -46,6 +48,9 @@ struct Document {
     /// The node that stores all publishes of the topic that was asked about, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     home: Option<HomeRow>,
+    /// For a topic that was asked about without a channel: the sources of all routes that lead to it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    upstream: Option<BTreeSet<String>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -66,6 +71,15 @@ fn home_of(view: &View, policies: &Policies, topic: &str) -> Option<HomeRow> {
         policies.order(topic, it.as_str()).is_some() && policies.gate(topic, it.as_str()).is_some()
     });
     Some(HomeRow { at, term: number, waiting })
+}
+
+/// This is the same for every token: a buffer goes by it to decide which of its messages a cancel or a purge may concern.
+fn upstream_of(topic: &str, routes: &[Route], policies: &Policies) -> BTreeSet<String> {
+    let leads_there = |route: &&Route| {
+        route.target.as_str() == topic
+            || policies.downstream_of(&route.target).iter().any(|it| it.as_str() == topic)
+    };
+    routes.iter().filter(leads_there).map(|route| route.source.clone()).collect()
 }
 
 #[derive(Serialize)]
@@ -93,10 +107,14 @@ pub(crate) async fn list(call: Call) -> Answer {
         if let Some(team) = call.team() {
             all.retain(|policy| team.manages_part_of(topics_of(&policy.pattern)));
         }
-        return Ok(reply::json(&Document { policies: all, keys, home: None }));
+        return Ok(reply::json(&Document { policies: all, keys, home: None, upstream: None }));
     };
     let channel = query.text("channel");
-    let followed = Policies::new(policies::of(&view, configured));
+    let in_force = Vec::from_iter(policies::of(&view, configured));
+    let routes = in_force.iter().filter(|it| is_route(&it.key)).filter_map(|it| Route::of(it).ok());
+    let routes = channel.is_none().then(|| Vec::from_iter(routes));
+    let followed = Policies::new(in_force.into_iter());
+    let upstream = routes.map(|routes| upstream_of(&topic, &routes, &followed));
     let mut policies: Vec<PolicyRow> = Vec::new();
     for about in followed.about(&topic, channel.as_deref()) {
         let holds =
@@ -106,7 +124,8 @@ pub(crate) async fn list(call: Call) -> Answer {
         let at = all.iter().position(|policy| policy.pattern == about.pattern && policy.key == key);
         policies.extend(at.map(|at| PolicyRow { holds: Some(holds), ..all.swap_remove(at) }));
     }
-    Ok(reply::json(&Document { policies, keys, home: home_of(&view, &state.broker.policies(), &topic) }))
+    let home = home_of(&view, &state.broker.policies(), &topic);
+    Ok(reply::json(&Document { policies, keys, home, upstream }))
 }
 
 /// `GET /policies/losses?pattern=&key=&value=`: how many messages would go at once, on all nodes, if this policy were set, or
