@@ -65,7 +65,9 @@ pub use event::{
 pub use identity::{Identity, IdentityError, InvalidNodeId, NodeId};
 pub use interest::{ChannelHash, Interest};
 pub use keyring::{Fingerprint, InvalidFingerprint, KEYS_MAX, Keyring, KeyringError};
-pub use mesh::{Excerpt, ExchangeError, Mesh, REMEMBERED, Setup, answered_identity, ask_identity};
+pub use mesh::{
+    Excerpt, ExchangeError, Mesh, REMEMBERED, Setup, answered_identity, ask_identity, asked_identity,
+};
 pub use peer::Peer;
 pub use profile::Profile;
 pub use seal::{Opened, SEAL_OVERHEAD, SEALED_MAX, SealError, Sealer};

@@ -33,7 +33,7 @@ pub use ahead::Excerpt;
 use bytes::Bytes;
 pub use exchange::ExchangeError;
 use foca::{Foca, Incarnation, NoCustomBroadcast, State};
-pub use lives::{answered_identity, ask_identity};
+pub use lives::{answered_identity, ask_identity, asked_identity};
 use rand::{SeedableRng as _, rngs::StdRng};
 
 use crate::{

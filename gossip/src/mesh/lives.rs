@@ -56,7 +56,7 @@ impl Mesh {
         let Some((generation, _)) = theirs.knows(self.me.id) else { return };
         let is_later = self.me.generation < generation && generation < GENERATION_MAX;
         let has_clone = self.roster.of(self.me.id).any(|entry| entry.is_active() && entry.peer != self.me);
-        if is_later && !has_clone && self.renewals.try_renew(now.elapsed) {
+        if is_later && !has_clone && self.try_renew(now) {
             self.outrank(now, &Peer { generation, ..self.me });
         }
     }
@@ -109,6 +109,16 @@ impl Mesh {
 pub fn ask_identity(address: SocketAddr, nonce: u32) -> Bytes {
     let subject = Peer { id: SOMEBODY, generation: 0, renewal: 0, gossip: address, mesh_port: 0 };
     packet::look(&Look { nonce, subject, suspected: None })
+}
+
+/// Return the nonce with which [`ask_identity`] has made this datagram, if it is such a question.
+#[must_use]
+#[doc(hidden)]
+pub fn asked_identity(datagram: &[u8]) -> Option<u32> {
+    match Datagram::parse(datagram)? {
+        Datagram::Look(look) if look.subject.id == SOMEBODY => Some(look.nonce),
+        _ => None,
+    }
 }
 
 /// Return who has answered [`ask_identity`] with this datagram, if it is such an answer.

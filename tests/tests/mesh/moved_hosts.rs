@@ -1,11 +1,19 @@
 //! Nodes that start with another cluster name or secret than before: moved to another mesh, or in one that has changed them.
 
-use std::{collections::BTreeSet, fs};
+use std::{collections::BTreeSet, fs, net::UdpSocket, time::Duration};
 
-use bruit_tests::{Mesh, Node, Options, command::asked, health::doctor_says, mesh::secret_file, wait};
+use bruit_tests::{
+    Mesh, Node, Options,
+    command::asked,
+    health::{self, doctor_says},
+    mesh::secret_file,
+    wait,
+};
 
 const EXPIRE: &str = "/policies/set?pattern=*/*&key=expire&value=1h";
 const REFUSAL: &str = "does not join";
+/// More time than a probation takes to give up on a defunct seed.
+const GIVEN_UP: Duration = Duration::from_secs(4);
 
 fn named(name: &str) -> Options {
     Options::new().arg(format!("--cluster-name={name}"))
@@ -44,6 +52,43 @@ fn expect_apart(moved: &Node, production: &Node) {
     let before = received();
     wait::until("it has called again", || received() > before + 2);
     assert_eq!((production.members().len(), policies(production)), (1, 0));
+}
+
+/// Make a stopped node's list of peers look as that of a release which lacks a line.
+fn remove_line(node: &Node, start: &str) {
+    let path = node.data_path().join("peers");
+    let peers = fs::read_to_string(&path).unwrap();
+    fs::write(&path, String::from_iter(peers.split_inclusive('\n').filter(|it| !it.starts_with(start))))
+        .unwrap();
+}
+
+/// An address at which nothing responds, and the flag that makes it a seed.
+fn dead_seed() -> (UdpSocket, String) {
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let flag = format!("--join={}", socket.local_addr().unwrap());
+    (socket, flag)
+}
+
+/// Two nodes with a policy and this further seed, after both have stopped.
+fn stopped_pair(seed: &str) -> Mesh {
+    let mut mesh = Mesh::start_with(2, &Options::new().arg(seed));
+    mesh[0].http().post_ok(EXPIRE, "");
+    mesh.agreement("/policies");
+    let has_saved = |node: &Node| {
+        fs::read_to_string(node.data_path().join("peers")).is_ok_and(|it| it.contains("seeds "))
+    };
+    wait::until("they have saved their seeds", || mesh.iter().all(has_saved));
+    (0..2).for_each(|place| _ = mesh[place].terminate());
+    mesh
+}
+
+/// Start both nodes again at their addresses, with these further flags.
+fn start_pair(mesh: &mut Mesh, flags: &[&str]) {
+    for place in 0..2 {
+        let address = format!("--gossip-address={}", mesh[place].gossip_address());
+        mesh[place].start_again_with_all(&[flags, &[&address]].concat());
+    }
+    expect_together(&[&mesh[0], &mesh[1]]);
 }
 
 #[test]
@@ -196,11 +241,98 @@ fn a_directory_of_an_earlier_release_joins_nodes_that_it_has_never_met() {
     let mut mesh = staging(2, &[EXPIRE]);
     mesh[0].terminate();
     mesh[1].kill();
-    let path = mesh[0].data_path().join("peers");
-    let peers = fs::read_to_string(&path).unwrap();
-    fs::write(&path, String::from_iter(peers.split_inclusive('\n').filter(|it| !it.starts_with("cluster "))))
-        .unwrap();
+    remove_line(&mesh[0], "cluster ");
 
     let successor = named("staging").start();
     expect_together(&[&restarted(&mut mesh[0], named("staging").join(&successor)), &successor]);
+}
+
+#[test]
+fn a_seed_that_was_dead_before_does_not_close_a_mesh_with_a_new_secret() {
+    let ((_socket, seed), (_folder, secret)) = (dead_seed(), secret_file('1'));
+    let mut mesh = stopped_pair(&seed);
+    start_pair(&mut mesh, &[&format!("--cluster-secret-file={}", secret.display())]);
+    expect_together(&[&mesh[0], &mesh[1], &Options::new().secret(&secret).join(&mesh[0]).start()]);
+}
+
+#[test]
+fn a_seed_that_had_no_address_before_does_not_close_a_renamed_mesh() {
+    // The label is too long for DNS, so no server is asked.
+    let mut mesh = stopped_pair(&format!("--join={}.invalid", "x".repeat(64)));
+    start_pair(&mut mesh, &["--cluster-name=renamed"]);
+    expect_together(&[&mesh[0], &mesh[1], &named("renamed").join(&mesh[0]).start()]);
+}
+
+#[test]
+fn dead_seeds_do_not_close_a_mesh_whose_directories_are_from_0_6_0() {
+    let (_socket, dead) = dead_seed();
+    for seed in [dead, format!("--join={}.invalid", "x".repeat(64))] {
+        let mut mesh = stopped_pair(&seed);
+        mesh.iter().for_each(|node| remove_line(node, "silent "));
+        start_pair(&mut mesh, &["--cluster-name=renamed"]);
+        expect_together(&[&mesh[0], &mesh[1], &named("renamed").join(&mesh[0]).start()]);
+    }
+}
+
+#[test]
+fn a_seed_that_was_silent_before_keeps_hosts_out_if_it_is_another_mesh() {
+    let production = named("production").start();
+    let mut mesh = stopped_pair(&format!("--join={}", production.gossip_address()));
+    start_pair(&mut mesh, &["--cluster-name=production"]);
+    wait::pause(GIVEN_UP);
+    expect_apart(&mesh[0], &production);
+}
+
+#[test]
+fn moved_hosts_stay_out_while_their_new_seed_is_down_even_if_they_got_it_first() {
+    let (_socket, seed) = dead_seed();
+    let (mut mesh, production) = (stopped_pair(&seed), named("production").start());
+    production.signal("STOP");
+    start_pair(&mut mesh, &[&format!("--join={}", production.gossip_address())]);
+    (0..2).for_each(|place| _ = mesh[place].terminate());
+    start_pair(&mut mesh, &["--cluster-name=production"]);
+    wait::pause(GIVEN_UP);
+    production.signal("CONT");
+    expect_apart(&mesh[0], &production);
+}
+
+#[test]
+fn the_last_node_takes_new_ones_after_its_seed_has_retired() {
+    let mut mesh = staging(2, &[EXPIRE]);
+    let seed = mesh[0].gossip_address();
+    mesh[0].signal("USR2");
+    mesh[0].wait_for_exit();
+    let last = restarted(&mut mesh[1], named("renamed").join_address(seed));
+    expect_together(&[&last, &named("renamed").join(&last).start()]);
+}
+
+#[test]
+fn a_probation_is_reported_from_its_start_and_on_both_sides_until_its_command_ends_it() {
+    let [(_old_socket, old_seed), (_new_socket, new_seed)] = [dead_seed(), dead_seed()];
+    let mut mesh = stopped_pair(&old_seed);
+    start_pair(&mut mesh, &["--cluster-name=renamed", &new_seed, "--warn-after=30m"]);
+    wait::wait_for_log(&mesh[0], "is on probation");
+
+    // At first, it fails no script.
+    let peer = mesh[1].gossip_address().to_string();
+    let command = format!("`bruit join {peer}`");
+    doctor_says(&mesh[0], 0, &command);
+    mesh[0].terminate();
+    mesh[0].start_again_with("--warn-after=0s");
+    wait::until("it is a finding", || asked(&mesh[0], &["doctor", "-o", "json"]).stdout.contains(&command));
+    doctor_says(&mesh[0], 5, &command);
+    health::wait_for(&mesh[0], "safe", &[]);
+
+    let turned_away = format!("is turned away by {}, which is on probation", mesh[0].gossip_address());
+    let new = named("renamed").arg("--warn-after=0s").join(&mesh[0]).start();
+    wait::wait_for_log(&new, &turned_away);
+    doctor_says(&new, 5, &turned_away);
+    // New nodes that have found each other do not take themselves for the mesh.
+    let second = named("renamed").arg("--warn-after=0s").join(&new).start();
+    expect_together(&[&new, &second]);
+    doctor_says(&second, 5, &turned_away);
+
+    assert_eq!(asked(&mesh[0], &["join", &peer]).code, Some(0));
+    expect_together(&[&mesh[0], &mesh[1], &new, &second]);
+    wait::until("it is over", || !asked(&new, &["doctor", "-o", "table"]).stdout.contains("probation"));
 }

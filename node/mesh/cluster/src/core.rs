@@ -79,7 +79,7 @@ use self::{
     out_of_reach::Partition,
     outlived::Outlived,
     policy_changes::PolicyChanges,
-    probation::Probation,
+    probation::{Probation, TurnedAway},
     progress::Progress,
     report::MeshReport,
     saves::Saves,
@@ -182,6 +182,7 @@ pub(super) struct Machine {
     pub(super) dropped: Dropped,
     pub(super) clones: Clones,
     pub(super) probation: Option<Probation>,
+    pub(super) turned_away: Option<TurnedAway>,
 }
 
 impl Core {
@@ -297,6 +298,13 @@ impl Core {
 
     pub(super) fn refusal_to_join(&self) -> Option<String> {
         self.state.lock().probation.as_ref()?.refusal(self.now())
+    }
+
+    /// Whether a node on probation has lately turned this one away, and has not admitted it since.
+    pub(super) fn turned_away(&self) -> Option<TurnedAway> {
+        let last = self.state.lock().turned_away?;
+        let is_admitted = self.view().member(last.by).is_some();
+        (last.is_recent(self.now()) && !is_admitted).then_some(last)
     }
 
     pub(super) fn end_probation(&self, why: &str) {

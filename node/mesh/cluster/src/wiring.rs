@@ -160,6 +160,7 @@ pub async fn start_at(
         probation: pool
             .as_ref()
             .and_then(|_| remembered.probation(&config.mesh.cluster_name, &keyring, &mesh)),
+        turned_away: None,
         mesh,
         sealer: Sealer::new(&config.mesh.cluster_name, &keyring, me, identity.generation, salt),
         keyring,

@@ -140,7 +140,7 @@ async fn join_one(http: &Http, peer: &Endpoint) -> anyhow::Result<bool> {
             remark!(
                 "bruit: nobody responds at {peer} within {} s; the node goes on trying. Is the address right (nodes \
                  usually meet at port {GOSSIP_PORT}), is UDP let through, and do both have the same --cluster-name \
-                 and secret?",
+                 and secret? `bruit doctor` may know why.",
                 ANSWER.as_secs()
             );
             return Ok(false);

@@ -230,6 +230,12 @@ impl MeshHandle {
         self.core.refusal_to_join()
     }
 
+    /// For how long a probation has kept this node apart, its own or a seed's, and what to do. The first sentence lacks its subject.
+    #[doc(hidden)]
+    pub fn probation(&self) -> Option<(Duration, String)> {
+        crate::membership::moved::report(&self.core)
+    }
+
     /// Whether a member's host says that its process is dead, as opposed to paused or unreachable.
     pub async fn is_process_dead(&self, node: NodeId) -> bool {
         let Some(peer) = self.view().member(node).map(|member| member.peer) else { return false };

@@ -59,13 +59,13 @@ impl Detector {
             let _turn = self.turn.lock();
             note_pause(&core, alarm);
             // Handle waiting packets before time-outs expire: they may be the answers.
-            open_all(&core, socket.as_mut());
+            let refusals = open_all(&core, socket.as_mut());
             clones::follow_verdict(&core);
             handle_timeout(&core);
 
             // First, so that a clone hears of its original before it is welcomed.
             let about_clones = std::mem::take(&mut core.state.lock().clones.outbox);
-            for (to, packet) in about_clones {
+            for (to, packet) in about_clones.into_iter().chain(refusals) {
                 self.send_sealed(&core, to, &packet);
             }
             let next_send = || core.state.lock().mesh.poll_send();
@@ -147,9 +147,10 @@ async fn receive(socket: Option<&mut Datagrams>) {
     socket.receive_patiently().await;
 }
 
-/// Open the received datagrams and hand them to the machine.
-fn open_all(core: &Core, socket: Option<&mut Datagrams>) {
-    let Some(socket) = socket else { return };
+/// Open the received datagrams and hand them to the machine. Return the packets that turn strangers away.
+fn open_all(core: &Core, socket: Option<&mut Datagrams>) -> Vec<(SocketAddr, Vec<u8>)> {
+    let mut refusals = Vec::new();
+    let Some(socket) = socket else { return refusals };
     let now = core.now();
     let mut state = core.state.lock();
     let state = &mut *state;
@@ -161,7 +162,7 @@ fn open_all(core: &Core, socket: Option<&mut Datagrams>) {
             Ok(opened) => {
                 let (sender, bytes) = (opened.sender, opened.bytes);
                 if (Lookout { core, state, now }).takes(from, sender, bytes)
-                    || state.probation.as_mut().is_some_and(|it| !it.admits(now, from, sender, bytes))
+                    || !super::moved::admits(state, now, from, sender, bytes, &mut refusals)
                 {
                     return;
                 }
@@ -180,4 +181,5 @@ fn open_all(core: &Core, socket: Option<&mut Datagrams>) {
         }
     });
     Lookout { core, state, now }.look_around();
+    refusals
 }

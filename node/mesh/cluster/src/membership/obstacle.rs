@@ -64,6 +64,11 @@ pub(crate) fn current(core: &Core, seeds: &Seeds, latest: &Latest) -> Option<Obs
     if core.lacks_address.load(Relaxed) {
         return Some(local("Its host has no address with a route to them.".to_owned()));
     }
+    // The tests of the network get no response from such a node, and would blame a firewall.
+    if let Some(refusal) = core.turned_away() {
+        let (says, since) = (format!("It {refusal}"), core.instant(refusal.since));
+        return Some(Obstacle { says, blames_network: true, since });
+    }
     let found = latest.lock().clone();
     found.or_else(|| Some(local(format!("It cannot resolve {}.", seeds.last_round()?.unresolved.as_ref()?))))
 }

@@ -9,7 +9,7 @@ use bruit_wire::Endpoint;
 
 use super::{
     recall::Known,
-    seeds::{Remembered, Seeds},
+    seeds::{self, Remembered, Round, Seeds},
 };
 use crate::core::{
     Core,
@@ -19,13 +19,15 @@ use crate::core::{
 };
 
 /// Gossip addresses of members, one at the beginning of each line, and lines such as `join host:4160`, `cluster NAME FINGERPRINT`,
-/// `seeds FINGERPRINT`, `self 10.0.0.1:4160 offline`, `since 1800000000000`, `new 1800000000000` and
-/// `node 10.0.0.2:4160 0011223344556677`. The members to [`recall`](super::recall) come last.
+/// `seeds FINGERPRINT`, `silent FINGERPRINT host:4160 10.0.0.3:4160`, `self 10.0.0.1:4160 offline`, `since 1800000000000`,
+/// `new 1800000000000` and `node 10.0.0.2:4160 0011223344556677`. The members to [`recall`](super::recall) come last.
 pub(crate) const PEERS: &str = "peers";
 /// Maximum size of a saved list of peers, in bytes.
 pub(crate) const PEERS_MAX: usize = 512 * 1024;
 /// Maximum number of addresses remembered, and of nodes to join.
 const REMEMBERED: usize = 1_024;
+/// Maximum number of silent seeds remembered.
+const SILENT_MAX: usize = 256;
 
 /// Whom to look for after a start.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -48,8 +50,40 @@ pub(crate) struct Peers {
     cluster: Option<Cluster>,
     /// The fingerprint of the seeds that it had under those settings.
     pub(crate) seeds: Option<u64>,
+    /// Those of them that it did without. Releases before 0.7.0 neither write nor keep this.
+    pub(crate) silent: Option<SilentSeeds>,
     /// All other members, also those that are away.
     pub(crate) known: Vec<Known>,
+}
+
+/// The seeds that were silent while the node was in touch with its mesh.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct SilentSeeds {
+    /// The fingerprint of all its seeds at that time.
+    among: u64,
+    pub(crate) seeds: BTreeSet<Endpoint>,
+}
+
+impl SilentSeeds {
+    /// What to save in place of `saved`, if this round has shown anything.
+    fn after(core: &Core, round: &Round, saved: Option<&Self>) -> Option<Self> {
+        let seeds: BTreeSet<_> = round.silent(core).into_iter().take(SILENT_MAX).collect();
+        // New seeds that have never answered may be those of another mesh, whose secret the host is about to get.
+        let are_its_own = saved.is_none_or(|it| it.among == round.fingerprint || seeds.is_subset(&it.seeds));
+        let is_telling = are_its_own && !round.lacks_list && !seeds::is_alone(core);
+        is_telling.then_some(Self { among: round.fingerprint, seeds })
+    }
+
+    fn line(&self) -> String {
+        let seeds = String::from_iter(self.seeds.iter().map(|seed| format!(" {seed}")));
+        format!("silent {}{seeds}\n", self.among)
+    }
+
+    /// Read the words that follow `silent`.
+    fn parse<'a>(mut words: impl Iterator<Item = &'a str>) -> Option<Self> {
+        let among = words.next()?.parse().ok()?;
+        Some(Self { among, seeds: words.filter_map(|seed| Endpoint::parse(seed, None).ok()).collect() })
+    }
 }
 
 /// Write the file, unless it would say what is `saved`.
@@ -70,6 +104,7 @@ pub(crate) async fn save(core: &Core, seeds: &Seeds, to_recall: &[Known], saved:
         began_empty: saved.began_empty,
         cluster: saved.cluster.clone(),
         seeds: saved.seeds,
+        silent: saved.silent.clone(),
         known: known.take(REMEMBERED).collect(),
         new_since: saved.new_since.filter(|_| {
             !core.has_joined() || core.joining.lock().seniority(core.now()) != Seniority::Established
@@ -85,6 +120,8 @@ pub(crate) async fn save(core: &Core, seeds: &Seeds, to_recall: &[Known], saved:
     } else if core.pool.is_some() && !peers.members.is_empty() {
         peers.cluster = Some(Cluster::of(&core.config.cluster_name, &core.state.lock().keyring));
         peers.seeds = seeds.last_round().map(|round| round.fingerprint).or(saved.seeds);
+        let silent = seeds.last_round().and_then(|it| SilentSeeds::after(core, &it, saved.silent.as_ref()));
+        peers.silent = silent.or(peers.silent);
     }
     peers.own = Some(core.me.gossip).filter(|_| !peers.members.is_empty());
     if core.lacks_address.load(Relaxed) {
@@ -195,6 +232,7 @@ impl Peers {
         members
             .chain(cluster)
             .chain(seeds)
+            .chain(self.silent.iter().map(SilentSeeds::line))
             .chain(own)
             .chain(since)
             .chain(new)
@@ -208,7 +246,7 @@ impl Peers {
     /// wrote them.
     pub(crate) fn parse(text: &[u8]) -> Self {
         let mut peers = Self::default();
-        for line in text.split(|byte| *byte == b'\n').take(4 * REMEMBERED + 5) {
+        for line in text.split(|byte| *byte == b'\n').take(4 * REMEMBERED + 6) {
             let mut words = str::from_utf8(line).unwrap_or_default().split_whitespace();
             match words.next() {
                 Some("join") => {
@@ -225,6 +263,7 @@ impl Peers {
                 }
                 Some("cluster") => peers.cluster = Cluster::parse(words),
                 Some("seeds") => peers.seeds = words.next().and_then(|it| it.parse().ok()),
+                Some("silent") => peers.silent = SilentSeeds::parse(words),
                 Some("member") => peers.known.extend(Known::parse(words)),
                 Some("node") => {
                     let address = words.next().and_then(|address| address.parse().ok());
@@ -252,7 +291,9 @@ mod tests {
         let peers = Peers::parse(text);
         assert_eq!(peers.text(), "127.0.0.1:1\n[::1]:2\nnew 7\njoin [::1]:3\njoin a.b:4\n");
         assert_eq!(Peers::parse(peers.text().as_bytes()), peers);
-        assert_eq!(Peers::parse(b"new 7 empty").text(), "new 7 empty\n");
+        for line in ["new 7 empty\n", "silent 7\n", "silent 7 [::1]:3 a.b:4\n"] {
+            assert_eq!(Peers::parse(line.as_bytes()).text(), line);
+        }
     }
 
     #[test]

@@ -68,8 +68,18 @@ pub(crate) struct Round {
     pub(crate) members: BTreeSet<SocketAddr>,
     /// A seed without an address, and why.
     pub(crate) unresolved: Option<String>,
+    /// All seeds without an address.
+    pub(crate) unresolved_names: BTreeSet<Endpoint>,
     /// Whether a source of seeds has listed none.
     pub(crate) lacks_list: bool,
+}
+
+impl Round {
+    /// The seeds' addresses without a live member, and the names without an address.
+    pub(crate) fn silent(&self, core: &Core) -> BTreeSet<Endpoint> {
+        let addresses = missing(core, &self.seeds).into_iter().map(Endpoint::from);
+        addresses.chain(self.unresolved_names.iter().cloned()).collect()
+    }
 }
 
 /// What came of the last attempt to join a node.
@@ -106,7 +116,7 @@ impl Seeds {
         self.last_round.lock().clone()
     }
 
-    fn names(&self) -> BTreeSet<Endpoint> {
+    pub(crate) fn names(&self) -> BTreeSet<Endpoint> {
         let listed = self.listed.lock();
         self.joined.lock().keys().chain(&self.configured).chain(listed.values().flatten()).cloned().collect()
     }
@@ -283,6 +293,7 @@ async fn join_missing(
                 misses_seed = true;
                 silent.push(format!("{name} ({error})"));
                 round.unresolved = silent.last().cloned();
+                round.unresolved_names.insert(name.clone());
             }
         }
         if seeds.tried(&name, attempt) {
@@ -296,9 +307,10 @@ async fn join_missing(
     let view = core.view();
     let others = view.members().iter().filter(|it| it.peer.id != core.id()).map(|it| it.peer.gossip);
     round.members = others.chain(remembered.keys().copied()).collect();
-    let fingerprint = round.fingerprint;
-    let previous = seeds.last_round.lock().replace(Arc::new(round));
-    if previous.is_none_or(|it| it.fingerprint != fingerprint) && !is_alone(core) {
+    let round = Arc::new(round);
+    let previous = seeds.last_round.lock().replace(Arc::clone(&round));
+    let saved_part = |it: &Round| (it.fingerprint, it.silent(core));
+    if previous.is_none_or(|it| saved_part(&it) != saved_part(&round)) && !is_alone(core) {
         core.saves.ask();
     }
 
@@ -311,7 +323,8 @@ async fn join_missing(
         core.woken.notify_one();
     }
     let due = named.is_none_or(|at| at.elapsed() >= NAMED_EVERY);
-    if alone && !silent.is_empty() && !first && due && core.refusal_to_join().is_none() {
+    let is_explained = core.refusal_to_join().is_some() || core.turned_away().is_some();
+    if alone && !silent.is_empty() && !first && due && !is_explained {
         *named = Some(Instant::now());
         tracing::warn!(
             "no response yet from {}; still trying. Is that UDP port open, and are --cluster-name and the secret the \

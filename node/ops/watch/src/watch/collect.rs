@@ -110,6 +110,7 @@ impl Watch {
             is_seeking: !self.mesh.has_settled() && self.mesh.is_alone(),
             obstacle: self.obstacle(),
             refusal_to_join: self.mesh.refusal_to_join(),
+            probation: self.mesh.probation().map(|(lasted, says)| (lasted.as_millis() as u64, says)),
             guards: Some(self.guards()),
             secrets: self.secrets_report(),
             tight_quotas: self.broker.quotas().into_iter().filter(|it| it.is_nearly_full()).collect(),

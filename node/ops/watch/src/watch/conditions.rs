@@ -76,14 +76,19 @@ struct Outcome {
 impl Outcome {
     /// Add something that restarts and failovers cause for a moment. If its age is not known, it counts at once.
     fn lapse(&mut self, finding: Finding) {
-        let is_brief = finding.for_ms.is_some_and(|lasted| lasted < self.patience_ms);
-        if is_brief { &mut self.pending } else { &mut self.findings }.push(finding);
+        if finding.is_brief(self.patience_ms) { &mut self.pending } else { &mut self.findings }.push(finding);
     }
 
     /// Note the nodes of which `is_old` says that their release does not report on this condition.
     fn lacks(&mut self, mesh: &Snapshot, is_old: impl Fn(&NodeRow) -> bool) {
         let old = mesh.answering().filter(|node| is_old(node));
         self.unsettled.extend(old.map(|node| format!("{} runs a release that does not tell", node.host)));
+    }
+}
+
+impl Finding {
+    fn is_brief(&self, patience_ms: u64) -> bool {
+        self.for_ms.is_some_and(|lasted| lasted < patience_ms)
     }
 }
 
@@ -138,7 +143,10 @@ impl Snapshot {
         findings.sort_by_key(|finding| (finding.severity, finding.for_ms.unwrap_or(u64::MAX)));
         (self.findings, self.pending, self.conditions) = (findings, pending, conditions);
 
-        let notes = Vec::from_iter(self.nodes.iter().map(|node| notes::of(self, node)));
+        let notes = Vec::from_iter(self.nodes.iter().map(|node| {
+            let probation = nodes::probation(node).filter(|it| it.is_brief(millis(alarms.settled)));
+            Vec::from_iter(probation.into_iter().chain(notes::of(self, node)))
+        }));
         self.nodes.iter_mut().zip(notes).for_each(|(node, notes)| node.notes = notes);
     }
 

@@ -175,6 +175,7 @@ fn ended(began: &Event, host: &str, at_ms: u64) -> Event {
         "stopped" => format!("{node} is no longer awaited"),
         "no_seed" => format!("{node} no longer looks for its mesh"),
         "other_mesh" => format!("{node} no longer stays out of a mesh"),
+        "probation" => format!("{node} is no longer kept apart by a probation"),
         "unreachable" => format!("{node} reaches all live nodes again"),
         "route_stuck" => format!("{node} no longer has messages that wait for a route"),
         "refusing" => format!("{node} accepts publishes again"),

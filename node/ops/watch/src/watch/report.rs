@@ -202,6 +202,9 @@ pub struct HostFigures {
     /// Why it stays out of a mesh that it reaches.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) refusal_to_join: Option<String>,
+    /// For how many ms it has been on probation, or been turned away by a node that is, and what to do.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) probation: Option<(u64, String)>,
     /// For how long its policies have dropped nothing because it is unsure of them, ms.
     pub(crate) unsure_ms: Option<u64>,
     /// By how much its clock is ahead of its peers', ms, if nothing expires for that reason.

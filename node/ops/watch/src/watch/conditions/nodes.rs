@@ -6,7 +6,7 @@ use bruit_wire::human::{bytes, count, span};
 
 use super::{Outcome, messages::incidents};
 use crate::watch::{
-    findings::Severity,
+    findings::{Finding, Severity},
     incidents::Class,
     report::{Guards, LimitReached, Unreachable},
     snapshot::{NodeRow, Snapshot},
@@ -56,6 +56,7 @@ pub(super) fn present(mesh: &Snapshot, outcome: &mut Outcome) {
             outcome.findings.push(node.finding(Severity::Bad, "other_mesh", says.clone(), None));
             continue;
         }
+        outcome.findings.extend(probation(node).filter(|it| !it.is_brief(outcome.patience_ms)));
         if !figures.is_seeking && figures.obstacle.is_none() {
             continue;
         }
@@ -84,6 +85,12 @@ pub(super) fn present(mesh: &Snapshot, outcome: &mut Outcome) {
         outcome.lapse(node.finding(Severity::Warn, "policies_held", says.to_owned(), node.figures.unsure_ms));
     }
     outcome.findings.extend(incidents(mesh, Class::Clone));
+}
+
+/// While this is brief, it is only a note, and not even pending: every change of a mesh's secret begins with one.
+pub(super) fn probation(node: &NodeRow) -> Option<Finding> {
+    let (for_ms, says) = node.figures.probation.clone().filter(|_| node.figures.refusal_to_join.is_none())?;
+    Some(node.finding(Severity::Warn, "probation", says, Some(for_ms)))
 }
 
 /// The replica that serves an absent node, and how many messages it has. If there are several, the one with most.
