@@ -14,6 +14,7 @@ mod listing;
 mod lives;
 mod policies;
 mod roll_call;
+mod slowness;
 mod spread;
 mod suspect;
 mod swim;
@@ -414,6 +415,9 @@ impl Mesh {
         while let Some(due) = self.timers.take_due(now.elapsed) {
             if due.judges() {
                 self.late = 0;
+            }
+            if self.put_off_for_slowness(now, due) {
+                continue;
             }
             match due {
                 Due::Indirect => self.probe_indirectly(now),

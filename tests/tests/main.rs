@@ -127,6 +127,7 @@ mod mesh {
     mod relay_scale;
     mod relay_sharing;
     mod relay_stats;
+    mod restarts;
     mod scripts;
     mod strangers;
     mod trunks;

@@ -85,7 +85,9 @@ pub(super) struct Exchanging {
     behind: bool,
     /// Some peer has sent all that it knew, or knew the same.
     is_informed: bool,
+    /// When the last exchange began, and when one last ended.
     last: Option<Duration>,
+    pub(super) ended: Option<Duration>,
     /// How many exchanges in a row failed or brought nothing.
     barren: u32,
     /// Number of changes that the current exchange has brought.
@@ -130,8 +132,7 @@ impl Mesh {
         if peer.is_some() {
             self.exchange.wanted = peer;
         }
-        let earliest =
-            self.exchange.last.map_or(now.elapsed, |last| now.elapsed.max(last + APART + self.slowness));
+        let earliest = self.exchange.last.map_or(now.elapsed, |last| now.elapsed.max(last + APART));
         self.timers.set_no_later(Due::Exchange, earliest);
     }
 
@@ -259,6 +260,7 @@ impl Mesh {
     pub fn exchange_over(&mut self, now: Now, peer: &Peer, bytes: Option<u64>) {
         // Another one may have begun since this one was given up.
         self.exchange.busy.take_if(|(id, _)| *id == peer.id);
+        self.exchange.ended = Some(now.elapsed);
         match bytes {
             Some(bytes) => {
                 self.tally.exchanges += 1;
@@ -274,7 +276,7 @@ impl Mesh {
             return;
         }
         if self.exchange.behind || self.exchange.wanted.is_some() || self.catalogue.misses(self.live()) {
-            let apart = (APART * (1 << self.exchange.barren)).min(APART_MAX) + self.slowness;
+            let apart = (APART * (1 << self.exchange.barren)).min(APART_MAX);
             let apart = apart.mul_f64(self.rng.random_range(0.8..1.2));
             self.timers.set(Due::Exchange, now.elapsed + apart);
         }

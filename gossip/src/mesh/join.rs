@@ -37,8 +37,6 @@ const OUTRANKED_BY: u64 = 1 << 20;
 /// Minimum interval between two new identities. It doubles with each one in a streak, up to `DOUBLINGS_MAX` times.
 const RENEWAL_APART: Duration = Duration::from_millis(200);
 const DOUBLINGS_MAX: u32 = 6;
-/// After this long without a new identity, a streak is over.
-const STREAK_ENDS: Duration = Duration::from_secs(60);
 
 impl Mesh {
     /// Which of `policies`, `pauses` and `deletions` this node would bring to a mesh that it joins.
@@ -167,7 +165,7 @@ impl Mesh {
         if *peer == self.me {
             // The incarnation does not matter: death holds for all of them.
             self.hear_about_me(now, 0, State::Down);
-        } else if peer.win_addr_conflict(&self.me) && self.renewals.try_renew(now.elapsed) {
+        } else if peer.win_addr_conflict(&self.me) && self.try_renew(now) {
             self.outrank(now, peer);
         }
 
@@ -246,26 +244,25 @@ impl Mesh {
 #[derive(Debug, Default)]
 pub(super) struct Renewals {
     last: Option<Duration>,
-    /// New identities in close succession.
+    /// Whether the present identity was contested sooner than any verdict can come.
+    is_displaced: bool,
+    /// How many identities in a row were.
     streak: u32,
 }
 
-impl Renewals {
+impl Mesh {
     /// Return whether the node may take a new identity now, and count it if so.
-    pub(super) fn try_renew(&mut self, now: Duration) -> bool {
-        let Some(last) = self.last else {
-            self.last = Some(now);
-            return true;
-        };
-        let since = now.saturating_sub(last);
-        if since > STREAK_ENDS {
-            self.streak = 0;
-        }
-        if since < RENEWAL_APART * (1 << self.streak) {
+    pub(super) fn try_renew(&mut self, now: Now) -> bool {
+        let Renewals { last, is_displaced, streak } = &mut self.renewals;
+        let since = last.map_or(Duration::MAX, |last| now.elapsed.saturating_sub(last));
+        // An identity that has lasted until a verdict was lost to a stall or a partition. However often those come, the node
+        // has to be back when each ends.
+        *is_displaced |= since < self.pace.suspicion_min(self.roster.nodes());
+        if *is_displaced && since < RENEWAL_APART * (1 << *streak) {
             return false;
         }
-        self.streak = (self.streak + 1).min(DOUBLINGS_MAX);
-        self.last = Some(now);
+        *streak = if *is_displaced { (*streak + 1).min(DOUBLINGS_MAX) } else { 0 };
+        (*last, *is_displaced) = (Some(now.elapsed), false);
         true
     }
 }

@@ -36,9 +36,6 @@ const MORE_LOOKS_MAX: u32 = 16;
 const SILENCE: u32 = 4;
 /// How many times the tolerance for late timers may double.
 const LATE_MAX: u32 = 6;
-/// A suspicion lasts at least this many times the [slowness](Mesh::set_slowness). Where hosts compete for CPU, the unluckiest waits
-/// much longer than most.
-const SLOW_SUSPICION: u32 = 8;
 
 /// foca's current probe.
 #[derive(Debug, Default)]
@@ -46,6 +43,7 @@ pub(super) struct Probe {
     pub(super) token: Option<TimerToken>,
     pub(super) indirect: Option<Timer<Peer>>,
     target: Option<(Peer, u8)>,
+    pub(super) began: Duration,
     /// When the ping was sent; `None` once it was answered, or if the time since then means nothing.
     sent: Option<Duration>,
     answered: bool,
@@ -60,7 +58,7 @@ pub(super) struct Probe {
 impl Probe {
     pub(super) fn begin(&mut self, now: Duration, peer: Peer, number: u8) {
         self.target = Some((peer, number));
-        self.sent = Some(now);
+        (self.began, self.sent) = (now, Some(now));
         self.answered = false;
     }
 }
@@ -70,26 +68,19 @@ impl Probe {
 pub(super) struct LookingAt {
     peer: Peer,
     nonce: u32,
-    sent: Duration,
+    pub(super) sent: Duration,
     times: u32,
 }
 
 impl Mesh {
-    /// Say by how much this node, or most of its peers, have lately been late. Confirmations prove nothing while all are slow, so
-    /// probes, verdicts and exchanges then wait longer.
-    #[doc(hidden)]
-    pub const fn set_slowness(&mut self, slowness: Duration) {
-        self.slowness = slowness;
-    }
-
     /// How long to wait for a member's own answer.
     pub(super) fn answer_timeout(&self) -> Duration {
-        (self.pace.rtt(self.roster.nodes()) * self.health.factor()).max(self.slowness)
+        self.pace.rtt(self.roster.nodes()) * self.health.factor()
     }
 
     /// How long a probe may take: a direct round trip, and one through another member.
     pub(super) fn probe_period(&self) -> Duration {
-        (self.pace.period(self.roster.nodes()) * self.health.factor()).max(self.slowness * 3)
+        self.pace.period(self.roster.nodes()) * self.health.factor()
     }
 
     pub(super) fn probe_next(&mut self, now: Now) {
@@ -338,10 +329,6 @@ impl Mesh {
 
     pub(super) fn verdict(&mut self, now: Now, address: SocketAddr) {
         let Some(case) = self.cases.of(address).filter(|case| case.mine.is_some()) else { return };
-        if case.mine.is_some_and(|since| now.elapsed < since + self.slowness * SLOW_SUSPICION) {
-            // In small steps, since the slowness may pass sooner.
-            return self.timers.set(Due::Verdict(address), now.elapsed + self.pace.gossip());
-        }
         let (peer, incarnation) = (case.peer, case.incarnation);
         let guilty = self
             .roster

@@ -219,7 +219,7 @@ impl Mesh {
         if state == State::Alive || (state == State::Suspect && incarnation < self.incarnation) {
             return;
         }
-        if state == State::Down && !self.renewals.try_renew(now.elapsed) {
+        if state == State::Down && !self.try_renew(now) {
             return;
         }
         if state == State::Suspect {

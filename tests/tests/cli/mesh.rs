@@ -40,6 +40,7 @@ fn lookups_are_answered_by_any_node() {
     mesh[0].client().publish("orders", "x");
     let _consumer = mesh[0].consumer("orders", "billing", 1);
     mesh[1].wait_for_channel_name("orders", "billing");
+    mesh.wait_for_producers("orders", &[0]);
     let address = mesh[0].tcp_address().to_string();
     let table = asked(&mesh[1], &["lookup", "orders", "-o", "table"]);
     assert!(table.stdout.contains(&address) && table.stdout.ends_with("channels: billing\n"), "{table:?}");

@@ -34,6 +34,45 @@ fn a_dead_node_is_found_even_if_the_slowness_lasts() {
 }
 
 #[test]
+fn probes_are_slow_only_for_as_long_as_the_slowness_lasts() {
+    let found_within_3_s = |slowness_lasts| {
+        let mut net = Net::of(2);
+        net.set_slowness(ms(2_500));
+        net.run(ms(8_000));
+        net.set_slowness(if slowness_lasts { ms(2_500) } else { ms(0) });
+        net.nodes.remove(&address(1));
+        net.run(ms(3_000));
+        net.has_called_down()
+    };
+    assert_eq!([false, true].map(found_within_3_s), [true, false]);
+}
+
+#[test]
+fn a_node_that_stalls_again_and_again_is_back_after_each_stall() {
+    let mut net = Net::of(3);
+    for stall in 1..=15 {
+        net.nodes.get_mut(&address(2)).unwrap().paused = net.now + ms(4_000);
+        net.run(ms(3_999));
+        assert_eq!(net.in_state(0, MemberState::Down), [2], "stall {stall}");
+        net.run(ms(500));
+        assert_eq!(net.alive(0), [0, 1, 2], "stall {stall}");
+        net.run(ms(2_000));
+    }
+}
+
+#[test]
+fn identities_that_are_displaced_at_once_come_ever_more_slowly() {
+    let mut net = Net::of(2);
+    let mut renewals = 0;
+    for _ in 0..1_200 {
+        net.now += ms(50);
+        let now = net.clock();
+        renewals += u32::from(net.node(0).try_renew(now));
+    }
+    assert_eq!(renewals, 10);
+}
+
+#[test]
 fn nobody_is_called_down_when_a_partition_heals() {
     let mut net = Net::of(12);
     net.partition(&[0, 1, 2, 3], &[4, 5, 6, 7, 8, 9, 10, 11]);

@@ -19,6 +19,7 @@ use std::{
 };
 
 use bruit_broker::Channel;
+use bruit_cluster::pacing::Delay;
 use bruit_gossip::{ChannelHash, Member, NodeId, Peer, View, rank};
 use bruit_wire::invitation::Invitation;
 use tokio::time::Instant;
@@ -54,6 +55,8 @@ struct Case {
     hash: ChannelHash,
     /// How many nodes were invited in the last round.
     wave: u8,
+    /// The time that they have to take the messages, until it is over.
+    round: Option<Delay>,
     /// The nodes that were invited and have not come, each with when.
     invited: BTreeMap<NodeId, Instant>,
 }
@@ -128,7 +131,13 @@ impl Inviter {
     fn follow_channels(&mut self, relays: &Relays, now: Instant) {
         for channel in relays.broker.unclaimed_channels() {
             let hash = ChannelHash::of(channel.topic_key().name().as_str(), channel.name().as_str());
-            let case = Case { channel: Arc::downgrade(&channel), hash, wave: 0, invited: BTreeMap::new() };
+            let case = Case {
+                channel: Arc::downgrade(&channel),
+                hash,
+                wave: 0,
+                round: None,
+                invited: BTreeMap::new(),
+            };
             self.cases.entry(channel.number()).or_insert(case);
             self.agenda.insert(channel.number(), now);
         }
@@ -153,6 +162,12 @@ impl Inviter {
 
     fn look_at(&mut self, relays: &Relays, number: u64, now: Instant, mail: &mut Mail) {
         let Some(case) = self.cases.get_mut(&number) else { return };
+        if let Some(at) = case.round.and_then(|round| relays.mesh.recheck_at(round)) {
+            self.agenda.insert(number, at);
+            return;
+        }
+        case.round = None;
+
         let Some(channel) = case.channel.upgrade() else { return };
         // The same order for all channels, so that they share their connections.
         let mut nodes = candidates(relays, &self.view, &channel, self.view.me());
@@ -180,7 +195,8 @@ impl Inviter {
             case.invited.insert(member.peer.id, now);
             mail.add(&self.view, member, &channel);
         }
-        self.agenda.insert(number, now + ROUND + relays.mesh.extra_time());
+        case.round = Some(Delay::of(ROUND));
+        self.agenda.insert(number, now + ROUND);
     }
 }
 

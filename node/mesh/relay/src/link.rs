@@ -82,9 +82,14 @@ impl Stop {
     }
 
     async fn asked(&self) {
+        self.asked_or(|| false).await;
+    }
+
+    /// Also return if the link `is_done` when the feed has requests for it.
+    async fn asked_or(&self, is_done: impl Fn() -> bool) {
         poll_fn(|cx| {
             self.signal.register(cx);
-            if self.is_asked() { Poll::Ready(()) } else { Poll::Pending }
+            if self.is_asked() || is_done() { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;
     }
@@ -132,7 +137,9 @@ pub(super) async fn run(
         feed.drop_parked(link);
     }
     if outcome.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionReset) {
-        let _ = timeout(LAST_ANSWERS, stop.asked()).await;
+        // The next link waits for this one, so it ends with the last answer.
+        let is_answered = || feed.link_stats(link).is_none_or(|stats| stats.in_flight == 0);
+        let _ = timeout(LAST_ANSWERS, stop.asked_or(is_answered)).await;
     }
     feed.close(link);
     match outcome {

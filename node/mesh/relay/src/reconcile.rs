@@ -16,7 +16,7 @@ use std::{
 };
 
 use bruit_broker::Client;
-use bruit_cluster::MeshLimit;
+use bruit_cluster::{MeshLimit, pacing::Delay};
 use bruit_env::Backoff;
 use bruit_gossip::{Capability, ChannelHash, Interest, NodeId, View, rank};
 use bruit_wire::{ChannelName, TopicName, invitation::Invitation};
@@ -101,8 +101,8 @@ pub(super) struct Attempt {
 pub(super) enum LinkState {
     Opening,
     Open,
-    /// To be tried again at this time.
-    Waiting(Instant),
+    /// To be tried again, after a delay if it has failed.
+    Waiting(Option<Delay>),
 }
 
 /// Why a link is wanted, the weakest reason first.
@@ -454,10 +454,16 @@ impl Relays {
                 attempt.may_give_way = may_give_way;
                 (attempt.state, attempt.backoff)
             });
+            if let Some((LinkState::Waiting(Some(delay)), _)) = known
+                && let Some(at) = self.mesh.recheck_at(delay)
+            {
+                fed.look_by(at);
+                is_settled = false;
+                continue;
+            }
             match known {
                 Some((LinkState::Open, _)) => continue,
                 Some((LinkState::Opening, _)) => {}
-                Some((LinkState::Waiting(until), _)) if until > now => fed.look_by(until),
                 None if look.counts[fed.kind] >= room(reason) && reason == Reason::IsAmongFirst => continue,
                 None if look.counts[fed.kind] >= room(reason) => fed.missing += 1,
                 _ => {
@@ -506,12 +512,8 @@ impl Relays {
                 }
                 if let Some(attempt) = fed.links.get_mut(&key) {
                     // Only a failure has to wait. An invitation may be here already.
-                    let pause = if stop.is_idle() {
-                        Duration::ZERO
-                    } else {
-                        relays.mesh.retry_delay(attempt.backoff)
-                    };
-                    attempt.state = LinkState::Waiting(Instant::now() + pause);
+                    let delay = (!stop.is_idle()).then(|| relays.mesh.retry_delay(attempt.backoff));
+                    attempt.state = LinkState::Waiting(delay);
                     attempt.backoff = BACKOFF.after(attempt.backoff);
                 }
             });

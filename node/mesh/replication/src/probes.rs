@@ -9,12 +9,13 @@ use std::{
 use bruit_cluster::{
     ask::{Request, Who},
     fan_out::FanOut,
+    pacing::Delay,
 };
 use bruit_control::{Share, latency::Probe};
 use bruit_gossip::NodeId;
 use bruit_wire::peer::Purpose;
 use serde::Deserialize;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use super::{Replication, task::Task};
 
@@ -56,12 +57,11 @@ impl Replication {
                 self.batch_sent.notified().await;
             }
             // Before the wait, so that a stream counts too which is given up meanwhile for being late.
-            let (tasks, look) =
-                (self.tasks_of_own_replicas(), Instant::now() + LOOK + self.mesh.extra_time());
+            let (tasks, look) = (self.tasks_of_own_replicas(), Delay::of(LOOK));
             if !probed.is_empty() {
                 self.compare_nodes(&Vec::from_iter(probed)).await;
             }
-            sleep_until(look).await;
+            self.mesh.wait(look).await;
 
             let waits =
                 tasks.iter().filter_map(|task| Some((task.route.peer.id, task.stopwatch.lock().take()?)));

@@ -153,15 +153,25 @@ impl Coordinator {
         }
     }
 
-    /// From when on a new ledger may grant anything.
-    fn opens(&self) -> u64 {
-        let handover = millis(self.mesh.patience_with_all(Duration::from_millis(HANDOVER)).limit());
+    /// When the handover to a new ledger has begun, if there is anybody to hand over.
+    fn handover_began(&self) -> Option<u64> {
         match self.changed_at() {
-            0 if self.mesh.view().members().len() <= 1 => 0,
+            0 if self.mesh.view().members().len() <= 1 => None,
             // The change has not been noted yet.
-            0 => self.now() + handover,
-            changed_at => changed_at + handover,
+            0 => Some(self.now()),
+            changed_at => Some(changed_at),
         }
+    }
+
+    /// Keep a ledger closed for the next moment, if the handover that `began` at some time goes on. Return whether it does.
+    ///
+    /// An overload prolongs a handover, but only for as long as it lasts.
+    fn await_handover(&self, ledger: &mut Ledger, began: u64, now: u64) -> bool {
+        let end = began + millis(self.mesh.patience_with_all(Duration::from_millis(HANDOVER)).limit());
+        if now < end {
+            ledger.open_no_sooner(end.min(now + HANDOVER / 4));
+        }
+        now < end
     }
 
     /// Whether an owner has just gone, and nobody can say yet which of its messages are in flight.
@@ -250,7 +260,9 @@ impl Coordinator {
     /// Return once the ledger has nothing to remember, or another node or another policy takes its place. That closes the links.
     async fn keep_ledger(&self, queue: &Queue, events: &mut mpsc::Receiver<Event>) {
         let throttle = || self.broker.policies().throttle(queue.0.as_str(), queue.1.as_str());
-        let Some(mut ledger) = throttle().map(|it| Ledger::new(it, self.now(), self.opens())) else {
+        let mut handover = self.handover_began();
+        let opens = handover.map_or(0, |began| began + HANDOVER);
+        let Some(mut ledger) = throttle().map(|it| Ledger::new(it, self.now(), opens)) else {
             return;
         };
         if ledger.throttle().concurrency.is_some() && self.awaits_owner(queue) {
@@ -268,6 +280,7 @@ impl Coordinator {
             };
             let first = timeout(Duration::from_millis(pause), events.recv()).await.ok().flatten();
             let now = self.now();
+            handover = handover.filter(|began| self.await_handover(&mut ledger, *began, now));
             for event in first.into_iter().chain(std::iter::from_fn(|| events.try_recv().ok())) {
                 match event {
                     Event::Join { participant, owner, demand, grants } => {

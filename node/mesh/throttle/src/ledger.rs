@@ -190,6 +190,12 @@ impl Ledger {
         now >= self.opens
     }
 
+    /// Grant nothing before a time, and gather no tokens either.
+    pub(crate) fn open_no_sooner(&mut self, at: u64) {
+        self.opens = self.opens.max(at);
+        self.bucket.filled = self.bucket.filled.max(at);
+    }
+
     /// Grant nothing for another [`HANDOVER`].
     pub(crate) fn stay_closed(&mut self, now: u64) {
         self.opens = self.opens.max(now + HANDOVER);

@@ -22,6 +22,7 @@ use super::{
 use crate::{
     core::{Core, unused::idleness::Idleness},
     membership::roll_call,
+    transport::pacing::Delay,
 };
 
 /// Who has asked for such a deletion, in the log and in events.
@@ -114,7 +115,7 @@ async fn keep_count(core: &Arc<Core>) {
     let mut attempts = 0;
     loop {
         policy_is_set(core).await;
-        sleep((TICK * attempts).clamp(TICK, PAUSE_MAX) + core.pacing.extra_time()).await;
+        core.pacing.wait(Delay::of((TICK * attempts).clamp(TICK, PAUSE_MAX))).await;
 
         let voters = usage::voters(core, &core.view());
         if voters.want_roll_call() && roll_call::call(core, &voters.live, |it| voters.is_majority(it)).await {

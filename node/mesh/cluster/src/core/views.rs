@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::{Core, late_policies::NextView};
+use super::{Core, joining::Stage, late_policies::NextView};
 
 impl Core {
     /// Show readers the current view and have the names saved, if anything has changed. Return whether it has.
@@ -24,6 +24,16 @@ impl Core {
         self.wake_readers();
         self.saves.ask();
         true
+    }
+
+    /// Go on to a stage of joining, unless the node is there or beyond. Return whether it has.
+    pub(crate) fn reach(&self, stage: Stage) -> bool {
+        let has_advanced = self.joining.lock().reach(stage);
+        if has_advanced {
+            // Readers look at the stage whenever there is a new view, and in a quiet mesh none may follow for seconds.
+            self.wake_readers();
+        }
+        has_advanced
     }
 
     /// Wait until the catalogue and the broker have followed what the other one has now.

@@ -14,7 +14,7 @@ use crate::{
     membership::invitations,
     transport::{
         bulk::{BulkStream, ServeStream},
-        pacing::{Turn, Work},
+        pacing::{Delay, Turn, Work},
         patience::Patience,
         routing, trunk,
     },
@@ -73,7 +73,7 @@ impl MeshHandle {
         self.core.pacing.slowness()
     }
 
-    /// What that adds to a timeout.
+    /// What that adds to a timeout at this moment. A wait takes a [`Delay`] instead, which ends with the slowness.
     #[doc(hidden)]
     pub fn extra_time(&self) -> Duration {
         self.core.pacing.extra_time()
@@ -92,10 +92,22 @@ impl MeshHandle {
         self.core.pacing.turn(work, peer).await
     }
 
-    /// How long to wait before a retry: about `backoff`, with jitter, and longer in an overload.
+    /// The delay before a retry: about `backoff`, with jitter, and longer in an overload.
     #[doc(hidden)]
-    pub fn retry_delay(&self, backoff: Duration) -> Duration {
+    pub fn retry_delay(&self, backoff: Duration) -> Delay {
         self.core.pacing.retry_delay(backoff)
+    }
+
+    /// When to ask again whether a delay is over. `None` if it is.
+    #[doc(hidden)]
+    pub fn recheck_at(&self, delay: Delay) -> Option<Instant> {
+        self.core.pacing.recheck_at(delay)
+    }
+
+    /// Sleep until a delay is over.
+    #[doc(hidden)]
+    pub async fn wait(&self, delay: Delay) {
+        self.core.pacing.wait(delay).await;
     }
 
     /// Begin to wait for a node.

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use bruit_gossip::NodeId;
-use tokio::time::sleep;
 
-use crate::core::Core;
+use crate::{core::Core, transport::pacing::Delay};
 
 /// So many members are called in one step. More responses at once could overflow the socket's buffer.
 const CALLED: usize = 64;
@@ -19,7 +18,7 @@ pub(crate) async fn call(core: &Core, nodes: &[NodeId], is_enough: impl Fn(usize
     core.state.lock().mesh.begin_roll_call();
     for _ in 0..peers / CALLED + SPARE_STEPS {
         core.with_mesh(|mesh, _| mesh.call_roll(CALLED));
-        sleep(STEP + core.pacing.extra_time()).await;
+        core.pacing.wait(Delay::of(STEP)).await;
 
         let is_present = |id: &&NodeId| **id == core.id() || core.state.lock().mesh.is_present(**id);
         if is_enough(nodes.iter().filter(is_present).count()) {

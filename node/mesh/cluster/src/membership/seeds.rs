@@ -16,7 +16,7 @@ use ring::digest::{SHA256, digest};
 use tokio::{
     select,
     sync::Notify,
-    time::{Instant, sleep, timeout},
+    time::{Instant, timeout},
 };
 
 use super::{discovery, recall};
@@ -218,7 +218,7 @@ pub(crate) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, mut remembered: Reme
             biased;
             () = exit.told() => return,
             () = seeds.woken.notified() => {}
-            () = sleep(delay) => {}
+            () = core.pacing.wait(delay) => {}
         }
     }
 }
@@ -246,7 +246,7 @@ async fn follow(core: Arc<Core>, seeds: Arc<Seeds>, position: usize, source: See
             _ if is_alone(&core) && !core.has_left() => LIST_ALONE,
             _ => RETRY_JOINED,
         };
-        sleep(core.pacing.retry_delay(delay)).await;
+        core.pacing.wait(core.pacing.retry_delay(delay)).await;
     }
 }
 
@@ -319,7 +319,7 @@ async fn join_missing(
         core.woken.notify_one();
     }
     let hopes = has_missing || !silent.is_empty() || !remembered.is_empty();
-    if alone && !hopes && core.joining.lock().reach(Stage::Alone) {
+    if alone && !hopes && core.reach(Stage::Alone) {
         core.woken.notify_one();
     }
     let due = named.is_none_or(|at| at.elapsed() >= NAMED_EVERY);

@@ -16,7 +16,7 @@ use bruit_env::exit::Exiting;
 use bruit_gossip::{Capability, MemberState, MeshTime, NodeId, Peer, REMEMBERED, View};
 use bruit_wire::peer::Purpose;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use self::{
     clocks::{Agreement, Reading},
@@ -26,7 +26,7 @@ use self::{
 use super::{ask, exchange, peers::Peers, recall};
 use crate::{
     core::{Core, outlived::Outlived},
-    transport::{fan_out::FanOut, quic::PeerStream},
+    transport::{fan_out::FanOut, pacing::Delay, quic::PeerStream},
 };
 
 /// Pause between two rounds of questions, and for a node that has just become unsure.
@@ -187,7 +187,7 @@ impl Inquiry {
     async fn pause(&self) {
         let end = Instant::now() + INTERVAL;
         while Instant::now() < end && self.unsure_for().is_some_and(|lasted| lasted < SURE_FOR) {
-            sleep(self.core.pacing.retry_delay(HURRIED).clamp(HURRIED, INTERVAL)).await;
+            let _ = timeout_at(end, self.core.pacing.wait(Delay::of(HURRIED))).await;
             if self.readings.is_empty() || self.company() != Company::CutOff {
                 return;
             }

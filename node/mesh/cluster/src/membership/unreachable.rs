@@ -8,11 +8,11 @@ use std::{sync::Arc, time::Duration};
 
 use bruit_gossip::Peer;
 use bruit_wire::peer::Purpose;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::{
     core::Core,
-    transport::{fan_out::FanOut, quic::Pool},
+    transport::{fan_out::FanOut, pacing::Delay, quic::Pool},
 };
 
 /// The pause between two rounds of pings, and how long a stream may take before it counts as a doubt. Both grow in an overload.
@@ -21,7 +21,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// Keep pinging the members that are in doubt.
 pub(crate) async fn run(core: Arc<Core>, pool: Arc<Pool>) {
     loop {
-        sleep(INTERVAL.max(core.pacing.retry_delay(INTERVAL))).await;
+        core.pacing.wait(Delay::of(INTERVAL)).await;
         let indirect = core.state.lock().mesh.take_reached_indirectly();
         indirect.iter().for_each(|peer| pool.unanswered.lock().expect(peer));
 

@@ -96,7 +96,8 @@ async fn follow(core: Arc<Core>, detector: &Detector, mut local: Local, exit: Ex
             shown = Shown { at, waits: false, interval: view_interval(core.view().members().len()) };
             core.progress.shown_changes.raise(told);
             // Only now: a new topic takes its channels from the view.
-            if has_names && core.joining.lock().reach(Stage::Joined) {
+            if has_names && core.reach(Stage::Joined) {
+                tracing::debug!("the mesh's names and policies have arrived");
                 core.state.lock().clones.member_since.get_or_insert(now.wall_ms);
                 core.saves.ask();
             }

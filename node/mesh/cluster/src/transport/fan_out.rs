@@ -2,8 +2,9 @@
 
 use bruit_env::BoxFut;
 use tokio::{
+    select,
     sync::mpsc,
-    time::{Instant, timeout_at},
+    time::{Instant, sleep_until},
 };
 
 /// Jobs that are running. Each goes on if nobody waits for it any more: a connection to an earlier process of a peer is given up
@@ -24,19 +25,27 @@ impl<T: Send + 'static> FanOut<T> {
     }
 
     /// The results in the order in which they come. A job that was dropped, as when the node stops, has none.
-    pub async fn all(mut self) -> Vec<T> {
-        let mut all = Vec::new();
-        while let Some(result) = self.0.recv().await {
-            all.push(result);
-        }
-        all
+    pub async fn all(self) -> Vec<T> {
+        self.before(std::future::pending()).await
     }
 
     /// Those that come before `deadline`.
-    pub async fn until(mut self, deadline: Instant) -> Vec<T> {
+    pub async fn until(self, deadline: Instant) -> Vec<T> {
+        self.before(sleep_until(deadline)).await
+    }
+
+    /// Those that come before `timeout` is over.
+    pub(crate) async fn before(mut self, timeout: impl Future<Output = ()>) -> Vec<T> {
         let mut all = Vec::new();
-        while let Ok(Some(result)) = timeout_at(deadline, self.0.recv()).await {
-            all.push(result);
+        let collect = async {
+            while let Some(result) = self.0.recv().await {
+                all.push(result);
+            }
+        };
+        select! {
+            biased;
+            () = collect => {}
+            () = timeout => {}
         }
         all
     }

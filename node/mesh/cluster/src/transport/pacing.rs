@@ -9,6 +9,9 @@
 //!    dead peers would hold up all others.
 //! 3. **A failed attempt delays the next** at the same peer, twice as long each time, with jitter. A peer that has restarted or come
 //!    back starts afresh.
+//!
+//! **A delay ends with its cause.** Right after a stall of a few seconds, the slowness is as high as in the worst overload. So what it
+//! adds to a wait is never stored: a [`Delay`] has only the plain time, and the rest is looked up while it runs.
 
 mod slowness;
 
@@ -16,7 +19,6 @@ use std::{
     collections::{BTreeMap, VecDeque},
     io,
     net::SocketAddr,
-    pin::pin,
     sync::Arc,
     time::Duration,
 };
@@ -26,11 +28,12 @@ use bruit_gossip::{NodeId, Peer};
 use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::{
+    select,
     sync::Notify,
-    time::{Instant, sleep_until, timeout, timeout_at},
+    time::{Instant, sleep_until, timeout_at},
 };
 
-use self::slowness::Slowness;
+use self::slowness::{PAUSE, Slowness};
 
 /// How often a request has to wait for a slow host: for the handshake, the hello, the request itself, and a lost packet.
 const WAITS: u32 = 4;
@@ -38,7 +41,10 @@ const WAITS: u32 = 4;
 const USUAL: Duration = Duration::from_millis(50);
 /// How often a prolonged timeout checks whether the slowness has passed.
 pub(crate) const RECHECK: Duration = Duration::from_millis(250);
-/// For how long after its delay a failure is remembered.
+/// How many further wake-ups follow a pause, and how soon. With two, a host that stalls every other second is mostly on time.
+const SECOND_LOOKS: usize = 2;
+const SOON: Duration = Duration::from_millis(100);
+/// For how long a failure is remembered.
 const REMEMBERED: Duration = Duration::from_secs(60);
 
 /// A kind of attempt. Each has its own limit, because one may wait for another.
@@ -77,6 +83,26 @@ impl Work {
     }
 }
 
+/// A wait that is longer for as long as the node measures slowness.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Delay {
+    since: Instant,
+    plain: Duration,
+    /// How much of the plain and the extra time it takes.
+    percent: u32,
+}
+
+impl Delay {
+    /// One that begins now, and takes all of the `plain` and the extra time.
+    pub fn of(plain: Duration) -> Self {
+        Self { since: Instant::now(), plain, percent: 100 }
+    }
+
+    fn end(self, extra_time: Duration) -> Instant {
+        self.since + (self.plain + extra_time) * self.percent / 100
+    }
+}
+
 /// One for each node. See the [module](self).
 pub(crate) struct Pacing {
     slowness: Mutex<Slowness>,
@@ -98,8 +124,7 @@ struct Attempts {
 /// The last attempt at a peer, which has failed.
 struct Failure {
     peer: Peer,
-    backoff: Duration,
-    retry_at: Instant,
+    delay: Delay,
 }
 
 /// The permission for one attempt. Dropping it counts as a failure.
@@ -128,12 +153,23 @@ impl Pacing {
         WAITS * self.slowness()
     }
 
-    /// Sleep, and note how late this thread wakes up. Only one task may do so.
+    /// Sleep for at least `time`, and note how late this thread wakes up. Only one task may do so.
     pub(crate) async fn sleep_and_measure(&self, time: Duration) {
+        if self.measure(time).await >= PAUSE {
+            // Whether that was a stall or an overload shows only at the next wake-ups, and all delays wait for the answer.
+            for _ in 0..SECOND_LOOKS {
+                self.measure(SOON).await;
+            }
+        }
+    }
+
+    /// Sleep, and return how late this thread has woken up.
+    async fn measure(&self, time: Duration) -> Duration {
         let due = Instant::now() + time;
         self.slowness.lock().expect_wake_up(due);
         sleep_until(due).await;
         self.slowness.lock().note_wake_up(Instant::now());
+        due.elapsed()
     }
 
     /// Note by how much a peer's response took longer than the network needs.
@@ -141,33 +177,47 @@ impl Pacing {
         self.slowness.lock().note_response(Instant::now(), from, delay);
     }
 
+    /// When to ask again whether a delay is over. `None` if it is.
+    pub(crate) fn recheck_at(&self, delay: Delay) -> Option<Instant> {
+        let (now, plain_end) = (Instant::now(), delay.end(Duration::ZERO));
+        if now < plain_end {
+            return Some(plain_end);
+        }
+        let end = delay.end(self.extra_time());
+        (now < end).then(|| end.min(now + RECHECK))
+    }
+
+    /// Sleep until a delay is over.
+    pub(crate) async fn wait(&self, delay: Delay) {
+        while let Some(at) = self.recheck_at(delay) {
+            sleep_until(at).await;
+        }
+    }
+
     /// # Errors
     /// [`io::ErrorKind::TimedOut`], if `work` takes longer than `limit` and the extra time.
     pub(crate) async fn within<T>(&self, limit: Duration, work: impl Future<Output = T>) -> io::Result<T> {
-        let (mut work, mut wait, began) = (pin!(work), limit, Instant::now());
-        while !wait.is_zero() {
-            if let Ok(done) = timeout(wait, &mut work).await {
-                return Ok(done);
+        select! {
+            biased;
+            done = work => Ok(done),
+            () = self.wait(Delay::of(limit)) => {
+                let seconds = limit.as_secs_f32().ceil();
+                Err(io::Error::new(io::ErrorKind::TimedOut, format!("no response within {seconds:.0} s")))
             }
-            wait = (limit + self.extra_time()).saturating_sub(began.elapsed()).min(RECHECK);
         }
-        Err(io::Error::new(
-            io::ErrorKind::TimedOut,
-            format!("no response within {:.0} s", limit.as_secs_f32().ceil()),
-        ))
     }
 
-    /// How long to wait before a retry: between half and all of the `backoff` and the extra time.
-    pub(crate) fn retry_delay(&self, backoff: Duration) -> Duration {
-        (backoff + self.extra_time()) * self.jitter.lock().random_range(50..=100) / 100
+    /// The delay before a retry: between half and all of the `backoff` and the extra time.
+    pub(crate) fn retry_delay(&self, backoff: Duration) -> Delay {
+        Delay { percent: self.jitter.lock().random_range(50..=100), ..Delay::of(backoff) }
     }
 
     /// Wait until an attempt at `peer` may begin.
     pub(crate) async fn turn(self: &Arc<Self>, work: Work, peer: &Peer) -> Turn {
         let failures = &self.attempts(work).failures;
-        let retry_at = failures.lock().get(&peer.id).filter(|it| it.peer == *peer).map(|it| it.retry_at);
-        if let Some(retry_at) = retry_at.filter(|at| *at > Instant::now()) {
-            sleep_until(retry_at).await;
+        let delay = failures.lock().get(&peer.id).filter(|it| it.peer == *peer).map(|it| it.delay);
+        if let Some(delay) = delay {
+            self.wait(delay).await;
         }
         let mut turn = self.turn_for_anybody(work).await;
         turn.peer = Some(*peer);
@@ -192,10 +242,10 @@ impl Pacing {
 
     fn note_failure(&self, work: Work, peer: Peer) {
         let (now, mut failures) = (Instant::now(), self.attempts(work).failures.lock());
-        failures.retain(|_, failure| now < failure.retry_at + REMEMBERED);
+        failures.retain(|_, failure| now < failure.delay.since + REMEMBERED);
         let earlier = failures.get(&peer.id).filter(|it| it.peer == peer);
-        let backoff = earlier.map_or(work.backoff().first, |it| work.backoff().after(it.backoff));
-        failures.insert(peer.id, Failure { peer, backoff, retry_at: now + self.retry_delay(backoff) });
+        let backoff = earlier.map_or(work.backoff().first, |it| work.backoff().after(it.delay.plain));
+        failures.insert(peer.id, Failure { peer, delay: self.retry_delay(backoff) });
     }
 }
 

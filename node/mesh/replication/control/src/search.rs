@@ -43,7 +43,16 @@ pub(crate) struct Search {
 #[derive(Debug, Clone, Copy)]
 struct Failure {
     at: Time,
-    avoided_until: Time,
+    /// How many other nodes were unresponsive then.
+    others: u32,
+}
+
+impl Failure {
+    /// Until when other nodes come first, if the `overload` stays as it is.
+    fn avoided_until(self, overload: Duration) -> Time {
+        // Retries get at most half of the attempts, or the search would never get past the best-ranked nodes.
+        self.at + (pause(self.others, overload) * 2 * self.others).min(AVOIDED_MAX)
+    }
 }
 
 impl Search {
@@ -58,8 +67,8 @@ impl Search {
     }
 
     /// Whether other nodes should be tried before this one is again.
-    pub(crate) fn avoids(&self, node: NodeId, now: Time) -> bool {
-        self.failures.get(&node).is_some_and(|failure| now < failure.avoided_until)
+    pub(crate) fn avoids(&self, node: NodeId, now: Time, overload: Duration) -> bool {
+        self.failures.get(&node).is_some_and(|failure| now < failure.avoided_until(overload))
     }
 }
 
@@ -80,11 +89,11 @@ impl Control {
     pub(crate) fn tend_search(&mut self, owner: NodeId) {
         let works = |it: &Stream| it.cargo[&owner] == Share::Full && it.is_described() && !it.is_slow;
         let has_enough = self.streams_of(owner).filter(|(_, it)| works(it)).count() >= self.wanted(owner);
-        let pause = self.pause(self.unresponsive(owner, None));
+        let pause = pause(self.unresponsive(owner, None), self.overload);
         let unanswered = self.lane(owner).search.unanswered.iter().copied();
         let given_up = Vec::from_iter(unanswered.filter(|node| self.stream_to(owner, *node).is_none()));
 
-        let Self { facts, lanes, arrivals, .. } = self;
+        let Self { facts, lanes, arrivals, overload, .. } = self;
         let Some(lane) = lanes.get_mut(&owner) else { return };
         // As holders, they would be asked again and again until each had been heard and released.
         for node in given_up {
@@ -94,7 +103,7 @@ impl Control {
         // A node that has gone down or restarted explains its own failure.
         lane.search.failures.retain(|node, failure| {
             arrivals.get(node).is_some_and(|(_, since)| *since <= failure.at)
-                && facts.now < failure.avoided_until + REMEMBERED
+                && facts.now < failure.avoided_until(*overload) + REMEMBERED
         });
         // A pause ends with its cause.
         lane.search.next_attempt = lane.search.next_attempt.min(lane.search.last_attempt + pause);
@@ -116,7 +125,7 @@ impl Control {
     pub(crate) fn note_attempt(&mut self, owner: NodeId, node: NodeId) {
         // A hash serves as jitter: it differs between servers and between attempts.
         let percent = 50 + (rank(self.facts.me, NodeId::new(self.last_number)) % 51) as u32;
-        let pause = self.pause(self.unresponsive(owner, Some(node))) * percent / 100;
+        let pause = pause(self.unresponsive(owner, Some(node)), self.overload) * percent / 100;
         let (now, lane) = (self.facts.now, self.lanes.entry(owner).or_default());
         if lane.holders.insert(node) {
             lane.search.unanswered.insert(node);
@@ -126,10 +135,8 @@ impl Control {
 
     /// Note that a node's stream has timed out or broken off without having worked.
     pub(crate) fn note_failure(&mut self, owner: NodeId, node: NodeId, now: Time) {
-        // Retries get at most half of the attempts, or the search would never get past the best-ranked nodes.
-        let others = self.unresponsive(owner, Some(node));
-        let avoided_until = now + (self.pause(others) * 2 * others).min(AVOIDED_MAX);
-        self.lanes.entry(owner).or_default().search.failures.insert(node, Failure { at: now, avoided_until });
+        let failure = Failure { at: now, others: self.unresponsive(owner, Some(node)) };
+        self.lanes.entry(owner).or_default().search.failures.insert(node, failure);
     }
 
     /// How many nodes are silent or have failed lately.
@@ -138,13 +145,13 @@ impl Control {
         let failed = self.lane(owner).search.failures.keys().copied();
         BTreeSet::from_iter(silent.chain(failed).filter(|node| Some(*node) != except)).len() as u32
     }
+}
 
-    /// The time between two attempts while so many nodes are `unresponsive`.
-    fn pause(&self, unresponsive: u32) -> Duration {
-        match unresponsive {
-            0 => Duration::ZERO,
-            1..MANY => self.overload * unresponsive,
-            MANY.. => self.overload * MANY + PAUSE * (1 << (unresponsive - MANY).min(DOUBLINGS_MAX)),
-        }
+/// The time between two attempts while so many nodes are `unresponsive`.
+fn pause(unresponsive: u32, overload: Duration) -> Duration {
+    match unresponsive {
+        0 => Duration::ZERO,
+        1..MANY => overload * unresponsive,
+        MANY.. => overload * MANY + PAUSE * (1 << (unresponsive - MANY).min(DOUBLINGS_MAX)),
     }
 }

@@ -31,6 +31,7 @@ use crate::{
         ask::{Missing, NodeName},
         port_check::is_refused,
     },
+    transport::pacing::RECHECK,
 };
 
 /// When the user gets an answer at the latest, if all nodes are near. nsqadmin waits for 5 s.
@@ -268,7 +269,8 @@ impl Round {
                 if extra_time <= self.extra_time {
                     break;
                 }
-                self.extra_time = extra_time;
+                // In steps, since the slowness may pass sooner. The next wait begins late by what this one has used.
+                self.extra_time = extra_time.min(latest.elapsed() + RECHECK);
                 continue;
             };
             if let Some(participant) = self.participants.get_mut(&id).filter(|it| deadline(it).is_some()) {

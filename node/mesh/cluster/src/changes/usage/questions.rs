@@ -12,7 +12,7 @@ use crate::{
     changes::barrier_messages::{Request, UsageQuestion, encode, receive},
     core::{Core, unused::idleness::IdleTime},
     membership::ask::{NORMAL, NodeName},
-    transport::{fan_out::FanOut, quic::PeerStream},
+    transport::{fan_out::FanOut, pacing::Delay, quic::PeerStream},
 };
 
 /// Most channels in an answer, so that it fits with the longest names. Leaving one out deletes nothing.
@@ -83,7 +83,7 @@ where
         }
     });
     let running = FanOut::start(|job| core.env.background.spawn(job), jobs);
-    running.until(Instant::now() + NORMAL + core.pacing.extra_time()).await.into_iter().flatten().collect()
+    running.before(core.pacing.wait(Delay::of(NORMAL))).await.into_iter().flatten().collect()
 }
 
 /// # Errors

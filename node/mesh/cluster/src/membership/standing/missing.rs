@@ -8,6 +8,7 @@ use tokio::time::sleep;
 use crate::{
     core::Core,
     membership::{recall, roll_call},
+    transport::pacing::Delay,
 };
 
 /// Least pause between two roll calls.
@@ -36,6 +37,6 @@ pub(super) async fn outlive(core: Arc<Core>) {
             let is_enough = |present| core.outlived.lock().count(present, live, &missing);
             roll_call::call(&core, &[&peers[..], &[core.id()]].concat(), is_enough).await;
         }
-        sleep(INTERVAL + core.pacing.extra_time()).await;
+        core.pacing.wait(Delay::of(INTERVAL)).await;
     }
 }

@@ -11,6 +11,8 @@ use tokio::time::Instant;
 const NOISE: Duration = Duration::from_millis(50);
 /// No delay counts as longer, so that every timeout has a bound.
 const SLOWNESS_MAX: Duration = Duration::from_millis(2_500);
+/// A wake-up that is this late may be the end of a stall.
+pub(super) const PAUSE: Duration = Duration::from_millis(250);
 /// How many wake-ups are remembered, and of how many peers a response.
 const WAKE_UPS: usize = 5;
 const PEERS: usize = 9;
@@ -22,6 +24,8 @@ pub(super) struct Slowness {
     wake_up_at: Option<Instant>,
     /// How late the last wake-ups were, the latest first.
     wake_ups: [Duration; WAKE_UPS],
+    /// When the last [`PAUSE`] ended.
+    resumed: Option<Instant>,
     responses: VecDeque<Response>,
 }
 
@@ -41,9 +45,16 @@ impl Slowness {
         self.wake_ups.rotate_right(1);
         self.wake_ups[0] = self.overdue(now);
         self.wake_up_at = None;
+        if self.wake_ups[0] >= PAUSE {
+            self.resumed = Some(now);
+        }
     }
 
     pub(super) fn note_response(&mut self, at: Instant, from: SocketAddr, delay: Duration) {
+        // A response that has waited through this node's own pause says nothing of the peer, and would outlast that pause here.
+        if self.overdue(at) >= PAUSE || self.resumed.is_some_and(|resumed| at < resumed + delay) {
+            return;
+        }
         self.responses.retain(|it| it.from != from);
         self.responses.push_front(Response { at, from, delay });
         self.responses.truncate(PEERS);
@@ -92,6 +103,25 @@ mod tests {
         assert_eq!(after(&[(1, 60_000), (2, 60_000)], ms(0)), SLOWNESS_MAX);
         assert_eq!(after(&[(1, 900), (2, 900), (1, 1)], ms(0)), ms(0), "one has recovered");
         assert_eq!(after(&[(1, 900), (2, 900)], FRESH), ms(0));
+    }
+
+    #[test]
+    fn responses_that_have_waited_through_an_own_pause_do_not_count() {
+        let (mut slowness, began) = (Slowness::default(), Instant::now());
+        let respond = |slowness: &mut Slowness, at, delay| {
+            (1..=2).for_each(|port| {
+                slowness.note_response(began + ms(at), ([127, 0, 0, 1], port).into(), ms(delay))
+            });
+        };
+        slowness.expect_wake_up(began);
+        respond(&mut slowness, 4_000, 4_000);
+        slowness.note_wake_up(began + ms(4_000));
+        respond(&mut slowness, 4_010, 4_010);
+        slowness.note_wake_up(began + ms(4_100));
+        assert_eq!(slowness.at(began + ms(4_100)), ms(0));
+
+        respond(&mut slowness, 5_000, 900);
+        assert_eq!(slowness.at(began + ms(5_000)), ms(900));
     }
 
     #[test]

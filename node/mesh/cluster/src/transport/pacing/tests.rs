@@ -61,3 +61,41 @@ async fn a_timeout_is_prolonged_only_for_as_long_as_all_is_slow() {
         assert_eq!((outcome.unwrap_err().kind(), waited), (io::ErrorKind::TimedOut, expected));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_is_put_off_only_for_as_long_as_all_is_slow() {
+    for (recovers_after, least, most) in [(300, 300, 550), (60_000, 4_025, 5_250)] {
+        let pacing = with_slow_peers(Duration::from_secs(2));
+        drop(pacing.turn(Work::Dial, &peer(1)).await);
+        let recover = async {
+            tokio::time::sleep(Duration::from_millis(recovers_after)).await;
+            (1..=3).for_each(|id| pacing.note_response(peer(id).gossip, Duration::ZERO));
+        };
+        let failed = peer(1);
+        let ((_turn, waited), ()) = tokio::join!(timed(pacing.turn(Work::Dial, &failed)), recover);
+        assert!((least..=most).contains(&waited), "{waited}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slowness_ends_soon_after_each_stall_and_lasts_in_an_overload() {
+    let pacing = Pacing::new([1; 32]);
+    let measuring = Arc::clone(&pacing);
+    tokio::spawn(async move {
+        loop {
+            measuring.sleep_and_measure(Duration::from_secs(1)).await;
+        }
+    });
+    let slowness_after = async |stall_ms, running_ms| {
+        tokio::task::yield_now().await;
+        tokio::time::advance(Duration::from_millis(stall_ms)).await;
+        tokio::time::sleep(Duration::from_millis(running_ms)).await;
+        pacing.slowness()
+    };
+    for _ in 0..10 {
+        assert_eq!(slowness_after(4_000, 250).await, Duration::ZERO);
+    }
+    for _ in 0..10 {
+        assert!(slowness_after(2_000, 50).await >= Duration::from_millis(900));
+    }
+}

@@ -50,6 +50,18 @@ fn an_overloaded_node_waits_until_the_overload_has_passed() {
     assert_eq!(scene.attempts(50, 15_000).len(), 1);
 }
 
+#[test]
+fn a_node_that_has_failed_in_an_overload_is_avoided_only_while_that_lasts() {
+    let nodes @ [best, ..] = ranked::<20>(ME);
+    let mut scene = Scene::new(&nodes);
+    scene.control.note_overload(Duration::from_secs(4));
+    scene.attempts(2500, 15_000);
+    scene.end(ME, best, End::Lost);
+    assert!(scene.attempts(5000, 15_000).iter().all(|(_, node)| *node != best));
+    scene.control.note_overload(Duration::ZERO);
+    assert_eq!(scene.attempts(50, 15_000), [(50, best)]);
+}
+
 /// A search that has backed off, and has just tried the returned node.
 fn backed_off(nodes: &[NodeId]) -> (Scene, NodeId) {
     let mut scene = Scene::new(nodes);
