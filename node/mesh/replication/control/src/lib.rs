@@ -301,6 +301,7 @@ impl Control {
             || self.streams.values().any(|stream| stream.answered().is_none())
             || self.lanes.values().flat_map(|lane| lane.passed_over.values()).any(|one| one.is_due_soon(now))
             || self.owners.values().any(|owner| owner.is_due_soon(now))
+            || self.inbound.values().any(|stream| stream.ahead_of_gossip.is_some())
     }
 
     /// The streams that have to be open.

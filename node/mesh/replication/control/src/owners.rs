@@ -21,6 +21,9 @@ use crate::{Action, Control, Facts, InboundId, Lane, Node, Time};
 /// Most servers whose messages a node keeps.
 const INBOUND_MAX: usize = 2_048;
 
+/// For how long a new stream proves that its server lives, although it is marked down. That is no longer than gossip takes to
+/// notice a frozen node, so one that freezes again is taken over as soon as any other.
+const SIGN_OF_LIFE: Duration = Duration::from_secs(3);
 /// How long an owner is away before its messages are served by another node. Most restarts are faster.
 const FAILOVER_DELAY: Duration = Duration::from_secs(5);
 /// The delay if its process is known to be dead. A paused or unreachable one gets the full delay.
@@ -98,6 +101,8 @@ pub(crate) struct Inbound {
     pub(crate) owners: Vec<NodeId>,
     /// Whether the server has fetched what only this node had.
     has_merged: bool,
+    /// When it was opened, until gossip agrees that the server lives.
+    pub(crate) ahead_of_gossip: Option<Time>,
     read_back: ReadBack,
 }
 
@@ -257,11 +262,18 @@ impl Control {
     }
 
     fn end_dead_inbound(&mut self) {
-        let is_alive = |Inbound { offer, owners, .. }: &Inbound| {
-            // Gossip may not have heard of the server's new life yet.
+        let facts = &self.facts;
+        for Inbound { offer, ahead_of_gossip, .. } in self.inbound.values_mut() {
+            let is_down = facts.nodes.get(&offer.server).is_some_and(|node| node.state == MemberState::Down);
+            ahead_of_gossip.take_if(|opened| !is_down || facts.now >= *opened + SIGN_OF_LIFE);
+        }
+
+        let is_alive = |Inbound { offer, owners, ahead_of_gossip, .. }: &Inbound| {
+            // Gossip may not have heard yet of the server's new life, or of the end of its stall.
             let is_there = self.facts.nodes.get(&offer.server).is_none_or(|node| {
-                let generation = node.peer.generation;
-                generation < offer.generation || (generation == offer.generation && node.is_live())
+                let (generation, is_live) =
+                    (node.peer.generation, node.is_live() || ahead_of_gossip.is_some());
+                generation < offer.generation || (generation == offer.generation && is_live)
             });
             // An earlier release is not told that an owner was left out, so it has to offer that one again.
             let is_wanted_now =
@@ -447,9 +459,10 @@ impl Control {
             );
         }
         let id = InboundId(self.next_number());
+        let (ahead_of_gossip, read_back) = (Some(self.facts.now), ReadBack::Unasked);
         self.inbound.insert(
             id,
-            Inbound { offer, owners: taken.clone(), has_merged: false, read_back: ReadBack::Unasked },
+            Inbound { offer, owners: taken.clone(), has_merged: false, ahead_of_gossip, read_back },
         );
         Ok((id, taken))
     }

@@ -18,6 +18,32 @@ fn an_owner_that_only_restarts_is_not_taken_over_and_one_that_was_killed_is_soon
 }
 
 #[test]
+fn a_stream_that_an_owner_opens_after_it_was_marked_down_stays_until_gossip_agrees() {
+    let mut scene = Scene::new(&[OWNER]);
+    let frozen = scene.offer(OWNER, OWNER).unwrap();
+    scene.set_state(OWNER, MemberState::Down);
+    assert!(!scene.control.follows(frozen));
+
+    scene.wait(4000);
+    let resumed = scene.offer(OWNER, OWNER).unwrap();
+    scene.wait(2000);
+    assert!(scene.control.follows(resumed) && !scene.is_taking_over());
+    scene.set_state(OWNER, MemberState::Alive);
+    scene.set_state(OWNER, MemberState::Down);
+    assert!(!scene.control.follows(resumed), "it has frozen again");
+    assert_eq!(scene.time_until(Scene::is_taking_over), 5000);
+}
+
+#[test]
+fn an_owner_that_freezes_again_before_gossip_has_heard_of_it_is_taken_over() {
+    let mut scene = Scene::new(&[OWNER]);
+    scene.set_state(OWNER, MemberState::Down);
+    let stream = scene.offer(OWNER, OWNER).unwrap();
+    assert_eq!(scene.time_until(|scene| !scene.control.follows(stream)), 3000);
+    assert_eq!(scene.time_until(Scene::is_taking_over), 5000);
+}
+
+#[test]
 fn an_owner_whose_disk_has_failed_is_taken_over_at_once() {
     let mut scene = Scene::new(&[OWNER]);
     scene.retire_owner(&[]);
