@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use bruit_tests::{
     Client, Mesh, Node, Options,
     command::asked,
-    copies::{bring_back, copies, copying, destroy, wait_until_safe},
+    copies::{bring_back, copies, copying, destroy, start_again, wait_until_safe},
     data_directory::copy_files,
-    messages::{fill, finish_all},
+    messages::{fill, finish_all, numbers},
     texts, wait,
 };
 use serde_json::Value;
@@ -242,6 +242,75 @@ fn an_owner_that_returns_in_the_middle_of_a_replay_and_a_redrive_completes_them(
     bring_back(&mut mesh);
     mesh[0].wait_for("t", "c", "depth", 50);
     mesh[0].wait_for("t", "c.dead", "depth", 0);
+    receive_each_once(&mut mesh[0].consumer("t", "c", 20), &bodies);
+}
+
+#[test]
+fn a_late_replica_repeats_nothing_that_was_finished_after_a_replay_in_a_failover() {
+    let mut mesh = copying(3, &options());
+    set_policy(&mesh, "t", "keep", "7d");
+    let mut bodies = make_history(&mesh[0], 5);
+    let backlog = numbers(0..50);
+    mesh[0].client().publish_all("t", &backlog);
+    bodies.extend(backlog);
+    wait_until_safe(&mesh[0]);
+    let owner = mesh[0].id();
+    mesh[0].terminate();
+    let serves = |node: &Node| {
+        list(&copies(node)["owners"]).iter().any(|it| it["node"] == owner && it["handed_out"] == true)
+    };
+    wait::until("one node serves, and the other has a copy", || {
+        serves(&mesh[1]) != serves(&mesh[2]) && [1, 2].iter().all(|at| kept(&mesh[*at]) >= 50)
+    });
+    let (server, late) = if serves(&mesh[1]) { (1, 2) } else { (2, 1) };
+    wait_for_history(&mesh[server], 5);
+    run(&mesh[server], "replay t/c --from -7d");
+    wait::until("the replay is copied", || kept(&mesh[late]) >= 55);
+    mesh[late].terminate();
+
+    let seed = format!("--join={}", mesh[server].gossip_address());
+    mesh[0].start_again_with(&seed);
+    wait::until("the owner serves again", || !serves(&mesh[server]));
+    finish_all(&mut mesh[0].consumer("t", "c", 100), bodies);
+    mesh[0].wait_until_done("t", "c");
+    // Only the late node is left to be its replica.
+    mesh[server].terminate();
+    let seed = format!("--join={}", mesh[0].gossip_address());
+    mesh[late].start_again_with(seed);
+    let late = mesh[late].id();
+    wait::until("the owner has heard the late node", || {
+        list(&copies(&mesh[0])["holders"]).iter().any(|it| it["node"] == late && it["complete"] == true)
+    });
+    mesh[0].wait_for("t", "c", "depth", 0);
+}
+
+#[test]
+fn a_replay_and_a_redrive_outlast_a_restore_from_an_earlier_backup() {
+    let mut mesh = copying(2, &options());
+    set_policy(&mesh, "t", "keep", "7d");
+    set_policy(&mesh, "t/c", "max-attempts", "1");
+    let mut bodies = make_dead_letters(&mesh[0], 5);
+    bodies.extend(make_history(&mesh[0], 20));
+    mesh[0].terminate();
+    let backup = tempfile::tempdir().expect("a directory");
+    copy_files(mesh[0].data_path(), backup.path());
+    start_again(&mut mesh, 0);
+    wait::until("there is a replica", || copies(&mesh[0])["holders"][0]["complete"] == true);
+    run(&mesh[0], "dead redrive t/c");
+    run(&mesh[0], "replay t/c --from -7d");
+    let mut consumer = mesh[0].consumer("t", "c", 1);
+    let dying = consumer.message();
+    consumer.ready(0);
+    consumer.requeue(&dying.id, 0);
+    bodies.remove(&dying.text());
+    mesh[0].wait_for("t", "c.dead", "depth", 1);
+    mesh[0].terminate();
+
+    destroy(&mut mesh[0]);
+    copy_files(backup.path(), mesh[0].data_path());
+    start_again(&mut mesh, 0);
+    wait::until("there is a replica", || copies(&mesh[0])["holders"][0]["complete"] == true);
+    mesh[0].wait_for("t", "c.dead", "depth", 1);
     receive_each_once(&mut mesh[0].consumer("t", "c", 20), &bodies);
 }
 

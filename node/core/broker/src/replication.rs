@@ -9,3 +9,4 @@ mod merge;
 mod missed_replays;
 pub(crate) mod replicas;
 pub(crate) mod restore;
+mod resumed_replays;

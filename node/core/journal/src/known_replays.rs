@@ -8,9 +8,11 @@
 //! Here a *replay* is whatever queues stored messages in a channel again: also a redrive, a promotion, or a channel that turns
 //! out to begin earlier. Ids are compared for equality, so the rule needs neither clocks nor agreement on an order.
 //!
+//! A replay keeps its id at every node that continues it. So it is news to each node once.
+//!
 //! A record of redeliveries holds each range of a replay as two *markers*: entries without messages, which every release skips.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 
 use bruit_env::AlignedBuf;
 use serde::{Deserialize, Serialize};
@@ -37,11 +39,12 @@ pub type ByChannel = BTreeMap<String, KnownReplays>;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct KnownReplay {
     /// The upper half counts the channel's replays. The lower half is random, but for its last bit: the [`Origin`].
+    /// The count 0 is for [the backlog of a new channel](KnownReplays::begin_channel).
     id: u64,
     ranges: Vec<(u64, u64)>,
 }
 
-/// Whether the owner of the messages has to be told of a replay.
+/// Where a replay has begun.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
     /// The owner has begun it, or will do the same by itself.
@@ -60,7 +63,33 @@ impl KnownReplays {
     pub fn begin(&mut self, numbers: &RangeSet, origin: Origin, random: u32) -> Vec<Redelivery> {
         let count = self.0.last().map_or(0, |last| (last.id >> 32) as u32).saturating_add(1);
         let id = u64::from(count) << 32 | u64::from(random & !1) | origin as u64;
-        let markers = Vec::from_iter(KnownReplay { id, ranges: coarsened(numbers) }.markers());
+        self.note(&KnownReplay { id, ranges: coarsened(numbers) })
+    }
+
+    /// Add the backlog with which a new channel begins. Return the markers to journal.
+    ///
+    /// An owner and its replica each create the channel by themselves. The id follows from the first number, so they have heard
+    /// of the same replay exactly if neither has left out messages that the other gives to the channel.
+    pub fn begin_channel(&mut self, backlog: Range<u64>) -> Vec<Redelivery> {
+        let id = (backlog.start.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) & !1;
+        self.note(&KnownReplay { id, ranges: coarsened(&RangeSet::from_iter([backlog])) })
+    }
+
+    /// Add the [news](Self::news_for_owner) among another node's replays. Return the markers to journal.
+    pub fn adopt(&mut self, theirs: &Self, random: u32) -> Vec<Redelivery> {
+        let only_ours = self.missed_by(theirs);
+        let mut markers = theirs.news_for_owner(self).markers();
+        if markers.is_empty() {
+            return markers;
+        }
+        self.read(markers.iter().copied());
+        // A full list lets a replay stand for those with lower ids. The adopted ones must never stand for what they did not know.
+        markers.extend(self.begin(&only_ours, Origin::Owner, random));
+        markers
+    }
+
+    fn note(&mut self, replay: &KnownReplay) -> Vec<Redelivery> {
+        let markers = Vec::from_iter(replay.markers());
         self.read(markers.iter().copied());
         markers
     }
@@ -103,7 +132,16 @@ impl KnownReplays {
 
     /// The messages of those that began in a failover.
     pub fn begun_in_failover(&self) -> RangeSet {
-        messages_of(self.0.iter().filter(|replay| replay.id & 1 == Origin::Failover as u64))
+        messages_of(self.0.iter().filter(|replay| replay.is_of_failover()))
+    }
+
+    /// Those that the owner of the messages has not heard of, or has lost with its disk.
+    #[must_use]
+    pub fn news_for_owner(&self, owners: &Self) -> Self {
+        // The owner decides where its channels begin. And its own replays are no news just because its list is too full for them.
+        let oldest = owners.0.first().filter(|_| owners.0.len() == REPLAYS_MAX);
+        let own_from = oldest.map_or(0, |oldest| oldest.id).max(1 << 32);
+        Self(self.unknown_to(owners).filter(|it| it.is_of_failover() || it.id >= own_from).cloned().collect())
     }
 
     fn unknown_to(&self, other: &Self) -> impl Iterator<Item = &KnownReplay> {
@@ -119,6 +157,10 @@ impl KnownReplays {
 }
 
 impl KnownReplay {
+    const fn is_of_failover(&self) -> bool {
+        self.id & 1 == Origin::Failover as u64
+    }
+
     fn extend(&mut self, mut numbers: RangeSet) {
         numbers.extend(self.ranges.iter().copied());
         self.ranges = coarsened(&numbers);
@@ -202,6 +244,31 @@ mod tests {
         let mut apart = KnownReplays::default();
         apart.begin(&set(5, 6), Origin::Failover, 0);
         assert_eq!(apart.missed_by(&owner), set(5, 6));
+    }
+
+    #[test]
+    fn adopted_replays_never_come_to_stand_for_one_that_their_node_has_missed() {
+        let (mut owner, mut replica) = (KnownReplays::default(), KnownReplays::default());
+        owner.begin(&set(100, 101), Origin::Owner, 0);
+        for number in 0..20 {
+            replica.begin(&set(number, number + 1), Origin::Failover, 8);
+        }
+        let mut restarted = owner.clone();
+        restarted.read(owner.adopt(&replica, 0).into_iter());
+        assert_eq!(restarted, owner);
+        assert!(owner.missed_by(&replica).contains(100) && replica.news_for_owner(&owner).is_empty());
+    }
+
+    #[test]
+    fn an_owner_is_not_told_of_its_own_old_replays_nor_where_a_channel_begins() {
+        let (mut owner, mut behind) = (KnownReplays::default(), KnownReplays::default());
+        behind.begin_channel(1..9);
+        behind.read(owner.begin(&set(1, 9), Origin::Owner, 0).into_iter());
+        assert_eq!(behind.news_for_owner(KnownReplays::NONE), owner, "a restored owner is");
+        for _ in 0..REPLAYS_MAX {
+            owner.begin(&set(1, 2), Origin::Owner, 0);
+        }
+        assert!(behind.news_for_owner(&owner).is_empty());
     }
 
     #[test]

@@ -113,8 +113,10 @@ impl Replication {
             }
             yield_after(chunk).await;
         }
-        for (key, theirs) in greeting.topics.iter_mut().filter(|(key, _)| self.broker.is_in_doubt(key)) {
-            self.note_removals(key.name(), theirs);
+        for (key, theirs) in &mut greeting.topics {
+            if self.broker.is_in_doubt(key) || (!key.is_replica() && theirs.names_replays()) {
+                self.note_removals(key.name(), theirs);
+            }
         }
         self.merge(&greeting).await?;
         if greeting.topics.keys().any(TopicKey::is_replica) {

@@ -9,6 +9,7 @@ use bruit_delivery::{
 use bruit_journal::{
     Held,
     checkpoint::HeldRange,
+    known_replays::KnownReplays,
     ranges::{RangeMap, RangeSet},
 };
 
@@ -29,19 +30,14 @@ impl Channel {
         marked.map(|(first, end, _)| (first, end)).collect()
     }
 
-    /// Those of another node's redeliveries that are unfinished here, and were queued for the same time.
-    pub(crate) fn queued_like(&self, theirs: &RangeMap<u64>) -> RangeSet {
-        let state = self.state.lock();
-        let same = theirs.iter().zip(theirs.values()).flat_map(|((first, end), due)| {
-            let ours = state.queue.since().overlapping(first, end);
-            ours.filter(move |(.., ours)| ours / GRAIN == due / GRAIN).map(|(first, end, _)| (first, end))
-        });
-        same.collect()
-    }
-
     /// Redeliver what another node had left to redeliver, at the same due times. It has `delivered` some already. Return
-    /// whether any of it was new.
-    pub(crate) fn resume_redeliveries(self: &Arc<Self>, theirs: &RangeMap<u64>, delivered: &[Held]) -> bool {
+    /// whether any of it was new. What the `adopted` replays do not cover counts as a new one.
+    pub(crate) fn resume_redeliveries(
+        self: &Arc<Self>,
+        theirs: &RangeMap<u64>,
+        delivered: &[Held],
+        adopted: &KnownReplays,
+    ) -> bool {
         let lengths = BTreeMap::from_iter(delivered.iter().map(|held| (held.sequence, held.length)));
         let clock = &self.shared.clock;
         let mut state = self.change();
@@ -86,7 +82,8 @@ impl Channel {
         tail.redeliveries += 1;
         drop(tail);
         state.queue.redeliver_at(&parts);
-        self.note_replay(&mut state, &news);
+        self.adopt_replays(&mut state, adopted);
+        self.note_replay(&mut state, &news.difference(&adopted.messages()));
         self.dispatch_pending(&mut state);
         self.schedule(&mut state);
         state.waiters.wake_next();

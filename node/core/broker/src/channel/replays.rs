@@ -7,6 +7,7 @@ use bruit_delivery::{
     queued_at::QueuedAt,
 };
 use bruit_journal::{
+    Redelivery,
     checkpoint::HeldRange,
     known_replays::{KnownReplays, Origin},
     ranges::RangeSet,
@@ -48,12 +49,36 @@ impl Channel {
         self.dispatch_pending(&mut state);
     }
 
+    /// Note that the channel is new, and has begun in front of `end`. A node that has begun it later calls those messages finished.
+    pub(crate) fn note_backlog(self: &Arc<Self>, end: u64) {
+        let mut state = self.change();
+        self.journal_replays(&mut state, |known| known.begin_channel(self.began()..end));
+        self.dispatch_pending(&mut state);
+    }
+
+    /// Take the ids of the replays that another node names, under the same lock as their messages are queued.
+    pub(super) fn adopt_replays(&self, state: &mut ChannelCore, replays: &KnownReplays) {
+        self.journal_replays(state, |known| known.adopt(replays, self.random()));
+    }
+
     fn note_replay_from(&self, origin: Origin, state: &mut ChannelCore, numbers: &RangeSet) {
-        let is_journalled = !self.name.is_ephemeral() && !self.topic.name().is_ephemeral();
-        if is_journalled && !state.deleted && !numbers.is_empty() {
-            let random = u32::from_le_bytes(self.shared.env.random());
-            state.queue.pending.redeliveries.extend(state.known_replays.begin(numbers, origin, random));
+        if !numbers.is_empty() {
+            self.journal_replays(state, |known| known.begin(numbers, origin, self.random()));
         }
+    }
+
+    fn journal_replays(
+        &self,
+        state: &mut ChannelCore,
+        add: impl FnOnce(&mut KnownReplays) -> Vec<Redelivery>,
+    ) {
+        if !self.name.is_ephemeral() && !self.topic.name().is_ephemeral() && !state.deleted {
+            state.queue.pending.redeliveries.extend(add(&mut state.known_replays));
+        }
+    }
+
+    fn random(&self) -> u32 {
+        u32::from_le_bytes(self.shared.env.random())
     }
 
     /// Go on with the replays that the journal names. Releases up to 0.5.0 named none, so what is still `held` of theirs counts

@@ -94,6 +94,12 @@ impl Description {
         self.backlog().within(first, u64::MAX).next().is_some()
     }
 
+    /// Whether any of its channels has heard of a replay.
+    #[doc(hidden)]
+    pub fn names_replays(&self) -> bool {
+        self.channels.values().any(|channel| !channel.replays.is_empty())
+    }
+
     /// Note what users have removed from a channel that the other node does not have.
     pub fn note_removed(&mut self, channel: ChannelName, removed: RangeSet) {
         self.removed_here.insert(channel, removed);
@@ -117,7 +123,11 @@ impl Description {
 
     /// The messages that `pick` finds in the replays of a channel. For dead letters, those of their source count too: a replayed
     /// message may have died again.
-    fn replayed(&self, channel: &ChannelName, pick: impl Fn(&str, &KnownReplays) -> RangeSet) -> RangeSet {
+    pub(super) fn replayed(
+        &self,
+        channel: &ChannelName,
+        pick: impl Fn(&str, &KnownReplays) -> RangeSet,
+    ) -> RangeSet {
         let source = is_dead_letter_channel(channel).then(|| source_channel(channel, self.channels.keys()));
         let names = source.flatten().into_iter().chain([channel.as_str()]);
         let picked = names.filter_map(|name| Some(pick(name, &self.channels.get(name)?.replays)));

@@ -83,12 +83,7 @@ impl Broker {
     }
 
     /// Have a channel deliver finished messages that are unfinished at another node.
-    pub(super) fn queue_again(
-        &self,
-        channel: &Arc<Channel>,
-        described: &ChannelDescription,
-        numbers: &RangeSet,
-    ) {
+    fn queue_again(&self, channel: &Arc<Channel>, described: &ChannelDescription, numbers: &RangeSet) {
         if !channel.follows() {
             let by_cause = described.dead.iter().map(|(cause, dead)| (*cause, dead.intersection(numbers)));
             return channel.add_dead_letters(channel, &by_cause.collect());

@@ -12,7 +12,6 @@ use std::{collections::BTreeMap, sync::Arc};
 use bruit_delivery::{
     dead_letters::{DeadLetters, dead_letter_channel, is_dead_letter_channel},
     queue::schedule::Schedule,
-    queued_at::QueuedAt,
 };
 use bruit_env::AlignedBuf;
 use bruit_journal::{
@@ -20,12 +19,12 @@ use bruit_journal::{
     admission::Refused,
     checkpoint::HeldRange,
     known_replays::ByChannel,
-    ranges::{RangeMap, RangeSet},
+    ranges::RangeSet,
     record::{Found, Record, Walk},
 };
 use bruit_wire::{ChannelName, TopicKey};
 
-use super::description::{ChannelDescription, Description};
+use super::description::Description;
 use crate::{
     channel::Channel,
     log::{chunk::Chunk, rest},
@@ -49,7 +48,7 @@ impl Broker {
     ) -> Result<(), Refused> {
         rest::yield_after(theirs.channels.values().map(|channel| channel.finished.entries()).sum()).await;
         topic.number_above(theirs.next).await?;
-        // What is queued here below counts as a new replay, which must not discredit this very description.
+        // What is queued here below may count as a new replay, which must not discredit this very description.
         let ours = topic.known_replays();
         for (name, channel) in theirs.channels.iter().filter(|(name, _)| !is_dead_letter_channel(name)) {
             let finished = channel.finished.difference(&channel.redeliveries.iter().collect());
@@ -62,27 +61,19 @@ impl Broker {
         }
 
         let mut resumed = self.reopen(topic, theirs, &is_deleted)?;
-        resumed.extend(resume_redeliveries(topic, theirs, is_deleted)?);
-        resumed.extend(self.resume_unmarked(topic, theirs));
+        resumed.extend(self.resume_replays(topic, theirs, is_deleted).await?);
         self.learn_leases(topic, theirs, &ours);
         resumed.iter().for_each(|channel| topic.note_redeliveries(channel));
-        let half_done = half_done_redrives(topic, theirs);
-        if !resumed.is_empty() || !half_done.is_empty() {
-            // A redriven message must be safe in its channel before it leaves the dead letters.
-            self.settled(self.barrier()).await?;
-            if topic.is_closed() {
-                // The topic was reloaded, perhaps before the redeliveries were written.
-                return Err(Refused::Exiting);
-            }
+        // A redriven message must be safe in its channel before it leaves the dead letters. An interrupted merge may have queued it.
+        let has_redriven = |name| is_dead_letter_channel(name) && !theirs.redriven(name).is_empty();
+        if !resumed.is_empty() || theirs.channels.keys().any(has_redriven) {
+            self.wait_until_written(topic).await?;
         }
         for (name, channel) in theirs.channels.iter().filter(|(_, channel)| !channel.removed.is_empty()) {
             let _moving = self.moving.lock().await;
             // A redriven message that is not in its channel here is a dead letter again.
             let dead_again = theirs.redriven(name).difference(&held_by_source(topic, name));
-            let mut outdated = theirs.missed_there(&ours, name);
-            if let Some(redriven) = half_done.get(name) {
-                outdated = outdated.difference(redriven);
-            }
+            let outdated = theirs.missed_there(&ours, name);
             topic.finish_elsewhere(
                 name,
                 &channel.removed.difference(&dead_again).difference(&outdated),
@@ -93,26 +84,11 @@ impl Broker {
         Ok(())
     }
 
-    /// A replay in a failover marks only the messages that were finished there. Queue those of the others that the owner had
-    /// finished. Return the channels that have got any.
-    fn resume_unmarked(&self, topic: &Topic, theirs: &Description) -> Vec<Arc<Channel>> {
-        let mut resumed = Vec::new();
-        for (name, described) in theirs.channels.iter().filter(|_| !topic.key().is_replica()) {
-            let replayed = described.replays.begun_in_failover();
-            let unmarked =
-                replayed.difference(&described.finished).difference(&described.redeliveries.iter().collect());
-            let Some(channel) =
-                topic.channel(name.as_str()).filter(|it| it.follows() && !unmarked.is_empty())
-            else {
-                continue;
-            };
-            let finished = channel.finished_among(&unmarked);
-            if !finished.is_empty() {
-                self.queue_again(&channel, described, &finished);
-                resumed.push(channel);
-            }
-        }
-        resumed
+    /// Wait until what the topic's channels have queued is on disk.
+    pub(super) async fn wait_until_written(&self, topic: &Topic) -> Result<(), Refused> {
+        self.settled(self.barrier()).await?;
+        // The topic may have been reloaded before that was written.
+        if topic.is_closed() { Err(Refused::Exiting) } else { Ok(()) }
     }
 
     /// Go on with the leases and delays that another node has served.
@@ -212,22 +188,6 @@ impl Broker {
     }
 }
 
-/// The other node's redrives that are half done here: the messages are queued in their channel, and are still dead letters.
-/// By the name of the dead-letter channel.
-///
-/// A stream can end, or this node crash, while a merge waits for the disk. The next merge then finds a replay here that the other
-/// node has not heard of. But the due times show that it is that node's own redrive, so its description is not out of date.
-fn half_done_redrives(topic: &Topic, theirs: &Description) -> BTreeMap<ChannelName, RangeSet> {
-    let of_channel = |(name, described): (&ChannelName, &ChannelDescription)| {
-        let dead_name = dead_letter_channel(topic.name(), name)?;
-        let continued = topic.channel(name.as_str())?.queued_like(&described.redeliveries);
-        let redriven = continued.intersection(&theirs.redriven(&dead_name));
-        let left = redriven.difference(&topic.channel(dead_name.as_str())?.finished_among(&redriven));
-        (!left.is_empty()).then_some((dead_name, left))
-    };
-    theirs.channels.iter().filter(|(_, it)| !it.redeliveries.is_empty()).filter_map(of_channel).collect()
-}
-
 /// The messages that the source of a dead-letter channel holds apart from its cursor, as it does with redriven ones.
 fn held_by_source(topic: &Topic, dead_channel: &ChannelName) -> RangeSet {
     let is_source = |channel: &Arc<Channel>| {
@@ -235,43 +195,4 @@ fn held_by_source(topic: &Topic, dead_channel: &ChannelName) -> RangeSet {
     };
     let held = topic.channels().into_iter().filter(is_source).map(|source| source.cursor_and_held().1);
     held.fold(RangeSet::default(), RangeSet::union)
-}
-
-/// Continue the other node's replays and redrives. Return one of the channels to which that was news.
-///
-/// A served topic gets those with an id [through its copy](super::missed_replays), and here only those of releases up to 0.5.0.
-fn resume_redeliveries(
-    topic: &Arc<Topic>,
-    theirs: &Description,
-    is_deleted: impl Fn(&ChannelName) -> bool,
-) -> Result<Option<Arc<Channel>>, Refused> {
-    let mut resumed = None;
-    for (name, described) in &theirs.channels {
-        let mut here = RangeMap::default();
-        // The owner knows best what is left of its own replays.
-        let lists = [&described.redeliveries]
-            .into_iter()
-            .chain(topic.key().is_replica().then_some(&described.inherited));
-        for ((first, end), due) in lists.flat_map(|list| list.iter().zip(list.values())) {
-            let Some(marked) = QueuedAt::marked(due) else { continue };
-            topic.with_tail(|tail| {
-                // The due time of a deferred publish can look like a redelivery's.
-                let existing =
-                    tail.existing(first..end).into_iter().filter(|range| tail.due(range.start) != due);
-                existing.for_each(|range| here.set(range.start, range.end, marked));
-            });
-        }
-        if topic.key().is_replica() {
-            let named = theirs.missed_here(&ByChannel::new(), name);
-            named.iter().for_each(|(first, end)| here.remove(first, end));
-        }
-        if here.is_empty() || is_deleted(name) {
-            continue;
-        }
-        let channel = topic.channel_or_create(name)?;
-        if channel.resume_redeliveries(&here, &described.delivered) {
-            resumed = Some(channel);
-        }
-    }
-    Ok(resumed)
 }

@@ -3,11 +3,9 @@
 use std::{
     sync::Arc,
     task::{Context, Waker},
-    time::Duration,
 };
 
-use bruit_delivery::queued_at::GRAIN;
-use bruit_journal::{known_replays::is_marker, record::Record};
+use bruit_journal::{known_replays::is_marker, ranges::RangeSet, record::Record};
 use bruit_wire::TopicKey;
 
 use super::{
@@ -188,6 +186,78 @@ async fn a_replay_in_a_failover_covers_what_only_the_owner_had_finished() {
     }
 }
 
+/// Have a replica replay the two finished messages and a waiting third one, and copy that to a node that then stays away.
+async fn replayed_in_failover() -> (Fixture, Fixture, Fixture) {
+    let ((owner, topic, server), late) = (finished_twice().await, node().await);
+    owner.publish(&topic, &["3"]).await;
+    replicate(&owner, &topic, &server, (3, 4)).await;
+    let served = serve(&server).await.unwrap();
+    replay(&served).await;
+    replicate(&server, &served, &late, ALL).await;
+    (owner, server, late)
+}
+
+#[tokio::test]
+async fn a_late_replica_repeats_nothing_of_a_replay_that_the_owner_has_continued() {
+    let (owner, server, late) = replayed_in_failover().await;
+    assert_eq!(left_after_return(&owner, &server).await, 3);
+    owner.consumer(&owner.topic("t"), "c").consume(3).await;
+    assert_eq!(left_after_return(&owner, &late).await, 0);
+    commit(&owner).await;
+    let owner = owner.killed().await;
+    assert_eq!(left_after_return(&owner, &late).await, 0);
+
+    replay(&serve(&late).await.unwrap()).await;
+    assert_eq!(left_after_return(&owner, &late).await, 3, "another replay is news");
+}
+
+#[tokio::test]
+async fn a_replay_stays_news_until_the_owner_has_all_its_messages() {
+    let (owner, server, late) = replayed_in_failover().await;
+    let topic = owner.topic("t");
+    // As reclaim does once the segment is sealed.
+    topic.with_tail(|tail| tail.forget_finished(1..3));
+    assert_eq!(left_after_return(&owner, &server).await, 1);
+
+    let mut theirs = greeting(&late, &topic).1;
+    let missing = owner.broker.missing_from_topic(&topic, &mut theirs).await;
+    let chunk = late.broker.read_replica(&key(), &missing).unwrap().read(1).await.unwrap().unwrap();
+    owner.broker.settled(owner.broker.restore(&topic, &chunk, &theirs, |_| 0)).await.unwrap();
+    assert_eq!(left_after_return(&owner, &late).await, 3);
+}
+
+#[tokio::test]
+async fn a_replay_does_not_come_back_to_a_channel_that_was_deleted_and_made_again() {
+    let ((owner, topic, _), late) = (finished_twice().await, node().await);
+    replay(&topic).await;
+    replicate(&owner, &topic, &late, ALL).await;
+    let old = topic.channel("c").unwrap();
+    topic.delete_channel("c", old.number());
+    let new = topic.channel_or_create(old.name()).unwrap();
+
+    let mut theirs = greeting(&late, &topic).1;
+    theirs.note_removed(old.name().clone(), RangeSet::from_iter([(1, 3)]));
+    owner.broker.merge(&topic, &theirs, |_| false).await.unwrap();
+    assert_eq!(new.unfinished(), 0);
+}
+
+#[tokio::test]
+async fn an_owner_believes_a_replica_about_a_new_channel_only_if_that_began_it_as_early() {
+    for (first_there, left) in [(1, 2), (2, 3)] {
+        let (owner, replica) = (node().await, node().await);
+        let (topic, name) = (owner.topic("t"), "c".parse().unwrap());
+        drop(owner.consumer(&topic, "other"));
+        owner.publish(&topic, &["1", "2", "3"]).await;
+        replicate(&owner, &topic, &replica, ALL).await;
+        let served = serve(&replica).await.unwrap();
+        served.begin_channel(&name, first_there, &RangeSet::default()).unwrap();
+        replica.consumer(&served, "c").consume(1).await;
+
+        topic.begin_channel(&name, 1, &RangeSet::default()).unwrap();
+        assert_eq!(left_after_return(&owner, &replica).await, left);
+    }
+}
+
 #[tokio::test]
 async fn two_replicas_that_have_each_replayed_their_part_deliver_both_once() {
     let ((owner, topic, _), first, second) = (finished_twice().await, node().await, node().await);
@@ -289,9 +359,24 @@ async fn a_redrive_in_a_failover_leaves_letters_that_have_died_again_even_if_the
     left_after_return(&owner, &replica).await;
     assert_eq!(queued_and_dead(&owner), [0, 2]);
 
-    // Due times tell the replay from the redrive.
-    tokio::time::sleep(Duration::from_millis(2 * GRAIN)).await;
     replay(&topic).await;
     left_after_return(&owner, &replica).await;
     assert_eq!(queued_and_dead(&owner), [2, 2]);
+}
+
+#[tokio::test]
+async fn a_late_replica_brings_back_neither_a_finished_redrive_nor_its_dead_letters() {
+    let (owner, topic, replica) = redriven_in_failover().await;
+    left_after_return(&owner, &replica).await;
+    owner.consumer(&topic, "c").consume(2).await;
+    commit(&owner).await;
+    let owner = owner.killed().await;
+    left_after_return(&owner, &replica).await;
+    assert_eq!(queued_and_dead(&owner), [0, 0]);
+
+    follow(&replica, &[("t", "keep", "7d"), ("t/c", "max-attempts", "1")]);
+    fail_two(&replica, &serve(&replica).await.unwrap(), 0).await;
+    replica.broker.dead_letters_moved().await;
+    left_after_return(&owner, &replica).await;
+    assert_eq!(queued_and_dead(&owner), [0, 0]);
 }

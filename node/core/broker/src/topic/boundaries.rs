@@ -176,7 +176,7 @@ impl Topic {
             self.note_redeliveries(&channel);
             if !self.key.is_replica() {
                 let end = self.stage.lock().next();
-                channel.note_earlier_messages(&RangeSet::from_iter([(first, end)]));
+                channel.note_backlog(end);
             }
         }
         self.extend_channel(&channel, first..channel.began(), removed);
@@ -331,6 +331,10 @@ impl Topic {
         channel.finish_ranges(removed);
         if let Some(finished) = core.finished_elsewhere.remove(name) {
             channel.finish_ranges(&finished);
+        } else if self.key.is_replica() && channel.follows() {
+            // An owner that begins the channel at the same message then believes what is finished here.
+            let end = self.tail.lock().end();
+            channel.note_backlog(end);
         }
         channel.start();
         drop(core);
