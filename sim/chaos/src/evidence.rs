@@ -26,6 +26,7 @@ pub(crate) struct Evidence {
     /// The publishes whose connections ended before an answer.
     pub(crate) unanswered: Vec<Unanswered>,
     pub(crate) takeovers: Vec<Takeover>,
+    pub(crate) starts: Vec<Start>,
     /// When each node was last asked, and how many messages it said were at risk.
     pub(crate) at_risk: BTreeMap<usize, (u64, u64)>,
     /// Times, nodes, and whether the node then said that it had all the copies that it wants.
@@ -56,6 +57,13 @@ pub(crate) struct Evidence {
     pub(crate) listed: BTreeMap<String, Vec<u64>>,
     /// What the mesh's events say that this policy has deleted.
     pub(crate) deletions: Vec<Deletion>,
+}
+
+/// A node has come back after a restart or a crash, with its disk.
+pub(crate) struct Start {
+    pub(crate) node: usize,
+    /// From the beginning of its process until it listened.
+    pub(crate) took: RangeInclusive<u64>,
 }
 
 pub(crate) struct Deletion {

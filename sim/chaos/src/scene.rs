@@ -29,8 +29,12 @@ pub(crate) struct Scene {
 impl Scene {
     /// `more` is added to the plan. Its faults are recorded as if they had happened on time.
     pub(crate) fn new(more: &str) -> Self {
+        Self::in_mode(Mode::Test, more)
+    }
+
+    pub(crate) fn in_mode(mode: Mode, more: &str) -> Self {
         let text = format!("length = '1h'\ntopics.orders.channels = ['billing', 'mail']\n{more}");
-        let plan = Plan::parse(&text, "plan".as_ref(), Mode::Test).unwrap();
+        let plan = Plan::parse(&text, "plan".as_ref(), mode).unwrap();
         let party = Arc::new(Party { client: "a client".to_owned(), node: "n1".to_owned() });
         let mut ledger = Ledger::default();
         for (position, fault) in plan.faults.iter().enumerate() {
@@ -47,6 +51,13 @@ impl Scene {
 
     pub(crate) fn audited(more: &str) -> Self {
         let mut scene = Self::new(more);
+        scene.ledger.evidence = Some(Evidence::default());
+        scene
+    }
+
+    /// The same on simulated hosts, which have a producer.
+    pub(crate) fn simulated(more: &str) -> Self {
+        let mut scene = Self::in_mode(Mode::Simulation, &format!("producers.p.topic = 'orders'\n{more}"));
         scene.ledger.evidence = Some(Evidence::default());
         scene
     }

@@ -24,6 +24,7 @@ mod replica_search;
 mod replicas;
 mod retirement;
 mod sqs;
+mod stalls;
 mod tail;
 mod topology;
 mod traffic;

@@ -32,7 +32,7 @@ impl Counts {
     }
 }
 
-fn number(value: &Value) -> u64 {
+pub(crate) fn number(value: &Value) -> u64 {
     value.as_u64().unwrap()
 }
 
@@ -86,7 +86,7 @@ fn an_overload_of_hosts_with_a_channel_each_passes_by_itself() {
 }
 
 /// The report of a `plan` with the channel `t/c`, which has to pass.
-fn report_of(plan: &str) -> Value {
+pub(crate) fn report_of(plan: &str) -> Value {
     let plan = format!("topics.t.channels = ['c']\n{plan}");
     let plan = Plan::parse(&plan, "plan".as_ref(), Mode::Simulation).unwrap();
     let report = command::run(&plan, 1, None).unwrap().report;

@@ -112,7 +112,7 @@ mod tests {
     fn every_plan_has_slow_links_that_carry_twice_its_load() {
         let mut all = String::new();
         for (seed, size) in (0..100).zip([Size::Full, Size::Short].into_iter().cycle()) {
-            let plan = plan_on(seed, size, Slow { links: true, cpus: false }).unwrap();
+            let plan = plan_on(seed, size, Slow { links: true, ..Slow::default() }).unwrap();
             let text = plan.to_toml(seed);
             assert!(text.contains("bit/s") || text.contains("round_trips"), "{text}");
             if let Some((before, _)) = text.split_once("kbit/s") {

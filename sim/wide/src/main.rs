@@ -2,7 +2,7 @@
 //!
 //! [`mesh`] and [`faults`], or [`combined`], draw a plan as the text that users write, so `bruit simulate` and `bruit dev --chaos` run it
 //! too. The plan asks for an audit. [`sweep`] runs many seeds and counts the [`pairs`] and [`paths`] that they reach, and [`single`]
-//! shrinks one that fails. [`links`] makes a plan's network slow, and [`cpus`] its hosts.
+//! shrinks one that fails. [`links`] makes a plan's network slow, and [`cpus`] its hosts. [`stalls`] stop one now and then.
 //!
 //! **Invariant:** a plan takes a disk only once the mesh has said that it can go, or else takes just one and excuses what was
 //! acknowledged on that alone. So every loss is the nodes' fault.
@@ -24,6 +24,7 @@ mod pub_sub;
 #[cfg(test)]
 mod rollout;
 mod single;
+mod stalls;
 mod stand_in;
 mod storage;
 mod sweep;
@@ -70,6 +71,9 @@ struct Cli {
     /// Make one, some or all hosts of every plan short of CPU for a while.
     #[arg(long, conflicts_with_all = ["file", "storage", "narrow", "lost_disk", "older"])]
     slow_cpus: bool,
+    /// Stall a node of every plan for 1 to 6 s, once or repeatedly. With `--narrow`: draw only stalls and restarts.
+    #[arg(long, conflicts_with_all = ["file", "storage", "lost_disk", "pub_sub", "older"])]
+    stalls: bool,
     /// Shrink the failure of this check, instead of the first one.
     #[arg(long, conflicts_with = "seeds")]
     check: Option<String>,
@@ -112,7 +116,7 @@ fn run(cli: &Cli) -> Result<bool> {
         _ if cli.buffers => Size::Buffers,
         _ => Size::Full,
     };
-    let slow = Slow { links: cli.slow_links, cpus: cli.slow_cpus };
+    let slow = Slow { links: cli.slow_links, cpus: cli.slow_cpus, stalls: cli.stalls };
     if let Some(hosts) = cli.print {
         ensure!(cli.older.is_none() || hosts == Hosts::Real, "only real hosts can run another binary");
         let older = cli.older.as_deref().map(std::path::absolute).transpose()?;

@@ -15,7 +15,7 @@ use crate::{
     changes::Changes,
     clones, combined, cpus, damaged,
     faults::{self, Focus, Targets},
-    links, narrow, outage, pub_sub, stand_in, storage,
+    links, narrow, outage, pub_sub, stalls, stand_in, storage,
 };
 
 /// What a plan is drawn for.
@@ -31,6 +31,7 @@ pub(crate) enum Hosts {
 pub(crate) struct Slow {
     pub(crate) links: bool,
     pub(crate) cpus: bool,
+    pub(crate) stalls: bool,
 }
 
 /// The node that runs an older release, in plans that have one.
@@ -63,8 +64,12 @@ pub(crate) fn plan(seed: u64, size: Size) -> Result<Plan> {
     plan_on(seed, size, Slow::default())
 }
 
-/// The text of a seed's plan. Every fifth long one is simulated on slow links anyway, and every seventh with slow CPUs.
+/// The text of a seed's plan. Every fifth long one is simulated on slow links anyway, every seventh with slow CPUs, and every fourth
+/// with stalls. Every eighth narrow one has nothing but stalls and restarts.
 pub(crate) fn draw_on(seed: u64, size: Size, hosts: Hosts, slow: Slow) -> Result<String> {
+    if size == Size::Narrow && (slow.stalls || seed.is_multiple_of(8)) {
+        return Ok(stalls::draw(seed));
+    }
     let mut text = draw(seed, size, hosts, None);
     let is_drawn = |every: u64| size == Size::Full && hosts == Hosts::Simulated && seed.is_multiple_of(every);
     if slow.links || is_drawn(5) {
@@ -72,6 +77,9 @@ pub(crate) fn draw_on(seed: u64, size: Size, hosts: Hosts, slow: Slow) -> Result
     }
     if slow.cpus || is_drawn(7) {
         text = cpus::slow_down(&text, seed)?;
+    }
+    if slow.stalls || is_drawn(4) {
+        text = stalls::add(&text, seed)?;
     }
     Ok(text)
 }

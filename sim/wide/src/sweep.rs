@@ -57,7 +57,10 @@ pub(crate) fn run(seeds: &Seeds, count: u64, size: Size, slow: Slow) -> Result<b
             size,
             Size::Narrow | Size::Buffers | Size::LostDisk | Size::NarrowLostDisk | Size::NarrowPubSub
         ),
-        expected_checks: expected_checks(size),
+        expected_checks: match size {
+            Size::Narrow if slow.stalls => vec!["lost", "recovery"],
+            _ => expected_checks(size),
+        },
         ..Totals::default()
     };
     let simulate = |seed| simulate(seed, size, slow);
@@ -79,7 +82,7 @@ fn expected_checks(size: Size) -> Vec<&'static str> {
         Size::Full => Tally::all_checks().filter(|check| *check != "told_lost").collect(),
         Size::Short => vec!["lost", "stored", "finished", "removed", "order", "once", "progress"],
         Size::Storage => vec!["lost", "stored", "finished", "copies", "damage"],
-        Size::Narrow => vec!["lost", "removed", "policies", "progress"],
+        Size::Narrow => vec!["lost", "removed", "policies", "progress", "recovery"],
         Size::Buffers => vec!["lost", "buffer_order", "buffer_keys", "buffer_progress"],
         Size::LostDisk => vec!["lost", "stored", "finished", "replayed"],
         Size::NarrowPubSub => {
@@ -147,7 +150,7 @@ impl Totals {
                 let first = Vec::from_iter(seeds.iter().take(NAMED).map(u64::to_string)).join(" ");
                 text += &format!("{:5}  {check:15} {first}\n", seeds.len());
             }
-            text += "shrink one: cargo run --bin bruit-wide -- [--short|--storage|--narrow|--buffers] [--slow-links|--slow-cpus|--lost-disk|--pub-sub] --seed SEED --check CHECK --out FOLDER\n";
+            text += "shrink one: cargo run --bin bruit-wide -- [--short|--storage|--narrow|--buffers] [--slow-links|--slow-cpus|--stalls|--lost-disk|--pub-sub] --seed SEED --check CHECK --out FOLDER\n";
         }
         text.extend(
             self.missed().iter().map(|path| format!("FAILED: no seed has reached this path: {path}\n")),

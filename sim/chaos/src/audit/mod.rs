@@ -2,7 +2,7 @@
 //!
 //! A loss needs a bug and then a fault that hits the right disk at the right time. These checks find the bug alone:
 //! [`disks`] compares what is stored with what was acknowledged while the run goes on, and [`changes`], [`conduct`], [`home`],
-//! [`leases`], [`pace`], [`progress`], [`pub_sub`], [`queue`], [`read`] and [`removed`] judge afterwards what the nodes said and did. What looks wrong passes only with an [`Excuse`],
+//! [`leases`], [`pace`], [`progress`], [`pub_sub`], [`queue`], [`read`], [`recovery`] and [`removed`] judge afterwards what the nodes said and did. What looks wrong passes only with an [`Excuse`],
 //! for which they ask the [`schedule`] of faults.
 
 mod backoff;
@@ -19,6 +19,7 @@ mod progress;
 mod pub_sub;
 mod queue;
 mod read;
+mod recovery;
 mod removed;
 mod schedule;
 
@@ -95,6 +96,8 @@ checks! {
     Priority => "priority",
     /// In a calm mesh, no consumer is idle while a message could be delivered.
     Progress => "progress",
+    /// Soon after a stall or a restart, `OK` means two disks again and deliveries flow.
+    Recovery => "recovery",
     /// A reader that keeps its position gets each message once.
     Read => "read",
     /// A node stops serving an absent owner that has nothing left.
@@ -231,6 +234,7 @@ impl Report {
         changes::judge(&schedule, &mut violations);
         pub_sub::judge(&schedule, &mut violations);
         read::judge(&schedule, &mut violations);
+        recovery::judge(&schedule, &mut violations);
 
         self.checks.add(&violations.tally);
         for (check, Event { at_ms, text }) in violations.first {

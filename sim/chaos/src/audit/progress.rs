@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A delivery proves that its message was there, so only [`waits`] that end are judged. One that never does fails `left` or `lost`.
-//! [`partitions`] only interrupt the calm.
+//! [`partitions`] only interrupt the calm. Right after a stall or a restart, the same rule is part of the check [`recovery`].
 
 mod partitions;
 mod waits;
@@ -18,11 +18,11 @@ use bruit_wire::human::span;
 
 use self::{partitions::Partitions, waits::Waits};
 use super::{
-    Check, Schedule, Violations,
+    Check, Schedule, Violations, recovery,
     schedule::{KNOWN_AFTER_MS, Period, overlap},
 };
 use crate::{
-    evidence::IDLE_MS,
+    evidence::{IDLE_MS, Idle},
     excuse::{Excuse, first_excuse},
     fault::Kind,
     ledger::Outage,
@@ -40,6 +40,7 @@ pub(super) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut Violations
     let waits = Waits::of(schedule, queue);
     let partitions = Partitions::of(schedule, queue, &waits);
     let changes = changes(schedule, queue);
+    let recoveries = recovery::of(schedule);
 
     for ((since, consumer), idle) in schedule.evidence.idle.iter().filter(|(_, it)| it.queue == queue) {
         let windows = (*since..).step_by(STRIDE_MS).map(|from| from..=from + IDLE_MS);
@@ -60,16 +61,25 @@ pub(super) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut Violations
                 changes.iter().any(|change| overlap(change, &window)) => RecentFault,
                 schedule.has_busy_line(&window) => BusyLine,
             };
-            found.accuse(
-                Check::Progress,
-                *window.end(),
-                excuse.or_else(|| paused(schedule, queue, &window)),
-                || {
-                    let id = String::from_utf8_lossy(&wait.id);
-                    let waited = span(wait.until - wait.since);
-                    format!("{consumer} is idle, while {id} of {queue} waits for {waited} without a reason")
-                },
-            );
+            let paused = paused(schedule, queue, &window);
+            let finding = || {
+                let (id, waited) = (String::from_utf8_lossy(&wait.id), span(wait.until - wait.since));
+                format!("{consumer} is idle, while {id} of {queue} waits for {waited}")
+            };
+            found.accuse(Check::Progress, *window.end(), excuse.or(paused), || {
+                finding() + " without a reason"
+            });
+
+            if let Some(recovery) = recoveries.iter().find(|it| it.covers(&window)) {
+                found.judge(Check::Recovery, 1);
+                let excuse = first_excuse! {
+                    may_be_stranded(schedule, idle, &(*since..=*window.end())) => ConsumersAway,
+                    schedule.has_busy_line(&window) => BusyLine,
+                };
+                found.accuse(Check::Recovery, *window.end(), excuse.or(paused), || {
+                    format!("{}, after {}", finding(), recovery.name(schedule))
+                });
+            }
         }
     }
 }
@@ -93,6 +103,13 @@ fn takes_pushes(schedule: &Schedule<'_>, queue: &str, waits: &Waits, window: &Pe
     waits.in_flight(window) == 0
         && latest.is_none_or(|push| push.has_succeeded == Some(true))
         && !schedule.any(&since, |fault| fault.hits_consumers_of(queue))
+}
+
+/// Whether the node at which a consumer asks has lost power while it `waited`. Only its own timeout tells it so.
+fn may_be_stranded(schedule: &Schedule<'_>, idle: &Idle, waited: &Period) -> bool {
+    schedule.any(waited, |fault| {
+        fault.kind == Kind::PowerOff && idle.node.is_none_or(|node| fault.nodes().contains(&node))
+    })
 }
 
 fn paused(schedule: &Schedule<'_>, queue: &str, window: &Period) -> Option<Excuse> {

@@ -313,13 +313,17 @@ impl<'a> Schedule<'a> {
 
     /// The same, apart from the faults of which `is_left_out` is true.
     pub(super) fn is_calm_but_for(&self, at: u64, is_left_out: impl Fn(&Fault) -> bool) -> bool {
-        let is_orderly = |fault: &Fault| match fault.kind {
+        self.is_quick() && !self.any(&(0..=at), |fault| !Self::is_orderly(fault) && !is_left_out(fault))
+    }
+
+    /// Whether an operator does this on an ordinary day.
+    pub(super) fn is_orderly(fault: &Fault) -> bool {
+        match fault.kind {
             Kind::Restart | Kind::Drain | Kind::Backup => true,
             Kind::Add => fault.original().is_none(),
             Kind::Kill => matches!(fault.target, Target::Consumers(_)),
             kind => kind.is_of_queues(),
-        };
-        self.is_quick() && !self.any(&(0..=at), |fault| !is_orderly(fault) && !is_left_out(fault))
+        }
     }
 
     /// Whether disks and links are fast enough for no node to be late without a fault.

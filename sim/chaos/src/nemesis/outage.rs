@@ -18,6 +18,7 @@ use super::{
 use crate::{
     board::{Addresses, Board},
     drive::Image,
+    evidence::Start,
     fault::Kind,
     host::Node,
     ledger::Outage,
@@ -97,12 +98,18 @@ impl Nemesis {
 
     /// Start a node, again and again while its disk fails.
     pub(super) async fn bring_up(&self, node: &mut Node) -> Result<()> {
+        let began = self.board.clock();
         while !self.try_start(node).await? {
             sleep(RETRY).await;
         }
-        let now = self.board.clock();
-        if let Some(outage) = self.board.ledger.lock().outage(self.name_of(node.position)) {
-            outage.until_ms = Some(now);
+
+        let (now, mut ledger) = (self.board.clock(), self.board.ledger.lock());
+        let Some(outage) = ledger.outage(self.name_of(node.position)) else { return Ok(()) };
+        outage.until_ms = Some(now);
+        if matches!(outage.kind, Kind::Restart | Kind::Kill | Kind::PowerOff)
+            && let Some(evidence) = &mut ledger.evidence
+        {
+            evidence.starts.push(Start { node: node.position, took: began..=now });
         }
         Ok(())
     }

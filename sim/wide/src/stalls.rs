@@ -1,0 +1,124 @@
+//! Stalls of 1 to 6 s, single and repeated, for the check `recovery`: added to a drawn plan, or as a tiny plan of their own.
+//!
+//! A stall of a second goes unnoticed. After two or three the node is marked down, and a longer one reaches its failover.
+
+use anyhow::Result;
+use bruit_chaos::{Mode, Plan};
+use bruit_machine::dice::Dice;
+
+/// How long a tiny plan goes on after its last fault. A backoff that has outlived the stall shows by then.
+const TAIL_MS: u64 = 5000;
+
+/// Faults that follow each other. Times are in milliseconds.
+struct Series {
+    dice: Dice,
+    /// When the next one may begin.
+    now: u64,
+    faults: String,
+}
+
+impl Series {
+    fn new(seed: u64, from: u64) -> Self {
+        let mut dice = Dice::new(seed).fork(19);
+        Self { now: from + dice.below(2000), dice, faults: String::new() }
+    }
+
+    fn fault(&mut self, text: &str, lasts: u64) {
+        self.faults += &format!("    \"{}ms {text} for {lasts}ms\",\n", self.now);
+    }
+
+    /// Stall a node once, or again and again at about the same pace. None begins after `latest`.
+    fn stall(&mut self, node: &str, latest: u64) {
+        let count = [1, 1, 2, 4, 10][self.dice.index(5)];
+        let (lasts, pause) = (self.dice.between(1000, 5500), self.dice.between(1200, 4000));
+        // A stopped process finds its packets in its sockets. A virtual machine that has moved does not.
+        let loses_packets = self.dice.chance(400);
+        for _ in 0..count {
+            if self.now >= latest {
+                break;
+            }
+            let lasts = lasts + self.dice.below(500);
+            if loses_packets {
+                let cut = lasts + self.dice.below(400);
+                self.fault(&format!("partition {node}"), cut);
+            }
+            self.fault(&format!("stall {node}"), lasts);
+            self.now += lasts + pause + self.dice.below(500);
+        }
+    }
+}
+
+/// Add to the `text` of a seed's plan.
+pub(crate) fn add(text: &str, seed: u64) -> Result<String> {
+    let plan = Plan::parse(text, "plan".as_ref(), Mode::Simulation)?;
+    let length = plan.length.as_millis() as u64;
+    let mut series = Series::new(seed, 0);
+    series.now += series.dice.below(length / 2);
+    let (node, _) = &plan.nodes[series.dice.index(plan.nodes.len())];
+    series.stall(node, length);
+    Ok(text.replacen("faults = [\n", &format!("faults = [\n{}", series.faults), 1))
+}
+
+/// The text of a seed's tiny plan. Each node has a producer that is told of lone `OK`s, and one has the consumer of each channel.
+pub(crate) fn draw(seed: u64) -> String {
+    let mut series = Series::new(seed, 3000);
+    let nodes = [2, 2, 3, 3, 4][series.dice.index(5)];
+    for _ in 0..[1, 1, 2, 3][series.dice.index(4)] {
+        let node = format!("n{}", series.dice.between(1, nodes));
+        if series.dice.chance(700) {
+            series.stall(&node, 60_000);
+        } else {
+            let verb = ["restart", "restart", "kill", "power-off"][series.dice.index(4)];
+            let lasts = [10, 500, 3000, 9000][series.dice.index(4)];
+            series.fault(&format!("{verb} {node}"), lasts);
+            series.now += lasts + series.dice.between(1500, 6000);
+        }
+    }
+
+    let mut clients = String::new();
+    for node in 1..=nodes {
+        clients += &format!(
+            "producers.p{node} = {{ topic = 't', at = 'n{node}', protocol = 'http', rate = '2/s' }}\n"
+        );
+    }
+    for (channel, protocol) in [("tcp", "nsq"), ("web", "http")] {
+        let node = series.dice.between(1, nodes);
+        clients += &format!(
+            "consumers.{channel} = {{ channel = 't/{channel}', at = 'n{node}', protocol = '{protocol}' }}\n"
+        );
+    }
+    let (length, faults) = (series.now + TAIL_MS, series.faults);
+    format!(
+        "seed = {seed}\nlength = '{length}ms'\nfaults = [\n{faults}]\nsettle = '3m'\naudit = 'clients'\nnodes = {nodes}\n\
+         topics.t.channels = ['tcp', 'web']\n{clients}"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::mesh::{Size, Slow, plan, plan_on};
+
+    #[test]
+    fn ordinary_seeds_stall_a_node_once_and_repeatedly_also_among_two() {
+        for size in [Size::Full, Size::Narrow] {
+            let plans = Vec::from_iter((1..=200).map(|seed| plan(seed, size).unwrap()));
+            let stalls = |nodes, wanted: fn(usize) -> bool| {
+                let mut plans = plans.iter().filter(|plan| plan.nodes.len() == nodes);
+                plans.any(|plan| wanted(plan.to_toml(1).matches(" stall ").count()))
+            };
+            assert!(stalls(2, |count| count == 1) && stalls(2, |count| count >= 4), "{size:?}");
+            assert!(stalls(3, |count| count >= 4), "{size:?}");
+        }
+    }
+
+    #[test]
+    fn every_plan_can_have_stalls() {
+        for (seed, size) in (1..=60).zip([Size::Full, Size::Short, Size::Narrow].into_iter().cycle()) {
+            let text = plan_on(seed, size, Slow { stalls: true, ..Slow::default() }).unwrap().to_toml(seed);
+            assert!(
+                [" stall ", " restart ", " kill ", " power-off "].iter().any(|it| text.contains(it)),
+                "{text}"
+            );
+        }
+    }
+}
