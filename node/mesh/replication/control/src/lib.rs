@@ -29,6 +29,7 @@
 mod congestion;
 mod distance;
 mod facts;
+mod inbound;
 mod lanes;
 #[doc(hidden)]
 pub mod latency;
@@ -53,18 +54,15 @@ use bruit_gossip::NodeId;
 
 pub use self::{
     facts::{Facts, Node},
-    owners::{Left, Offer, Refusal},
+    inbound::{Offer, Refusal},
+    owners::Left,
     passed_over::End,
     safety::Safety,
     stream::{Progress, ReleaseState, Standing, Stream},
 };
 use self::{
-    latency::Latencies,
-    owners::{Inbound, Owner},
-    passed_over::PassedOver,
-    search::Search,
-    stand_ins::Places,
-    turns::Turn,
+    inbound::Inbound, latency::Latencies, owners::Owner, passed_over::PassedOver, search::Search,
+    stand_ins::Places, turns::Turn,
 };
 
 /// Time since the start, without this node's own pauses.
