@@ -210,7 +210,9 @@ pub(crate) async fn hear(core: &Core) {
     // Publishers go on while their node is cut off.
     let has_peers = core.view().members().iter().any(|it| it.is_live() && it.peer.id != core.id());
     if has_peers && timeout(FAR_NEWS, heard).await.is_err() {
-        tracing::info!("the mesh's policies have not arrived in time: this node takes publishes without them until then");
+        tracing::info!(
+            "the mesh's policies have not arrived in time: this node takes publishes without them until then"
+        );
     }
 }
 
