@@ -1,6 +1,6 @@
 //! Nodes that start with another cluster name or secret than before: moved to another mesh, or in one that has changed them.
 
-use std::{collections::BTreeSet, fs, net::UdpSocket, time::Duration};
+use std::{collections::BTreeSet, fs, time::Duration};
 
 use bruit_tests::{
     Mesh, Node, Options,
@@ -63,8 +63,9 @@ fn remove_line(node: &Node, start: &str) {
 }
 
 /// An address at which nothing responds, and the flag that makes it a seed.
-fn dead_seed() -> (UdpSocket, String) {
-    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+#[expect(clippy::disallowed_types, reason = "a seed is outside of the node: its socket is real")]
+fn dead_seed() -> (std::net::UdpSocket, String) {
+    let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let flag = format!("--join={}", socket.local_addr().unwrap());
     (socket, flag)
 }

@@ -80,22 +80,28 @@ async fn a_retry_is_put_off_only_for_as_long_as_all_is_slow() {
 #[tokio::test(start_paused = true)]
 async fn slowness_ends_soon_after_each_stall_and_lasts_in_an_overload() {
     let pacing = Pacing::new([1; 32]);
-    let measuring = Arc::clone(&pacing);
-    tokio::spawn(async move {
+    let measuring = async {
         loop {
-            measuring.sleep_and_measure(Duration::from_secs(1)).await;
+            pacing.sleep_and_measure(Duration::from_secs(1)).await;
         }
-    });
+    };
     let slowness_after = async |stall_ms, running_ms| {
         tokio::task::yield_now().await;
         tokio::time::advance(Duration::from_millis(stall_ms)).await;
         tokio::time::sleep(Duration::from_millis(running_ms)).await;
         pacing.slowness()
     };
-    for _ in 0..10 {
-        assert_eq!(slowness_after(4_000, 250).await, Duration::ZERO);
-    }
-    for _ in 0..10 {
-        assert!(slowness_after(2_000, 50).await >= Duration::from_millis(900));
+    let stalling = async {
+        for _ in 0..10 {
+            assert_eq!(slowness_after(4_000, 250).await, Duration::ZERO);
+        }
+        for _ in 0..10 {
+            assert!(slowness_after(2_000, 50).await >= Duration::from_millis(900));
+        }
+    };
+    tokio::select! {
+        biased;
+        () = measuring => {}
+        () = stalling => {}
     }
 }
