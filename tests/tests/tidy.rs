@@ -248,8 +248,8 @@ fn modules_do_not_import_in_circles() {
 }
 
 /// The modules of the cluster, from the bottom up.
-const CLUSTER: [&str; 8] =
-    ["transport", "core", "membership", "changes", "tasks", "handle", "policies", "wiring"];
+const CLUSTER: [&str; 9] =
+    ["transport", "core", "membership", "changes", "unused", "tasks", "handle", "policies", "wiring"];
 
 #[test]
 fn the_clusters_imports_go_only_downwards() {
@@ -260,7 +260,14 @@ fn the_clusters_imports_go_only_downwards() {
 /// A method needs no import, so it could hide a call upwards.
 #[test]
 fn the_clusters_shared_types_keep_their_methods_together() {
-    for (block, module) in [("impl Core ", "/src/core"), ("impl MeshHandle ", "/src/handle")] {
+    let homes = [
+        ("impl Core ", "/src/core"),
+        ("impl Membership ", "/src/membership"),
+        ("impl Changes ", "/src/changes"),
+        ("impl Unused ", "/src/unused"),
+        ("impl MeshHandle ", "/src/handle"),
+    ];
+    for (block, module) in homes {
         let found = mentions(&["node/mesh/cluster/"], &[block], |path| path.contains(module));
         assert_none(&found, &format!("write a function, or move the method to {module}"));
     }

@@ -14,56 +14,27 @@
 //! So a change takes effect some time after it was made. Who must not answer before that waits for a number: in [`Progress`] for
 //! the view and the broker, and in [`Saves`] for the disk.
 //!
-//! [`lookups`] asks about names and owners, [`late_work`] carries out news that needs the disk, and [`dropped`] counts what was
-//! refused. [`late_policies`] notes which policies have come late, and [`views`] shows readers the machine.
-//!
-//! The rest is pure state, which the modules above this one write and read:
-//!
-//! - Of membership: [`joining`], [`probation`], [`lateness`], [`out_of_reach`] and [`outlived`].
-//! - Of changes: [`agenda`], [`requests`], [`subscriptions`], [`policy_changes`], [`untold`] and [`unused`].
-//! - For operators: [`limits`] and [`report`].
+//! [`lookups`] asks about names and owners, [`dropped`] counts what was refused, and [`report`] has the figures. [`probation`] and
+//! [`namesakes`] judge each packet, and so lie under the machine's lock. All other state belongs to the modules above.
 
-pub(crate) mod agenda;
 mod dropped;
-pub(crate) mod joining;
-mod late_policies;
-mod late_work;
-pub(crate) mod lateness;
-pub(crate) mod limits;
 mod lookups;
 mod namesakes;
-pub(crate) mod out_of_reach;
-pub(crate) mod outlived;
-pub(crate) mod policy_changes;
 pub(crate) mod probation;
 mod progress;
 pub(crate) mod report;
-pub(crate) mod requests;
 mod saves;
-pub(crate) mod subscriptions;
-pub(crate) mod untold;
-pub(crate) mod unused;
-mod views;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
     path::PathBuf,
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
 use bruit_broker::Broker;
 use bruit_config::{Config, MeshConfig};
-use bruit_env::{BoxFut, Env};
-use bruit_gossip::{
-    Input, Keyring, MemberState, Mesh, Name, NodeId, Now, Peer, Sealer, Unlisted, Verb, View,
-};
-use bruit_wire::invitation::Invitation;
-use bytes::Bytes;
+use bruit_env::Env;
+use bruit_gossip::{Input, Keyring, MemberState, Mesh, NodeId, Now, Peer, Sealer, Unlisted, View};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
@@ -71,47 +42,18 @@ use tokio::{
 };
 
 pub use self::namesakes::Namesake;
+pub(super) use self::{dropped::Dropped, namesakes::Clones, saves::SAVE_TIMEOUT};
 use self::{
-    agenda::Agenda,
-    joining::{Joining, PreviousLife, Stage},
-    lateness::Lateness,
-    limits::Refusals,
-    out_of_reach::Partition,
-    outlived::Outlived,
-    policy_changes::PolicyChanges,
     probation::{Probation, TurnedAway},
     progress::Progress,
     report::MeshReport,
     saves::Saves,
-    subscriptions::Subscriptions,
-    untold::Untold,
-    unused::Unused,
 };
-pub(super) use self::{dropped::Dropped, late_policies::LATE_FILES, namesakes::Clones, saves::SAVE_TIMEOUT};
 use crate::transport::{
     pacing::Pacing,
     patience::{Distances, Patience},
     quic::Pool,
 };
-
-/// A status and a body.
-pub(crate) type Answer = (u16, Bytes);
-
-/// Answers a peer's request: its method, its path with the query, and its body.
-pub(crate) type Answerer = Arc<dyn Fn(String, String, Bytes) -> BoxFut<'static, Answer> + Send + Sync>;
-
-/// Is told of each queue that a barrier empties or deletes here.
-type RemovalObserver = Box<dyn Fn(&Name, Verb) + Send + Sync>;
-
-/// Is told of the invitations of a peer.
-type Invitee = Box<dyn Fn(NodeId, Vec<Invitation>) + Send + Sync>;
-
-/// When the node has started, and what it knew then.
-pub(super) struct Start {
-    pub(super) at: Instant,
-    pub(super) joining: Joining,
-    pub(super) previous_life: PreviousLife,
-}
 
 /// One for each node. See the [module](self).
 pub(super) struct Core {
@@ -125,7 +67,6 @@ pub(super) struct Core {
     pub(super) pool: Option<Arc<Pool>>,
     pub(super) pacing: Arc<Pacing>,
     pub(super) distances: Arc<Distances>,
-    pub(super) previous_life: PreviousLife,
     start: Instant,
 
     // The machine, and what comes of it.
@@ -136,42 +77,8 @@ pub(super) struct Core {
     pub(super) progress: Progress,
     pub(super) saves: Saves,
 
-    // The state of single modules, kept here because several tasks run their code.
-    pub(super) joining: Mutex<Joining>,
-    pub(super) agenda: Mutex<Agenda>,
-    pub(super) subscriptions: Mutex<Subscriptions>,
-    pub(super) route_changes: Mutex<PolicyChanges>,
-    pub(super) drop_changes: Mutex<PolicyChanges>,
-    pub(super) untold: Mutex<Untold>,
-    /// Told when that has got an entry.
-    pub(super) has_untold: Notify,
-    pub(super) outlived: Mutex<Outlived>,
-    pub(super) unused: Mutex<Unused>,
-    /// Whether a member may be beyond a partition, or has just come back from one.
-    pub(super) is_anybody_silent: AtomicBool,
-    pub(super) partition: Mutex<Option<Partition>>,
-    /// Told when the agenda has something [to spread](Agenda::to_spread).
-    pub(super) has_news_to_spread: Notify,
-    /// Told when this node has left its id to a [clone](crate::membership::clones).
-    pub(super) has_given_way: Notify,
-    /// Whether the address in `me` is a placeholder. Gossip then neither sends nor listens.
-    pub(super) lacks_address: AtomicBool,
-    /// The last node of this cluster whose packet was ignored for that reason.
-    pub(super) last_caller: Mutex<Option<SocketAddr>>,
-    /// Peers that were late with an answer, and have given none since.
-    pub(super) silent: Mutex<BTreeSet<NodeId>>,
-    /// Peers whose clocks are days from this node's while no majority says which is right, each with words like `5d behind`.
-    pub(super) far_clocks: Mutex<BTreeMap<NodeId, String>>,
-    /// Held while the cluster's keys are changed, so that changes happen one at a time.
-    pub(super) changing_keys: tokio::sync::Mutex<()>,
     /// Counters of the gossip socket. A report adds the other figures.
     pub(super) traffic: Mutex<MeshReport>,
-    pub(super) refusals: Mutex<Refusals>,
-
-    // Set later, by parts of the node that need the mesh in order to start.
-    pub(super) answerer: OnceLock<Answerer>,
-    pub(super) removal_observer: OnceLock<RemovalObserver>,
-    pub(super) invitee: OnceLock<Invitee>,
 }
 
 /// Gossip's state, with the keys that its packets pass through. Locked only briefly, never across an await.
@@ -186,6 +93,7 @@ pub(super) struct Machine {
 }
 
 impl Core {
+    /// `start` is when the node started.
     pub(super) fn new(
         env: &Env,
         config: &Config,
@@ -193,7 +101,7 @@ impl Core {
         me: Peer,
         pool: Option<Arc<Pool>>,
         state: Machine,
-        Start { at: start, joining, previous_life }: Start,
+        start: Instant,
     ) -> Self {
         let (view, views) = watch::channel(Arc::new(View::empty(me.id)));
         Self {
@@ -205,7 +113,6 @@ impl Core {
             pacing: pool.as_ref().map_or_else(|| Pacing::new([0; 32]), |pool| Arc::clone(&pool.pacing)),
             distances: Arc::new(Distances::new(me.id, views, pool.clone())),
             pool,
-            previous_life,
             start,
 
             state: Mutex::new(state),
@@ -214,30 +121,7 @@ impl Core {
             progress: Progress::default(),
             saves: Saves::default(),
 
-            joining: Mutex::new(joining),
-            agenda: Mutex::default(),
-            subscriptions: Mutex::default(),
-            route_changes: Mutex::default(),
-            drop_changes: Mutex::default(),
-            untold: Mutex::default(),
-            has_untold: Notify::new(),
-            outlived: Mutex::default(),
-            unused: Mutex::default(),
-            is_anybody_silent: AtomicBool::new(false),
-            partition: Mutex::default(),
-            has_news_to_spread: Notify::new(),
-            has_given_way: Notify::new(),
-            lacks_address: AtomicBool::new(false),
-            last_caller: Mutex::default(),
-            silent: Mutex::default(),
-            far_clocks: Mutex::default(),
-            changing_keys: tokio::sync::Mutex::default(),
             traffic: Mutex::default(),
-            refusals: Mutex::default(),
-
-            answerer: OnceLock::new(),
-            removal_observer: OnceLock::new(),
-            invitee: OnceLock::new(),
         }
     }
 
@@ -274,20 +158,6 @@ impl Core {
         self.state.lock().mesh.unlisted(now).filter(is_away).collect()
     }
 
-    /// Whether the node has got its mesh's names since it started, or has nobody to ask for them.
-    pub(super) fn has_settled(&self) -> bool {
-        self.joining.lock().has_settled()
-    }
-
-    pub(super) fn has_left(&self) -> bool {
-        self.joining.lock().has_left()
-    }
-
-    /// Whether the mesh's names have arrived since the start.
-    pub(super) fn has_joined(&self) -> bool {
-        self.joining.lock().stage() == Stage::Joined
-    }
-
     pub(super) fn is_on_probation(&self) -> bool {
         self.state.lock().probation.is_some()
     }
@@ -314,15 +184,18 @@ impl Core {
         }
     }
 
-    /// Ask [`Lateness`] about this moment.
-    pub(super) fn lateness<T>(&self, ask: impl FnOnce(&mut Lateness, Now) -> T) -> T {
-        let now = self.now();
-        ask(&mut self.joining.lock().lateness, now)
-    }
-
     /// Have those who wait for a view look again.
     pub(super) fn wake_readers(&self) {
         self.progress.views_shown.raise(self.progress.views_shown.now() + 1);
+    }
+
+    pub(super) fn views_shown(&self) -> u64 {
+        self.progress.views_shown.now()
+    }
+
+    /// Wait until more views have been shown than these.
+    pub(super) async fn view_after(&self, shown: u64) {
+        self.progress.views_shown.reaches(shown + 1).await;
     }
 
     pub(super) fn pool(&self) -> std::io::Result<&Pool> {

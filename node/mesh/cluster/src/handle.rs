@@ -1,10 +1,11 @@
 //! What the rest of the node reads of the mesh, and asks of it.
 //!
 //! This file has the views, and each module one other subject. Whatever takes more than a few lines belongs in
-//! [`changes`](crate::changes), [`membership`](crate::membership) or [`transport`](crate::transport).
+//! [`changes`](crate::changes), [`membership`](crate::membership), [`unused`](crate::unused) or [`transport`](crate::transport).
 
 mod connections;
 mod keys;
+pub(crate) mod limits;
 mod members;
 mod names;
 mod notes;
@@ -19,25 +20,27 @@ use bruit_gossip::{NodeId, View};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use self::limits::Refusals;
 use crate::{
+    changes::Changes,
     core::{Core, report::MeshReport},
-    membership::{keys::Challenges, obstacle, recall::ToRecall, renewal::Renewal, seeds::Seeds, standing},
+    membership::Membership,
+    tasks::standing,
     transport::{bulk::Handlers, trunk::Trunks},
+    unused::Unused,
 };
 
 /// The rest of the node's interface to the mesh. Cheap to clone.
 #[derive(Clone)]
 pub struct MeshHandle {
     pub(crate) core: Arc<Core>,
-    pub(crate) seeds: Arc<Seeds>,
-    pub(crate) to_recall: Arc<ToRecall>,
+    pub(crate) membership: Arc<Membership>,
+    pub(crate) changes: Arc<Changes>,
+    pub(crate) unused: Arc<Unused>,
     pub(crate) trunks: Arc<Trunks>,
     /// Who serves the links and copies of peers.
     pub(crate) handlers: Arc<Handlers>,
-    /// Challenges that a tool must answer before it may change keys.
-    pub(crate) challenges: Arc<Mutex<Challenges>>,
-    pub(crate) renewal: Option<Arc<Renewal>>,
-    pub(crate) obstacle: Arc<obstacle::Latest>,
+    pub(crate) refusals: Arc<Mutex<Refusals>>,
 }
 
 impl std::fmt::Debug for MeshHandle {
@@ -98,7 +101,7 @@ impl MeshHandle {
 
     /// Show readers the current view at once.
     pub fn show(&self) {
-        self.core.show();
+        self.changes.show();
     }
 
     pub fn node_id(&self) -> NodeId {

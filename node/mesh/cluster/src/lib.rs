@@ -5,12 +5,14 @@
 //! | [`wiring`] | Puts the parts together, in [`start`] |
 //! | [`policies`], [`handle`] | What the rest of the node uses, above all the [`MeshHandle`] |
 //! | [`tasks`] | Drives gossip's machine, and saves what it knows |
+//! | [`unused`] | Deletes the channels that nobody consumes |
 //! | [`changes`] | Has the broker follow creations, removals and policies |
 //! | [`membership`] | Joins the mesh, and knows who is in it |
-//! | [`core`] | The state that those share |
+//! | [`core`] | What those share: gossip's machine, the view and the connections |
 //! | [`transport`] | Carries bytes to other nodes |
 //!
-//! Each imports only those below it, and a test checks that.
+//! Each imports only those below it, and a test checks that. `core`, `membership`, `changes` and `unused` each keep their state in a
+//! struct of that name, which has those below it as fields. A function takes the lowest one that has all it needs.
 //!
 //! **Invariants:** gossip never creates a topic. Nothing here runs per message. No await holds the machine's lock.
 
@@ -21,6 +23,8 @@ mod membership;
 pub mod policies;
 mod tasks;
 mod transport;
+#[doc(hidden)]
+pub mod unused;
 mod wiring;
 
 pub use self::{
@@ -28,8 +32,8 @@ pub use self::{
         barrier::commands::{Creation, Removal, Removed},
         late_routes::LateRoutes,
     },
-    core::{Namesake, limits::MeshLimit, report::MeshReport},
-    handle::MeshHandle,
+    core::{Namesake, report::MeshReport},
+    handle::{MeshHandle, limits::MeshLimit},
     membership::{
         address::{Choice, address_change, choose_address, first_address, serves_own_host_only},
         ask,
@@ -48,7 +52,6 @@ pub use self::{
 };
 #[doc(hidden)]
 pub use self::{
-    changes::{defaults, unused},
-    core::out_of_reach::Partition,
+    changes::{defaults, out_of_reach::Partition},
     transport::{pacing, patience},
 };

@@ -17,11 +17,11 @@ pub use crate::changes::policies::{capability_for, of, uncovered, warn_of_patter
 /// Have the broker follow the policies as they are now: those of the mesh, and those `configured` for this node. Return the
 /// view that shows them.
 pub fn apply(mesh: &MeshHandle, broker: &Broker, configured: &[Policy]) -> Arc<View> {
-    policies::apply(&mesh.core, broker, configured)
+    policies::apply(&mesh.membership, broker, configured)
 }
 
 /// Follow the policies, from those of the view `followed` on.
 pub async fn follow(mesh: MeshHandle, broker: Arc<Broker>, configured: Vec<Policy>, followed: Arc<View>) {
-    let views = policies::follow_views(&mesh.core, &broker, &configured, followed);
-    tokio::join!(biased; views, late_drops::run(&mesh.core, &configured));
+    let views = policies::follow_views(&mesh.changes, &broker, &configured, followed);
+    tokio::join!(biased; views, late_drops::run(&mesh.changes, &configured));
 }

@@ -15,25 +15,23 @@ use bruit_broker::Broker;
 use bruit_config::{Config, Role, Sockets};
 use bruit_env::{Env, exit::Exiting};
 use bruit_gossip::{About, Identity, Keyring, Mesh, Peer, Sealer, Setup};
-use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::Instant};
 
 use self::{error::MeshError, sockets::Bound};
 use crate::{
-    changes::{cancellations, defaults},
-    core::{self, Core, Dropped, Machine, Start},
+    changes::{Changes, cancellations, defaults, late_policies::LATE_FILES},
+    core::{self, Core, Dropped, Machine},
     handle::MeshHandle,
     membership::{
+        Membership,
         address::{self, Choice},
-        keys::{self, Challenges},
-        original,
+        keys, original,
         peers::{self, Peers},
         renewal::Renewal,
-        seeds::Seeds,
-        standing,
     },
-    tasks::saved,
+    tasks::{saved, standing},
     transport::{bulk::Handlers, quic::Pool, socket::Datagrams, tls, trunk::Trunks},
+    unused::Unused,
 };
 
 /// The addresses and the cluster of a node in the mesh.
@@ -143,7 +141,7 @@ pub async fn start_at(
 
     let names = read(env, dir, saved::CATALOGUE, saved::CATALOGUE_MAX).await?;
     let notes = read(env, dir, saved::NOTES, saved::CATALOGUE_MAX).await?;
-    let [routes, drops] = core::LATE_FILES.map(|file| read(env, dir, file, saved::CATALOGUE_MAX));
+    let [routes, drops] = LATE_FILES.map(|file| read(env, dir, file, saved::CATALOGUE_MAX));
     let (routes, drops) = (routes.await?, drops.await?);
 
     let [seed @ .., s0, s1, s2, s3] = env.random::<36>();
@@ -169,21 +167,20 @@ pub async fn start_at(
     };
 
     let joining = remembered.joining(&config.mesh, core::now(env, began));
-    let start = Start { at: began, joining, previous_life: remembered.previous_life(previous_generation) };
-    let core = Core::new(env, config, broker, peer, pool, state, start);
-    core.agenda.lock().requests.inherited = choice.and_then(|it| it.first_request);
+    let core = Arc::new(Core::new(env, config, broker, peer, pool, state, began));
     cancellations::restore(&core).await;
-    core.lacks_address.store(choice.is_some_and(|it| it.is_placeholder()), Relaxed);
 
-    let handle = handle_of(core, &remembered, renewal);
-    if let Some(renewal) = handle.renewal.clone() {
+    let handle = handle_of(Membership::new(core, joining, &remembered, previous_generation, renewal));
+    handle.changes.agenda.lock().requests.inherited = choice.and_then(|it| it.first_request);
+    handle.membership.lacks_address.store(choice.is_some_and(|it| it.is_placeholder()), Relaxed);
+    if let Some(renewal) = handle.membership.renewal.clone() {
         env.spawn_until(exit, renewal.follow(Arc::clone(&handle.core), config.reload.clone()));
     }
     if opening.retired {
         handle.leave(false);
     }
     let socket = bound.map(|bound| Datagrams::new(bound.gossip));
-    standing::start(&handle.core, &remembered, exit);
+    standing::start(&handle.changes, &remembered, exit);
     let ended = spawning::spawn(&handle, socket, remembered, [routes.as_deref(), drops.as_deref()], exit);
     Ok(Started { handle, ready, broadcast_addresses, ended })
 }
@@ -211,18 +208,21 @@ async fn open_pool(opening: &Opening<'_>, bound: &Bound, keyring: &Keyring) -> R
     pool.map_err(wrong)
 }
 
-fn handle_of(core: Core, remembered: &Peers, renewal: Option<Arc<Renewal>>) -> MeshHandle {
+fn handle_of(membership: Membership) -> MeshHandle {
+    let (core, membership) = (Arc::clone(&membership.core), Arc::new(membership));
+    let changes = Arc::new(Changes::new(&membership));
+    let unused = Arc::new(Unused::new(&changes));
+
     let handlers = Arc::<Handlers>::default();
     let trunks = Trunks::new(core.env.clone(), &core.config, core.pool.clone(), Arc::clone(&handlers));
     MeshHandle {
-        seeds: Arc::new(Seeds::new(&core.config.join, remembered.awaited.clone())),
-        to_recall: Arc::new(Mutex::new(remembered.known.clone())),
+        core,
+        membership,
+        changes,
+        unused,
         trunks: Arc::new(trunks),
         handlers,
-        challenges: Arc::new(Mutex::new(Challenges::of(&core.env))),
-        renewal,
-        obstacle: Arc::default(),
-        core: Arc::new(core),
+        refusals: Arc::default(),
     }
 }
 

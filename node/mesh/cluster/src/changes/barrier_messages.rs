@@ -23,7 +23,7 @@ pub(crate) enum Request {
     Cancelled(Cancelled),
     /// Like `Prepare`, for a deletion by the policy `unused`. A node that does not agree ends the stream.
     PrepareUnused(Name),
-    /// A question about the [usage](crate::changes::usage) of channels.
+    /// A question about the [usage](crate::unused::usage) of channels.
     Usage(UsageQuestion),
 }
 

@@ -9,11 +9,12 @@ use bruit_gossip::{BoundaryId, NodeId};
 use bruit_wire::peer::Purpose;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::barrier_messages::{Request, encode, receive};
-use crate::{
-    core::{Core, policy_changes::GRACE},
-    transport::quic::PeerStream,
+use super::{
+    Changes,
+    barrier_messages::{Request, encode, receive},
+    policy_changes::GRACE,
 };
+use crate::{core::Core, transport::quic::PeerStream};
 
 /// Two monotonic clocks differ in speed by less than one part in this many.
 const DRIFT: u64 = 1000;
@@ -38,7 +39,7 @@ impl ToldAge {
 }
 
 /// Ask the authors of `creations` how old those are. Some may be gone, or may have restarted.
-pub(crate) async fn ask(core: &Core, creations: &[BoundaryId]) -> BTreeMap<BoundaryId, ToldAge> {
+pub(crate) async fn ask(changes: &Changes, creations: &[BoundaryId]) -> BTreeMap<BoundaryId, ToldAge> {
     let mut unasked = BTreeMap::<NodeId, Vec<BoundaryId>>::new();
     for creation in creations {
         unasked.entry(creation.author).or_default().push(*creation);
@@ -48,8 +49,8 @@ pub(crate) async fn ask(core: &Core, creations: &[BoundaryId]) -> BTreeMap<Bound
     let deadline = Instant::now() + GRACE;
     loop {
         for (author, creations) in std::mem::take(&mut unasked) {
-            let since_ms = core.broker.clock().now();
-            if let Ok(Some(ages)) = timeout_at(deadline, ask_author(core, author, &creations)).await {
+            let since_ms = changes.core.broker.clock().now();
+            if let Ok(Some(ages)) = timeout_at(deadline, ask_author(changes, author, &creations)).await {
                 let ages = creations.into_iter().zip(ages);
                 told.extend(
                     ages.filter_map(|(id, age_ms)| Some((id, ToldAge { age_ms: age_ms?, since_ms }))),
@@ -66,9 +67,10 @@ pub(crate) async fn ask(core: &Core, creations: &[BoundaryId]) -> BTreeMap<Bound
 }
 
 /// `None` if another attempt may succeed. A node's news can come before it is known as a member.
-async fn ask_author(core: &Core, author: NodeId, creations: &[BoundaryId]) -> Option<Vec<Option<u64>>> {
+async fn ask_author(changes: &Changes, author: NodeId, creations: &[BoundaryId]) -> Option<Vec<Option<u64>>> {
+    let core = &changes.core;
     if author == core.id() {
-        return Some(own_ages(core, creations));
+        return Some(own_ages(changes, creations));
     }
     let peer = core.view().member(author).filter(|it| it.is_live())?.peer;
     let request = encode(&Request::Ages(creations.to_vec()));
@@ -82,13 +84,17 @@ async fn ask_author(core: &Core, author: NodeId, creations: &[BoundaryId]) -> Op
 }
 
 /// Answer a node that [asks](ask).
-pub(crate) async fn answer(core: &Core, mut stream: PeerStream, creations: &[BoundaryId]) -> io::Result<()> {
-    stream.send(&encode(&own_ages(core, creations))).await?;
+pub(crate) async fn answer(
+    changes: &Changes,
+    mut stream: PeerStream,
+    creations: &[BoundaryId],
+) -> io::Result<()> {
+    stream.send(&encode(&own_ages(changes, creations))).await?;
     stream.finish().await;
     Ok(())
 }
 
-fn own_ages(core: &Core, creations: &[BoundaryId]) -> Vec<Option<u64>> {
-    let (agenda, now) = (core.agenda.lock(), Instant::now());
+fn own_ages(changes: &Changes, creations: &[BoundaryId]) -> Vec<Option<u64>> {
+    let (agenda, now) = (changes.agenda.lock(), Instant::now());
     creations.iter().map(|it| agenda.requests.age_ms(*it, now)).collect()
 }

@@ -6,8 +6,10 @@
 use bruit_broker::{is_part_of, widened};
 use bruit_gossip::{Mesh, POLICY_MAX};
 
-use super::policies::{Setting, Unset, show_and_save, step, write};
-use crate::core::Core;
+use super::{
+    Changes,
+    policies::{Setting, Unset, show_and_save, step, write},
+};
 
 /// Longest name of a user who sets a policy. A default leaves room for that.
 pub const BY_MAX: usize = 40;
@@ -38,14 +40,14 @@ pub struct Stored {
 }
 
 /// See [`MeshHandle::store_defaults`](crate::MeshHandle::store_defaults).
-pub(crate) async fn store(core: &Core, settings: &[Setting], by: &str, how: Declaring) -> Stored {
+pub(crate) async fn store(changes: &Changes, settings: &[Setting], by: &str, how: Declaring) -> Stored {
     // Under one lock, so that no other declaration comes between the comparison and the write.
-    let stored = core.with_mesh(|mesh, now| {
+    let stored = changes.core.with_mesh(|mesh, now| {
         let stored = sort_out(mesh, settings, how);
         write(mesh, now, &stored.written, by, Unset::Remembered);
         stored
     });
-    Stored { is_saved: stored.written.is_empty() || show_and_save(core, &stored.written).await, ..stored }
+    Stored { is_saved: stored.written.is_empty() || show_and_save(changes, &stored.written).await, ..stored }
 }
 
 /// The value of a default that drops nothing that the `present` or the `wanted` one keeps.

@@ -29,17 +29,19 @@ use bruit_gossip::{Name, NodeId, Verb};
 use bruit_wire::{ChannelName, TopicName};
 
 use self::endings::Endings;
+use super::Changes;
 use crate::core::Core;
 
 /// Follow the names of which there is news.
-pub(crate) fn follow(core: &Arc<Core>, endings: &mut Endings) {
-    endings.deleted_channels.outlive_strangers(core);
+pub(crate) fn follow(changes: &Arc<Changes>, endings: &mut Endings) {
+    let core = &changes.core;
+    endings.deleted_channels.outlive_strangers(changes);
     let mut names = core.state.lock().mesh.take_names_with_new_boundaries();
     if !names.is_empty() {
-        core.agenda.lock().has_heard_command = true;
+        changes.agenda.lock().has_heard_command = true;
     }
-    names.append(&mut core.agenda.lock().to_follow);
-    revivals::outlive_deletions(core, &names);
+    names.append(&mut changes.agenda.lock().to_follow);
+    revivals::outlive_deletions(changes, &names);
 
     let mut by_topic = BTreeMap::<TopicName, Vec<Name>>::new();
     for name in names {
@@ -55,14 +57,14 @@ pub(crate) fn follow(core: &Arc<Core>, endings: &mut Endings) {
             names.dedup();
         }
         for log in &logs {
-            names.iter().for_each(|name| cuts::catch_up(core, log, name));
+            names.iter().for_each(|name| cuts::catch_up(changes, log, name));
         }
     }
 
-    endings.follow(core);
+    endings.follow(changes);
     for (topic, names) in &by_topic {
         for log in core.broker.topics_named(topic.as_str()) {
-            beginnings::catch_up(core, &log, names);
+            beginnings::catch_up(changes, &log, names);
         }
     }
 }
@@ -76,18 +78,18 @@ fn channel_names(topic: &Topic) -> Vec<Name> {
 }
 
 /// See [`MeshHandle::catch_up_copy`](crate::MeshHandle::catch_up_copy).
-pub(crate) fn catch_up_copy(core: &Arc<Core>, copy: &Arc<Topic>) -> bool {
+pub(crate) fn catch_up_copy(changes: &Arc<Changes>, copy: &Arc<Topic>) -> bool {
     let topic = copy.name();
     for name in [Name::topic(topic.clone())].into_iter().chain(channel_names(copy)) {
-        cuts::catch_up(core, copy, &name);
+        cuts::catch_up(changes, copy, &name);
     }
-    if !endings::outlives_deletions(core, copy) {
+    if !endings::outlives_deletions(changes, copy) {
         return false;
     }
 
-    let lasting = core.view().lasting_channels(topic.as_str()).into_iter();
+    let lasting = changes.core.view().lasting_channels(topic.as_str()).into_iter();
     let names = Vec::from_iter(lasting.map(|channel| Name::channel(topic.clone(), channel)));
-    beginnings::catch_up(core, copy, &names);
+    beginnings::catch_up(changes, copy, &names);
     // Only now: a creation that is known already must not wait for its age, or the copy would seem finished.
     copy.note_end();
     true

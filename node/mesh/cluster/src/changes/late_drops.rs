@@ -1,4 +1,4 @@
-//! Brings back what this node has dropped by policies that had [already changed](crate::core::policy_changes) elsewhere.
+//! Brings back what this node has dropped by policies that had [already changed](crate::changes::policy_changes) elsewhere.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -6,21 +6,23 @@ use bruit_broker::{DropPolicy, Moment, Policies, Policy, plain_key};
 use bruit_gossip::Name;
 use tokio::time::sleep;
 
-use super::follow::cuts::removed;
-use crate::core::{
-    Core,
+use super::{
+    Changes,
+    follow::cuts::removed,
     policy_changes::{PolicyChange, policies_before},
 };
+use crate::core::Core;
 
 /// The pause between two looks at the list, while it has entries.
 const INTERVAL: Duration = Duration::from_millis(250);
 
 /// Work through the list. `configured` are the policies in this node's settings.
-pub(crate) async fn run(core: &Core, configured: &[Policy]) {
+pub(crate) async fn run(changes: &Changes, configured: &[Policy]) {
+    let core = &changes.core;
     loop {
         let shown = core.views_shown();
         let (due, count) = {
-            let list = core.drop_changes.lock();
+            let list = changes.drop_changes.lock();
             let (due, count) = list.due(core.now().elapsed);
             (Vec::from_iter(due.iter().filter(|it| it.owed_from_ms.is_some()).cloned()), count)
         };
@@ -32,11 +34,11 @@ pub(crate) async fn run(core: &Core, configured: &[Policy]) {
             while core.broker.settled(core.broker.barrier()).await.is_err() {
                 sleep(INTERVAL).await;
             }
-            core.drop_changes.lock().finish(count);
+            changes.drop_changes.lock().finish(count);
             core.saves.ask();
         }
 
-        if core.drop_changes.lock().all().is_empty() {
+        if changes.drop_changes.lock().all().is_empty() {
             core.view_after(shown).await;
         }
         sleep(INTERVAL).await;
@@ -47,10 +49,10 @@ fn is_followed_together(one: &PolicyChange, next: &PolicyChange) -> bool {
     one.followed_at == next.followed_at
 }
 
-async fn undo(core: &Core, changes: &[PolicyChange], configured: &[Policy]) {
-    let before = policies_before(&core.view(), changes, configured, |_| true);
+async fn undo(core: &Core, together: &[PolicyChange], configured: &[Policy]) {
+    let before = policies_before(&core.view(), together, configured, |_| true);
     let mut earliest = BTreeMap::<DropPolicy, Moment>::new();
-    for change in changes {
+    for change in together {
         if let Some((policy, from)) = DropPolicy::named(plain_key(&change.key)).zip(change.owed_from()) {
             let since = earliest.entry(policy).or_insert(from);
             *since =

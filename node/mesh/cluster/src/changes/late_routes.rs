@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bruit_broker::{Policies, Policy, is_route, is_source};
 
-use crate::core::{Core, policy_changes::policies_before};
+use super::{Changes, policy_changes::policies_before};
 
 /// Routes that this node has followed too late.
 pub struct LateRoutes {
@@ -38,13 +38,13 @@ impl LateRoutes {
 }
 
 /// See [`MeshHandle::late_routes`](crate::MeshHandle::late_routes).
-pub(crate) fn due(core: &Core, configured: &[Policy]) -> Option<LateRoutes> {
+pub(crate) fn due(changes: &Changes, configured: &[Policy]) -> Option<LateRoutes> {
     // Under the lock, so that the view has exactly these changes.
-    let list = core.route_changes.lock();
-    let (due, count) = Some(list.due(core.now().elapsed)).filter(|(due, _)| !due.is_empty())?;
+    let list = changes.route_changes.lock();
+    let (due, count) = Some(list.due(changes.core.now().elapsed)).filter(|(due, _)| !due.is_empty())?;
     let due = due.len();
     let all = list.all().to_vec();
-    let view = core.view();
+    let view = changes.core.view();
     drop(list);
 
     let mut sources = BTreeMap::new();
@@ -67,7 +67,7 @@ pub(crate) fn due(core: &Core, configured: &[Policy]) -> Option<LateRoutes> {
 }
 
 /// See [`MeshHandle::finish_late_routes`](crate::MeshHandle::finish_late_routes).
-pub(crate) fn finish(core: &Core, routes: &LateRoutes) {
-    core.route_changes.lock().finish(routes.count);
-    core.saves.ask();
+pub(crate) fn finish(changes: &Changes, routes: &LateRoutes) {
+    changes.route_changes.lock().finish(routes.count);
+    changes.core.saves.ask();
 }

@@ -10,10 +10,12 @@ use bruit_gossip::{Command, Input, LocalChange, LocalWhat, Name, Order};
 use bruit_wire::{ChannelName, TopicName};
 
 use super::{
+    Changes,
     follow::{self, beginnings, endings::Endings},
     older::by_time::{self, NewChannels},
+    unheard::Contact,
 };
-use crate::{core::Core, membership::contact::Contact};
+use crate::core::Core;
 
 /// This node's topics as last reported to the mesh, and the commands that are under way.
 #[derive(Default)]
@@ -74,10 +76,11 @@ impl Local {
     }
 
     /// Report what has changed in these topics.
-    pub(crate) fn changed(&mut self, core: &Arc<Core>, changed: ChangedNames) {
+    pub(crate) fn changed(&mut self, changes: &Arc<Changes>, changed: ChangedNames) {
+        let core = &changes.core;
         for (name, channels) in changed {
             // Before they are reported: the mesh would then know each of them.
-            channels.iter().for_each(|channel| self.backdate_if_new(core, &name, channel));
+            channels.iter().for_each(|channel| self.backdate_if_new(changes, &name, channel));
             match core.broker.topic(name.as_str()).zip(self.told.get_mut(&name)) {
                 Some((topic, told)) if (topic.number(), topic.renewals()) == (told.number, told.renewals) => {
                     channels.iter().for_each(|channel| told.compare_channel(core, &topic, channel));
@@ -92,43 +95,49 @@ impl Local {
     }
 
     /// Take a command of the mesh. Most wait for [`follow`](Self::follow), since news that comes together belongs together.
-    pub(crate) fn obey(&mut self, core: &Arc<Core>, command: Command) {
+    pub(crate) fn obey(&mut self, changes: &Arc<Changes>, command: Command) {
+        let core = &changes.core;
         if !matches!(command, Command::CreateChannel { .. }) {
-            self.of_older_nodes.create(core);
+            self.of_older_nodes.create(&changes.membership);
         }
         match command {
             Command::CreateChannel { topic, channel } => {
                 let name = Name::channel(topic, channel);
                 if core.state.lock().mesh.was_made_at_positions(&name) {
-                    core.agenda.lock().to_follow.insert(name);
+                    changes.agenda.lock().to_follow.insert(name);
                 } else {
                     self.of_older_nodes.add(core, name);
                 }
             }
             Command::Delete { name, number } => {
                 if core.state.lock().mesh.was_deleted_at_positions(&name) && !name.is_ephemeral() {
-                    self.endings.add(core, name, number);
+                    self.endings.add(changes, name, number);
                 } else {
-                    by_time::delete(core, name, number);
+                    by_time::delete(changes, name, number);
                 }
             }
             Command::Obey { name, order: Order::Backdate { since_ms } } => {
-                by_time::backdate(core, &name, since_ms)
+                by_time::backdate(changes, &name, since_ms)
             }
-            Command::Obey { name, order: Order::Empty { until_ms } } => by_time::empty(core, &name, until_ms),
+            Command::Obey { name, order: Order::Empty { until_ms } } => {
+                by_time::empty(changes, &name, until_ms)
+            }
             Command::Obey { name, order } => set_paused(core, &name, order),
         }
     }
 
     /// Carry out the commands so far.
-    pub(crate) fn follow(&mut self, core: &Arc<Core>) {
-        self.of_older_nodes.create(core);
-        follow::follow(core, &mut self.endings);
+    pub(crate) fn follow(&mut self, changes: &Arc<Changes>) {
+        self.of_older_nodes.create(&changes.membership);
+        follow::follow(changes, &mut self.endings);
     }
 
     /// If a channel has just come to this node, and may have existed elsewhere before, give it the messages that it has missed.
-    fn backdate_if_new(&self, core: &Arc<Core>, topic: &TopicName, name: &ChannelName) {
-        let Some(topic) = core.broker.topic(topic.as_str()).filter(|_| !name.is_ephemeral()) else { return };
+    fn backdate_if_new(&self, changes: &Arc<Changes>, topic: &TopicName, name: &ChannelName) {
+        let membership = &changes.membership;
+        let Some(topic) = changes.core.broker.topic(topic.as_str()).filter(|_| !name.is_ephemeral()) else {
+            return;
+        };
         let Some(channel) = topic.channel(name.as_str()) else { return };
         let told = self.told.get(topic.name());
         if told.is_some_and(|told| told.channels.contains(&(name.clone(), channel.number()))) {
@@ -137,13 +146,13 @@ impl Local {
 
         let name = Name::channel(topic.name().clone(), name.clone());
         // A new node cannot tell whether its mesh has the channel too, so it assumes that.
-        let is_seeking = !core.has_settled();
-        if core.lateness(|it, now| it.new_since(now).is_some() && (is_seeking || it.is_waiting(now))) {
-            beginnings::begin_at_last_contact(core, topic, name);
-        } else if let Some(made_ms) = by_time::made_ms(core, &name) {
-            by_time::backdate(core, &name, made_ms);
+        let is_seeking = !membership.has_settled();
+        if membership.lateness(|it, now| it.new_since(now).is_some() && (is_seeking || it.is_waiting(now))) {
+            beginnings::begin_at_last_contact(changes, topic, name);
+        } else if let Some(made_ms) = by_time::made_ms(&changes.core, &name) {
+            by_time::backdate(changes, &name, made_ms);
         } else if !channel.has_beginning() {
-            core.agenda.lock().to_follow.insert(name);
+            changes.agenda.lock().to_follow.insert(name);
         }
     }
 

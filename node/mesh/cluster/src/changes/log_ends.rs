@@ -6,8 +6,7 @@ use bruit_broker::Topic;
 use bruit_gossip::{LogEnd, NodeId};
 use tokio::time::sleep;
 
-use super::barrier::commands::spread;
-use crate::core::Core;
+use super::{Changes, barrier::commands::spread};
 
 const INTERVAL: Duration = Duration::from_secs(10);
 /// A member that is away for less than this is probably restarting, ms.
@@ -16,7 +15,8 @@ const RESTART_MAX: u64 = 60_000;
 const REMEMBERED: u64 = 30 * 86_400_000;
 
 /// See [`MeshHandle::note_log_ends`](crate::MeshHandle::note_log_ends).
-pub(crate) async fn note(core: &Arc<Core>, topics: Vec<Arc<Topic>>) {
+pub(crate) async fn note(changes: &Arc<Changes>, topics: Vec<Arc<Topic>>) {
+    let core = &changes.core;
     let policies = core.broker.policies();
     let mut ends = Vec::new();
     for topic in topics.iter().filter(|topic| !topic.is_reserved()) {
@@ -36,12 +36,13 @@ pub(crate) async fn note(core: &Arc<Core>, topics: Vec<Arc<Topic>>) {
     if !ends.is_empty()
         && let Some(news) = core.with_mesh(|mesh, now| mesh.set_log_ends(now, &ends))
     {
-        spread(core, news).await;
+        spread(changes, news).await;
     }
 }
 
 /// See [`MeshHandle::note_ends_of_absent_owners`](crate::MeshHandle::note_ends_of_absent_owners).
-pub(crate) async fn note_for_absent_owners(core: &Arc<Core>) {
+pub(crate) async fn note_for_absent_owners(changes: &Arc<Changes>) {
+    let core = &changes.core;
     loop {
         sleep(INTERVAL).await;
         let view = core.view();
@@ -51,6 +52,6 @@ pub(crate) async fn note_for_absent_owners(core: &Arc<Core>) {
             owner.is_none_or(|owner| owner.since_ms < restarting_since) && core.answers_for(topic)
         };
         let topics = core.broker.failover_topics().filter(is_long_away).collect();
-        note(core, topics).await;
+        note(changes, topics).await;
     }
 }

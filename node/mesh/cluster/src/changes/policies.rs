@@ -15,8 +15,8 @@ use bruit_gossip::{Capability, Mesh, Now, PolicyEdit, Step, View};
 use bruit_wire::ChannelName;
 use tokio::time::timeout;
 
-use super::{barrier::ages, late_drops};
-use crate::core::Core;
+use super::{Changes, barrier::ages, late_drops};
+use crate::membership::Membership;
 
 /// How long a node that starts keeps clients waiting for the policies of its mesh.
 const FIRST_NEWS: Duration = Duration::from_secs(1);
@@ -66,9 +66,9 @@ pub enum Unset {
 }
 
 /// Hand the broker all policies, and return the view that shows them.
-pub(crate) fn apply(core: &Core, broker: &Broker, configured: &[Policy]) -> Arc<View> {
-    let view = core.view();
-    let is_provisional = core.lateness(|it, now| it.is_provisional(now));
+pub(crate) fn apply(membership: &Membership, broker: &Broker, configured: &[Policy]) -> Arc<View> {
+    let view = membership.core.view();
+    let is_provisional = membership.lateness(|it, now| it.is_provisional(now));
     let gates = view.homes().map(|(topic, _)| (topic.as_str(), gates_of(&view, topic.as_str())));
     broker.set_policies(Policies::new(of(&view, configured)).keeping_all(is_provisional).with_gates(gates));
     view
@@ -114,34 +114,35 @@ pub fn warn_of_patterns(config: &Config, broker: &Broker) {
 }
 
 pub(crate) async fn follow_views(
-    core: &Core,
+    changes: &Changes,
     broker: &Broker,
     configured: &[Policy],
     mut followed: Arc<View>,
 ) {
+    let core = &changes.core;
     loop {
         // Read the counts before the view, so that no newer view is missed.
         let shown = core.views_shown();
-        let is_provisional = core.lateness(|it, now| it.is_provisional(now));
-        let [routes_heard, drops_heard] = core.late_lists().map(|list| list.lock().count());
+        let is_provisional = changes.membership.lateness(|it, now| it.is_provisional(now));
+        let [routes_heard, drops_heard] = changes.late_lists().map(|list| list.lock().count());
         let view = core.view();
         let before = broker.policies();
         if before.keeps_all() != is_provisional {
-            followed = apply(core, broker, configured);
+            followed = apply(&changes.membership, broker, configured);
         } else if !followed.has_policies_of(&view) || view.homes_differing(&followed).next().is_some() {
             let differing = view.policies_differing(&followed);
             let moved = view.homes_differing(&followed).map(|topic| Some(topic.as_str()));
             followed =
                 match differing.iter().map(|policy| named_topic(&policy.pattern)).chain(moved).collect() {
                     Some(topics) => apply_to(&topics, &view, broker, configured),
-                    None => apply(core, broker, configured),
+                    None => apply(&changes.membership, broker, configured),
                 };
         }
 
         let timestamp = broker.clock().timestamp();
-        let has_routes = core.route_changes.lock().follow(routes_heard, timestamp);
-        let has_drops = core.drop_changes.lock().follow(drops_heard, timestamp);
-        if has_drops && core.may_news_be_held_up() {
+        let has_routes = changes.route_changes.lock().follow(routes_heard, timestamp);
+        let has_drops = changes.drop_changes.lock().follow(drops_heard, timestamp);
+        if has_drops && changes.membership.may_news_be_held_up() {
             late_drops::undo_in_copies(core, &before);
         }
         if has_routes || has_drops {
@@ -192,18 +193,19 @@ pub fn uncovered<'a>(view: &View, configured: &'a [Policy]) -> impl Iterator<Ite
 }
 
 /// See [`MeshHandle::hear_policies`](crate::MeshHandle::hear_policies).
-pub(crate) async fn hear(core: &Core) {
+pub(crate) async fn hear(changes: &Changes) {
+    let core = &changes.core;
     let heard = async {
         loop {
             let shown = core.views_shown();
-            if core.has_settled() {
-                return core.follow_policies().await;
+            if changes.membership.has_settled() {
+                return changes.follow_policies().await;
             }
             core.view_after(shown).await;
         }
     };
     let mut heard = std::pin::pin!(heard);
-    let is_seeking = core.joining.lock().is_seeking();
+    let is_seeking = changes.membership.joining.lock().is_seeking();
     if !is_seeking || timeout(FIRST_NEWS, &mut heard).await.is_ok() {
         return;
     }
@@ -217,11 +219,11 @@ pub(crate) async fn hear(core: &Core) {
 }
 
 /// Finish settings that were just written. Return whether they are on disk.
-pub(crate) async fn show_and_save(core: &Core, settings: &[Setting]) -> bool {
-    core.show();
+pub(crate) async fn show_and_save(changes: &Changes, settings: &[Setting]) -> bool {
+    changes.show();
 
-    ages::note_own(core, settings.iter().map(|it| (it.pattern.as_str(), it.key.as_str())));
-    core.saves.settled_at_first_try().await
+    ages::note_own(changes, settings.iter().map(|it| (it.pattern.as_str(), it.key.as_str())));
+    changes.core.saves.settled_at_first_try().await
 }
 
 /// Write settings under one stamp. Of several for one policy, the last counts.

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use bruit_broker::is_dead_letter_channel;
 use bruit_gossip::Name;
 
-use super::barrier::commands::spread;
-use crate::core::Core;
+use super::{Changes, barrier::commands::spread};
 
 /// For how many channels a node does that. Earlier releases have little room for notes.
 const CHANNELS_MAX: usize = 1024;
 
 /// See [`MeshHandle::note_skipped`](crate::MeshHandle::note_skipped).
-pub(crate) async fn note(core: &Arc<Core>) {
+pub(crate) async fn note(changes: &Arc<Changes>) {
+    let core = &changes.core;
     let mut skipped = Vec::new();
     for topic in core.broker.topics() {
         let Some((first, _)) = core.broker.owed_to_unheard(&topic).await.iter().next() else {
@@ -33,6 +33,6 @@ pub(crate) async fn note(core: &Arc<Core>) {
     if !skipped.is_empty()
         && let Some(news) = core.with_mesh(|mesh, now| mesh.set_skipped(now, &skipped))
     {
-        spread(core, news).await;
+        spread(changes, news).await;
     }
 }

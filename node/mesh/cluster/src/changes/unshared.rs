@@ -7,14 +7,12 @@ use std::sync::Arc;
 
 use bruit_gossip::Peer;
 
-use crate::{
-    core::Core,
-    membership::{ask, exchange},
-};
+use crate::membership::{Membership, ask, exchange};
 
 /// See [`MeshHandle::hand_over_changes`](crate::MeshHandle::hand_over_changes).
-pub(crate) async fn hand_over(core: &Arc<Core>) -> bool {
-    if !core.agenda.lock().has_unshared_changes() {
+pub(crate) async fn hand_over(membership: &Arc<Membership>) -> bool {
+    let core = &membership.core;
+    if !membership.exchanged.lock().has_unshared_changes() {
         return true;
     }
 
@@ -24,26 +22,27 @@ pub(crate) async fn hand_over(core: &Arc<Core>) -> bool {
     let (live, away): (Vec<_>, Vec<_>) = others.partition(|member| member.is_live());
     let Some(heir) = live.into_iter().min_by_key(|member| member.state) else {
         // The last node of a mesh has nobody to tell.
-        return away.is_empty() && !seeks_mesh(core);
+        return away.is_empty() && !seeks_mesh(membership);
     };
 
     // A drain asks again and again.
-    let sharing = core.env.background.run(share(Arc::clone(core), heir.peer));
+    let sharing = core.env.background.run(share(Arc::clone(membership), heir.peer));
     let _ = core.patience(heir.peer.id, ask::NORMAL).wait_for(sharing).await;
-    !core.agenda.lock().has_unshared_changes()
+    !membership.exchanged.lock().has_unshared_changes()
 }
 
 /// Whether there may be members that the view does not show yet. A new node stops waiting for a seed that never answers,
 /// and one that has seen its mesh retire expects no answer.
-fn seeks_mesh(core: &Core) -> bool {
-    let is_new = core.joining.lock().lateness.new_since(core.now()).is_some()
+fn seeks_mesh(membership: &Membership) -> bool {
+    let core = &membership.core;
+    let is_new = membership.joining.lock().lateness.new_since(core.now()).is_some()
         && !core.state.lock().mesh.remembers_departures();
-    let misses_member = core.previous_life.members.iter().any(|id| !core.was_written_off(*id));
-    !core.has_settled() && (is_new || misses_member)
+    let misses_member = membership.previous_life.members.iter().any(|id| !core.was_written_off(*id));
+    !membership.has_settled() && (is_new || misses_member)
 }
 
-async fn share(core: Arc<Core>, heir: Peer) {
-    if let Err(error) = exchange::lead(&core, &heir).await {
+async fn share(membership: Arc<Membership>, heir: Peer) {
+    if let Err(error) = exchange::lead(&membership, &heir).await {
         tracing::debug!("cannot hand the catalogue over to {}: {error}", heir.id);
     }
 }

@@ -27,8 +27,6 @@ pub(crate) struct Progress {
     pub(crate) news_heard: AtomicU64,
     /// How many of them the broker has followed.
     pub(crate) news_followed: Rising,
-    /// How many tasks still carry out [late news](super::late_work). This is the one number here that also falls.
-    pub(super) catching_up: AtomicU64,
 
     /// Rises with each new view, and whenever readers have another reason to look again.
     pub(crate) views_shown: Rising,

@@ -8,9 +8,8 @@ use bruit_wire::{invitation::Invitation, peer::Purpose};
 use quinn::Connection;
 use tokio::time::Instant;
 
-use super::MeshHandle;
+use super::{MeshHandle, limits::MeshLimit};
 use crate::{
-    core::limits::MeshLimit,
     membership::invitations,
     transport::{
         bulk::{BulkStream, ServeStream},
@@ -131,12 +130,12 @@ impl MeshHandle {
 
     /// Say which channels this node consumes. Only the view tells whether that has had an effect.
     pub fn announce_interest(&self, interest: Interest) {
-        self.core.announce_interest(Some(interest));
+        self.unused.announce_interest(Some(interest));
     }
 
     /// Have `accept` take the invitations of other nodes. Only the first call has an effect.
     pub fn accept_invitations(&self, accept: impl Fn(NodeId, Vec<Invitation>) + Send + Sync + 'static) {
-        drop(self.core.invitee.set(Box::new(accept)));
+        drop(self.membership.invitee.set(Box::new(accept)));
     }
 
     /// Ask a peer to open links to this node.
@@ -149,7 +148,7 @@ impl MeshHandle {
 
     /// Note that something was refused because of a limit. Return whether that is news.
     pub fn note_refusal(&self, limit: MeshLimit) -> bool {
-        let (now, mut refusals) = (Instant::now(), self.core.refusals.lock());
+        let (now, mut refusals) = (Instant::now(), self.refusals.lock());
         let series = refusals.get(&limit).filter(|(_, latest)| now < *latest + limit.retried_within());
         let first = series.map(|(first, _)| *first);
         refusals.insert(limit, (first.unwrap_or(now), now));
@@ -158,7 +157,7 @@ impl MeshHandle {
 
     /// The limits that are reached, each with for how long.
     pub fn limits_reached(&self) -> Vec<(MeshLimit, Duration)> {
-        let refusals = self.core.refusals.lock();
+        let refusals = self.refusals.lock();
         let current =
             refusals.iter().filter(|(limit, (_, latest))| latest.elapsed() < limit.retried_within());
         let mut reached = Vec::from_iter(current.map(|(limit, (first, _))| (*limit, first.elapsed())));

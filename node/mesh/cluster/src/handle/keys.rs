@@ -15,7 +15,7 @@ impl MeshHandle {
 
     /// What a tool needs to know before it sends a request.
     pub fn keys_offer(&self) -> Result<Offer, Refusal> {
-        spread::offer(&self.core, &self.challenges)
+        spread::offer(&self.membership)
     }
 
     /// Carry out a sealed request on the whole mesh, and seal the answer. The operation continues if the tool
@@ -25,16 +25,16 @@ impl MeshHandle {
     /// The request is refused: see [`Refusal`].
     #[bruit_env::compiled_once]
     pub async fn keys_request(&self, request: &[u8]) -> Result<SealedAnswer, Refusal> {
-        spread::carry_out(&self.core, &self.challenges, request).await
+        spread::carry_out(&self.membership, request).await
     }
 
     /// Empty while certificates are derived from the secret.
     pub fn trust_digests(&self) -> TrustDigests {
-        self.renewal.as_ref().map(|renewal| renewal.trust_digests()).unwrap_or_default()
+        self.membership.renewal.as_ref().map(|renewal| renewal.trust_digests()).unwrap_or_default()
     }
 
     /// `None` while certificates are derived from the secret.
     pub fn certificate_status(&self) -> Option<CertificateStatus> {
-        self.renewal.as_ref().map(|renewal| renewal.status())
+        self.membership.renewal.as_ref().map(|renewal| renewal.status())
     }
 }

@@ -4,18 +4,18 @@ use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use bruit_gossip::{About, Input, Name, NodeId, Peer, Storage, Unlisted};
 use bruit_wire::{Endpoint, TopicName};
+use tokio::time::Instant;
 
 use super::MeshHandle;
 use crate::{
-    changes::unshared,
-    core::{Namesake, out_of_reach::Partition},
+    changes::{out_of_reach::Partition, tombstone, unshared},
+    core::Namesake,
     membership::{
         address::{self, Choice},
         ask::{self, NodeName},
         obstacle::{self, Obstacle},
         port_check::is_refused,
         seeds::{self, JoinError},
-        tombstone,
     },
 };
 
@@ -33,7 +33,7 @@ impl MeshHandle {
     /// Remove a registered producer.
     pub fn deregister(&self, id: NodeId) {
         self.core.input(Input::Deregister(id));
-        self.core.show();
+        self.changes.show();
     }
 
     /// Announce the absent owners that this node is a replica of: those whose messages it serves, and the others.
@@ -70,7 +70,7 @@ impl MeshHandle {
     /// within a few seconds.
     pub async fn tombstone(&self, topic: TopicName, node: NodeId) {
         self.core.input(Input::Tombstone { topic: topic.clone(), node });
-        self.core.show();
+        self.changes.show();
         if node != self.core.id() {
             tombstone::tell(&self.core, node, &topic).await;
         }
@@ -81,14 +81,14 @@ impl MeshHandle {
     /// # Errors
     /// The mesh is off, or the name has no address.
     pub async fn join(&self, peer: Endpoint) -> Result<Vec<SocketAddr>, JoinError> {
-        self.seeds.join(&self.core, peer).await
+        seeds::join(&self.membership, peer).await
     }
 
     /// Tell the others whether this node is being drained. The view shows it when this returns.
     pub fn set_draining(&self, draining: bool) {
         if let Some(about) = self.view().member(self.core.id()).and_then(|me| me.about.as_deref()) {
             self.core.input(Input::About(About { draining, ..about.clone() }));
-            self.core.show();
+            self.changes.show();
         }
     }
 
@@ -96,10 +96,10 @@ impl MeshHandle {
     /// long it has been away. Call this before taking a view, so that none falls between the two.
     #[doc(hidden)]
     pub fn unheard_of(&self) -> Vec<(Peer, Duration)> {
-        if self.core.pool.is_none() || self.core.has_left() {
+        if self.core.pool.is_none() || self.membership.has_left() {
             return Vec::new();
         }
-        let to_recall = self.to_recall.lock().clone();
+        let to_recall = self.membership.to_recall.lock().clone();
         let (view, now) = (self.view(), self.core.now());
 
         let unheard_of = to_recall.iter().filter_map(|known| {
@@ -147,9 +147,9 @@ impl MeshHandle {
         if for_good {
             self.forget(self.core.id());
         }
-        self.core.joining.lock().leave();
+        self.membership.joining.lock().leave();
         self.core.input(Input::Leave);
-        self.core.show();
+        self.changes.show();
     }
 
     /// This node's name in answers.
@@ -159,23 +159,23 @@ impl MeshHandle {
 
     /// Whether this node was told to leave the mesh. Others may still answer it.
     pub fn has_left(&self) -> bool {
-        self.core.has_left()
+        self.membership.has_left()
     }
 
     /// Whether the node has joined the mesh and got its names since it started, or has nobody to join.
     pub fn has_settled(&self) -> bool {
-        self.core.has_settled()
+        self.membership.has_settled()
     }
 
     /// Whether the node [has settled](Self::has_settled), or has waited long enough and goes on as a mesh of one.
     pub fn has_started(&self) -> bool {
-        seeds::has_started(&self.core)
+        seeds::has_started(&self.membership)
     }
 
     /// The nodes that may be about to start too: they were there when this one stopped, and nobody has heard of them since.
     /// After an outage of the whole mesh, the view lacks them until they are marked down.
     pub fn expected_members(&self) -> BTreeSet<NodeId> {
-        seeds::expected_members(&self.core)
+        seeds::expected_members(&self.membership)
     }
 
     /// Whether no other node is known to be alive.
@@ -185,7 +185,7 @@ impl MeshHandle {
 
     /// Return to the mesh after leaving it.
     pub fn rejoin(&self) {
-        self.seeds.rejoin(&self.core);
+        seeds::rejoin(&self.membership);
     }
 
     /// Wait until another process has proved a better claim to this node's id. The node has then left the mesh, and has to start
@@ -196,7 +196,7 @@ impl MeshHandle {
             if let Some(winner) = self.displaced_by() {
                 return winner;
             }
-            self.core.has_given_way.notified().await;
+            self.membership.has_given_way.notified().await;
         }
     }
 
@@ -221,7 +221,7 @@ impl MeshHandle {
     /// The partition that this node may be in. A member that has crashed looks the same, until a user forgets it.
     #[doc(hidden)]
     pub fn partition(&self) -> Option<Partition> {
-        *self.core.partition.lock()
+        *self.changes.partition.lock()
     }
 
     /// Why this node stays out of a mesh that it reaches. The first sentence lacks its subject.
@@ -246,17 +246,18 @@ impl MeshHandle {
     /// be right, let gossip begin instead.
     #[doc(hidden)]
     pub async fn better_address(self, current: Choice) -> Choice {
-        address::better_address(&self.core, &self.seeds, current).await
+        let next = address::better_address(&self.membership, current).await;
+        Choice { first_request: self.changes.agenda.lock().requests.first_recent(Instant::now()), ..next }
     }
 
     /// Why this node is alone, if that is known.
     #[doc(hidden)]
     pub fn obstacle(&self) -> Option<Obstacle> {
-        obstacle::current(&self.core, &self.seeds, &self.obstacle)
+        obstacle::current(&self.membership)
     }
 
     /// Bring another node the changes that only this one has. Return false if some would be lost with its disk.
     pub async fn hand_over_changes(&self) -> bool {
-        unshared::hand_over(&self.core).await
+        unshared::hand_over(&self.membership).await
     }
 }

@@ -27,13 +27,13 @@ impl MeshHandle {
     /// # Errors
     /// This node has too many topics or channels, or cannot store the change.
     pub async fn establish(&self, name: &Name, creation: Creation) -> Result<Vec<Missing>, Refused> {
-        commands::establish(&self.core, name, creation).await
+        commands::establish(&self.changes, name, creation).await
     }
 
     /// Learn what the live nodes know of a name and its defaults. Return whether every member knows the same.
     #[doc(hidden)]
     pub async fn consult(&self, name: &Name) -> bool {
-        commands::consult(&self.core, name).await
+        commands::consult(&self.changes, name).await
     }
 
     /// Empty or delete a queue in the whole mesh. That takes nothing that enters it after this returns. `None` if no node
@@ -42,7 +42,7 @@ impl MeshHandle {
     /// # Errors
     /// This node cannot store the change.
     pub async fn remove(&self, name: &Name, verb: Verb, asked_by: &str) -> Result<Option<Removed>, Refused> {
-        Ok(commands::run_removal(&self.core, name, verb, asked_by).await?.map(|it| it.removed))
+        Ok(commands::run_removal(&self.changes, name, verb, asked_by).await?.map(|it| it.removed))
     }
 
     /// [Remove](Self::remove), and also say whether messages may stay.
@@ -53,7 +53,7 @@ impl MeshHandle {
         verb: Verb,
         asked_by: &str,
     ) -> Result<Option<Removal>, Refused> {
-        commands::run_removal(&self.core, name, verb, asked_by).await
+        commands::run_removal(&self.changes, name, verb, asked_by).await
     }
 
     /// Delete a topic if it is certain to have no channel but these. `None` if nothing was done.
@@ -66,12 +66,12 @@ impl MeshHandle {
         channels: &[ChannelName],
         asked_by: &str,
     ) -> Result<Option<Removed>, Refused> {
-        commands::delete_with_last_channels(&self.core, topic, channels, asked_by).await
+        commands::delete_with_last_channels(&self.changes, topic, channels, asked_by).await
     }
 
     /// Have `observe` told of each removal that this node carries out for another one. Only the first call has an effect.
     pub fn observe_removals(&self, observe: impl Fn(&Name, Verb) + Send + Sync + 'static) {
-        drop(self.core.removal_observer.set(Box::new(observe)));
+        drop(self.changes.removal_observer.set(Box::new(observe)));
     }
 
     /// Have every other node that holds the name, now or when it is back, do what a user wants.
@@ -103,13 +103,13 @@ impl MeshHandle {
 
     /// Whether this node can vouch for the mesh's names.
     pub fn seniority(&self) -> Seniority {
-        self.core.joining.lock().seniority(self.core.now())
+        self.membership.joining.lock().seniority(self.core.now())
     }
 
     /// Apply a change of names, show it, and wait until it is on disk.
     pub(super) async fn change(&self, input: Input<'_>) {
         self.core.input(input);
-        self.core.show();
+        self.changes.show();
         if !self.core.saves.settled().await {
             tracing::warn!("a change of names is not on disk yet; a crash now may undo it");
         }
@@ -117,7 +117,7 @@ impl MeshHandle {
 
     /// Carry out what the copy of an absent owner's topic has missed, before it is served. Return false if it is deleted.
     pub fn catch_up_copy(&self, copy: &Arc<Topic>) -> bool {
-        follow::catch_up_copy(&self.core, copy)
+        follow::catch_up_copy(&self.changes, copy)
     }
 
     /// This node's messages that users have removed from a channel, or deleted with their topic, within the last week. An
@@ -139,7 +139,7 @@ impl MeshHandle {
 
     /// Make a deleted topic known again, because messages have turned up that were published after its deletion.
     pub fn keep_topic(&self, topic: &TopicName) {
-        endings::make_again(&self.core, &Name::topic(topic.clone()));
+        endings::make_again(&self.changes, &Name::topic(topic.clone()));
     }
 
     /// Whether this node is the one to count a topic's messages, of all that may serve them.
@@ -152,7 +152,7 @@ impl MeshHandle {
         debug_assert!(name.channel.is_some());
         let view = self.core.view.borrow();
         if !name.is_ephemeral() && view.was_made(name) {
-            self.core.subscriptions.lock().note(name, self.core.now().elapsed, view.last_deletion(name));
+            self.changes.subscriptions.lock().note(name, self.core.now().elapsed, view.last_deletion(name));
         }
     }
 }

@@ -13,20 +13,20 @@ impl MeshHandle {
     /// Change the homes of topics. The view shows that when this returns, and gossip tells the others.
     pub fn change_homes(&self, changes: &[(TopicName, HomeChange)]) -> Excerpt {
         let news = self.core.with_mesh(|mesh, now| mesh.change_homes(now, changes));
-        self.core.show();
+        self.changes.show();
         news
     }
 
     /// Wait until the live nodes follow such changes, and until they are on this node's disk if that works.
     pub async fn spread_homes(&self, news: Excerpt) {
-        tokio::join!(biased; commands::spread(&self.core, news), self.core.saves.settled_at_first_try());
+        tokio::join!(biased; commands::spread(&self.changes, news), self.core.saves.settled_at_first_try());
     }
 
     /// Have the other nodes save the changes that they have heard of. They take seconds for that unless asked, and meanwhile only
     /// the node that took a change has it on disk.
     #[doc(hidden)]
     pub async fn have_others_save(&self) {
-        commands::have_others_save(&self.core).await;
+        commands::have_others_save(&self.changes).await;
     }
 
     /// Tell all nodes that a channel has just delivered a message. Each of them saves that, so it has to be rare.
@@ -48,7 +48,7 @@ impl MeshHandle {
         if !owners.is_empty()
             && let Some(news) = self.core.with_mesh(|mesh, now| mesh.note_copies_finished(now, &owners))
         {
-            commands::spread(&self.core, news).await;
+            commands::spread(&self.changes, news).await;
         }
     }
 
@@ -64,7 +64,7 @@ impl MeshHandle {
         if !numbers.is_empty() {
             let cancelled = Cancelled::new(&self.core, log.key(), numbers);
             cancelled.note(&self.core);
-            commands::spread_cancelled(&self.core, cancelled);
+            commands::spread_cancelled(&self.changes, cancelled);
         }
     }
 
@@ -76,12 +76,12 @@ impl MeshHandle {
     /// Note the ends of those `topics` that keep history, and wait until the live nodes have heard of new ones.
     #[bruit_env::compiled_once]
     pub async fn note_log_ends(&self, topics: Vec<Arc<Topic>>) {
-        log_ends::note(&self.core, topics).await;
+        log_ends::note(&self.changes, topics).await;
     }
 
     /// Keep doing that for the owners that this node serves. One that has died could not do it itself.
     pub async fn note_ends_of_absent_owners(self) {
-        log_ends::note_for_absent_owners(&self.core).await;
+        log_ends::note_for_absent_owners(&self.changes).await;
     }
 
     /// Note which of the messages that are handed over for unheard-of channels came before a channel that this node has, and wait
@@ -89,6 +89,6 @@ impl MeshHandle {
     #[doc(hidden)]
     #[bruit_env::compiled_once]
     pub async fn note_skipped(&self) {
-        skipped::note(&self.core).await;
+        skipped::note(&self.changes).await;
     }
 }

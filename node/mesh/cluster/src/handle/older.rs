@@ -18,7 +18,7 @@ impl MeshHandle {
 
     /// Wait until all nodes that can be reached have carried out the deletion of a name, even those that do not hold it.
     pub async fn spread_deletion(&self, name: &Name) {
-        deletions::tell(&self.core, name).await;
+        deletions::tell(&self.membership, name).await;
     }
 
     /// Make a name known in the mesh, even if no node holds it.
@@ -53,7 +53,7 @@ impl MeshHandle {
     /// for may have had it all along.
     pub fn owed_since(&self, name: &Name) -> Option<u64> {
         let made_ms = by_time::made_ms(&self.core, name)?;
-        Some(if self.core.lateness(|it, now| it.is_waiting(now)) {
+        Some(if self.membership.lateness(|it, now| it.is_waiting(now)) {
             self.deleted_until_ms(name)
         } else {
             made_ms
@@ -62,6 +62,6 @@ impl MeshHandle {
 
     /// Whether news may be held up, because this node or another has lately been out of touch.
     pub fn is_catching_up(&self) -> bool {
-        self.core.lateness(|it, now| it.doubted_ms(now).is_some())
+        self.membership.lateness(|it, now| it.doubted_ms(now).is_some())
     }
 }

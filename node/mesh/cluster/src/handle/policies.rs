@@ -20,13 +20,13 @@ impl MeshHandle {
     /// Wait until the live nodes follow policies that were set or unset here, each given by its pattern and key. Return the
     /// nodes that do not.
     pub async fn spread_policies(&self, policies: &[(&str, &str)]) -> Vec<Missing> {
-        commands::spread_policies(&self.core, policies).await
+        commands::spread_policies(&self.changes, policies).await
     }
 
     /// Wait until a node that starts follows the policies of its mesh, unless that takes long. A publish that it takes before misses
     /// the homes that it has not heard of, and takes its routes late.
     pub async fn hear_policies(&self) {
-        policies::hear(&self.core).await;
+        policies::hear(&self.changes).await;
     }
 
     /// Whether the mesh can keep one more policy, if this one is new.
@@ -60,49 +60,50 @@ impl MeshHandle {
             return true;
         }
         self.core.with_mesh(|mesh, now| policies::write(mesh, now, settings, by, unset));
-        policies::show_and_save(&self.core, settings).await
+        policies::show_and_save(&self.changes, settings).await
     }
 
     /// Write the defaults of one queue into the catalogue, as one change.
     #[doc(hidden)]
     pub async fn store_defaults(&self, settings: &[Setting], by: &str, how: Declaring) -> Stored {
-        defaults::store(&self.core, settings, by, how).await
+        defaults::store(&self.changes, settings, by, how).await
     }
 
     /// Whether a policy has been replaced whose drops may have to be undone.
     #[doc(hidden)]
     pub fn has_late_drops(&self) -> bool {
-        self.core.drop_changes.lock().all().iter().any(|it| it.before.is_some() && it.owed_from_ms.is_some())
+        let list = self.changes.drop_changes.lock();
+        list.all().iter().any(|it| it.before.is_some() && it.owed_from_ms.is_some())
     }
 
     /// Whether somebody may have added a route of which this node has not heard.
     pub fn may_miss_routes(&self) -> bool {
-        self.core.is_anybody_silent.load(Relaxed) || self.core.broker.is_unsure()
+        self.changes.is_anybody_silent.load(Relaxed) || self.core.broker.is_unsure()
     }
 
     /// Whether some publishes may have to be routed again, now or in a moment.
     pub fn has_late_routes(&self) -> bool {
-        !self.core.route_changes.lock().all().is_empty()
+        !self.changes.route_changes.lock().all().is_empty()
     }
 
     /// What can be made up for now. `configured` are the policies in this node's settings.
     pub fn late_routes(&self, configured: &[Policy]) -> Option<LateRoutes> {
-        late_routes::due(&self.core, configured)
+        late_routes::due(&self.changes, configured)
     }
 
     /// For how long publishes have waited for late routes, and why, if a target refuses them.
     pub fn stuck_routes(&self) -> Option<(Duration, String)> {
-        let list = self.core.route_changes.lock();
+        let list = self.changes.route_changes.lock();
         Some((self.core.now().elapsed.saturating_sub(list.all().first()?.heard_at), list.obstacle.clone()?))
     }
 
     /// Say why they cannot go on, or that they can.
     pub fn set_route_obstacle(&self, obstacle: Option<String>) {
-        self.core.route_changes.lock().obstacle = obstacle;
+        self.changes.route_changes.lock().obstacle = obstacle;
     }
 
     /// Note that every publish that was owed these routes is durable in their targets.
     pub fn finish_late_routes(&self, routes: &LateRoutes) {
-        late_routes::finish(&self.core, routes);
+        late_routes::finish(&self.changes, routes);
     }
 }

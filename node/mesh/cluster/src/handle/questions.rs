@@ -9,21 +9,18 @@ use bruit_gossip::{Member, MemberState, NodeId, Peer, View};
 use serde::de::DeserializeOwned;
 
 use super::MeshHandle;
-use crate::{
-    core::{Answer, Answerer},
-    membership::ask::{self, Answers, Missing, Question, Request, Who},
-};
+use crate::membership::ask::{self, Answer, Answerer, Answers, Missing, Question, Request, Who};
 
 impl MeshHandle {
     /// Answer the questions of other nodes by `answerer` from now on.
     pub fn answer_by(&self, answerer: Answerer) {
         // There is one HTTP side for each node.
-        drop(self.core.answerer.set(answerer));
+        drop(self.membership.answerer.set(answerer));
     }
 
     /// Whether a peer missed its last deadline. A screen refresh need not wait for it again.
     pub fn is_silent(&self, peer: NodeId) -> bool {
-        self.core.silent.lock().contains(&peer)
+        self.membership.silent.lock().contains(&peer)
     }
 
     /// The members of a view that are away, and had this topic or channel when they went.
@@ -48,12 +45,12 @@ impl MeshHandle {
     ) -> Answers<R::Response> {
         let (path, query) = request.target();
         let question = Question { method: R::METHOD, path: path.as_ref(), query: &query, timeout };
-        ask::ask_and_read(&self.core, who, question, R::read_response).await
+        ask::ask_and_read(&self.membership, who, question, R::read_response).await
     }
 
     /// Like [`request`](Self::request), for a client's HTTP request that is passed on as it is.
     pub async fn ask<T: DeserializeOwned>(&self, who: Who<'_>, question: Question<'_>) -> Answers<T> {
-        ask::ask_and_read(&self.core, who, question, |json| serde_json::from_slice(json)).await
+        ask::ask_and_read(&self.membership, who, question, |json| serde_json::from_slice(json)).await
     }
 
     /// Like [`request`](Self::request), but also ask the other nodes that are alive, since gossip may not have told yet that they have the
@@ -82,7 +79,7 @@ impl MeshHandle {
         peers: Vec<Peer>,
         question: Question<'_>,
     ) -> BTreeMap<NodeId, Result<Answer, String>> {
-        ask::ask_raw(&self.core, peers, question).await
+        ask::ask_raw(&self.membership, peers, question).await
     }
 
     /// Like [`ask_raw`](Self::ask_raw), for a POST with a body. Releases before 0.2.0 understand none.
@@ -93,7 +90,7 @@ impl MeshHandle {
         timeout: Duration,
     ) -> BTreeMap<NodeId, Result<Answer, String>> {
         ask::ask_each(
-            &self.core,
+            &self.membership,
             peers,
             [format!("POST {path}?nodes=here\n").as_bytes(), body].concat().into(),
             timeout,

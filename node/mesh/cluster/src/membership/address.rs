@@ -10,7 +10,10 @@ use std::net::IpAddr;
 use bruit_config::{Config, Role};
 use bruit_gossip::About;
 
-pub(crate) use self::{change::better_address, choice::source};
+pub(crate) use self::{
+    change::better_address,
+    choice::{Requested, source},
+};
 pub use self::{
     choice::Choice,
     first::first_address,

@@ -6,16 +6,15 @@
 
 use std::{collections::BTreeMap, fmt, io, sync::Arc, time::Duration};
 
+use bruit_env::BoxFut;
 use bruit_gossip::{Member, MemberState, NodeId, Peer, View};
 use bruit_wire::{human::age, peer::Purpose};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::sync::oneshot;
 
-use crate::{
-    core::{Answer, Core},
-    transport::quic::PeerStream,
-};
+use super::Membership;
+use crate::{core::Core, transport::quic::PeerStream};
 
 /// Longest question, in bytes. Releases before 0.2.0 take 64 KiB, which is enough for a tail cursor for 1,000 nodes, and no body.
 pub const QUESTION_MAX: usize = 16 * 1024 * 1024;
@@ -29,6 +28,12 @@ pub const INTERACTIVE: Duration = Duration::from_secs(1);
 pub const NORMAL: Duration = Duration::from_secs(3);
 /// Timeout for questions that may read many messages from disk.
 pub const SCAN: Duration = Duration::from_secs(6);
+
+/// A status and a body.
+pub(crate) type Answer = (u16, Bytes);
+
+/// Answers a peer's request: its method, its path with the query, and its body.
+pub(crate) type Answerer = Arc<dyn Fn(String, String, Bytes) -> BoxFut<'static, Answer> + Send + Sync>;
 
 /// Which of the other nodes to ask.
 #[derive(Debug, Clone, Copy)]
@@ -179,15 +184,16 @@ pub(crate) fn own_name(core: &Core) -> NodeName {
 }
 
 pub(crate) async fn ask_and_read<T>(
-    core: &Arc<Core>,
+    membership: &Arc<Membership>,
     who: Who<'_>,
     question: Question<'_>,
     read: ReadResponse<T>,
 ) -> Answers<T> {
+    let core = &membership.core;
     let view = core.view();
     let (mut asked, away) = who.members(core, &view);
     asked.retain(|member| member.peer.id != view.me());
-    let mut raw = ask_raw(core, asked.iter().map(|member| member.peer).collect(), question).await;
+    let mut raw = ask_raw(membership, asked.iter().map(|member| member.peer).collect(), question).await;
     let missing = away.into_iter().map(|member| Missing::away(member, core.env.wall_ms()));
     let mut answers = Answers { nodes: Vec::new(), missing: missing.collect() };
     for at in asked.into_iter().map(NodeName::of) {
@@ -202,30 +208,31 @@ pub(crate) async fn ask_and_read<T>(
 
 /// See [`MeshHandle::ask_raw`](crate::MeshHandle::ask_raw).
 pub(crate) async fn ask_raw(
-    core: &Arc<Core>,
+    membership: &Arc<Membership>,
     peers: Vec<Peer>,
     question: Question<'_>,
 ) -> BTreeMap<NodeId, Result<Answer, String>> {
     let Question { method, path, query, timeout } = question;
     // The first value of a parameter wins, and the client may have given `nodes` too.
-    ask_each(core, peers, format!("{method} {path}?nodes=here&{query}").into(), timeout).await
+    ask_each(membership, peers, format!("{method} {path}?nodes=here&{query}").into(), timeout).await
 }
 
 #[bruit_env::compiled_once]
 pub(crate) async fn ask_each(
-    core: &Arc<Core>,
+    membership: &Arc<Membership>,
     peers: Vec<Peer>,
     question: Bytes,
     timeout: Duration,
 ) -> BTreeMap<NodeId, Result<Answer, String>> {
+    let core = &membership.core;
     let mut running = Vec::new();
     for peer in peers {
-        let (shared, question) = (Arc::clone(core), question.clone());
+        let (shared, question) = (Arc::clone(membership), question.clone());
         let (patience, (done, answer)) = (Arc::new(core.patience(peer.id, timeout)), oneshot::channel());
         running.push((peer.id, Arc::clone(&patience), answer));
         // It goes on if nobody waits any more: only its failure ends a connection to an earlier process of the peer.
         core.env.background.spawn(Box::pin(async move {
-            let answer = ask_one(&shared, &peer, &question, || patience.renew()).await;
+            let answer = ask_one(&shared.core, &peer, &question, || patience.renew()).await;
             if answer.is_ok() {
                 shared.silent.lock().remove(&peer.id);
             }
@@ -240,7 +247,7 @@ pub(crate) async fn ask_each(
     }
 
     let view = core.view();
-    let mut silent = core.silent.lock();
+    let mut silent = membership.silent.lock();
     silent.retain(|id| view.member(*id).is_some_and(Member::is_live));
     silent.extend(found.iter().filter(|(_, answer)| answer.is_err()).map(|(id, _)| *id));
     drop(silent);
@@ -279,12 +286,12 @@ pub(crate) async fn ask_one(
 ///
 /// # Errors
 /// The stream broke, or the question is not one.
-pub(crate) async fn serve(core: &Core, mut stream: PeerStream) -> io::Result<()> {
+pub(crate) async fn serve(membership: &Membership, mut stream: PeerStream) -> io::Result<()> {
     let mut body = stream.recv(QUESTION_MAX).await?;
     let line = body.split_to(body.iter().position(|byte| *byte == b'\n').map_or(body.len(), |end| end + 1));
     let line = str::from_utf8(&line).map_err(io::Error::other)?.trim_end_matches('\n');
     let (method, target) = line.split_once(' ').ok_or(io::ErrorKind::InvalidData)?;
-    let answerer = core.answerer.get().ok_or_else(|| io::Error::other("the node is starting"))?;
+    let answerer = membership.answerer.get().ok_or_else(|| io::Error::other("the node is starting"))?;
     let (status, body) = answerer(method.to_owned(), target.to_owned(), body).await;
     let (status, body) = if body.len() > ANSWER_MAX { (413, Bytes::new()) } else { (status, body) };
     stream.send(&[&status.to_le_bytes()[..], &body].concat()).await?;

@@ -7,6 +7,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use bruit_gossip::{Claim, CloneDatagram, Input, NodeId, Now, Precedence, SealError, Sealer};
 
+use super::Membership;
 use crate::core::{Core, Machine, Namesake};
 
 /// The least time between two questions or hints to one address.
@@ -137,9 +138,9 @@ impl Lookout<'_> {
 }
 
 /// If this process has given way, keep the node from joining again and from asking its replicas, and have it stop.
-pub(crate) fn follow_verdict(core: &Core) {
-    if core.state.lock().clones.winner.is_some() {
-        core.joining.lock().leave();
-        core.has_given_way.notify_one();
+pub(crate) fn follow_verdict(membership: &Membership) {
+    if membership.core.state.lock().clones.winner.is_some() {
+        membership.joining.lock().leave();
+        membership.has_given_way.notify_one();
     }
 }

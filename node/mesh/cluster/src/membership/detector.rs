@@ -19,7 +19,10 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use super::clones::{self, Lookout};
+use super::{
+    Membership,
+    clones::{self, Lookout},
+};
 use crate::{
     core::Core,
     transport::socket::{Datagrams, Sender},
@@ -46,9 +49,15 @@ impl Detector {
         Self { sender: socket.map(Datagrams::sender), ..Self::default() }
     }
 
-    pub(crate) async fn run(self: Arc<Self>, core: Arc<Core>, mut socket: Option<Datagrams>, exit: Exiting) {
+    pub(crate) async fn run(
+        self: Arc<Self>,
+        membership: Arc<Membership>,
+        mut socket: Option<Datagrams>,
+        exit: Exiting,
+    ) {
+        let core = &membership.core;
         loop {
-            let alarm = *self.alarm.lock().insert(next_timeout(&core));
+            let alarm = *self.alarm.lock().insert(next_timeout(core));
             select! {
                 biased;
                 () = exit.told() => return,
@@ -57,20 +66,20 @@ impl Detector {
                 () = self.rescheduled.notified() => continue,
             }
             let _turn = self.turn.lock();
-            note_pause(&core, alarm);
+            note_pause(&membership, alarm);
             // Handle waiting packets before time-outs expire: they may be the answers.
-            let refusals = open_all(&core, socket.as_mut());
-            clones::follow_verdict(&core);
-            handle_timeout(&core);
+            let refusals = open_all(&membership, socket.as_mut());
+            clones::follow_verdict(&membership);
+            handle_timeout(core);
 
             // First, so that a clone hears of its original before it is welcomed.
             let about_clones = std::mem::take(&mut core.state.lock().clones.outbox);
             for (to, packet) in about_clones.into_iter().chain(refusals) {
-                self.send_sealed(&core, to, &packet);
+                self.send_sealed(&membership, to, &packet);
             }
             let next_send = || core.state.lock().mesh.poll_send();
             while let Some(Output::Send { to, datagram }) = next_send() {
-                self.send(&core, to, &datagram);
+                self.send(&membership, to, &datagram);
             }
             core.woken.notify_one();
         }
@@ -86,12 +95,12 @@ impl Detector {
     }
 
     /// Seal a datagram, and send it.
-    pub(crate) fn send(&self, core: &Core, to: SocketAddr, datagram: &[u8]) {
+    pub(crate) fn send(&self, membership: &Membership, to: SocketAddr, datagram: &[u8]) {
         if self.sender.is_none() {
             return;
         }
         let mut sealed = Vec::new();
-        let mut state = core.state.lock();
+        let mut state = membership.core.state.lock();
         let question = state.probation.as_mut().and_then(|probation| probation.question_for(to));
         let datagram = question.as_deref().unwrap_or(datagram);
         state.sealer.seal(datagram, &mut sealed);
@@ -99,12 +108,13 @@ impl Detector {
         drop(state);
 
         for packet in std::iter::once(sealed).chain(again) {
-            self.send_sealed(core, to, &packet);
+            self.send_sealed(membership, to, &packet);
         }
     }
 
-    fn send_sealed(&self, core: &Core, to: SocketAddr, packet: &[u8]) {
-        if !core.lacks_address.load(Relaxed)
+    fn send_sealed(&self, membership: &Membership, to: SocketAddr, packet: &[u8]) {
+        let core = &membership.core;
+        if !membership.lacks_address.load(Relaxed)
             && self.sender.as_ref().is_some_and(|sender| sender.send(to, packet))
         {
             core.traffic.lock().packets_out += 1;
@@ -130,11 +140,11 @@ pub(crate) fn handle_timeout(core: &Core) {
 }
 
 /// Note it if a task that should have run at `expected` has stood still. Return whether it has.
-pub(crate) fn note_pause(core: &Core, expected: Instant) -> bool {
+pub(crate) fn note_pause(membership: &Membership, expected: Instant) -> bool {
     let delay = expected.elapsed();
     if delay > PAUSED {
-        let now = core.now();
-        let mut joining = core.joining.lock();
+        let now = membership.core.now();
+        let mut joining = membership.joining.lock();
         joining.lateness.suspect(now);
         joining.note_trouble(now.elapsed.saturating_sub(delay), now);
     }
@@ -148,7 +158,8 @@ async fn receive(socket: Option<&mut Datagrams>) {
 }
 
 /// Open the received datagrams and hand them to the machine. Return the packets that turn strangers away.
-fn open_all(core: &Core, socket: Option<&mut Datagrams>) -> Vec<(SocketAddr, Vec<u8>)> {
+fn open_all(membership: &Membership, socket: Option<&mut Datagrams>) -> Vec<(SocketAddr, Vec<u8>)> {
+    let core = &membership.core;
     let mut refusals = Vec::new();
     let Some(socket) = socket else { return refusals };
     let now = core.now();
@@ -158,7 +169,7 @@ fn open_all(core: &Core, socket: Option<&mut Datagrams>) -> Vec<(SocketAddr, Vec
         core.traffic.lock().packets_in += 1;
         core.traffic.lock().sealed_bytes_in += packet.len() as u64;
         match state.sealer.open(from, packet) {
-            Ok(_) if core.lacks_address.load(Relaxed) => *core.last_caller.lock() = Some(from),
+            Ok(_) if membership.lacks_address.load(Relaxed) => *membership.last_caller.lock() = Some(from),
             Ok(opened) => {
                 let (sender, bytes) = (opened.sender, opened.bytes);
                 if (Lookout { core, state, now }).takes(from, sender, bytes)

@@ -8,10 +8,14 @@ use bruit_wire::{
     peer::Purpose,
 };
 
+use super::Membership;
 use crate::{
     core::Core,
     transport::{pacing::Work, quic::PeerStream},
 };
+
+/// Is told of the invitations of a peer.
+pub(crate) type Invitee = Box<dyn Fn(NodeId, Vec<Invitation>) + Send + Sync>;
 
 /// See [`MeshHandle::invite`](crate::MeshHandle::invite).
 pub(crate) async fn send(core: &Core, peer: &Peer, invitations: &[Invitation]) -> io::Result<()> {
@@ -26,9 +30,9 @@ pub(crate) async fn send(core: &Core, peer: &Peer, invitations: &[Invitation]) -
 }
 
 /// Take a peer's invitations, and acknowledge them.
-pub(crate) async fn serve(core: &Core, from: NodeId, mut stream: PeerStream) -> io::Result<()> {
+pub(crate) async fn serve(membership: &Membership, from: NodeId, mut stream: PeerStream) -> io::Result<()> {
     let invitations = Invitation::parse_all(&stream.recv(BLOB_MAX).await?).map_err(io::Error::other)?;
-    let accept = core.invitee.get().ok_or_else(|| io::Error::other("the node is still starting"))?;
+    let accept = membership.invitee.get().ok_or_else(|| io::Error::other("the node is still starting"))?;
     accept(from, invitations);
     stream.send(b"").await?;
     stream.finish().await;

@@ -29,6 +29,7 @@ pub use self::{
     envelope::{Conversation, Offer, Refusal},
     operation::{AbsentNode, HeldKey, NodeKeys, Operation, Report},
 };
+use super::Membership;
 use crate::{
     core::Core,
     transport::{quic::PeerStream, tls},
@@ -103,14 +104,14 @@ pub(crate) async fn are_saved(env: &Env, dir: &Path) -> bool {
 ///
 /// # Errors
 /// The stream broke. The operation may have been done.
-pub(crate) async fn serve(core: &Core, from: NodeId, mut stream: PeerStream) -> io::Result<()> {
+pub(crate) async fn serve(membership: &Membership, from: NodeId, mut stream: PeerStream) -> io::Result<()> {
     let request = stream.recv(REQUEST_MAX).await?;
     let operation: Option<Operation> = serde_json::from_slice(&request).ok();
     let outcome = match &operation {
-        Some(operation) => apply(core, operation, &format!("node {from}")).await,
+        Some(operation) => apply(membership, operation, &format!("node {from}")).await,
         None => Err("this node is of another version and does not know this operation".to_owned()),
     };
-    let mut answer = Answer { keys: held(core), error: None };
+    let mut answer = Answer { keys: held(&membership.core), error: None };
     let mut lost_trust = false;
     match outcome {
         Ok(changed) => lost_trust = changed && matches!(operation, Some(Operation::Remove { .. })),
@@ -119,15 +120,16 @@ pub(crate) async fn serve(core: &Core, from: NodeId, mut stream: PeerStream) -> 
     let sent = stream.send(&serde_json::to_vec(&answer)?).await;
     stream.finish().await;
     if lost_trust {
-        distrust(core);
+        distrust(&membership.core);
     }
     sent
 }
 
 /// Apply an operation to this node: on disk first, then in the seals and certificates. Return whether anything
 /// changed.
-async fn apply(core: &Core, operation: &Operation, asked_by: &str) -> Result<bool, String> {
-    let _turn = core.changing_keys.lock().await;
+async fn apply(membership: &Membership, operation: &Operation, asked_by: &str) -> Result<bool, String> {
+    let core = &membership.core;
+    let _turn = membership.changing_keys.lock().await;
     let mut keyring = core.state.lock().keyring.clone();
     if keyring.is_open() {
         return Err(KeyringError::Open.to_string());

@@ -10,8 +10,9 @@ use bruit_wire::Endpoint;
 use tokio::time::{Instant, sleep};
 
 use super::{
+    Membership,
     peers::Peers,
-    seeds::{self, Remembered, Round, Seeds},
+    seeds::{self, Remembered, Round},
 };
 use crate::core::{
     Core, Machine,
@@ -63,7 +64,8 @@ pub(crate) fn report(core: &Core) -> Option<(Duration, String)> {
 }
 
 /// Run for as long as the node is on probation. `former` is what it knew under its old settings.
-pub(crate) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, former: Peers) {
+pub(crate) async fn run(membership: Arc<Membership>, former: Peers) {
+    let core = &membership.core;
     let is_due = |logged: Option<Instant>| logged.is_none_or(|at| at.elapsed() >= LOGGED_EVERY);
     let (mut noticed, mut refused) = (None, None);
     let (mut called, mut checks) = (BTreeSet::new(), 0_u32);
@@ -74,7 +76,7 @@ pub(crate) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, former: Peers) {
                 tracing::error!("this node {refusal}");
             }
         } else if is_due(noticed)
-            && let Some((_, notice)) = report(&core)
+            && let Some((_, notice)) = report(core)
         {
             noticed = Some(Instant::now());
             tracing::warn!(
@@ -82,20 +84,20 @@ pub(crate) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, former: Peers) {
             );
         }
 
-        let is_in_its_mesh = seeds.last_round().is_some_and(|round| {
+        let is_in_its_mesh = membership.seeds.last_round().is_some_and(|round| {
             if round.seeds != called {
                 (called, checks) = (round.seeds.clone(), 0);
             }
             checks = checks.saturating_add(1);
             let defunct = match checks > CHECKS_FOR_ANSWER {
-                true => defunct_seeds(&core, &seeds, &round, &former),
+                true => defunct_seeds(&membership, &round, &former),
                 false => BTreeSet::new(),
             };
-            has_kept_its_seeds(&core, &round, &former, &defunct)
-                || (has_most_members(&core, &former.members)
-                    && has_familiar_seeds(&core, &round, &former.members, &defunct))
+            has_kept_its_seeds(core, &round, &former, &defunct)
+                || (has_most_members(core, &former.members)
+                    && has_familiar_seeds(core, &round, &former.members, &defunct))
         });
-        if is_in_its_mesh || has_new_member(&core) {
+        if is_in_its_mesh || has_new_member(core) {
             return core.end_probation("its former peers have them too");
         }
         sleep(CHECK).await;
@@ -103,7 +105,8 @@ pub(crate) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, former: Peers) {
 }
 
 /// The seeds that are silent, and were so under the old settings. They say nothing about where the node is.
-fn defunct_seeds(core: &Core, seeds: &Seeds, round: &Round, former: &Peers) -> BTreeSet<Endpoint> {
+fn defunct_seeds(membership: &Membership, round: &Round, former: &Peers) -> BTreeSet<Endpoint> {
+    let core = &membership.core;
     let mut silent = round.silent(core);
     // Gossip counts a stranger as silent too.
     let is_taken =
@@ -118,11 +121,11 @@ fn defunct_seeds(core: &Core, seeds: &Seeds, round: &Round, former: &Peers) -> B
         // no member had it. A name may have led to any member, unless all of those are accounted for.
         None if former.seeds == Some(round.fingerprint) => {
             let members = BTreeSet::from_iter(former.members.keys().copied().map(Endpoint::from));
-            let (names, view) = (seeds.names(), core.view());
+            let (names, view) = (membership.seeds.names(), core.view());
             let is_address = |seed| names.contains(seed) && !round.unresolved_names.contains(seed);
             let is_alive = |node| view.member(node).is_some_and(|it| it.state == MemberState::Alive);
             let has_all =
-                core.previous_life.members.iter().all(|it| is_alive(*it) || core.was_written_off(*it));
+                membership.previous_life.members.iter().all(|it| is_alive(*it) || core.was_written_off(*it));
             return silent
                 .difference(&members)
                 .filter(|seed| has_all || is_address(*seed))

@@ -16,9 +16,10 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
+    Membership,
     address::source,
     original::identity_at,
-    seeds::{self, Round, Seeds},
+    seeds::{self, Round},
 };
 use crate::{core::Core, transport::socket::Datagrams};
 
@@ -56,12 +57,13 @@ pub struct Obstacle {
 pub(crate) type Latest = Mutex<Option<Obstacle>>;
 
 /// See [`MeshHandle::obstacle`](crate::MeshHandle::obstacle).
-pub(crate) fn current(core: &Core, seeds: &Seeds, latest: &Latest) -> Option<Obstacle> {
-    if !seeds::is_alone(core) || core.has_left() {
+pub(crate) fn current(membership: &Membership) -> Option<Obstacle> {
+    let core = &membership.core;
+    if !seeds::is_alone(core) || membership.has_left() {
         return None;
     }
     let local = |says| Obstacle { says, blames_network: false, since: core.instant(Duration::ZERO) };
-    if core.lacks_address.load(Relaxed) {
+    if membership.lacks_address.load(Relaxed) {
         return Some(local("Its host has no address with a route to them.".to_owned()));
     }
     // The tests of the network get no response from such a node, and would blame a firewall.
@@ -69,12 +71,15 @@ pub(crate) fn current(core: &Core, seeds: &Seeds, latest: &Latest) -> Option<Obs
         let (says, since) = (format!("It {refusal}"), core.instant(refusal.since));
         return Some(Obstacle { says, blames_network: true, since });
     }
-    let found = latest.lock().clone();
-    found.or_else(|| Some(local(format!("It cannot resolve {}.", seeds.last_round()?.unresolved.as_ref()?))))
+    let found = membership.obstacle.lock().clone();
+    found.or_else(|| {
+        Some(local(format!("It cannot resolve {}.", membership.seeds.last_round()?.unresolved.as_ref()?)))
+    })
 }
 
 /// Examine the network whenever the node is alone.
-pub(crate) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, latest: Arc<Latest>) {
+pub(crate) async fn run(membership: Arc<Membership>) {
+    let core = &membership.core;
     let (mut stranger, mut before, mut pause) = (None, None, SOON);
     // One that has lost its carrier is no longer listed.
     let had_interface = !core.env.net.interfaces().is_empty();
@@ -82,10 +87,10 @@ pub(crate) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, latest: Arc<Latest>)
         let received = core.traffic.lock().packets_in;
         sleep(pause).await;
         let mut found = None;
-        let round = seeds.last_round().unwrap_or_default();
+        let round = membership.seeds.last_round().unwrap_or_default();
         let has_seeds = round.unresolved.is_some() || round.seeds.iter().any(|at| *at != core.me.gossip);
-        for target in targets(&core, &round, had_interface) {
-            found = found.max(examine(&core, &mut stranger, target).await.map(|evidence| (evidence, target)));
+        for target in targets(&membership, &round, had_interface) {
+            found = found.max(examine(core, &mut stranger, target).await.map(|evidence| (evidence, target)));
         }
         // Whatever keeps the node out then, packets do reach it.
         let has_received = core.traffic.lock().packets_in > received;
@@ -93,7 +98,7 @@ pub(crate) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, latest: Arc<Latest>)
 
         // A node that is just starting shows each of these for a moment.
         let is_repeated = std::mem::replace(&mut before, found).map(|it| it.0) == found.map(|it| it.0);
-        let mut obstacle = latest.lock();
+        let mut obstacle = membership.obstacle.lock();
         let since = obstacle.as_ref().map_or_else(Instant::now, |it| it.since);
         *obstacle = found.filter(|_| is_repeated).map(|(evidence, target)| Obstacle {
             says: evidence.explain(target, core.me.gossip),
@@ -109,9 +114,11 @@ pub(crate) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, latest: Arc<Latest>)
 }
 
 /// The nodes on other hosts that should respond, if there is cause and a way to ask them.
-fn targets(core: &Core, round: &Round, had_interface: bool) -> Vec<SocketAddr> {
+fn targets(membership: &Membership, round: &Round, had_interface: bool) -> Vec<SocketAddr> {
+    let core = &membership.core;
     let view = core.view();
-    let is_cut_off = seeds::is_alone(core) && !core.has_left() && !core.lacks_address.load(Relaxed);
+    let is_cut_off =
+        seeds::is_alone(core) && !membership.has_left() && !membership.lacks_address.load(Relaxed);
     if !is_cut_off || (!had_interface && core.env.net.interfaces().is_empty()) {
         return Vec::new();
     }

@@ -8,13 +8,14 @@ use bruit_gossip::{Keyring, MemberState, Mesh, Now, Seniority};
 use bruit_wire::Endpoint;
 
 use super::{
+    Membership,
+    joining::{Joining, LastContact, PreviousLife, Stage},
+    lateness::Lateness,
     recall::Known,
-    seeds::{self, Remembered, Round, Seeds},
+    seeds::{self, Remembered, Round},
 };
 use crate::core::{
     Core,
-    joining::{Joining, LastContact, PreviousLife, Stage},
-    lateness::Lateness,
     probation::{Cluster, Probation},
 };
 
@@ -87,7 +88,8 @@ impl SilentSeeds {
 }
 
 /// Write the file, unless it would say what is `saved`.
-pub(crate) async fn save(core: &Core, seeds: &Seeds, to_recall: &[Known], saved: &mut Peers) {
+pub(crate) async fn save(membership: &Membership, to_recall: &[Known], saved: &mut Peers) {
+    let core = &membership.core;
     let view = core.view();
     let others = view.members().iter().filter(|member| member.peer.id != core.id());
     let unheard_of = to_recall.iter().copied().filter(|known| view.member(known.peer.id).is_none());
@@ -97,7 +99,7 @@ pub(crate) async fn save(core: &Core, seeds: &Seeds, to_recall: &[Known], saved:
     });
     let mut peers = Peers {
         members: alive.map(|member| (member.peer.gossip, Some(member.peer.id))).take(REMEMBERED).collect(),
-        awaited: seeds.awaited(),
+        awaited: membership.seeds.awaited(),
         own: None,
         was_offline: false,
         member_since: None,
@@ -107,7 +109,8 @@ pub(crate) async fn save(core: &Core, seeds: &Seeds, to_recall: &[Known], saved:
         silent: saved.silent.clone(),
         known: known.take(REMEMBERED).collect(),
         new_since: saved.new_since.filter(|_| {
-            !core.has_joined() || core.joining.lock().seniority(core.now()) != Seniority::Established
+            !membership.has_joined()
+                || membership.joining.lock().seniority(core.now()) != Seniority::Established
         }),
     };
     if peers.members.is_empty() {
@@ -119,12 +122,13 @@ pub(crate) async fn save(core: &Core, seeds: &Seeds, to_recall: &[Known], saved:
         peers.members = saved.members.clone().into_iter().chain(peers.members).take(REMEMBERED).collect();
     } else if core.pool.is_some() && !peers.members.is_empty() {
         peers.cluster = Some(Cluster::of(&core.config.cluster_name, &core.state.lock().keyring));
-        peers.seeds = seeds.last_round().map(|round| round.fingerprint).or(saved.seeds);
-        let silent = seeds.last_round().and_then(|it| SilentSeeds::after(core, &it, saved.silent.as_ref()));
+        peers.seeds = membership.seeds.last_round().map(|round| round.fingerprint).or(saved.seeds);
+        let silent =
+            membership.seeds.last_round().and_then(|it| SilentSeeds::after(core, &it, saved.silent.as_ref()));
         peers.silent = silent.or(peers.silent);
     }
     peers.own = Some(core.me.gossip).filter(|_| !peers.members.is_empty());
-    if core.lacks_address.load(Relaxed) {
+    if membership.lacks_address.load(Relaxed) {
         (peers.own, peers.was_offline) = (saved.own, saved.own.is_some());
     }
     peers.member_since = peers.own.and(core.state.lock().clones.member_since);

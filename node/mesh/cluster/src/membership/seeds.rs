@@ -19,8 +19,8 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{discovery, recall};
-use crate::core::{Core, joining::Stage};
+use super::{Membership, discovery, joining::Stage, recall};
+use crate::core::Core;
 
 /// The port of a seed that names none.
 pub const GOSSIP_PORT: u16 = 4160;
@@ -152,56 +152,59 @@ impl Seeds {
         let joined = self.joined.lock();
         joined.iter().filter(|(_, last)| **last != Attempt::Answered).map(|(name, _)| name.clone()).collect()
     }
+}
 
-    /// Resolve `peer`, join every address of it, and keep it as a seed until it has answered, also over a restart.
-    pub(crate) async fn join(&self, core: &Core, peer: Endpoint) -> Result<Vec<SocketAddr>, JoinError> {
-        if core.pool.is_none() {
-            return Err(JoinError::Off);
-        }
-        let addresses = resolve(&core.env, &peer).await;
-        let addresses = addresses.map_err(|error| JoinError::Unresolved { peer: peer.clone(), error })?;
-        self.keep(peer)?;
-        core.end_probation("a user has confirmed it");
-        core.joining.lock().rejoin();
-        for address in &addresses {
-            core.input(Input::Join { address: *address });
-        }
-        self.woken.notify_one();
-        // A disk that cannot be written is named in the log, and keeps nobody from joining.
-        core.saves.settled().await;
-        Ok(addresses)
+/// Resolve `peer`, join every address of it, and keep it as a seed until it has answered, also over a restart.
+pub(crate) async fn join(membership: &Membership, peer: Endpoint) -> Result<Vec<SocketAddr>, JoinError> {
+    let core = &membership.core;
+    if core.pool.is_none() {
+        return Err(JoinError::Off);
     }
+    let addresses = resolve(&core.env, &peer).await;
+    let addresses = addresses.map_err(|error| JoinError::Unresolved { peer: peer.clone(), error })?;
+    membership.seeds.keep(peer)?;
+    core.end_probation("a user has confirmed it");
+    membership.joining.lock().rejoin();
+    for address in &addresses {
+        core.input(Input::Join { address: *address });
+    }
+    membership.seeds.woken.notify_one();
+    // A disk that cannot be written is named in the log, and keeps nobody from joining.
+    core.saves.settled().await;
+    Ok(addresses)
+}
 
-    /// Contact all members and seeds again.
-    pub(crate) fn rejoin(&self, core: &Core) {
-        core.joining.lock().rejoin();
-        for member in core.view().members() {
-            core.input(Input::Join { address: member.peer.gossip });
-        }
-        self.woken.notify_one();
+/// Contact all members and seeds again.
+pub(crate) fn rejoin(membership: &Membership) {
+    membership.joining.lock().rejoin();
+    for member in membership.core.view().members() {
+        membership.core.input(Input::Join { address: member.peer.gossip });
     }
+    membership.seeds.woken.notify_one();
 }
 
 /// See [`MeshHandle::has_started`](crate::MeshHandle::has_started).
-pub(crate) fn has_started(core: &Core) -> bool {
-    core.has_settled() || core.now().elapsed >= JOINING_MAX
+pub(crate) fn has_started(membership: &Membership) -> bool {
+    membership.has_settled() || membership.core.now().elapsed >= JOINING_MAX
 }
 
 /// See [`MeshHandle::expected_members`](crate::MeshHandle::expected_members).
-pub(crate) fn expected_members(core: &Core) -> BTreeSet<NodeId> {
+pub(crate) fn expected_members(membership: &Membership) -> BTreeSet<NodeId> {
+    let core = &membership.core;
     if core.now().elapsed >= recall::PATIENCE {
         return BTreeSet::new();
     }
     let view = core.view();
-    let earlier = &core.previous_life;
+    let earlier = &membership.previous_life;
     let were_there = earlier.members.difference(&earlier.out_of_reach).copied();
     were_there.filter(|node| view.member(*node).is_none() && !core.was_written_off(*node)).collect()
 }
 
 /// Join every seed and remembered address that is not a member, repeatedly, until `exit`.
-pub(crate) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, mut remembered: Remembered, exit: Exiting) {
+pub(crate) async fn run(membership: Arc<Membership>, mut remembered: Remembered, exit: Exiting) {
+    let core = &membership.core;
     for (position, source) in core.config.seed_sources.iter().cloned().enumerate() {
-        core.env.spawn_until(&exit, follow(Arc::clone(&core), Arc::clone(&seeds), position, source));
+        core.env.spawn_until(&exit, follow(Arc::clone(&membership), position, source));
     }
     let mut named: Option<Instant> = None;
     let mut first = true;
@@ -209,29 +212,30 @@ pub(crate) async fn run(core: Arc<Core>, seeds: Arc<Seeds>, mut remembered: Reme
         let alone = select! {
             biased;
             () = exit.told() => return,
-            alone = join_missing(&core, &seeds, &mut remembered, &mut named, first) => alone,
+            alone = join_missing(&membership, &mut remembered, &mut named, first) => alone,
         };
         first = false;
-        let is_urgent = alone || core.joining.lock().seniority(core.now()) == Seniority::MissesSeed;
+        let is_urgent = alone || membership.joining.lock().seniority(core.now()) == Seniority::MissesSeed;
         let delay = core.pacing.retry_delay(if is_urgent { RETRY_ALONE } else { RETRY_JOINED });
         select! {
             biased;
             () = exit.told() => return,
-            () = seeds.woken.notified() => {}
+            () = membership.seeds.woken.notified() => {}
             () = core.pacing.wait(delay) => {}
         }
     }
 }
 
 /// Read a list of seeds again and again. While that fails, the last list stays in force.
-async fn follow(core: Arc<Core>, seeds: Arc<Seeds>, position: usize, source: SeedSource) {
+async fn follow(membership: Arc<Membership>, position: usize, source: SeedSource) {
+    let core = &membership.core;
     let mut warned: Option<Instant> = None;
     loop {
         match discovery::list(&core.env, &source, GOSSIP_PORT).await {
             Ok(list) => {
                 let list: Vec<Endpoint> = list.into_iter().take(SEEDS_MAX).collect();
-                if seeds.listed.lock().insert(position, list.clone()) != Some(list) {
-                    seeds.woken.notify_one();
+                if membership.seeds.listed.lock().insert(position, list.clone()) != Some(list) {
+                    membership.seeds.woken.notify_one();
                 }
                 warned = None;
             }
@@ -243,7 +247,7 @@ async fn follow(core: Arc<Core>, seeds: Arc<Seeds>, position: usize, source: See
         }
         let delay = match source {
             SeedSource::File(_) => RETRY_ALONE,
-            _ if is_alone(&core) && !core.has_left() => LIST_ALONE,
+            _ if is_alone(core) && !membership.has_left() => LIST_ALONE,
             _ => RETRY_JOINED,
         };
         core.pacing.wait(core.pacing.retry_delay(delay)).await;
@@ -252,28 +256,28 @@ async fn follow(core: Arc<Core>, seeds: Arc<Seeds>, position: usize, source: See
 
 /// Join what is missing, once. Return whether this node is alone but knows of others.
 async fn join_missing(
-    core: &Core,
-    seeds: &Seeds,
+    membership: &Membership,
     remembered: &mut Remembered,
     named: &mut Option<Instant>,
     first: bool,
 ) -> bool {
-    if core.has_left() {
+    let core = &membership.core;
+    if membership.has_left() {
         return false;
     }
     let (mut silent, mut round) = (Vec::new(), Round::default());
-    let mut has_missing = seeds.listed.lock().len() < core.config.seed_sources.len();
-    let lists = seeds.listed.lock().values().filter(|list| !list.is_empty()).count();
-    round.fingerprint = seeds.fingerprint();
+    let mut has_missing = membership.seeds.listed.lock().len() < core.config.seed_sources.len();
+    let lists = membership.seeds.listed.lock().values().filter(|list| !list.is_empty()).count();
+    round.fingerprint = membership.seeds.fingerprint();
     round.lacks_list = lists < core.config.seed_sources.len();
     // A seed that is known as a member has answered somebody, even if it is away now.
     let mut misses_seed = has_missing;
     let is_known = |address: &SocketAddr| core.view().members().iter().any(|it| it.peer.gossip == *address);
-    for name in seeds.names() {
+    for name in membership.seeds.names() {
         let mut attempt = Attempt::Silent;
         let resolved = resolve(&core.env, &name).await;
         // A join would bring back a node that has left meanwhile.
-        if core.has_left() {
+        if membership.has_left() {
             return false;
         }
         match resolved {
@@ -296,7 +300,7 @@ async fn join_missing(
                 round.unresolved_names.insert(name.clone());
             }
         }
-        if seeds.tried(&name, attempt) {
+        if membership.seeds.tried(&name, attempt) {
             core.saves.ask();
         }
     }
@@ -308,18 +312,18 @@ async fn join_missing(
     let others = view.members().iter().filter(|it| it.peer.id != core.id()).map(|it| it.peer.gossip);
     round.members = others.chain(remembered.keys().copied()).collect();
     let round = Arc::new(round);
-    let previous = seeds.last_round.lock().replace(Arc::clone(&round));
+    let previous = membership.seeds.last_round.lock().replace(Arc::clone(&round));
     let saved_part = |it: &Round| (it.fingerprint, it.silent(core));
     if previous.is_none_or(|it| saved_part(&it) != saved_part(&round)) && !is_alone(core) {
         core.saves.ask();
     }
 
     let alone = is_alone(core);
-    if !misses_seed && core.joining.lock().hear_seeds() {
+    if !misses_seed && membership.joining.lock().hear_seeds() {
         core.woken.notify_one();
     }
     let hopes = has_missing || !silent.is_empty() || !remembered.is_empty();
-    if alone && !hopes && core.reach(Stage::Alone) {
+    if alone && !hopes && membership.reach(Stage::Alone) {
         core.woken.notify_one();
     }
     let due = named.is_none_or(|at| at.elapsed() >= NAMED_EVERY);

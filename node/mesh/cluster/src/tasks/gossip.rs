@@ -14,12 +14,14 @@ use tokio::{
 };
 
 use crate::{
-    changes::local::Local,
-    core::{Core, joining::Stage},
+    changes::{Changes, local::Local},
+    core::Core,
     membership::{
         contact,
         detector::{self, Detector},
-        exchange, port_check,
+        exchange,
+        joining::Stage,
+        port_check,
     },
     transport::socket::Datagrams,
 };
@@ -34,20 +36,22 @@ enum Woken {
 }
 
 /// Run until `exit`, then leave the mesh.
-pub(crate) async fn run(core: Arc<Core>, socket: Option<Datagrams>, local: Local, exit: Exiting) {
+pub(crate) async fn run(changes: Arc<Changes>, socket: Option<Datagrams>, local: Local, exit: Exiting) {
     let detector = Arc::new(Detector::new(socket.as_ref()));
-    let thread = core.env.gossip();
-    let detecting = thread.run(Arc::clone(&detector).run(Arc::clone(&core), socket, exit.clone()));
+    let thread = changes.core.env.gossip();
+    let detecting =
+        thread.run(Arc::clone(&detector).run(Arc::clone(&changes.membership), socket, exit.clone()));
     // The node has not stopped before both have let go of the socket.
-    let _ = tokio::join!(detecting, follow(core, &detector, local, exit));
+    let _ = tokio::join!(detecting, follow(changes, &detector, local, exit));
 }
 
-async fn follow(core: Arc<Core>, detector: &Detector, mut local: Local, exit: Exiting) {
+async fn follow(changes: Arc<Changes>, detector: &Detector, mut local: Local, exit: Exiting) {
+    let core = &changes.core;
     let mut shown = Shown { at: None, waits: true, interval: VIEW_EVERY };
     let mut told = 0;
     loop {
         // The detector wakes this task by then.
-        let expected = detector.reschedule(&core);
+        let expected = detector.reschedule(core);
         let woken = select! {
             biased;
             () = exit.told() => Woken::Exit,
@@ -56,12 +60,12 @@ async fn follow(core: Arc<Core>, detector: &Detector, mut local: Local, exit: Ex
             () = sleep_until(shown.next()), if shown.waits => Woken::Machine,
         };
         let _turn = detector.turn.lock();
-        let has_paused = detector::note_pause(&core, expected);
+        let has_paused = detector::note_pause(&changes.membership, expected);
         let leaving = matches!(woken, Woken::Exit);
         match woken {
             Woken::Exit => core.input(Input::Leave),
             Woken::Local(latest, changed) => {
-                local.changed(&core, changed);
+                local.changed(&changes, changed);
                 told = latest;
                 shown.interval = VIEW_EVERY;
             }
@@ -69,34 +73,34 @@ async fn follow(core: Arc<Core>, detector: &Detector, mut local: Local, exit: Ex
         }
         // A local change may have made something due at once. After a pause, waiting packets come first.
         if !has_paused {
-            detector::handle_timeout(&core);
+            detector::handle_timeout(core);
         }
 
         let now = core.now();
-        let has_joined = core.has_joined();
+        let has_joined = changes.membership.has_joined();
         let state = core.state.lock();
         let has_heard = has_joined || state.mesh.has_names();
         let news_heard = core.progress.news_heard.load(Relaxed);
         drop(state);
-        act(&core, detector, &mut local);
+        act(&changes, detector, &mut local);
         core.progress.news_followed.raise(news_heard);
         // Deliveries wait for this after a start, and must not find what was deleted meanwhile.
-        let has_names = has_joined || (has_heard && core.has_caught_up());
+        let has_names = has_joined || (has_heard && changes.has_caught_up());
         if has_names {
-            contact::got_names(&core, now);
+            contact::got_names(&changes.membership, now);
         }
-        local.contact.review(&core);
+        local.contact.review(&changes);
         if leaving {
             break;
         }
         shown.waits = true;
         if shown.next() <= Instant::now() {
             // If the view is unchanged, the next change need not wait.
-            let at = if core.show() { Some(Instant::now()) } else { shown.at };
+            let at = if changes.show() { Some(Instant::now()) } else { shown.at };
             shown = Shown { at, waits: false, interval: view_interval(core.view().members().len()) };
             core.progress.shown_changes.raise(told);
             // Only now: a new topic takes its channels from the view.
-            if has_names && core.reach(Stage::Joined) {
+            if has_names && changes.membership.reach(Stage::Joined) {
                 tracing::debug!("the mesh's names and policies have arrived");
                 core.state.lock().clones.member_since.get_or_insert(now.wall_ms);
                 core.saves.ask();
@@ -125,19 +129,20 @@ impl Shown {
 }
 
 /// Do what the machine asks for, until it asks for nothing more.
-pub(crate) fn act(core: &Arc<Core>, detector: &Detector, local: &mut Local) {
+pub(crate) fn act(changes: &Arc<Changes>, detector: &Detector, local: &mut Local) {
+    let core = &changes.core;
     loop {
         let output = core.state.lock().mesh.poll_output();
         match output {
-            Some(Output::Send { to, datagram }) => detector.send(core, to, &datagram),
-            Some(Output::Exchange { peer }) => exchange::begin(core, peer),
+            Some(Output::Send { to, datagram }) => detector.send(&changes.membership, to, &datagram),
+            Some(Output::Exchange { peer }) => exchange::begin(&changes.membership, peer),
             Some(Output::Check { peer }) => port_check::begin(core, peer),
-            Some(Output::Broker(command)) => local.obey(core, command),
+            Some(Output::Broker(command)) => local.obey(changes, command),
             Some(Output::Event(event)) => {
-                contact::hear(core, &event);
+                contact::hear(&changes.membership, &event);
                 tell(core, event);
             }
-            None => return local.follow(core),
+            None => return local.follow(changes),
         }
     }
 }

@@ -17,12 +17,15 @@ use tokio::{
 use self::names::NameFiles;
 pub(crate) use self::names::{CATALOGUE, NOTES};
 use crate::{
-    changes::cancellations::{self, Cancelled},
-    core::{Core, SAVE_TIMEOUT, policy_changes::PolicyChange},
+    changes::{
+        Changes,
+        cancellations::{self, Cancelled},
+        policy_changes::PolicyChange,
+    },
+    core::{Core, SAVE_TIMEOUT},
     membership::{
         peers::{self, Peers},
-        recall::{self, Known, ToRecall},
-        seeds::Seeds,
+        recall::{self, Known},
     },
 };
 
@@ -43,8 +46,6 @@ struct OnDisk {
     peers: Peers,
     late: [Vec<PolicyChange>; 2],
     cancelled: Vec<Cancelled>,
-    /// The members from before the start, until it is time to miss them.
-    to_recall: Arc<ToRecall>,
     /// The generation in the node's identity.
     generation: u64,
     /// How long the last save took.
@@ -52,23 +53,17 @@ struct OnDisk {
 }
 
 /// Save changes until `exit`, then once more. `peers` and the lists of `late` policies are on disk.
-pub(crate) async fn run(
-    core: Arc<Core>,
-    seeds: Arc<Seeds>,
-    peers: Peers,
-    to_recall: Arc<ToRecall>,
-    late: [Vec<PolicyChange>; 2],
-    exit: Exiting,
-) {
+pub(crate) async fn run(changes: Arc<Changes>, peers: Peers, late: [Vec<PolicyChange>; 2], exit: Exiting) {
+    let core = &changes.core;
     let generation = core.me.generation;
-    let mut kept = OnDisk { peers, late, to_recall, generation, ..OnDisk::default() };
+    let mut kept = OnDisk { peers, late, generation, ..OnDisk::default() };
     loop {
         let mut exiting = select! {
             biased;
             () = exit.told() => true,
             () = core.saves.woken.notified() => false,
             () = sleep(RETRY), if kept.names.has_unsaved() => false,
-            () = sleep_until(core.instant(recall::PATIENCE)), if !kept.to_recall.lock().is_empty() => false,
+            () = sleep_until(core.instant(recall::PATIENCE)), if !changes.membership.to_recall.lock().is_empty() => false,
             () = sleep(recall::REFRESH), if !kept.peers.known.is_empty() => false,
         };
         let together = Instant::now() + BATCH_DELAY.max(kept.took * IDLE_FACTOR).min(SAVE_TIMEOUT);
@@ -81,7 +76,7 @@ pub(crate) async fn run(
             }
         }
         let (began, asked) = (Instant::now(), core.saves.asked.load(Relaxed));
-        save(&core, &seeds, &mut kept).await;
+        save(&changes, &mut kept).await;
         core.saves.tried.raise(asked);
         kept.took = began.elapsed();
         if exiting {
@@ -91,20 +86,21 @@ pub(crate) async fn run(
 }
 
 /// Write what has changed. Names that could not be written are tried again.
-async fn save(core: &Core, seeds: &Seeds, kept: &mut OnDisk) {
+async fn save(changes: &Changes, kept: &mut OnDisk) {
+    let core = &changes.core;
     let asked = core.saves.asked.load(Relaxed);
-    let mut to_recall = kept.to_recall.lock().clone();
+    let mut to_recall = changes.membership.to_recall.lock().clone();
     if core.now().elapsed >= recall::PATIENCE {
-        miss(core, &std::mem::take(&mut to_recall));
-        kept.to_recall.lock().clear();
+        miss(changes, &std::mem::take(&mut to_recall));
+        changes.membership.to_recall.lock().clear();
     }
-    peers::save(core, seeds, &to_recall, &mut kept.peers).await;
+    peers::save(&changes.membership, &to_recall, &mut kept.peers).await;
     save_generation(core, &mut kept.generation).await;
     cancellations::save(core, &mut kept.cancelled).await;
     kept.names.gather(core);
     // Once a policy is on disk, only its list says that it has come late. It gets its entries with each view.
-    core.show();
-    if let Err(error) = core.save_late_lists(&mut kept.late).await {
+    changes.show();
+    if let Err(error) = changes.save_late_lists(&mut kept.late).await {
         tracing::warn!("cannot save which policies have come late in {}: {error}", core.dir.display());
         return;
     }
@@ -136,10 +132,11 @@ async fn save_generation(core: &Core, saved: &mut u64) {
 }
 
 /// Have gossip mark those of the `known` members down of which it has heard nothing.
-fn miss(core: &Core, known: &[Known]) {
-    if known.is_empty() || core.pool.is_none() || core.has_left() {
+fn miss(changes: &Changes, known: &[Known]) {
+    let core = &changes.core;
+    if known.is_empty() || core.pool.is_none() || changes.membership.has_left() {
         return;
     }
     known.iter().filter_map(|member| member.absence(core.now())).for_each(|input| core.input(input));
-    core.show();
+    changes.show();
 }

@@ -8,9 +8,8 @@ use tokio::sync::oneshot;
 use super::streams;
 use crate::{
     changes::{barrier, local::Local},
-    core::lateness::Lateness,
     handle::MeshHandle,
-    membership::{detector, moved, obstacle, peers::Peers, seeds, unreachable},
+    membership::{detector, lateness::Lateness, moved, obstacle, peers::Peers, seeds, unreachable},
     tasks::{gossip, saved},
     transport::{quic, socket::Datagrams},
 };
@@ -23,25 +22,25 @@ pub(super) fn spawn(
     late_files: [Option<&[u8]>; 2],
     exit: &Exiting,
 ) -> [oneshot::Receiver<()>; 3] {
-    let MeshHandle { core, seeds, .. } = handle;
+    let MeshHandle { core, membership, changes, .. } = handle;
     if core.broker.journal_stats().damaged_records > 0 {
-        core.lateness(Lateness::found_damage);
+        membership.lateness(Lateness::found_damage);
     }
     if core.state.lock().mesh.has_own_boundaries() {
         // Nothing on disk says whether another node has got them.
-        core.agenda.lock().note_unshared_change();
+        membership.exchanged.lock().note_unshared_change();
     }
 
     let mut local = Local::default();
-    local.contact.review(core);
+    local.contact.review(changes);
     local.recovered(core);
     // A crash may have come between a topic and the channels with which it begins: they are created before anybody
     // publishes.
-    gossip::act(core, &detector::Detector::default(), &mut local);
-    core.show();
-    core.restore_late_lists(late_files);
+    gossip::act(changes, &detector::Detector::default(), &mut local);
+    changes.show();
+    changes.restore_late_lists(late_files);
     if remembered.members.is_empty() {
-        barrier::ages::note_saved(core);
+        barrier::ages::note_saved(changes);
     }
 
     if let Some(pool) = &core.pool {
@@ -50,24 +49,20 @@ pub(super) fn spawn(
         core.env.spawn_until(exit, unreachable::run(Arc::clone(core), Arc::clone(&pool)));
         core.env.background.spawn(Box::pin(pool.accept(serve)));
         if !core.me.gossip.ip().is_loopback() {
-            core.env.spawn_until(
-                exit,
-                obstacle::run(Arc::clone(core), Arc::clone(seeds), Arc::clone(&handle.obstacle)),
-            );
+            core.env.spawn_until(exit, obstacle::run(Arc::clone(membership)));
         }
     }
     if core.is_on_probation() {
-        core.env.spawn_until(exit, moved::run(Arc::clone(core), Arc::clone(seeds), remembered.clone()));
+        core.env.spawn_until(exit, moved::run(Arc::clone(membership), remembered.clone()));
     }
-    core.env.spawn_until(exit, barrier::commands::spread_news(Arc::clone(core)));
-    core.env.spawn_until(exit, barrier::reminders::run(Arc::clone(core)));
+    core.env.spawn_until(exit, barrier::commands::spread_news(Arc::clone(changes)));
+    core.env.spawn_until(exit, barrier::reminders::run(Arc::clone(changes)));
 
-    let late = core.late_lists().map(|list| list.lock().all().to_vec());
-    let seeding = seeds::run(Arc::clone(core), Arc::clone(seeds), remembered.members.clone(), exit.clone());
-    let to_recall = Arc::clone(&handle.to_recall);
-    let saving = saved::run(Arc::clone(core), Arc::clone(seeds), remembered, to_recall, late, exit.clone());
+    let late = changes.late_lists().map(|list| list.lock().all().to_vec());
+    let seeding = seeds::run(Arc::clone(membership), remembered.members.clone(), exit.clone());
+    let saving = saved::run(Arc::clone(changes), remembered, late, exit.clone());
     [
-        watched(&core.env, gossip::run(Arc::clone(core), socket, local, exit.clone())),
+        watched(&core.env, gossip::run(Arc::clone(changes), socket, local, exit.clone())),
         watched(&core.env, saving),
         watched(&core.env, seeding),
     ]

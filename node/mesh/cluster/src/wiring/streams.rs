@@ -3,29 +3,30 @@
 use bruit_wire::peer::Purpose;
 
 use crate::{
-    changes::{barrier, older},
+    changes::{older, tombstone},
     core::Core,
     handle::MeshHandle,
-    membership::{ask, exchange, invitations, keys, standing, tombstone},
+    membership::{ask, exchange, invitations, keys},
+    tasks::{barriers, standing},
     transport::{quic::Incoming, trunk},
 };
 
 /// Serve a stream that a peer opened.
 pub(super) async fn serve(mesh: MeshHandle, incoming: Incoming) {
-    let core = &mesh.core;
+    let MeshHandle { core, membership, changes, unused, .. } = &mesh;
     let Incoming { from, purpose, stream } = incoming;
     if !core.talks_to(from) {
         return;
     }
     let outcome = match purpose {
-        Purpose::Exchange => exchange::follow(core, from, stream).await,
-        Purpose::Keys => keys::serve(core, from, stream).await,
-        Purpose::Hide => tombstone::serve(core, stream).await,
-        Purpose::Barrier => barrier::participant::serve(core, from, stream).await,
-        Purpose::News => older::deletions::serve(core, from, stream).await,
-        Purpose::Ask => ask::serve(core, stream).await,
-        Purpose::Clock => standing::serve(core, stream).await,
-        Purpose::Invite => invitations::serve(core, from, stream).await,
+        Purpose::Exchange => exchange::follow(membership, from, stream).await,
+        Purpose::Keys => keys::serve(membership, from, stream).await,
+        Purpose::Hide => tombstone::serve(changes, stream).await,
+        Purpose::Barrier => barriers::serve(unused, from, stream).await,
+        Purpose::News => older::deletions::serve(changes, from, stream).await,
+        Purpose::Ask => ask::serve(membership, stream).await,
+        Purpose::Clock => standing::serve(membership, stream).await,
+        Purpose::Invite => invitations::serve(membership, from, stream).await,
         Purpose::Ping => Ok(()),
         Purpose::Trunk => trunk::grant(&mesh.trunks, own_tcp_port(core), from, stream).await,
         Purpose::Relay | Purpose::Copy | Purpose::Home | Purpose::Throttle => {

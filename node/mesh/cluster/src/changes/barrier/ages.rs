@@ -18,34 +18,32 @@ use bruit_gossip::{Capability, Excerpt, NodeId, PolicyHistory};
 
 use crate::{
     changes::{
+        Changes,
         barrier_messages::{encode, receive},
         channel_ages::ToldAge,
-    },
-    core::{
-        Core,
-        lateness::NEW_FOR_MS,
         policy_changes::Dates,
         untold::{Age, Subject},
     },
+    membership::lateness::NEW_FOR_MS,
     transport::quic::PeerStream,
 };
 
 /// Note that policies have just been set here, each given by its pattern and key. The view has to show them.
-pub(crate) fn note_own<'a>(core: &Core, policies: impl Iterator<Item = (&'a str, &'a str)>) {
+pub(crate) fn note_own<'a>(changes: &Changes, policies: impl Iterator<Item = (&'a str, &'a str)>) {
     let dates = policies.map(|(pattern, key)| {
-        let changes = Vec::from_iter(core.state.lock().mesh.policy_changed_ms(pattern, key));
-        ((pattern.to_owned(), key.to_owned()), Dates { changes, made: None })
+        let stamps = Vec::from_iter(changes.core.state.lock().mesh.policy_changed_ms(pattern, key));
+        ((pattern.to_owned(), key.to_owned()), Dates { changes: stamps, made: None })
     });
-    for (name, set_ms) in core.date_changes(dates.collect()) {
-        core.untold.lock().add(name, set_ms, core.now().elapsed);
-        core.has_untold.notify_one();
+    for (name, set_ms) in changes.date_changes(dates.collect()) {
+        changes.untold.lock().add(name, set_ms, changes.core.now().elapsed);
+        changes.has_untold.notify_one();
     }
 }
 
 /// At the start of a node that has never met its mesh: note the policies on its disk. Nobody else can know that it was away.
-pub(crate) fn note_saved(core: &Core) {
-    let view = core.view();
-    if core.lateness(|it, now| it.new_since(now)).is_none() {
+pub(crate) fn note_saved(changes: &Changes) {
+    let view = changes.core.view();
+    if changes.membership.lateness(|it, now| it.new_since(now)).is_none() {
         return;
     }
     for policy in
@@ -53,19 +51,19 @@ pub(crate) fn note_saved(core: &Core) {
     {
         let first = view.policy_history(&policy.pattern, &policy.key).first_beyond(&PolicyHistory::default());
         let name = (policy.pattern.clone(), policy.key.clone());
-        core.untold.lock().add_earlier(name, first.unwrap_or(policy.set_ms), NEW_FOR_MS);
+        changes.untold.lock().add_earlier(name, first.unwrap_or(policy.set_ms), NEW_FOR_MS);
     }
 }
 
 /// Answer a member that has said that it follows.
 pub(super) async fn tell(
-    core: &Core,
+    changes: &Changes,
     member: NodeId,
     stream: &mut PeerStream,
     subject: &Subject,
     in_time: bool,
 ) {
-    let ages = core.untold.lock().tell(member, subject, in_time, core.now().elapsed);
+    let ages = changes.untold.lock().tell(member, subject, in_time, changes.core.now().elapsed);
     if !ages.is_empty() {
         // Older releases do not listen. A node that gets no age goes by its last contact.
         drop(stream.send(&encode(&ages)).await);
@@ -73,24 +71,28 @@ pub(super) async fn tell(
 }
 
 /// Take that answer. This node has followed the `news` at the node time `followed_ms`, and has said so since.
-pub(super) async fn hear(
-    core: &Core,
+pub(crate) async fn hear(
+    changes: &Changes,
     sender: NodeId,
     stream: &mut PeerStream,
     news: &Excerpt,
     followed_ms: u64,
 ) {
+    let core = &changes.core;
     let ages: Vec<Age> = match receive(stream).await {
         Ok(ages) => ages,
         // An older release has probably waited for this node.
-        Err(_) if core.view().lacks(sender, Capability::Ages) && !core.may_news_be_held_up() => news
-            .policies()
-            .map(|it| Age { name: (it.pattern, it.key), changes: vec![it.set_ms], age_ms: None })
-            .collect(),
+        Err(_)
+            if core.view().lacks(sender, Capability::Ages) && !changes.membership.may_news_be_held_up() =>
+        {
+            news.policies()
+                .map(|it| Age { name: (it.pattern, it.key), changes: vec![it.set_ms], age_ms: None })
+                .collect()
+        }
         Err(_) => return,
     };
     let moment = |age_ms| core.broker.moment_before(ToldAge { age_ms, since_ms: followed_ms }.now_ms(core));
     let dates =
         ages.into_iter().map(|it| (it.name, Dates { changes: it.changes, made: it.age_ms.map(moment) }));
-    core.hear_dates(dates.collect());
+    changes.hear_dates(dates.collect());
 }

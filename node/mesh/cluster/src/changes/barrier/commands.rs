@@ -17,22 +17,23 @@ use super::{
 };
 use crate::{
     changes::{
+        Changes,
         barrier_messages::{Decision, Request},
         cancellations::Cancelled,
         follow::strangers::ANY_OTHER,
         older,
-        usage::{self, Consent, Hindrance},
     },
     core::Core,
-    membership::ask::{At, Missing, NodeName, own_name},
+    membership::{
+        Membership,
+        ask::{At, Missing, NodeName, own_name},
+    },
 };
 
 /// For how long after its start a node is probably about to reach its mesh, and how long a command waits for that.
 const STARTING: Duration = Duration::from_secs(3);
 const JOINED_BY: Duration = Duration::from_millis(750);
 const STEP: Duration = Duration::from_millis(10);
-/// For how long this node relies on the others' [`Consent`]. They wait longer than that for the decision.
-const CONSENT_LASTS: Duration = Duration::from_secs(4);
 /// What the answer to a removal says of a node that may still be accepting messages. The commands of 0.4.0 look for these words.
 const KEEPS: &str = "keeps what has no copy in reach";
 /// Why a node that still seeks its mesh has told nobody.
@@ -82,22 +83,22 @@ impl Missing {
 
 /// See [`MeshHandle::establish`](crate::MeshHandle::establish).
 pub(crate) async fn establish(
-    core: &Arc<Core>,
+    changes: &Arc<Changes>,
     name: &Name,
     creation: Creation,
 ) -> Result<Vec<Missing>, Refused> {
     if name.is_ephemeral() {
         // Those come and go with their consumers, node by node.
-        return hold(core, name, creation).map(|_| Vec::new());
+        return hold(&changes.core, name, creation).map(|_| Vec::new());
     }
-    let (shared, name) = (Arc::clone(core), name.clone());
-    detached(core, async move { create_in_turn(&shared, name, creation).await }).await
+    let (shared, name) = (Arc::clone(changes), name.clone());
+    detached(&changes.core, async move { create_in_turn(&shared, name, creation).await }).await
 }
 
 /// See [`MeshHandle::consult`](crate::MeshHandle::consult).
-pub(crate) async fn consult(core: &Arc<Core>, name: &Name) -> bool {
-    let (shared, name) = (Arc::clone(core), name.clone());
-    let asked = detached(core, async move {
+pub(crate) async fn consult(changes: &Arc<Changes>, name: &Name) -> bool {
+    let (shared, name) = (Arc::clone(changes), name.clone());
+    let asked = detached(&changes.core, async move {
         let is_known_everywhere = Command::prepare(&shared, &name, Verb::Confirm).await.is_known_everywhere;
         let _ = timeout(PREPARED_BY, async {
             shared.follow_news().await;
@@ -111,14 +112,14 @@ pub(crate) async fn consult(core: &Arc<Core>, name: &Name) -> bool {
 
 /// See [`MeshHandle::run_removal`](crate::MeshHandle::run_removal).
 pub(crate) async fn run_removal(
-    core: &Arc<Core>,
+    changes: &Arc<Changes>,
     name: &Name,
     verb: Verb,
     asked_by: &str,
 ) -> Result<Option<Removal>, Refused> {
     debug_assert!(verb.removes());
-    let (shared, name, asked_by) = (Arc::clone(core), name.clone(), asked_by.to_owned());
-    detached(core, async move {
+    let (shared, name, asked_by) = (Arc::clone(changes), name.clone(), asked_by.to_owned());
+    detached(&changes.core, async move {
         let command = Command::prepare(&shared, &name, verb).await;
         remove_everywhere(&shared, command, verb, asked_by).await
     })
@@ -127,14 +128,14 @@ pub(crate) async fn run_removal(
 
 /// See [`MeshHandle::delete_with_last_channels`](crate::MeshHandle::delete_with_last_channels).
 pub(crate) async fn delete_with_last_channels(
-    core: &Arc<Core>,
+    changes: &Arc<Changes>,
     topic: &TopicName,
     channels: &[ChannelName],
     asked_by: &str,
 ) -> Result<Option<Removed>, Refused> {
-    let (shared, name) = (Arc::clone(core), Name::topic(topic.clone()));
+    let (shared, name) = (Arc::clone(changes), Name::topic(topic.clone()));
     let (channels, asked_by) = (channels.to_vec(), asked_by.to_owned());
-    detached(core, async move {
+    detached(&changes.core, async move {
         let command = Command::prepare(&shared, &name, Verb::Delete).await;
         if !command.all_channels().is_some_and(|all| all.iter().all(|it| channels.contains(it))) {
             return Ok(None);
@@ -144,66 +145,40 @@ pub(crate) async fn delete_with_last_channels(
     .await
 }
 
-/// Delete a channel if all live nodes agree that it is unused. Return how many messages went, or `None` if it is no longer due.
-pub(crate) async fn delete_unused(
-    core: &Arc<Core>,
-    name: &Name,
-    asked_by: &str,
-) -> Result<Option<u64>, Hindrance> {
-    let Some(_consent) = Consent::give(core, name) else { return Ok(None) };
-    let command = Command::prepare_by(core, name, Verb::Delete, Request::PrepareUnused(name.clone())).await;
-
-    // Members may have come or gone meanwhile, and this process may have stood still.
-    core.show();
-    if !usage::is_due(core, name)? {
-        return Ok(None);
-    }
-    let has_not_agreed =
-        |it: &&Member| it.is_live() && !command.attendance.prepared.contains_key(&it.peer.id);
-    if let Some(member) = core.view().members().iter().find(has_not_agreed) {
-        return Err(Hindrance::Unconfirmed(NodeName::of(member)));
-    }
-    if command.began.elapsed() > CONSENT_LASTS {
-        return Err(Hindrance::Slow);
-    }
-
-    let removal = remove_everywhere(core, command, Verb::Delete, asked_by.to_owned()).await?;
-    Ok(removal.map(|it| it.removed.done.iter().map(|part| part.value).fold(0, u64::saturating_add)))
-}
-
 /// See [`MeshHandle::spread_policies`](crate::MeshHandle::spread_policies).
-pub(crate) async fn spread_policies(core: &Arc<Core>, policies: &[(&str, &str)]) -> Vec<Missing> {
+pub(crate) async fn spread_policies(changes: &Arc<Changes>, policies: &[(&str, &str)]) -> Vec<Missing> {
     if policies.is_empty() {
         return Vec::new();
     }
     let names = policies.iter().map(|&(pattern, key)| (pattern.to_owned(), key.to_owned()));
-    let subject = core.untold.lock().begin_barrier(names.collect());
-    let unreached = unreached(core);
-    let round = Round::of_policies(core, subject, |_| true);
-    await_followers(core, round).await.into_iter().chain(unreached).collect()
+    let subject = changes.untold.lock().begin_barrier(names.collect());
+    let unreached = unreached(&changes.membership);
+    let round = Round::of_policies(changes, subject, |_| true);
+    await_followers(changes, round).await.into_iter().chain(unreached).collect()
 }
 
 /// See [`MeshHandle::have_others_save`](crate::MeshHandle::have_others_save).
-pub(crate) async fn have_others_save(core: &Arc<Core>) {
+pub(crate) async fn have_others_save(changes: &Arc<Changes>) {
     // The replicas have just got the finished messages, and had no use for this before.
-    let rounds = Vec::from_iter(Cancelled::all(core).into_iter().map(|it| Round::of_cancelled(core, it)));
+    let rounds =
+        Vec::from_iter(Cancelled::all(&changes.core).into_iter().map(|it| Round::of_cancelled(changes, it)));
     for round in rounds {
         round.wait().await;
     }
-    Round::save_everywhere(core).await;
+    Round::save_everywhere(changes).await;
 }
 
-pub(crate) fn spread_cancelled(core: &Arc<Core>, cancelled: Cancelled) {
-    drop(Round::of_cancelled(core, cancelled));
+pub(crate) fn spread_cancelled(changes: &Arc<Changes>, cancelled: Cancelled) {
+    drop(Round::of_cancelled(changes, cancelled));
 }
 
-pub(crate) async fn spread(core: &Arc<Core>, news: Excerpt) -> Vec<Missing> {
-    await_followers(core, Round::open(core, &Request::News(news), Instant::now(), |_| true)).await
+pub(crate) async fn spread(changes: &Arc<Changes>, news: Excerpt) -> Vec<Missing> {
+    await_followers(changes, Round::open(changes, &Request::News(news), Instant::now(), |_| true)).await
 }
 
-async fn await_followers(core: &Core, round: Round) -> Vec<Missing> {
+async fn await_followers(changes: &Changes, round: Round) -> Vec<Missing> {
     // The node may be stopping.
-    let _ = timeout(PREPARED_BY, core.follow_policies()).await;
+    let _ = timeout(PREPARED_BY, changes.follow_policies()).await;
     round.close().await.missing
 }
 
@@ -217,9 +192,14 @@ async fn detached<T: Send + 'static>(
     outcome.await.unwrap_or(Err(Refused::Exiting))
 }
 
-async fn create_in_turn(core: &Arc<Core>, name: Name, creation: Creation) -> Result<Vec<Missing>, Refused> {
+async fn create_in_turn(
+    changes: &Arc<Changes>,
+    name: Name,
+    creation: Creation,
+) -> Result<Vec<Missing>, Refused> {
+    let core = &changes.core;
     // Many consumers of a new channel come at once. They share the first one's round.
-    let turn = (creation == Creation::Subscription).then(|| core.agenda.lock().turn(&name));
+    let turn = (creation == Creation::Subscription).then(|| changes.agenda.lock().turn(&name));
     let _turn = match &turn {
         Some(turn) => Some(turn.lock().await),
         None => None,
@@ -229,7 +209,7 @@ async fn create_in_turn(core: &Arc<Core>, name: Name, creation: Creation) -> Res
         return Ok(Vec::new());
     }
 
-    let mut command = Command::prepare(core, &name, Verb::Create).await;
+    let mut command = Command::prepare(changes, &name, Verb::Create).await;
     if exists() && command.is_known_everywhere {
         hold(core, &name, creation)?;
         drop(command);
@@ -237,11 +217,11 @@ async fn create_in_turn(core: &Arc<Core>, name: Name, creation: Creation) -> Res
     }
     let verb = if exists() || name.channel.is_none() { Verb::Confirm } else { Verb::Create };
     let is_held = hold(core, &name, creation)?;
-    if verb == Verb::Create && core.lateness(|it, now| it.is_waiting(now)) {
+    if verb == Verb::Create && changes.membership.lateness(|it, now| it.is_waiting(now)) {
         // The mesh of the awaited seed has to learn that it was not asked.
         command.attendance.is_whole_mesh = false;
     }
-    let unreached = unreached(core);
+    let unreached = unreached(&changes.membership);
     let id = command.decide(verb, "");
     if verb == Verb::Create {
         command.own.begin();
@@ -254,8 +234,8 @@ async fn create_in_turn(core: &Arc<Core>, name: Name, creation: Creation) -> Res
 }
 
 /// What the answer to a change says while this node seeks its mesh.
-fn unreached(core: &Core) -> Option<Missing> {
-    core.joining.lock().is_seeking().then(|| Missing::any_other(NOT_REACHED.to_owned()))
+fn unreached(membership: &Membership) -> Option<Missing> {
+    membership.joining.lock().is_seeking().then(|| Missing::any_other(NOT_REACHED.to_owned()))
 }
 
 /// Give the broker what it should have of a new name. Return whether it has the name now.
@@ -272,12 +252,13 @@ fn hold(core: &Core, name: &Name, creation: Creation) -> Result<bool, Refused> {
     Ok(topic.is_some())
 }
 
-async fn remove_everywhere(
-    core: &Core,
+pub(crate) async fn remove_everywhere(
+    changes: &Changes,
     mut command: Command,
     verb: Verb,
     asked_by: String,
 ) -> Result<Option<Removal>, Refused> {
+    let core = &changes.core;
     let name = command.name.clone();
     let holders = command.attendance.prepared.iter().filter(|(_, it)| it.is_held);
     let holders = BTreeSet::from_iter(holders.map(|(node, _)| *node));
@@ -301,7 +282,7 @@ async fn remove_everywhere(
         command.close(id, verb == Verb::Delete && !name.is_ephemeral()).await?;
     if verb == Verb::Delete {
         // A queue that is created next must not get the defaults of this one.
-        let _ = timeout(PREPARED_BY, core.follow_policies()).await;
+        let _ = timeout(PREPARED_BY, changes.follow_policies()).await;
     }
     let may_be_running = |it: &Missing| absent.get(&it.at.node) == Some(&None);
     let messages_may_stay = !had_settled || missing.iter().any(may_be_running);
@@ -317,12 +298,12 @@ async fn remove_everywhere(
 }
 
 /// Bring the live nodes what this one has decided without a user's request. Nobody waits for that.
-pub(crate) async fn spread_news(core: Arc<Core>) {
+pub(crate) async fn spread_news(changes: Arc<Changes>) {
     loop {
-        core.has_news_to_spread.notified().await;
-        let all = std::mem::take(&mut core.agenda.lock().to_spread);
+        changes.has_news_to_spread.notified().await;
+        let all = std::mem::take(&mut changes.agenda.lock().to_spread);
         for news in all {
-            drop(Round::open(&core, &Request::News(news), Instant::now(), |_| false));
+            drop(Round::open(&changes, &Request::News(news), Instant::now(), |_| false));
         }
     }
 }
@@ -337,10 +318,10 @@ fn without_topic(view: &View, topic: &TopicName) -> BTreeSet<NodeId> {
 }
 
 /// A creation or removal between its two round trips.
-struct Command {
-    core: Arc<Core>,
+pub(crate) struct Command {
+    changes: Arc<Changes>,
     name: Name,
-    began: Instant,
+    pub(crate) began: Instant,
     round: Round,
     own: Preparation,
     attendance: Attendance,
@@ -353,17 +334,26 @@ struct Command {
 
 impl Command {
     /// Collect the positions of all nodes, and what they know of the name.
-    async fn prepare(core: &Arc<Core>, name: &Name, verb: Verb) -> Self {
-        Self::prepare_by(core, name, verb, Request::Prepare { name: name.clone(), verb }).await
+    async fn prepare(changes: &Arc<Changes>, name: &Name, verb: Verb) -> Self {
+        Self::prepare_by(changes, name, verb, Request::Prepare { name: name.clone(), verb }).await
     }
 
-    async fn prepare_by(core: &Arc<Core>, name: &Name, verb: Verb, request: Request) -> Self {
+    pub(crate) async fn prepare_by(
+        changes: &Arc<Changes>,
+        name: &Name,
+        verb: Verb,
+        request: Request,
+    ) -> Self {
+        let core = &changes.core;
         let began = Instant::now();
-        while !core.has_settled() && core.now().elapsed < STARTING && began.elapsed() < JOINED_BY {
+        while !changes.membership.has_settled()
+            && core.now().elapsed < STARTING
+            && began.elapsed() < JOINED_BY
+        {
             sleep(STEP).await;
         }
 
-        let had_settled = core.has_settled();
+        let had_settled = changes.membership.has_settled();
         let view = core.view();
         let has_copy = |it: &Member| {
             TopicKey::replica(it.peer.id.bits(), &name.topic)
@@ -372,10 +362,10 @@ impl Command {
         // Without its facts, nobody knows what a member had.
         let may_have_topic =
             |it: &Member| it.about.is_none() || has_copy(it) || view.missed(it.peer.id, name.topic.as_str());
-        let mut round = Round::open(core, &request, began, may_have_topic);
+        let mut round = Round::open(changes, &request, began, may_have_topic);
         let mut prepared = round.prepared().await;
         if verb.removes() {
-            core.follow_news().await;
+            changes.follow_news().await;
         }
 
         // Nothing waits from here to the decision, so this node's positions are the latest that it can have.
@@ -387,7 +377,7 @@ impl Command {
                 absent.insert(*node, None);
             }
         }
-        let own = Preparation::new(core, name, verb);
+        let own = Preparation::new(changes, name, verb);
         let report = own.report();
         let all_agree = prepared.values().all(|theirs| theirs.known == report.known);
         prepared.insert(core.id(), report);
@@ -402,7 +392,7 @@ impl Command {
             Attendance { prepared, absent, without_topic, is_whole_mesh, expects_peers, is_by_policy };
         let is_known_everywhere = is_whole_mesh && all_agree;
         Self {
-            core: Arc::clone(core),
+            changes: Arc::clone(changes),
             name: name.clone(),
             began,
             round,
@@ -414,37 +404,44 @@ impl Command {
         }
     }
 
+    /// Whether a node's positions have come in time.
+    pub(crate) fn has_prepared(&self, node: NodeId) -> bool {
+        self.attendance.prepared.contains_key(&node)
+    }
+
     /// The channels of the topic in the whole mesh. `None` if a member has not said which it has created.
     fn all_channels(&self) -> Option<Vec<ChannelName>> {
-        self.core.show();
-        let mut channels = self.core.view().channels(self.name.topic.as_str());
-        channels.extend(
-            self.core.state.lock().mesh.created_within(&self.name).filter_map(|it| it.channel.clone()),
-        );
+        let core = &self.changes.core;
+        self.changes.show();
+        let mut channels = core.view().channels(self.name.topic.as_str());
+        channels
+            .extend(core.state.lock().mesh.created_within(&self.name).filter_map(|it| it.channel.clone()));
         self.attendance.is_whole_mesh.then_some(channels)
     }
 
     /// Whether this node has never met its mesh, or only other new nodes that wait for a seed.
     fn is_by_stranger(&self) -> bool {
-        let joining = self.core.joining.lock();
-        let has_met_nobody = joining.is_seeking() && self.core.previous_life.members.is_empty();
-        has_met_nobody || joining.lateness.is_waiting(self.core.now())
+        let membership = &self.changes.membership;
+        let joining = membership.joining.lock();
+        let has_met_nobody = joining.is_seeking() && membership.previous_life.members.is_empty();
+        has_met_nobody || joining.lateness.is_waiting(self.changes.core.now())
     }
 
     /// Write the command into the catalogue, and send it to the others.
     fn decide(&mut self, verb: Verb, asked_by: &str) -> BoundaryId {
+        let core = &self.changes.core;
         let mut entries = self.attendance.entries(&self.name, verb);
         self.has_entries = !entries.is_empty();
         if verb == Verb::Delete && self.has_entries && self.is_by_stranger() {
-            let mut known = self.core.previous_life.members.clone();
-            known.extend(self.core.view().members().iter().map(|it| it.peer.id));
-            known.insert(self.core.id());
+            let mut known = self.changes.membership.previous_life.members.clone();
+            known.extend(core.view().members().iter().map(|it| it.peer.id));
+            known.insert(core.id());
             entries.extend(entries::of_stranger(known.into_iter()));
         }
         if verb == Verb::Create && self.has_entries && !self.had_settled {
             entries.extend(self.attendance.mark_of_late_host());
         }
-        let (id, news) = self.core.with_mesh(|mesh, now| {
+        let (id, news) = core.with_mesh(|mesh, now| {
             let id = mesh.decide(now, &self.name, verb);
             let mut news = mesh.record(now, &self.name, id, &entries);
             if verb == Verb::Delete {
@@ -456,17 +453,18 @@ impl Command {
             (id, news)
         });
         if verb == Verb::Create && self.has_entries {
-            self.core.agenda.lock().requests.add(id, self.began);
+            self.changes.agenda.lock().requests.add(id, self.began);
         }
         // A topic that is made from now on takes its channels from this view.
-        self.core.show();
+        self.changes.show();
         self.round.decide(&Decision { id: Some(id), news, asked_by: asked_by.to_owned() });
         id
     }
 
     /// Wait for the others and for the disk. The catalogue is saved if it `has_more` to say than the journal.
     async fn close(self, id: BoundaryId, mut has_more: bool) -> Result<Outcome, Refused> {
-        let Self { core, name, round, own, mut attendance, has_entries, .. } = self;
+        let Self { changes, name, round, own, mut attendance, has_entries, .. } = self;
+        let core = &changes.core;
         drop(own);
         let ticket = core.broker.barrier();
         let (stored, outcome) = tokio::join!(biased; core.broker.settled(ticket), round.close());
@@ -479,7 +477,7 @@ impl Command {
             let news =
                 core.with_mesh(|mesh, now| mesh.record(now, &name, id, &attendance.entries(&name, id.verb)));
             // Its replica may be about to take over. There is no time left to wait for that one.
-            Round::tell(&core, news, &attendance.first_to_tell(core.id()));
+            Round::tell(&changes, news, &attendance.first_to_tell(core.id()));
             has_more = true;
         }
 

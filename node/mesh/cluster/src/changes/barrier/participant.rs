@@ -7,22 +7,20 @@ use bruit_gossip::{BoundaryId, Name, NodeId, Verb};
 use bruit_wire::TopicKey;
 use tokio::time::timeout;
 
-use super::{ages, round::PREPARED_BY};
+use super::round::PREPARED_BY;
 use crate::{
     changes::{
-        barrier_messages::{Decision, Followed, Log, Prepared, Reply, Request, encode, receive},
-        channel_ages,
+        Changes,
+        barrier_messages::{Decision, Followed, Log, Prepared, Reply, encode, receive},
         follow::{beginnings, cuts},
-        usage::{Consent, questions},
     },
-    core::Core,
-    membership::recall,
+    membership::{Membership, recall},
     transport::quic::{PeerStream, STEP},
 };
 
 /// The positions that this node has noted for a command. While it exists, news of the name that comes by gossip waits.
 pub(super) struct Preparation {
-    core: Arc<Core>,
+    changes: Arc<Changes>,
     name: Name,
     verb: Verb,
     positions: BTreeMap<TopicKey, Position>,
@@ -31,20 +29,22 @@ pub(super) struct Preparation {
 }
 
 impl Preparation {
-    pub(super) fn new(core: &Arc<Core>, name: &Name, verb: Verb) -> Self {
-        core.agenda.lock().prepare(name, verb);
+    pub(super) fn new(changes: &Arc<Changes>, name: &Name, verb: Verb) -> Self {
+        let core = &changes.core;
+        changes.agenda.lock().prepare(name, verb);
         let mut positions = core.broker.positions(&name.topic, name.channel.as_ref());
-        if verb == Verb::Create && core.lateness(|it, now| it.is_waiting(now)) {
+        if verb == Verb::Create && changes.membership.lateness(|it, now| it.is_waiting(now)) {
             // The channel will begin with the first message. After a restart only the catalogue knows that, and news of an
             // earlier creation would otherwise bring back what has been finished.
             let own = positions.iter_mut().filter(|(key, _)| !key.is_replica());
             own.for_each(|(_, position)| position.mark = position.mark.min(1));
         }
-        Self { core: Arc::clone(core), name: name.clone(), verb, positions, at: core.now().elapsed }
+        Self { changes: Arc::clone(changes), name: name.clone(), verb, positions, at: core.now().elapsed }
     }
 
     pub(super) fn report(&self) -> Prepared {
-        let Self { core, name, verb, positions, .. } = self;
+        let Self { changes, name, verb, positions, .. } = self;
+        let core = &changes.core;
         let log = |(key, position): (&TopicKey, &Position)| Log {
             owner: core.owner_of(key),
             is_served: core.broker.topic_here(key.as_str()).is_some(),
@@ -60,7 +60,7 @@ impl Preparation {
             is_held: self.topics().iter().any(has_it),
             known,
             logs: positions.iter().map(log).collect(),
-            members: expected_members(core),
+            members: expected_members(&changes.membership),
         }
     }
 
@@ -68,21 +68,22 @@ impl Preparation {
     pub(super) fn begin(&self) {
         for topic in self.topics() {
             let first = self.positions.get(topic.key()).map_or(0, |position| position.mark);
-            beginnings::begin_at(&self.core, &topic, &self.name, first);
+            beginnings::begin_at(&self.changes.membership, &topic, &self.name, first);
         }
     }
 
     /// Drop what the queue had at the noted positions. Return how many messages that were.
     pub(super) fn cut(&self, id: BoundaryId, asked_by: &str) -> u64 {
-        let Self { core, name, verb, positions, at } = self;
+        let Self { changes, name, verb, positions, at } = self;
+        let core = &changes.core;
         if *verb == Verb::Delete {
-            core.subscriptions.lock().end(name, *at);
+            changes.subscriptions.lock().end(name, *at);
         }
 
         let mut dropped = None;
         for (key, position) in positions {
             let Some(topic) = core.broker.topic_here(key.as_str()) else {
-                core.agenda.lock().keep_position(id, key, position);
+                changes.agenda.lock().keep_position(id, key, position);
                 continue;
             };
             let end = if name.channel.is_some() { position.mark } else { position.end };
@@ -101,7 +102,7 @@ impl Preparation {
 
     /// Delete the queue here with whatever it has by now.
     pub(super) fn delete(&self) {
-        let broker = &self.core.broker;
+        let broker = &self.changes.core.broker;
         let Some(topic) = broker.topic(self.name.topic.as_str()) else { return };
         match self.name.channel.as_ref().map(|name| topic.channel(name.as_str())) {
             None => broker.delete_topic(topic.name().as_str(), topic.number()),
@@ -112,98 +113,63 @@ impl Preparation {
     }
 
     fn topics(&self) -> Vec<Arc<Topic>> {
-        self.core.broker.topics_named(self.name.topic.as_str())
+        self.changes.core.broker.topics_named(self.name.topic.as_str())
     }
 }
 
 impl Drop for Preparation {
     fn drop(&mut self) {
-        self.core.agenda.lock().conclude(&self.name, self.verb);
-        self.core.woken.notify_one();
+        self.changes.agenda.lock().conclude(&self.name, self.verb);
+        self.changes.core.woken.notify_one();
     }
 }
 
 /// Count the members, with those from before the start that are unaccounted for. The view shows one that stays away only after a
 /// while, and it may have deleted a name that all others take to exist.
-fn expected_members(core: &Core) -> usize {
+fn expected_members(membership: &Membership) -> usize {
+    let core = &membership.core;
     let (view, is_starting) = (core.view(), core.now().elapsed < 2 * recall::PATIENCE);
-    let unseen = core.previous_life.members.iter().filter(|id| is_starting && view.member(**id).is_none());
+    let unseen =
+        membership.previous_life.members.iter().filter(|id| is_starting && view.member(**id).is_none());
     view.members().len() + unseen.filter(|id| !core.state.lock().mesh.was_written_off(**id)).count()
 }
 
-/// Take part in another node's barrier.
-///
-/// # Errors
-/// The stream broke, or the journal cannot be written.
-pub(crate) async fn serve(core: &Arc<Core>, sender: NodeId, mut stream: PeerStream) -> io::Result<()> {
-    let reply = match receive(&mut stream).await? {
-        Request::Prepare { name, verb } => take_part(core, sender, &mut stream, &name, verb).await?,
-        Request::PrepareUnused(name) => {
-            let _consent =
-                Consent::give(core, &name).ok_or_else(|| io::Error::other("the channel has to stay"))?;
-            take_part(core, sender, &mut stream, &name, Verb::Delete).await?
-        }
-        Request::Usage(question) => return questions::answer(core, stream, question).await,
-        Request::News(news) => {
-            let is_accepted = core.with_mesh(|mesh, now| mesh.accept_excerpt(now, sender, &news));
-            timeout(STEP, core.follow_policies()).await?;
-            if is_accepted {
-                let followed_ms = core.broker.clock().now();
-                stream.send(&Reply::Followed(Followed::default()).encode()).await?;
-                ages::hear(core, sender, &mut stream, &news, followed_ms).await;
-                return Ok(());
-            }
-            Reply::Refused
-        }
-        Request::Ages(creations) => return channel_ages::answer(core, stream, &creations).await,
-        Request::Cancelled(cancelled) => {
-            cancelled.note(core);
-            Reply::Followed(Followed::default())
-        }
-        Request::Save => match core.saves.settled_at_first_try().await {
-            true => Reply::Followed(Followed::default()),
-            false => return Err(io::Error::other("the catalogue could not be saved")),
-        },
-    };
-    stream.send(&reply.encode()).await?;
-    stream.finish().await;
-    Ok(())
-}
-
-async fn take_part(
-    core: &Arc<Core>,
+/// Take part in a creation or removal that another node was asked for.
+pub(crate) async fn take_part(
+    changes: &Arc<Changes>,
     sender: NodeId,
     stream: &mut PeerStream,
     name: &Name,
     verb: Verb,
 ) -> io::Result<Reply> {
+    let core = &changes.core;
     // The catalogue has to know the queues that the broker has just made, or they would count as newer than the command.
-    core.follow_news().await;
-    let preparation = Preparation::new(core, name, verb);
+    changes.follow_news().await;
+    let preparation = Preparation::new(changes, name, verb);
     stream.send(&encode(&preparation.report())).await?;
     let Decision { id, news, asked_by } = receive(stream).await?;
 
     let mut followed = Followed::default();
     if let Some(id) = id.filter(|_| verb.removes()) {
         followed.messages = preparation.cut(id, &asked_by);
-        core.removal_observer.get().inspect(|observe| observe(name, verb));
+        changes.removal_observer.get().inspect(|observe| observe(name, verb));
     }
     if id.is_some() && verb == Verb::Delete {
         if name.is_ephemeral() {
             preparation.delete();
         } else if core.now().elapsed <= preparation.at + PREPARED_BY {
-            core.agenda.lock().deleted_in_time.insert(name.clone());
+            changes.agenda.lock().deleted_in_time.insert(name.clone());
         }
     }
 
     let is_accepted = core.with_mesh(|mesh, now| mesh.accept_excerpt(now, sender, &news));
-    core.follow_news().await;
+    changes.follow_news().await;
     if id.is_some_and(|id| id.verb == Verb::Create) {
         preparation.begin();
     }
     if verb == Verb::Delete {
         // Its defaults have gone too.
-        timeout(STEP, core.follow_policies()).await?;
+        timeout(STEP, changes.follow_policies()).await?;
     }
     if !preparation.positions.is_empty() {
         core.broker.settled(core.broker.barrier()).await.map_err(|why| io::Error::other(why.to_string()))?;

@@ -6,22 +6,23 @@ use bruit_gossip::Capability;
 use tokio::time::sleep;
 
 use super::round::Round;
-use crate::core::Core;
+use crate::changes::Changes;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Sends nothing while every live member has been told.
-pub(crate) async fn run(core: Arc<Core>) {
+pub(crate) async fn run(changes: Arc<Changes>) {
     loop {
-        if core.untold.lock().is_empty() {
-            core.has_untold.notified().await;
+        if changes.untold.lock().is_empty() {
+            changes.has_untold.notified().await;
         }
         sleep(INTERVAL).await;
-        remind(&core);
+        remind(&changes);
     }
 }
 
-fn remind(core: &Arc<Core>) {
+fn remind(changes: &Arc<Changes>) {
+    let core = &changes.core;
     let view = core.view();
     let now = core.now().elapsed;
     let others = || view.members().iter().filter(|it| it.peer.id != core.id());
@@ -29,14 +30,15 @@ fn remind(core: &Arc<Core>) {
     // An older release would take the reminder for a command that is still waiting.
     for member in others().filter(|it| it.is_live() && view.can(it.peer.id, Capability::Ages)) {
         let id = member.peer.id;
-        let missed = core.untold.lock().missed_by(id, now);
+        let missed = changes.untold.lock().missed_by(id, now);
         if let Some(subject) = missed {
-            drop(Round::of_policies(core, subject, |it| it.peer.id == id));
+            drop(Round::of_policies(changes, subject, |it| it.peer.id == id));
         }
     }
 
-    let knows_members = core.has_settled() && core.lateness(|it, now| it.new_since(now)).is_none();
+    let knows_members = changes.membership.has_settled()
+        && changes.membership.lateness(|it, now| it.new_since(now)).is_none();
     let members = others().map(|it| it.peer.id).filter(|id| !core.state.lock().mesh.stays_written_off(*id));
     let members = Vec::from_iter(members.chain(core.unlisted().iter().map(|it| it.node)));
-    core.untold.lock().forget(knows_members.then_some(&members[..]), now);
+    changes.untold.lock().forget(knows_members.then_some(&members[..]), now);
 }

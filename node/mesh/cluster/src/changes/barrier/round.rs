@@ -23,10 +23,11 @@ use tokio::{
 use super::ages;
 use crate::{
     changes::{
+        Changes,
         barrier_messages::{Decision, Followed, Prepared, Reply, Request, encode, receive},
         cancellations::Cancelled,
+        untold::Subject,
     },
-    core::{Core, untold::Subject},
     membership::{
         ask::{Missing, NodeName},
         port_check::is_refused,
@@ -71,7 +72,7 @@ struct Participant {
 }
 
 pub(super) struct Round {
-    core: Arc<Core>,
+    changes: Arc<Changes>,
     began: Instant,
     /// What slow hosts add to the deadlines. It only grows, or the second step would have no time left.
     extra_time: Duration,
@@ -94,42 +95,46 @@ impl Round {
     /// Send a request to all live nodes, and look for the processes of those that are away and `concerned`. The deadlines count
     /// from when the user's request `began`.
     pub(super) fn open(
-        core: &Arc<Core>,
+        changes: &Arc<Changes>,
         request: &Request,
         began: Instant,
         concerned: impl Fn(&Member) -> bool,
     ) -> Self {
-        let mut round = Self::new(core, request, began, Subject::default());
+        let mut round = Self::new(changes, request, began, Subject::default());
         round.invite(|member| member.is_live() || concerned(member));
         round
     }
 
     /// Bring news to some nodes. Nobody waits for that.
-    pub(super) fn tell(core: &Arc<Core>, news: Excerpt, nodes: &[NodeId]) {
-        let mut round = Self::new(core, &Request::News(news), Instant::now(), Subject::default());
+    pub(super) fn tell(changes: &Arc<Changes>, news: Excerpt, nodes: &[NodeId]) {
+        let mut round = Self::new(changes, &Request::News(news), Instant::now(), Subject::default());
         round.invite(|member| member.is_live() && nodes.contains(&member.peer.id));
     }
 
     /// Bring policies to the `wanted` members, and tell them how old the changes are.
-    pub(super) fn of_policies(core: &Arc<Core>, subject: Subject, wanted: impl Fn(&Member) -> bool) -> Self {
+    pub(super) fn of_policies(
+        changes: &Arc<Changes>,
+        subject: Subject,
+        wanted: impl Fn(&Member) -> bool,
+    ) -> Self {
         let names = subject.names.iter().map(|(pattern, key)| (pattern.as_str(), key.as_str()));
-        let news = core.state.lock().mesh.excerpt_of_policies(names);
-        let mut round = Self::new(core, &Request::News(news), Instant::now(), subject);
+        let news = changes.core.state.lock().mesh.excerpt_of_policies(names);
+        let mut round = Self::new(changes, &Request::News(news), Instant::now(), subject);
         round.invite(wanted);
         round
     }
 
     /// Have the live nodes write their catalogues to disk, and wait for that as for any change.
-    pub(super) async fn save_everywhere(core: &Arc<Core>) {
-        let view = core.view();
-        let mut round = Self::new(core, &Request::Save, Instant::now(), Subject::default());
+    pub(super) async fn save_everywhere(changes: &Arc<Changes>) {
+        let view = changes.core.view();
+        let mut round = Self::new(changes, &Request::Save, Instant::now(), Subject::default());
         round.invite(|member| member.is_live() && view.can(member.peer.id, Capability::Saving));
         round.wait().await;
     }
 
     /// Tell the live nodes of cancelled messages.
-    pub(super) fn of_cancelled(core: &Arc<Core>, cancelled: Cancelled) -> Self {
-        Self::open(core, &Request::Cancelled(cancelled), Instant::now(), |_| false)
+    pub(super) fn of_cancelled(changes: &Arc<Changes>, cancelled: Cancelled) -> Self {
+        Self::open(changes, &Request::Cancelled(cancelled), Instant::now(), |_| false)
     }
 
     /// Wait for the answers to a request that changes nothing in the catalogue.
@@ -137,10 +142,10 @@ impl Round {
         self.gather(ANSWERED_BY, TRIPS_PER_STEP).await;
     }
 
-    fn new(core: &Arc<Core>, request: &Request, began: Instant, subject: Subject) -> Self {
+    fn new(changes: &Arc<Changes>, request: &Request, began: Instant, subject: Subject) -> Self {
         let (reporter, reports) = mpsc::unbounded_channel();
         Self {
-            core: Arc::clone(core),
+            changes: Arc::clone(changes),
             began,
             extra_time: Duration::ZERO,
             request: encode(request).into(),
@@ -153,7 +158,8 @@ impl Round {
     }
 
     fn invite(&mut self, wanted: impl Fn(&Member) -> bool) {
-        let core = &self.core;
+        let changes = &self.changes;
+        let core = &changes.core;
         let view = core.view();
         for member in view.members().iter().filter(|it| it.peer.id != core.id() && wanted(it)) {
             let id = member.peer.id;
@@ -163,7 +169,7 @@ impl Round {
             }
             let (decision, decided) = self.has_decision.then(oneshot::channel).unzip();
             let conversation = Conversation {
-                core: Arc::clone(core),
+                changes: Arc::clone(changes),
                 member: member.clone(),
                 subject: Arc::clone(&self.subject),
                 reporter: self.reporter.clone(),
@@ -171,7 +177,8 @@ impl Round {
             };
             core.env.background.spawn(Box::pin(conversation.run(self.request.clone(), decided)));
 
-            let is_doubtful = member.state != MemberState::Alive || core.silent.lock().contains(&id);
+            let is_doubtful =
+                member.state != MemberState::Alive || changes.membership.silent.lock().contains(&id);
             let distance = if member.is_live() { core.distance(id) } else { Duration::ZERO };
             self.participants.insert(
                 id,
@@ -238,14 +245,14 @@ impl Round {
             match progress {
                 Progress::Followed(followed) => outcome.followed.push((at, followed)),
                 _ if !member.is_live() => {
-                    outcome.missing.push(Missing::away(&member, self.core.env.wall_ms()))
+                    outcome.missing.push(Missing::away(&member, self.changes.core.env.wall_ms()))
                 }
                 Progress::Failed(why) => outcome.missing.push(Missing { at, why }),
                 _ => outcome.missing.push(Missing { at, why: "is not running".to_owned() }),
             }
         }
         if outcome.followed.is_empty() {
-            self.core.agenda.lock().note_unshared_change();
+            self.changes.membership.exchanged.lock().note_unshared_change();
         }
         outcome
     }
@@ -265,7 +272,7 @@ impl Round {
         while let Some(latest) = self.participants.values().filter_map(deadline).max() {
             let Ok(Some((id, progress))) = timeout_at(latest + self.extra_time, self.reports.recv()).await
             else {
-                let extra_time = self.core.pacing.extra_time().min(EXTRA_TIME_MAX);
+                let extra_time = self.changes.core.pacing.extra_time().min(EXTRA_TIME_MAX);
                 if extra_time <= self.extra_time {
                     break;
                 }
@@ -280,7 +287,7 @@ impl Round {
 
         for (id, late) in self.participants.iter_mut().filter(|(_, it)| deadline(it).is_some()) {
             if late.member.is_live() && matches!(late.progress, Progress::Asked) {
-                self.core.silent.lock().insert(*id);
+                self.changes.membership.silent.lock().insert(*id);
             }
             late.progress = Progress::Failed("did not respond in time".to_owned());
         }
@@ -289,7 +296,7 @@ impl Round {
 
 /// It goes on after the deadlines, since a slow node should still get the news.
 struct Conversation {
-    core: Arc<Core>,
+    changes: Arc<Changes>,
     member: Member,
     subject: Arc<Subject>,
     reporter: mpsc::UnboundedSender<(NodeId, Progress)>,
@@ -306,7 +313,7 @@ impl Conversation {
         }
         let ended = async {
             let limit = PROBE_AFTER + 3 * self.member.rtt.unwrap_or_default();
-            let _ = self.core.pacing.within(limit, pending::<()>()).await;
+            let _ = self.changes.core.pacing.within(limit, pending::<()>()).await;
             if !self.has_ended().await {
                 pending::<()>().await;
             }
@@ -329,7 +336,7 @@ impl Conversation {
     /// A peer that is days ahead takes a change for outdated if it has made one itself, and older releases confirm what they
     /// have refused.
     fn unless_days_apart(&self, followed: Followed) -> Progress {
-        match self.core.far_clocks.lock().get(&self.member.peer.id) {
+        match self.changes.membership.far_clocks.lock().get(&self.member.peer.id) {
             Some(how_far) => Progress::Failed(format!("may not follow: its clock is {how_far} this node's")),
             None => Progress::Followed(followed),
         }
@@ -340,8 +347,8 @@ impl Conversation {
             return Err(io::ErrorKind::NotConnected.into());
         }
         let mut stream =
-            self.core.pool()?.open_with(&self.member.peer, Purpose::Barrier, Some(request)).await?;
-        self.core.silent.lock().remove(&self.member.peer.id);
+            self.changes.core.pool()?.open_with(&self.member.peer, Purpose::Barrier, Some(request)).await?;
+        self.changes.membership.silent.lock().remove(&self.member.peer.id);
         if let Some(decided) = decided {
             self.report(Progress::Prepared(receive(&mut stream).await?));
             self.awaits_decision.store(true, Relaxed);
@@ -354,7 +361,7 @@ impl Conversation {
         if matches!(reply, Reply::Followed(_)) {
             // The user is answered only after the round has ended.
             let in_time = !self.reporter.is_closed();
-            ages::tell(&self.core, self.member.peer.id, &mut stream, &self.subject, in_time).await;
+            ages::tell(&self.changes, self.member.peer.id, &mut stream, &self.subject, in_time).await;
         }
         Ok(reply)
     }
@@ -362,7 +369,7 @@ impl Conversation {
     /// Asking costs both hosts a connection, so that is done only while the round waits for this member.
     async fn has_ended(&self) -> bool {
         let is_awaited = !self.awaits_decision.load(Relaxed) && !self.reporter.is_closed();
-        is_awaited && is_refused(&self.core, self.member.peer).await == Some(true)
+        is_awaited && is_refused(&self.changes.core, self.member.peer).await == Some(true)
     }
 
     fn report(&self, progress: Progress) {

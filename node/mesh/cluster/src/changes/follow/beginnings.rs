@@ -11,9 +11,13 @@ use bruit_wire::ChannelName;
 
 use super::{cuts::removed, strangers::ANY_OTHER};
 use crate::{
-    changes::channel_ages::{self, ToldAge},
-    core::{
-        Core,
+    changes::{
+        Changes,
+        channel_ages::{self, ToldAge},
+    },
+    core::Core,
+    membership::{
+        Membership,
         joining::LastContact,
         lateness::{CLOCKS_APART_MS, CUT_OFF_MS, NEW_FOR_MS},
     },
@@ -30,10 +34,11 @@ struct Clues {
 }
 
 /// Have a channel begin with the message `first`, or earlier.
-pub(crate) fn begin_at(core: &Core, log: &Arc<Topic>, name: &Name, first: u64) {
+pub(crate) fn begin_at(membership: &Membership, log: &Arc<Topic>, name: &Name, first: u64) {
+    let core = &membership.core;
     let Some(channel) = name.channel.as_ref().filter(|_| belongs_in(core, log, name)) else { return };
     // The seed that new nodes wait for may have had the channel all along.
-    let first = if core.joining.lock().lateness.is_waiting(core.now()) { 0 } else { first };
+    let first = if membership.joining.lock().lateness.is_waiting(core.now()) { 0 } else { first };
     let is_in_the_past = first < log.unseen_from();
     if let Err(refused) = log.begin_channel(channel, first, &removed(core, name, core.owner_of(log.key()))) {
         note_refusal(core, log, channel, &refused);
@@ -53,19 +58,19 @@ pub(crate) fn note_refusal(core: &Core, log: &Topic, channel: &ChannelName, refu
 }
 
 /// Have a channel of one of the node's own topics begin at a time, or earlier.
-pub(crate) fn begin_since(core: &Arc<Core>, log: Arc<Topic>, name: Name, since_ms: u64) {
-    core.catch_up_in_background(move |core| async move {
+pub(crate) fn begin_since(changes: &Arc<Changes>, log: Arc<Topic>, name: Name, since_ms: u64) {
+    changes.catch_up_in_background(move |changes| async move {
         let first = log.first_since(since_ms).await;
-        begin_at(&core, &log, &name, first);
+        begin_at(&changes.membership, &log, &name, first);
     });
 }
 
 /// The same for the last contact with the whole mesh. For a new node, that is when it began to look for one.
-pub(crate) fn begin_at_last_contact(core: &Arc<Core>, log: Arc<Topic>, name: Name) {
-    let contact = core.joining.lock().last_contact(core.now());
-    core.catch_up_in_background(move |core| async move {
-        let first = first_since(&core, &log, contact).await;
-        begin_at(&core, &log, &name, first);
+pub(crate) fn begin_at_last_contact(changes: &Arc<Changes>, log: Arc<Topic>, name: Name) {
+    let contact = changes.membership.joining.lock().last_contact(changes.core.now());
+    changes.catch_up_in_background(move |changes| async move {
+        let first = first_since(&changes.core, &log, contact).await;
+        begin_at(&changes.membership, &log, &name, first);
     });
 }
 
@@ -77,7 +82,7 @@ fn belongs_in(core: &Core, log: &Topic, name: &Name) -> bool {
 }
 
 /// Begin those of the channels whose creation a log has missed.
-pub(super) fn catch_up(core: &Arc<Core>, log: &Arc<Topic>, names: &[Name]) {
+pub(super) fn catch_up(changes: &Arc<Changes>, log: &Arc<Topic>, names: &[Name]) {
     // Another node's clock has stamped the messages of a copy, so all of them are in doubt.
     let is_all_in_doubt = log.key().is_replica() || log.is_bare();
     let clues = Clues {
@@ -86,20 +91,22 @@ pub(super) fn catch_up(core: &Arc<Core>, log: &Arc<Topic>, names: &[Name]) {
         requests: BTreeMap::new(),
     };
     let undecided =
-        Vec::from_iter(names.iter().filter(|name| begin(core, log, name, &clues).is_none()).cloned());
+        Vec::from_iter(names.iter().filter(|name| begin(changes, log, name, &clues).is_none()).cloned());
     if undecided.is_empty() {
         return;
     }
 
-    let contact = core.joining.lock().last_contact(core.now());
+    let contact = changes.membership.joining.lock().last_contact(changes.core.now());
     let log = Arc::clone(log);
-    core.catch_up_in_background(move |core| async move {
-        let last_contact = if is_all_in_doubt { 0 } else { first_since(&core, &log, contact).await };
+    changes.catch_up_in_background(move |changes| async move {
+        let (core, membership) = (&changes.core, &changes.membership);
+        let last_contact = if is_all_in_doubt { 0 } else { first_since(core, &log, contact).await };
         let undated = Vec::from_iter(undecided.iter().map(|name| {
-            let missed = creations(&core, &log, name).into_iter().filter(is_missed);
-            Vec::from_iter(missed.filter(|it| needs_age(&core, &log, name, it)))
+            let missed = creations(core, &log, name).into_iter().filter(is_missed);
+            Vec::from_iter(missed.filter(|it| needs_age(membership, &log, name, it)))
         }));
-        let ages = channel_ages::ask(&core, &Vec::from_iter(undated.iter().flatten().map(|it| it.id))).await;
+        let ages =
+            channel_ages::ask(&changes, &Vec::from_iter(undated.iter().flatten().map(|it| it.id))).await;
 
         for (name, creations) in undecided.iter().zip(undated) {
             // A deletion beside older nodes has left a time in place of numbers.
@@ -110,25 +117,26 @@ pub(super) fn catch_up(core: &Arc<Core>, log: &Arc<Topic>, names: &[Name]) {
             let mut requests = BTreeMap::new();
             for creation in creations {
                 let first = match ages.get(&creation.id) {
-                    Some(age) => first_since_request(&core, &log, *age).await,
-                    None if is_all_in_doubt || position(&core, &log, name, &creation).is_some() => 0,
-                    None => first_by_estimate(&core, &log, name, creation.id).await.min(last_contact),
+                    Some(age) => first_since_request(core, &log, *age).await,
+                    None if is_all_in_doubt || position(membership, &log, name, &creation).is_some() => 0,
+                    None => first_by_estimate(core, &log, name, creation.id).await.min(last_contact),
                 };
                 requests.insert(creation.id, first.max(floor));
             }
             let last_contact = Some(last_contact.max(floor));
-            begin(&core, &log, name, &Clues { backlog: clues.backlog, last_contact, requests });
+            begin(&changes, &log, name, &Clues { backlog: clues.backlog, last_contact, requests });
         }
     });
 }
 
 /// Begin or extend one channel, if that is called for. `None` if it takes more clues.
-fn begin(core: &Arc<Core>, log: &Arc<Topic>, name: &Name, clues: &Clues) -> Option<()> {
+fn begin(changes: &Arc<Changes>, log: &Arc<Topic>, name: &Name, clues: &Clues) -> Option<()> {
+    let core = &changes.core;
     let is_positioned = core.state.lock().mesh.was_made_at_positions(name);
     // A deletion by time does not say which creations it has ended.
     let is_due = (is_positioned || core.deleted_until_ms(name) == 0)
         && belongs_in(core, log, name)
-        && !core.agenda.lock().awaits_decision(name, Verb::Create);
+        && !changes.agenda.lock().awaits_decision(name, Verb::Create);
     let Some(channel) = name.channel.as_ref().filter(|_| is_due) else { return Some(()) };
     let begun = begun(log, name);
 
@@ -141,8 +149,10 @@ fn begin(core: &Arc<Core>, log: &Arc<Topic>, name: &Name, clues: &Clues) -> Opti
     }
     let followed_from = followed.iter().filter_map(noted_position).min();
 
-    let mut firsts: Vec<u64> =
-        missed.iter().map(|it| first_owed(core, log, name, it, clues)).collect::<Option<_>>()?;
+    let mut firsts: Vec<u64> = missed
+        .iter()
+        .map(|it| first_owed(&changes.membership, log, name, it, clues))
+        .collect::<Option<_>>()?;
     // A copy does not say where a channel began, nor does a checkpoint of 0.3.0. Gossip can bring a name before its creation, so until
     // the catalogue says that a missed creation is done, that may be anywhere before this start or failover.
     let is_in_doubt = missed.iter().any(|it| it.missed.is_some());
@@ -180,8 +190,9 @@ fn begin(core: &Arc<Core>, log: &Arc<Topic>, name: &Name, clues: &Clues) -> Opti
         // The latest first: a replica may have begun there, and an extension wins over its FINs.
         let mut all = Vec::from_iter(firsts.iter().copied().chain(followed_from));
         all.sort_unstable_by(|a, b| b.cmp(a));
-        all.into_iter()
-            .for_each(|first| begin_at(core, log, name, clues.backlog.map_or(first, |it| it.min(first))));
+        all.into_iter().for_each(|first| {
+            begin_at(&changes.membership, log, name, clues.backlog.map_or(first, |it| it.min(first)))
+        });
     }
 
     // Every node that gets the topic later has "missed" the creation too, and need not say so.
@@ -194,7 +205,7 @@ fn begin(core: &Arc<Core>, log: &Arc<Topic>, name: &Name, clues: &Clues) -> Opti
         let end = began.filter(|_| has_asked).map_or(first, |began| began.min(first));
         let position = (owner == core.id()).then_some(Entry::Before { owner, first: 0, end });
         let entries = Vec::from_iter(position.into_iter().chain([Entry::Done { owner, by: core.id() }]));
-        core.record_when_stored(name, creation.id, entries);
+        changes.record_when_stored(name, creation.id, entries);
     }
     Some(())
 }
@@ -214,19 +225,25 @@ const fn is_missed(creation: &Boundary) -> bool {
 }
 
 /// Where the messages begin that a missed creation is owed. `None` if that takes more clues.
-fn first_owed(core: &Core, log: &Topic, name: &Name, creation: &Boundary, clues: &Clues) -> Option<u64> {
-    let position = position(core, log, name, creation);
+fn first_owed(
+    membership: &Membership,
+    log: &Topic,
+    name: &Name,
+    creation: &Boundary,
+    clues: &Clues,
+) -> Option<u64> {
+    let position = position(membership, log, name, creation);
     match clues.requests.get(&creation.id) {
         Some(first) => position.max(Some(*first)),
-        None if needs_age(core, log, name, creation) => None,
+        None if needs_age(membership, log, name, creation) => None,
         None if is_by_stranger(creation) => Some(0),
         None => position.or(clues.last_contact),
     }
 }
 
 /// Whether a missed creation comes from a late host, and the log may have messages from before its request to hold back.
-fn needs_age(core: &Core, log: &Topic, name: &Name, creation: &Boundary) -> bool {
-    let of_all_others = core.state.lock().mesh.boundaries(name, ANY_OTHER);
+fn needs_age(membership: &Membership, log: &Topic, name: &Name, creation: &Boundary) -> bool {
+    let of_all_others = membership.core.state.lock().mesh.boundaries(name, ANY_OTHER);
     let had_reached_nobody = of_all_others.iter().any(|it| it.id == creation.id && it.missed.is_some());
     if log.is_bare() || !(is_by_stranger(creation) || had_reached_nobody) {
         return false;
@@ -237,9 +254,9 @@ fn needs_age(core: &Core, log: &Topic, name: &Name, creation: &Boundary) -> bool
 
     let Some(channel) = begun(log, name) else {
         // The channel may be older than this creation: one that all members have followed leaves no entry.
-        return !core.lateness(|it, now| it.new_since(now).is_some() || it.is_mending(now));
+        return !membership.lateness(|it, now| it.new_since(now).is_some() || it.is_mending(now));
     };
-    let followed = creations(core, log, name).into_iter().filter(|it| !is_missed(it));
+    let followed = creations(&membership.core, log, name).into_iter().filter(|it| !is_missed(it));
     let began = channel.beginning().or_else(|| followed.filter_map(|it| noted_position(&it)).min());
     !is_by_stranger(creation) || began.is_some_and(|it| !log.stored(it).is_empty())
 }
@@ -287,9 +304,9 @@ fn noted_position(creation: &Boundary) -> Option<u64> {
 }
 
 /// A position that the log is known to have reached before a creation.
-fn position(core: &Core, log: &Topic, name: &Name, creation: &Boundary) -> Option<u64> {
+fn position(membership: &Membership, log: &Topic, name: &Name, creation: &Boundary) -> Option<u64> {
     let of_copies = noted_position(creation).map(|end| log.first_after(end));
-    let had_ended = !log.key().is_replica() && core.previous_life.had_ended_at(creation);
+    let had_ended = !log.key().is_replica() && membership.previous_life.had_ended_at(creation);
     of_copies.or_else(|| had_ended.then(|| log.position_at_start(name.channel.as_ref()).mark))
 }
 

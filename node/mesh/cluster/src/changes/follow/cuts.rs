@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bruit_broker::{Position, RangeSet, Topic, is_dead_letter_channel};
 use bruit_gossip::{Boundary, Entry, Name, NodeId, Verb};
 
-use crate::core::Core;
+use crate::{changes::Changes, core::Core};
 
 /// Drop `numbers` from a queue, as far as it had them at the position that was `seen`. Return how many messages went.
 pub(crate) fn cut(log: &Arc<Topic>, name: &Name, verb: Verb, numbers: &RangeSet, seen: &Position) -> u64 {
@@ -24,7 +24,8 @@ pub(crate) fn cut(log: &Arc<Topic>, name: &Name, verb: Verb, numbers: &RangeSet,
 }
 
 /// Carry out the removals of a name that a log has missed.
-pub(super) fn catch_up(core: &Arc<Core>, log: &Arc<Topic>, name: &Name) {
+pub(super) fn catch_up(changes: &Arc<Changes>, log: &Arc<Topic>, name: &Name) {
+    let core = &changes.core;
     let owner = core.owner_of(log.key());
     let boundaries = core.state.lock().mesh.boundaries(name, owner);
     for boundary in boundaries.iter().filter(|it| it.id.verb.removes()) {
@@ -35,7 +36,7 @@ pub(super) fn catch_up(core: &Arc<Core>, log: &Arc<Topic>, name: &Name) {
             continue;
         }
 
-        let (numbers, seen) = evidence(core, log, name, boundary);
+        let (numbers, seen) = evidence(changes, log, name, boundary);
         let mut dropped = if deletes_topic { cut_ended_channels(core, log, &numbers) } else { 0 };
         dropped += cut(log, name, boundary.id.verb, &numbers, &seen);
         if dropped > 0 {
@@ -50,20 +51,20 @@ pub(super) fn catch_up(core: &Arc<Core>, log: &Arc<Topic>, name: &Name) {
             let found = numbers.difference(&boundary.before.iter().copied().collect());
             let found = found.iter().map(|(first, end)| Entry::Before { owner, first, end });
             core.with_mesh(|mesh, now| mesh.record(now, name, boundary.id, &Vec::from_iter(found)));
-            core.record_when_stored(name, boundary.id, vec![Entry::Done { owner, by: owner }]);
+            changes.record_when_stored(name, boundary.id, vec![Entry::Done { owner, by: owner }]);
         }
     }
 }
 
 /// The numbers of a log that are known to have come before a removal, and what was seen of its channels then.
-fn evidence(core: &Core, log: &Topic, name: &Name, boundary: &Boundary) -> (RangeSet, Position) {
+fn evidence(changes: &Changes, log: &Topic, name: &Name, boundary: &Boundary) -> (RangeSet, Position) {
     let mut numbers = RangeSet::from_iter(boundary.before.iter().copied());
     if log.key().is_replica() {
-        return (numbers, core.agenda.lock().position(boundary.id, log.key()));
+        return (numbers, changes.agenda.lock().position(boundary.id, log.key()));
     }
 
     let mut seen = Position::default();
-    if core.previous_life.had_ended_at(boundary) {
+    if changes.membership.previous_life.had_ended_at(boundary) {
         seen = log.position_at_start(name.channel.as_ref());
         numbers.extend(seen.used.within(0, if name.channel.is_some() { seen.mark } else { seen.end }));
     }

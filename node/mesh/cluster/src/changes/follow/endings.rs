@@ -12,7 +12,7 @@ use bruit_broker::{Channel, Topic, is_dead_letter_channel};
 use bruit_gossip::{Input, LocalChange, LocalWhat, Name, Verb};
 
 use super::{cuts, strangers::DeletedChannels};
-use crate::core::Core;
+use crate::{changes::Changes, core::Core};
 
 /// How long a channel that was deleted without this node keeps later messages. Consumers that were still using it subscribe
 /// again, and the news that it was made again elsewhere may come second.
@@ -42,38 +42,39 @@ enum Arrival {
 }
 
 impl Endings {
-    pub(crate) fn add(&mut self, core: &Core, name: Name, number: u64) {
-        core.agenda.lock().to_follow.insert(name.clone());
-        for channel in channels_of(core, &name) {
+    pub(crate) fn add(&mut self, changes: &Changes, name: Name, number: u64) {
+        changes.agenda.lock().to_follow.insert(name.clone());
+        for channel in channels_of(&changes.core, &name) {
             let channel = Name::channel(name.topic.clone(), channel.name().clone());
-            self.deleted_channels.add(channel, core.now().elapsed);
+            self.deleted_channels.add(channel, changes.core.now().elapsed);
         }
         self.queues.insert(name, Ending { number, since: None });
     }
 
-    pub(super) fn follow(&mut self, core: &Core) {
-        self.queues.retain(|name, ending| !ending.follow(core, name));
+    pub(super) fn follow(&mut self, changes: &Changes) {
+        self.queues.retain(|name, ending| !ending.follow(changes, name));
     }
 }
 
 impl Ending {
     /// Return whether the queue is gone, or stays for good.
-    fn follow(&mut self, core: &Core, name: &Name) -> bool {
+    fn follow(&mut self, changes: &Changes, name: &Name) -> bool {
+        let core = &changes.core;
         let Some(topic) = core.broker.topic(name.topic.as_str()) else { return true };
         let channel = name.channel.as_ref().and_then(|name| topic.channel(name.as_str()));
         if channel.as_ref().map_or(topic.number(), |channel| channel.number()) != self.number {
             return true;
         }
 
-        let is_in_time = core.agenda.lock().deleted_in_time.contains(name);
-        if !is_in_time && core.agenda.lock().awaits_decision(name, Verb::Delete) {
+        let is_in_time = changes.agenda.lock().deleted_in_time.contains(name);
+        if !is_in_time && changes.agenda.lock().awaits_decision(name, Verb::Delete) {
             // Gossip has overtaken the barrier.
             return false;
         }
         let now = core.now().elapsed;
         let since = *self.since.get_or_insert_with(|| {
             // A topic that is made from now on must not begin with deleted channels.
-            core.show();
+            changes.show();
             channels_of(core, name).iter().for_each(|channel| channel.close_consumers());
             now
         });
@@ -81,16 +82,23 @@ impl Ending {
         let late = if now < since + SECOND_THOUGHTS { Arrival::Lately } else { Arrival::Earlier };
         let arrival = if is_in_time { Arrival::InTime } else { late };
         match channel {
-            None => end_topic(core, &topic, name, arrival),
-            Some(channel) => end_channel(core, &topic, &channel, name, arrival),
+            None => end_topic(changes, &topic, name, arrival),
+            Some(channel) => end_channel(changes, &topic, &channel, name, arrival),
         }
     }
 }
 
-fn end_channel(core: &Core, topic: &Arc<Topic>, channel: &Channel, name: &Name, arrival: Arrival) -> bool {
+fn end_channel(
+    changes: &Changes,
+    topic: &Arc<Topic>,
+    channel: &Channel,
+    name: &Name,
+    arrival: Arrival,
+) -> bool {
+    let core = &changes.core;
     let has_messages = channels_of(core, name).iter().any(|channel| channel.unfinished() > 0);
     if has_messages && is_dead_letter_channel(channel.name()) {
-        make_again(core, name);
+        make_again(changes, name);
     }
 
     let what = format!("channel {} of topic {}", channel.name(), name.topic);
@@ -112,7 +120,8 @@ fn end_channel(core: &Core, topic: &Arc<Topic>, channel: &Channel, name: &Name, 
     true
 }
 
-fn end_topic(core: &Core, topic: &Arc<Topic>, name: &Name, arrival: Arrival) -> bool {
+fn end_topic(changes: &Changes, topic: &Arc<Topic>, name: &Name, arrival: Arrival) -> bool {
+    let core = &changes.core;
     // First this: the deletion fails if a publish comes after the look at what is left.
     let end = topic.end();
     let logs = core.broker.topics_named(name.topic.as_str());
@@ -122,7 +131,7 @@ fn end_topic(core: &Core, topic: &Arc<Topic>, name: &Name, arrival: Arrival) -> 
         return true;
     }
 
-    make_again(core, name);
+    make_again(changes, name);
     let (lasting, ending): (Vec<_>, Vec<_>) =
         channels_of(core, name).into_iter().partition(|channel| core.exists(&name_of(topic, channel)));
     if arrival == Arrival::Lately && ending.iter().any(|channel| channel.unfinished() > 0) {
@@ -140,7 +149,8 @@ fn end_topic(core: &Core, topic: &Arc<Topic>, name: &Name, arrival: Arrival) -> 
 }
 
 /// Take the deleted channels out of a copy that is about to be served. Return false if the whole topic goes.
-pub(super) fn outlives_deletions(core: &Core, copy: &Arc<Topic>) -> bool {
+pub(super) fn outlives_deletions(changes: &Changes, copy: &Arc<Topic>) -> bool {
+    let core = &changes.core;
     let is_gone = |name: &Name| !core.exists(name) && core.state.lock().mesh.was_deleted_at_positions(name);
     let topic = Name::topic(copy.name().clone());
     if is_gone(&topic) {
@@ -148,7 +158,7 @@ pub(super) fn outlives_deletions(core: &Core, copy: &Arc<Topic>) -> bool {
         if !has_messages_from(core, copy, deleted.iter().last().map_or(0, |(_, end)| end)) {
             return false;
         }
-        make_again(core, &topic);
+        make_again(changes, &topic);
     }
 
     let deleted_ms = |name: &Name| core.state.lock().mesh.deleted_ms(name);
@@ -178,10 +188,10 @@ fn has_messages_from(core: &Core, log: &Topic, first: u64) -> bool {
     messages.within(first, u64::MAX).next().is_some()
 }
 
-pub(crate) fn make_again(core: &Core, name: &Name) {
-    if !core.exists(name) {
-        core.input(Input::Create(name.clone()));
-        core.show();
+pub(crate) fn make_again(changes: &Changes, name: &Name) {
+    if !changes.core.exists(name) {
+        changes.core.input(Input::Create(name.clone()));
+        changes.show();
     }
 }
 

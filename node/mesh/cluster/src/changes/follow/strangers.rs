@@ -9,7 +9,7 @@ use bruit_broker::is_dead_letter_channel;
 use bruit_gossip::{Boundary, BoundaryId, Name, NodeId, Verb};
 
 use super::revivals::create_late;
-use crate::core::Core;
+use crate::{changes::Changes, core::Core};
 
 /// Stands for the members that a node cannot name, because it has yet to reach its mesh.
 pub(crate) const ANY_OTHER: NodeId = NodeId::new(0);
@@ -30,7 +30,8 @@ impl DeletedChannels {
     }
 
     /// Make those again whose deletion knew nothing of this node.
-    pub(super) fn outlive_strangers(&mut self, core: &Core) {
+    pub(super) fn outlive_strangers(&mut self, changes: &Changes) {
+        let core = &changes.core;
         self.0.retain(|name, since| {
             let Some(deletion) = last_deletion(core, name, core.id()) else {
                 return core.now().elapsed < *since + ENTRIES_WITHIN;
@@ -43,7 +44,7 @@ impl DeletedChannels {
                     name.topic,
                     deletion.id.author
                 );
-                create_late(core, name, Verb::Confirm);
+                create_late(changes, name, Verb::Confirm);
             }
             false
         });

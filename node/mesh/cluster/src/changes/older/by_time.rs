@@ -1,7 +1,7 @@
 //! Carries out the commands that have only a time: each takes effect at the messages that were stamped then.
 //!
 //! News that comes within a second is carried out as it stands. It is *late* if this node was stopped or cut off, or gossip has
-//! lost it: see [`lateness`](crate::core::lateness). The node has accepted messages meanwhile:
+//! lost it: see [`lateness`](crate::membership::lateness). The node has accepted messages meanwhile:
 //!
 //! ```text
 //! time       ------------------------------------------------------------------------>

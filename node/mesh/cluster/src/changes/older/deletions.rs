@@ -10,7 +10,8 @@ use bruit_wire::peer::Purpose;
 use tokio::sync::mpsc;
 
 use crate::{
-    core::Core,
+    changes::Changes,
+    membership::Membership,
     transport::{patience::Patience, quic::PeerStream},
 };
 
@@ -18,7 +19,8 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Tell all live nodes when `name` was deleted. Return once each has carried that out, or cannot be told in time.
-pub(crate) async fn tell(core: &Arc<Core>, name: &Name) {
+pub(crate) async fn tell(membership: &Arc<Membership>, name: &Name) {
+    let core = &membership.core;
     let Some(news) = core.state.lock().mesh.news_of_deletion(name) else { return };
     let view = core.view();
     let others = view.members().iter().filter(|member| member.is_live() && member.peer.id != core.id());
@@ -27,12 +29,12 @@ pub(crate) async fn tell(core: &Arc<Core>, name: &Name) {
     let mut awaited = BTreeSet::new();
     for peer in others.map(|member| member.peer) {
         // A node that hangs must not slow down every deletion until it is declared down.
-        if !core.silent.lock().contains(&peer.id) {
+        if !membership.silent.lock().contains(&peer.id) {
             awaited.insert(peer.id);
         }
-        let (shared, done, news) = (Arc::clone(core), done.clone(), news.clone());
+        let (shared, done, news) = (Arc::clone(membership), done.clone(), news.clone());
         core.env.background.spawn(Box::pin(async move {
-            let told = async { shared.pool()?.request(&peer, Purpose::News, &news, 0).await };
+            let told = async { shared.core.pool()?.request(&peer, Purpose::News, &news, 0).await };
             match told.await {
                 Ok(_) => drop(shared.silent.lock().remove(&peer.id)),
                 Err(error) => tracing::debug!("node {} was not told of a deletion at once: {error}", peer.id),
@@ -48,17 +50,17 @@ pub(crate) async fn tell(core: &Arc<Core>, name: &Name) {
     {
         awaited.remove(&id);
     }
-    core.silent.lock().extend(awaited);
+    membership.silent.lock().extend(awaited);
 }
 
 /// Hear a peer's news, and acknowledge once the broker has followed it.
 ///
 /// # Errors
 /// The stream broke.
-pub(crate) async fn serve(core: &Core, sender: NodeId, mut stream: PeerStream) -> io::Result<()> {
+pub(crate) async fn serve(changes: &Changes, sender: NodeId, mut stream: PeerStream) -> io::Result<()> {
     let news = stream.recv(NEWS_MAX).await?;
-    core.input(Input::News { sender, news: &news });
-    core.follow_news().await;
+    changes.core.input(Input::News { sender, news: &news });
+    changes.follow_news().await;
     stream.send(b"").await?;
     stream.finish().await;
     Ok(())

@@ -2,13 +2,10 @@
 
 use std::{net::SocketAddr, sync::atomic::Ordering::Relaxed, time::Duration};
 
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::choice::{Basis, Choice, Destinations, is_missing};
-use crate::{
-    core::Core,
-    membership::seeds::{self, Seeds},
-};
+use crate::membership::{Membership, seeds};
 
 /// How often to look at the host's addresses and routes.
 const CHECK: Duration = Duration::from_secs(1);
@@ -16,8 +13,8 @@ const CHECK: Duration = Duration::from_secs(1);
 const SETTLE: Duration = Duration::from_secs(10);
 
 /// See [`MeshHandle::better_address`](crate::MeshHandle::better_address).
-pub(crate) async fn better_address(core: &Core, seeds: &Seeds, mut current: Choice) -> Choice {
-    let (net, wanted) = (&*core.env.net, current.wanted);
+pub(crate) async fn better_address(membership: &Membership, mut current: Choice) -> Choice {
+    let (net, wanted) = (&*membership.core.env.net, current.wanted);
     if current.basis == Basis::Given {
         return std::future::pending().await;
     }
@@ -25,7 +22,7 @@ pub(crate) async fn better_address(core: &Core, seeds: &Seeds, mut current: Choi
         while is_missing(net, given.ip).await {
             sleep(CHECK).await;
         }
-        return change_to(core, given);
+        return Choice { is_change: true, ..given };
     }
 
     // Not every usable address is listed among the interfaces.
@@ -35,18 +32,18 @@ pub(crate) async fn better_address(core: &Core, seeds: &Seeds, mut current: Choi
         sleep(CHECK).await;
         let is_listed = net.interfaces().contains(&current.ip);
         was_listed |= is_listed;
-        match choose_again(core, seeds, current, was_listed && !is_listed) {
+        match choose_again(membership, current, was_listed && !is_listed) {
             Some(best) if best.ip == current.ip => {
                 current = best;
-                if core.lacks_address.swap(false, Relaxed) {
+                if membership.lacks_address.swap(false, Relaxed) {
                     tracing::info!("this host has its address {} again", best.ip);
-                    core.saves.ask();
+                    membership.core.saves.ask();
                 }
             }
             Some(best) => {
                 let keeps_family = !current.is_placeholder() && best.ip.is_ipv4() == current.ip.is_ipv4();
                 if wanted.prefers(best.ip) || keeps_family || lag >= SETTLE {
-                    return change_to(core, best);
+                    return Choice { is_change: true, ..best };
                 }
                 lag += CHECK;
             }
@@ -55,28 +52,23 @@ pub(crate) async fn better_address(core: &Core, seeds: &Seeds, mut current: Choi
     }
 }
 
-fn change_to(core: &Core, next: Choice) -> Choice {
-    let first_request = core.agenda.lock().requests.first_recent(Instant::now());
-    Choice { is_change: true, first_request, ..next }
-}
-
 /// The best address, if there is a reason to take it.
-fn choose_again(core: &Core, seeds: &Seeds, current: Choice, is_lost: bool) -> Option<Choice> {
+fn choose_again(membership: &Membership, current: Choice, is_lost: bool) -> Option<Choice> {
     let has_none = is_lost || current.is_placeholder();
-    if !has_none && (!seeds::is_alone(core) || core.has_left()) {
+    if !has_none && (!seeds::is_alone(&membership.core) || membership.has_left()) {
         return None;
     }
 
-    let round = seeds.last_round()?;
+    let round = membership.seeds.last_round()?;
     // If the whole mesh has new addresses, only a node that calls shows where it is.
-    let caller = *core.last_caller.lock();
+    let caller = *membership.last_caller.lock();
     let members = round.members.iter().chain(&caller).map(SocketAddr::ip);
     let known = Destinations {
         seeds: round.seeds.iter().map(SocketAddr::ip).collect(),
         members: members.filter(|ip| !ip.is_loopback()).collect(),
         own: Some(current.ip),
     };
-    let best = current.wanted.choose(&*core.env.net, &known)?;
+    let best = current.wanted.choose(&*membership.core.env.net, &known)?;
 
     // Each change closes the clients' connections, so a name server that comes and goes must not cause any.
     let is_better = best.basis == Basis::Seed || (best.is_certain() && !current.is_certain());

@@ -4,6 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use bruit_config::Config;
 use bruit_env::Net;
+use bruit_gossip::BoundaryId;
+use tokio::time::Instant;
 
 /// Documentation addresses (RFC 5737, RFC 3849): the route to them is the default route.
 const WORLD: [IpAddr; 2] =
@@ -43,6 +45,9 @@ pub(crate) struct Destinations {
     pub(crate) own: Option<IpAddr>,
 }
 
+/// A creation, and when its request came.
+pub(crate) type Requested = (BoundaryId, Instant);
+
 /// The address for one start of a node.
 #[derive(Debug, Clone, Copy)]
 #[doc(hidden)]
@@ -51,7 +56,7 @@ pub struct Choice {
     /// Whether this process has run the node at another address before.
     pub is_change: bool,
     /// The first channel that was lately created there.
-    pub(crate) first_request: Option<crate::core::requests::Requested>,
+    pub(crate) first_request: Option<Requested>,
     pub(crate) basis: Basis,
     pub(crate) wanted: Wanted,
 }

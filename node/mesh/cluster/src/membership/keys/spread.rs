@@ -4,7 +4,6 @@ use std::{io, sync::Arc, time::Duration};
 
 use bruit_gossip::{Member, Peer};
 use bruit_wire::peer::Purpose;
-use parking_lot::Mutex;
 use tokio::{
     sync::{Semaphore, oneshot},
     time::timeout,
@@ -12,11 +11,15 @@ use tokio::{
 
 use super::{
     ANSWER_MAX, AbsentNode, NodeKeys, Offer, Operation, Report, apply, distrust,
-    envelope::{Challenges, Refusal, SealedAnswer},
+    envelope::{Refusal, SealedAnswer},
     held,
     operation::Answer,
 };
-use crate::{core::Core, membership::ask::Missing, transport::fan_out::FanOut};
+use crate::{
+    core::Core,
+    membership::{Membership, ask::Missing},
+    transport::fan_out::FanOut,
+};
 
 /// Maximum number of nodes asked at the same time.
 const AT_ONCE: usize = 64;
@@ -24,40 +27,38 @@ const AT_ONCE: usize = 64;
 const TIMEOUT: Duration = Duration::from_secs(6);
 
 /// See [`MeshHandle::keys_offer`](crate::MeshHandle::keys_offer).
-pub(crate) fn offer(core: &Core, challenges: &Mutex<Challenges>) -> Result<Offer, Refusal> {
+pub(crate) fn offer(membership: &Membership) -> Result<Offer, Refusal> {
+    let core = &membership.core;
     if core.state.lock().keyring.is_open() {
         return Err(Refusal::NoSecret);
     }
-    let challenge = challenges.lock().offer(core.now().elapsed, core.env.random());
+    let challenge = membership.challenges.lock().offer(core.now().elapsed, core.env.random());
     Ok(Offer { challenge, cluster: core.config.cluster_name.clone() })
 }
 
 /// See [`MeshHandle::keys_request`](crate::MeshHandle::keys_request).
-pub(crate) async fn carry_out(
-    core: &Arc<Core>,
-    challenges: &Mutex<Challenges>,
-    request: &[u8],
-) -> Result<SealedAnswer, Refusal> {
-    let core = Arc::clone(core);
-    let keyring = core.state.lock().keyring.clone();
+pub(crate) async fn carry_out(membership: &Arc<Membership>, request: &[u8]) -> Result<SealedAnswer, Refusal> {
+    let membership = Arc::clone(membership);
+    let keyring = membership.core.state.lock().keyring.clone();
     if keyring.is_open() {
         return Err(Refusal::NoSecret);
     }
-    let (now, cluster) = (core.now().elapsed, &core.config.cluster_name);
-    let opened = challenges.lock().open(now, cluster, &keyring, request);
+    let (now, cluster) = (membership.core.now().elapsed, &membership.core.config.cluster_name);
+    let opened = membership.challenges.lock().open(now, cluster, &keyring, request);
     let (operation, conversation) = opened?;
     let (done, answered) = oneshot::channel();
-    let spawn = Arc::clone(&core.env.background);
+    let spawn = Arc::clone(&membership.core.env.background);
     spawn.spawn(Box::pin(async move {
         // The tool may have disconnected.
-        let _ = done.send(change(&core, operation).await);
+        let _ = done.send(change(&membership, operation).await);
     }));
     let report = answered.await.map_err(|_| Refusal::Exiting)?;
     conversation.answer(&report).map_err(|_| Refusal::Exiting)
 }
 
 /// Apply an operation to every live node, unless it would cut some of them off.
-async fn change(core: &Arc<Core>, operation: Operation) -> Report {
+async fn change(membership: &Arc<Membership>, operation: Operation) -> Report {
+    let core = &membership.core;
     let view = core.view();
     // A node that was stopped comes back with its old keys, just like one that has crashed.
     let absent = view.members().iter().filter(|member| !member.is_live() && member.peer.id != core.id());
@@ -66,12 +67,12 @@ async fn change(core: &Arc<Core>, operation: Operation) -> Report {
     let others = view.members().iter().filter(|member| member.is_live() && member.peer.id != core.id());
     let others: Vec<Peer> = others.map(|member| member.peer).collect();
     if matches!(operation, Operation::Use { .. } | Operation::Remove { .. }) {
-        let nodes = ask_all(core, &others, &Operation::List).await;
+        let nodes = ask_all(membership, &others, &Operation::List).await;
         if let Some(refused) = objection(&operation, &nodes) {
             return Report { refused: Some(refused), nodes, down, absent };
         }
     }
-    let nodes = ask_all(core, &others, &operation).await;
+    let nodes = ask_all(membership, &others, &operation).await;
     if matches!(operation, Operation::Remove { .. }) {
         distrust(core);
     }
@@ -118,7 +119,8 @@ fn objection(operation: &Operation, nodes: &[NodeKeys]) -> Option<String> {
 }
 
 /// Apply an operation here and on all `others`. Return the keys of every node, sorted by id.
-async fn ask_all(core: &Arc<Core>, others: &[Peer], operation: &Operation) -> Vec<NodeKeys> {
+async fn ask_all(membership: &Arc<Membership>, others: &[Peer], operation: &Operation) -> Vec<NodeKeys> {
+    let core = &membership.core;
     let room = Arc::new(Semaphore::new(AT_ONCE));
     let jobs = others.iter().map(|&peer| {
         let (core, operation, room) = (Arc::clone(core), operation.clone(), Arc::clone(&room));
@@ -129,7 +131,7 @@ async fn ask_all(core: &Arc<Core>, others: &[Peer], operation: &Operation) -> Ve
         }
     });
     let running = FanOut::start(|job| core.env.background.spawn(job), jobs);
-    let error = apply(core, operation, "a person").await.err();
+    let error = apply(membership, operation, "a person").await.err();
     let address = core.me.gossip.to_string();
     let mut nodes = vec![NodeKeys { node: core.id(), address, keys: held(core), error }];
     nodes.extend(running.all().await);

@@ -6,8 +6,12 @@ use bruit_gossip::Name;
 use bruit_wire::{ChannelName, TopicName};
 
 use crate::{
-    changes::follow::beginnings::{begin_since, note_refusal},
+    changes::{
+        Changes,
+        follow::beginnings::{begin_since, note_refusal},
+    },
     core::Core,
+    membership::Membership,
 };
 
 /// When a name was made, if it exists and has no positions.
@@ -29,15 +33,15 @@ impl NewChannels {
     }
 
     /// Create the channels that were asked for together, the oldest first: a topic's first channel gets its backlog.
-    pub(crate) fn create(&mut self, core: &Core) {
+    pub(crate) fn create(&mut self, membership: &Membership) {
         let mut wanted = std::mem::take(&mut self.0);
         wanted.sort();
-        begin_topics(core, &wanted);
+        begin_topics(membership, &wanted);
         for (_, topic, name) in wanted {
             // Gossip never creates a topic.
-            let Some(topic) = core.broker.topic(topic.as_str()) else { continue };
+            let Some(topic) = membership.core.broker.topic(topic.as_str()) else { continue };
             if let Err(refused) = topic.channel_or_create(&name) {
-                note_refusal(core, &topic, &name, &refused);
+                note_refusal(&membership.core, &topic, &name, &refused);
             }
         }
     }
@@ -45,13 +49,13 @@ impl NewChannels {
 
 /// Give the backlog of a topic without channels to all that come late, as a replica does in a failover. If they were
 /// backdated instead, they would repeat what their consumers have finished there.
-fn begin_topics(core: &Core, wanted: &[(Option<u64>, TopicName, ChannelName)]) {
+fn begin_topics(membership: &Membership, wanted: &[(Option<u64>, TopicName, ChannelName)]) {
     let mut late: BTreeMap<&TopicName, Vec<ChannelName>> = BTreeMap::new();
     for (made_ms, topic, channel) in wanted {
         let names = [Name::topic(topic.clone()), Name::channel(topic.clone(), channel.clone())];
-        let [topic_ms, channel_ms] = names.map(|name| core.state.lock().mesh.deleted_ms(&name));
-        let is_late =
-            made_ms.is_some_and(|made_ms| core.lateness(|it, now| it.owed_since(now, made_ms)).is_some());
+        let [topic_ms, channel_ms] = names.map(|name| membership.core.state.lock().mesh.deleted_ms(&name));
+        let is_late = made_ms
+            .is_some_and(|made_ms| membership.lateness(|it, now| it.owed_since(now, made_ms)).is_some());
         // The backlog may be older than the deletion of a channel that was made again.
         if is_late && channel_ms <= topic_ms && !channel.is_ephemeral() {
             late.entry(topic).or_default().push(channel.clone());
@@ -59,7 +63,7 @@ fn begin_topics(core: &Core, wanted: &[(Option<u64>, TopicName, ChannelName)]) {
     }
 
     for (name, channels) in late {
-        let topic = core.broker.topic(name.as_str());
+        let topic = membership.core.broker.topic(name.as_str());
         if let Some(topic) = topic.filter(|topic| topic.awaits_first_channel()) {
             topic.begin(&channels);
         }
@@ -67,10 +71,10 @@ fn begin_topics(core: &Core, wanted: &[(Option<u64>, TopicName, ChannelName)]) {
 }
 
 /// Give a channel the messages that it has missed, if the news that it was made at `made_ms` comes late.
-pub(crate) fn backdate(core: &Arc<Core>, name: &Name, made_ms: u64) {
-    let made_ms = made_ms.max(core.deleted_until_ms(name));
-    let since_ms = core.lateness(|it, now| it.owed_since(now, made_ms));
-    if let Some((topic, since_ms)) = core.broker.topic(name.topic.as_str()).zip(since_ms) {
-        begin_since(core, topic, name.clone(), since_ms);
+pub(crate) fn backdate(changes: &Arc<Changes>, name: &Name, made_ms: u64) {
+    let made_ms = made_ms.max(changes.core.deleted_until_ms(name));
+    let since_ms = changes.membership.lateness(|it, now| it.owed_since(now, made_ms));
+    if let Some((topic, since_ms)) = changes.core.broker.topic(name.topic.as_str()).zip(since_ms) {
+        begin_since(changes, topic, name.clone(), since_ms);
     }
 }

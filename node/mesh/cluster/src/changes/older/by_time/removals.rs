@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use bruit_gossip::{Input, LocalChange, LocalWhat, Name};
 
-use crate::core::Core;
+use crate::{changes::Changes, membership::Membership};
 
 /// Drop what was published until a time, in this node's own topic and in what absent owners have left.
-pub(crate) fn empty(core: &Arc<Core>, name: &Name, until_ms: u64) {
+pub(crate) fn empty(changes: &Arc<Changes>, name: &Name, until_ms: u64) {
     let channel = name.channel.as_ref().map_or("", |channel| channel.as_str());
     tracing::info!(topic = %name.topic, channel, "a user told the mesh to empty it");
-    for topic in core.broker.topics_named(name.topic.as_str()) {
+    for topic in changes.core.broker.topics_named(name.topic.as_str()) {
         let channel = name.channel.as_ref().map(|channel| topic.channel(channel.as_str()));
-        core.catch_up_in_background(move |_| async move {
+        changes.catch_up_in_background(move |_| async move {
             match channel {
                 None => topic.empty_until(until_ms).await,
                 Some(Some(channel)) => topic.empty_channel_until(&channel, until_ms).await,
@@ -23,40 +23,41 @@ pub(crate) fn empty(core: &Arc<Core>, name: &Name, until_ms: u64) {
 }
 
 /// Delete the topic or channel with this number.
-pub(crate) fn delete(core: &Arc<Core>, name: Name, number: u64) {
+pub(crate) fn delete(changes: &Arc<Changes>, name: Name, number: u64) {
     match name.channel {
-        None => delete_topic(core, &name, number),
-        Some(_) => delete_channel(core, name, number),
+        None => delete_topic(changes, &name, number),
+        Some(_) => delete_channel(changes, name, number),
     }
 }
 
 /// Delete a topic. If the news comes late, what was published since stays.
-fn delete_topic(core: &Arc<Core>, name: &Name, number: u64) {
-    let Some(topic) = core.broker.topic(name.topic.as_str()).filter(|topic| topic.number() == number) else {
+fn delete_topic(changes: &Arc<Changes>, name: &Name, number: u64) {
+    let Some(topic) = changes.core.broker.topic(name.topic.as_str()).filter(|topic| topic.number() == number)
+    else {
         return;
     };
-    let deleted_ms = core.state.lock().mesh.deleted_ms(name);
-    if name.is_ephemeral() || !core.lateness(|it, now| it.is_late(now, deleted_ms)) {
-        core.broker.delete_topic(name.topic.as_str(), number);
+    let deleted_ms = changes.core.state.lock().mesh.deleted_ms(name);
+    if name.is_ephemeral() || !changes.membership.lateness(|it, now| it.is_late(now, deleted_ms)) {
+        changes.core.broker.delete_topic(name.topic.as_str(), number);
         return tracing::info!("topic {} was deleted in the mesh", name.topic);
     }
 
     let name = name.topic.clone();
-    core.catch_up_in_background(move |core| async move {
+    changes.catch_up_in_background(move |changes| async move {
         let lasting = || {
-            core.show();
-            core.view().lasting_channels(name.as_str())
+            changes.show();
+            changes.core.view().lasting_channels(name.as_str())
         };
-        if !core.broker.delete_topic_as_of(&topic, deleted_ms, lasting).await {
+        if !changes.core.broker.delete_topic_as_of(&topic, deleted_ms, lasting).await {
             return tracing::info!("topic {name} was deleted in the mesh");
         }
         tracing::warn!("topic {name} was deleted in the mesh; it stays with the messages published since");
 
         // A channel may have been deleted and made again after that. The mesh takes it to have gone with its topic.
-        for topic in core.broker.topics_named(name.as_str()) {
+        for topic in changes.core.broker.topics_named(name.as_str()) {
             for channel in topic.channels() {
                 let its_name = Name::channel(name.clone(), channel.name().clone());
-                let until_ms = core.deleted_until_ms(&its_name);
+                let until_ms = changes.core.deleted_until_ms(&its_name);
                 if until_ms > deleted_ms {
                     topic.empty_channel_until(&channel, until_ms).await;
                 }
@@ -68,17 +69,18 @@ fn delete_topic(core: &Arc<Core>, name: &Name, number: u64) {
 /// Delete a channel. If the news comes late and the channel was made again, it stays with what was published since.
 ///
 /// A new channel in its place would miss the messages that are gone by now, and repeat those that are finished.
-fn delete_channel(core: &Arc<Core>, name: Name, number: u64) {
+fn delete_channel(changes: &Arc<Changes>, name: Name, number: u64) {
+    let core = &changes.core;
     let Some(topic) = core.broker.topic(name.topic.as_str()) else { return };
     let channel = name.channel.as_ref().and_then(|channel| topic.channel(channel.as_str()));
     let Some(channel) = channel.filter(|channel| channel.number() == number) else { return };
     let (made_ms, until_ms) = core.with_mesh(|mesh, _| (mesh.made_ms(&name), mesh.deleted_ms(&name)));
-    let is_owed =
-        made_ms.is_some_and(|made_ms| core.lateness(|it, now| it.owed_since(now, made_ms)).is_some());
+    let is_owed = made_ms
+        .is_some_and(|made_ms| changes.membership.lateness(|it, now| it.owed_since(now, made_ms)).is_some());
 
     // A paused channel still has all its messages, and the new one must not be paused.
     let is_made_again = is_owed && !name.is_ephemeral() && !channel.stats().paused;
-    if !is_made_again && !has_later_dead_letters(core, &name, until_ms) {
+    if !is_made_again && !has_later_dead_letters(&changes.membership, &name, until_ms) {
         core.broker.delete_channel(&topic, channel.name().as_str(), number);
         return tracing::info!("channel {} of topic {} was deleted in the mesh", channel.name(), name.topic);
     }
@@ -89,7 +91,7 @@ fn delete_channel(core: &Arc<Core>, name: Name, number: u64) {
     );
     for topic in core.broker.topics_named(name.topic.as_str()) {
         if let Some(channel) = topic.channel(channel.name().as_str()) {
-            core.catch_up_in_background(move |_| async move {
+            changes.catch_up_in_background(move |_| async move {
                 topic.empty_channel_until(&channel, until_ms).await
             });
         }
@@ -99,9 +101,9 @@ fn delete_channel(core: &Arc<Core>, name: Name, number: u64) {
 }
 
 /// Whether messages have died into a channel since a deletion that comes late. In time, they would have made it again.
-fn has_later_dead_letters(core: &Core, name: &Name, deleted_ms: u64) -> bool {
-    let is_late = core.lateness(|it, now| it.owed_since(now, deleted_ms)).is_some();
-    let topics = core.broker.topics_named(name.topic.as_str());
+fn has_later_dead_letters(membership: &Membership, name: &Name, deleted_ms: u64) -> bool {
+    let is_late = membership.lateness(|it, now| it.owed_since(now, deleted_ms)).is_some();
+    let topics = membership.core.broker.topics_named(name.topic.as_str());
     let mut channels = topics.iter().filter_map(|topic| topic.channel(name.channel.as_ref()?.as_str()));
     is_late && channels.any(|channel| !channel.died_after(deleted_ms).is_empty())
 }

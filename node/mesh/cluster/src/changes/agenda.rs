@@ -6,7 +6,7 @@ use std::{
 };
 
 use bruit_broker::Position;
-use bruit_gossip::{BoundaryId, Excerpt, Name, NodeId, Verb};
+use bruit_gossip::{BoundaryId, Excerpt, Name, Verb};
 use bruit_wire::TopicKey;
 
 use super::requests::Requests;
@@ -20,15 +20,11 @@ pub(crate) struct Agenda {
     pub(crate) to_follow: BTreeSet<Name>,
     /// Names whose deletion a barrier has just brought. Its user is still waiting.
     pub(crate) deleted_in_time: BTreeSet<Name>,
-    /// Whether a command has left entries in the catalogue, and whose whole catalogue has come, since the last review of contact.
+    /// Whether a command has left entries in the catalogue since the last review of contact.
     pub(crate) has_heard_command: bool,
-    pub(crate) exchanged_with: BTreeSet<NodeId>,
     /// Creations that this node has made up for, and the others have yet to be told of.
     pub(crate) to_spread: Vec<Excerpt>,
     pub(crate) requests: Requests,
-    /// How many changes no other node has followed, and how many of those an exchange has brought to one since.
-    unshared_changes: u64,
-    shared_changes: u64,
     /// How many barriers are between their two round trips.
     undecided: BTreeMap<(Name, Verb), usize>,
     /// Where copies that nobody served were at a removal.
@@ -56,23 +52,6 @@ impl Agenda {
     /// Whether a barrier may be about to say exactly where a command takes effect.
     pub(crate) fn awaits_decision(&self, name: &Name, verb: Verb) -> bool {
         self.undecided.contains_key(&(name.clone(), verb))
-    }
-
-    pub(crate) const fn note_unshared_change(&mut self) {
-        self.unshared_changes += 1;
-    }
-
-    pub(crate) const fn has_unshared_changes(&self) -> bool {
-        self.shared_changes < self.unshared_changes
-    }
-
-    /// What an exchange that begins now will have [shared](Self::note_shared) at its end.
-    pub(crate) const fn changes_to_share(&self) -> u64 {
-        self.unshared_changes
-    }
-
-    pub(crate) fn note_shared(&mut self, changes: u64) {
-        self.shared_changes = self.shared_changes.max(changes);
     }
 
     /// Keep what the catalogue has no room for: which redriven and dead messages a copy had.

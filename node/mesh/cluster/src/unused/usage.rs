@@ -1,25 +1,22 @@
-//! Every node's part in the policy `unused`: watching the channels, answering [`questions`], and agreeing to deletions.
-
-pub(crate) mod questions;
+//! Every node's part in the policy `unused`: watching the channels, and agreeing to deletions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
-use bruit_broker::{Refused, dead_letter_channel, is_dead_letter_channel};
+use bruit_broker::{Refused, Topic, dead_letter_channel, is_dead_letter_channel};
 use bruit_gossip::{Capability, Member, Name, View};
 use tokio::sync::OwnedMutexGuard;
 
+use super::{
+    Unused,
+    idleness::{Idleness, Watched},
+    quorum::{Node, Voters},
+};
 use crate::{
-    core::{
-        Core,
-        unused::{
-            idleness::{Idleness, Watched},
-            is_used_in,
-            quorum::{Node, Voters},
-        },
-    },
+    core::Core,
     membership::{ask::NodeName, recall},
 };
 
@@ -48,15 +45,15 @@ pub(crate) enum Hindrance {
 }
 
 /// Count the time since the last look. If this node may be missing uses, forget all that it has counted.
-pub(crate) fn look(core: &Core) -> Result<(), Hindrance> {
-    let (view, now) = (core.view(), core.now().elapsed);
-    check_sight(core, &view).inspect_err(|_| core.unused.lock().idleness = None)?;
+pub(crate) fn look(unused: &Unused) -> Result<(), Hindrance> {
+    let (view, now) = (unused.core.view(), unused.core.now().elapsed);
+    check_sight(unused, &view).inspect_err(|_| unused.known.lock().idleness = None)?;
 
     let live = view.members().iter().filter(|it| it.is_live()).map(|it| (it.peer.id, it.peer.generation));
     let interest = |(id, generation)| {
         view.member(id).filter(|it| it.peer.generation == generation).and(view.interest(id))
     };
-    core.unused.lock().idleness.get_or_insert_with(|| Idleness::new(now)).look(
+    unused.known.lock().idleness.get_or_insert_with(|| Idleness::new(now)).look(
         now,
         &live.collect(),
         interest,
@@ -64,8 +61,9 @@ pub(crate) fn look(core: &Core) -> Result<(), Hindrance> {
     Ok(())
 }
 
-fn check_sight(core: &Core, view: &View) -> Result<(), Hindrance> {
-    let voters = voters(core, view);
+fn check_sight(unused: &Unused, view: &View) -> Result<(), Hindrance> {
+    let membership = &unused.membership;
+    let voters = voters(unused, view);
     if let Some(older) = view.members().iter().find(|it| view.lacks(it.peer.id, Capability::UnusedChannels)) {
         return Err(Hindrance::OlderMember(NodeName::of(older)));
     }
@@ -73,29 +71,37 @@ fn check_sight(core: &Core, view: &View) -> Result<(), Hindrance> {
     if !voters.is_majority(live) {
         return Err(Hindrance::NoMajority { live, all: live + voters.missing.len() });
     }
-    let is_apart = !core.has_settled() || core.has_left() || core.lateness(|it, now| it.is_waiting(now));
-    if is_apart || core.broker.is_unsure() {
+    let is_apart = !membership.has_settled()
+        || membership.has_left()
+        || membership.lateness(|it, now| it.is_waiting(now));
+    if is_apart || unused.core.broker.is_unsure() {
         return Err(Hindrance::OutOfTouch);
     }
     Ok(())
 }
 
-pub(crate) fn voters(core: &Core, view: &View) -> Voters {
+pub(crate) fn voters(unused: &Unused, view: &View) -> Voters {
+    let membership = &unused.membership;
     // The view shows a member from before the start only after a while, if that stays away.
-    let is_starting = core.now().elapsed < 2 * recall::PATIENCE;
-    let unseen =
-        core.previous_life.members.iter().copied().filter(|id| is_starting && view.member(*id).is_none());
+    let is_starting = unused.core.now().elapsed < 2 * recall::PATIENCE;
+    let unseen = membership
+        .previous_life
+        .members
+        .iter()
+        .copied()
+        .filter(|id| is_starting && view.member(*id).is_none());
     let nodes = view.members().iter().map(|it| it.peer.id).chain(unseen).map(|id| Node {
         id,
         is_live: view.member(id).is_some_and(Member::is_live),
         keeps_copies: view.storage(id).is_none_or(|disk| disk.holds_copies),
     });
-    let nodes = Vec::from_iter(nodes.filter(|it| it.is_live || !core.was_written_off(it.id)));
-    core.unused.lock().quorum.count(&nodes)
+    let nodes = Vec::from_iter(nodes.filter(|it| it.is_live || !unused.core.was_written_off(it.id)));
+    unused.known.lock().quorum.count(&nodes)
 }
 
 /// Find the channels under the policy, and which of them are in use here. Return how many names that has looked at.
-pub(crate) fn scan(core: &Core, is_pushed: impl Fn(&Name) -> bool) -> usize {
+pub(crate) fn scan(unused: &Unused, is_pushed: impl Fn(&Name) -> bool) -> usize {
+    let core = &unused.core;
     let view = core.view();
     let (mut all, mut in_use, mut count) = (BTreeMap::new(), Vec::new(), 0);
     for topic in view.topics() {
@@ -118,39 +124,62 @@ pub(crate) fn scan(core: &Core, is_pushed: impl Fn(&Name) -> bool) -> usize {
     }
 
     // New channels count from this look.
-    let _ = look(core);
-    let mut unused = core.unused.lock();
-    unused.uses.get_or_insert_default().scan(core.now().elapsed, in_use, |name| all.contains_key(name));
-    if let Some(idleness) = &mut unused.idleness {
+    let _ = look(unused);
+    let mut known = unused.known.lock();
+    known.uses.get_or_insert_default().scan(core.now().elapsed, in_use, |name| all.contains_key(name));
+    if let Some(idleness) = &mut known.idleness {
         idleness.watch(all);
     }
     count
 }
 
+/// After how long without a consumer a channel goes. `None` if it has no such limit, or must stay for now.
+fn limit(core: &Core, name: &Name) -> Option<Duration> {
+    let (topic, channel) = (name.topic.as_str(), name.channel.as_ref()?.as_str());
+    let limit = core.broker.policies().unused(topic, channel).filter(|_| !name.is_ephemeral())?;
+
+    // A classic nsqd says nothing of its consumers.
+    let view = core.view();
+    let is_at_nsqd = view.registrants().any(|it| view.holds_channel(it.peer.id, topic, channel));
+    let mesh = &core.state.lock().mesh;
+    let is_paused = mesh.is_paused(name) || mesh.is_paused(&Name::topic(name.topic.clone()));
+    (mesh.made_ms(name).is_some() && !is_paused && !is_at_nsqd).then_some(limit)
+}
+
+/// Whether a channel has a use in this log of which no other node may know.
+fn is_used_in(log: &Topic, name: &Name) -> bool {
+    let Some(channel) = name.channel.as_ref().and_then(|it| log.channel(it.as_str())) else { return false };
+    let stats = channel.stats();
+    // A worker's lease outlasts the node that has issued it.
+    let is_leased = stats.in_flight_count > 0 && stats.relay_client_count == 0;
+    stats.client_count > 0 || is_leased || stats.paused || log.stats().paused
+}
+
 fn watched(core: &Core, name: &Name) -> Option<Watched> {
-    let limit = core.unused_limit(name)?;
+    let limit = limit(core, name)?;
     Some(Watched { limit, deleted_ms: core.state.lock().mesh.deleted_ms(name) })
 }
 
 /// Whether a channel is to go by all that this node knows now.
-pub(crate) fn is_due(core: &Core, name: &Name) -> Result<bool, Hindrance> {
-    look(core)?;
-    let Some(watched) = watched(core, name) else { return Ok(false) };
-    Ok(core.unused.lock().idleness.as_ref().is_some_and(|it| it.is_due(name, watched)))
+pub(crate) fn is_due(unused: &Unused, name: &Name) -> Result<bool, Hindrance> {
+    look(unused)?;
+    let Some(watched) = watched(&unused.core, name) else { return Ok(false) };
+    Ok(unused.known.lock().idleness.as_ref().is_some_and(|it| it.is_due(name, watched)))
 }
 
 /// This node's word that a channel is unused. While it exists, consumers wait, and then get the old channel or a new one.
 pub(crate) struct Consent {
-    core: Arc<Core>,
+    unused: Arc<Unused>,
     name: Name,
     _turn: OwnedMutexGuard<()>,
 }
 
 impl Consent {
     /// `None` if the channel has to stay, or another node is deleting it.
-    pub(crate) fn give(core: &Arc<Core>, name: &Name) -> Option<Self> {
-        let limit = core.unused_limit(name)?;
-        let turn = core.agenda.lock().turn(name).try_lock_owned().ok()?;
+    pub(crate) fn give(unused: &Arc<Unused>, name: &Name) -> Option<Self> {
+        let core = &unused.core;
+        let limit = limit(core, name)?;
+        let turn = unused.changes.agenda.lock().turn(name).try_lock_owned().ok()?;
         let is_in_use = core.broker.topics_named(name.topic.as_str()).iter().any(|log| {
             // The link may come from a node that the asker takes to be down.
             let is_linked =
@@ -159,14 +188,14 @@ impl Consent {
         });
 
         let is_closed =
-            !is_in_use && core.unused.lock().uses.as_mut()?.close(name, limit, core.now().elapsed);
-        is_closed.then(|| Self { core: Arc::clone(core), name: name.clone(), _turn: turn })
+            !is_in_use && unused.known.lock().uses.as_mut()?.close(name, limit, core.now().elapsed);
+        is_closed.then(|| Self { unused: Arc::clone(unused), name: name.clone(), _turn: turn })
     }
 }
 
 impl Drop for Consent {
     fn drop(&mut self) {
-        if let Some(uses) = &mut self.core.unused.lock().uses {
+        if let Some(uses) = &mut self.unused.known.lock().uses {
             uses.open(&self.name);
         }
     }

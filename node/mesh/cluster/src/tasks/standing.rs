@@ -7,7 +7,6 @@
 
 mod clocks;
 mod lease;
-mod missing;
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
@@ -21,11 +20,17 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use self::{
     clocks::{Agreement, Reading},
     lease::Lease,
-    missing::{missing, outlive},
 };
-use super::{ask, exchange, peers::Peers, recall};
 use crate::{
-    core::{Core, outlived::Outlived},
+    changes::Changes,
+    core::Core,
+    membership::{
+        Membership, ask, exchange,
+        missing::{missing, outlive},
+        outlived::Outlived,
+        peers::Peers,
+        recall,
+    },
     transport::{fan_out::FanOut, pacing::Delay, quic::PeerStream},
 };
 
@@ -67,6 +72,8 @@ enum Company {
 
 struct Inquiry {
     core: Arc<Core>,
+    membership: Arc<Membership>,
+    changes: Arc<Changes>,
     /// The members from before the start. Gossip shows those that stay away only after a while.
     recalled: Vec<NodeId>,
     /// See [`PolicyTrust::unsure_from`].
@@ -83,11 +90,14 @@ struct Inquiry {
 }
 
 /// Keep the broker told until `exit`. A node that knows of others begins unsure.
-pub(crate) fn start(core: &Arc<Core>, saved: &Peers, exit: &Exiting) {
+pub(crate) fn start(changes: &Arc<Changes>, saved: &Peers, exit: &Exiting) {
+    let core = &changes.core;
     let knows_others = core.config.has_seeds() || !saved.members.is_empty() || !saved.awaited.is_empty();
     let now = core.broker.clock().now();
     let mut inquiry = Inquiry {
         core: Arc::clone(core),
+        membership: Arc::clone(&changes.membership),
+        changes: Arc::clone(changes),
         recalled: saved.members.values().flatten().copied().collect(),
         lease: Arc::new(Mutex::new(Lease::new(now, knows_others.then_some(now)))),
         readings: Vec::new(),
@@ -101,8 +111,8 @@ pub(crate) fn start(core: &Arc<Core>, saved: &Peers, exit: &Exiting) {
     }
     core.with_mesh(|mesh, now| mesh.set_time(now, MeshTime { start_ms: None, is_doubted: true }));
     inquiry.tell_broker();
-    core.env.spawn_until(exit, beat(Arc::clone(core), Arc::clone(&inquiry.lease)));
-    core.env.spawn_until(exit, outlive(Arc::clone(core)));
+    core.env.spawn_until(exit, beat(Arc::clone(&changes.membership), Arc::clone(&inquiry.lease)));
+    core.env.spawn_until(exit, outlive(Arc::clone(&changes.membership)));
     core.env.spawn_until(exit, async move {
         let mut checks = 0;
         loop {
@@ -128,16 +138,17 @@ pub(crate) async fn until_clock_checked(core: &Core) {
     let _ = timeout(INTERVAL + ask::NORMAL, core.progress.clock_checked.reaches(1)).await;
 }
 
-async fn beat(core: Arc<Core>, lease: Arc<Mutex<Lease>>) {
+async fn beat(membership: Arc<Membership>, lease: Arc<Mutex<Lease>>) {
+    let core = &membership.core;
     let mut latest = Agreement::latest(None, core.now());
     loop {
         sleep(HEARTBEAT).await;
         latest = Agreement::latest(Some(latest), core.now());
-        notice_lag(&core, latest);
+        notice_lag(core, latest);
         // A round would notice this seconds later, since it waits for the very peers that have gone.
         let view = core.view();
         let live = view.members().iter().filter(|it| it.is_live() || it.peer.id == view.me()).count();
-        let is_cut_off = !core.has_left() && missing(&core, &view).len() >= live.max(1);
+        let is_cut_off = !membership.has_left() && missing(&membership, &view).len() >= live.max(1);
 
         let now = core.broker.clock().now();
         let mut lease = lease.lock();
@@ -216,7 +227,7 @@ impl Inquiry {
         self.revise_time(!answers.is_empty());
         self.log_clock(ahead);
         // It refuses the changes of peers that are days ahead, and so may lack policies.
-        let is_deaf = ahead.is_some_and(i64::is_negative) && !self.core.far_clocks.lock().is_empty();
+        let is_deaf = ahead.is_some_and(i64::is_negative) && !self.membership.far_clocks.lock().is_empty();
         match self.company() {
             Company::Alone => self.lease.lock().until = None,
             Company::CutOff => self.lease.lock().end_by(self.now()),
@@ -251,7 +262,7 @@ impl Inquiry {
             start_ms: time_ms.map(|time| time.saturating_sub(millis(now.elapsed))),
             is_doubted: !far.is_empty() || !(is_answered || self.company() == Company::Alone),
         };
-        *core.far_clocks.lock() = far;
+        *self.membership.far_clocks.lock() = far;
         core.with_mesh(|mesh, now| mesh.set_time(now, time));
     }
 
@@ -271,11 +282,11 @@ impl Inquiry {
         let view = self.core.view();
         let named = answers.iter().flat_map(|it| &it.outlived).copied();
         let is_down = |node| view.member(node).is_some_and(|it| it.state == MemberState::Down);
-        self.core.outlived.lock().revise(named, is_down);
+        self.membership.outlived.lock().revise(named, is_down);
     }
 
     fn company(&self) -> Company {
-        if self.core.has_left() {
+        if self.membership.has_left() {
             return Company::Alone;
         }
         let view = self.core.view();
@@ -284,13 +295,13 @@ impl Inquiry {
 
         let is_early = uptime < recall::PATIENCE + INTERVAL;
         let unheard_of = self.recalled.iter().copied().filter(|id| is_early && view.member(*id).is_none());
-        let missing = missing(&self.core, &view).len()
+        let missing = missing(&self.membership, &view).len()
             + unheard_of.filter(|id| !self.core.was_written_off(*id)).count();
 
         match live {
             _ if missing >= live => Company::CutOff,
             // A seed that never answers is waited for as long as a member that is down.
-            1 if self.core.has_settled() || uptime > REMEMBERED => Company::Alone,
+            1 if self.membership.has_settled() || uptime > REMEMBERED => Company::Alone,
             1 => Company::CutOff,
             _ => Company::Majority,
         }
@@ -309,7 +320,7 @@ impl Inquiry {
     /// Return the answers, and the last reading of a peer that did not have to be asked.
     async fn ask_peers(&self) -> (Vec<Answer>, Option<Reading>) {
         let core = &self.core;
-        let mut peers = if self.core.has_left() { Vec::new() } else { peers(&core.view()) };
+        let mut peers = if self.membership.has_left() { Vec::new() } else { peers(&core.view()) };
         let mut spared = self.spared_reading(&peers);
         peers.truncate(ASKED_MAX);
         peers.sort_by_key(|peer| spared.is_some_and(|it| it.node == peer.id));
@@ -332,11 +343,12 @@ impl Inquiry {
         let sure = answers.iter().find(|answer| answer.is_sure);
         for Answer { peer, .. } in sure.map_or(answers, std::slice::from_ref) {
             // If it has left something out, the next round brings more.
-            if !exchange::lead(core, peer).await.is_ok_and(|bytes| bytes < exchange::WHOLE_BELOW) {
+            if !exchange::lead(&self.membership, peer).await.is_ok_and(|bytes| bytes < exchange::WHOLE_BELOW)
+            {
                 return false;
             }
         }
-        core.show();
+        self.changes.show();
         core.progress.policies_followed.reaches(core.views_shown()).await;
         // The exchange may have brought news of members that are down.
         self.company() == Company::Majority
@@ -432,10 +444,11 @@ async fn time_of_older(core: &Core, peer: &Peer) -> io::Result<Option<u64>> {
 ///
 /// # Errors
 /// The stream broke.
-pub(crate) async fn serve(core: &Core, mut stream: PeerStream) -> io::Result<()> {
+pub(crate) async fn serve(membership: &Membership, mut stream: PeerStream) -> io::Result<()> {
+    let core = &membership.core;
     let is_sure = core.broker.standing().unsure_for(core.broker.clock().now()).is_none();
     let wall_ms = core.env.wall_ms();
-    let outlived = core.outlived.lock().encode(wall_ms);
+    let outlived = membership.outlived.lock().encode(wall_ms);
     stream.send(&[&wall_ms.to_le_bytes()[..], &[is_sure.into()], &outlived].concat()).await?;
     stream.finish().await;
     Ok(())

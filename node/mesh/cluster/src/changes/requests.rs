@@ -6,13 +6,10 @@ use bruit_broker::millis;
 use bruit_gossip::BoundaryId;
 use tokio::time::Instant;
 
-use super::lateness::NEW_FOR_MS;
+use crate::membership::{address::Requested, lateness::NEW_FOR_MS};
 
 /// How many are remembered.
 const REQUESTS_MAX: usize = 65_536;
-
-/// A creation, and when its request came.
-pub(crate) type Requested = (BoundaryId, Instant);
 
 #[derive(Debug, Default)]
 pub(crate) struct Requests {

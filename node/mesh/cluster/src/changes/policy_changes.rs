@@ -21,7 +21,7 @@ use bruit_broker::{Moment, Policies, Policy};
 use bruit_gossip::View;
 use serde::{Deserialize, Serialize};
 
-use super::lateness::CLOCKS_APART_MS;
+use crate::membership::lateness::CLOCKS_APART_MS;
 
 /// How long a change waits to be told its age. The node that knows it may be gone.
 pub(crate) const GRACE: Duration = Duration::from_secs(5);

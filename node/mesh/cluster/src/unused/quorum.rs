@@ -1,6 +1,6 @@
 //! Whether most of the nodes that keep copies are there. Pure.
 //!
-//! As for [other policies](crate::core::outlived), an absent node stops counting once a majority has responded without it. But
+//! As for [other policies](crate::membership::outlived), an absent node stops counting once a majority has responded without it. But
 //! nodes without copies have no vote here, and one that was stopped is missed too: its consumers may only be waiting for it.
 
 use std::collections::BTreeSet;

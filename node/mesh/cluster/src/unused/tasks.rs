@@ -1,10 +1,4 @@
-//! The policy `unused`: deletes the channels that have had no consumer at any node for some time.
-//!
-//! 1. Every node watches the [usage] of channels, by the interests that gossip brings anyway.
-//! 2. One node is chosen to delete. When a channel is due by its count, it asks each live node once for all of that node's uses.
-//! 3. What is still due gets an ordinary deletion, in whose first round trip every live node has to agree.
-//!
-//! So channels in use cost about one request to each node for each limit, however many they are.
+//! The three loops of the policy: they watch, keep the count going, and delete.
 
 use std::{
     mem::{Discriminant, discriminant},
@@ -16,17 +10,13 @@ use bruit_gossip::{Capability, Name, NodeId};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    barrier::commands::delete_unused,
-    usage::{self, Hindrance, questions},
+    AUTHOR, Hooks, Unused,
+    deletion::delete_unused,
+    idleness::Idleness,
+    questions,
+    usage::{self, Hindrance},
 };
-use crate::{
-    core::{Core, unused::idleness::Idleness},
-    membership::roll_call,
-    transport::pacing::Delay,
-};
-
-/// Who has asked for such a deletion, in the log and in events.
-pub const AUTHOR: &str = "policy unused";
+use crate::{core::Core, membership::roll_call, transport::pacing::Delay};
 
 /// The time between two looks.
 const TICK: Duration = Duration::from_secs(1);
@@ -36,26 +26,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(15);
 /// How long a hindrance lasts before it is reported. Each start and each failure of a node brings a short one.
 const REPORTED_AFTER: Duration = Duration::from_secs(30);
 
-/// What the policy needs of the layers above the mesh.
-pub trait Hooks: Send + Sync {
-    /// Whether this node pushes a channel to an application. It has no consumer there while that is down.
-    fn is_pushed(&self, name: &Name) -> bool;
-
-    /// This node has deleted a channel in the whole mesh, with so many messages.
-    fn deleted(&self, name: &Name, messages: u64);
-
-    /// A channel that the policy has deleted is in use again at this node.
-    fn returned(&self, name: &Name);
-
-    /// Nothing has been deleted for a while, for this reason.
-    fn suspended(&self, why: &str);
-
-    /// That is over.
-    fn resumed(&self);
-}
-
-pub(crate) async fn run(core: &Arc<Core>, hooks: &dyn Hooks) {
-    tokio::join!(biased; watch(core, hooks), keep_count(core), delete(core, hooks));
+pub(crate) async fn run(unused: &Arc<Unused>, hooks: &dyn Hooks) {
+    tokio::join!(biased; watch(unused, hooks), keep_count(unused), delete(unused, hooks));
 }
 
 /// Wait until some channel may have the policy.
@@ -70,38 +42,40 @@ async fn policy_is_set(core: &Core) {
 }
 
 /// Look at every view, and scan the channels now and then. This waits for no other node.
-async fn watch(core: &Core, hooks: &dyn Hooks) {
+async fn watch(unused: &Unused, hooks: &dyn Hooks) {
+    let core = &unused.core;
     loop {
         policy_is_set(core).await;
         let mut scan_at = Instant::now();
         while core.broker.policies().have_unused() {
             let shown = core.views_shown();
             if Instant::now() >= scan_at {
-                let names = usage::scan(core, |name| hooks.is_pushed(name));
+                let names = usage::scan(unused, |name| hooks.is_pushed(name));
                 scan_at = Instant::now() + (PAUSE_PER_NAME * names as u32).clamp(TICK, PAUSE_MAX);
-                report_gaps(core, hooks);
+                report_gaps(unused, hooks);
             } else {
-                let _ = usage::look(core);
+                let _ = usage::look(unused);
             }
-            announce_uses(core);
+            announce_uses(unused);
             let _ = timeout(TICK.min(scan_at - Instant::now()), core.view_after(shown)).await;
         }
-        core.unused.lock().forget();
+        unused.known.lock().forget();
     }
 }
 
-fn announce_uses(core: &Core) {
-    let view = core.view();
-    let Some(announced) = view.interest(core.id()) else { return };
+fn announce_uses(unused: &Unused) {
+    let view = unused.core.view();
+    let Some(announced) = view.interest(unused.core.id()) else { return };
     let is_enough =
-        core.unused.lock().uses.iter().all(|uses| uses.to_announce().all(|it| announced.covers(it)));
+        unused.known.lock().uses.iter().all(|uses| uses.to_announce().all(|it| announced.covers(it)));
     if !is_enough {
-        core.announce_interest(None);
+        unused.announce_interest(None);
     }
 }
 
-fn report_gaps(core: &Core, hooks: &dyn Hooks) {
-    let in_use = Vec::from_iter(core.unused.lock().uses.iter().flat_map(|uses| uses.ongoing()).cloned());
+fn report_gaps(unused: &Unused, hooks: &dyn Hooks) {
+    let core = &unused.core;
+    let in_use = Vec::from_iter(unused.known.lock().uses.iter().flat_map(|uses| uses.ongoing()).cloned());
     for name in in_use {
         if core.exists(&name) && core.state.lock().mesh.take_gap(&name) {
             core.saves.ask();
@@ -111,20 +85,21 @@ fn report_gaps(core: &Core, hooks: &dyn Hooks) {
 }
 
 /// Keep the count going while hosts are replaced: outlive those that have gone, and learn from those that were there before.
-async fn keep_count(core: &Arc<Core>) {
+async fn keep_count(unused: &Arc<Unused>) {
+    let core = &unused.core;
     let mut attempts = 0;
     loop {
         policy_is_set(core).await;
         core.pacing.wait(Delay::of((TICK * attempts).clamp(TICK, PAUSE_MAX))).await;
 
-        let voters = usage::voters(core, &core.view());
+        let voters = usage::voters(unused, &core.view());
         if voters.want_roll_call() && roll_call::call(core, &voters.live, |it| voters.is_majority(it)).await {
-            core.unused.lock().quorum.outlive(&voters.missing);
+            unused.known.lock().quorum.outlive(&voters.missing);
         }
 
-        let is_new = core.unused.lock().idleness.as_ref().is_some_and(Idleness::wants_to_inherit);
+        let is_new = unused.known.lock().idleness.as_ref().is_some_and(Idleness::wants_to_inherit);
         if is_new || !voters.is_majority(voters.live.len()) {
-            questions::inherit(core, attempts as usize).await;
+            questions::inherit(unused, attempts as usize).await;
             attempts += 1;
         } else {
             attempts = 0;
@@ -133,15 +108,16 @@ async fn keep_count(core: &Arc<Core>) {
 }
 
 /// Delete what is due while this node is the chosen one, and report what keeps it from that.
-async fn delete(core: &Arc<Core>, hooks: &dyn Hooks) {
+async fn delete(unused: &Arc<Unused>, hooks: &dyn Hooks) {
+    let core = &unused.core;
     let (mut hindered_since, mut last_tried) = (None::<Instant>, None);
     let mut reported = None::<Discriminant<Hindrance>>;
     loop {
         policy_is_set(core).await;
         sleep(hindered_since.map_or(TICK, |since| (since.elapsed() / 4).clamp(TICK, PAUSE_MAX))).await;
         let outcome = match core.broker.policies().have_unused() {
-            true if deleter(core) == Some(core.id()) => delete_due(core, hooks, &mut last_tried).await,
-            true if reported.is_some() => usage::look(core),
+            true if deleter(core) == Some(core.id()) => delete_due(unused, hooks, &mut last_tried).await,
+            true if reported.is_some() => usage::look(unused),
             _ => Ok(()),
         };
 
@@ -171,27 +147,27 @@ fn deleter(core: &Core) -> Option<NodeId> {
 }
 
 async fn delete_due(
-    core: &Arc<Core>,
+    unused: &Arc<Unused>,
     hooks: &dyn Hooks,
     last_tried: &mut Option<Name>,
 ) -> Result<(), Hindrance> {
-    let due = || Vec::from_iter(core.unused.lock().idleness.iter().flat_map(Idleness::due).cloned());
-    usage::look(core)?;
-    if core.broker.standing().clock_ahead.is_some() {
+    let due = || Vec::from_iter(unused.known.lock().idleness.iter().flat_map(Idleness::due).cloned());
+    usage::look(unused)?;
+    if unused.core.broker.standing().clock_ahead.is_some() {
         // No count depends on it, but it would stamp the deletion.
         return Err(Hindrance::Clock);
     }
     if due().is_empty() {
         return Ok(());
     }
-    questions::collect_uses(core).await?;
+    questions::collect_uses(unused).await?;
 
     // A channel that some node refuses to give up must not hold up the others.
     let mut names = due();
     names.sort_by_key(|name| Some(name) <= last_tried.as_ref());
     for name in names {
         let name = last_tried.insert(name);
-        if let Some(messages) = delete_unused(core, name, AUTHOR).await? {
+        if let Some(messages) = delete_unused(unused, name, AUTHOR).await? {
             hooks.deleted(name, messages);
         }
     }

@@ -7,10 +7,14 @@ use bruit_wire::peer::Purpose;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::Instant;
 
-use super::{Hindrance, look, voters};
+use super::{
+    Unused,
+    idleness::IdleTime,
+    usage::{Hindrance, look, voters},
+};
 use crate::{
     changes::barrier_messages::{Request, UsageQuestion, encode, receive},
-    core::{Core, unused::idleness::IdleTime},
+    core::Core,
     membership::ask::{NORMAL, NodeName},
     transport::{fan_out::FanOut, pacing::Delay, quic::PeerStream},
 };
@@ -32,14 +36,15 @@ struct Record {
 }
 
 /// Have every live node say what it has used.
-pub(crate) async fn collect_uses(core: &Arc<Core>) -> Result<(), Hindrance> {
+pub(crate) async fn collect_uses(unused: &Arc<Unused>) -> Result<(), Hindrance> {
+    let core = &unused.core;
     let view = core.view();
     let peers = Vec::from_iter(view.members().iter().filter(|it| it.is_live() && it.peer.id != core.id()));
     let mut answers = ask::<OwnUses>(core, &peers, UsageQuestion::OwnUses).await;
-    answers.insert(core.id(), own_uses(core));
+    answers.insert(core.id(), own_uses(unused));
 
-    look(core)?;
-    if let Some(idleness) = &mut core.unused.lock().idleness {
+    look(unused)?;
+    if let Some(idleness) = &mut unused.known.lock().idleness {
         answers.values().flatten().for_each(|(name, ago)| idleness.note_use(name, *ago));
     }
     let silent = peers.into_iter().find(|it| !answers.contains_key(&it.peer.id));
@@ -47,7 +52,8 @@ pub(crate) async fn collect_uses(core: &Arc<Core>) -> Result<(), Hindrance> {
 }
 
 /// Take over what some peers have watched, or nodes that live shorter than a limit would never reach it. Each `turn` asks others.
-pub(crate) async fn inherit(core: &Arc<Core>, turn: usize) {
+pub(crate) async fn inherit(unused: &Arc<Unused>, turn: usize) {
+    let core = &unused.core;
     let (view, asked) = (core.view(), Instant::now());
     let can_tell = |it: &&Member| {
         it.state == MemberState::Alive
@@ -63,9 +69,9 @@ pub(crate) async fn inherit(core: &Arc<Core>, turn: usize) {
     let records = ask::<Option<Record>>(core, witnesses, UsageQuestion::Watched).await;
     let waited = asked.elapsed();
     for Record { channels, outlived } in records.into_values().flatten() {
-        core.unused.lock().quorum.outlive(&outlived);
-        let _ = look(core);
-        if let Some(idleness) = core.unused.lock().idleness.as_mut().filter(|it| it.watched_for() > waited) {
+        unused.known.lock().quorum.outlive(&outlived);
+        let _ = look(unused);
+        if let Some(idleness) = unused.known.lock().idleness.as_mut().filter(|it| it.watched_for() > waited) {
             idleness.inherit(channels);
         }
     }
@@ -88,30 +94,34 @@ where
 
 /// # Errors
 /// The stream broke.
-pub(crate) async fn answer(core: &Core, mut stream: PeerStream, question: UsageQuestion) -> io::Result<()> {
+pub(crate) async fn answer(
+    unused: &Unused,
+    mut stream: PeerStream,
+    question: UsageQuestion,
+) -> io::Result<()> {
     let answer = match question {
-        UsageQuestion::OwnUses => encode(&own_uses(core)),
-        UsageQuestion::Watched => encode(&record(core)),
+        UsageQuestion::OwnUses => encode(&own_uses(unused)),
+        UsageQuestion::Watched => encode(&record(unused)),
     };
     stream.send(&answer).await?;
     stream.finish().await;
     Ok(())
 }
 
-fn own_uses(core: &Core) -> OwnUses {
-    let unused = core.unused.lock();
-    let ages = unused.uses.iter().flat_map(|uses| uses.ages(core.now().elapsed));
+fn own_uses(unused: &Unused) -> OwnUses {
+    let known = unused.known.lock();
+    let ages = known.uses.iter().flat_map(|uses| uses.ages(unused.core.now().elapsed));
     ages.take(CHANNELS_MAX).map(|(name, age)| (name.clone(), age)).collect()
 }
 
 /// `None` unless this node is watching.
-fn record(core: &Core) -> Option<Record> {
-    core.unused.lock().uses.as_ref()?;
-    look(core).ok()?;
+fn record(unused: &Unused) -> Option<Record> {
+    unused.known.lock().uses.as_ref()?;
+    look(unused).ok()?;
 
-    let view = core.view();
-    let missing = voters(core, &view).missing;
+    let view = unused.core.view();
+    let missing = voters(unused, &view).missing;
     let absent = view.members().iter().filter(|it| !it.is_live()).map(|it| it.peer.id);
-    let channels = core.unused.lock().idleness.as_ref()?.to_hand_on().take(CHANNELS_MAX).collect();
+    let channels = unused.known.lock().idleness.as_ref()?.to_hand_on().take(CHANNELS_MAX).collect();
     Some(Record { channels, outlived: absent.filter(|id| !missing.contains(id)).collect() })
 }

@@ -1,4 +1,4 @@
-//! Keeps the lists of [changed policies](crate::core::policy_changes): what is added to them, how it is dated, and their files.
+//! Keeps the lists of [changed policies](crate::changes::policy_changes): what is added to them, how it is dated, and their files.
 
 use std::{collections::BTreeMap, io};
 
@@ -7,10 +7,12 @@ use bruit_gossip::{Capability, Mesh, Now, Policy, View};
 use parking_lot::Mutex;
 
 use super::{
-    Core,
+    Changes,
+    policy_changes::{Dates, PolicyChange, PolicyChanges, PolicyName},
+};
+use crate::membership::{
     joining::LastContact,
     lateness::{CLOCKS_APART_MS, CUT_OFF_MS},
-    policy_changes::{Dates, PolicyChange, PolicyChanges, PolicyName},
 };
 
 /// The lists of routes and of policies that drop, as JSON. A file exists only while its list has entries.
@@ -46,7 +48,7 @@ impl NextView<'_> {
     }
 }
 
-impl Core {
+impl Changes {
     /// In the order of [`LATE_FILES`].
     pub(crate) const fn late_lists(&self) -> [&Mutex<PolicyChanges>; 2] {
         [&self.route_changes, &self.drop_changes]
@@ -72,7 +74,7 @@ impl Core {
         add(routes, is_route);
         add(drops, |key| DropPolicy::named(plain_key(key)).is_some());
         if !drops.all().is_empty() {
-            self.broker.doubt_drops(true);
+            self.core.broker.doubt_drops(true);
         }
     }
 
@@ -98,7 +100,7 @@ impl Core {
         let set_ms = first_missed_ms.or_else(|| next.mesh.policy_changed_ms(pattern, key));
         let set_ms = set_ms.unwrap_or(next.now.wall_ms);
         let is_owed = after.is_some() || !is_route(key);
-        let owed_from = self.broker.moment_before(next.greatest_age_ms(set_ms));
+        let owed_from = self.core.broker.moment_before(next.greatest_age_ms(set_ms));
         Some(PolicyChange {
             pattern: pattern.clone(),
             key: key.clone(),
@@ -113,15 +115,11 @@ impl Core {
         })
     }
 
-    pub(crate) fn may_news_be_held_up(&self) -> bool {
-        self.broker.is_unsure() || self.lateness(|it, now| it.doubted_ms(now)).is_some()
-    }
-
     /// Note when changes were made. Return those that have waited for that.
     pub(crate) fn date_changes(&self, mut dates: BTreeMap<PolicyName, Dates>) -> Vec<(PolicyName, u64)> {
         let dated = self.late_lists().map(|list| list.lock().date(&mut dates)).concat();
         if !dated.is_empty() {
-            self.saves.ask();
+            self.core.saves.ask();
         }
         dated
     }
@@ -129,7 +127,7 @@ impl Core {
     /// Take the dates that another node has told. The other side of a partition may have overruled some of those changes, so that
     /// no view shows them. Their users were answered all the same.
     pub(crate) fn hear_dates(&self, dates: BTreeMap<PolicyName, Dates>) {
-        let (view, now) = (self.view(), self.now().elapsed);
+        let (view, now) = (self.core.view(), self.core.now().elapsed);
         let unseen = Vec::from_iter(dates.iter().filter_map(|((pattern, key), it)| {
             let history = view.policy_history(pattern, key);
             let is_removed_route = is_route(key) && view.policy(pattern, key).is_none();
@@ -142,8 +140,8 @@ impl Core {
             let list = if is_route(&name.1) { &self.route_changes } else { &self.drop_changes };
             let is_owed = list.lock().backdate(&name, made, now);
             if is_owed {
-                self.saves.ask();
-                self.wake_readers();
+                self.core.saves.ask();
+                self.core.wake_readers();
             }
         }
     }
@@ -161,12 +159,13 @@ impl Core {
     }
 
     async fn save_list(&self, file: &str, changes: &[PolicyChange]) -> io::Result<()> {
+        let core = &self.core;
         if !changes.is_empty() {
-            return self.env.disk.replace_small(&self.dir, file, &serde_json::to_vec(changes)?).await;
+            return core.env.disk.replace_small(&core.dir, file, &serde_json::to_vec(changes)?).await;
         }
-        match self.env.disk.remove(&self.dir.join(file)).await {
+        match core.env.disk.remove(&core.dir.join(file)).await {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => self.env.disk.sync_dir(&self.dir).await,
+            _ => core.env.disk.sync_dir(&core.dir).await,
         }
     }
 

@@ -9,6 +9,7 @@ use std::{io, sync::Arc, time::Duration};
 use bruit_gossip::{Input, NodeId};
 use bruit_wire::{TopicName, peer::Purpose};
 
+use super::Changes;
 use crate::{core::Core, transport::quic::PeerStream};
 
 /// How long to wait for the other node before leaving it to gossip. nsqadmin waits for 5 s.
@@ -32,12 +33,12 @@ pub(crate) async fn tell(core: &Arc<Core>, node: NodeId, topic: &TopicName) {
 ///
 /// # Errors
 /// The stream broke, or the request is not a topic name.
-pub(crate) async fn serve(core: &Core, mut stream: PeerStream) -> io::Result<()> {
+pub(crate) async fn serve(changes: &Changes, mut stream: PeerStream) -> io::Result<()> {
     let request = stream.recv(REQUEST_MAX).await?;
     let name = std::str::from_utf8(&request).map_err(io::Error::other)?;
     let topic = TopicName::new(name).map_err(io::Error::other)?;
-    core.input(Input::Tombstone { topic, node: core.id() });
-    core.show();
+    changes.core.input(Input::Tombstone { topic, node: changes.core.id() });
+    changes.show();
     stream.send(b"").await?;
     stream.finish().await;
     Ok(())

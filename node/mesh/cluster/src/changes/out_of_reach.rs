@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bruit_gossip::{MemberState, NodeId};
 
-use super::lateness::{CATCHING_UP, PARTED_MS};
+use crate::membership::lateness::{CATCHING_UP, PARTED_MS};
 
 /// Members are silent, or have only just come back. They may have made channels for what was published here meanwhile.
 #[derive(Debug, Clone, Copy)]

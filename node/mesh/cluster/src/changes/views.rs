@@ -1,0 +1,43 @@
+//! Shows readers a new view, and waits until the broker follows it.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::{Changes, late_policies::NextView};
+
+impl Changes {
+    /// Show readers the current view and have the names saved, if anything has changed. Return whether it has.
+    pub(crate) fn show(&self) -> bool {
+        let core = &self.core;
+        let now = core.now();
+        let contact = self.membership.joining.lock().last_contact(core.now());
+        // Under the lock, so that no older view follows a newer one.
+        let mut state = core.state.lock();
+        let Some(view) = state.mesh.view(now) else { return false };
+        let (old, mesh_ms) = (core.view(), core.broker.clock().mesh_wall());
+        let [mut routes, mut drops] = self.late_lists().map(|list| list.lock());
+        self.list_changes(
+            &NextView { mesh: &state.mesh, old: &old, new: &view, contact, now, mesh_ms },
+            &mut routes,
+            &mut drops,
+        );
+        core.view.send_replace(view);
+        drop((routes, drops));
+        core.wake_readers();
+        core.saves.ask();
+        true
+    }
+
+    /// Wait until the catalogue and the broker have followed what the other one has now.
+    pub(crate) async fn follow_news(&self) {
+        self.show();
+        let number = self.core.progress.news_heard.fetch_add(1, Relaxed) + 1;
+        self.core.woken.notify_one();
+        self.core.progress.news_followed.reaches(number).await;
+    }
+
+    /// Wait until the broker follows the policies that the catalogue has now.
+    pub(crate) async fn follow_policies(&self) {
+        self.show();
+        self.core.progress.policies_followed.reaches(self.core.progress.views_shown.now()).await;
+    }
+}
