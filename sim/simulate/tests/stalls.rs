@@ -45,6 +45,18 @@ fn an_owner_that_runs_for_a_moment_and_freezes_for_good_is_taken_over() {
 }
 
 #[test]
+fn the_first_ok_after_a_second_stall_is_on_two_disks_too() {
+    story("twice", 2, &["5s stall n1 for 4s", "9500ms stall n1 for 4500ms"], async |user| {
+        user.at(14).await;
+        for _ in 0..20 {
+            let response = user.response_to("n1", "POST /pub?topic=t", "a").await.to_lowercase();
+            assert!(response.contains(" 200 ") && !response.contains("x-bruit-copies: 1"), "{response}");
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
+    });
+}
+
+#[test]
 fn a_far_node_applies_the_policies_that_it_has_missed_to_its_first_publish() {
     let mesh = "nodes.all = ['n1', 'n2']\nround_trips.n1.all = '300ms'";
     story_on(mesh, "far-restart", &["10s restart n1 for 10s"], async |user| {

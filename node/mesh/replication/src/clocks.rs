@@ -9,6 +9,8 @@ use tokio::time::Instant;
 
 /// How much later than planned a tick may come before the rest counts as a pause.
 const GRACE: Duration = Duration::from_millis(50);
+/// Pauses of this length in all are a stall. Up to a tick of each goes unnoticed.
+const STALL: Duration = Duration::from_millis(500);
 /// How long the disk may fail, or hang in one write, before the node hands its messages over.
 const DISK_PATIENCE: Duration = Duration::from_secs(10);
 /// Most time between two looks at the disk that counts.
@@ -23,6 +25,13 @@ struct Tick {
     next_in: Duration,
 }
 
+/// A moment by both clocks.
+#[derive(Clone, Copy)]
+pub(super) struct Moment {
+    awake: Time,
+    at: Instant,
+}
+
 impl AwakeClock {
     pub(super) fn start() -> Self {
         Self(Mutex::new(Tick { awake: Time::ZERO, at: Instant::now(), next_in: Duration::ZERO }))
@@ -31,6 +40,15 @@ impl AwakeClock {
     pub(super) fn now(&self) -> Time {
         let tick = self.0.lock();
         tick.awake + tick.at.elapsed().min(tick.next_in + GRACE)
+    }
+
+    pub(super) fn moment(&self) -> Moment {
+        Moment { awake: self.now(), at: Instant::now() }
+    }
+
+    /// Whether the node has stood still since then, for long enough that others may have marked it down.
+    pub(super) fn has_stalled_since(&self, then: Moment) -> bool {
+        then.at.elapsed() >= self.now().saturating_sub(then.awake) + STALL
     }
 
     /// Say that the data plane runs, and when it will say so next.

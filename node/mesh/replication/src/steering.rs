@@ -296,12 +296,17 @@ impl Replication {
     fn open(self: &Arc<Self>, id: StreamId, stream: &Stream) -> (Arc<Task>, Exit) {
         let task = Arc::new(Task::new(id, Route::of(stream, self.mesh.node_id())));
         let ((stop, stopped), replication, running) = (exit::channel(), Arc::clone(self), Arc::clone(&task));
+        let opened = self.clock.moment();
         self.env.background.spawn(Box::pin(async move {
-            select! {
+            let ended = select! {
                 biased;
-                () = stopped.told() => {}
-                ended = send::run(&replication, &running) => replication.ended(&running, &ended).await,
+                () = stopped.told() => return,
+                ended = send::run(&replication, &running) => ended,
+            };
+            if replication.clock.has_stalled_since(opened) {
+                replication.state.lock().control.note_stall(id);
             }
+            replication.ended(&running, &ended).await;
         }));
         (task, stop)
     }

@@ -417,6 +417,12 @@ impl Control {
         self.lanes.get(&owner).is_some_and(|lane| lane.is_unloaded)
     }
 
+    /// Note that this node has stalled since it opened a stream.
+    #[doc(hidden)]
+    pub fn note_stall(&mut self, id: StreamId) {
+        self.streams.entry(id).and_modify(|stream| stream.has_stalled = true);
+    }
+
     /// Note that a stream has ended by itself. Return false if it had been given up before.
     pub fn ended(&mut self, now: Time, id: StreamId, end: End) -> bool {
         let Some(stream) = self.streams.remove(&id) else { return false };

@@ -49,7 +49,8 @@ pub(crate) struct PassedOver {
 impl PassedOver {
     /// `is_own` says whether this node owns the messages, and `has_place` whether the replica keeps its place.
     pub(crate) fn after(end: End, stream: &Stream, is_own: bool, has_place: bool, now: Time) -> Self {
-        let has_worked = stream.is_described() && !stream.pace.is_late && now >= stream.opened + ANSWER;
+        let has_lasted = stream.has_stalled || now >= stream.opened + ANSWER;
+        let has_worked = stream.is_described() && !stream.pace.is_late && has_lasted;
         let (last_resort_ms, until_ms, is_doubted) = match end {
             // Gossip goes on saying for a moment that it has copies.
             End::Released => (0, 2000, false),

@@ -38,6 +38,8 @@ pub struct Stream {
     /// The owners whose messages it carries. There are several only if the replica runs an earlier version.
     pub cargo: BTreeMap<NodeId, Share>,
     pub(crate) opened: Time,
+    /// Whether this node has stalled since. The replica then has reason to end the stream.
+    pub(crate) has_stalled: bool,
     handshake: Handshake,
     pub standing: ReleaseState,
 
@@ -121,6 +123,7 @@ impl Stream {
             peer,
             cargo,
             opened: now,
+            has_stalled: false,
             handshake: Handshake::Opened,
             standing: ReleaseState::Stays,
             pace: Pace::default(),

@@ -95,6 +95,17 @@ fn publishers_wait_for_a_broken_stream_only_if_it_had_worked_for_a_while() {
 }
 
 #[test]
+fn a_replica_is_not_blamed_for_a_young_stream_that_broke_in_this_nodes_stall() {
+    let [only] = ranked(ME);
+    let mut scene = Scene::new(&[only]);
+    scene.shake_hands(ME, only);
+    let (stream, _) = scene.control.stream_to(ME, only).unwrap();
+    scene.control.note_stall(stream);
+    scene.end(ME, only, End::Lost);
+    assert!(scene.full() == 1 && scene.control.expects_replica());
+}
+
+#[test]
 fn publishers_wait_for_a_node_that_has_let_them_down_once_it_is_no_longer_passed_over() {
     let [first, second] = ranked(ME);
     for (since_ms, is_awaited) in [(29_999, false), (30_000, true)] {
