@@ -62,7 +62,7 @@ const FIXED: &[(&str, &str)] = &[
     ("move tasks of a node", "task_list::TASKS_MAX"),
     ("responses kept for ReceiveRequestAttemptId", "api::ATTEMPTS_MAX bytes"),
     ("first receives, and used receipts of FIFO queues, that a node remembers", "api::REMEMBERED_MAX"),
-    ("nodes whose messages a node keeps copies of", "owners::INBOUND_MAX"),
+    ("nodes whose messages a node keeps copies of", "inbound::INBOUND_MAX"),
     ("new messages waiting for one node that keeps copies", "config::REPLICA_LAG_MAX bytes"),
     ("new messages whose copies are not confirmed", "config::UNCONFIRMED_MAX bytes"),
     ("nodes whose topics are known", "digest::OWNERS_MAX"),

@@ -214,7 +214,10 @@ mod tests {
     #[test]
     fn a_slow_start_counts_unless_a_peer_is_away_or_the_hosts_are_real() {
         let fails = |mode, faults: &str, back| {
-            let mut scene = Scene::in_mode(mode, &format!("faults = ['6s restart n1 for 4s', {faults}]"));
+            let mut scene = Scene::in_mode(
+                mode,
+                &format!("producers.p.topic = 'orders'\nfaults = ['6s restart n1 for 4s', {faults}]"),
+            );
             scene.ledger.evidence.get_or_insert_default().starts.push(Start { node: 0, took: 10_000..=back });
             scene.failures(judge) == [Check::Recovery]
         };

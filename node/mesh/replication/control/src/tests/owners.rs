@@ -264,7 +264,8 @@ fn the_stream_of_a_server_ends_with_its_life_even_if_gossip_has_yet_to_hear_of_t
     scene.set_state(OWNER, MemberState::Down);
     for (generation, goes_on) in [(2, true), (1, false), (0, false)] {
         let (stream, _) = scene.control.accept(offer(generation)).unwrap();
-        scene.wait(0);
+        // For so long, any new stream is a sign of life.
+        scene.wait(3000);
         assert_eq!(scene.control.follows(stream), goes_on, "generation {generation}");
     }
 
