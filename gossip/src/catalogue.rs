@@ -8,7 +8,7 @@
 //!   writer wins.
 //!
 //! All of them spread as small items on datagrams ([`news`]), which may be lost, and reliably by the exchange of
-//! digests ([`exchange`]). Names survive a restart ([`save`]).
+//! digests ([`exchange`]). Names survive a restart ([`save`]). What is known of [`hosts`] goes when they are no members any more.
 //!
 //! An instance of a topic or channel on this node is deleted if its name was deleted after the instance was made.
 //! If the instance is newer than the delete, the name is made again. So a delete reaches a node that was away, but
@@ -43,6 +43,7 @@ mod exchange;
 mod failovers;
 mod hidden;
 mod homes;
+mod hosts;
 mod impositions;
 mod instances;
 mod lags;
@@ -73,6 +74,8 @@ pub use failovers::{FAILOVER_OWNERS_MAX, rank};
 pub(crate) use hidden::Hide;
 pub(crate) use homes::Homes;
 pub use homes::{Home, HomeChange, Term};
+use hosts::Hosts;
+pub(crate) use hosts::Presence;
 use instances::Instance;
 pub use lags::Lag;
 pub use log_ends::LogEnd;
@@ -135,8 +138,9 @@ pub struct Catalogue {
     clock: Clock,
     names: Names,
     facts: BTreeMap<NodeId, Fact>,
-    /// Generations of nodes whose facts were forgotten, so that peers do not bring them back.
-    forgotten: BTreeMap<NodeId, u64>,
+    hosts: Hosts,
+    /// How long the others are to wait for this node once it is gone.
+    forget_after: Duration,
     local: BTreeMap<Handle, Instance>,
     listing: listing::Listing,
     /// Deleted names, with the time until which an instance found in the journal counts as older than the delete.
@@ -154,6 +158,8 @@ pub struct Catalogue {
     storages: BTreeMap<NodeId, Statement>,
     lags: BTreeMap<NodeId, Lag>,
     log_ends: log_ends::LogEnds,
+    /// How often there was no room for another.
+    pub(crate) displaced_log_ends: u64,
     /// Each with when it was heard of, oldest first.
     removals: VecDeque<(Duration, Removal)>,
     outbox: Outbox,
@@ -182,7 +188,8 @@ impl Catalogue {
             clock: Clock::default(),
             names: Names::default(),
             facts: BTreeMap::from([(me, Fact::new(generation))]),
-            forgotten: BTreeMap::new(),
+            hosts: Hosts::default(),
+            forget_after: crate::REMEMBERED,
             local: BTreeMap::new(),
             listing: listing::Listing::default(),
             doomed: BTreeMap::new(),
@@ -197,6 +204,7 @@ impl Catalogue {
             storages: BTreeMap::new(),
             lags: BTreeMap::new(),
             log_ends: BTreeMap::new(),
+            displaced_log_ends: 0,
             removals: VecDeque::new(),
             outbox: Outbox::default(),
             commands: VecDeque::new(),
@@ -313,21 +321,6 @@ impl Catalogue {
         fact.generation = generation;
         // Queued news names the earlier generation.
         self.outbox.tell_only_head(self.me);
-        self.changed += 1;
-    }
-
-    /// Forget what a node held that is long gone. A later generation of the node is accepted again.
-    pub fn forget(&mut self, owner: NodeId) {
-        if owner == self.me {
-            return;
-        }
-        let Some(mut fact) = self.facts.remove(&owner) else { return };
-        fact.clear(&mut self.names);
-        self.listing.older.remove(&owner);
-        if self.forgotten.len() >= crate::digest::OWNERS_MAX {
-            self.forgotten.pop_first();
-        }
-        self.forgotten.insert(owner, fact.generation);
         self.changed += 1;
     }
 

@@ -81,6 +81,11 @@ impl Fact {
         Self { generation, ..Self::default() }
     }
 
+    /// Whether its owner is a classic producer that has registered at a node.
+    pub(crate) fn is_registrant(&self) -> bool {
+        self.about.as_ref().is_some_and(|about| about.registered_from.is_some())
+    }
+
     /// Whether this change is known already.
     pub(crate) fn has(&self, version: u64) -> bool {
         version <= self.contiguous || self.ahead.contains(&version)

@@ -2,13 +2,14 @@
 //!
 //! foca handles membership (SWIM with suspicion), and news of the catalogue travels in the same datagrams. This
 //! module adds what foca lacks: the verdict on which nodes are dead ([`suspect`]), exchanges that make certain
-//! what gossip makes likely ([`exchange`]), and the joining, leaving and healing of nodes ([`join`]).
+//! what gossip makes likely ([`exchange`]), the joining, leaving and healing of nodes ([`join`]), and their [`forgetting`].
 //!
 //! Time comes in with each call and all timers are kept here, so the same inputs give the same outputs.
 
 mod ahead;
 mod down;
 mod exchange;
+mod forgetting;
 mod join;
 mod listing;
 mod lives;
@@ -34,6 +35,7 @@ pub use ahead::Excerpt;
 use bytes::Bytes;
 pub use exchange::ExchangeError;
 use foca::{Foca, Incarnation, NoCustomBroadcast, State};
+pub use forgetting::FORGET_AFTER_MAX;
 pub use lives::{answered_identity, ask_identity, asked_identity};
 use rand::{SeedableRng as _, rngs::StdRng};
 
@@ -41,7 +43,7 @@ use crate::{
     About, Event, Input, Member, MemberState, MeshStats, Name, NodeId, Now, Output, Peer, Profile, Removal,
     View,
     broadcast::Broadcasts,
-    catalogue::Catalogue,
+    catalogue::{Catalogue, Presence},
     codec::PeerCodec,
     config::Pace,
     health::Health,
@@ -50,7 +52,7 @@ use crate::{
     timers::Timers,
 };
 
-/// How long a dead member is remembered.
+/// How long a dead member is remembered, unless it has announced another time.
 pub const REMEMBERED: Duration = Duration::from_secs(24 * 60 * 60);
 const SWEEP: Duration = Duration::from_secs(10);
 /// Least time between two equal complaints.
@@ -106,6 +108,10 @@ pub struct Mesh {
     /// Addresses that have not answered a hello yet, and how many hellos were sent to each.
     joins: BTreeMap<SocketAddr, u32>,
     last_death: Duration,
+    /// When the catalogue was last searched for what former members have left.
+    catalogue_swept: Duration,
+    /// See [`Mesh::full_for`].
+    full_since: Option<Duration>,
     renewals: join::Renewals,
     /// See [`Mesh::least_seal`].
     least_seal: u64,
@@ -160,6 +166,7 @@ impl Mesh {
             *byte ^= 0xff;
         }
         let mut catalogue = Catalogue::new(me.id, me.generation, setup.about);
+        catalogue.note_member(me.id, Presence::Live);
         if let Some(saved) = setup.saved {
             catalogue.restore(&saved);
         }
@@ -190,6 +197,8 @@ impl Mesh {
             exchange: exchange::Exchanging::default(),
             joins: BTreeMap::new(),
             last_death: Duration::ZERO,
+            catalogue_swept: Duration::ZERO,
+            full_since: None,
             renewals: join::Renewals::default(),
             least_seal: 0,
             left: false,
@@ -367,7 +376,8 @@ impl Mesh {
     fn others(&self) -> impl Iterator<Item = &Entry> {
         let ids = self.roster.ids().filter(|id| *id != self.me.id);
         let entries = ids.filter_map(|id| self.roster.best(id));
-        entries.filter(|entry| entry.is_active() || !self.catalogue.is_gone_for_good(&entry.peer))
+        let is_gone = |peer| self.catalogue.is_gone_for_good(peer) || self.is_predecessor(peer);
+        entries.filter(move |entry| entry.is_active() || !is_gone(&entry.peer))
     }
 
     /// Return what to keep on disk for [`Setup::saved`], if it has changed since the last call.
@@ -405,9 +415,11 @@ impl Mesh {
         stats.fact_items = catalogue.items;
         stats.fact_owners = catalogue.owners;
         stats.catalogue_bytes = catalogue.bytes;
-        if catalogue.left_out > 0 {
-            stats.refused.insert("too many names", catalogue.left_out);
-        }
+        let at_limits = [
+            ("too many names", catalogue.left_out),
+            ("too many ends of logs", self.catalogue.displaced_log_ends),
+        ];
+        stats.refused.extend(at_limits.into_iter().filter(|(_, count)| *count > 0));
         stats
     }
 
@@ -431,38 +443,6 @@ impl Mesh {
                 Due::Sweep => self.sweep(now),
             }
         }
-    }
-
-    /// Forget members that have been dead for long enough, and run the timeouts of the catalogue.
-    fn sweep(&mut self, now: Now) {
-        self.timers.set(Due::Sweep, now.elapsed + SWEEP);
-        self.catalogue.tick(now);
-        self.relist(now);
-        let old = |entry: &&Entry| {
-            !entry.is_active()
-                && (entry.age(now) > REMEMBERED || self.catalogue.is_gone_for_good(&entry.peer))
-        };
-        let forgotten: Vec<Peer> = self.roster.iter().filter(old).map(|entry| entry.peer).collect();
-        for peer in forgotten {
-            self.forget(&peer);
-            if self.roster.best(peer.id).is_none() && peer.id != self.me.id {
-                // Every node does this at about the same time, so none has to be told.
-                self.catalogue.retract_storage(now, peer.id);
-            }
-        }
-    }
-
-    fn forget(&mut self, peer: &Peer) {
-        let forget = foca::Timer::RemoveDown(*peer);
-        if let Err(error) = self.foca.handle_timer(forget, &mut self.effects) {
-            self.refuse_foca(&error);
-        }
-        self.roster.remove(peer.gossip);
-        self.cases.close(peer.gossip);
-        if self.roster.best(peer.id).is_none() && peer.id != self.me.id {
-            self.catalogue.forget(peer.id);
-        }
-        self.members_version += 1;
     }
 
     fn refuse(&mut self, why: &'static str) {

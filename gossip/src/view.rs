@@ -200,6 +200,13 @@ impl View {
         self.storages.get(&id).map(|said| said.storage)
     }
 
+    /// Return how long a member has asked to be awaited once it is gone.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn forget_after(&self, id: NodeId) -> Duration {
+        self.storages.get(&id).map_or(crate::REMEMBERED, |said| said.forget_after)
+    }
+
     /// Return what a member can do, or could when it last ran. `None` until it has said anything about itself.
     #[must_use]
     pub fn capabilities(&self, node: NodeId) -> Option<Capabilities> {

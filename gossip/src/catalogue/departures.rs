@@ -6,7 +6,8 @@
 //! ```text
 //! written off   key 4 | node (u64 LE)                         value: the last generation that is meant (u64 LE); none takes it back
 //! retired       key 6 | node (u64 LE) | generation (u64 LE)   no value, so that earlier releases forget it too
-//! finished      key 12 | node | generation | renewal (u32 LE)   no value
+//! finished      key 12 | node | generation | renewal (u32 LE)   no value; its replica has nothing left
+//! left nothing  the same key | 1                                no value; it had no unfinished message when it stopped
 //! ```
 
 use bytes::Bytes;
@@ -66,6 +67,15 @@ impl Catalogue {
         self.notes.get(&finished_key(owner)).is_some()
     }
 
+    /// Write down that this life of a node ends without unfinished messages. Return the note to broadcast.
+    pub(crate) fn note_left_nothing(&mut self, now: Now, peer: &Peer) -> Option<(NewsKey, Bytes)> {
+        self.write_departure(now, &left_nothing_key(peer), &[])
+    }
+
+    pub(crate) fn has_left_nothing(&self, peer: &Peer) -> bool {
+        self.notes.get(&left_nothing_key(peer)).is_some()
+    }
+
     /// Whether any node was written off within the last week.
     pub(crate) fn remembers_departures(&self) -> bool {
         self.notes.has_write_offs()
@@ -99,4 +109,8 @@ fn retired_key(peer: &Peer) -> Vec<u8> {
 
 fn finished_key(Peer { id, generation, renewal, .. }: &Peer) -> Vec<u8> {
     [&[FINISHED][..], &id.bits().to_le_bytes(), &generation.to_le_bytes(), &renewal.to_le_bytes()].concat()
+}
+
+fn left_nothing_key(peer: &Peer) -> Vec<u8> {
+    [finished_key(peer), vec![1]].concat()
 }

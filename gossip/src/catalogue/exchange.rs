@@ -70,14 +70,14 @@ impl Catalogue {
         needs_lists: bool,
     ) -> Payload {
         self.tick(now);
-        self.forgotten.remove(&theirs.from);
+        self.hosts.forgotten.remove(&theirs.from);
         self.believe_owner(theirs);
         let mut writer = Writer::new(limit);
         // Names get at most half the room: facts are more urgent.
         self.answer_names(theirs, &mut writer, limit / 2);
         let known: BTreeMap<NodeId, &FactDigest> =
             theirs.facts.iter().map(|fact| (fact.owner, fact)).collect();
-        for (owner, fact) in &self.facts {
+        for (owner, fact) in self.facts.iter().filter(|(owner, _)| !self.is_stranger(**owner)) {
             let adds_implied = needs_lists && !self.is_complete(*owner, fact);
             if !write_fact(*owner, fact, known.get(owner).copied(), adds_implied, &self.names, &mut writer) {
                 break;
@@ -89,7 +89,7 @@ impl Catalogue {
     /// Merge the answer that `from` sent. Records that cannot be merged are left out and counted.
     pub fn merge(&mut self, now: Now, from: NodeId, payload: &Payload) -> Merged {
         self.tick(now);
-        self.forgotten.remove(&from);
+        self.hosts.forgotten.remove(&from);
         let mut merged = Merged { more: payload.has_more(), ..Merged::default() };
         let mut reader = Reader::default();
         for record in payload.records() {

@@ -40,6 +40,10 @@ pub const fn rank(owner: NodeId, node: NodeId) -> u64 {
     mix(owner.bits() ^ mix(node.bits()))
 }
 
+pub(super) fn failover_key(node: NodeId, page: u8) -> Vec<u8> {
+    [FAILOVER].into_iter().chain(node.bits().to_le_bytes()).chain((page > 0).then_some(page)).collect()
+}
+
 impl Catalogue {
     /// Say of whose messages this node has copies. Return the notes to broadcast.
     pub(crate) fn announce_failovers(
@@ -68,8 +72,7 @@ impl Catalogue {
         if known.map_or(owners.is_empty(), |known| known.generation == generation && known.owners == owners) {
             return None;
         }
-        let mut key = [&[FAILOVER][..], &self.me.bits().to_le_bytes()].concat();
-        key.extend((page > 0).then_some(page));
+        let key = failover_key(self.me, page);
         let ids = |serves| owners.iter().filter(move |owner| owner.1 == serves).map(|owner| owner.0.bits());
         let words = [generation].into_iter().chain(ids(true)).chain([0]).chain(ids(false));
         let value: Vec<u8> =

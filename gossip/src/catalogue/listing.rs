@@ -167,7 +167,7 @@ impl Catalogue {
         let said = self.storages.get(&owner).filter(|said| said.generation == fact.generation);
         said.and_then(|said| said.complete_from).is_some_and(|from| from <= fact.contiguous)
             || self.listing.older.contains(&owner)
-            || fact.about.as_ref().is_some_and(|about| about.registered_from.is_some())
+            || fact.is_registrant()
     }
 
     /// The nodes for which no channel is implied, given what the members have `said`.

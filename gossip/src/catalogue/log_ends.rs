@@ -16,7 +16,7 @@ use super::{Catalogue, NewsKey, notes::Note};
 use crate::{NodeId, Now, codec::take};
 
 pub(super) const LOG_END: u8 = 9;
-/// No further one is written while there are so many.
+/// With so many, a further one displaces that of a former member.
 const LOG_ENDS_MAX: usize = 4096;
 
 /// The end of one owner's messages in one topic. If the owner comes back, it may add more.
@@ -44,24 +44,47 @@ impl Catalogue {
         self.log_ends.get(&(topic.clone(), owner)).copied()
     }
 
-    /// Write down the ends that are news, and forget those whose time is up. Return the notes to broadcast.
+    /// Write down the ends that are news. Return the notes to broadcast.
     pub(crate) fn write_log_ends(
         &mut self,
         now: Now,
         ends: &[(TopicName, NodeId, LogEnd)],
     ) -> Vec<(NewsKey, Bytes)> {
-        let expired = self.log_ends.iter().filter(|(_, end)| end.until_ms < self.clock.wall_ms(now));
-        let expired = Vec::from_iter(expired.map(|((topic, owner), _)| key(topic, *owner)));
-        let mut notes = Vec::from_iter(expired.iter().filter_map(|key| self.write_note(now, key, &[])));
-
+        let mut notes = Vec::new();
         for (topic, owner, LogEnd { end, count, last_ms, until_ms }) in ends {
-            let known = self.log_end(topic, *owner);
-            if known.map_or(self.log_ends.len() < LOG_ENDS_MAX, |known| known.end < *end) {
+            let is_news = match self.log_end(topic, *owner) {
+                Some(known) => known.end < *end,
+                None if self.log_ends.len() < LOG_ENDS_MAX => true,
+                None => {
+                    self.displaced_log_ends += 1;
+                    let deletion =
+                        self.log_end_to_displace(*until_ms).and_then(|key| self.write_note(now, &key, &[]));
+                    deletion.map(|note| notes.push(note)).is_some()
+                }
+            };
+            if is_news {
                 let value = [end, count, last_ms, until_ms].map(|number| number.to_le_bytes()).concat();
                 notes.extend(self.write_note(now, &key(topic, *owner), &value));
             }
         }
         notes
+    }
+
+    /// The key of the first end of a former member to expire, if that is well before `until_ms`. Two that are about as old would
+    /// displace each other in turn.
+    fn log_end_to_displace(&self, until_ms: u64) -> Option<Vec<u8>> {
+        let former = self.log_ends.iter().filter(|((_, owner), _)| self.is_stranger(*owner));
+        let ((topic, owner), end) = former.min_by_key(|(_, end)| end.until_ms)?;
+        (end.until_ms.saturating_add(super::DAY_MS) < until_ms).then(|| key(topic, *owner))
+    }
+
+    /// Forget the ends whose time is up.
+    pub(crate) fn forget_log_ends(&mut self, now: Now) {
+        let now_ms = self.ago(now, 0).ms();
+        let expired = self.log_ends.iter().filter(|(_, end)| end.until_ms < now_ms);
+        for key in Vec::from_iter(expired.map(|((topic, owner), _)| key(topic, *owner))) {
+            self.delete_note(now, &key);
+        }
     }
 
     /// Take in a note, if it is about the end of a log.
@@ -112,8 +135,27 @@ mod tests {
         restarted.restore(&teller.saved());
         assert_eq!(restarted.log_ends(&topic), [(owner, end)].into());
 
-        let later = Now { wall_ms: end.until_ms + 1, ..NOW };
-        restarted.hear_note(later, &teller.write_log_ends(later, &[])[0].1);
+        restarted.tick(NOW);
+        let jumped = Now { wall_ms: end.until_ms + 1, ..NOW };
+        restarted.forget_log_ends(jumped);
+        assert_eq!(restarted.log_ends(&topic).len(), 1);
+        restarted.forget_log_ends(Now { elapsed: NOW.elapsed * 2, ..jumped });
         assert!(restarted.log_ends(&topic).is_empty());
+    }
+
+    #[test]
+    fn at_the_limit_the_oldest_end_of_a_former_member_makes_room() {
+        let mut catalogue = Catalogue::new(NodeId::new(1), 1, About::default());
+        catalogue.note_member(NodeId::new(1), super::super::Presence::Live);
+        let topic: TopicName = "t".parse().unwrap();
+        let end = |owner, until_ms| {
+            (topic.clone(), NodeId::new(owner), LogEnd { end: 1, count: 1, last_ms: 0, until_ms })
+        };
+        let ends = Vec::from_iter((1..=LOG_ENDS_MAX as u64).map(|owner| end(owner, owner)));
+        catalogue.write_log_ends(NOW, &ends);
+
+        catalogue.write_log_ends(NOW, &[end(9_000, 9_000), end(9_001, NOW.wall_ms)]);
+        let has = |owner| catalogue.log_end(&topic, NodeId::new(owner)).is_some();
+        assert_eq!([1, 2, 3, 9_000, 9_001].map(has), [true, false, true, false, true]);
     }
 }

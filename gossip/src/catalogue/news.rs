@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use super::Catalogue;
 use crate::{
     ADDRESSES_MAX, About, Name, NodeId, Now, REGISTRANTS_MAX, TEXT_MAX,
-    digest::OWNERS_MAX,
     fact::{Fact, VERSION_MAX},
     names::{Handle, Mark, bytes_hash, mix, text_hash},
     stamp::Stamp,
@@ -202,7 +201,7 @@ impl Catalogue {
     pub fn hear(&mut self, now: Now, from: NodeId, item: &[u8]) -> Heard {
         self.tick(now);
         // A node that sends news is not long gone.
-        self.forgotten.remove(&from);
+        self.hosts.forgotten.remove(&from);
         // Bytes that a newer node has appended are ignored here, and passed on.
         let Ok(news) = postcard::from_bytes::<News<'_>>(item) else {
             return Heard::Refused("malformed news");
@@ -293,21 +292,22 @@ impl Catalogue {
             return Err("a change has an impossible number");
         }
         // A registrant never speaks for itself: being listed again is enough.
-        let is_forgotten = self.forgotten.get(&owner).is_some_and(|&forgotten| generation <= forgotten);
+        let is_forgotten = self.hosts.forgotten.get(&owner).is_some_and(|&forgotten| generation <= forgotten);
         if is_forgotten && !self.is_listed(owner) {
             return Ok(None);
         }
-        let is_full = self.facts.len() >= OWNERS_MAX;
         match self.facts.get(&owner) {
             Some(fact) if owner == self.me || self.registrants.is_own(owner) => {
                 let claims = (generation, version) > (fact.generation, fact.contiguous);
                 return if claims { Err("a peer speaks for this node") } else { Ok(None) };
             }
             Some(fact) if generation < fact.generation => return Ok(None),
-            None if is_full => return Err("too many nodes"),
             _ => {}
         }
-        self.forgotten.remove(&owner);
+        if !self.facts.contains_key(&owner) && !self.make_room_for(owner)? {
+            return Ok(None);
+        }
+        self.hosts.forgotten.remove(&owner);
         let fact = self.facts.entry(owner).or_insert_with(|| Fact::new(generation));
         if generation > fact.generation {
             fact.clear(&mut self.names);

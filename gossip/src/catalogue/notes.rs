@@ -25,7 +25,7 @@
 //! 9   where the messages of a node ended when it went away: see `log_ends`
 //! 10  the last delivery of a channel with a slow rate: see `deliveries`
 //! 11  where a channel of a retired node began: see `skipped`
-//! 12  an absent node whose last replica has retired with nothing left: see `departures`
+//! 12  an absent node of which no unfinished message is left: see `departures`
 //! 13  a node that is no longer listed, but may come back: see `unlisted`
 //! ```
 
@@ -34,8 +34,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::{
-    Catalogue, Heard, Merged, boundaries, failovers::FAILOVER, news::NEWS_MAX, storage::STORAGE,
-    unlisted::UNLISTED,
+    Catalogue, Heard, Merged, boundaries, failovers::FAILOVER, news::NEWS_MAX, storage::STORAGE, unlisted,
 };
 use crate::{
     Name, NodeId, Now,
@@ -125,7 +124,7 @@ pub(super) struct Notes {
     expiring: usize,
     /// How many of those write a node off.
     write_offs: usize,
-    /// The stamps and keys of those that say that such a node is still awaited.
+    /// The keys of those that say that such a node is still awaited, each after the time until which it is.
     pub(super) unlisted: BTreeSet<(Stamp, Bytes)>,
     /// The hash of each non-empty bucket: equal for equal notes, in whatever order they came.
     hashes: BTreeMap<u8, u64>,
@@ -161,9 +160,7 @@ impl Notes {
             self.with_new_boundaries.insert(entry.0.clone());
             self.boundaries.insert(entry);
         }
-        if matches!(note.key, [UNLISTED, ..]) {
-            self.unlisted.insert((note.stamp, place.1.clone()));
-        }
+        self.unlisted.extend(unlisted::awaited_until(&note).map(|until| (until, place.1.clone())));
         self.pauses += usize::from(note.is_pause());
         self.expiring += usize::from(note.worth() == Worth::Expiring);
         self.write_offs += usize::from(note.is_write_off());
@@ -226,7 +223,9 @@ impl Notes {
             if let Some(entry) = boundaries::parse(&note) {
                 self.boundaries.remove(&entry);
             }
-            self.unlisted.remove(&(note.stamp, place.1.clone()));
+            if let Some(until) = unlisted::awaited_until(&note) {
+                self.unlisted.remove(&(until, place.1.clone()));
+            }
             self.pauses -= usize::from(note.is_pause());
             self.expiring -= usize::from(note.worth() == Worth::Expiring);
             self.write_offs -= usize::from(note.is_write_off());
@@ -291,8 +290,11 @@ impl Catalogue {
 
     /// The stamp for a new [status](Note::status_of).
     pub(super) fn stamp_for_status(&self, now: Now, key: &[u8]) -> Stamp {
-        let replaced = self.notes.get(key).and_then(|bytes| Some(Note::parse(&bytes)?.stamp));
-        self.clock.next_apart(now, replaced.unwrap_or(Stamp::NEVER))
+        self.clock.next_apart(now, self.stamp_of(key).unwrap_or(Stamp::NEVER))
+    }
+
+    pub(super) fn stamp_of(&self, key: &[u8]) -> Option<Stamp> {
+        Some(Note::parse(&self.notes.get(key)?)?.stamp)
     }
 
     /// Write a note, and return it to be broadcast. `None` if there is no room for it.
@@ -318,8 +320,8 @@ impl Catalogue {
         }
         let is_forgotten = note.worth() == Worth::Expiring && note.stamp <= self.ago(now, super::WEEK_MS);
         let joined = self.join_settings(note);
-        if is_forgotten || self.is_void(&note) || self.keep_note(joined.as_deref().unwrap_or(bytes)).is_none()
-        {
+        let is_moot = is_forgotten || self.is_void(&note) || self.defend_status(now, &note);
+        if is_moot || self.keep_note(joined.as_deref().unwrap_or(bytes)).is_none() {
             return Heard::Known;
         }
         self.obey(now, &note);
@@ -502,7 +504,7 @@ mod tests {
         let awaited = |passed_ms, step_ms| {
             let elapsed = NOW.elapsed + Duration::from_millis(passed_ms);
             let now = Now { elapsed, wall_ms: NOW.wall_ms + passed_ms + step_ms };
-            catalogue.unlisted(now, Duration::from_millis(DAY)).count()
+            catalogue.unlisted(now).count()
         };
         assert_eq!([awaited(0, 2 * DAY), awaited(DAY - 21_000, 0), awaited(DAY - 19_000, 0)], [1, 1, 0]);
     }

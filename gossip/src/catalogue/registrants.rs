@@ -13,7 +13,6 @@ use std::{
 use super::Catalogue;
 use crate::{
     About, Member, Name, NodeId, Now, Peer, REGISTRANTS_MAX,
-    digest::OWNERS_MAX,
     fact::{Fact, Items},
 };
 
@@ -45,11 +44,12 @@ impl Catalogue {
     /// Register a producer with this node, under an id that was never used before. If there are too many already,
     /// the producer is left out.
     pub fn register(&mut self, id: NodeId, about: About) {
-        if self.registrants.own.len() >= REGISTRANTS_MAX || self.facts.len() >= OWNERS_MAX {
-            self.left_out += 1;
+        if self.facts.contains_key(&id) {
             return;
         }
-        if self.facts.contains_key(&id) {
+        // It counts as much as this node does.
+        if self.registrants.own.len() >= REGISTRANTS_MAX || self.make_room_for(self.me).is_err() {
+            self.left_out += 1;
             return;
         }
         let (mut fact, about) = (Fact::new(GENERATION), super::news::fit_about(about));
@@ -138,9 +138,8 @@ impl Catalogue {
 
     /// Forget registrants that no node lists any more.
     pub(super) fn forget_orphans(&mut self, now: Now) {
-        let is_registrant = |fact: &Fact| fact.about.as_ref().is_some_and(|a| a.registered_from.is_some());
         let mut unlisted: BTreeSet<NodeId> =
-            self.facts.iter().filter(|(_, fact)| is_registrant(fact)).map(|(id, _)| *id).collect();
+            self.facts.iter().filter(|(_, fact)| fact.is_registrant()).map(|(id, _)| *id).collect();
         if unlisted.is_empty() {
             self.registrants.orphans.clear();
             return;

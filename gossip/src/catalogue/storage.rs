@@ -8,15 +8,19 @@
 //! key   1 | the node's id
 //! value its generation (u64 LE) | flags: 1 keeps copies, 2 its disk has failed, 4 is new, 8 misses a seed,
 //!       16 is transient, 32 is full | capabilities (u64 LE) | interest
-//!       | only while it lists all its channels: from which change of its fact on (u64 LE, not 0)
+//!       | from which change of its fact on it lists all its channels (u64 LE), or 0
+//!       | for how many seconds it is to be awaited once it is gone (u32 LE)
+//!
 //! ```
+//!
+//! The value ends early if all that would follow is 0, and a day.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 
 use super::{Catalogue, NewsKey, notes::Note};
-use crate::{Capabilities, Interest, Member, NodeId, Now};
+use crate::{Capabilities, FORGET_AFTER_MAX, Interest, Member, NodeId, Now, REMEMBERED, codec::take};
 
 pub(super) const STORAGE: u8 = 1;
 const HOLDS_COPIES: u8 = 1;
@@ -62,6 +66,11 @@ pub(crate) struct Statement {
     pub(crate) interest: Interest,
     /// See [`listing`](super::listing).
     pub(super) complete_from: Option<u64>,
+    pub(crate) forget_after: Duration,
+}
+
+pub(super) fn storage_key(node: NodeId) -> Vec<u8> {
+    [&[STORAGE][..], &node.bits().to_le_bytes()].concat()
 }
 
 impl Catalogue {
@@ -73,11 +82,34 @@ impl Catalogue {
         storage: Storage,
     ) -> Option<(NewsKey, Bytes)> {
         let interest = self.storages.get(&self.me).map(|said| said.interest.clone()).unwrap_or_default();
-        let complete_from = self.listing.complete_from;
-        self.announce_statement(
-            now,
-            &Statement { generation, storage, capabilities: Capabilities::OWN, interest, complete_from },
-        )
+        let (capabilities, complete_from) = (Capabilities::OWN, self.listing.complete_from);
+        let forget_after = self.forget_after;
+        let statement =
+            Statement { generation, storage, capabilities, interest, complete_from, forget_after };
+        self.announce_statement(now, &statement)
+    }
+
+    /// Say how long this node is to be awaited, now or when it speaks of its disk. Return the note to broadcast.
+    pub(crate) fn announce_forget_after(&mut self, now: Now, time: Duration) -> Option<(NewsKey, Bytes)> {
+        self.forget_after = Duration::from_secs(time.as_secs());
+        let said = self.present_statement()?;
+        self.announce_statement(now, &Statement { forget_after: self.forget_after, ..said })
+    }
+
+    /// How long a node has last asked to be awaited.
+    pub(crate) fn forget_after(&self, node: NodeId) -> Duration {
+        self.storages.get(&node).map_or(REMEMBERED, |said| said.forget_after)
+    }
+
+    /// What a node has last said about its disk.
+    pub(crate) fn storage_of(&self, node: NodeId) -> Option<Storage> {
+        self.storages.get(&node).map(|said| said.storage)
+    }
+
+    /// What this node has said in its present generation.
+    fn present_statement(&self) -> Option<Statement> {
+        let generation = self.facts.get(&self.me)?.generation;
+        self.storages.get(&self.me).filter(|said| said.generation == generation).cloned()
     }
 
     /// Say which channels this node consumes, once it has spoken of its disk. Return the note to broadcast.
@@ -93,10 +125,8 @@ impl Catalogue {
 
     /// Say whether this node lists all its channels. That is not broadcast: it comes with the exchange that brings the list.
     pub(super) fn announce_listing(&mut self, now: Now) {
-        let generation = self.facts.get(&self.me).map(|fact| fact.generation);
-        if let Some(said) = self.storages.get(&self.me).filter(|said| Some(said.generation) == generation) {
-            let complete_from = self.listing.complete_from;
-            self.announce_statement(now, &Statement { complete_from, ..said.clone() });
+        if let Some(said) = self.present_statement() {
+            self.announce_statement(now, &Statement { complete_from: self.listing.complete_from, ..said });
         }
     }
 
@@ -104,7 +134,8 @@ impl Catalogue {
         if self.storages.get(&self.me) == Some(statement) {
             return None;
         }
-        let Statement { generation, storage, capabilities, interest, complete_from } = statement;
+        let Statement { generation, storage, capabilities, interest, complete_from, forget_after } =
+            statement;
         let seniority = match storage.seniority {
             Seniority::Established => 0,
             Seniority::New => IS_NEW,
@@ -118,18 +149,17 @@ impl Catalogue {
         let mut value =
             [&generation.to_le_bytes()[..], &[flags], &capabilities.to_bytes(), &interest.to_bytes()]
                 .concat();
-        value.extend(complete_from.iter().flat_map(|from| from.to_le_bytes()));
+        if complete_from.is_some() || *forget_after != REMEMBERED {
+            value.extend(complete_from.unwrap_or(0).to_le_bytes());
+        }
+        if *forget_after != REMEMBERED {
+            value.extend((forget_after.as_secs() as u32).to_le_bytes());
+        }
         self.write_storage(now, self.me, &value)
     }
 
-    /// Delete the note of a node that is gone. Such notes would pile up.
-    pub(crate) fn retract_storage(&mut self, now: Now, node: NodeId) -> Option<(NewsKey, Bytes)> {
-        self.storages.get(&node)?;
-        self.write_storage(now, node, &[])
-    }
-
     fn write_storage(&mut self, now: Now, node: NodeId, value: &[u8]) -> Option<(NewsKey, Bytes)> {
-        let key = [&[STORAGE][..], &node.bits().to_le_bytes()].concat();
+        let key = storage_key(node);
         let bytes = Note { stamp: self.stamp_for_status(now, &key), key: &key, value }.to_bytes();
         self.keep_note(&bytes)?;
         Some((NewsKey::of_note(&key), bytes.into()))
@@ -157,13 +187,16 @@ impl Catalogue {
             is_transient: has(IS_TRANSIENT),
             seniority,
         };
-        let (capabilities, (interest, rest)) = match rest.split_first_chunk() {
+        let (capabilities, (interest, mut rest)) = match rest.split_first_chunk() {
             Some((capabilities, rest)) => (Capabilities::from_bytes(*capabilities), Interest::parse(rest)),
             None => (Capabilities::OF_0_2, Default::default()),
         };
         let generation = u64::from_le_bytes(*generation);
-        let complete_from = rest.first_chunk().map(|it| u64::from_le_bytes(*it)).filter(|from| *from > 0);
-        self.storages.insert(node, Statement { generation, storage, capabilities, interest, complete_from });
+        let complete_from = take(&mut rest).map(u64::from_le_bytes).filter(|from| *from > 0);
+        let forget_after = take(&mut rest).map_or(REMEMBERED, parse_forget_after);
+        let statement =
+            Statement { generation, storage, capabilities, interest, complete_from, forget_after };
+        self.storages.insert(node, statement);
     }
 
     /// What these members have said since they last started.
@@ -176,10 +209,12 @@ impl Catalogue {
     }
 }
 
+pub(super) fn parse_forget_after(seconds: [u8; 4]) -> Duration {
+    Duration::from_secs(u32::from_le_bytes(seconds).into()).min(FORGET_AFTER_MAX)
+}
+
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::{About, Capability, MemberState, Peer};
 
@@ -280,7 +315,9 @@ mod tests {
         assert_eq!(seen(&hearer, 3), (Some(storage), false));
         assert_eq!(seen(&hearer, 4), (None, true), "it may run an earlier release now");
 
-        teller.hear_note(NOW, &hearer.retract_storage(NOW, node).unwrap().1);
-        assert_eq!([seen(&hearer, 3).0, seen(&teller, 3).0], [None, None]);
+        hearer.forget_host(NOW, node, 2);
+        assert_eq!(seen(&hearer, 3).0, Some(storage), "only an earlier life is gone");
+        hearer.forget_host(NOW, node, 3);
+        assert_eq!(seen(&hearer, 3).0, None);
     }
 }

@@ -1,11 +1,12 @@
 //! Nodes that the mesh has [written off](super::departures) by itself, although nobody has said that they are gone.
 //!
 //! Such a node is in no list and holds up nothing, but it may be running beyond a partition and create channels there. So it is
-//! awaited for as long as any member that is down. The [note](super::notes) has the stamp of the write-off, and means nothing
+//! awaited for the rest of the time that it has announced. The [note](super::notes) has the stamp of the write-off, and means nothing
 //! once that is replaced: by a user, by a retirement, or by the node itself when it is back.
 //!
 //! ```text
 //! key    13 | node (u64 LE) | for how many ms it had been down (u64 LE) | its host's name
+//!        | unless that is a day: 0xff | for how many seconds it is awaited in all (u32 LE)
 //! value  nothing, so every release passes the note on and forgets it after a week
 //! ```
 
@@ -13,12 +14,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Catalogue, NewsKey, departures::gone_key, notes::Note};
-use crate::{NodeId, Now, Peer, codec::take};
+use super::{Catalogue, NewsKey, departures::gone_key, notes::Note, storage::parse_forget_after};
+use crate::{NodeId, Now, Peer, REMEMBERED, codec::take, stamp::Stamp};
 
 pub(super) const UNLISTED: u8 = 13;
+/// No name has this byte.
+const END_OF_HOST: u8 = 0xff;
 /// A longer name does not fit into a key, and is left out.
-const HOST_MAX: usize = 238;
+const HOST_MAX: usize = 233;
 
 /// A node that is no longer listed, and still awaited.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,6 +30,46 @@ pub struct Unlisted {
     pub node: NodeId,
     pub host: String,
     pub down_for_ms: u64,
+}
+
+/// What the key of such a note says.
+struct Key<'a> {
+    node: NodeId,
+    down_for_ms: u64,
+    host: &'a [u8],
+    forget_after: Duration,
+}
+
+impl<'a> Key<'a> {
+    fn parse(key: &'a [u8]) -> Option<Self> {
+        let mut rest = key.strip_prefix(&[UNLISTED])?;
+        let node = NodeId::new(u64::from_le_bytes(take(&mut rest)?));
+        let down_for_ms = u64::from_le_bytes(take(&mut rest)?);
+        let mut parts = rest.splitn(2, |byte| *byte == END_OF_HOST);
+        let host = parts.next()?;
+        let forget_after =
+            parts.next().and_then(|mut it| take(&mut it)).map_or(REMEMBERED, parse_forget_after);
+        Some(Self { node, down_for_ms, host, forget_after })
+    }
+
+    fn to_bytes(&self) -> Vec<u8> {
+        let mut key = [&prefix(self.node)[..], &self.down_for_ms.to_le_bytes(), self.host].concat();
+        if self.forget_after != REMEMBERED {
+            key.push(END_OF_HOST);
+            key.extend((self.forget_after.as_secs() as u32).to_le_bytes());
+        }
+        key
+    }
+}
+
+fn prefix(node: NodeId) -> Vec<u8> {
+    [&[UNLISTED][..], &node.bits().to_le_bytes()].concat()
+}
+
+/// Until when a node is awaited, if the note is about that.
+pub(super) fn awaited_until(note: &Note<'_>) -> Option<Stamp> {
+    let Key { down_for_ms, forget_after, .. } = Key::parse(note.key)?;
+    Some(Stamp::at(note.stamp.ms().saturating_sub(down_for_ms) + forget_after.as_millis() as u64))
 }
 
 impl Catalogue {
@@ -38,12 +81,13 @@ impl Catalogue {
         host: &str,
         down_for: Duration,
     ) -> Vec<(NewsKey, Bytes)> {
-        let host = if host.len() <= HOST_MAX { host } else { "" };
-        let down_for_ms = down_for.as_millis() as u64;
-        let key =
-            [&[UNLISTED][..], &peer.id.bits().to_le_bytes(), &down_for_ms.to_le_bytes(), host.as_bytes()]
-                .concat();
-        let (gone, generation) = (gone_key(peer.id), peer.generation.to_le_bytes());
+        let key = Key {
+            node: peer.id,
+            down_for_ms: down_for.as_millis() as u64,
+            host: if host.len() <= HOST_MAX { host.as_bytes() } else { &[] },
+            forget_after: self.forget_after(peer.id),
+        };
+        let (key, gone, generation) = (key.to_bytes(), gone_key(peer.id), peer.generation.to_le_bytes());
         let stamp = self.clock.next(now);
 
         // Without room for the first, the second would give the node up.
@@ -51,33 +95,34 @@ impl Catalogue {
         notes.into_iter().map_while(|note| self.keep_departure(note)).collect()
     }
 
-    /// The unlisted nodes that have been down for at most `limit`.
-    pub(crate) fn unlisted(&self, now: Now, limit: Duration) -> impl Iterator<Item = Unlisted> {
-        // A wall clock that jumps ahead does not move this.
-        let earliest = self.ago(now, limit.as_millis() as u64);
+    /// The unlisted nodes that are still awaited.
+    pub(crate) fn unlisted(&self, now: Now) -> impl Iterator<Item = Unlisted> {
         let now_ms = self.clock.wall_ms(now);
-        self.notes.unlisted.range((earliest, Bytes::new())..).filter_map(move |(stamp, key)| {
-            let mut rest = key.get(1..)?;
-            let node = NodeId::new(u64::from_le_bytes(take(&mut rest)?));
-            let earlier_ms = u64::from_le_bytes(take(&mut rest)?);
-
-            let is_in_force = Note::parse(&self.notes.get(&gone_key(node))?)?.stamp == *stamp;
-            let is_recent = stamp.ms().saturating_sub(earlier_ms) >= earliest.ms();
-            (is_in_force && is_recent).then(|| Unlisted {
-                node,
-                host: String::from_utf8_lossy(rest).into_owned(),
-                down_for_ms: now_ms.saturating_sub(stamp.ms()).saturating_add(earlier_ms),
+        // A wall clock that jumps ahead does not move the beginning.
+        self.notes.unlisted.range((self.ago(now, 0), Bytes::new())..).filter_map(move |(_, key)| {
+            let (stamp, key) = (self.stamp_of(key)?, Key::parse(key)?);
+            (self.stamp_of(&gone_key(key.node))? == stamp).then(|| Unlisted {
+                node: key.node,
+                host: String::from_utf8_lossy(key.host).into_owned(),
+                down_for_ms: now_ms.saturating_sub(stamp.ms()).saturating_add(key.down_for_ms),
             })
         })
+    }
+
+    /// Whether a node's write-off is that of an unlisting, awaited or not.
+    pub(crate) fn was_unlisted(&self, node: NodeId) -> bool {
+        self.was_written_off(node) && {
+            let (written_off, prefix) = (self.stamp_of(&gone_key(node)), prefix(node));
+            self.notes.with_prefix(&prefix).any(|note| Some(note.stamp) == written_off)
+        }
     }
 
     /// Take back this node's write-off, if it was only unlisted. At its next outage it would otherwise vanish at once, whatever
     /// it holds. Return the note to broadcast.
     pub(crate) fn relist(&mut self, now: Now, me: &Peer) -> Option<(NewsKey, Bytes)> {
-        if !self.was_written_off(me.id) || self.has_retired(me) {
+        if !self.was_unlisted(me.id) || self.has_retired(me) {
             return None;
         }
-        self.unlisted(now, Duration::from_millis(super::WEEK_MS)).find(|it| it.node == me.id)?;
         self.write_departure(now, &gone_key(me.id), &[])
     }
 }

@@ -63,7 +63,7 @@ impl Catalogue {
     }
 
     fn deleted_as_unused(&self, name: &Name) -> Option<Stamp> {
-        Some(Note::parse(&self.notes.get(&key(DELETED, name))?)?.stamp)
+        self.stamp_of(&key(DELETED, name))
     }
 }
 

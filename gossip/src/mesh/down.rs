@@ -8,7 +8,7 @@ use std::time::Duration;
 use foca::Member;
 use rand::seq::IteratorRandom as _;
 
-use super::{Mesh, REMEMBERED};
+use super::Mesh;
 use crate::{
     NodeId, Now, Peer,
     packet::{Builder, Item},
@@ -68,7 +68,7 @@ impl Mesh {
 
     /// Note that a member has been away for some time. Return whether it was unknown until now.
     fn add_absent(&mut self, now: Now, peer: &Peer, age: Duration, has_left: bool) -> bool {
-        if age >= REMEMBERED || peer.id == self.me.id || peer.gossip == self.me.gossip {
+        if age >= self.listed_for(peer.id) || peer.id == self.me.id || peer.gossip == self.me.gossip {
             return false;
         }
         let is_new = self.is_stranger(peer) && !self.catalogue.is_gone_for_good(peer);

@@ -101,6 +101,8 @@ impl Mesh {
     /// Pass on the catalogue's commands to the broker, and check whether the catalogue has changed.
     pub(super) fn follow_catalogue(&mut self, now: Now) {
         self.catalogue.review_listing(now, |node| self.roster.best(node).is_some());
+        let restated = self.catalogue.take_restated();
+        self.tell_notes(restated);
         while let Some((name, order)) = self.catalogue.take_own_order() {
             self.order(now, &name, order);
         }
@@ -139,43 +141,37 @@ impl Mesh {
 
     /// Write a user's order, and tell the others.
     pub(super) fn order(&mut self, now: Now, name: &Name, order: Order) {
-        if let Some((key, note)) = self.catalogue.order(now, name, order) {
-            self.tell(NewsId::Catalogue(key), Item::Note(&note).to_bytes());
-        }
+        let notes = self.catalogue.order(now, name, order);
+        self.tell_notes(notes);
     }
 
     /// Set or unset a policy, and tell the others.
     pub(super) fn set_policy(&mut self, now: Now, name: (&str, &str), value: Option<&str>, by: &str) {
-        if let Some((key, note)) = self.catalogue.set_policy(now, name, value, by) {
-            self.tell(NewsId::Catalogue(key), Item::Note(&note).to_bytes());
-        }
+        let notes = self.catalogue.set_policy(now, name, value, by);
+        self.tell_notes(notes);
     }
 
     pub(super) fn forget_policy(&mut self, now: Now, name: (&str, &str)) {
-        if let Some((key, note)) = self.catalogue.forget_policy(now, name) {
-            self.tell(NewsId::Catalogue(key), Item::Note(&note).to_bytes());
-        }
+        let notes = self.catalogue.forget_policy(now, name);
+        self.tell_notes(notes);
     }
 
     /// Say of whose messages this node has copies, and tell the others.
     pub(super) fn announce_failovers(&mut self, now: Now, served: &[NodeId], others: &[NodeId]) {
-        for (key, note) in self.catalogue.announce_failovers(now, self.me.generation, served, others) {
-            self.tell(NewsId::Catalogue(key), Item::Note(&note).to_bytes());
-        }
+        let notes = self.catalogue.announce_failovers(now, self.me.generation, served, others);
+        self.tell_notes(notes);
     }
 
     /// Say how this node's disk is, and tell the others.
     pub(super) fn announce_storage(&mut self, now: Now, storage: crate::Storage) {
-        if let Some((key, note)) = self.catalogue.announce_storage(now, self.me.generation, storage) {
-            self.tell(NewsId::Catalogue(key), Item::Note(&note).to_bytes());
-        }
+        let notes = self.catalogue.announce_storage(now, self.me.generation, storage);
+        self.tell_notes(notes);
     }
 
     /// Say which channels this node consumes, and tell the others.
     pub(super) fn announce_interest(&mut self, now: Now, interest: crate::Interest) {
-        if let Some((key, note)) = self.catalogue.announce_interest(now, self.me.generation, interest) {
-            self.tell(NewsId::Catalogue(key), Item::Note(&note).to_bytes());
-        }
+        let notes = self.catalogue.announce_interest(now, self.me.generation, interest);
+        self.tell_notes(notes);
     }
 
     /// Stamp changes by this time from now on, and judge those of others by it.
@@ -193,9 +189,8 @@ impl Mesh {
 
     /// Say that a node's clock was behind, or take that back, and tell the others.
     pub fn set_lag(&mut self, now: Now, node: NodeId, lag: Option<crate::Lag>) {
-        if let Some((key, note)) = self.catalogue.write_lag(now, node, lag) {
-            self.tell(NewsId::Catalogue(key), Item::Note(&note).to_bytes());
-        }
+        let notes = self.catalogue.write_lag(now, node, lag);
+        self.tell_notes(notes);
         self.spur(now);
     }
 
@@ -270,18 +265,16 @@ impl Mesh {
 
     /// Say that it has just done so, and tell the others.
     pub fn note_delivery(&mut self, now: Now, topic: &TopicName, channel: &ChannelName) {
-        if let Some((key, note)) = self.catalogue.write_delivery(now, topic, channel) {
-            self.tell(NewsId::Catalogue(key), Item::Note(&note).to_bytes());
-        }
+        let notes = self.catalogue.write_delivery(now, topic, channel);
+        self.tell_notes(notes);
         self.follow_catalogue(now);
         self.spur(now);
     }
 
     /// Say that this node has handed over its messages, and have it forgotten once it has left.
     pub(super) fn retire(&mut self, now: Now) {
-        if let Some((key, note)) = self.catalogue.note_retired(now, &self.me) {
-            self.tell(NewsId::Catalogue(key), Item::Note(&note).to_bytes());
-        }
+        let notes = self.catalogue.note_retired(now, &self.me);
+        self.tell_notes(notes);
         self.forget_for_good(now, self.me.id);
     }
 
@@ -293,9 +286,8 @@ impl Mesh {
             Some(entry) if !entry.is_active() => entry.peer.generation,
             _ => return,
         };
-        if let Some((key, note)) = self.catalogue.write_off(now, node, generation) {
-            self.tell(NewsId::Catalogue(key), Item::Note(&note).to_bytes());
-        }
+        let notes = self.catalogue.write_off(now, node, generation);
+        self.tell_notes(notes);
         self.timers.set(Due::Sweep, now.elapsed);
     }
 

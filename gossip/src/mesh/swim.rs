@@ -14,7 +14,7 @@ use super::{
 use crate::{
     Event, NodeId, Now, Output, Peer, codec,
     packet::{Datagram, Items},
-    roster::{Change, MEMBERS_MAX},
+    roster::Change,
 };
 
 /// What foca has asked for, until [`Mesh::settle`] does it.
@@ -137,7 +137,7 @@ impl Mesh {
         if header.src.gossip == self.me.gossip {
             return self.refuse("from this node's address");
         }
-        if !self.make_room_for(&header.src) {
+        if !self.make_room_for(now, &header.src) {
             return self.refuse("too many members");
         }
         if header.message == Message::TurnUndead {
@@ -196,7 +196,7 @@ impl Mesh {
                 if self.roster.is_news(&down) {
                     news.push(down);
                 }
-            } else if self.roster.is_news(&update) && self.make_room_for(update.id()) {
+            } else if self.roster.is_news(&update) && self.make_room_for(now, update.id()) {
                 news.push(update);
             }
         }
@@ -290,6 +290,10 @@ impl Mesh {
         let before = change.before.filter(|before| before.peer == peer);
         let was_active = before.is_some_and(|before| before.is_active());
         self.members_changed(now);
+        self.review_host(now, &peer);
+        if let Some(gone) = replaced {
+            self.review_host(now, &gone.peer);
+        }
         if replaced.is_some() || after.state != State::Suspect {
             self.close_case(peer.gossip, after.state == State::Alive && replaced.is_none());
         }
@@ -350,20 +354,6 @@ impl Mesh {
         let newest = lives().map(|life| life.generation).max();
         let over = lives().filter(|life| Some(life.generation) < newest).map(Member::down).collect();
         self.apply_updates(now, over, true);
-    }
-
-    /// Make room for a member, if necessary by forgetting the one that has been dead longest. Return whether there
-    /// is room.
-    fn make_room_for(&mut self, peer: &Peer) -> bool {
-        if self.roster.len() < MEMBERS_MAX || self.roster.at(peer.gossip).is_some() {
-            return true;
-        }
-        let dead = self.roster.iter().filter(|entry| !entry.is_active());
-        let oldest = dead.min_by_key(|entry| entry.since.elapsed).map(|entry| entry.peer);
-        if let Some(oldest) = oldest {
-            self.forget(&oldest);
-        }
-        oldest.is_some()
     }
 
     pub(super) fn refuse_foca(&mut self, error: &foca::Error) {

@@ -1,6 +1,7 @@
 //! Meshes on a small network in memory: enough to see each rule at work. The simulation covers what needs hundreds
 //! of nodes, loss and chance.
 
+mod forgetting;
 mod lives;
 mod verdicts;
 

@@ -1,12 +1,12 @@
-//! Takes members off the lists without giving them up.
+//! Takes members off the lists without giving them up, and tells what they have left.
 
 use bytes::Bytes;
 
-use super::{Due, Mesh, REMEMBERED, spread::NewsId};
-use crate::{NodeId, Now, Unlisted, catalogue::NewsKey, packet::Item};
+use super::{Due, Mesh, spread::NewsId};
+use crate::{NodeId, Now, Peer, Unlisted, catalogue::NewsKey, packet::Item};
 
 impl Mesh {
-    /// Have every node forget a member that is down, but go on awaiting it.
+    /// Have every node forget a member that is down, but go on awaiting it for the rest of the time that it has announced.
     #[doc(hidden)]
     pub fn unlist(&mut self, now: Now, node: NodeId, host: &str) {
         let Some(entry) = self.roster.best(node).filter(|entry| !entry.is_active()) else { return };
@@ -18,10 +18,32 @@ impl Mesh {
     /// The other nodes that are awaited although they are no members.
     #[doc(hidden)]
     pub fn unlisted(&self, now: Now) -> impl Iterator<Item = Unlisted> {
-        self.catalogue.unlisted(now, REMEMBERED).filter(|it| it.node != self.me.id)
+        self.catalogue.unlisted(now).filter(|it| it.node != self.me.id)
     }
 
-    /// Stop awaiting one of them.
+    /// Whether a node's write-off is the mesh's own doing, and no user's.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn was_unlisted(&self, node: NodeId) -> bool {
+        self.catalogue.was_unlisted(node)
+    }
+
+    /// Say that this node stops without unfinished messages.
+    #[doc(hidden)]
+    pub fn note_left_nothing(&mut self, now: Now) {
+        let note = self.catalogue.note_left_nothing(now, &self.me);
+        self.tell_notes(note);
+        self.spur(now);
+    }
+
+    /// Whether this life of a node has said that.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_left_nothing(&self, peer: &Peer) -> bool {
+        self.catalogue.has_left_nothing(peer)
+    }
+
+    /// Stop awaiting an unlisted node.
     #[doc(hidden)]
     pub fn give_up(&mut self, now: Now, node: NodeId) {
         let generation = self.catalogue.written_off_generation(node);
@@ -45,7 +67,7 @@ impl Mesh {
         self.tell_notes(note);
     }
 
-    fn tell_notes(&mut self, notes: impl IntoIterator<Item = (NewsKey, Bytes)>) {
+    pub(super) fn tell_notes(&mut self, notes: impl IntoIterator<Item = (NewsKey, Bytes)>) {
         for (key, note) in notes {
             self.tell(NewsId::Catalogue(key), Item::Note(&note).to_bytes());
         }
