@@ -413,6 +413,9 @@ impl Running {
                 () = flush_closed(&broker) => false,
             };
         homes.parted().await;
+        if !died {
+            queues.node().watch.note_stop();
+        }
         mesh_exit.tell();
         // Gossip runs on another thread. A peer that found the port closed before the goodbye came would report a crash.
         let _ = gossiped.await;

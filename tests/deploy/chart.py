@@ -148,6 +148,14 @@ class Manual(unittest.TestCase):
     def test_values_without_a_token_keep_their_members(self) -> None:
         self.assertIn("--drain-on-stop=true", node(pods(render(SIDECAR))["Deployment"])["args"])
 
+    def test_members_are_forgotten_after_15_minutes_unless_the_user_says_otherwise(self) -> None:
+        def times(values: dict) -> list[str]:
+            variables = node(pods(render({**SIDECAR, **values}))["Deployment"])["env"]
+            return [it["value"] for it in variables if it["name"] == "BRUIT_FORGET_AFTER"]
+
+        self.assertEqual(times({}), ["15m"])
+        self.assertEqual(times({"extraEnv": [{"name": "BRUIT_FORGET_AFTER", "value": "1h"}]}), ["1h"])
+
     def test_only_sidecars_push(self) -> None:
         options = {"concurrency": 4, "health": "/ready", "content-type": "text/csv; charset=utf-8"}
         push = {"orders/billing": {"url": "http://127.0.0.1:8080/orders", **options}}

@@ -4,7 +4,7 @@ use std::{ops::RangeInclusive, time::Duration};
 
 use bruit_broker::Limits;
 use bruit_env::ALIGNMENT;
-use bruit_gossip::{ADDRESSES_MAX, TEXT_MAX};
+use bruit_gossip::{ADDRESSES_MAX, FORGET_AFTER_MAX, TEXT_MAX};
 use bruit_journal::JournalConfig;
 use bruit_lookupd::LOOKUPDS_MAX;
 use bruit_node::{Config, Options, ReplicationConfig};
@@ -94,6 +94,10 @@ fn addresses(config: &Config, problems: &mut Vec<String>) {
 pub(super) fn region(config: &Config, options: &Options) -> Option<String> {
     (options.copies_within_region && config.topology_region.is_empty())
         .then(|| "--copies-within-region needs a region: name it with --topology-region".to_owned())
+}
+
+pub(super) fn forget_after(options: &Options) -> Option<String> {
+    within(GoDuration, "forget-after", options.forget_after, Duration::ZERO..=FORGET_AFTER_MAX)
 }
 
 fn copies(copies: &ReplicationConfig, problems: &mut Vec<String>) {

@@ -207,6 +207,7 @@ impl Resolved {
         let (config, options) = apply(defaults, texts, &mut warnings)?;
         let mut problems = check::check(&config);
         problems.extend(check::region(&config, &options));
+        problems.extend(check::forget_after(&options));
         problems.extend(auth::check_issuer(&config.auth, &options, &mut warnings).err());
         if !problems.is_empty() {
             return Err(SettingsError(problems));

@@ -221,6 +221,8 @@ pub(super) static SETTINGS: &[Setting] = &[
         effect: Effect::Applied { apply: mesh::apply_join, show: mesh::show_join } },
     applied!("drain-on-stop", "BOOL", Word, Switch, drain_on_stop,
         "Hand over all messages at SIGTERM, as at SIGUSR2: for a node whose disk goes with it"),
+    option!("forget-after", "TIME", GoDuration, Duration, forget_after,
+        "How long the other nodes wait for this one once it is gone, up to 6d. Write 15m for a host that does not come back"),
     applied!("stop-timeout", "TIME", GoDuration, Duration, stop_timeout,
         "How long a node that stops or retires waits for the jobs that it has pushed. Those that take longer run again"),
     applied!("remember-drain", "BOOL", Word, Switch, remember_drain,

@@ -7,6 +7,7 @@ mod distance;
 mod doubts;
 mod ephemeral;
 mod first_homes;
+mod forgetting;
 mod late_changes;
 mod late_hosts;
 mod late_replicas;

@@ -25,25 +25,27 @@ async fn finish_all(user: &User) {
         .await;
 }
 
-/// Have the topic `source` store nothing, except for a node that is awaited.
-async fn only_route(user: &User) {
-    user.post("n1", "/routes/add?source=source&target=known").await;
-    user.post("n1", "/policies/set?pattern=source&key=store&value=off").await;
-}
+impl User {
+    /// Have the topic `source` store nothing, except for a node that is awaited.
+    pub(crate) async fn only_route(&self) {
+        self.post("n1", "/routes/add?source=source&target=known").await;
+        self.post("n1", "/policies/set?pattern=source&key=store&value=off").await;
+    }
 
-async fn is_awaited(user: &User) -> bool {
-    let stored = async || {
-        let stats = user.ask("n1", "GET /stats?format=json&topic=source", "").await;
-        stats["topics"][0]["message_count"].as_u64().unwrap_or(0)
-    };
-    let before = stored().await;
-    user.send("probe").await;
-    stored().await > before
+    pub(crate) async fn is_anybody_awaited(&self) -> bool {
+        let stored = async || {
+            let stats = self.ask("n1", "GET /stats?format=json&topic=source", "").await;
+            stats["topics"][0]["message_count"].as_u64().unwrap_or(0)
+        };
+        let before = stored().await;
+        self.send("probe").await;
+        stored().await > before
+    }
 }
 
 /// n3 has to be offline from 20 s to 150 s.
 async fn create_while_offline(user: &User) {
-    only_route(user).await;
+    user.only_route().await;
     user.at(30).await.post("n3", "/channel/create?topic=t&channel=late").await;
     user.post("n3", "/routes/add?source=source&target=routed").await;
 
@@ -61,7 +63,7 @@ async fn create_while_offline(user: &User) {
 fn its_channels_and_routes_get_what_was_published_meanwhile() {
     story("late", 200, &["20s partition n3 from n1,n2 for 130s"], async |user| {
         create_while_offline(user).await;
-        assert!(!is_awaited(user.at(195).await).await);
+        assert!(!user.at(195).await.is_anybody_awaited().await);
     });
 }
 
@@ -74,11 +76,11 @@ fn it_is_still_awaited_after_all_others_have_crashed() {
 #[test]
 fn a_user_ends_the_wait() {
     story("forget", 100, &["5s power-off n3 for 90s"], async |user| {
-        only_route(user).await;
+        user.only_route().await;
         assert!(!is_listed(user.at(60).await).await);
-        assert!(is_awaited(user).await);
+        assert!(user.is_anybody_awaited().await);
         user.post("n2", "/mesh/forget?node=n3").await;
-        assert!(!is_awaited(user.at(90).await).await);
+        assert!(!user.at(90).await.is_anybody_awaited().await);
     });
 }
 
@@ -86,25 +88,25 @@ fn a_user_ends_the_wait() {
 fn at_its_next_outage_it_stays_listed_until_its_messages_are_finished() {
     let faults = ["5s partition n3 from n1,n2 for 35s", "70s partition n3 from n1,n2 for 75s"];
     story("twice", 150, &faults, async |user| {
-        only_route(user).await;
+        user.only_route().await;
         assert!(!is_listed(user.at(39).await).await);
         user.at(65).await.ask("n3", "POST /pub?topic=t", "left").await;
         assert!(is_listed(user.at(100).await).await);
         finish_all(user).await;
         assert!(!is_listed(user.at(140).await).await);
-        assert!(is_awaited(user).await);
+        assert!(user.is_anybody_awaited().await);
     });
 }
 
 #[test]
 fn a_host_that_has_once_retired_is_awaited_like_any_other() {
     story("retired", 90, &["40s partition n3 from n1,n2 for 45s", "15s restart n3 for 1s"], async |user| {
-        only_route(user).await;
+        user.only_route().await;
         user.at(5).await.post("n3", "/mesh/drain").await;
         user.at(10).await.post("n3", "/mesh/leave?for_good=1&if_safe=1").await;
         assert!(!is_listed(user.at(14).await).await);
         user.at(35).await.ask("n3", "POST /pub?topic=t", "left").await;
-        assert!(is_awaited(user.at(80).await).await);
+        assert!(user.at(80).await.is_anybody_awaited().await);
     });
 }
 

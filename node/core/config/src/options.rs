@@ -1,6 +1,6 @@
 //! The place for new settings.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 use bruit_access::auth::AuthOptions;
 
@@ -8,7 +8,7 @@ use bruit_access::auth::AuthOptions;
 ///
 /// Programs build [`Config`](crate::Config) and its parts field by field, so those cannot get new ones. This type can: begin
 /// with [`Options::default`], and assign to its fields.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Options {
     /// Whether the node takes a new id when its data directory was last used at another host name, address or path. That is
@@ -34,6 +34,26 @@ pub struct Options {
     pub auth_jwt_token_file: Option<PathBuf>,
     /// Whether an NSQ subscription ends once an authorisation server no longer allows it.
     pub auth_recheck_subscriptions: bool,
+    /// How long the other nodes wait for this one once it is gone. It is cut to whole seconds, and to six days.
+    pub forget_after: Duration,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            new_id_when_moved: false,
+            keep_routed: false,
+            push_declarations: Vec::new(),
+            copies_within_region: false,
+            auth_jwt_issuers: Vec::new(),
+            auth_jwt_audience: None,
+            auth_jwt_keys: None,
+            auth_jwt_ca_file: None,
+            auth_jwt_token_file: None,
+            auth_recheck_subscriptions: false,
+            forget_after: bruit_gossip::REMEMBERED,
+        }
+    }
 }
 
 impl Options {

@@ -83,7 +83,7 @@ securityContext:
   seccompProfile: {type: RuntimeDefault}
 {{- end }}
 
-{{/* A node's container. Takes the chart's context as `root`, `settings` of the mode, a `user` and a `preStop` command. */}}
+{{/* A node's container. Takes the chart's context as `root`, `settings` of the mode, a `user`, a `preStop` command and a `forgetAfter`. */}}
 {{- define "bruit.container" -}}
 {{- $values := .root.Values -}}
 {{- $settings := dict "cluster-secret-file" "/secret/secret" "log-format" "json" "gossip-address" "$(POD_IP):4160" -}}
@@ -118,6 +118,10 @@ env:
     valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
   # How long `bruit pre-stop` may wait until it is safe to stop the node.
   - {name: TERMINATION_GRACE_PERIOD_SECONDS, value: "{{ int $values.terminationGracePeriodSeconds }}"}
+  {{- /* A variable, because an image before 0.7.0 would not start with the flag. */}}
+  {{- if and .forgetAfter (not (include "bruit.isSetElsewhere" (dict "root" .root "name" "forget-after"))) }}
+  - {name: BRUIT_FORGET_AFTER, value: {{ .forgetAfter }}}
+  {{- end }}
   {{- range $values.extraEnv }}
   - {{ toJson . }}
   {{- end }}

@@ -34,7 +34,7 @@
        A preStop hook would be too early: it runs while the application may still publish. */}}
 {{- $settings := dict "hold-copies" false "remember-drain" false "drain-on-stop" true }}
 {{- if $push }}{{ $_ := set $settings "push" $push }}{{ end }}
-{{- $node := dict "root" . "user" 65532 "settings" $settings }}
+{{- $node := dict "root" . "user" 65532 "settings" $settings "forgetAfter" "15m" }}
 {{- $sidecar = set (include "bruit.container" $node | fromYaml) "restartPolicy" "Always" }}
 {{- /* A node that refuses publishes must not take the application out of its own Services. */}}
 {{- $_ := unset $sidecar "readinessProbe" }}

@@ -4,6 +4,7 @@
 //! [`changes`](crate::changes), [`membership`](crate::membership), [`unused`](crate::unused) or [`transport`](crate::transport).
 
 mod connections;
+mod forgetting;
 mod keys;
 pub(crate) mod limits;
 mod members;

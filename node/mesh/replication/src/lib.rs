@@ -175,6 +175,7 @@ impl Replication {
         );
 
         // Before any client is served.
+        mesh.set_forget_after(options.forget_after);
         replication.step();
         env.spawn_until(&exit, mesh.clone().note_ends_of_absent_owners());
         env.spawn_until(&exit, Arc::clone(&replication).time_replicas());

@@ -369,6 +369,9 @@ impl Replication {
             self.mesh.announce_storage(storage);
         }
 
+        // This outlasts the replica, which may be replaced before the owner is forgotten.
+        self.mesh.announce_copies_finished(state.control.finished_owners());
+
         let (mut served, mut others) = state.control.announcement();
         let with_broadcasts = BTreeSet::from_iter(self.broker.owners_with_broadcasts());
         served.extend(others.extract_if(.., |owner| with_broadcasts.contains(&owner.bits())));

@@ -25,12 +25,13 @@ const PAUSE: Duration = Duration::from_millis(67);
 /// Above this share of the samples, being at work says nothing about how much more a consumer could do.
 const NEVER_IDLE: f64 = 0.9;
 /// The settings that a plan takes over. They decide how a node behaves under faults, and none of them is a secret.
-const SETTINGS: [&str; 19] = [
+const SETTINGS: [&str; 20] = [
     "copies",
     "copies-synced",
     "copies-within-region",
     "durability",
     "finish-delay",
+    "forget-after",
     "gossip-profile",
     "hold-copies",
     "keep-routed",

@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, mem::take, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use bruit_broker::{Keep, millis};
-use bruit_gossip::{MemberState, NodeId, Now, REMEMBERED, Seniority, View};
+use bruit_gossip::{FORGET_AFTER_MAX, MemberState, NodeId, Now, REMEMBERED, Seniority, View};
 
 use super::{
     Changes,
@@ -160,7 +160,8 @@ impl Contact {
         self.silences.retain(|_, it| now.elapsed < it.seen_at + CATCHING_UP);
         let longest =
             self.silences.values().map(|it| it.earlier + now.elapsed.saturating_sub(it.noticed_at)).max();
-        longest.map(|it| millis(it.min(REMEMBERED)))
+        // A member is awaited for as long as it has asked for, but deafness has no end of its own.
+        longest.map(|it| millis(it.min(if is_deaf { REMEMBERED } else { FORGET_AFTER_MAX })))
     }
 
     fn review_partition(&mut self, core: &Core, view: &View, now: Now, silent_ms: u64) -> Option<Partition> {

@@ -182,7 +182,7 @@ impl Display for TurnedAway {
         write!(
             f,
             "is turned away by {}, which is on probation since its --cluster-name or secret has changed. `bruit doctor` on \
-             that host says what it would bring along, and which `bruit join` to run there to end that.",
+             that host says which `bruit join` to run there to end that.",
             self.at
         )
     }

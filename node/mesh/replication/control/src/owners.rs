@@ -14,7 +14,7 @@
 
 use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
-use bruit_gossip::{MemberState, NodeId, rank};
+use bruit_gossip::{MemberState, NodeId, Peer, rank};
 
 use crate::{Action, Control, Facts, Lane, Node, Time};
 
@@ -381,6 +381,25 @@ impl Control {
         // A long drain may see an owner go. But owners that come and go must not hold it up for ever.
         let since = owner.away_since.map_or(began, |away| away.clamp(began, began + LINGERING));
         is_awaited && !self.facts.has_left && self.facts.now < since + HANDING_ON
+    }
+
+    /// The members that are away and have left no messages of users, neither here nor at another replica in reach.
+    #[doc(hidden)]
+    pub fn finished_owners(&self) -> Vec<Peer> {
+        let has_heard_all = |id: NodeId, owner: &Owner| match self.lanes.get(&id) {
+            None => owner.server.is_some() && owner.peers.is_empty(),
+            Some(lane) => {
+                let is_heard =
+                    |node: &NodeId| self.stream_to(id, *node).is_some_and(|(_, it)| it.heard().is_some());
+                let mut in_reach = lane.holders.iter().filter(|node| self.facts.working(**node).is_some());
+                !lane.is_unloaded && in_reach.all(is_heard)
+            }
+        };
+        let finished = self.owners.iter().filter(|(id, owner)| {
+            owner.left <= Left::Events && owner.silent_since.is_some() && has_heard_all(**id, owner)
+        });
+        let members = finished.filter_map(|(id, _)| self.facts.nodes.get(id));
+        members.filter(|node| !node.is_live()).map(|node| node.peer).collect()
     }
 
     /// What to tell the mesh: the owners whose backlog this node serves, and the others of which it hears nothing.

@@ -106,7 +106,9 @@ impl Watch {
             has_headers: self.broker.has_headers(),
             paused_pushes: self.pushes.paused(),
             failing_pushes: self.pushes.failing(),
-            limits: self.mesh.limits_reached().into_iter().map(LimitReached::of).collect(),
+            limits: (self.mesh.limits_reached().into_iter().map(LimitReached::of))
+                .chain(self.mesh.full_for().map(LimitReached::of_members))
+                .collect(),
             is_seeking: !self.mesh.has_settled() && self.mesh.is_alone(),
             obstacle: self.obstacle(),
             refusal_to_join: self.mesh.refusal_to_join(),

@@ -7,7 +7,7 @@ use bruit_cluster::{
     ask::NodeName,
     policies::{self, capability_for},
 };
-use bruit_gossip::{Capabilities, Capability, Member, MemberState, NodeId, View};
+use bruit_gossip::{Capabilities, Capability, Member, MemberState, NodeId, Peer, View};
 use bruit_wire::TopicName;
 
 use super::{Watch, report::Unreachable, snapshot::NodeRow};
@@ -51,10 +51,29 @@ impl Watch {
         view.orphaned_replicas(owner).next().is_some() || self.are_copies_finished(view, owner)
     }
 
-    /// Whether the last replica of an absent member, or of one that has just vanished, has retired with nothing left.
+    /// Whether a replica of an absent member, or of one that has just vanished, has said that nothing is left.
     pub(super) fn are_copies_finished(&self, view: &View, owner: NodeId) -> bool {
-        let life = view.member(owner).map(|it| it.peer).or_else(|| self.vanished.lock().life_of(owner));
-        life.is_some_and(|life| self.mesh.are_copies_finished(&life))
+        self.last_life(view, owner).is_some_and(|life| self.mesh.are_copies_finished(&life))
+    }
+
+    /// Whether such a member has said as it stopped that it had no unfinished messages.
+    pub(super) fn has_left_nothing(&self, view: &View, owner: NodeId) -> bool {
+        self.last_life(view, owner).is_some_and(|life| self.mesh.has_left_nothing(&life))
+    }
+
+    fn last_life(&self, view: &View, id: NodeId) -> Option<Peer> {
+        view.member(id).map(|it| it.peer).or_else(|| self.vanished.lock().life_of(id))
+    }
+
+    /// Tell the mesh if this node stops without unfinished messages. Its replica may be about to go too, and could not say it.
+    #[doc(hidden)]
+    pub fn note_stop(&self) {
+        let topics = Vec::from_iter(self.broker.topics().filter(|it| self.is_promised(it.name().as_str())));
+        let is_empty =
+            topics.iter().all(|topic| topic.unfinished() == 0) && self.broker.unreadable_messages() == 0;
+        if is_empty && !topics.is_empty() && !self.mesh.is_alone() && !self.mesh.has_left() {
+            self.mesh.note_left_nothing();
+        }
     }
 
     /// The live members that this node cannot reach, if there are any.
@@ -106,6 +125,7 @@ impl Watch {
     pub(super) fn topics_of(&self, view: &View, id: NodeId) -> Vec<TopicName> {
         let mut topics = match view.member(id).is_some_and(Member::is_live) {
             true => view.held_topics(id).into_iter().map(|holding| holding.topic).collect(),
+            false if self.has_left_nothing(view, id) => Vec::new(),
             false => Vec::from_iter(view.topics().into_iter().filter(|name| view.missed(id, name.as_str()))),
         };
         topics.retain(|name| self.is_promised(name.as_str()));

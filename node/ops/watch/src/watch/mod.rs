@@ -4,7 +4,7 @@
 //! `active` keeps sums and the worst rows. `collect` builds a node's [`report`], and [`snapshot`] merges the reports of all nodes. `conditions` says what has to be true
 //! of that, with the help of `lapses` for copies and `members` for absent nodes, and yields [`findings`].
 //! `neighbours` keeps the backlog of a dead node in view, `searches` asks replicas for what is `sought` of it,
-//! `vanished` and `restores` account for it,
+//! `forgetting` takes it off the lists, `vanished` and `restores` account for it,
 //! and `incidents` remembers what was lost. `membership` and
 //! `problems` turn what changes into events. [`callers`] lists the clients that keep no connection, with their `worker_stats`.
 //! `buffers` keeps the reports of buffering sidecars. `folding` makes one row of all `broadcast` channels.
@@ -24,6 +24,7 @@ pub mod collect;
 mod conditions;
 pub mod findings;
 mod folding;
+mod forgetting;
 mod incidents;
 mod lapses;
 mod lone_oks;
@@ -41,7 +42,6 @@ pub mod rows;
 mod rules;
 mod searches;
 mod secrets;
-mod sidecars;
 pub mod snapshot;
 mod sought;
 pub mod team;
@@ -162,7 +162,7 @@ impl Watch {
             () = self.follow_neighbours() => {}
             () = self.follow_searches() => {}
             () = self.follow_vanished() => {}
-            () = self.clear_dead_sidecars() => {}
+            () = self.forget_members() => {}
             () = self.follow_restores() => {}
             () = self.save_buffers() => {}
             () = self.share_buffers() => {}

@@ -213,6 +213,10 @@ impl Watch {
             }
             stays
         });
+        known
+            .iter_mut()
+            .filter(|(id, _)| is_gone(**id))
+            .for_each(|(id, gone)| self.update_gone(&view, *id, gone));
         // An empty node that has taken a member's address may have responded in its place, which would hide what is lost.
         let is_live = |id| view.member(id).is_some_and(Member::is_live);
         for At { at, value: mut report } in answers.nodes.into_iter().filter(|it| is_live(it.at.node)) {
@@ -229,6 +233,20 @@ impl Watch {
                 at.node,
                 Neighbour { asked: Instant::now(), report, search, skew_ms, is_logged: false },
             );
+        }
+    }
+
+    /// Take out of a neighbour's last report what is known to be safe. It is judged only when the neighbour is forgotten, and by
+    /// then nothing may be left to show that.
+    fn update_gone(&self, view: &View, id: NodeId, Neighbour { report, .. }: &mut Neighbour) {
+        report.owners.retain(|Owner { node, .. }| {
+            !view.serves_itself(*node)
+                && !self.is_taken_over(view, *node)
+                && !self.has_left_nothing(view, *node)
+        });
+        // A node that stops has first sent its replicas everything.
+        if report.owners.is_empty() && view.member(id).is_some_and(|it| it.state == MemberState::Left) {
+            report.exposed = 0;
         }
     }
 
@@ -277,7 +295,9 @@ impl Watch {
             let sought = self.not_found(search, &view);
             let uncopied =
                 |row: &TopicRow| sought.get(&row.topic).map_or_else(|| row.unfinished(), |it| it.messages);
-            let topics = || report.topics.iter().filter(|topic| self.is_promised(&topic.topic));
+            let is_outdated = self.has_left_nothing(&view, *id);
+            let topics =
+                || report.topics.iter().filter(|topic| !is_outdated && self.is_promised(&topic.topic));
             Holding {
                 node: *id,
                 as_of_ms: asked.elapsed().as_millis() as u64,
@@ -339,7 +359,8 @@ impl Watch {
     /// The rows of a neighbour that is gone. Once a replica has taken over, those without a full copy count only what it lacks.
     fn last_rows(&self, neighbour: &Neighbour, topic: Option<&str>, view: &View) -> Vec<TopicRow> {
         let rows = neighbour.report.topics.iter().filter(|row| topic.is_none_or(|one| one == row.topic));
-        let mut rows = Vec::from_iter(rows.cloned());
+        let is_outdated = self.has_left_nothing(view, neighbour.search.owner);
+        let mut rows = Vec::from_iter(rows.filter(|_| !is_outdated).cloned());
         let is_taken_over = self.is_taken_over(view, neighbour.search.owner);
         let not_found = self.not_found(&neighbour.search, view);
         for row in &mut rows {

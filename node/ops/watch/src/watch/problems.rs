@@ -183,7 +183,7 @@ fn ended(began: &Event, host: &str, at_ms: u64) -> Event {
         "disk_low" => format!("{node} no longer warns about its disk"),
         "clock" | "version" => format!("{node} no longer has an odd {finding}"),
         "unguarded" => format!("{node} is no longer more open than others"),
-        "link_limit" | "guest_limit" | "tcp_limit" | "owner_limit" => {
+        "link_limit" | "guest_limit" | "tcp_limit" | "owner_limit" | "member_limit" => {
             format!("{node} is below its limit again")
         }
         "file_rejected" => format!("{node} has accepted its files"),

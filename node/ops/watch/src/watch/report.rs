@@ -279,6 +279,12 @@ pub(crate) struct LimitReached {
 }
 
 impl LimitReached {
+    pub(super) fn of_members(lasted: Duration) -> Self {
+        let says = "has reached its limit of known nodes, so it forgets those that are away before their time. Give hosts that \
+                    come and go a shorter --forget-after.";
+        Self { kind: "member_limit".to_owned(), says: says.to_owned(), for_ms: lasted.as_millis() as u64 }
+    }
+
     pub(super) fn of((limit, lasted): (MeshLimit, Duration)) -> Self {
         let (kind, says) = match limit {
             MeshLimit::Links => (

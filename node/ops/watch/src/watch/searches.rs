@@ -85,7 +85,7 @@ impl Watch {
     pub(super) fn not_found(&self, search: &Search, view: &View) -> UnreadByTopic {
         search.rest(|replica| {
             view.member(replica.id).is_some_and(|it| it.is_live() && it.peer == *replica)
-                || (self.mesh.has_retired(replica) && self.are_copies_finished(view, search.owner))
+                || self.are_copies_finished(view, search.owner)
         })
     }
 }

@@ -1,5 +1,5 @@
 //! Accounts for the members that vanish without having retired: an empty node has taken their address, a user has had them
-//! forgotten, or they were down for a day.
+//! forgotten, or they were away for too long.
 //!
 //! Every node notices that, and they take turns in the order of the ring. The first asks all others who has copies and what
 //! the member last held, and records a loss. Those after it find the record.
@@ -81,7 +81,7 @@ impl Watch {
         let Some(before) = before.filter(|_| !self.mesh.has_left()) else { return };
         for member in before.members().iter().filter(|member| view.member(member.peer.id).is_none()) {
             let id = member.peer.id;
-            let is_forgotten = self.mesh.was_written_off(id);
+            let is_forgotten = self.mesh.was_written_off(id) && !self.mesh.was_unlisted(id);
             if self.mesh.has_retired(&member.peer) || (is_forgotten && seems_retired(&before, member)) {
                 continue;
             }

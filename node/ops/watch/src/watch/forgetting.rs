@@ -1,0 +1,127 @@
+//! Takes members that are gone off the lists, once nothing of them is left. Each would otherwise fail `health safe` for a day.
+//!
+//! | member | is unlisted | but not while |
+//! |---|---|---|
+//! | any | when its `--forget-after` has passed | a node has unfinished messages of it, or a node that may have some is awaited |
+//! | a sidecar that has died | at once, since its pod does not come back | the same, or while one of its messages may have had no copy |
+//!
+//! Nothing is destroyed by that. One that was only cut off joins again with all that it has taken meanwhile, and until its time has
+//! passed, the others keep messages for the channels that it may create. What is lost with a member is reported once it has
+//! [vanished](super::vanished).
+
+use std::{collections::BTreeSet, time::Duration};
+
+use bruit_cluster::ask::{NORMAL, Who};
+use bruit_gossip::{Member, MemberState, NodeId, View};
+use bruit_wire::human::span;
+use tokio::time::sleep;
+
+use super::{Watch, members::keeps_copies, neighbours::QueuesRequest, report::ReportQuery};
+
+/// A member has to be away at two looks in a row. Its replica has taken over by then.
+const LOOK: Duration = Duration::from_secs(8);
+
+impl Watch {
+    pub(super) async fn forget_members(&self) {
+        let mut earlier = BTreeSet::new();
+        loop {
+            sleep(LOOK).await;
+            let view = self.mesh.view();
+            let away =
+                BTreeSet::from_iter(view.members().iter().filter(|it| !it.is_live()).map(|it| it.peer));
+            let lasting = Vec::from_iter(away.intersection(&earlier).map(|peer| peer.id));
+            earlier = away;
+
+            if !lasting.is_empty() && decider(&view) == Some(view.me()) {
+                self.unlist_the_finished(&view, lasting).await;
+            }
+        }
+    }
+
+    async fn unlist_the_finished(&self, view: &View, mut away: Vec<NodeId>) {
+        let overdue = BTreeSet::from_iter(self.mesh.overdue());
+        let is_given_up = |it: &Member| is_sidecar(view, it) || overdue.contains(&it.peer.id);
+        let is_whole = view.members().iter().all(|it| it.is_live() || is_given_up(it));
+        away.retain(|id| {
+            let topics = self.topics_of(view, *id);
+            let is_answered_for = topics.is_empty() || self.is_taken_over(view, *id);
+            if overdue.contains(id) {
+                // Gossip tells of a backlog, which saves asking all nodes for as long as that lasts.
+                return view.failover_nodes(*id).next().is_none() && (is_answered_for || is_whole);
+            }
+            let has_died =
+                view.member(*id).is_some_and(|it| it.state == MemberState::Down && is_sidecar(view, it));
+            has_died
+                && is_whole
+                && is_answered_for
+                && topics.iter().all(|it| self.broker.replicates(it.as_str()))
+        });
+
+        let finished = self.without_backlog(away).await.into_iter();
+        let (due, early): (Vec<_>, Vec<_>) = finished.partition(|id| overdue.contains(id));
+        for id in due.into_iter().chain(self.without_uncopied(early).await) {
+            let host = view.member(id).and_then(|it| it.about.as_ref()).map_or("", |about| &about.hostname);
+            let time = span(view.forget_after(id).as_millis() as u64);
+            // One that has come back meanwhile is left alone.
+            self.mesh.unlist(id, host);
+            if overdue.contains(&id) {
+                tracing::info!(
+                    "{host} ({id}) has been away for {time}, its --forget-after, so it is no longer a member"
+                );
+            } else {
+                tracing::info!(
+                    "{host} ({id}) is down and has left no messages, so it is no longer listed. In case it is only cut off, \
+                     finished messages are kept until it has been away for {time}, or until `bruit members --forget {id}`"
+                );
+            }
+        }
+    }
+
+    /// Those of which no node has unfinished messages. That takes a response from every live member, which also shows that this
+    /// node is not just being cut off.
+    async fn without_backlog(&self, mut away: Vec<NodeId>) -> Vec<NodeId> {
+        if away.is_empty() {
+            return away;
+        }
+        let answers = self.mesh.request(Who::All, &QueuesRequest::Backlog, NORMAL).await;
+        if !answers.missing.is_empty() {
+            return Vec::new();
+        }
+
+        let reports = answers.nodes.into_iter().map(|node| node.value).chain([self.backlog()]);
+        let with_backlog =
+            BTreeSet::from_iter(reports.flat_map(|report| report.owners).map(|owner| owner.node));
+        away.retain(|id| !with_backlog.contains(id));
+        away
+    }
+
+    /// Those of the `dead` that had no message without a copy when a neighbour last asked. Their replicas cannot know that.
+    async fn without_uncopied(&self, mut dead: Vec<NodeId>) -> Vec<NodeId> {
+        if dead.is_empty() {
+            return dead;
+        }
+        let wanted = ReportQuery { sums: true, ..ReportQuery::default() };
+        let answers = self.mesh.request(Who::All, &wanted, NORMAL).await;
+        if !answers.missing.is_empty() {
+            return Vec::new();
+        }
+
+        let mut holdings = self.holdings();
+        holdings.extend(answers.nodes.into_iter().flat_map(|node| node.value.holdings));
+        dead.retain(|id| {
+            let latest = holdings.iter().filter(|it| it.node == *id).min_by_key(|it| it.as_of_ms);
+            latest.is_none_or(|it| it.uncopied == 0)
+        });
+        dead
+    }
+}
+
+/// The node that asks for all. Up to 0.6.0 that is the same one, if any keeps copies.
+fn decider(view: &View) -> Option<NodeId> {
+    let live = || view.members().iter().filter(|member| member.is_live());
+    live().find(|member| keeps_copies(view, member)).or_else(|| live().next()).map(|member| member.peer.id)
+}
+
+fn is_sidecar(view: &View, member: &Member) -> bool {
+    view.storage(member.peer.id).is_some_and(|disk| disk.is_transient)
+}

@@ -1,0 +1,163 @@
+//! Hosts that go are forgotten after their `forget_after`, and only what is lost with them raises an alarm.
+//!
+//! n4 and n5 have a region of their own, so each is the other's replica.
+
+use crate::doubts::{User, story_of_plan};
+
+const SHORT: &str = "forget_after = '30s'";
+
+fn story(
+    name: &str,
+    seconds: u64,
+    settings: &str,
+    faults: &[&str],
+    tell: impl AsyncFn(&User) + Copy + 'static,
+) {
+    let plan = format!(
+        "length = '{seconds}s'\nfaults = {faults:?}\nsettings = {{ warn_after = '5s', {settings} }}\n\
+         regions = {{ eu = ['a'], us = ['b'] }}\nnodes = {{ a = ['n1', 'n2', 'n3'], b = ['n4', 'n5'] }}\n\
+         topics.other = {{}}\nproducers.other = {{ topic = 'other', rate = '6/m', at = 'n1' }}"
+    );
+    story_of_plan(&plan, |_| {}, &format!("forgetting-{name}"), tell);
+}
+
+async fn members(user: &User, node: &str) -> usize {
+    user.ask(node, "GET /mesh/members", "").await["members"].as_array().unwrap().len()
+}
+
+/// Why the mesh is not safe, apart from nodes that are away.
+async fn hazards(user: &User) -> String {
+    let response = user.response_to("n1", "GET /health/safe?ignore_away=0s", "").await;
+    if response.contains(" 200 ") { String::new() } else { response }
+}
+
+/// Publish three messages at n4, and perhaps have them finished.
+async fn publish_at_n4(user: &User, are_consumed: bool) {
+    user.at(3).await.ask("n4", "POST /mpub?topic=t", "a\nb\nc").await;
+    if are_consumed {
+        let consumer = user.start_consumer("n1", "c", 9).await;
+        user.at(6).await;
+        assert_eq!(consumer.bodies.borrow().len(), 3);
+    }
+}
+
+#[test]
+fn a_host_is_awaited_for_the_time_that_it_has_announced() {
+    for verb in ["restart", "power-off"] {
+        let fault = format!("10s {verb} n3,n4 for 200s");
+        story(verb, 70, "n4.forget_after = '30s'", &[&fault], async |user| {
+            publish_at_n4(user, true).await;
+            assert_eq!(members(user.at(39).await, "n2").await, 5);
+            assert_eq!(members(user.at(60).await, "n2").await, 4, "n3 has a day");
+            assert_eq!(user.ask("n2", "GET /mesh/stats", "").await["fact_owners"], 4);
+        });
+    }
+}
+
+#[test]
+fn a_host_stays_until_its_messages_are_finished_and_then_holds_nothing_up() {
+    story("backlog", 130, SHORT, &["10s power-off n4 for 200s"], async |user| {
+        user.only_route().await;
+        publish_at_n4(user, false).await;
+        assert_eq!(members(user.at(70).await, "n1").await, 5);
+        assert!(user.is_anybody_awaited().await);
+
+        let _consumer = user.start_consumer("n1", "c", 9).await;
+        assert_eq!(members(user.at(90).await, "n1").await, 4);
+        user.ask("n1", "GET /health/safe", "").await;
+        assert!(!user.at(125).await.is_anybody_awaited().await);
+    });
+}
+
+#[test]
+fn a_sidecar_that_is_no_longer_listed_is_awaited_only_for_its_time() {
+    let plan = "length = '130s'\nfaults = '5s power-off n3 for 200s'\n\
+                settings = { hold_copies = false, forget_after = '80s', n1.hold_copies = true, n2.hold_copies = true }\n\
+                topics.other = {}\nproducers.other = { topic = 'other', rate = '6/m', at = 'n1' }";
+    let drain_on_stop = |plan: &mut bruit_chaos::Plan| {
+        (plan.config.drain_on_stop, plan.config.remember_drain) = (true, false)
+    };
+    story_of_plan(plan, drain_on_stop, "forgetting-sidecar", async |user| {
+        user.only_route().await;
+        assert_eq!(members(user.at(80).await, "n1").await, 2);
+        assert!(user.is_anybody_awaited().await);
+        assert!(!user.at(125).await.is_anybody_awaited().await);
+    });
+}
+
+#[test]
+fn the_smaller_side_of_a_long_partition_forgets_and_deletes_nothing_and_comes_back() {
+    story("partition", 190, SHORT, &["10s partition n4,n5 from n1,n2,n3 for 140s"], async |user| {
+        let consumer = user.start_consumer("n1", "c", 9).await;
+        user.set_unused("20s").await;
+        user.at(30).await.ask("n4", "POST /pub?topic=t", "apart").await;
+
+        assert_eq!([members(user.at(145).await, "n1").await, members(user, "n4").await], [3, 5]);
+        assert_eq!(user.channel_names("n4").await, ["c"]);
+
+        assert_eq!([members(user.at(185).await, "n1").await, members(user, "n4").await], [5, 5]);
+        assert_eq!(*consumer.bodies.borrow(), ["apart"]);
+        user.ask("n1", "GET /health/safe", "").await;
+    });
+}
+
+#[test]
+fn a_forgotten_host_returns_with_its_messages_and_is_awaited_again() {
+    let faults = ["10s partition n4 for 20s", "25s power-off n4 for 50s", "100s power-off n4 for 200s"];
+    story("return", 125, SHORT, &faults, async |user| {
+        let consumer = user.start_consumer("n1", "c", 9).await;
+        user.at(20).await.ask("n4", "POST /pub?topic=t", "alone").await;
+        assert_eq!(members(user.at(70).await, "n1").await, 4);
+        assert_eq!(members(user.at(95).await, "n1").await, 5);
+        assert_eq!(*consumer.bodies.borrow(), ["alone"]);
+        assert_eq!(members(user.at(120).await, "n1").await, 5);
+    });
+}
+
+#[test]
+fn when_most_hosts_have_stopped_unused_goes_on_after_their_time() {
+    story("scale-in", 100, SHORT, &["10s restart n3,n4,n5 for 200s"], async |user| {
+        user.set_unused("20s").await;
+        assert_eq!(user.at(39).await.channel_names("n1").await, ["c"]);
+        assert!(user.at(95).await.channel_names("n1").await.is_empty());
+    });
+}
+
+#[test]
+fn a_host_that_went_with_everything_consumed_is_no_loss_when_its_replica_goes_too() {
+    let stories = [
+        ("together", "", ["10s restart n4 for 200s", "10s restart n5 for 200s"]),
+        ("uncopied", ", topic_copies = ['t=1']", ["10s restart n4 for 200s", "10s restart n5 for 200s"]),
+        ("in-turn", "", ["10s power-off n4 for 200s", "17s power-off n5 for 200s"]),
+    ];
+    for (name, more, faults) in stories {
+        story(name, 80, &format!("{SHORT}{more}"), &faults, async |user| {
+            publish_at_n4(user, true).await;
+            assert_eq!(hazards(user.at(35).await).await, "");
+            assert_eq!(members(user.at(75).await, "n1").await, 3);
+            assert_eq!(hazards(user).await, "");
+        });
+    }
+}
+
+#[test]
+fn a_replica_that_went_with_copies_is_no_loss_once_their_owner_has_had_them_finished() {
+    let faults = ["10s power-off n5 for 200s", "40s restart n4 for 200s"];
+    story("replica", 150, "n4.forget_after = '5s', n5.forget_after = '110s'", &faults, async |user| {
+        publish_at_n4(user, false).await;
+        let _consumer = user.at(30).await.start_consumer("n1", "c", 9).await;
+        assert_eq!(members(user.at(145).await, "n1").await, 3);
+        assert_eq!(hazards(user).await, "");
+    });
+}
+
+#[test]
+fn unfinished_messages_that_went_with_both_their_hosts_are_reported_with_their_count() {
+    story("lost", 80, SHORT, &["10s power-off n4,n5 for 200s"], async |user| {
+        publish_at_n4(user, false).await;
+        assert!(hazards(user.at(35).await).await.contains("3 unread messages that no node serves"));
+        assert_eq!(members(user.at(75).await, "n1").await, 3);
+        let hazards = hazards(user).await;
+        assert!(hazards.contains("has not come back. Its messages are gone, 3 of them unread"), "{hazards}");
+    });
+}
