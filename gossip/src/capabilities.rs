@@ -67,6 +67,9 @@ pub enum Capability {
     /// It follows the policies `unused` and `unclaimed`, and tells when its channels were last used.
     #[doc(hidden)]
     UnusedChannels = 30,
+    /// As a server, it responds to a replica that stops, and then does not count on it.
+    #[doc(hidden)]
+    Stops = 31,
 }
 
 /// A set of capabilities. It may contain some that this version does not know.
@@ -107,6 +110,7 @@ impl Capabilities {
         .with(Capability::Buffers)
         .with(Capability::ImpliedChannels)
         .with(Capability::UnusedChannels)
+        .with(Capability::Stops)
         .with(Capability::Saving);
 
     /// What a node without a note can do at least. Its release may write none, or the note is still on its way.

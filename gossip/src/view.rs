@@ -207,6 +207,13 @@ impl View {
         self.storages.get(&id).map_or(crate::REMEMBERED, |said| said.forget_after)
     }
 
+    /// Whether a member says that it has been told to stop. Releases before 0.7.0 do not say.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_stopping(&self, id: NodeId) -> bool {
+        self.storages.get(&id).is_some_and(|said| said.is_stopping)
+    }
+
     /// Return what a member can do, or could when it last ran. `None` until it has said anything about itself.
     #[must_use]
     pub fn capabilities(&self, node: NodeId) -> Option<Capabilities> {

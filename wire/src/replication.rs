@@ -22,6 +22,7 @@
 //! 13        holders    a u64 each: all replicas that the server has for the stream's owner
 //! 14        leaving    this end retires and no node takes its place: the other is to read the backlog back
 //! 15        intact     this end has done that, and lacks nothing
+//! 16        stopping   the replica has been told to stop; the server repeats it once it no longer counts on the replica
 //! ```
 //!
 //! A replica that retains history sends `room` before its first mark. It answers `audit` with index records, which list
@@ -37,6 +38,9 @@
 const VERSION: u8 = 1;
 /// Length of a frame before its content.
 pub const HEAD: usize = 5;
+/// The whole frame `stopping`. [`Frame`] cannot grow, so it is read as [`Frame::Later`], and known by its first byte.
+#[doc(hidden)]
+pub const STOPPING: [u8; HEAD] = [16, 0, 0, 0, 0];
 /// Maximum length of any frame but records.
 const SHORT_MAX: u32 = 64 * 1024;
 /// Most owners in one open.

@@ -7,7 +7,7 @@
 //! ```text
 //! key   1 | the node's id
 //! value its generation (u64 LE) | flags: 1 keeps copies, 2 its disk has failed, 4 is new, 8 misses a seed,
-//!       16 is transient, 32 is full | capabilities (u64 LE) | interest
+//!       16 is transient, 32 is full, 64 is stopping | capabilities (u64 LE) | interest
 //!       | from which change of its fact on it lists all its channels (u64 LE), or 0
 //!       | for how many seconds it is to be awaited once it is gone (u32 LE)
 //!
@@ -29,6 +29,7 @@ const IS_NEW: u8 = 4;
 const MISSES_SEED: u8 = 8;
 const IS_TRANSIENT: u8 = 16;
 const IS_FULL: u8 = 32;
+const IS_STOPPING: u8 = 64;
 
 /// What a node says about its disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,6 +68,7 @@ pub(crate) struct Statement {
     /// See [`listing`](super::listing).
     pub(super) complete_from: Option<u64>,
     pub(crate) forget_after: Duration,
+    pub(crate) is_stopping: bool,
 }
 
 pub(super) fn storage_key(node: NodeId) -> Vec<u8> {
@@ -84,8 +86,17 @@ impl Catalogue {
         let interest = self.storages.get(&self.me).map(|said| said.interest.clone()).unwrap_or_default();
         let (capabilities, complete_from) = (Capabilities::OWN, self.listing.complete_from);
         let forget_after = self.forget_after;
-        let statement =
-            Statement { generation, storage, capabilities, interest, complete_from, forget_after };
+        let is_stopping =
+            self.storages.get(&self.me).is_some_and(|said| said.generation == generation && said.is_stopping);
+        let statement = Statement {
+            generation,
+            storage,
+            capabilities,
+            interest,
+            complete_from,
+            forget_after,
+            is_stopping,
+        };
         self.announce_statement(now, &statement)
     }
 
@@ -112,6 +123,17 @@ impl Catalogue {
         self.storages.get(&self.me).filter(|said| said.generation == generation).cloned()
     }
 
+    /// Say whether this node is stopping, once it has spoken of its disk. Return the note to broadcast.
+    pub(crate) fn announce_stopping(
+        &mut self,
+        now: Now,
+        generation: u64,
+        is_stopping: bool,
+    ) -> Option<(NewsKey, Bytes)> {
+        let said = self.storages.get(&self.me).filter(|said| said.generation == generation)?;
+        self.announce_statement(now, &Statement { is_stopping, ..said.clone() })
+    }
+
     /// Say which channels this node consumes, once it has spoken of its disk. Return the note to broadcast.
     pub(crate) fn announce_interest(
         &mut self,
@@ -134,8 +156,15 @@ impl Catalogue {
         if self.storages.get(&self.me) == Some(statement) {
             return None;
         }
-        let Statement { generation, storage, capabilities, interest, complete_from, forget_after } =
-            statement;
+        let Statement {
+            generation,
+            storage,
+            capabilities,
+            interest,
+            complete_from,
+            forget_after,
+            is_stopping,
+        } = statement;
         let seniority = match storage.seniority {
             Seniority::Established => 0,
             Seniority::New => IS_NEW,
@@ -145,6 +174,7 @@ impl Catalogue {
             | (u8::from(storage.has_failed) * HAS_FAILED)
             | (u8::from(storage.is_transient) * IS_TRANSIENT)
             | (u8::from(storage.is_full) * IS_FULL)
+            | (u8::from(*is_stopping) * IS_STOPPING)
             | seniority;
         let mut value =
             [&generation.to_le_bytes()[..], &[flags], &capabilities.to_bytes(), &interest.to_bytes()]
@@ -194,8 +224,16 @@ impl Catalogue {
         let generation = u64::from_le_bytes(*generation);
         let complete_from = take(&mut rest).map(u64::from_le_bytes).filter(|from| *from > 0);
         let forget_after = take(&mut rest).map_or(REMEMBERED, parse_forget_after);
-        let statement =
-            Statement { generation, storage, capabilities, interest, complete_from, forget_after };
+        let is_stopping = has(IS_STOPPING);
+        let statement = Statement {
+            generation,
+            storage,
+            capabilities,
+            interest,
+            complete_from,
+            forget_after,
+            is_stopping,
+        };
         self.storages.insert(node, statement);
     }
 
@@ -286,6 +324,27 @@ mod tests {
         let mut hearer = Catalogue::new(NodeId::new(2), 1, About::default());
         hearer.hear_note(NOW, &teller.announce_storage(NOW, 3, storage(true)).unwrap().1);
         assert_eq!(hearer.storages[&node].interest, interest);
+    }
+
+    #[test]
+    fn a_stop_outlasts_news_of_the_disk_but_not_a_restart() {
+        let (node, seniority) = (NodeId::new(1), Seniority::Established);
+        let storage = |is_full| Storage {
+            holds_copies: true,
+            has_failed: false,
+            is_full,
+            is_transient: false,
+            seniority,
+        };
+        let mut teller = Catalogue::new(node, 3, About::default());
+        teller.announce_storage(NOW, 3, storage(false)).unwrap();
+        teller.announce_stopping(NOW, 3, true).unwrap();
+
+        let mut hearer = Catalogue::new(NodeId::new(2), 1, About::default());
+        for (generation, is_stopping) in [(3, true), (4, false)] {
+            hearer.hear_note(NOW, &teller.announce_storage(NOW, generation, storage(true)).unwrap().1);
+            assert_eq!(hearer.storages[&node].is_stopping, is_stopping);
+        }
     }
 
     #[test]

@@ -168,6 +168,13 @@ impl Mesh {
         self.tell_notes(notes);
     }
 
+    /// Say whether this node is stopping, and tell the others.
+    #[doc(hidden)]
+    pub fn announce_stopping(&mut self, now: Now, is_stopping: bool) {
+        let written = self.catalogue.announce_stopping(now, self.me.generation, is_stopping);
+        self.tell_written(now, Vec::from_iter(written));
+    }
+
     /// Say which channels this node consumes, and tell the others.
     pub(super) fn announce_interest(&mut self, now: Now, interest: crate::Interest) {
         let notes = self.catalogue.announce_interest(now, self.me.generation, interest);

@@ -46,6 +46,12 @@ impl MeshHandle {
         self.core.input(Input::Storage(storage));
     }
 
+    /// Say whether this node has been told to stop.
+    #[doc(hidden)]
+    pub fn announce_stopping(&self, is_stopping: bool) {
+        self.core.with_mesh(|mesh, now| mesh.announce_stopping(now, is_stopping));
+    }
+
     /// Whether this life of a node has said that it has handed over its messages. Earlier releases never do.
     pub fn has_retired(&self, peer: &Peer) -> bool {
         self.core.state.lock().mesh.has_retired(peer)
