@@ -11,7 +11,7 @@ use bruit_policy::QUOTA;
 use crate::{
     data::DataError,
     error::RunError,
-    running::{Clients, start},
+    running::{Cause, Clients, start},
 };
 
 /// The data lies one level down, so that a node which is given the same directory cannot take it for its own.
@@ -73,7 +73,7 @@ pub async fn open_buffer_with(
             _ = &mut node.tasks.committed => true,
             () = exiting.told() => false,
         };
-        if let Err(error) = node.stop(died).await {
+        if let Err(error) = node.stop(if died { Cause::Died } else { Cause::Told }).await {
             tracing::error!("the buffer has failed: {error}");
         }
         end.tell();

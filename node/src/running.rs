@@ -44,6 +44,8 @@ use crate::{
 const CLOSING: Duration = Duration::from_millis(100);
 /// How long a stop waits for failed messages to become dead letters.
 const DEAD_LETTERING: Duration = Duration::from_secs(1);
+/// How long it waits for its last events to be written and copied.
+const LAST_EVENTS: Duration = Duration::from_secs(1);
 /// How long HTTP requests in progress may then take to finish.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
@@ -137,22 +139,22 @@ fn run_boxed<'a>(
 
             let watching = watch_address(node.queues.node(), address, &node.exiting);
             let mut better = None;
-            let died = tokio::select! {
+            let cause = tokio::select! {
                 biased;
-                _ = &mut node.tasks.committed => true,
-                () = &mut shutdown => false,
-                Ok(()) = &mut node.retired => false,
+                _ = &mut node.tasks.committed => Cause::Died,
+                () = &mut shutdown => Cause::Told,
+                Ok(()) = &mut node.retired => Cause::Told,
                 winner = node.queues.node().mesh.displaced() => {
                     displaced_by = Some(winner);
-                    false
+                    Cause::StartsAgain
                 }
                 Ok(new) = watching => {
                     tracing::warn!("this host's address has changed to {}: starting again to announce that", new.ip);
                     better = Some(new);
-                    false
+                    Cause::StartsAgain
                 }
             };
-            let mut data = node.stop(died).await?;
+            let mut data = node.stop(cause).await?;
             if displaced_by.is_none() && better.is_none() {
                 return Ok(());
             }
@@ -205,6 +207,17 @@ fn keep_ports(config: &mut Config, ready: &Ready) {
 pub(crate) enum Clients {
     OverSockets,
     InProcess,
+}
+
+/// Why a node stops.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// It was told to. Its disk may go too.
+    Told,
+    /// It starts again in this process.
+    StartsAgain,
+    /// The commit loop has ended because of a bug.
+    Died,
 }
 
 /// A running node, with what is needed to stop it.
@@ -381,8 +394,8 @@ async fn serve_http(
 
 impl Running {
     /// Hand over what consumers have and stop whatever brings messages in, then the mesh, then the commit loop, so that everything received is written,
-    /// copied and answered. `died` means that the commit loop has already ended because of a bug.
-    pub(crate) async fn stop(self, died: bool) -> Result<DataDirectory, RunError> {
+    /// copied and answered.
+    pub(crate) async fn stop(self, cause: Cause) -> Result<DataDirectory, RunError> {
         let Self {
             deliveries,
             queues,
@@ -398,7 +411,11 @@ impl Running {
             exiting: _,
             app: _app,
         } = self;
-        let homes = &queues.node().homes;
+        let node @ NodeParts { homes, replication, config, .. } = queues.node();
+        let (began, died) = (Instant::now(), cause == Cause::Died);
+        if cause == Cause::Told {
+            replication.begin_stop();
+        }
         if !died {
             queues.stop_moving().await;
             homes.hand_over().await;
@@ -406,11 +423,17 @@ impl Running {
         deliveries.stop(&exit).await;
         let broker = deliveries.broker;
         broker.close_clients();
+        let copied = async {
+            flush_closed(&broker).await;
+            if cause == Cause::Told {
+                pass_on(node, began + config.stop_timeout).await;
+            }
+        };
         let died = died
             || tokio::select! {
                 biased;
                 _ = &mut tasks.committed => true,
-                () = flush_closed(&broker) => false,
+                () = copied => false,
             };
         homes.parted().await;
         if !died {
@@ -456,6 +479,18 @@ async fn flush_closed(broker: &Broker) {
     let _ = timeout(CLOSING, broker.drained()).await;
     let _ = timeout(DEAD_LETTERING, broker.dead_letters_moved()).await;
     drain::flush_before_leaving(broker).await;
+}
+
+/// Wait until nodes that stay have the unfinished messages, and name those that they may lack at the `deadline`.
+async fn pass_on(node: &NodeParts, deadline: Instant) {
+    let unpassed = node.replication.pass_on(deadline).await;
+    if !unpassed.is_empty() {
+        let told = async {
+            node.watch.record_unpassed(&unpassed).await;
+            node.replication.flush().await;
+        };
+        let _ = timeout(LAST_EVENTS, told).await;
+    }
 }
 
 /// Apply the policies now, and again whenever they change.

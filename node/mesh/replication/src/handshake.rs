@@ -100,7 +100,7 @@ impl Replication {
                 }
                 Received::Frame(Frame::Room(_)) => greeting.retains_history = true,
                 Received::Records(chunk) => chunks.push(chunk),
-                Received::Frame(_) => {}
+                Received::Frame(_) | Received::Stopping => {}
             }
             self.progressed(task.id, Progress::Answered { is_full: greeting.is_out_of_room });
         }
@@ -244,7 +244,7 @@ impl Replication {
                 Received::Records(chunk) => chunk,
                 Received::Frame(Frame::Mark(_)) => return Ok(self.settled(tickets).await?),
                 Received::Frame(Frame::Refuse(why)) => return Err(Ended::by_refusal(why, Ended::Failed)),
-                Received::Frame(_) => continue,
+                Received::Frame(_) | Received::Stopping => continue,
             };
             check(&chunk, &task.route.owners, &BTreeSet::new()).map_err(io::Error::other)?;
             self.broker.wait_for_room().await;

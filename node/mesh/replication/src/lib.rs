@@ -3,7 +3,7 @@
 //! [`bruit_control`] makes all decisions, and explains why nothing is lost. The rest is the shell around it. [`steering`] gives it the
 //! facts and carries out the result. A stream starts with a [`handshake`]; [`send`] and [`receive`] are its two ends,
 //! [`frames`] reads it and [`check`] validates it. [`failover`] serves the topics of absent owners. [`drain`] and
-//! [`handover`] retire a node. [`saved`] remembers the replicas across restarts, and [`clocks`] tells the time.
+//! [`handover`] retire a node, and [`stop`] passes its last copies on. [`saved`] remembers the replicas across restarts, and [`clocks`] tells the time.
 //! [`probes`] measures how fast other nodes are.
 //!
 //! **Invariants:** a replica confirms after its own sync, and never waits for its own replicas. A publisher never waits
@@ -28,6 +28,7 @@ mod retirees;
 mod saved;
 mod send;
 mod steering;
+mod stop;
 mod stopwatch;
 mod task;
 #[cfg(test)]
@@ -48,12 +49,17 @@ use bruit_broker::Broker;
 use bruit_cluster::MeshHandle;
 use bruit_config::{Config, Options};
 use bruit_control::{Control, Wishes};
-use bruit_env::{Env, exit::Exiting};
+use bruit_env::{
+    Env,
+    exit::{self, Exit, Exiting},
+};
 use bruit_gossip::NodeId;
 use bruit_wire::peer::Purpose;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+#[doc(hidden)]
+pub use self::stop::Unpassed;
 use self::{clocks::AwakeClock, steering::State};
 pub use self::{
     handover::Handover,
@@ -84,6 +90,9 @@ pub struct Replication {
     batch_sent: Notify,
     /// Has the streams from servers look whether a drain waits for theirs to read back.
     leaving: Notify,
+    /// Tell the streams from servers that this node stops.
+    stop: Exit,
+    stopping: Exiting,
     /// The holders of this node's copies as the disk has them. Locked while the file is written.
     saved: tokio::sync::Mutex<BTreeSet<NodeId>>,
     /// Held while served topics are made anew, and while a fetched chunk is staged. A reload that met such a chunk half way
@@ -137,6 +146,7 @@ impl Replication {
         };
         let mut control = Control::new(mesh.node_id(), wishes, holders.clone(), owners);
         control.confine_to_region(options.copies_within_region);
+        let (stop, stopping) = exit::channel();
         let replication = Arc::new(Self {
             env: env.clone(),
             broker: Arc::clone(broker),
@@ -152,6 +162,8 @@ impl Replication {
             is_busy: AtomicBool::new(false),
             batch_sent: Notify::new(),
             leaving: Notify::new(),
+            stop,
+            stopping,
             saved: holders.into(),
             loading: tokio::sync::Mutex::default(),
             drain_turn: tokio::sync::Mutex::default(),

@@ -4,9 +4,12 @@
 
 use std::{
     collections::{BTreeSet, VecDeque},
-    future::poll_fn,
+    future::{pending, poll_fn},
     io,
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     task::Poll,
     time::Duration,
 };
@@ -16,7 +19,10 @@ use bruit_cluster::{BulkStream, SendHalf};
 use bruit_control::{InboundId, Offer, Refusal};
 use bruit_env::exit::{self, Exiting};
 use bruit_gossip::NodeId;
-use bruit_wire::{TopicKey, replication::Frame};
+use bruit_wire::{
+    TopicKey,
+    replication::{Frame, STOPPING},
+};
 use parking_lot::Mutex;
 use tokio::{
     select,
@@ -65,6 +71,8 @@ struct Receiver {
     signal: Arc<Signal>,
     /// Woken by [`Frame::Leaving`].
     server_leaves: Notify,
+    /// Whether the server was told that this node stops.
+    has_told_stop: AtomicBool,
     stop: Exiting,
 }
 
@@ -118,6 +126,7 @@ pub(super) async fn serve(
         owed: Mutex::default(),
         signal: Arc::default(),
         server_leaves: Notify::new(),
+        has_told_stop: AtomicBool::new(false),
         stop: stop.clone(),
     });
     let mut has_greeted = false;
@@ -192,7 +201,7 @@ async fn send_requested(
         match replication.within(HANDSHAKE, frames.next()).await? {
             Received::Records(chunk) => wanted.read(&chunk),
             Received::Frame(Frame::Mark(_)) => break,
-            Received::Frame(_) => {}
+            Received::Frame(_) | Received::Stopping => {}
         }
     }
     if wanted.0.is_empty() {
@@ -248,7 +257,22 @@ impl Receiver {
             outcome = replication.env.spawn.run(following) => outcome?,
             outcome = self.announce_leaving() => outcome,
             outcome = self.read_back_on_request() => outcome,
+            outcome = self.announce_stop() => outcome,
         }
+    }
+
+    async fn announce_stop(&self) -> io::Result<()> {
+        self.replication.stopping.told().await;
+        self.tell_if_stopping(&mut *self.send.lock().await).await?;
+        pending().await
+    }
+
+    /// Tell the server once that this node stops, if it does.
+    async fn tell_if_stopping(&self, send: &mut SendHalf) -> io::Result<()> {
+        if self.replication.stopping.is_told() && !self.has_told_stop.swap(true, Ordering::Relaxed) {
+            send.write(STOPPING.to_vec()).await?;
+        }
+        Ok(())
     }
 
     /// Before the server retires, make sure that its messages can be read here.
@@ -331,6 +355,7 @@ impl Receiver {
                 Received::Frame(Frame::Release(released)) if owners.contains(&NodeId::new(released)) => {
                     background.run(Arc::clone(self).release(released)).await??;
                 }
+                Received::Stopping => replication.state.lock().control.relieved(self.id),
                 Received::Frame(_) => {}
             }
         }
@@ -398,7 +423,10 @@ impl Receiver {
                 commits.outcome(*ticket).map_err(io::Error::other)?;
             }
             if let Some(mark) = reached.iter().rev().find_map(|(_, mark)| mark.as_ref()) {
-                put(&mut *send.lock().await, &[Frame::Mark(*mark)]).await?;
+                let mut send = send.lock().await;
+                // First this: the stop may have found nothing to wait for, and would not look after these messages.
+                self.tell_if_stopping(&mut send).await?;
+                put(&mut send, &[Frame::Mark(*mark)]).await?;
             }
         }
     }
@@ -441,12 +469,15 @@ impl Replication {
         if !self.broker.commits().outbox.config().hold {
             return Err("it keeps no copies (--hold-copies=false)");
         }
+        let has_copies =
+            || offer.owners.iter().any(|owner| self.broker.replicas_of(owner.bits()).next().is_some());
+        if self.stopping.is_told() && !has_copies() {
+            return Err("it is stopping");
+        }
         if self.room_for_copies().await > 0 {
             return Ok(false);
         }
-        let has_copies =
-            offer.owners.iter().any(|owner| self.broker.replicas_of(owner.bits()).next().is_some());
-        if is_current && has_copies { Ok(true) } else { Err(NO_ROOM) }
+        if is_current && has_copies() { Ok(true) } else { Err(NO_ROOM) }
     }
 
     /// Have the control answer an offer. If it is taken, return the stream's owners, and what tells it to end.

@@ -22,7 +22,11 @@ use bruit_cluster::{BulkStream, SendHalf, pacing::Work};
 use bruit_control::{Progress, Share};
 use bruit_gossip::{NodeId, Peer};
 use bruit_journal::record::Record;
-use bruit_wire::{TopicKey, peer::Purpose, replication::Frame};
+use bruit_wire::{
+    TopicKey,
+    peer::Purpose,
+    replication::{Frame, STOPPING},
+};
 use parking_lot::Mutex;
 use tokio::{
     select,
@@ -80,6 +84,8 @@ struct Sender {
     stored: Notify,
     /// Woken by [`Frame::Leaving`].
     leaving: Notify,
+    /// Woken by [`Received::Stopping`].
+    stopping: Notify,
 }
 
 /// Keep a replica up to date until it is released.
@@ -122,6 +128,7 @@ pub(super) async fn run(replication: &Arc<Replication>, task: &Arc<Task>) -> Res
         confirmed: Notify::new(),
         stored: Notify::new(),
         leaving: Notify::new(),
+        stopping: Notify::new(),
     });
     let (answered, answers) = mpsc::channel(1);
     select! {
@@ -184,6 +191,11 @@ impl Sender {
                     }
                 }
                 Received::Frame(Frame::Refuse(why)) => return Err(Ended::by_refusal(why, Ended::Failed)),
+                Received::Stopping => {
+                    self.replication.state.lock().control.note_stopping(self.task.route.peer);
+                    self.replication.woken.notify_one();
+                    self.stopping.notify_one();
+                }
                 Received::Frame(_) => {}
             }
         }
@@ -207,7 +219,20 @@ impl Sender {
             ended = self.keep_comparing(greeting, answers) => ended,
             ended = self.read_back_on_request() => ended,
             ended = self.announce_leaving() => ended,
+            ended = self.relieve() => ended,
         }
+    }
+
+    /// Confirm that the replica may stop, unless this node is about to go and has counted on it.
+    async fn relieve(&self) -> io::Result<()> {
+        let replication = &self.replication;
+        self.stopping.notified().await;
+        // A drain holds its turn from its last look at the replicas until the node has left.
+        drop(replication.drain_turn().await);
+        if !replication.mesh.has_left() && replication.state.lock().control.may_relieve() {
+            self.stream.lock().await.write(STOPPING.to_vec()).await?;
+        }
+        pending().await
     }
 
     /// Have the replica read its copies back whenever a drain of this node waits for that.

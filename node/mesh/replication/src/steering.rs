@@ -207,6 +207,8 @@ impl Replication {
         control.extend_timeouts(self.extra_time());
         control.note_overload(self.time_for_overload());
         control.allow_for(view.members().iter().filter_map(|member| Some((member.peer.id, member.rtt?))));
+        let others = view.members().iter().map(|member| member.peer).filter(|peer| peer.id != view.me());
+        others.filter(|peer| view.is_stopping(peer.id)).for_each(|peer| control.note_stopping(peer));
         // A comparison that has come across damage asks for this before it reports, so no decision rests on it.
         for owner in self.broker.take_resync_requests() {
             control.resync(owner.map_or(view.me(), NodeId::new));
@@ -367,6 +369,9 @@ impl Replication {
         };
         if view.storage(view.me()) != Some(storage) && !self.mesh.has_left() {
             self.mesh.announce_storage(storage);
+        }
+        if view.is_stopping(view.me()) != state.control.is_stopping() && !self.mesh.has_left() {
+            self.mesh.announce_stopping(state.control.is_stopping());
         }
 
         // This outlasts the replica, which may be replaced before the owner is forgotten.

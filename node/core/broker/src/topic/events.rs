@@ -24,13 +24,16 @@ impl Topic {
         self.is_reserved() && self.core.lock().channels.is_empty()
     }
 
-    /// Publish events, and wait until they are on this node's disk. A node that is draining, alone or low on disk space
+    /// Publish events, and wait until they are on this node's disk. A node that is stopping, draining, alone or low on disk space
     /// refuses clients, but still records events: that is when they matter most.
     ///
     /// # Errors
     /// The journal cannot be written, or the topic was deleted.
     pub async fn publish_events(self: &Arc<Self>, bodies: &[Vec<u8>]) -> Result<(), Refused> {
-        self.shared.admission.check_running()?;
+        match self.shared.admission.check_running() {
+            Ok(()) | Err(Refused::Exiting) => {}
+            Err(refused) => return Err(refused),
+        }
         let ticket = {
             let stage = Some(self.stage.lock()).filter(|stage| !stage.closed).ok_or(Refused::Exiting)?;
             let mut stager = Stager::new(self, stage, self.shared.clock.timestamp());

@@ -24,6 +24,14 @@ pub(crate) struct Inbound {
     /// When it was opened, until gossip agrees that the server lives.
     pub(crate) ahead_of_gossip: Option<Time>,
     read_back: ReadBack,
+    /// Whether the server has confirmed that it knows of this node's stop.
+    pub(crate) is_relieved: bool,
+}
+
+impl Inbound {
+    pub(crate) const fn server(&self) -> NodeId {
+        self.offer.server
+    }
 }
 
 /// Whether a server has checked its own disk since this node's drain began.
@@ -131,10 +139,9 @@ impl Control {
         }
         let id = InboundId(self.next_number());
         let (ahead_of_gossip, read_back) = (Some(self.facts.now), ReadBack::Unasked);
-        self.inbound.insert(
-            id,
-            Inbound { offer, owners: taken.clone(), has_merged: false, ahead_of_gossip, read_back },
-        );
+        let (owners, has_merged, is_relieved) = (taken.clone(), false, false);
+        self.inbound
+            .insert(id, Inbound { offer, owners, has_merged, ahead_of_gossip, read_back, is_relieved });
         Ok((id, taken))
     }
 

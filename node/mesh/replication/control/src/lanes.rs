@@ -159,6 +159,7 @@ impl Control {
             && !self.lane(owner).passed_over.get(&id).is_some_and(has_refused)
             && !self.streams.values().any(|stream| stream.peer.id == id && stream.is_out_of_room)
             && !self.would_ignore(owner, node)
+            && !self.is_ruled_out_by_stop(owner, node)
     }
 
     /// An earlier release that comes first in serving an owner drops what this node sends, and confirms it all the same.
@@ -254,7 +255,8 @@ impl Control {
         if standing == ReleaseState::Released {
             return;
         }
-        if !owners.iter().all(is_replaced) {
+        // A replica that stops with this node may come back with it, and would have to get everything again.
+        if self.is_stopping() || !owners.iter().all(is_replaced) {
             return self.set_standing(id, ReleaseState::Stays);
         }
 

@@ -40,6 +40,7 @@ mod regions;
 mod safety;
 mod search;
 mod stand_ins;
+mod stops;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -52,6 +53,8 @@ use std::{
 
 use bruit_gossip::NodeId;
 
+#[doc(hidden)]
+pub use self::stops::Fate;
 pub use self::{
     facts::{Facts, Node},
     inbound::{Offer, Refusal},
@@ -62,7 +65,7 @@ pub use self::{
 };
 use self::{
     inbound::Inbound, latency::Latencies, owners::Owner, passed_over::PassedOver, search::Search,
-    stand_ins::Places, turns::Turn,
+    stand_ins::Places, stops::Stops, turns::Turn,
 };
 
 /// Time since the start, without this node's own pauses.
@@ -179,6 +182,7 @@ pub struct Control {
     returning_since: Option<Time>,
     /// Since when this node is being drained.
     draining_since: Option<Time>,
+    stops: Stops,
     /// See [`Control::extend_timeouts`].
     extra_time: Duration,
     /// See [`Control::note_overload`].
@@ -214,6 +218,7 @@ impl Control {
             is_refusing,
             returning_since: Some(Time::ZERO),
             draining_since: None,
+            stops: Stops::default(),
             extra_time: Duration::ZERO,
             overload: Duration::ZERO,
             latencies: Latencies::default(),
@@ -235,6 +240,7 @@ impl Control {
         }
         self.facts = facts;
         self.note_arrivals();
+        self.forget_past_stops();
         if was_draining != self.facts.is_draining() {
             self.draining_since = self.facts.is_draining().then_some(self.facts.now);
             self.review_all();
@@ -295,6 +301,7 @@ impl Control {
     pub fn is_busy(&self) -> bool {
         let now = self.facts.now;
         self.holds_back()
+            || self.is_stopping()
             || (self.short_since.is_some() && self.expects_replica())
             || self.streams.values().any(|stream| stream.answered().is_none())
             || self.lanes.values().flat_map(|lane| lane.passed_over.values()).any(|one| one.is_due_soon(now))

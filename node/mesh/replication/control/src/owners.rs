@@ -19,7 +19,7 @@ use bruit_gossip::{MemberState, NodeId, Peer, rank};
 use crate::{Action, Control, Facts, Lane, Node, Time};
 
 /// How long an owner is away before its messages are served by another node. Most restarts are faster.
-const FAILOVER_DELAY: Duration = Duration::from_secs(5);
+pub(crate) const FAILOVER_DELAY: Duration = Duration::from_secs(5);
 /// The delay if its process is known to be dead. A paused or unreachable one gets the full delay.
 const KILLED_DELAY: Duration = Duration::from_millis(1500);
 /// How much longer a replica waits if it knows of one that comes first. That one will open a stream to it.
@@ -167,12 +167,12 @@ impl Owner {
             && facts.nodes.values().any(|node| node.peer.id != facts.me && node.is_live())
     }
 
-    /// When to take over, if the owner is away and stays so.
-    fn due(&self, id: NodeId, facts: &Facts) -> Option<Time> {
+    /// When to take over, if the owner is away and stays so. `is_urgent` says that this node stops, and has to pass the messages on.
+    fn due(&self, id: NodeId, facts: &Facts, is_urgent: bool) -> Option<Time> {
         let (silent_since, away_since) = self.silent_since.zip(self.away_since)?;
         let has_failed = facts.nodes.get(&id).is_some_and(|node| node.is_live());
         let is_gone = has_failed || self.is_on_its_way_out(id, facts) || self.is_dead == Some(true);
-        let mut due = away_since + if is_gone { Duration::ZERO } else { FAILOVER_DELAY };
+        let mut due = away_since + if is_gone || is_urgent { Duration::ZERO } else { FAILOVER_DELAY };
 
         // A server restarts its streams now and then. Taking over in such a gap would only repeat messages.
         let is_there =
@@ -182,6 +182,9 @@ impl Owner {
         }
         if !facts.has_settled {
             due = due.max(SETTLING);
+        }
+        if is_urgent {
+            return Some(due);
         }
         // A full replica has missed the latest messages, and could not fetch them.
         let claim = |node: NodeId| (!facts.is_full(node), rank(id, node));
@@ -232,6 +235,8 @@ impl Control {
     }
 
     fn tend_followed(&mut self, id: NodeId) -> Option<Action> {
+        let has_backlog = |owner: &Owner| owner.left == Left::Backlog && owner.surveyed.is_some();
+        let is_urgent = self.is_stopping() && has_backlog(self.owners.get(&id)?) && self.has_heir(id);
         let (facts, owner) = (&self.facts, self.owners.get_mut(&id)?);
         let silent_for = facts.now.saturating_sub(owner.silent_since?);
         if owner.left == Left::NoCopies {
@@ -245,7 +250,7 @@ impl Control {
             return is_over.then(|| self.owners.remove(&id)).map(|_| Action::Purge(id));
         }
 
-        if owner.due(id, facts)? <= facts.now && !facts.has_failed {
+        if owner.due(id, facts, is_urgent)? <= facts.now && !facts.has_failed {
             owner.role = Role::TakingOver;
             return None;
         }

@@ -4,7 +4,7 @@ use bruit_gossip::NodeId;
 
 use crate::{Control, ReleaseState, Share, Stream, StreamId};
 
-/// What the full replicas of one owner have. Those that are being drained are left out.
+/// What the full replicas of one owner have. Those that stop or are being drained are left out.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Safety {
     /// How many of them lack no unfinished message.
@@ -118,10 +118,8 @@ impl Control {
     /// What is safe of an owner that this node serves, which may be itself. `None` for other owners.
     pub fn safety(&self, owner: NodeId) -> Option<Safety> {
         self.lanes.get(&owner)?;
-        let stays =
-            |stream: &Stream| self.facts.nodes.get(&stream.peer.id).is_some_and(|node| !node.is_draining());
         let streams: Vec<(StreamId, &Stream)> =
-            self.full_streams(owner).filter(|(_, stream)| stays(stream)).collect();
+            self.full_streams(owner).filter(|(_, stream)| self.stays(stream.peer.id)).collect();
         let histories: Option<Vec<bool>> =
             streams.iter().map(|(_, stream)| self.has_history(owner, stream)).collect();
         let comparisons = streams.iter().filter_map(|(_, stream)| stream.comparison);

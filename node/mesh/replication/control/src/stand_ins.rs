@@ -166,6 +166,11 @@ impl Control {
             !node.is_draining() && node.storage.is_none_or(|disk| disk.holds_copies && !disk.has_failed)
         };
         self.facts.nodes.get(&node).filter(may_return)?;
+        // A node that stops cannot wait for a replica to come back.
+        let responds = || self.stream_to(owner, node).is_some_and(|(_, stream)| !self.is_silent(stream));
+        if self.is_stopping() && !(self.stays(node) && responds()) {
+            return None;
+        }
         if let Some((_, stream)) = self.stream_to(owner, node) {
             if stream.is_out_of_room || stream.standing != ReleaseState::Stays {
                 return None;

@@ -107,6 +107,15 @@ impl EventLog {
         }
     }
 
+    /// Write the events that have been recorded since the node began to exit.
+    pub(crate) async fn write_last(&self) {
+        if self.broker.is_reserved(EVENTS)
+            && let Err(refused) = self.write().await
+        {
+            tracing::warn!("cannot write the last events: {refused}");
+        }
+    }
+
     /// Whether a user had a topic of this name before it was reserved.
     async fn has_foreign_messages(&self) -> bool {
         let Some(topic) = self.broker.topic(EVENTS) else { return false };

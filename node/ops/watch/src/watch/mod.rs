@@ -47,6 +47,7 @@ mod sought;
 pub mod team;
 mod team_snapshot;
 mod totals;
+mod unpassed;
 mod vanished;
 mod worker_stats;
 
