@@ -2,6 +2,8 @@
 //!
 //! n4 and n5 have a region of their own, so each is the other's replica.
 
+use serde_json::Value;
+
 use crate::doubts::{User, story_of_plan};
 
 const SHORT: &str = "forget_after = '30s'";
@@ -14,7 +16,7 @@ fn story(
     tell: impl AsyncFn(&User) + Copy + 'static,
 ) {
     let plan = format!(
-        "length = '{seconds}s'\nfaults = {faults:?}\nsettings = {{ warn_after = '5s', {settings} }}\n\
+        "length = '{seconds}s'\nfaults = {faults:?}\nsettings = {{ warn_after = '5s', b.copies_within_region = true, {settings} }}\n\
          regions = {{ eu = ['a'], us = ['b'] }}\nnodes = {{ a = ['n1', 'n2', 'n3'], b = ['n4', 'n5'] }}\n\
          topics.other = {{}}\nproducers.other = {{ topic = 'other', rate = '6/m', at = 'n1' }}"
     );
@@ -27,8 +29,10 @@ async fn members(user: &User, node: &str) -> usize {
 
 /// Why the mesh is not safe, apart from nodes that are away.
 async fn hazards(user: &User) -> String {
-    let response = user.response_to("n1", "GET /health/safe?ignore_away=0s", "").await;
-    if response.contains(" 200 ") { String::new() } else { response }
+    let response = user.response_to("n1", "GET /health/safe", "").await;
+    let verdict: Value = serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap();
+    let reasons = verdict["reasons"].as_array().unwrap().iter();
+    reasons.filter(|it| it["code"] != "down" && it["code"] != "stopped").map(Value::to_string).collect()
 }
 
 /// Publish three messages at n4, and perhaps have them finished.
@@ -44,8 +48,8 @@ async fn publish_at_n4(user: &User, are_consumed: bool) {
 #[test]
 fn a_host_is_awaited_for_the_time_that_it_has_announced() {
     for verb in ["restart", "power-off"] {
-        let fault = format!("10s {verb} n3,n4 for 200s");
-        story(verb, 70, "n4.forget_after = '30s'", &[&fault], async |user| {
+        let [n3, n4] = ["n3", "n4"].map(|node| format!("10s {verb} {node} for 200s"));
+        story(verb, 70, "n4.forget_after = '30s'", &[&n3, &n4], async |user| {
             publish_at_n4(user, true).await;
             assert_eq!(members(user.at(39).await, "n2").await, 5);
             assert_eq!(members(user.at(60).await, "n2").await, 4, "n3 has a day");
@@ -116,7 +120,8 @@ fn a_forgotten_host_returns_with_its_messages_and_is_awaited_again() {
 
 #[test]
 fn when_most_hosts_have_stopped_unused_goes_on_after_their_time() {
-    story("scale-in", 100, SHORT, &["10s restart n3,n4,n5 for 200s"], async |user| {
+    let faults = ["10s restart n3 for 200s", "10s restart n4 for 200s", "10s restart n5 for 200s"];
+    story("scale-in", 100, SHORT, &faults, async |user| {
         user.set_unused("20s").await;
         assert_eq!(user.at(39).await.channel_names("n1").await, ["c"]);
         assert!(user.at(95).await.channel_names("n1").await.is_empty());
@@ -127,8 +132,8 @@ fn when_most_hosts_have_stopped_unused_goes_on_after_their_time() {
 fn a_host_that_went_with_everything_consumed_is_no_loss_when_its_replica_goes_too() {
     let stories = [
         ("together", "", ["10s restart n4 for 200s", "10s restart n5 for 200s"]),
-        ("uncopied", ", topic_copies = ['t=1']", ["10s restart n4 for 200s", "10s restart n5 for 200s"]),
-        ("in-turn", "", ["10s power-off n4 for 200s", "17s power-off n5 for 200s"]),
+        ("uncopied", ", topic_copies = 't=1'", ["10s restart n4 for 200s", "10s restart n5 for 200s"]),
+        ("in-turn", "", ["10s power-off n4 for 200s", "17s restart n5 for 200s"]),
     ];
     for (name, more, faults) in stories {
         story(name, 80, &format!("{SHORT}{more}"), &faults, async |user| {
@@ -155,7 +160,8 @@ fn a_replica_that_went_with_copies_is_no_loss_once_their_owner_has_had_them_fini
 fn unfinished_messages_that_went_with_both_their_hosts_are_reported_with_their_count() {
     story("lost", 80, SHORT, &["10s power-off n4,n5 for 200s"], async |user| {
         publish_at_n4(user, false).await;
-        assert!(hazards(user.at(35).await).await.contains("3 unread messages that no node serves"));
+        let unserved = hazards(user.at(35).await).await;
+        assert!(unserved.contains("3 unread messages that no node serves"), "{unserved}");
         assert_eq!(members(user.at(75).await, "n1").await, 3);
         let hazards = hazards(user).await;
         assert!(hazards.contains("has not come back. Its messages are gone, 3 of them unread"), "{hazards}");
