@@ -109,10 +109,11 @@ pub(crate) async fn run(
 
 fn command(binary: &Binary, config: &Config) -> Command {
     let free = SocketAddr::from((INSIDE, 0));
+    let gossip = SocketAddr::from((INSIDE, config.mesh.gossip_address.map_or(0, |address| address.port())));
     let flags = [
         ("tcp-address", SocketAddr::from((INSIDE, config.tcp_address.port())).to_string()),
         ("http-address", free.to_string()),
-        ("gossip-address", free.to_string()),
+        ("gossip-address", gossip.to_string()),
         ("mesh-address", free.to_string()),
         ("broadcast-address", Ipv4Addr::LOCALHOST.to_string()),
         ("broadcast-http-port", config.broadcast_http_port.unwrap_or_default().to_string()),

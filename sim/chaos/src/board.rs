@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
+    ops::RangeInclusive,
     sync::Weak,
     time::Duration,
 };
@@ -27,6 +28,9 @@ use crate::{
     sidecars::Sidecars,
     traffic::Meter,
 };
+
+/// Simulated nodes and their clones begin with lower ports.
+const SPARE_PORTS: RangeInclusive<u16> = 30_000..=u16::MAX;
 
 pub(crate) struct Board {
     pub(crate) plan: Plan,
@@ -61,6 +65,8 @@ pub(crate) struct Conditions {
     pub(crate) ids: BTreeMap<String, usize>,
     /// The node that has each UDP port.
     pub(crate) udp_ports: BTreeMap<u16, usize>,
+    /// How many spare ports simulated nodes have got.
+    spare_ports_taken: usize,
     /// The node that announces each TCP port.
     pub(crate) tcp_ports: BTreeMap<u16, usize>,
     /// The same for HTTP.
@@ -233,6 +239,13 @@ impl Board {
         self.plan.nodes.len() + node
     }
 
+    /// A simulated port that no node has had. They come round again after some 17,000 new hosts.
+    pub(crate) fn spare_port(&self) -> u16 {
+        let taken = &mut self.now.lock().spare_ports_taken;
+        *taken += 1;
+        SPARE_PORTS.start() + (*taken % SPARE_PORTS.len()) as u16
+    }
+
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Conditions) -> T) -> T {
         let result = change(&mut self.now.lock());
         self.changed.notify_waiters();
@@ -280,7 +293,7 @@ impl Conditions {
 
     /// Whether a node's host has stopped answering.
     pub(crate) fn is_dark(&self, node: usize) -> bool {
-        self.on_node(node, Kind::PowerOff).or(self.on_node(node, Kind::Destroy)).is_some()
+        self.faults.values().any(|fault| fault.cuts_power() && fault.nodes().contains(&node))
     }
 
     /// Whether packets pass from one node to another.
@@ -301,7 +314,7 @@ impl Conditions {
         self.on_client(connection).any(|fault| match fault.kind {
             Kind::Partition => fault.nodes().is_empty(),
             // A buffer runs on until the disk operation that its power cut is aimed at.
-            kind => matches!(kind, Kind::PowerOff | Kind::Destroy) && !fault.nodes().is_empty(),
+            _ => fault.cuts_power() && !fault.nodes().is_empty(),
         })
     }
 

@@ -11,7 +11,7 @@ use crate::{
     plan::Protocol,
 };
 
-/// How long a node may go on serving an absent owner that has nothing left.
+/// How long a node may go on serving an absent owner that has nothing left, or knowing of a host that is to be forgotten.
 pub(crate) const FORGET_MS: u64 = 5 * 60_000;
 /// How long a consumer may be idle while a message waits.
 pub(crate) const IDLE_MS: u64 = 2000;
@@ -57,6 +57,28 @@ pub(crate) struct Evidence {
     pub(crate) listed: BTreeMap<String, Vec<u64>>,
     /// What the mesh's events say that this policy has deleted.
     pub(crate) deletions: Vec<Deletion>,
+    /// What each node has counted last, while the run waited for former hosts to be forgotten.
+    pub(crate) census: BTreeMap<usize, Census>,
+}
+
+/// How many hosts a node knows of, itself included.
+#[derive(Clone, Copy)]
+pub(crate) struct Census {
+    pub(crate) at: u64,
+    pub(crate) members: u64,
+    pub(crate) fact_owners: u64,
+}
+
+impl Census {
+    /// Read a response of `/mesh/stats`.
+    pub(crate) fn of(at: u64, stats: &Value) -> Self {
+        let members = ["alive", "suspect", "down", "left"].iter().map(|state| number(&stats[state])).sum();
+        Self { at, members, fact_owners: number(&stats["fact_owners"]) }
+    }
+
+    pub(crate) fn exceeds(self, nodes: usize) -> bool {
+        self.members.max(self.fact_owners) > nodes as u64
+    }
 }
 
 /// A node has come back after a restart or a crash, with its disk.

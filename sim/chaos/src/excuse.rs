@@ -76,7 +76,7 @@ pub enum Excuse {
     Unwitnessed,
     /// The message is only on a new node that has been cut off since its start.
     Stranger,
-    /// A disk was destroyed, restored or cloned.
+    /// A disk was restored or cloned, or destroyed in a way that may have cost messages.
     DiskLost,
     /// A replay or redrive has asked for the message again, after its removal or its FIN.
     Replayed,
@@ -164,6 +164,11 @@ pub enum Excuse {
     /// As many messages as an ephemeral channel keeps have followed it.
     #[doc(hidden)]
     Overflow,
+
+    // Of hosts that are replaced.
+    /// A host has been stopped for good since, while no node that stays was in its reach.
+    #[doc(hidden)]
+    Stranded,
 }
 
 /// The first [`Excuse`] whose condition holds, if any. Later conditions are not evaluated.

@@ -81,6 +81,23 @@ pub(crate) enum Api {
     Sqs,
 }
 
+/// Where the other nodes reach the host that takes the place of one that is gone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Address {
+    New,
+    Same,
+}
+
+impl Address {
+    /// Its clause, without the `at`.
+    const fn words(self) -> &'static str {
+        match self {
+            Self::New => "a new address",
+            Self::Same => "the same address",
+        }
+    }
+}
+
 /// One line of a plan's `faults`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fault {
@@ -120,6 +137,10 @@ pub struct Fault {
     pub(crate) aim: Aim,
     /// Whether a `destroy` may take the messages whose `OK` said that no other disk had them.
     pub(crate) excuses_lone_oks: bool,
+    /// Whether a `replace` may take messages if no node that stays is in reach.
+    pub(crate) excuses_stranded: bool,
+    /// `None` if the next host gets its address as after a restart.
+    pub(crate) address: Option<Address>,
 }
 
 impl Queue {
@@ -200,6 +221,8 @@ impl Fault {
             detail: Detail::Plain,
             aim: Aim::default(),
             excuses_lone_oks: false,
+            excuses_stranded: false,
+            address: None,
         }
     }
 
@@ -237,6 +260,26 @@ impl Fault {
     /// Whether a node starts on an earlier state of a disk.
     pub(crate) fn sets_disk_back(&self) -> bool {
         matches!(self.kind, Kind::Restore | Kind::Clone) || self.original().is_some()
+    }
+
+    pub(crate) fn is_replace(&self) -> bool {
+        self.variant == Some(Variant::Replace)
+    }
+
+    /// Whether hosts fall silent, without closing their connections.
+    pub(crate) fn cuts_power(&self) -> bool {
+        matches!(self.kind, Kind::PowerOff | Kind::Destroy) && !self.is_replace()
+    }
+
+    /// Whether the plan itself may be taking a message's last copy, and does not say which.
+    pub(crate) fn is_reckless(&self) -> bool {
+        let is_careful = self.when_safe || self.excuses_lone_oks || self.excuses_stranded;
+        self.kind.harms_disk() && self.kind != Kind::Drain && !is_careful
+    }
+
+    /// Whether it is over at once, unless it says otherwise.
+    fn is_brief(&self) -> bool {
+        self.kind.is_brief() || self.is_replace()
     }
 
     /// The fault with its time, as a plan has it.
@@ -431,6 +474,9 @@ impl fmt::Display for Fault {
         if let Some(asked) = &self.asked {
             write!(f, " at {}", asked.name)?;
         }
+        if let Some(address) = self.address {
+            write!(f, " at {}", address.words())?;
+        }
         match self.over {
             Api::Http => {}
             Api::Nsq => write!(f, " over nsq")?,
@@ -452,7 +498,7 @@ impl fmt::Display for Fault {
         if self.losing > 0 {
             write!(f, " losing {}%", self.losing)?;
         }
-        if !(self.lasts.is_zero() && self.kind.is_brief()) {
+        if !(self.lasts.is_zero() && self.is_brief()) {
             write!(f, " for {}", show_duration(self.lasts))?;
         }
         if self.when_safe {
@@ -470,6 +516,9 @@ impl fmt::Display for Fault {
         write!(f, "{}{}", self.detail, self.aim)?;
         if self.excuses_lone_oks {
             write!(f, " with {}", detail::LONE_OKS_EXCUSED)?;
+        }
+        if self.excuses_stranded {
+            write!(f, " with {}", detail::STRANDED_EXCUSED)?;
         }
         self.then.iter().try_for_each(|next| write!(f, " then {next}"))
     }

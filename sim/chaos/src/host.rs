@@ -8,13 +8,16 @@ use bruit_env::{
     exit::{self, Exit, Exiting},
 };
 use bruit_node::{Config, Options, RunError};
-use tokio::{sync::oneshot, time::Instant};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout},
+};
 
 use crate::{
     binary,
     board::{Addresses, Board},
     drive::Drive,
-    fault::{Detail, Kind},
+    fault::{Address, Detail, Kind},
     faulty, process,
 };
 
@@ -53,6 +56,8 @@ pub(crate) struct Node {
     board: Arc<Board>,
     host: Box<dyn Host>,
     process: Option<Process>,
+    /// The port for gossip that its next process gets, if that is not the one of its settings.
+    inherited_port: Option<u16>,
 }
 
 struct Process {
@@ -66,7 +71,7 @@ impl Node {
         let http_port = config.broadcast_http_port.or(config.http_address.map(|address| address.port()));
         board.now.lock().http_ports.extend(http_port.map(|port| (port, position)));
         let options = board.plan.options_of(position).clone();
-        Self { position, config, options, board, host, process: None }
+        Self { position, config, options, board, host, process: None, inherited_port: None }
     }
 
     pub(crate) fn drive(&self) -> Box<dyn Drive> {
@@ -79,6 +84,24 @@ impl Node {
         let host = self.host.another(&mut config)?;
         let clone = Self::new(self.board.clone_of(self.position), config, host, Arc::clone(&self.board));
         Ok(Self { options: self.options.clone(), ..clone })
+    }
+
+    /// Have the next process run at another address than the last one, or at the same. The ports for clients stay.
+    pub(crate) fn settle_at(&mut self, address: Address) {
+        let mesh = &mut self.config.mesh;
+        match address {
+            Address::Same => {
+                self.inherited_port =
+                    self.board.now.lock().last_gossip.get(&self.position).map(SocketAddr::port);
+            }
+            // Real nodes take free ports at each start.
+            Address::New if !self.board.plan.is_simulated() => {}
+            Address::New => {
+                for address in mesh.gossip_address.iter_mut().chain([&mut mesh.mesh_address]) {
+                    address.set_port(self.board.spare_port());
+                }
+            }
+        }
     }
 
     /// The nodes that are running, or else those that are down. Without any seed, the node would begin a mesh of its own.
@@ -94,6 +117,9 @@ impl Node {
     pub(crate) async fn start(&mut self) -> Result<bool> {
         let (mut config, board, position) = (self.config.clone(), Arc::clone(&self.board), self.position);
         let options = self.options.clone();
+        if let Some((address, port)) = config.mesh.gossip_address.as_mut().zip(self.inherited_port.take()) {
+            address.set_port(port);
+        }
         config.push.extend(board.plan.push_targets());
         config.mesh.join = self.seeds().into_iter().map(Into::into).collect();
         let (terminate, terminating) = exit::channel();
@@ -123,6 +149,23 @@ impl Node {
         Ok(true)
     }
 
+    /// Send SIGTERM, and kill the node if it has not ended within `grace`. Return whether it had.
+    pub(crate) async fn shut_down(&mut self, grace: Duration) -> Result<bool> {
+        let Some(Process { terminate, ended }) = &mut self.process else { return Ok(true) };
+        self.board.change(|now| now.running.remove(&self.position));
+        terminate.tell();
+        let outcome = timeout(grace, ended).await;
+        self.process = None;
+        self.halt(false).await;
+
+        let Ok(outcome) = outcome else { return Ok(false) };
+        let name = &self.config.hostname;
+        outcome
+            .with_context(|| format!("node {name} has crashed"))?
+            .with_context(|| format!("node {name}"))?;
+        Ok(true)
+    }
+
     /// Stop the node the way this kind of fault would. If the node exited with an error, return it.
     pub(crate) async fn stop(&mut self, kind: Kind) -> Result<()> {
         let Some(Process { terminate, mut ended }) = self.process.take() else { return Ok(()) };
@@ -133,13 +176,16 @@ impl Node {
         } else {
             ended.try_recv().unwrap_or(Ok(()))
         };
-        self.host.halt(kind == Kind::PowerOff).await;
+        self.halt(kind == Kind::PowerOff).await;
+        outcome.with_context(|| format!("node {}", self.config.hostname))
+    }
 
+    async fn halt(&mut self, loses_power: bool) {
+        self.host.halt(loses_power).await;
         let mut now = self.board.now.lock();
         now.udp_ports.retain(|_, node| *node != self.position);
         now.disk_errors.remove(&self.position);
         now.exited.remove(&self.position);
-        outcome.with_context(|| format!("node {}", self.config.hostname))
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
     sync::Arc,
 };
 
@@ -76,6 +77,7 @@ pub(crate) struct Ledger {
     /// The faults that have begun, by position, each with the time at which it really struck, and with its end.
     pub(crate) faults: BTreeMap<usize, (Fault, u64)>,
     pub(crate) outages: Vec<Outage>,
+    pub(crate) shutdowns: Vec<Shutdown>,
     /// The requests about topics and channels, in the order in which they were sent.
     pub(crate) operations: Vec<Operation>,
     /// By `topic/channel`: those that may have made it.
@@ -184,6 +186,15 @@ pub(crate) struct Outage {
     /// When another node took over its messages.
     pub(crate) failover_ms: Option<u64>,
     pub(crate) until_ms: Option<u64>,
+}
+
+/// The last moments of a host that `replace` has hit.
+pub(crate) struct Shutdown {
+    /// The positions of the fault and of the node.
+    pub(crate) fault: usize,
+    pub(crate) node: usize,
+    /// From SIGTERM until its disk went.
+    pub(crate) took: RangeInclusive<u64>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]

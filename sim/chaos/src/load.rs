@@ -17,7 +17,7 @@ use tokio::{
 use crate::{
     application,
     board::Board,
-    fault::{Fault, Kind, Queue},
+    fault::{Fault, Queue},
     fault_proxy::FaultProxy,
     idle::Idling,
     link::arrival,
@@ -328,7 +328,7 @@ pub(crate) async fn consume<F: Future<Output = ()>>(
     nearest.sort_by_key(|node| !consumer.preferred.contains(node));
     let zone = &board.plan.nodes[nearest[0]].1;
     let stops = |fault: &Fault| match fault.kind {
-        Kind::PowerOff | Kind::Destroy => {
+        _ if fault.cuts_power() => {
             fault.name == *zone || fault.name == "all" || board.plan.is_in_region(nearest[0], &fault.name)
         }
         kind => kind.stops() && fault.hits_consumers_of(&consumer.queue),

@@ -10,6 +10,7 @@
 
 pub(crate) mod depth;
 mod lone_oks;
+pub(crate) mod stranded;
 mod terms;
 pub(crate) mod unused;
 mod versions;

@@ -11,6 +11,7 @@ mod moments;
 mod outage;
 mod policies;
 mod queues;
+mod replace;
 mod safety;
 mod strike;
 
@@ -230,7 +231,9 @@ impl Nemesis {
         let observer = Observer::new(&self.board);
         observer.compare_policies(cut_short).await?;
         observer.settle(cut_short).await?;
-        observer.list_deletions().await
+        observer.list_deletions().await?;
+        observer.take_census(cut_short).await;
+        Ok(())
     }
 
     /// What looks at the consumers once the faults are over.

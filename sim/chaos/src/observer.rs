@@ -1,6 +1,7 @@
 //! Talks to the nodes over HTTP, past their fault proxies: in the [`setup`] before a plan's faults, for [`sampling`] during them,
-//! and for [`settling`] after them.
+//! and for [`settling`] and a [`census`] after them.
 
+mod census;
 mod follow_ups;
 mod leases;
 mod policies;
@@ -24,6 +25,7 @@ use crate::{binary, board::Board, fault::Kind, json::list, plan::Plan};
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const COPIES: &str = "/mesh/copies?nodes=here";
+const DOCTOR: &str = "/ui/data?rows=10&sort=both&again=1&fresh=1";
 const BOUNDS: Bounds = Bounds { connect: JOIN_TIMEOUT, answer: JOIN_TIMEOUT, body_max: 256 << 20 };
 
 pub(crate) struct Observer {

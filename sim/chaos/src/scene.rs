@@ -8,7 +8,7 @@ use crate::{
     attempts::{DedupeKey, FifoKeys},
     evidence::Evidence,
     fault::{Fault, Queue, Variant},
-    ledger::{Id, Ledger, Outage, Party, Publish, fingerprint},
+    ledger::{Id, Ledger, Outage, Party, Publish, Shutdown, fingerprint},
     operations::{Operation, Verb},
     plan::{Mode, Plan},
 };
@@ -42,6 +42,8 @@ impl Scene {
             ledger.faults.insert(position, (fault.clone(), end));
             ledger.operations.extend(request_of(fault));
             for node in fault.nodes().iter().filter(|_| fault.kind.stops()) {
+                let shutdown = Shutdown { fault: position, node: *node, took: from_ms..=from_ms };
+                ledger.shutdowns.extend(fault.is_replace().then_some(shutdown));
                 let (node, kind) = (plan.nodes[*node].0.clone(), fault.kind);
                 ledger.outages.push(Outage { node, kind, from_ms, failover_ms: None, until_ms: Some(end) });
             }
@@ -128,7 +130,7 @@ fn request_of(fault: &Fault) -> Option<Operation> {
         Variant::Declare => Verb::Create,
         Variant::Set => Verb::Set,
         Variant::Promote => Verb::Promote,
-        Variant::Throttle | Variant::SlowCpu => return None,
+        Variant::Throttle | Variant::SlowCpu | Variant::Replace => return None,
     };
     let (node, at) = (fault.asked.as_ref().map_or(0, |it| it.nodes[0]), fault.at.as_millis() as u64);
     let asked = Operation::new(verb, Queue::named(&fault.name), node, at);

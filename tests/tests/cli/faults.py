@@ -69,6 +69,24 @@ class Operators(Plans):
         self.assertRegex(" ".join(run.report["notes"]), "drain of n3 had not ended.*was cancelled")
         self.assertEqual(run.billing["finished"], run.billing["published"])
 
+    def test_hosts_that_are_replaced_together_pass_their_backlog_on_and_are_forgotten(self) -> None:
+        faults = ["0s kill billing for 10s", "4s replace n1,n2 at a new address for 2s", "9s replace n3 at the same address"]
+        run = self.play("12s", *faults, more=["audit = true", 'settings.forget_after = "5s"'])
+        self.assertAlmostEqual(run.when("n1 and n2 are back") - max(run.times("n[12] has stopped")), 2000, delta=500)
+        self.assertEqual(run.billing["finished"], run.billing["published"])
+        self.assertEqual(run.report["checks"]["growth"], {"judged": 3, "excused": {}})
+
+    def test_a_host_that_cannot_stop_is_killed_after_its_grace(self) -> None:
+        run = self.play("40s", "2s stall n1 for 35s", "3s replace n1")
+        self.assertEqual(run.when("n1 is killed after 30 s"), 33_000)
+
+    def test_a_loss_is_reported_although_its_hosts_are_forgotten(self) -> None:
+        more = ["audit = true", "nodes = { a = 1, b = 1, c = 3 }", 'settings = { forget_after = "5s", warn_after = "5s", c.hold_copies = false }']
+        for address in ("a new address", "the same address"):
+            run = self.play("100s", "0s kill billing for 20s", f"19s destroy a1,b1 at {address} for 1s", more=more, code=5)
+            self.assertEqual(run.report["failed"], ["lost"])
+            self.assertGreater(run.report["checks"]["told_lost"]["judged"], sum(run.report["checks"]["told_lost"]["excused"].values()))
+
     def test_an_added_node_is_missing_until_then(self):
         run = self.play("12s", "2s kill n2", "5s add n2", more=[PAIR, REFUSE])
         self.assertEqual(run.when("kill n2 is skipped: n2 has not been added yet"), 2000)
@@ -316,6 +334,13 @@ class Real(Plans):
         self.assertGreater(run.report["repeated"], 0)
         self.assertEqual(run.billing["lost"], 0)
 
+    def test_hosts_are_replaced_at_new_and_at_the_same_addresses(self) -> None:
+        faults = ["0s kill billing for 6s", "2s replace n1,n2 at the same address", "6s replace n3 at a new address"]
+        run = self.play("8s", *faults, more=[self.NODES, f'hosts.n1.binary = "{BRUIT}"'])
+        self.assertEqual(sorted(node for node, _, _ in run.outages), ["n1", "n2", "n3"])
+        self.assertEqual(len(run.times("its disk goes")), 3)
+        self.assertEqual(run.billing["lost"], 0)
+
     def test_a_node_runs_from_another_binary(self):
         # It notes each start, and the process that it becomes.
         script = self.dir / "other"
@@ -348,7 +373,7 @@ class Real(Plans):
         self.assertRegex(self.refusal('hosts.n2.binary = "broken"', code=1), "node n2.*ended by itself.*no such flag")
 
     def test_a_data_directory_of_the_user_is_not_harmed(self):
-        for fault in ("drain n1", "damage n1", "clone n1", "empty orders", "delete orders"):
+        for fault in ("drain n1", "replace n1", "damage n1", "clone n1", "empty orders", "delete orders"):
             (self.dir / "plan.toml").write_text(f'faults = "{fault}"\n{LOAD}')
             self.assertIn("leave out --data-path", self.call(BRUIT, *self.COMMAND, "--data-path=mine", code=2))
 

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use bruit_wire::human::span;
 
 use super::{
-    Check, Violations,
+    Check, Violations, departures,
     schedule::{Period, Schedule, before},
 };
 use crate::{
     evidence::{Refusal, Takeover, Unanswered, Verdict},
     excuse::{Excuse, first_excuse},
-    fault::{Fault, Kind},
+    fault::Kind,
     ledger::Outage,
     loss::depth,
     message::HOME_WAIT,
@@ -74,11 +74,15 @@ fn protection(schedule: &Schedule<'_>, found: &mut Violations) {
 
 /// `bruit doctor` names only what has a cause.
 fn false_alarms(schedule: &Schedule<'_>, found: &mut Violations) {
+    let real_loss = first_excuse! { departures::has_lost(schedule) => DiskLost };
     for Verdict { at, node, failing, pending, .. } in &schedule.evidence.verdicts {
         let ever = 0..=at + MOMENT_MS;
         let lately = at.saturating_sub(PROTECT_MS)..=at + MOMENT_MS;
         let unrest = unrest(schedule, &lately);
-        let loses_disk = |fault: &Fault| fault.kind == Kind::Destroy || fault.sets_disk_back();
+        let loss = real_loss.or(departures::why_loss_is_reported(schedule, *ever.end()));
+        // Once the mesh is whole again, hosts that have gone without a loss leave nothing unserved.
+        let has_got_over =
+            departures::has_any(schedule, *at) && loss.is_none() && schedule.is_whole(&(*at..=*ever.end()));
         // Replicas may have dropped what is replayed, and get it with the next comparison.
         let mut operations = schedule.ledger.operations.iter();
         let is_replaying = operations.any(|it| it.verb == Verb::Replay && lately.contains(&it.sent));
@@ -89,16 +93,11 @@ fn false_alarms(schedule: &Schedule<'_>, found: &mut Violations) {
 
         // Other conditions are about consumers and settings. A plan's own consumers may be slow or fail, and its nodes may differ.
         let causes = [
-            (
-                &["accounted"][..],
-                first_excuse! {
-                    schedule.any(&ever, loses_disk) => DiskLost,
-                    schedule.has_unwitnessed_drain(*at) => Unwitnessed,
-                },
-            ),
+            (&["accounted"][..], loss),
+            (&["served"], unrest.filter(|_| !has_got_over)),
             (&["records", "disks", "clocks"], first_excuse! { !schedule.is_calm(*ever.end()) => NotCalm }),
             (&["copies"], unrest.or(copying)),
-            (&["nodes", "served", "zones", "publishes"], unrest),
+            (&["nodes", "zones", "publishes"], unrest),
         ];
         for (conditions, cause) in causes {
             found.judge(Check::FalseAlarm, conditions.len());

@@ -1,7 +1,7 @@
 //! Checks the mesh itself, in plans that say `audit = true`. Pure.
 //!
 //! A loss needs a bug and then a fault that hits the right disk at the right time. These checks find the bug alone:
-//! [`disks`] compares what is stored with what was acknowledged while the run goes on, and [`changes`], [`conduct`], [`home`],
+//! [`disks`] compares what is stored with what was acknowledged while the run goes on, and [`changes`], [`conduct`], [`departures`], [`home`],
 //! [`leases`], [`pace`], [`progress`], [`pub_sub`], [`queue`], [`read`], [`recovery`] and [`removed`] judge afterwards what the nodes said and did. What looks wrong passes only with an [`Excuse`],
 //! for which they ask the [`schedule`] of faults.
 
@@ -9,6 +9,7 @@ mod backoff;
 mod buffers;
 mod changes;
 mod conduct;
+mod departures;
 mod disks;
 mod home;
 mod leases;
@@ -27,6 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::disks::{Copy, DiskState, Disks};
 pub(crate) use self::{
+    departures::Aftermath,
     disks::{DAMAGE_FOUND_MS, DiskAudit, INTERVAL_MS},
     pub_sub::misses_pub_sub,
     queue::misses_replayed,
@@ -160,6 +162,8 @@ checks! {
     Backlog => "backlog",
     /// That is no older than the policy `unclaimed` allows.
     Unclaimed => "unclaimed",
+    /// Nothing stays of a host that is gone for good.
+    Growth => "growth",
 }
 
 impl Tally {
@@ -218,6 +222,7 @@ impl Report {
     pub(crate) fn judge_audit(&mut self, plan: &Plan, ledger: &Ledger, mut violations: Violations) {
         let Some(schedule) = Schedule::new(plan, ledger, BTreeSet::new()) else { return };
         conduct::judge(&schedule, &mut violations);
+        departures::judge(&schedule, &mut violations);
         outage::judge(&schedule, &mut violations);
         for queue in &plan.channels {
             removed::judge(&schedule, queue, &mut violations);

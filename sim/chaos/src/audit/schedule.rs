@@ -152,6 +152,9 @@ impl<'a> Schedule<'a> {
         let is_covered = |it: &Outage| {
             // A node that is told to stop still answers what it has begun.
             let from_ms = it.from_ms + if it.kind == Kind::Restart { STOP_MS } else { 0 };
+            let mut shutdowns = self.ledger.shutdowns.iter().filter(|other| other.node == node);
+            let shutdown = shutdowns.find(|other| other.took.contains(&it.from_ms));
+            let from_ms = shutdown.map_or(from_ms, |shutdown| *shutdown.took.end());
             from_ms < *period.start() && it.until_ms.is_none_or(|until| until > *period.end())
         };
         self.ledger.outages.iter().any(|it| it.node == self.name(node) && is_covered(it))

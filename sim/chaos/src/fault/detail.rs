@@ -7,6 +7,7 @@
 //! | `kill`, `power-off` | `operation=17`, or `recoveries=3,40` |
 //! | `damage` | `bits=2`, or an [aim](super::aim) |
 //! | `destroy` | `lone_oks=excused`, which only changes how losses are counted, on real hosts too |
+//! | `replace` | `stranded=excused`, likewise |
 //! | `fail-disk` | one of `syncs`, `writes` and `reads`, as `once`, `always` or `30/1000` |
 //! | `fill-disk` | `room=4096` |
 //! | `slow-disk` | `transfers=10ms` |
@@ -23,6 +24,7 @@ use super::{Kind, time};
 const DATAGRAM_MAX: u64 = 1472;
 
 pub(super) const LONE_OKS_EXCUSED: &str = "lone_oks=excused";
+pub(super) const STRANDED_EXCUSED: &str = "stranded=excused";
 
 /// How exactly a fault goes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -172,6 +174,7 @@ mod tests {
             "1s kill a for 30ms with operation=17",
             "1s power-off a for 30ms with recoveries=3,40",
             "1s destroy a for 1s with lone_oks=excused",
+            "1s replace a,b at a new address with stranded=excused",
             "1s damage b with bits=2",
             "1s damage b with flipped=finished",
             "1s damage b when safe with unreadable=control crash",
@@ -195,6 +198,8 @@ mod tests {
             "kill a with recoveries=1,",
             "kill a with",
             "kill a with lone_oks=excused",
+            "replace a with lone_oks=excused",
+            "destroy a with stranded=excused",
             "kill a with flipped=index",
             "damage a with torn=index",
             "fail-disk a with syncs=1001/1000",

@@ -8,8 +8,9 @@ use std::{
 use bruit_wire::{parse_duration, show_duration};
 
 use super::{
-    Aim, Api, Beyond, Detail, Fault, Kind, Queue, Rate, SQS_CHANNEL, Side, Target, Variant,
-    detail::LONE_OKS_EXCUSED, policies, time, unknown, verbs,
+    Address, Aim, Api, Beyond, Detail, Fault, Kind, Queue, Rate, SQS_CHANNEL, Side, Target, Variant,
+    detail::{LONE_OKS_EXCUSED, STRANDED_EXCUSED},
+    policies, time, unknown, verbs,
 };
 use crate::{bit_rate::BitRate, cpu_share::CpuShare};
 
@@ -85,7 +86,7 @@ impl Fault {
             _ if kind.is_of_queues() => scope.queue(name)?,
             _ => scope.targets(name)?,
         };
-        if variant.is_none() && !kind.applies_to(&target) {
+        if matches!(variant, None | Some(Variant::Replace)) && !kind.applies_to(&target) {
             return Err(format!("{verb} does not apply to {name}"));
         }
 
@@ -97,7 +98,7 @@ impl Fault {
         }
 
         let mut fault = Self { variant, ..Self::new(at, kind, name, target) };
-        fault.lasts = if kind.is_brief() { Duration::ZERO } else { left };
+        fault.lasts = if fault.is_brief() { Duration::ZERO } else { left };
         if kind == Kind::Partition && scope.names.get("all") == Some(&fault.target) {
             fault.beyond = Beyond::EachOther;
         }
@@ -191,8 +192,15 @@ impl Fault {
                 let asked = scope.side(node).ok().filter(|side| side.nodes.len() == 1);
                 self.asked = Some(asked.ok_or_else(|| format!("{node} is not one of the plan's nodes"))?);
             }
+            ("at", words) if matches!(self.kind, Kind::Destroy | Kind::Drain) => {
+                let address = [Address::New, Address::Same].into_iter().find(|it| it.words() == words);
+                self.address = Some(address.ok_or("write \"at a new address\" or \"at the same address\"")?);
+            }
             ("when", "safe") if is_of_nodes => self.when_safe = true,
-            ("with", LONE_OKS_EXCUSED) if self.kind == Kind::Destroy => self.excuses_lone_oks = true,
+            ("with", STRANDED_EXCUSED) if self.is_replace() => self.excuses_stranded = true,
+            ("with", LONE_OKS_EXCUSED) if self.kind == Kind::Destroy && !self.is_replace() => {
+                self.excuses_lone_oks = true;
+            }
             ("with", words)
                 if is_of_nodes
                     || self.hits_disk_of_buffer()
@@ -305,6 +313,9 @@ mod tests {
             "1s declare t/c at n2 as new by force with only=json:/to = a,b then set t/c with only=",
             "1s declare t/c with backoff=1s 10m and lease=5s then set t with dedupe=5m by body then promote t",
             "1s add n2,n3 from n1",
+            "1s replace n1,n2",
+            "1s replace any at the same address for 3s when safe",
+            "1s destroy n1 at a new address for 3s",
             "1s delay all losing 5% for 3s",
             "1s throttle n1,n2 to 2Mbit/s for 3s",
             "1s slow-cpu all to 2% for 3s",
@@ -318,6 +329,9 @@ mod tests {
             ("empty t/c over sqs", "an SQS queue is"),
             ("empty t/c over nsq", "does not take"),
             ("add n2 from n2", "one other node"),
+            ("replace consumers", "does not apply"),
+            ("replace n1 at n2", "at a new address"),
+            ("restart n1 at a new address", "does not take"),
             ("slow-cpu n1", "to what share"),
             ("slow-cpu n1 to 0%", "from 0.01% to 100%"),
             ("slow-cpu n1 to NaN%", "from 0.01% to 100%"),

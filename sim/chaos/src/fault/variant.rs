@@ -12,14 +12,17 @@ pub(crate) enum Variant {
     Promote,
     Throttle,
     SlowCpu,
+    /// A `destroy` after SIGTERM.
+    Replace,
 }
 
-const VARIANTS: [(&str, Kind, Variant); 5] = [
+const VARIANTS: [(&str, Kind, Variant); 6] = [
     ("declare", Kind::Import, Variant::Declare),
     ("set", Kind::Import, Variant::Set),
     ("promote", Kind::Import, Variant::Promote),
     ("throttle", Kind::Delay, Variant::Throttle),
     ("slow-cpu", Kind::Delay, Variant::SlowCpu),
+    ("replace", Kind::Destroy, Variant::Replace),
 ];
 
 /// Every verb of a plan's faults.
@@ -37,6 +40,7 @@ impl Variant {
             Self::Promote => "has its scheduled messages promoted",
             Self::Throttle => "has a slow link",
             Self::SlowCpu => "is short of CPU",
+            Self::Replace => "is stopped and replaced",
         }
     }
 
@@ -47,6 +51,7 @@ impl Variant {
             Self::Promote => "Scheduled messages and retries come early.",
             Self::Throttle => "OK is late, and so are the messages of other nodes. Allow 5 s for a publish.",
             Self::SlowCpu => "The more the node is asked, the later it responds. Back off before a retry.",
+            Self::Replace => "Reconnect to another node, and look up nodes again from time to time.",
         }
     }
 }

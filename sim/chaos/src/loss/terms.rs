@@ -9,7 +9,7 @@
 //!
 //! Only the last removal matters, since it may take all that came before. All times are those of the one clock that the
 //! clients share. No node's clock counts, nor the time that news takes to spread, nor any fault, except for which of
-//! two repeats [arrives first](unrouted), which of two [policies](super::versions) wins, [`lone_oks`] and [`unused`].
+//! two repeats [arrives first](unrouted), which of two [policies](super::versions) wins, [`lone_oks`], [`stranded`] and [`unused`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,7 +19,7 @@ use std::{
 use bruit_policy::{DEAD_SUFFIX, Policy, span};
 
 use super::{
-    lone_oks, unused,
+    lone_oks, stranded, unused,
     versions::{Filter, Versions},
 };
 use crate::{
@@ -63,6 +63,8 @@ pub(crate) struct Terms<'a> {
     unrouted: Vec<RangeInclusive<u64>>,
     /// See [`lone_oks`].
     lone_oks: BTreeSet<Attempt>,
+    /// See [`stranded`].
+    stranded: Option<u64>,
     attempts: Option<&'a Attempts>,
     /// `None` if a node's wrong clock may have misled them about the time.
     buffers: Option<&'a BTreeMap<String, Buffered>>,
@@ -100,6 +102,7 @@ impl<'a> Terms<'a> {
             routed: plan.sources(topic).filter_map(|source| versions.unrouted_until(source, topic)).max(),
             unrouted: unrouted(plan, ledger, topic),
             lone_oks: lone_oks::excused(plan, ledger, topic),
+            stranded: stranded::excused_until(plan, ledger),
             buffers: plan.faults.iter().all(|it| it.kind != Kind::Clock).then_some(&ledger.buffers),
             attempts: ledger.attempts.get(topic),
         }
@@ -132,6 +135,8 @@ impl<'a> Terms<'a> {
             Some(Excuse::BeforeRoute)
         } else if self.lone_oks.contains(&attempt) {
             Some(Excuse::LoneOk)
+        } else if is_before(self.stranded) {
+            Some(Excuse::Stranded)
         } else {
             self.excuse_by_policy(attempt, due)
         }

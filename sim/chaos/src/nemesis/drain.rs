@@ -43,7 +43,7 @@ impl Nemesis {
 
     async fn drain_node(&self, Strike { stage, fault, .. }: &Strike<'_>, position: usize) -> Result<()> {
         let name = self.name_of(position);
-        let Some(node) = stage.within_plan(self.retire(position)).await else {
+        let Some(mut node) = stage.within_plan(self.retire(position)).await else {
             let is_cancelled = timeout(CANCEL_TIMEOUT, self.cancel_drain(position)).await.is_ok();
             let outcome = if is_cancelled { "was cancelled" } else { "could not be cancelled" };
             self.mention(stage, format_args!("the drain of {name} {outcome}"));
@@ -53,6 +53,9 @@ impl Nemesis {
             return Ok(());
         };
         self.mention(stage, format_args!("{name} has handed over everything, and its disk goes"));
+        if let Some(address) = fault.address {
+            node.settle_at(address);
+        }
         let over = async { stage.within_plan(sleep(fault.lasts)).await };
         self.outage(vec![node], Kind::Drain, over).await
     }

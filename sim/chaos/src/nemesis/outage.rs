@@ -58,24 +58,34 @@ impl Nemesis {
         over: impl Future,
         crashes: &[u64],
     ) -> Result<()> {
-        let names = Vec::from_iter(nodes.iter().map(|node| self.name_of(node.position)));
+        self.note_outage(&nodes, kind);
+        try_join_all(nodes.iter_mut().map(|node| self.take_down(node, kind))).await?;
+        over.await;
+        for operation in crashes {
+            try_join_all(nodes.iter_mut().map(|node| self.crash_in_recovery(node, kind, *operation))).await?;
+        }
+        self.end_outage(nodes).await
+    }
+
+    /// Record that these nodes go down now, and return that time.
+    pub(super) fn note_outage(&self, nodes: &Held<'_>, kind: Kind) -> u64 {
         let from_ms = self.board.clock();
-        let outages = names.iter().map(|node| Outage {
-            node: (*node).to_owned(),
+        let outages = nodes.iter().map(|node| Outage {
+            node: self.name_of(node.position).to_owned(),
             kind,
             from_ms,
             failover_ms: None,
             until_ms: None,
         });
         self.board.ledger.lock().outages.extend(outages);
+        from_ms
+    }
 
-        try_join_all(nodes.iter_mut().map(|node| self.take_down(node, kind))).await?;
-        over.await;
-        for operation in crashes {
-            try_join_all(nodes.iter_mut().map(|node| self.crash_in_recovery(node, kind, *operation))).await?;
-        }
+    /// Start them again, and record that.
+    pub(super) async fn end_outage(&self, mut nodes: Held<'_>) -> Result<()> {
         try_join_all(nodes.iter_mut().map(|node| self.bring_up(node))).await?;
 
+        let names = Vec::from_iter(nodes.iter().map(|node| self.name_of(node.position)));
         let text = match names.as_slice() {
             [others @ .., last] if !others.is_empty() => format!("{} and {last} are back", others.join(", ")),
             _ => format!("{} is back", names.concat()),
@@ -85,7 +95,7 @@ impl Nemesis {
         Ok(())
     }
 
-    async fn take_down(&self, node: &mut Node, kind: Kind) -> Result<()> {
+    pub(super) async fn take_down(&self, node: &mut Node, kind: Kind) -> Result<()> {
         node.stop(kind).await?;
         let disk = &self.disks[node.position];
         match kind {

@@ -128,6 +128,11 @@ impl Nemesis {
         if !self.safety.is_calm() {
             return Err(format!("a disk was lost, drained, restored or damaged less than {seconds} s ago"));
         }
+        let others =
+            |node: &usize| !fault.nodes().contains(node) && self.board.plan.config_of(*node).copies.hold;
+        if fault.is_replace() && !self.board.now.lock().running.keys().any(others) {
+            return Err("no node that keeps copies would be left".to_owned());
+        }
         // A clone takes the place of an original that does not answer it.
         let is_cut_off = |node: &&usize| self.board.now.lock().on_node(**node, Kind::Partition).is_some();
         if let Some(node) = fault.nodes().iter().find(is_cut_off).filter(|_| fault.kind == Kind::Clone) {
@@ -150,9 +155,9 @@ impl Nemesis {
         if hosts.len() as u64 + 1 < number(&copies["wanted"]) {
             return Err(format!("{name} has too few complete replicas"));
         }
-        // The mesh promises nothing if it keeps one copy, or if all copies go at once.
+        // The mesh promises nothing if it keeps one copy, or if all copies go at once and without a warning.
         let is_hit = |host: &&str| fault.nodes().iter().any(|node| self.name_of(*node) == *host);
-        if fault.kind.harms_disk() && hosts.iter().all(is_hit) {
+        if fault.kind.harms_disk() && !fault.is_replace() && hosts.iter().all(is_hit) {
             return Err(format!("no replica of {name} would be left"));
         }
         Ok(())

@@ -217,6 +217,7 @@ impl Nemesis {
                 self.harm_buffer(producer, strike).await?
             }
             (Kind::Restart, Target::Nodes(_)) => self.restart_in_turn(strike, held).await?,
+            (Kind::Destroy, Target::Nodes(_)) => self.replace_hosts(strike, held).await?,
             (Kind::Drain, _) => self.drain(strike).await?,
             (Kind::Add, _) => self.join(strike).await?,
             (Kind::Backup, _) => self.back_up(fault)?,

@@ -13,7 +13,7 @@ use http::Method;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use super::{COPIES, Observer, complete_replicas, sample_ms};
+use super::{COPIES, DOCTOR, Observer, complete_replicas, sample_ms};
 use crate::{
     audit::INTERVAL_MS,
     board::Addresses,
@@ -24,7 +24,6 @@ use crate::{
 
 /// A node that takes longer to answer is left out of that sample.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(1);
-const DOCTOR: &str = "/ui/data?rows=10&sort=both&again=1&fresh=1";
 
 impl Observer {
     /// Record failovers, and how many messages are on one disk only.

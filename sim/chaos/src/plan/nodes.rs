@@ -1,6 +1,6 @@
 //! What sets one node of a plan apart from the others.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 use bruit_node::{Config, Options};
 
@@ -44,6 +44,11 @@ impl Plan {
     /// The rest of those settings.
     pub(crate) fn options_of(&self, node: usize) -> &Options {
         self.own.get(&node).and_then(|own| own.options.as_ref()).unwrap_or(&self.options)
+    }
+
+    /// The longest time for which any node has the others wait for it.
+    pub(crate) fn longest_forget_after(&self) -> Duration {
+        (0..self.nodes.len()).map(|node| self.options_of(node).forget_after).max().unwrap_or_default()
     }
 
     /// The size of the simulated disk of the node at a position.

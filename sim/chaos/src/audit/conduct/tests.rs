@@ -160,7 +160,9 @@ fn no_fault_excuses_two_messages_with_one_id() {
 
 #[test]
 fn doctor_names_a_loss_or_a_missing_copy_only_after_a_fault_that_may_cause_it() {
-    for (condition, fault) in [("accounted", "10s destroy n2 for 1s"), ("copies", "50s restart n2 for 20s")] {
+    for (condition, fault) in
+        [("accounted", "10s destroy n2,n3 for 1s"), ("copies", "50s restart n2 for 20s")]
+    {
         let alarm = |scene: &mut Scene| {
             let answer = serde_json::json!({"findings": [{"condition": condition}]});
             scene.evidence().verdicts.push(Verdict::of(60_000, 0, &answer));

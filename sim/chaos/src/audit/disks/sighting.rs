@@ -109,7 +109,7 @@ impl Sighting<'_> {
         let excuse = first_excuse! {
             self.message.wanted < 2 && self.has_seen(takes_disk) => OneCopy,
             is_unsynced && self.has_seen(|fault| fault.kind == Kind::PowerOff) => Unsynced,
-            self.has_seen(|fault| takes_disk(fault) && !fault.when_safe && !fault.excuses_lone_oks) => UnsafeFault,
+            self.has_seen(Fault::is_reckless) => UnsafeFault,
         };
         Some(Suspicion::new(excuse, || format!("is unfinished in {queue}, and on no disk")))
     }

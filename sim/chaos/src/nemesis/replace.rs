@@ -1,0 +1,45 @@
+//! `destroy` and `replace`: hosts go with their disks, without a warning or after SIGTERM, and empty ones take their places.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use bruit_wire::human::span;
+use futures_util::future::try_join_all;
+
+use super::{
+    Nemesis,
+    strike::{Held, Strike},
+};
+use crate::{fault::Kind, host::Node, ledger::Shutdown};
+
+/// How long a host outlasts SIGTERM, as a pod does by default.
+const GRACE: Duration = Duration::from_secs(30);
+
+impl Nemesis {
+    pub(super) async fn replace_hosts(&self, strike: &Strike<'_>, mut nodes: Held<'_>) -> Result<()> {
+        let told_ms = self.note_outage(&nodes, Kind::Destroy);
+        try_join_all(nodes.iter_mut().map(|node| self.remove_host(strike, node, told_ms))).await?;
+        self.endure(strike).await;
+        self.end_outage(nodes).await
+    }
+
+    async fn remove_host(&self, strike: &Strike<'_>, node: &mut Node, told_ms: u64) -> Result<()> {
+        if strike.fault.is_replace() {
+            let has_ended = node.shut_down(GRACE).await?;
+            let (name, now) = (self.name_of(node.position), self.board.clock());
+            let how = if has_ended { "has stopped" } else { "is killed" };
+            self.mention(
+                strike.stage,
+                format_args!("{name} {how} after {}, and its disk goes", span(now.saturating_sub(told_ms))),
+            );
+            let shutdown = Shutdown { fault: strike.position, node: node.position, took: told_ms..=now };
+            self.board.ledger.lock().shutdowns.push(shutdown);
+        }
+
+        self.take_down(node, Kind::Destroy).await?;
+        if let Some(address) = strike.fault.address {
+            node.settle_at(address);
+        }
+        Ok(())
+    }
+}
