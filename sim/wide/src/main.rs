@@ -2,10 +2,11 @@
 //!
 //! [`mesh`] and [`faults`], or [`combined`], draw a plan as the text that users write, so `bruit simulate` and `bruit dev --chaos` run it
 //! too. The plan asks for an audit. [`sweep`] runs many seeds and counts the [`pairs`] and [`paths`] that they reach, and [`single`]
-//! shrinks one that fails. [`links`] makes a plan's network slow, and [`cpus`] its hosts. [`stalls`] stop one now and then.
+//! shrinks one that fails. [`links`] makes a plan's network slow, and [`cpus`] its hosts. [`stalls`] stop one now and then, and
+//! [`replacements`] some for good.
 //!
 //! **Invariant:** a plan takes a disk only once the mesh has said that it can go, or else takes just one and excuses what was
-//! acknowledged on that alone. So every loss is the nodes' fault.
+//! acknowledged on that alone, or sends SIGTERM first. So every loss is the nodes' fault.
 
 mod buffers;
 mod changes;
@@ -21,6 +22,7 @@ mod outage;
 mod pairs;
 mod paths;
 mod pub_sub;
+mod replacements;
 #[cfg(test)]
 mod rollout;
 mod single;
@@ -74,6 +76,9 @@ struct Cli {
     /// Stall a node of every plan for 1 to 6 s, once or repeatedly. With `--narrow`: draw only stalls and restarts.
     #[arg(long, conflicts_with_all = ["file", "storage", "lost_disk", "pub_sub", "older"])]
     stalls: bool,
+    /// Replace hosts of every plan, up to half of them at once. With `--narrow`: draw tiny plans about that.
+    #[arg(long, conflicts_with_all = ["file", "storage", "lost_disk", "pub_sub"])]
+    replacements: bool,
     /// Shrink the failure of this check, instead of the first one.
     #[arg(long, conflicts_with = "seeds")]
     check: Option<String>,
@@ -116,13 +121,22 @@ fn run(cli: &Cli) -> Result<bool> {
         _ if cli.buffers => Size::Buffers,
         _ => Size::Full,
     };
-    let slow = Slow { links: cli.slow_links, cpus: cli.slow_cpus, stalls: cli.stalls };
+    let slow = Slow {
+        links: cli.slow_links,
+        cpus: cli.slow_cpus,
+        stalls: cli.stalls,
+        replacements: cli.replacements,
+    };
     if let Some(hosts) = cli.print {
         ensure!(cli.older.is_none() || hosts == Hosts::Real, "only real hosts can run another binary");
         let older = cli.older.as_deref().map(std::path::absolute).transpose()?;
+        let seed = seed.unwrap_or(1);
         let text = match older {
-            Some(older) => mesh::draw(seed.unwrap_or(1), size, hosts, Some(&older)),
-            None => mesh::draw_on(seed.unwrap_or(1), size, hosts, slow)?,
+            Some(older) if cli.replacements => {
+                replacements::add(&mesh::draw(seed, size, hosts, Some(&older)), seed)?
+            }
+            Some(older) => mesh::draw(seed, size, hosts, Some(&older)),
+            None => mesh::draw_on(seed, size, hosts, slow)?,
         };
         write!(io::stdout(), "{text}")?;
         return Ok(true);

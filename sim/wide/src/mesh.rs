@@ -15,7 +15,7 @@ use crate::{
     changes::Changes,
     clones, combined, cpus, damaged,
     faults::{self, Focus, Targets},
-    links, narrow, outage, pub_sub, stalls, stand_in, storage,
+    links, narrow, outage, pub_sub, replacements, stalls, stand_in, storage,
 };
 
 /// What a plan is drawn for.
@@ -26,16 +26,17 @@ pub(crate) enum Hosts {
     Real,
 }
 
-/// What is to be slow in every plan, and not only in those whose seeds choose it.
+/// What is to be slow or unsteady in every plan, and not only in those whose seeds choose it.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Slow {
     pub(crate) links: bool,
     pub(crate) cpus: bool,
     pub(crate) stalls: bool,
+    pub(crate) replacements: bool,
 }
 
 /// The node that runs an older release, in plans that have one.
-const OLDER: &str = "n1";
+pub(crate) const OLDER: &str = "n1";
 
 /// Among this many nodes, gossip takes several rounds, so a client can be quicker.
 const LARGE: usize = 10;
@@ -67,6 +68,9 @@ pub(crate) fn plan(seed: u64, size: Size) -> Result<Plan> {
 /// The text of a seed's plan. Every fifth long one is simulated on slow links anyway, every seventh with slow CPUs, and every fourth
 /// with stalls. Every eighth narrow one has nothing but stalls and restarts.
 pub(crate) fn draw_on(seed: u64, size: Size, hosts: Hosts, slow: Slow) -> Result<String> {
+    if size == Size::Narrow && slow.replacements {
+        return Ok(replacements::draw(seed));
+    }
     if size == Size::Narrow && (slow.stalls || seed.is_multiple_of(8)) {
         return Ok(stalls::draw(seed));
     }
@@ -80,6 +84,9 @@ pub(crate) fn draw_on(seed: u64, size: Size, hosts: Hosts, slow: Slow) -> Result
     }
     if slow.stalls || is_drawn(4) {
         text = stalls::add(&text, seed)?;
+    }
+    if slow.replacements {
+        text = replacements::add(&text, seed)?;
     }
     Ok(text)
 }

@@ -1,0 +1,254 @@
+//! Hosts that go for good, and empty ones that follow them: added to a drawn plan, or as a tiny plan of their own.
+//!
+//! Up to half of the nodes get SIGTERM, at once or within seconds. A host vanishes only once the mesh has said that it can,
+//! or as the first of a tiny plan to go. So every loss without a named excuse is the nodes' fault.
+
+use anyhow::Result;
+use bruit_chaos::{Mode, Plan};
+use bruit_machine::dice::Dice;
+
+use crate::mesh::OLDER;
+
+/// Within how many ms the hosts of one scale-in are told to stop. The longer spreads outlast a takeover.
+const SPREADS: [u64; 6] = [0, 0, 50, 400, 3000, 10_000];
+/// For how many ms a host's place stays empty. The longest outlasts `forget_after`.
+const VACANCIES: [u64; 5] = [0, 0, 500, 7000, 16_000];
+const FORGET_AFTER: [&str; 3] = ["5s", "10s", "30s"];
+/// How long `when safe` waits after the last host has come, and a little more.
+const SAFE_AFTER_MS: u64 = 22_000;
+/// How long a tiny plan goes on after its last fault.
+const TAIL_MS: u64 = 3000;
+
+/// Faults that follow each other. Times are in milliseconds.
+struct Series {
+    dice: Dice,
+    /// The nodes that may go.
+    nodes: Vec<String>,
+    /// When the next fault may begin.
+    now: u64,
+    /// The last clauses of each `replace`.
+    clauses: &'static str,
+    faults: Vec<(u64, String)>,
+}
+
+impl Series {
+    fn new(dice: Dice, nodes: Vec<String>, now: u64) -> Self {
+        Self { dice, nodes, now, clauses: "with stranded=excused", faults: Vec::new() }
+    }
+
+    fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.dice.index(choices.len())]
+    }
+
+    fn some_nodes(&mut self, count: usize) -> Vec<String> {
+        let mut rest = self.nodes.clone();
+        (0..count).map(|_| rest.swap_remove(self.dice.index(rest.len()))).collect()
+    }
+
+    /// Add a fault that takes hosts. Return when the next ones start, unless it has to wait.
+    fn take(&mut self, at: u64, verb: &str, nodes: &str, clauses: &str) -> u64 {
+        let (address, lasts) = (self.one_of(&["a new address", "the same address"]), self.one_of(&VACANCIES));
+        self.faults.push((at, format!("{verb} {nodes} at {address} for {lasts}ms {clauses}")));
+        at + lasts
+    }
+
+    /// Stop so many hosts, with one fault or with one for each.
+    fn scale_in(&mut self, count: usize) {
+        let (nodes, spread, from) = (self.some_nodes(count), self.one_of(&SPREADS), self.now);
+        for group in if spread == 0 { vec![nodes.join(",")] } else { nodes } {
+            let at = from + self.dice.between(0, spread);
+            self.now = self.now.max(self.take(at, "replace", &group, self.clauses));
+        }
+    }
+
+    fn vanish(&mut self, clauses: &str) {
+        let node = self.some_nodes(1).concat();
+        self.now = self.take(self.now, "destroy", &node, clauses);
+    }
+
+    /// How many hosts go at once: mostly half of them.
+    fn several(&mut self) -> usize {
+        let half = self.nodes.len() / 2;
+        if self.dice.chance(700) { half } else { 1 + self.dice.index(half) }
+    }
+
+    /// Hinder any node, from shortly before the next fault or just after its beginning.
+    fn hinder(&mut self) {
+        let [node, other] = [(); 2].map(|()| self.some_nodes(1).concat());
+        let what = match self.dice.below(8) {
+            0..3 => format!("stall {node}"),
+            3 | 4 if node != other => format!("partition {node} from {other}"),
+            3..6 => format!("partition {node}"),
+            6 => format!("hang-disk {node}"),
+            _ => format!("delay {node} by 300ms"),
+        };
+        let at = (self.now + self.dice.below(3000)).saturating_sub(2500);
+        let lasts = self.one_of(&[1000, 3000, 6000, 12_000]);
+        self.faults.push((at, format!("{what} for {lasts}ms")));
+    }
+
+    /// One or two waves of SIGTERM, which meet a backlog.
+    fn waves(&mut self) {
+        for _ in 0..self.one_of(&[1, 1, 1, 2]) {
+            if self.dice.chance(400) {
+                self.hinder();
+            }
+            let count = self.several();
+            self.scale_in(count);
+            self.now += self.dice.between(1500, 9000);
+        }
+    }
+
+    /// One host after the other, so that the replicas of the first go too. One pause in six outlasts the minute for which a
+    /// node keeps what nobody needs.
+    fn turnover(&mut self) {
+        if self.dice.chance(500) {
+            self.vanish("with lone_oks=excused");
+        } else {
+            self.scale_in(1);
+        }
+        for _ in 1..self.nodes.len() {
+            let pause = self.one_of(&[1500, 4000, 9000, SAFE_AFTER_MS, SAFE_AFTER_MS, 65_000]);
+            self.now += pause;
+            if pause >= SAFE_AFTER_MS && self.dice.chance(500) {
+                self.vanish("when safe");
+            } else {
+                self.scale_in(1);
+            }
+        }
+    }
+}
+
+fn line((at, fault): &(u64, String)) -> String {
+    format!("    \"{at}ms {fault}\",\n")
+}
+
+/// Add to the `text` of a seed's plan.
+pub(crate) fn add(text: &str, seed: u64) -> Result<String> {
+    let is_mixed = text.contains(".binary = ");
+    let mode = if is_mixed { Mode::Real { nodes: 3, has_program: false } } else { Mode::Simulation };
+    let parse = |text: &str| Plan::parse(text, "plan".as_ref(), mode);
+    let plan = parse(text)?;
+    let present = plan.nodes.iter().enumerate().filter(|(position, _)| !plan.adds(*position));
+    let nodes = Vec::from_iter(present.map(|(_, (name, _))| name.clone()));
+    // Nothing is passed on of a topic that is to be on one disk.
+    if nodes.len() < 2 || text.contains(".copies = \"1\"") {
+        return Ok(text.to_owned());
+    }
+
+    let length = plan.length.as_millis() as u64;
+    let mut series = Series::new(Dice::new(seed).fork(20), nodes, 0);
+    // A stopping node cannot know that the other copy is damaged or old.
+    if [" damage ", " restore ", " clone "].iter().any(|verb| text.contains(verb)) {
+        series.clauses = "when safe with stranded=excused";
+    }
+    series.now = series.dice.between(1000, length / 2);
+    while series.now < length {
+        if series.dice.chance(250) {
+            series.vanish("when safe");
+        } else {
+            let count = series.several();
+            series.scale_in(count);
+        }
+        series.now += series.dice.between(2000, length);
+    }
+
+    let mut text = text.to_owned();
+    if series.dice.chance(600) {
+        let time = series.one_of(&FORGET_AFTER);
+        let newer = plan.nodes.iter().filter(|(name, _)| !is_mixed || name != OLDER);
+        text = String::from_iter(newer.map(|(name, _)| format!("settings.{name}.forget_after = '{time}'\n")))
+            + &text;
+    }
+    // An older release passes nothing on.
+    let is_of_older = |fault: &str| {
+        is_mixed && fault.starts_with("replace") && fault.split([' ', ',']).any(|it| it == OLDER)
+    };
+    for fault in series.faults.iter().filter(|(_, fault)| !is_of_older(fault)) {
+        // A plan is invalid if two faults stop a node at once.
+        let longer = text.replacen("faults = [\n", &format!("faults = [\n{}", line(fault)), 1);
+        if parse(&longer).is_ok() {
+            text = longer;
+        }
+    }
+    Ok(text)
+}
+
+/// The text of a seed's tiny plan. Each node has a producer that is told of lone `OK`s.
+pub(crate) fn draw(seed: u64) -> String {
+    let mut dice = Dice::new(seed).fork(20);
+    let has_backlog = dice.chance(700);
+    let count = if has_backlog { [2, 3, 4, 4, 4, 6][dice.index(6)] } else { dice.between(3, 4) };
+    let (nodes, from) =
+        (Vec::from_iter((1..=count).map(|number| format!("n{number}"))), dice.between(3000, 5000));
+    let mut series = Series::new(dice, nodes.clone(), from);
+    if has_backlog {
+        series.waves()
+    } else {
+        series.turnover()
+    }
+    let length = series.now + TAIL_MS;
+
+    let mut lines = vec!["topics.t.channels = ['c']".to_owned()];
+    // Three large messages exceed what a stand-in gets at once.
+    let (size, rate) = if has_backlog { (series.one_of(&[0, 12_000]), "1/s") } else { (0, "10/m") };
+    for node in &nodes {
+        let defer = if has_backlog && series.dice.chance(150) { "15s" } else { "0s" };
+        lines.push(format!(
+            "producers.p{node} = {{ topic = 't', at = '{node}', protocol = 'http', rate = '{rate}', size = {size}, defer = '{defer}' }}"
+        ));
+    }
+
+    let has_dead_letters = has_backlog && series.dice.chance(250);
+    let (protocol, poison) = (series.one_of(&["nsq", "http"]), if has_dead_letters { 40 } else { 0 });
+    lines.push(format!("consumers.c = {{ channel = 't/c', protocol = '{protocol}', poison = '{poison}%' }}"));
+    if has_dead_letters {
+        lines.push("policies.'t/c'.max-attempts = 1".to_owned());
+    } else if has_backlog {
+        series.faults.push((series.dice.below(from), format!("kill t/c for {length}ms")));
+    }
+    if series.dice.chance(150) {
+        lines.push("policies.t.home = 'one'".to_owned());
+    }
+    if series.dice.chance(if has_backlog { 300 } else { 700 }) {
+        lines.push(format!("settings.forget_after = '{}'", series.one_of(&FORGET_AFTER)));
+    }
+
+    series.faults.sort();
+    let (faults, rest) = (String::from_iter(series.faults.iter().map(line)), lines.join("\n"));
+    // With a brief `warn_after`, a run need not wait a minute for an alarm.
+    format!(
+        "seed = {seed}\nlength = '{length}ms'\nfaults = [\n{faults}]\nsettle = '3m'\naudit = 'clients'\nnodes = {count}\n\
+         settings.segment_size = '64KiB'\nsettings.msg_timeout = '5s'\nsettings.warn_after = '5s'\n{rest}\n"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mesh::{self, Hosts, Size, Slow, plan_on};
+
+    #[test]
+    fn plans_of_each_size_replace_hosts_in_every_way() {
+        for size in [Size::Full, Size::Short, Size::Narrow] {
+            let slow = Slow { replacements: true, ..Slow::default() };
+            let all =
+                String::from_iter((1..=40).map(|seed| plan_on(seed, size, slow).unwrap().to_toml(seed)));
+            let words = "replace n1 at|replace n1,n|destroy n|a new address|the same address|when safe|forget_after| stall | partition ";
+            words.split('|').for_each(|word| assert!(all.contains(word), "{size:?}: {word}"));
+        }
+    }
+
+    #[test]
+    fn an_older_release_neither_gets_the_setting_nor_has_to_pass_anything_on() {
+        let binary = std::env::current_exe().unwrap();
+        let texts = (1..=30)
+            .map(|seed| add(&mesh::draw(seed, Size::Full, Hosts::Real, Some(&binary)), seed).unwrap());
+        let all = String::from_iter(texts);
+        assert!(
+            ["replace n2", "destroy n1", "n2.forget_after"].iter().all(|words| all.contains(words)),
+            "{all}"
+        );
+        assert!(!["replace n1", ",n1 ", "n1.forget_after"].iter().any(|words| all.contains(words)), "{all}");
+    }
+}
