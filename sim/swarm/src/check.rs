@@ -178,7 +178,8 @@ fn surviving_deletes<S: Software>(world: &World<S>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (name, by) in world.guard.deletions() {
         let views = || world.live().filter_map(|host| Some((host, &host.process.as_ref()?.view)));
-        let is_known = world.hosts[by].is_member() || views().any(|(_, view)| was_deleted(view, name));
+        let is_known = world.host_with(by).is_some_and(Host::is_member)
+            || views().any(|(_, view)| was_deleted(view, name));
         if !is_known {
             continue;
         }

@@ -6,7 +6,7 @@ use bruit_sweep::{Seeds, no_scenario};
 use clap::Args;
 
 use super::{
-    fan_out,
+    fan_out, replacements,
     report::report,
     run::{run, usual_nodes},
     scenario::{SCENARIOS, Scenario},
@@ -27,6 +27,9 @@ pub struct SwarmArgs {
     /// In place of a scenario, give each node a channel of one topic, and judge the size of the catalogues.
     #[arg(long, conflicts_with_all = ["scenario", "report"])]
     fan_out: bool,
+    /// In place of a scenario, replace this many hosts, and compare a node's size with that after a tenth of them.
+    #[arg(long, value_name = "COUNT", conflicts_with_all = ["scenario", "report", "fan_out"])]
+    replacements: Option<usize>,
     /// Measure instead of judging: the figure of this name, all whose names start with it, or all.
     #[arg(long, value_name = "FIGURE", num_args = 0..=1, default_missing_value = "", conflicts_with_all = ["nodes", "scenario", "trace"])]
     report: Option<String>,
@@ -50,6 +53,9 @@ pub fn swarm(args: &SwarmArgs) -> io::Result<ExitCode> {
     let nodes = |seed| args.nodes.unwrap_or_else(|| usual_nodes(seed)).max(1);
     if args.fan_out {
         return seeds.run(&[()], |seed, (), print| fan_out::run(seed, nodes(seed), print));
+    }
+    if let Some(count) = args.replacements {
+        return seeds.run(&[()], |seed, (), print| replacements::run(seed, nodes(seed), count, print));
     }
     seeds.run(&scenarios, |seed, scenario, print| run(seed, scenario, nodes(seed), print))
 }

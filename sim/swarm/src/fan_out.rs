@@ -22,7 +22,7 @@ const TOPIC: &str = "events";
 const ITEMS_PER_NODE: u64 = 2;
 /// How long each step may take until all nodes agree.
 const LONGEST: Duration = Duration::from_secs(60);
-const DISK: Storage = Storage {
+pub(super) const DISK: Storage = Storage {
     holds_copies: true,
     has_failed: false,
     is_full: false,

@@ -17,18 +17,18 @@ pub struct Guard {
     pub false_deaths: BTreeMap<(HostId, NodeId), Duration>,
     /// Each time that the node of one host has logged that of another as down. A view may never show that.
     pub(super) called_down: Vec<(HostId, HostId)>,
-    deletions: BTreeMap<Name, HostId>,
+    deletions: BTreeMap<Name, NodeId>,
 }
 
 impl Guard {
-    /// Note that a user deleted a name on this host. The name will not be used again.
-    pub(super) fn deleted(&mut self, host: HostId, name: Name) {
-        self.deletions.entry(name).or_insert(host);
+    /// Note that a user deleted a name at this node. The name will not be used again.
+    pub(super) fn deleted(&mut self, node: NodeId, name: Name) {
+        self.deletions.entry(name).or_insert(node);
     }
 
-    /// Return all deleted names, each with the host on which it was deleted.
-    pub fn deletions(&self) -> impl Iterator<Item = (&Name, HostId)> {
-        self.deletions.iter().map(|(name, host)| (name, *host))
+    /// Return all deleted names, each with the node at which it was deleted.
+    pub fn deletions(&self) -> impl Iterator<Item = (&Name, NodeId)> {
+        self.deletions.iter().map(|(name, node)| (name, *node))
     }
 }
 

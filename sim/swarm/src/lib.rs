@@ -6,7 +6,7 @@
 //! Read in this order: [`run`] is one run; [`scenario`] plans what happens in it; [`world`] holds the hosts and
 //! the time, [`mod@host`] is one of the hosts, [`carry`] does the shell's work for a mesh, [`net`] is the network,
 //! and [`release`] runs several versions of the software, [`seals`] those of their datagrams; [`guard`] watches all the time, and [`mod@check`] judges
-//! at the end. `trials` are faults with time limits. [`figures`] and [`report`] measure instead of judging.
+//! at the end. `trials` are faults with time limits, and [`replacements`] ages a fleet. [`figures`] and [`report`] measure instead of judging.
 
 mod carry;
 pub mod check;
@@ -20,6 +20,7 @@ pub mod net;
 pub mod poison;
 pub mod regressions;
 pub mod release;
+pub mod replacements;
 pub mod report;
 pub mod run;
 pub mod scenario;

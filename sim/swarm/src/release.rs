@@ -71,6 +71,11 @@ impl Versions {
         self.mesh.stats(now)
     }
 
+    /// Return the mesh, for what only the current release's shell does with it.
+    pub const fn mesh(&mut self) -> &mut Mesh {
+        &mut self.mesh
+    }
+
     /// Return how much of a leg this release reads or writes.
     fn known(&mut self, sender: NodeId, leg: &[u8]) -> Result<usize, ExchangeError> {
         let known = if self.release == Release::First { first::leg(leg) } else { Some(leg.len()) };

@@ -171,6 +171,7 @@ impl Stage {
             Action::Age(host, generation) => world.hosts[host].generation = generation,
             Action::Trust(host) => world.hosts[host].was_hurt = false,
             Action::TakeAway(host) => world.take_away(host),
+            Action::Replace { host, reuses_address } => drop(world.replace(host, reuses_address)),
             Action::Pause(host, length) => world.pause(host, length),
             Action::Starve(host, length) => world.starve(host, length),
             Action::Request(host, request) => world.request(host, request),

@@ -34,6 +34,13 @@ pub enum Action {
     Kill(HostId),
     /// Take a host away.
     TakeAway(HostId),
+    /// Take a host away, and start a new node in its place.
+    Replace {
+        /// The host that goes.
+        host: HostId,
+        /// Whether the new node gets its address.
+        reuses_address: bool,
+    },
     /// Make a host start this version of the software from now on.
     Install(HostId, Release),
     /// Let a node have run before, up to this generation.
@@ -69,7 +76,7 @@ pub enum Action {
 }
 
 /// All scenarios; the first is the default.
-pub const SCENARIOS: [Scenario; 20] = [
+pub const SCENARIOS: [Scenario; 21] = [
     lenient("all", "a random mix of everything", all),
     strict("calm", "no faults", |_| {}),
     strict("join", "half of the nodes come at once, later", join),
@@ -90,6 +97,7 @@ pub const SCENARIOS: [Scenario; 20] = [
     strict("poison", "a member sends rubbish", poison),
     lenient("lost-third", "a third is cut off: known in 30 s, and healed in 30 s", lost_third),
     strict("starve-all", "all processes get hardly any time, and none is called down", starve_all),
+    strict("replace", "up to half of the hosts stop or vanish, and new ones come", replace),
 ];
 
 const fn strict(name: &'static str, about: &'static str, draw: fn(&mut Plan<'_>)) -> Scenario {
@@ -434,6 +442,26 @@ fn upgrade(plan: &mut Plan<'_>) {
         if steps.iter().skip(turn as usize + 1).all(|(other, _)| *other != host) {
             plan.at(at + down + 8_000, Action::Trust(host));
         }
+    }
+}
+
+/// Replace up to half of the hosts, at once or within seconds. In some runs, the new ones come with an upgrade.
+fn replace(plan: &mut Plan<'_>) {
+    let is_upgrade = plan.dice.chance(300);
+    if is_upgrade {
+        install_older(plan);
+    }
+    let (from, spread) = (plan.some_time(12_000), [1, 1_000, 10_000][plan.dice.index(3)]);
+    for host in plan.some(40).into_iter().take(plan.nodes / 2) {
+        let at = from + plan.dice.below(spread);
+        if plan.dice.chance(500) {
+            plan.at(at, Action::Request(host, Request::Leave));
+        }
+        if is_upgrade {
+            plan.at(at, Action::Install(host, Release::Upgraded));
+        }
+        let reuses_address = plan.dice.chance(500);
+        plan.at(at + 50, Action::Replace { host, reuses_address });
     }
 }
 

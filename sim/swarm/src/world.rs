@@ -328,7 +328,7 @@ impl<S: Software> World<S> {
             }
             Request::Delete(name) => {
                 if !self.hosts[id].is_astray {
-                    self.guard.deleted(id, name.clone());
+                    self.guard.deleted(self.hosts[id].node, name.clone());
                 }
                 self.tell(id, Input::Delete(name));
                 // The user gets an answer once the names are on disk.
@@ -441,6 +441,34 @@ impl<S: Software> World<S> {
         self.homes.insert(host.node, id);
         self.hosts.push(host);
         id
+    }
+
+    /// Take a host away, and start a new node with an empty disk, at its address or at another. Return the new host's number.
+    pub fn replace(&mut self, id: HostId, reuses_address: bool) -> HostId {
+        self.take_away(id);
+        let seeds = self.live().map(|host| gossip_address(host.id)).take(3).collect();
+        let heir = if reuses_address { id } else { self.add_host() };
+        let (node, release) = (NodeId::new(self.dice.roll()), self.hosts[id].release);
+        self.homes.remove(&self.hosts[heir].node);
+        self.homes.insert(node, heir);
+
+        self.hosts[heir] = Host::new(heir, seeds);
+        let host = &mut self.hosts[heir];
+        (host.node, host.release, host.was_hurt) = (node, release, true);
+        self.start(heir);
+        heir
+    }
+
+    /// Move all clocks on while nothing runs, as when all machines are suspended.
+    pub fn skip(&mut self, length: Duration) {
+        self.now += length;
+        let later = std::mem::take(&mut self.queue)
+            .into_iter()
+            .map(|((at, order), event)| ((at + length, order), event));
+        self.queue = later.collect();
+        for process in self.hosts.iter_mut().filter_map(|host| host.process.as_mut()) {
+            process.wake_at = process.wake_at.map(|at| at + length);
+        }
     }
 
     /// Return the hosts whose nodes are live members now.
