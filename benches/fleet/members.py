@@ -27,6 +27,7 @@ class Setup(NamedTuple):
     folder: str
     secret: str
     seeds: list[Host]
+    env: dict[str, str] | None = None
 
 
 class Member(abc.ABC):
@@ -37,7 +38,8 @@ class Member(abc.ABC):
         self.host, self.setup = host, setup
         with host.entered():
             command = [*with_hostname(host.name), setup.program, *self.arguments()]
-            self.process = Process(command, setup.folder, {"BRUIT_CLUSTER_SECRET": setup.secret}, name=host.name)
+            env = {"BRUIT_CLUSTER_SECRET": setup.secret, **(setup.env or {})}
+            self.process = Process(command, setup.folder, env, name=host.name)
 
     def called_down(self) -> list[str]:
         """The address of each member that it has declared down so far, in order."""
