@@ -86,7 +86,7 @@ fn what_is_recent_or_unanswered_is_neither_wrong_nor_well() {
 
     mesh[1].terminate();
     let recent = doctor_says(&mesh[0], 4, "has 1 unread message with too few copies.");
-    assert!(!recent.stdout.contains("Nothing is wrong"), "{recent:?}");
+    assert!(!recent.stdout.contains("Nothing is wrong") && !recent.stdout.contains("--forget"), "{recent:?}");
     health::wait_for(&mesh[0], "safe", &["stopped", "at_risk"]);
     wait_for_metric(&mesh[0], "copies", 0);
 }
@@ -170,9 +170,12 @@ fn a_node_that_was_stopped_is_missed_also_at_one_that_joins_later() {
     mesh[1].terminate();
     mesh[0].wait_for_state(&id, "left");
     let late = impatient().join(&mesh[0]).start();
-    doctor_says(&late, 5, "has left and not returned");
+    let advice =
+        doctor_says(&late, 5, "has left and not returned. Start it again, or, only if it is gone for good")
+            .stdout;
 
-    assert_eq!(asked(&late, &["members", "--forget", &id]).code, Some(0));
+    let command = advice.split('`').nth(1).and_then(|it| it.strip_prefix("bruit ")).unwrap();
+    assert_eq!(asked(&late, &Vec::from_iter(command.split(' '))).code, Some(0));
     doctor_says(&late, 0, "Nothing is wrong");
 }
 

@@ -44,10 +44,16 @@ pub(super) fn present(mesh: &Snapshot, outcome: &mut Outcome) {
             .map(|(host, messages)| format!(" {host} serves its {} unread messages.", count(messages)));
         let (served, age) = (served.unwrap_or_default(), Some(mesh.age(node)));
         if node.state == "down" {
-            outcome.findings.push(node.finding(Severity::Bad, "down", format!("is down.{served}"), age));
+            let says = format!("is down.{served} {}", how_to_forget(mesh, node));
+            outcome.findings.push(node.finding(Severity::Bad, "down", says, age));
         } else {
-            let says = format!("has left and not returned.{served}");
-            outcome.lapse(node.finding(Severity::Warn, "stopped", says, age));
+            let mut finding =
+                node.finding(Severity::Warn, "stopped", format!("has left and not returned.{served}"), age);
+            // Until then it is probably restarting.
+            if !finding.is_brief(outcome.patience_ms) {
+                finding.says += &format!(" {}", how_to_forget(mesh, node));
+            }
+            outcome.lapse(finding);
         }
     }
     for node in mesh.answering() {
@@ -85,6 +91,15 @@ pub(super) fn present(mesh: &Snapshot, outcome: &mut Outcome) {
         outcome.lapse(node.finding(Severity::Warn, "policies_held", says.to_owned(), node.figures.unsure_ms));
     }
     outcome.findings.extend(incidents(mesh, Class::Clone));
+}
+
+/// The command names a node by its id if its host would not do: several absent nodes have it, or a shell would misread it.
+fn how_to_forget(mesh: &Snapshot, node: &NodeRow) -> String {
+    let is_plain = node.host.starts_with(char::is_alphanumeric)
+        && node.host.chars().all(|it| it.is_ascii_alphanumeric() || "-_.:".contains(it));
+    let is_unique = mesh.absent().all(|other| other.host != node.host || other.id == node.id);
+    let name = if is_plain && is_unique { &node.host } else { &node.id };
+    format!("Start it again, or, only if it is gone for good, run `bruit members --forget {name}`.")
 }
 
 /// While this is brief, it is only a note, and not even pending: every change of a mesh's secret begins with one.

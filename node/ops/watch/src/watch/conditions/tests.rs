@@ -105,11 +105,23 @@ fn a_node_that_is_down_comes_first_with_who_serves_its_messages() {
         mesh.nodes.push(NodeRow { lost: 1_204, ..absent("down", 60_000) });
     });
     let expected = [
-        "h3 is down. h2 serves its 4,113 unread messages.",
+        "h3 is down. h2 serves its 4,113 unread messages. Start it again, or, only if it is gone for good, run `bruit members \
+         --forget h3`.",
         "h3 last had 1,204 unread messages that no node serves.",
         "h1 has 900 MB left on its disk. It refuses publishes below 512 MB.",
     ];
     assert_eq!(told(&mesh), expected);
+}
+
+#[test]
+fn a_node_is_to_be_forgotten_by_its_id_if_its_host_would_not_do() {
+    let mesh = checked(|mesh| {
+        for (id, host) in [("a", "twin:4151"), ("b", "twin:4151"), ("c", "x;reboot"), ("d", "-x")] {
+            mesh.nodes.push(NodeRow { id: id.to_owned(), host: host.to_owned(), ..absent("down", 60_000) });
+        }
+    });
+    let names = mesh.findings.iter().filter_map(|it| Some(it.says.split_once("--forget ")?.1));
+    assert_eq!(Vec::from_iter(names), ["a`.", "b`.", "c`.", "d`."]);
 }
 
 #[test]
