@@ -165,10 +165,21 @@ class Obstacles(Hosts):
         self.doctor_says(lonely, "Nothing comes back from 10.0.0.77")
         for host in walled, cut:
             self.doctor_says(host, "10.0.0.1 accepts TCP on port 4150, but does not respond on UDP port 4160")
+        self.assertIn("does not say so, a firewall drops UDP", self.doctor(walled))
+        self.assertIn("Probably a firewall drops UDP", self.doctor(cut))
+        self.assertNotIn("gets packets from", self.doctor(hub))
 
         self.sh("nft delete table wall", hub)
         self.wait_for_members(walled, 1, 2, 3)
         self.assertNotIn("firewall", self.doctor(walled))
+
+    def test_the_doctor_names_another_secret_before_a_firewall(self) -> None:
+        hub, stranger = self.plug(self.host("hub"), 1), self.plug(self.host("stranger"), 2)
+        self.member(hub, "hub")
+        self.start(*stranger, BRUIT, "--data-path=stranger", "--min-free-disk=0", "--join=10.0.0.1", BRUIT_CLUSTER_SECRET="cd" * 32)
+
+        self.doctor_says(stranger, "Probably the two have different secrets or cluster names")
+        self.doctor_says(hub, "Note: hub gets packets from 10.0.0.2 with another secret")
 
     def test_the_doctor_names_a_line_that_has_died_and_the_own_port_if_that_is_closed(self) -> None:
         hub, other, cut, walled = (self.plug(self.host(name), at + 1) for at, name in enumerate(["hub", "other", "cut", "walled"]))

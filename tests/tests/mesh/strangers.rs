@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, path::Path};
 
-use bruit_tests::{Mesh, Node, Options, datagrams::Stranger, mesh::secret_file, wait};
+use bruit_tests::{Mesh, Node, Options, datagrams::Stranger, health::doctor_says, mesh::secret_file, wait};
 
 /// Longest datagram that a node accepts, in bytes: 1,150 before sealing, and the seal.
 const SEALED_MAX: usize = 1_191;
@@ -44,7 +44,10 @@ fn works(mesh: &Mesh, topic: &str) {
 fn another_secret_is_refused_on_both_sides() {
     let ((_kept, one), (_kept_too, other)) = (secret_file('1'), secret_file('2'));
     let a = Options::new().secret(&one).start();
-    let b = Options::new().secret(&other).join(&a).start();
+    let b = Options::new().secret(&other).arg("--warn-after=30m").join(&a).start();
+    doctor_says(&a, 0, "with another secret or --cluster-name");
+    assert_eq!(a.http().get("/health/safe").status, 200);
+    doctor_says(&b, 4, "check that they have the same secret and --cluster-name");
     stay_strangers(&a, &b);
     let c = Options::new().start();
     stay_strangers(&a, &c);

@@ -86,7 +86,7 @@ pub(crate) async fn doctor(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
             let parts = ["conditions", "findings", "pending", "unanswered"];
             let mut all =
                 json!(serde_json::Map::from_iter(parts.map(|key| (key.to_owned(), document[key].clone()))));
-            all["notes"] = json!(Vec::from_iter(replica_notes(&mesh)));
+            all["notes"] = json!(Vec::from_iter(node_notes(&mesh)));
             table::print(&format!("{:#}\n", if args.verbose { &all } else { &document["findings"] }))?
         }
         _ if args.verbose => table::print(&format!("{}\n{}", checklist(&mesh), diagnosis(&mesh)))?,
@@ -204,14 +204,14 @@ fn doubts(mesh: &Snapshot) -> String {
     text
 }
 
-fn replica_notes(mesh: &Snapshot) -> impl Iterator<Item = &Finding> {
+fn node_notes(mesh: &Snapshot) -> impl Iterator<Item = &Finding> {
     mesh.nodes.iter().flat_map(|node| &node.notes)
 }
 
-/// The notes on replicas, and why messages wait in the channels with which nothing is wrong. For the others, their findings say so.
+/// The notes on nodes, and why messages wait in the channels with which nothing is wrong. For the others, their findings say so.
 fn notes(mesh: &Snapshot) -> String {
     let mut lines =
-        replica_notes(mesh).map(|note| printable(&format!("Note: {} {}", note.what, note.says)) + "\n");
+        node_notes(mesh).map(|note| printable(&format!("Note: {} {}", note.what, note.says)) + "\n");
     let mut text: String = lines.by_ref().take(ROWS_MAX).collect();
     if let more @ 1.. = lines.count() {
         text += &format!("bruit doctor -v -o json lists these notes and {more} more.\n");

@@ -2,7 +2,11 @@
 //!
 //! Anybody can send packets. So counts and warnings are kept by reason and not by sender, and fill neither memory nor the log.
 
-use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
 
 use bruit_gossip::{Peer, SealError};
 use tokio::time::Instant;
@@ -10,12 +14,17 @@ use tokio::time::Instant;
 /// Log the senders of refused packets at most this often.
 const NAMED_EVERY: Duration = Duration::from_secs(60);
 
+/// For how long the sender of a packet under another key is reported. Nodes call their seeds several times as often.
+const FOREIGN_LASTS: Duration = Duration::from_secs(60);
+
 /// Dropped packets, by reason.
 #[derive(Default)]
 pub(crate) struct Dropped {
     pub(crate) counts: BTreeMap<&'static str, u64>,
     /// When each reason was last logged.
     named: BTreeMap<&'static str, Instant>,
+    /// Where the last packet under another key came from, and when.
+    foreign: Option<(IpAddr, Instant)>,
 }
 
 impl Dropped {
@@ -25,6 +34,9 @@ impl Dropped {
         let count = self.counts.entry(reason).or_default();
         *count += 1;
         let count = *count;
+        if why == SealError::Key {
+            self.foreign = Some((from.ip(), Instant::now()));
+        }
         if !self.claim_warning(reason) {
             return;
         }
@@ -40,6 +52,11 @@ impl Dropped {
             ),
             other => tracing::warn!("a packet from {from} was dropped ({count} so far): {}", other.as_str()),
         }
+    }
+
+    /// A host that has lately sent packets with another secret or cluster name.
+    pub(crate) fn foreign_sender(&self) -> Option<IpAddr> {
+        self.foreign.filter(|(_, at)| at.elapsed() < FOREIGN_LASTS).map(|(host, _)| host)
     }
 
     /// Warn now and then about a peer that knows the secret but has other certificates.

@@ -1,6 +1,10 @@
 //! Joining and leaving, and what is known of the members.
 
-use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
 
 use bruit_gossip::{About, Input, Name, NodeId, Peer, Storage, Unlisted};
 use bruit_wire::{Endpoint, TopicName};
@@ -234,6 +238,12 @@ impl MeshHandle {
     #[doc(hidden)]
     pub fn refusal_to_join(&self) -> Option<String> {
         self.core.refusal_to_join()
+    }
+
+    /// A host that has lately sent packets with another secret or cluster name. Anybody can send those.
+    #[doc(hidden)]
+    pub fn foreign_sender(&self) -> Option<IpAddr> {
+        self.core.state.lock().dropped.foreign_sender()
     }
 
     /// For how long a probation has kept this node apart, its own or a seed's, and what to do. The first sentence lacks its subject.

@@ -98,10 +98,11 @@ pub(crate) async fn run(membership: Arc<Membership>) {
 
         // A node that is just starting shows each of these for a moment.
         let is_repeated = std::mem::replace(&mut before, found).map(|it| it.0) == found.map(|it| it.0);
+        let has_joined = membership.has_joined();
         let mut obstacle = membership.obstacle.lock();
         let since = obstacle.as_ref().map_or_else(Instant::now, |it| it.since);
         *obstacle = found.filter(|_| is_repeated).map(|(evidence, target)| Obstacle {
-            says: evidence.explain(target, core.me.gossip),
+            says: evidence.explain(target, core.me.gossip, has_joined),
             blames_network: match evidence {
                 Evidence::AcceptsTcp(_) | Evidence::RespondsToSender => true,
                 Evidence::NoRoute | Evidence::Silence => has_seeds,
@@ -158,18 +159,25 @@ async fn examine(core: &Core, stranger: &mut Option<Sealer>, target: SocketAddr)
 }
 
 impl Evidence {
-    fn explain(self, target: SocketAddr, announced: SocketAddr) -> String {
+    fn explain(self, target: SocketAddr, announced: SocketAddr, has_joined: bool) -> String {
         let (host, udp) = (target.ip(), target.port());
+        // A node ignores what it cannot open, so the two look alike. But a secret that has worked since the start is likely right.
+        let causes = match has_joined {
+            true => {
+                "a firewall drops UDP, unless `bruit doctor` on that host names another secret or --cluster-name"
+            }
+            false => {
+                "the two have different secrets or cluster names. If `bruit doctor` on that host does not say so, a firewall drops UDP"
+            }
+        };
         match self {
             Self::NoRoute => format!("Its host has no route to {host}."),
             Self::Silence => format!("Nothing comes back from {host}: that host is down or cut off."),
             Self::RefusesTcp(tcp) => format!(
-                "{host} refuses TCP on port {tcp}, and does not respond on UDP port {udp}. If a node runs there with the \
-                 same secret and --cluster-name, a firewall drops UDP."
+                "{host} refuses TCP on port {tcp}, and does not respond on UDP port {udp}. If a node runs there, then {causes}."
             ),
             Self::AcceptsTcp(tcp) => format!(
-                "{host} accepts TCP on port {tcp}, but does not respond on UDP port {udp}. A firewall drops UDP, unless \
-                 that node's log names another secret or --cluster-name."
+                "{host} accepts TCP on port {tcp}, but does not respond on UDP port {udp}. Probably {causes}."
             ),
             Self::RespondsToSender => format!(
                 "{target} responds over UDP, but nothing arrives at {announced}, which this node announces. It is behind \

@@ -331,8 +331,8 @@ async fn join_missing(
     if alone && !silent.is_empty() && !first && due && !is_explained {
         *named = Some(Instant::now());
         tracing::warn!(
-            "no response yet from {}; still trying. Is that UDP port open, and are --cluster-name and the secret the \
-             same there? If they are not, the log of that node says so",
+            "no response yet from {}; still trying. Are the secret and --cluster-name the same there? If not, the log of \
+             that node says so. Otherwise check that its UDP port is open",
             silent.join(", ")
         );
     }

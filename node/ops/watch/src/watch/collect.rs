@@ -112,6 +112,7 @@ impl Watch {
             is_seeking: !self.mesh.has_settled() && self.mesh.is_alone(),
             obstacle: self.obstacle(),
             refusal_to_join: self.mesh.refusal_to_join(),
+            foreign_sender: self.mesh.foreign_sender().map(|host| host.to_string()),
             probation: self.mesh.probation().map(|(lasted, says)| (lasted.as_millis() as u64, says)),
             guards: Some(self.guards()),
             secrets: self.secrets_report(),

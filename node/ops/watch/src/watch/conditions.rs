@@ -145,7 +145,9 @@ impl Snapshot {
 
         let notes = Vec::from_iter(self.nodes.iter().map(|node| {
             let probation = nodes::probation(node).filter(|it| it.is_brief(millis(alarms.settled)));
-            Vec::from_iter(probation.into_iter().chain(notes::of(self, node)))
+            Vec::from_iter(
+                probation.into_iter().chain(nodes::foreign_packets(node)).chain(notes::of(self, node)),
+            )
         }));
         self.nodes.iter_mut().zip(notes).for_each(|(node, notes)| node.notes = notes);
     }

@@ -202,6 +202,9 @@ pub struct HostFigures {
     /// Why it stays out of a mesh that it reaches.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) refusal_to_join: Option<String>,
+    /// A host that has lately sent it packets with another secret or cluster name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) foreign_sender: Option<String>,
     /// For how many ms it has been on probation, or been turned away by a node that is, and what to do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) probation: Option<(u64, String)>,

@@ -64,6 +64,7 @@ impl Snapshot {
         for node in self.nodes.iter_mut().chain(&mut self.stopped) {
             node.buffers.retain(|row| row.owner == owner);
             node.figures.tight_quotas.retain(|quota| team.owns(&quota.pattern, ""));
+            node.figures.foreign_sender = None;
             node.homeless.retain(|topic| team.sees(topic));
             for pushes in [&mut node.figures.paused_pushes, &mut node.figures.failing_pushes] {
                 pushes.retain(|push| team.owns(&push.topic, &push.channel));

@@ -66,8 +66,9 @@ pub(super) fn present(mesh: &Snapshot, outcome: &mut Outcome) {
         if !figures.is_seeking && figures.obstacle.is_none() {
             continue;
         }
-        let (known_ms, why) =
-            figures.obstacle.as_ref().map_or((0, "Its log names them."), |(ms, why)| (*ms, why.as_str()));
+        let unknown =
+            "Its log names them. If they run, check that they have the same secret and --cluster-name.";
+        let (known_ms, why) = figures.obstacle.as_ref().map_or((0, unknown), |(ms, why)| (*ms, why.as_str()));
         let says = format!("reaches none of the nodes that it is to join. {why}");
         let for_ms = if figures.is_seeking { figures.uptime_s * 1000 } else { known_ms };
         outcome.lapse(node.finding(Severity::Bad, "no_seed", says, Some(for_ms)));
@@ -106,6 +107,15 @@ fn how_to_forget(mesh: &Snapshot, node: &NodeRow) -> String {
 pub(super) fn probation(node: &NodeRow) -> Option<Finding> {
     let (for_ms, says) = node.figures.probation.clone().filter(|_| node.figures.refusal_to_join.is_none())?;
     Some(node.finding(Severity::Warn, "probation", says, Some(for_ms)))
+}
+
+/// This is only a note: anybody can send packets, and that must not fail a healthy mesh.
+pub(super) fn foreign_packets(node: &NodeRow) -> Option<Finding> {
+    let sender = node.figures.foreign_sender.as_ref()?;
+    let says = format!(
+        "gets packets from {sender} with another secret or --cluster-name. If a node there is to join, give it those of this mesh."
+    );
+    Some(node.finding(Severity::Warn, "foreign_packets", says, None))
 }
 
 /// The replica that serves an absent node, and how many messages it has. If there are several, the one with most.
