@@ -195,6 +195,47 @@ class Obstacles(Hosts):
         self.assertNotIn("10.0.0.1:4161", self.doctor(walled))
 
 
+class DeadHost(Hosts):
+    def test_each_step_names_the_next_command(self) -> None:
+        names = ["hub", "pbx", "pbx-2", "pbx3.example.com", "pbx4"]
+        hosts = [self.plug(self.host(name[:8]), at + 1) for at, name in enumerate(names)]
+        for host, name in zip(hosts, names):
+            self.sh(f"hostname {name}", host)
+        nodes = [self.member(host, f"data{at}", "--join=10.0.0.1") for at, host in enumerate(hosts)]
+        hub = hosts[0]
+        self.wait_for_members(hub, 1, 2, 3, 4, 5)
+        for channel in ["pbx", "cache.pbx", "pbx-2", "pbx20", "pbx3", "billing"]:
+            self.call(*hub, BRUIT, "channel", "create", "presence", channel)
+        for at in 1, 3, 4:
+            nodes[at].crash()
+
+        forget = "bruit members --forget pbx"
+        self.doctor_says(hub, f"pbx is down. Start it again, or, only if it is gone for good, run `{forget}`.")
+        said = self.call(*hub, BRUIT, *forget.split()[1:])
+        self.assertIn("The policy `unused`", said)
+        commands = re.findall(r"(?m)^  bruit (.*)", said)
+        self.assertEqual(commands, ["channel delete presence cache.pbx", "channel delete presence pbx"])
+        for command in commands:
+            self.call(*hub, BRUIT, *command.split(), "--yes")
+        self.assertEqual(self.ask(hub, "/channels?topic=presence")["channels"], ["billing", "pbx-2", "pbx20", "pbx3"])
+
+        for name, channels in ("pbx3.example.com", ["pbx3"]), ("pbx4", []):
+            self.doctor_says(hub, f"--forget {name}`")
+            left = json.loads(self.call(*hub, BRUIT, "members", "--forget", name, "-o", "json"))
+            self.assertEqual(([it["channel"] for it in left["channels"]], "advice" in left), (channels, bool(channels)))
+
+    def test_the_channel_of_a_successor_with_the_same_name_is_not_listed(self) -> None:
+        hub, old, new = (self.plug(self.host(name), at + 1) for at, name in enumerate(["hub", "pbx", "new"]))
+        self.sh("hostname pbx", new)
+        nodes = [self.member(host, f"data{at}", "--join=10.0.0.1") for at, host in enumerate([hub, old, new])]
+        self.wait_for_members(hub, 1, 2, 3)
+        self.call(*hub, BRUIT, "channel", "create", "presence", "pbx")
+        nodes[1].crash()
+
+        self.doctor_says(hub, "`bruit members --forget pbx:4151`")
+        self.assertEqual(self.ask(hub, "/mesh/forget?node=pbx:4151", "-d", ""), {"channels": []})
+
+
 class Recipe(Hosts):
     def setUp(self) -> None:
         super().setUp()

@@ -33,6 +33,11 @@ fn hosts_behind_firewalls_and_nat() {
 }
 
 #[test]
+fn what_a_dead_host_leaves_to_do() {
+    python(&["mesh/fleet.py", "DeadHost"], &[Need::Namespaces, Need::Program("curl")]);
+}
+
+#[test]
 fn the_recipe_for_a_fleet() {
     python(&["mesh/fleet.py", "Recipe"], &[Need::Namespaces, Need::Program("curl")]);
 }

@@ -10,7 +10,7 @@ use std::{
 use bruit_access::http_client::escaped;
 use bruit_wire::human::age;
 use clap::Args;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::{
     client::{
@@ -67,7 +67,7 @@ pub(crate) async fn run(args: &MembersArgs) -> anyhow::Result<ExitCode> {
     let output = Output::or_suitable(args.output);
     let http = args.node.http();
     if let Some(node) = &args.forget {
-        return forget(&http, node, args.yes).await;
+        return forget(&http, node, args).await;
     }
     if args.watch {
         return watch(&http, output).await;
@@ -75,7 +75,7 @@ pub(crate) async fn run(args: &MembersArgs) -> anyhow::Result<ExitCode> {
     table::print(&text(&http, &members(&http).await?, output).await)
 }
 
-async fn forget(http: &Http, node: &str, yes: bool) -> anyhow::Result<ExitCode> {
+async fn forget(http: &Http, node: &str, args: &MembersArgs) -> anyhow::Result<ExitCode> {
     let queues = queues::all(http).await.unwrap_or_default();
     let listed = members(http).await.unwrap_or_default();
     let http_port = |id: String| {
@@ -84,13 +84,27 @@ async fn forget(http: &Http, node: &str, yes: bool) -> anyhow::Result<ExitCode> 
     };
     let held = queues.missing.iter().find(|it| it.at.is_called(node, http_port(it.at.node.to_string())));
     if let Some(held) = held.filter(|held| !held.unread().is_empty()) {
-        consent::obtain(&format!("{held}. They are lost unless that node comes back"), yes)?;
+        consent::obtain(&format!("{held}. They are lost unless that node comes back"), args.yes)?;
     }
     let answer = http.post(&format!("/mesh/forget?node={}", escaped(node)), b"").await?;
     match answer.status {
-        200 => say!("{} is forgotten", table::printable(node)),
+        200 => {}
         404 => return Err(stop(NOT_FOUND, answer.message())),
         _ => return Err(answer.refusal()),
+    }
+
+    // Releases up to 0.6.0 respond without a body.
+    let left = answer.json().unwrap_or_else(|_| json!({ "channels": [] }));
+    // Only on request: scripts have always got the sentence.
+    if args.output == Some(Output::Json) {
+        return table::print(&format!("{left:#}\n"));
+    }
+    say!("{} is forgotten", table::printable(node));
+    if let Some(advice) = left["advice"].as_str() {
+        remark!("These channels are called after it. {}", table::printable(advice));
+        for channel in left["channels"].as_array().into_iter().flatten() {
+            remark!("  {}", table::printable(channel["command"].as_str().unwrap_or_default()));
+        }
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -16,7 +16,7 @@ use bruit_wire::{ChannelName, Endpoint, TopicName};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 
-use super::directory::Directory;
+use super::{directory::Directory, host_channels::HostChannels};
 use crate::http::{
     call::Call,
     document::{document, item},
@@ -164,7 +164,8 @@ pub(crate) async fn log_level(Call { state, query, .. }: Call) -> Answer {
     Ok(reply::empty())
 }
 
-/// `POST /mesh/forget?node=`: declares that a down node, named by id, host or `host:port`, will never come back.
+/// `POST /mesh/forget?node=`: declares that a down node, named by id, host or `host:port`, will never come back. Responds
+/// with the channels that are called after it.
 pub(crate) async fn forget(Call { state, query, .. }: Call) -> Answer {
     let text = query.text("node");
     let text = text.ok_or(ApiError::bad("MISSING_ARG_NODE"))?;
@@ -189,7 +190,10 @@ pub(crate) async fn forget(Call { state, query, .. }: Call) -> Answer {
     }
     gone.iter().for_each(|member| state.mesh.forget(member.peer.id));
     unlisted.iter().for_each(|it| state.mesh.give_up(it.node));
-    Ok(reply::empty())
+
+    let unlisted = unlisted.into_iter().map(|it| NodeName { node: it.node, host: it.host });
+    let forgotten = gone.into_iter().map(NodeName::of).chain(unlisted).next();
+    Ok(reply::json(&forgotten.map(|it| HostChannels::of(&view, it.node, &it.host))))
 }
 
 /// A member, as `bruit members` shows it.

@@ -10,6 +10,7 @@ pub(super) mod errors;
 pub(super) mod events;
 pub(super) mod find;
 pub(super) mod history;
+mod host_channels;
 pub(super) mod info;
 pub(super) mod keys;
 pub(super) mod leases;

@@ -129,9 +129,10 @@ export const forgetting = (tools, node) =>
     command: `bruit members --forget ${node.id}`,
     doing: 'Forget node',
     act: async () => {
-      await post('mesh/forget', { node: node.id })
+      const { channels = [], advice } = (await post('mesh/forget', { node: node.id })) ?? {}
       location.hash = '#/mesh'
-      return `${node.host} is forgotten.`
+      const names = channels.map(({ topic, channel }) => `${topic}/${channel}`).join(', ')
+      return `${node.host} is forgotten.${names ? ` Channels that are called after it: ${names}. ${advice}` : ''}`
     },
   })
 
