@@ -18,6 +18,13 @@ server.bind(("127.0.0.1", 53))
 print("bound", flush=True)
 time.sleep(600)
 """
+STATSD = """
+import socket
+server = socket.socket(type=socket.SOCK_DGRAM)
+server.bind(("127.0.0.1", 8125))
+print("bound", flush=True)
+print(server.recv(65536).decode())
+"""
 
 
 class Hosts(Case):
@@ -234,6 +241,25 @@ class DeadHost(Hosts):
 
         self.doctor_says(hub, "`bruit members --forget pbx:4151`")
         self.assertEqual(self.ask(hub, "/mesh/forget?node=pbx:4151", "-d", ""), {"channels": []})
+
+
+class Statsd(Hosts):
+    def test_a_secret_changes_the_prefix_unless_a_setting_keeps_that_of_nsqd(self) -> None:
+        host, secret = self.plug(self.host("pbx1"), 1), {"BRUIT_CLUSTER_SECRET": "ab" * 32}
+        for at, (env, flags, name) in enumerate([
+            ({}, [], "pbx1_4151"),
+            (secret, [], "10_0_0_1_4151"),
+            (secret, ["--broadcast-address=pbx1"], "pbx1_4151"),
+            (secret, ["--statsd-prefix=nsq.pbx1_4151"], "pbx1_4151"),
+        ]):
+            statsd = self.start(*host, sys.executable, "-c", STATSD)
+            statsd.says("bound")
+            (self.dir / f"data{at}").mkdir()
+            common = [f"--data-path=data{at}", "--statsd-address=127.0.0.1:8125", "--statsd-interval=1s"]
+            node = self.start(*host, self.link("nsqd"), *common, *flags, **env)
+            self.assertEqual(statsd.says(r"nsq\.(\w+)\.")[1], name)
+            node.crash()
+            statsd.crash()
 
 
 class Recipe(Hosts):

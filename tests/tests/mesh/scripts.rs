@@ -38,6 +38,11 @@ fn what_a_dead_host_leaves_to_do() {
 }
 
 #[test]
+fn the_name_of_a_host_in_statsd() {
+    python(&["mesh/fleet.py", "Statsd"], &[Need::Namespaces]);
+}
+
+#[test]
 fn the_recipe_for_a_fleet() {
     python(&["mesh/fleet.py", "Recipe"], &[Need::Namespaces, Need::Program("curl")]);
 }

@@ -338,6 +338,7 @@ mod tests {
         let questions = [
             ("what is the difference between a topic and a channel", "concepts", "Topics and channels"),
             ("what if both copies are lost", "guarantees", "If both copies are lost"),
+            ("channel per host", "nsq", "A channel per host"),
             // The reference has these words too.
             ("do sqs fifo queues work", "sqs", "FIFO queues"),
             // Other sections have these in their links.
