@@ -50,6 +50,7 @@ use self::{
     saves::Saves,
 };
 use crate::transport::{
+    hosts::Hosts,
     pacing::Pacing,
     patience::{Distances, Patience},
     quic::Pool,
@@ -67,6 +68,7 @@ pub(super) struct Core {
     pub(super) pool: Option<Arc<Pool>>,
     pub(super) pacing: Arc<Pacing>,
     pub(super) distances: Arc<Distances>,
+    pub(super) hosts: Arc<Hosts>,
     start: Instant,
 
     // The machine, and what comes of it.
@@ -111,6 +113,7 @@ impl Core {
             me,
             broker: Arc::clone(broker),
             pacing: pool.as_ref().map_or_else(|| Pacing::new([0; 32]), |pool| Arc::clone(&pool.pacing)),
+            hosts: Arc::new(Hosts::new(views.clone())),
             distances: Arc::new(Distances::new(me.id, views, pool.clone())),
             pool,
             start,

@@ -5,11 +5,12 @@
 //! that, [`moves`] takes a running stream there, and [`framed`] cuts one into frames.
 //!
 //! [`pacing`] bounds attempts and retries, [`patience`] fits timeouts to a peer's distance, [`unanswered`] notes who owes a
-//! response, and [`fan_out`] runs a job for each of several peers.
+//! response, and [`fan_out`] runs a job for each of several peers. [`hosts`] names them in the log.
 
 pub(crate) mod bulk;
 pub mod fan_out;
 pub mod framed;
+pub(crate) mod hosts;
 mod moves;
 mod mux;
 pub mod pacing;

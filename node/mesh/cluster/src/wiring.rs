@@ -214,7 +214,13 @@ fn handle_of(membership: Membership) -> MeshHandle {
     let unused = Arc::new(Unused::new(&changes));
 
     let handlers = Arc::<Handlers>::default();
-    let trunks = Trunks::new(core.env.clone(), &core.config, core.pool.clone(), Arc::clone(&handlers));
+    let trunks = Trunks::new(
+        core.env.clone(),
+        &core.config,
+        core.pool.clone(),
+        Arc::clone(&handlers),
+        Arc::clone(&core.hosts),
+    );
     MeshHandle {
         core,
         membership,

@@ -193,7 +193,8 @@ pub(crate) async fn inherit(
                     return Err(format!("its home cannot read the latest messages: {why}"));
                 }
                 tracing::warn!(
-                    "{silent} does not respond, so repeats in {topic} are recognised by its replicas' copies: {why}"
+                    "{} does not respond, so repeats in {topic} are recognised by its replicas' copies: {why}",
+                    node.mesh.label(silent)
                 );
                 given_up.insert(silent);
             }

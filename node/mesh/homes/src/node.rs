@@ -133,7 +133,8 @@ impl Node {
             let begin = |(topic, node): &(TopicName, NodeId)| {
                 let term = next_term(view.home(topic.as_str()), *node);
                 tracing::info!(
-                    "the home of the topic {topic} is {node} from now on, in term {}",
+                    "the home of the topic {topic} is {} from now on, in term {}",
+                    self.mesh.label(*node),
                     term.number
                 );
                 (topic.clone(), HomeChange::Begin(term))

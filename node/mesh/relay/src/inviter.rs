@@ -256,7 +256,7 @@ impl Mail {
             let (mesh, weak) = (relays.mesh.clone(), Arc::downgrade(relays));
             relays.env.background.spawn(Box::pin(async move {
                 let Err(error) = mesh.invite(&peer, &invitations).await else { return };
-                tracing::debug!("cannot invite node {node} to open links: {error}");
+                tracing::debug!("cannot invite node {} to open links: {error}", mesh.label(node));
                 // The mesh delays the next invitation of this node.
                 if let Some(relays) = weak.upgrade() {
                     numbers.into_iter().for_each(|number| relays.invite_again(number, node));

@@ -147,7 +147,7 @@ impl Relays {
                 let spawn = Arc::clone(&relays.env.spawn);
                 spawn.spawn(Box::pin(async move {
                     if let Err(error) = owner::serve(&relays, from, stream).await {
-                        tracing::debug!("a link of {from} has ended: {error}");
+                        tracing::debug!("a link of {} has ended: {error}", relays.mesh.label(from));
                     }
                 }));
             }),

@@ -404,7 +404,7 @@ impl Relays {
                 &feed.topic,
                 &feed.channel,
                 count,
-                format_args!("node {owner} has gone with them"),
+                format_args!("node {} has gone with them", self.mesh.label(owner)),
             );
         }
     }
@@ -491,8 +491,9 @@ impl Relays {
         let (relays, origin, stop) = (Arc::clone(self), attempt.origin, Arc::clone(&attempt.stop));
         // Run the link on the consumers' thread.
         self.env.spawn.spawn(Box::pin(async move {
+            let to = || relays.mesh.label(origin.at.id);
             let stood = || {
-                tracing::debug!("the link to {} for {}/{} is open", origin.at.id, name.0, name.1);
+                tracing::debug!("the link to {} for {}/{} is open", to(), name.0, name.1);
                 relays.change(&name, |fed| {
                     fed.invitations.remove(&(origin.owner, origin.at.id));
                     if let Some(attempt) = fed.links.get_mut(&key) {
@@ -503,7 +504,7 @@ impl Relays {
             };
             let ended = link::run(&relays, &feed, (key, &origin), &stop, stood).await;
             if let Ended::Lost(error) = &ended {
-                tracing::debug!("the link to {} for {}/{} is lost: {error}", origin.at.id, name.0, name.1);
+                tracing::debug!("the link to {} for {}/{} is lost: {error}", to(), name.0, name.1);
             }
 
             relays.change(&name, |fed| {

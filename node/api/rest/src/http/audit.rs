@@ -29,6 +29,7 @@ pub(super) fn record(front: &Front, request: &Parts, touched: Option<&Touched>) 
         (named("topic"), if what.starts_with("topic ") { String::new() } else { named("channel") });
     let queue = if channel.is_empty() { topic.clone() } else { format!("{topic}/{channel}") };
     let node = front.node().watch.events.name(named("at").parse().ok());
+    let labelled = || on.parse().map_or_else(|_| on.clone(), |id| front.node().mesh.label(id));
     let messages = touched.map_or_else(|| "messages".to_owned(), |it| counted(it.messages, "message"));
     let which = touched.map_or("", |touched| &touched.which);
     let did = match what.split_once(' ').unwrap_or_default() {
@@ -41,8 +42,8 @@ pub(super) fn record(front: &Front, request: &Parts, touched: Option<&Touched>) 
         (_, "drain") => format!("started draining {node}"),
         (_, "join") => format!("told {node} to join {on}"),
         (_, "leave") => format!("told {node} to leave the mesh"),
-        (_, "forget") => format!("removed {on} from the mesh"),
-        (_, "dismiss") => format!("dismissed the findings about {on}"),
+        (_, "forget") => format!("removed {} from the mesh", labelled()),
+        (_, "dismiss") => format!("dismissed the findings about {}", labelled()),
         (_, "disconnect") => format!("disconnected the client {on} from {node}"),
         (_, "keys") => "listed or changed the cluster's keys".to_owned(),
         (_, setting) => format!("changed {setting} on {node}"),

@@ -24,8 +24,10 @@ pub(crate) async fn tell(core: &Arc<Core>, node: NodeId, topic: &TopicName) {
     let told = pool.request(&member.peer, Purpose::Hide, topic.as_str().as_bytes(), 0);
     match core.patience(node, TIMEOUT).wait_for(told).await {
         Ok(Ok(_)) => {}
-        Ok(Err(error)) => tracing::debug!("node {node} was not told at once that it is hidden: {error}"),
-        Err(_) => tracing::debug!("node {node} was not told in time that it is hidden"),
+        Ok(Err(error)) => {
+            tracing::debug!("node {} was not told at once that it is hidden: {error}", core.hosts.label(node))
+        }
+        Err(_) => tracing::debug!("node {} was not told in time that it is hidden", core.hosts.label(node)),
     }
 }
 

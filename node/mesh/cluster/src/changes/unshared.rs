@@ -43,6 +43,9 @@ fn seeks_mesh(membership: &Membership) -> bool {
 
 async fn share(membership: Arc<Membership>, heir: Peer) {
     if let Err(error) = exchange::lead(&membership, &heir).await {
-        tracing::debug!("cannot hand the catalogue over to {}: {error}", heir.id);
+        tracing::debug!(
+            "cannot hand the catalogue over to {}: {error}",
+            membership.core.hosts.label(heir.id)
+        );
     }
 }

@@ -20,6 +20,7 @@ impl Changes {
             &mut routes,
             &mut drops,
         );
+        core.hosts.keep_former(&old, &view);
         core.view.send_replace(view);
         drop((routes, drops));
         core.wake_readers();

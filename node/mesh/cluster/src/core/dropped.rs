@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_gossip::{Peer, SealError};
+use bruit_gossip::SealError;
 use tokio::time::Instant;
 
 /// Log the senders of refused packets at most this often.
@@ -60,13 +60,11 @@ impl Dropped {
     }
 
     /// Warn now and then about a peer that knows the secret but has other certificates.
-    pub(crate) fn note_certificates(&mut self, peer: &Peer, error: &std::io::Error) {
+    pub(crate) fn note_certificates(&mut self, name: &str, address: SocketAddr, error: &std::io::Error) {
         if self.claim_warning("certificate") {
             tracing::warn!(
-                "no connection to node {} at {}: the certificate of one is not accepted by the other ({error}). \
-                 Give both certificates of one CA, or stop it from joining here",
-                peer.id,
-                peer.mesh()
+                "no connection to node {name} at {address}: the certificate of one is not accepted by the other ({error}). \
+                 Give both certificates of one CA, or stop it from joining here"
             );
         }
     }

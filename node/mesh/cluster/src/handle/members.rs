@@ -167,6 +167,12 @@ impl MeshHandle {
         ask::own_name(&self.core)
     }
 
+    /// How the log names a node: `web-1 (0011223344556677)`. That includes former members. If the host is unknown, it is the id alone.
+    #[doc(hidden)]
+    pub fn label(&self, node: NodeId) -> String {
+        self.core.hosts.label(node)
+    }
+
     /// Whether this node was told to leave the mesh. Others may still answer it.
     pub fn has_left(&self) -> bool {
         self.membership.has_left()

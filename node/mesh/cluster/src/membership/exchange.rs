@@ -47,9 +47,10 @@ pub(crate) fn begin(membership: &Arc<Membership>, peer: Peer) {
     spawn.spawn(Box::pin(async move {
         let outcome = lead(&membership, &peer).await;
         if let Err(error) = &outcome {
-            tracing::debug!("no exchange with {} at {}: {error}", peer.id, peer.mesh());
+            let name = membership.core.hosts.label(peer.id);
+            tracing::debug!("no exchange with {name} at {}: {error}", peer.mesh());
             if error.kind() == io::ErrorKind::PermissionDenied {
-                membership.core.state.lock().dropped.note_certificates(&peer, error);
+                membership.core.state.lock().dropped.note_certificates(&name, peer.mesh(), error);
             }
         }
         membership.core.with_mesh(|mesh, now| mesh.exchange_over(now, &peer, outcome.ok()));

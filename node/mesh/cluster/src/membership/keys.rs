@@ -108,7 +108,9 @@ pub(crate) async fn serve(membership: &Membership, from: NodeId, mut stream: Pee
     let request = stream.recv(REQUEST_MAX).await?;
     let operation: Option<Operation> = serde_json::from_slice(&request).ok();
     let outcome = match &operation {
-        Some(operation) => apply(membership, operation, &format!("node {from}")).await,
+        Some(operation) => {
+            apply(membership, operation, &format!("node {}", membership.core.hosts.label(from))).await
+        }
         None => Err("this node is of another version and does not know this operation".to_owned()),
     };
     let mut answer = Answer { keys: held(&membership.core), error: None };

@@ -175,15 +175,14 @@ fn tell(core: &Core, event: Event) {
             "{address} runs under this node's id: its data directory is a copy of this one's. One of the two takes \
              another id, unless that one runs 0.4.0 or older: then stop it"
         ),
-        Event::Refused { sender, why } => tracing::warn!("rejected invalid gossip from {sender}: {why}"),
+        Event::Refused { sender, why } => {
+            tracing::warn!("rejected invalid gossip from {}: {why}", core.hosts.label(sender))
+        }
     }
 }
 
 /// `node 0011223344556677 on h1`, without the host if the node has not said it yet.
 fn named(core: &Core, peer: &Peer) -> String {
-    let about = core.view().member(peer.id).and_then(|member| member.about.clone());
-    match about.as_ref().map(|about| about.hostname.as_str()) {
-        None | Some("") => format!("node {}", peer.id),
-        Some(host) => format!("node {} on {host}", peer.id),
-    }
+    let host = core.hosts.of(peer.id).map(|host| format!(" on {host}"));
+    format!("node {}{}", peer.id, host.unwrap_or_default())
 }

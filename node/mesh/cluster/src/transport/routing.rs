@@ -75,7 +75,7 @@ impl Mover {
     async fn try_once(&self, trunks: &Arc<Trunks>) -> Option<()> {
         let (stream, _) = trunk::open(trunks, &self.peer, Purpose::Trunk).await.ok()??;
         self.continuation.upgrade()?.offer(stream).await.ok()?;
-        tracing::debug!("a busy stream to {} moves to a trunk", self.peer.id);
+        tracing::debug!("a busy stream to {} moves to a trunk", trunks.hosts.label(self.peer.id));
         Some(())
     }
 }

@@ -33,6 +33,7 @@ use tokio::{
 
 use super::{
     bulk::{BulkStream, Handlers},
+    hosts::Hosts,
     mux::{self, Mux},
     pacing::{Pacing, Work},
     quic::{PeerConnection, PeerStream, Pool, STEP},
@@ -50,6 +51,7 @@ const PASS_MAX: usize = 1_024;
 /// A node's trunks in both directions.
 pub(crate) struct Trunks {
     pub(super) env: Env,
+    pub(super) hosts: Arc<Hosts>,
     /// `None` when the mesh is off.
     pool: Option<Arc<Pool>>,
     handlers: Arc<Handlers>,
@@ -95,10 +97,22 @@ impl Trunks {
         config: &MeshConfig,
         pool: Option<Arc<Pool>>,
         handlers: Arc<Handlers>,
+        hosts: Arc<Hosts>,
     ) -> Self {
         let places = Arc::new(Semaphore::new(if config.tcp { config.max_trunks } else { 0 }));
         let (routes, passes, lacking_since, open) = Default::default();
-        Self { env, pool, handlers, routes, passes, places, are_wanted: config.tcp, lacking_since, open }
+        Self {
+            env,
+            pool,
+            handlers,
+            hosts,
+            routes,
+            passes,
+            places,
+            are_wanted: config.tcp,
+            lacking_since,
+            open,
+        }
     }
 
     pub(super) fn pool(&self) -> io::Result<&Pool> {
@@ -192,7 +206,7 @@ async fn dial(trunks: &Arc<Trunks>, peer: &Peer, has_failed_before: bool) -> io:
             if !has_failed_before {
                 tracing::info!(
                     "cannot reach node {} at TCP {address}: {error}; using QUIC, which takes more CPU",
-                    peer.id
+                    trunks.hosts.label(peer.id)
                 );
             }
             Ok(None)
@@ -298,7 +312,7 @@ fn start(
         };
         let extra_time = || trunks.pool().map_or(Duration::ZERO, |pool| pool.pacing.extra_time());
         if let Err(error) = mux.run(conn, serve, extra_time, async { drop(over.quic.closed().await) }).await {
-            tracing::debug!("a trunk with node {peer} has ended: {error}");
+            tracing::debug!("a trunk with node {} has ended: {error}", trunks.hosts.label(peer));
         }
         trunks.open.fetch_sub(1, Relaxed);
         drop(place);

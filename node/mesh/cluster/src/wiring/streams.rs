@@ -35,7 +35,7 @@ pub(super) async fn serve(mesh: MeshHandle, incoming: Incoming) {
         }
     };
     if let Err(error) = outcome {
-        tracing::debug!("a stream from {from} broke off: {error}");
+        tracing::debug!("a stream from {} broke off: {error}", core.hosts.label(from));
     }
 }
 

@@ -68,10 +68,10 @@ impl EventLog {
         }
     }
 
-    /// The name of the node with this id, or of this node.
+    /// The name of the node with this id, or of this node. One that is no member is named as in the log.
     pub fn name(&self, id: Option<NodeId>) -> String {
         let id = id.unwrap_or(self.mesh.node_id());
-        self.mesh.view().member(id).map_or_else(|| id.to_string(), |member| self.name_of(member))
+        self.mesh.view().member(id).map_or_else(|| self.mesh.label(id), |member| self.name_of(member))
     }
 
     /// Record an event, unless it is about the events topic. It happened now if it has no time.

@@ -41,8 +41,9 @@ pub(super) fn catch_up(changes: &Arc<Changes>, log: &Arc<Topic>, name: &Name) {
         dropped += cut(log, name, boundary.id.verb, &numbers, &seen);
         if dropped > 0 {
             tracing::info!(
-                "a user has {} while {owner} was away: {dropped} messages dropped",
-                described(name, boundary.id.verb)
+                "a user has {} while {} was away: {dropped} messages dropped",
+                described(name, boundary.id.verb),
+                core.hosts.label(owner)
             );
         }
 

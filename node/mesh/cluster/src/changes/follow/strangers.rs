@@ -42,7 +42,7 @@ impl DeletedChannels {
                 tracing::warn!(
                     "channel {channel} of topic {} stays: node {} has deleted it before it joined this mesh",
                     name.topic,
-                    deletion.id.author
+                    core.hosts.label(deletion.id.author)
                 );
                 create_late(changes, name, Verb::Confirm);
             }

@@ -37,7 +37,10 @@ pub(crate) async fn tell(membership: &Arc<Membership>, name: &Name) {
             let told = async { shared.core.pool()?.request(&peer, Purpose::News, &news, 0).await };
             match told.await {
                 Ok(_) => drop(shared.silent.lock().remove(&peer.id)),
-                Err(error) => tracing::debug!("node {} was not told of a deletion at once: {error}", peer.id),
+                Err(error) => tracing::debug!(
+                    "node {} was not told of a deletion at once: {error}",
+                    shared.core.hosts.label(peer.id)
+                ),
             }
             // Nobody may be waiting any more.
             let _ = done.send(peer.id);
