@@ -231,6 +231,21 @@ class DeadHost(Hosts):
             left = json.loads(self.call(*hub, BRUIT, "members", "--forget", name, "-o", "json"))
             self.assertEqual(([it["channel"] for it in left["channels"]], "advice" in left), (channels, bool(channels)))
 
+    def test_the_log_names_a_host_also_once_it_is_no_member(self) -> None:
+        hub, pbx = self.plug(self.host("hub"), 1), self.plug(self.host("pbx"), 2)
+        survivor, owner = self.member(hub, "hub"), self.member(pbx, "pbx", "--join=10.0.0.1")
+        self.wait_for_members(pbx, 1, 2)
+        ids = [self.ask(host, "/mesh/members")["node"] for host in (hub, pbx)]
+        owner.says(rf"hub \({ids[0]}\) at 10.0.0.1:4160 keeps copies")
+        self.sh("curl -sf -d job 127.0.0.1:4151/pub?topic=t", pbx)
+        self.call(*pbx, BRUIT, "health", "safe", "--wait")
+
+        # That takes it off the list before its replica takes over.
+        self.sh("curl -sf -d '' 127.0.0.1:4151/mesh/leave?for_good=1", pbx)
+        owner.crash()
+        survivor.says(rf"pbx \({ids[1]}\) is away: this node serves")
+        self.assertEqual(len(self.ask(hub, "/mesh/members")["members"]), 1)
+
     def test_the_channel_of_a_successor_with_the_same_name_is_not_listed(self) -> None:
         hub, old, new = (self.plug(self.host(name), at + 1) for at, name in enumerate(["hub", "pbx", "new"]))
         self.sh("hostname pbx", new)

@@ -56,7 +56,10 @@ impl Replication {
             let topics = self.serve(owner, &view);
             // The events of a retired node are no news.
             if topics > 0 && self.left_of(owner) > Left::Events {
-                tracing::warn!("{owner} is away: this node serves its messages, in {topics} topics");
+                tracing::warn!(
+                    "{} is away: this node serves its messages, in {topics} topics",
+                    self.mesh.label(owner)
+                );
             }
         }
         drop(state);
@@ -136,6 +139,7 @@ impl Ending<'_> {
         }
         // What consumers have finished is written, and noted in the copies.
         drop(broker.settled(broker.barrier()).await);
+        let [server, owner] = [server, owner].map(|node| self.replication.mesh.label(node));
         tracing::info!("{server} serves the messages of {owner} now");
     }
 }

@@ -180,7 +180,10 @@ impl Replication {
                 let spawn = Arc::clone(&replication.env.background);
                 spawn.spawn(Box::pin(async move {
                     if let Err(error) = receive::serve(&replication, from, stream).await {
-                        tracing::debug!("{from} copies nothing more to this node: {error}");
+                        tracing::debug!(
+                            "{} copies nothing more to this node: {error}",
+                            replication.mesh.label(from)
+                        );
                     }
                 }));
             }),

@@ -1,6 +1,6 @@
 //! What a node tells of the choice of its replicas: whom publishers wait for, and which copies have left the region.
 
-use bruit_cluster::ask::NodeName;
+use bruit_cluster::{MeshHandle, ask::NodeName};
 use bruit_gossip::NodeId;
 use serde::{Deserialize, Serialize};
 
@@ -53,10 +53,10 @@ impl Replication {
 
 impl State {
     /// Say in the log when copies leave the region. A stand-in may be gone before anybody asks for a report.
-    pub(super) fn tell_regions(&mut self) {
+    pub(super) fn tell_regions(&mut self, mesh: &MeshHandle) {
         let outside = self.control.replicas_outside_region();
         for node in outside.difference(&self.outside_region) {
-            tracing::warn!("{node} keeps copies for this node, and is outside its region");
+            tracing::warn!("{} keeps copies for this node, and is outside its region", mesh.label(*node));
         }
         self.outside_region = outside;
     }

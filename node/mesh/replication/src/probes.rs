@@ -83,7 +83,8 @@ impl Replication {
             let Some(Probe { round_trip, sync }) = probes.get(&node) else { continue };
             let sync = sync.map(|time| format!(", and a sync {} ms", time.as_millis())).unwrap_or_default();
             tracing::info!(
-                "{node} ranks last as a replica, since another node is several times faster: a round trip takes {} ms{sync}",
+                "{} ranks last as a replica, since another node is several times faster: a round trip takes {} ms{sync}",
+                self.mesh.label(node),
                 round_trip.as_millis()
             );
             self.woken.notify_one();

@@ -401,7 +401,7 @@ impl Receiver {
         self.check_current()?;
         let broker = &self.replication.broker;
         broker.settled(broker.release_replicas(owner)).await.map_err(io::Error::other)?;
-        tracing::info!("{} needs no copies here any more", NodeId::new(owner));
+        tracing::info!("{} needs no copies here any more", self.replication.mesh.label(NodeId::new(owner)));
         Ok(())
     }
 

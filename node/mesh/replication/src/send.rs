@@ -211,7 +211,10 @@ impl Sender {
         self.replication.progressed(self.task.id, Progress::Described);
         let Peer { id, gossip, .. } = self.task.route.peer;
         if self.share_of(None).is_some_and(|share| share != Share::Progress) {
-            tracing::info!("{id} at {gossip} keeps copies of what this node takes");
+            tracing::info!(
+                "{} at {gossip} keeps copies of what this node takes",
+                self.replication.mesh.label(id)
+            );
         }
         select! {
             biased;

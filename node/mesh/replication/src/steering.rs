@@ -152,7 +152,8 @@ impl Replication {
         for id in late.into_iter().map(StreamId) {
             if let Some(node) = control.streams().get(&id).map(|stream| stream.peer.id) {
                 tracing::warn!(
-                    "{node} does not keep copies for this node now: it has not confirmed them in time"
+                    "{} does not keep copies for this node now: it has not confirmed them in time",
+                    self.mesh.label(node)
                 );
                 control.ended(now, id, End::Late);
             }
@@ -195,7 +196,7 @@ impl Replication {
         });
         self.announce(state, &view);
         self.tell_risk(state, &view);
-        state.tell_regions();
+        state.tell_regions(&self.mesh);
     }
 
     /// Tell the control what the broker has found since the last step, and return the facts for the next.
@@ -319,7 +320,7 @@ impl Replication {
         if !self.state.lock().control.ended(self.clock.now(), task.id, end) {
             return;
         }
-        let (node, whom) = (task.route.peer.id, task.route.whom(self.mesh.node_id()));
+        let (node, whom) = (self.mesh.label(task.route.peer.id), task.route.whom(&self.mesh));
         match ended {
             Ok(()) => tracing::info!("{node} keeps no more copies for {whom}"),
             Err(why) => tracing::info!("{node} does not keep copies for {whom} now: {why}"),

@@ -5,6 +5,7 @@ use std::{
     sync::atomic::{AtomicBool, AtomicU64},
 };
 
+use bruit_cluster::MeshHandle;
 use bruit_control::{Share, Stream, StreamId};
 use bruit_gossip::{NodeId, Peer, View};
 use bruit_wire::replication::Frame;
@@ -81,11 +82,11 @@ impl Route {
     }
 
     /// Whose copies these are, for the log.
-    pub(super) fn whom(&self, me: NodeId) -> String {
+    pub(super) fn whom(&self, mesh: &MeshHandle) -> String {
         self.owners
             .first()
-            .filter(|owner| **owner != me)
-            .map_or_else(|| "this node".to_owned(), NodeId::to_string)
+            .filter(|owner| **owner != mesh.node_id())
+            .map_or_else(|| "this node".to_owned(), |owner| mesh.label(*owner))
     }
 
     pub(super) fn opening(&self, me: NodeId, generation: u64) -> Frame {

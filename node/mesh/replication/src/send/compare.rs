@@ -228,7 +228,7 @@ impl Sender {
             }
             tracing::debug!(
                 "{} lacks {backlog:?} of {key}, which needs {:?}",
-                self.task.route.peer.id,
+                self.replication.mesh.label(self.task.route.peer.id),
                 topic.backlog()
             );
             let retained = answer.history.0.get(key);
