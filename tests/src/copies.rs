@@ -55,3 +55,12 @@ pub fn start_again(mesh: &mut Mesh, place: usize) {
     mesh.wait_until_whole();
     mesh.iter().for_each(wait_until_safe);
 }
+
+/// Start a node whose disk is gone at its old gossip address.
+pub fn replace(mesh: &mut Mesh, place: usize, seed: usize) {
+    let address = mesh[place].gossip_address();
+    destroy(&mut mesh[place]);
+    mesh[place].start_again_with(format!("--gossip-address={address}"));
+    mesh[place].http().post_ok(&format!("/mesh/join?peer={}", mesh[seed].gossip_address()), "");
+    mesh.wait_until_whole();
+}

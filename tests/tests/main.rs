@@ -113,6 +113,7 @@ mod mesh {
     mod barrier;
     mod certificates;
     mod discovery;
+    mod forgetting;
     mod homes;
     mod homes_moving;
     mod ipv6;

@@ -5,7 +5,7 @@ use std::{fs, time::Duration};
 use bruit_tests::{
     Mesh, Node, Options,
     command::{self, asked, bruit},
-    copies::{copies, copying, destroy, wait_until_safe},
+    copies::{copies, copying, destroy, replace, wait_until_safe},
     data_directory::damage,
     events::{events, wait_for, wait_until_written},
     health::{self, doctor_says, stop_once_known},
@@ -27,15 +27,6 @@ fn wait_for_metric(node: &Node, condition: &str, fails: u8) {
 fn wait_until_rollout_may_go_on(node: &Node) {
     let ended = asked(node, &["health", "safe", "--wait", "--timeout=50s"]);
     assert_eq!((ended.code, ended.stdout.as_str()), (Some(0), "ok\n"), "{ended:?}");
-}
-
-/// Start a node whose disk is gone at its old gossip address.
-fn replace(mesh: &mut Mesh, place: usize, seed: usize) {
-    let address = mesh[place].gossip_address();
-    destroy(&mut mesh[place]);
-    mesh[place].start_again_with(format!("--gossip-address={address}"));
-    mesh[place].http().post_ok(&format!("/mesh/join?peer={}", mesh[seed].gossip_address()), "");
-    mesh.wait_until_whole();
 }
 
 #[test]
