@@ -89,6 +89,11 @@ class Reachable(unittest.TestCase):
             strategy = render({"mode": "daemonset"}, *flags)["DaemonSet/queue"]["spec"]["updateStrategy"]
             self.assertEqual(strategy, {"rollingUpdate": {"maxUnavailable": allowed}})
 
+    def test_a_node_of_a_daemonset_has_the_grace_period_to_pass_its_copies_on(self) -> None:
+        cases = [([], "290s"), (["--set=terminationGracePeriodSeconds=30"], "20s"), (["--set=settings.stop_timeout=1m"], "1m")]
+        for flags, limit in cases:
+            self.assertEqual(setting(render({"mode": "daemonset"}, *flags), "stop-timeout"), {limit})
+
     def test_the_headless_service_declares_the_tcp_ports_of_a_node(self) -> None:
         ports = render({})["Service/queue-mesh"]["spec"]["ports"]
         self.assertEqual({port["port"] for port in ports if "protocol" not in port}, {4150, 4151, 4152})

@@ -1,6 +1,11 @@
 {{- if eq .Values.mode "daemonset" }}
 {{- /* The kubelet creates the host's directory for root. The node runs as root for that, without capabilities. */}}
-{{- $node := dict "root" . "user" 0 "settings" dict }}
+{{- /* The host may go with its disk, so the node gets the grace period to pass on its last copies. */}}
+{{- $settings := dict }}
+{{- if not (include "bruit.isSetElsewhere" (dict "root" . "name" "stop-timeout")) }}
+{{- $_ := set $settings "stop-timeout" (printf "%ds" (max 1 (sub (int .Values.terminationGracePeriodSeconds) 10))) }}
+{{- end }}
+{{- $node := dict "root" . "user" 0 "settings" $settings }}
 {{- /* Clients have no other node to go to, so one that refuses publishes stays in the Service, for its consumers. */}}
 {{- $container := include "bruit.container" $node | fromYaml }}
 {{- $_ := set $container.readinessProbe.httpGet "path" "/health/startup" }}
