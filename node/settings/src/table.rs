@@ -224,7 +224,8 @@ pub(super) static SETTINGS: &[Setting] = &[
     option!("forget-after", "TIME", GoDuration, Duration, forget_after,
         "How long the other nodes wait for this one once it is gone, up to 6d. Write 15m for a host that does not come back"),
     applied!("stop-timeout", "TIME", GoDuration, Duration, stop_timeout,
-        "How long a node that stops or retires waits for the jobs that it has pushed. Those that take longer run again"),
+        "How long a node that stops or retires waits for the jobs that it has pushed, and a stop for other nodes to take \
+         its last copies. Jobs that take longer run again"),
     applied!("remember-drain", "BOOL", Word, Switch, remember_drain,
         "Stay drained after a restart; false where a node is only started if it is wanted, as in a StatefulSet. \
          False by default with --drain-on-stop"),
