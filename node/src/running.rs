@@ -45,7 +45,7 @@ const CLOSING: Duration = Duration::from_millis(100);
 /// How long a stop waits for failed messages to become dead letters.
 const DEAD_LETTERING: Duration = Duration::from_secs(1);
 /// How long it waits for its last events to be written and copied.
-const LAST_EVENTS: Duration = Duration::from_secs(1);
+const LAST_EVENTS: Duration = Duration::from_secs(2);
 /// How long HTTP requests in progress may then take to finish.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
@@ -487,7 +487,7 @@ async fn pass_on(node: &NodeParts, deadline: Instant) {
     if !unpassed.is_empty() {
         let told = async {
             node.watch.record_unpassed(&unpassed).await;
-            node.replication.flush().await;
+            drain::flush_before_leaving(&node.broker).await;
         };
         let _ = timeout(LAST_EVENTS, told).await;
     }

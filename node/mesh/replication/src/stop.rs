@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_control::Fate;
+use bruit_control::{Control, Fate};
 use bruit_env::Backoff;
 use bruit_gossip::NodeId;
 use bruit_wire::human::{counted, grouped};
@@ -81,7 +81,6 @@ impl Replication {
     pub fn begin_stop(&self) {
         self.state.lock().control.begin_stop();
         self.stop.tell();
-        self.mesh.announce_stopping(true);
         self.woken.notify_one();
     }
 
@@ -127,7 +126,7 @@ impl Replication {
     }
 
     /// The replicated messages that are not safe yet. Those that still may become so get `why_pending`.
-    fn not_passed_on(&self, control: &bruit_control::Control, why_pending: Why) -> Vec<Unpassed> {
+    fn not_passed_on(&self, control: &Control, why_pending: Why) -> Vec<Unpassed> {
         let (broker, me) = (&self.broker, self.mesh.node_id());
         let owners = [me].into_iter().chain(broker.replica_owners().into_iter().map(NodeId::new));
         let unpassed = owners.filter_map(|owner| {

@@ -7,6 +7,7 @@ use std::sync::{Arc, atomic::Ordering};
 
 use bruit_delivery::dead_letters::is_dead_letter_channel;
 use bruit_journal::{
+    admission::Refused,
     checkpoint::{HeldRange, TopicState},
     ranges::RangeSet,
 };
@@ -69,6 +70,8 @@ impl Broker {
             // Clients that look up the topic come here for it then, and whoever pauses, empties or deletes it reaches it.
             match self.topic_or_new(&bare, true) {
                 Ok(own) => pause_like(&topic, &own),
+                // A node that stops takes over only to pass the messages on.
+                Err(Refused::Exiting) => {}
                 Err(refused) => {
                     tracing::warn!("what an absent node has left of {bare} is not looked up here: {refused}");
                 }
