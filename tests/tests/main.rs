@@ -62,6 +62,7 @@ mod copies {
     mod replica_changes;
     mod restores;
     mod retirement;
+    mod scale_in;
 }
 
 /// Packages, pods, rollouts and earlier releases.

@@ -24,6 +24,7 @@ mod readers;
 mod replica_search;
 mod replicas;
 mod retirement;
+mod scale_in;
 mod sqs;
 mod stalls;
 mod tail;

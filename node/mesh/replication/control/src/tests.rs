@@ -7,6 +7,7 @@ mod placement;
 mod safety;
 mod search;
 mod stand_ins;
+mod stops;
 
 use std::{sync::Arc, time::Duration};
 
