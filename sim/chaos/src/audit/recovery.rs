@@ -52,7 +52,13 @@ pub(super) fn of(schedule: &Schedule<'_>) -> Vec<Recovery> {
         let end = cuts.map(|(_, lasts)| *lasts.end()).fold(*lasts.end(), u64::max);
         Some((*stall.nodes().first()?, "stall", end..=end))
     });
-    let starts = schedule.evidence.starts.iter().map(|Start { node, took }| (*node, "restart", took.clone()));
+    let starts = schedule.evidence.starts.iter().map(|Start { node, took }| {
+        // A process cannot start while its own host stands still.
+        let stalls =
+            schedule.during(took).filter(|(it, _)| it.kind == Kind::Stall && it.nodes().contains(node));
+        let began = stalls.map(|(_, lasts)| *lasts.end()).fold(*took.start(), u64::max);
+        (*node, "restart", began.min(*took.end())..=*took.end())
+    });
 
     let recoveries = stalls.chain(starts).filter_map(|(node, cause, took)| {
         let (began, back) = took.into_inner();
@@ -223,5 +229,7 @@ mod tests {
         };
         assert!(!fails(Mode::Simulation, "", 11_000) && fails(Mode::Simulation, "", 11_100));
         assert!(!fails(Mode::Simulation, "'9s kill n2 for 2s'", 11_100) && !fails(Mode::Test, "", 11_100));
+        let stalled = |back| fails(Mode::Simulation, "'9s stall n1 for 4s'", back);
+        assert!(!stalled(14_000) && stalled(14_100));
     }
 }

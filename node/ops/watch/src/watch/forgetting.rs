@@ -61,16 +61,17 @@ impl Watch {
         let (due, early): (Vec<_>, Vec<_>) = finished.partition(|id| overdue.contains(id));
         for id in due.into_iter().chain(self.without_uncopied(early).await) {
             let host = view.member(id).and_then(|it| it.about.as_ref()).map_or("", |about| &about.hostname);
+            let label = self.mesh.label(id);
             let time = span(view.forget_after(id).as_millis() as u64);
             // One that has come back meanwhile is left alone.
             self.mesh.unlist(id, host);
             if overdue.contains(&id) {
                 tracing::info!(
-                    "{host} ({id}) has been away for {time}, its --forget-after, so it is no longer a member"
+                    "{label} has been away for {time}, its --forget-after, so it is no longer a member"
                 );
             } else {
                 tracing::info!(
-                    "{host} ({id}) is down and has left no messages, so it is no longer listed. In case it is only cut off, \
+                    "{label} is down and has left no messages, so it is no longer listed. In case it is only cut off, \
                      finished messages are kept until it has been away for {time}, or until `bruit members --forget {id}`"
                 );
             }
