@@ -1,4 +1,4 @@
-//! The parts that deliver, and what they do for running jobs before the node stops or leaves the mesh.
+//! The parts that deliver, and what a node does for running jobs and its last copies before it stops or leaves the mesh.
 //!
 //! "The steps of a shutdown" in the manual's `operating-reference.md` has the order, and what users see of it.
 
@@ -17,6 +17,7 @@ use bruit_env::{
     BoxFut, Env,
     exit::{Exit, Exiting},
 };
+use bruit_parts::NodeParts;
 use bruit_pull::Pulls;
 use bruit_push::{Declarations, Pushes};
 use bruit_relay::Relays;
@@ -28,6 +29,12 @@ use tokio::time::{Instant, timeout};
 
 use crate::declarer::Declarer;
 
+/// How long connections may take to close when the node stops.
+pub(crate) const CLOSING: Duration = Duration::from_millis(100);
+/// How long a stop waits for failed messages to become dead letters.
+const DEAD_LETTERING: Duration = Duration::from_secs(1);
+/// How long it waits for its last events to be written and copied.
+const LAST_EVENTS: Duration = Duration::from_secs(2);
 /// How long a drained node that has left the mesh waits to be stopped, before it serves its own clients again.
 const STOP_EXPECTED: Duration = Duration::from_secs(3);
 /// How often it looks whether it is back in the mesh.
@@ -164,5 +171,26 @@ impl Deliveries {
                 "{open} links to other nodes did not close in time: their messages in flight may be repeated"
             );
         }
+    }
+}
+
+/// Wait until the replicas have everything, including what becomes of the messages of the connections that are closing.
+///
+/// A closed connection can end a message's last attempt. A replica that has not heard of its death would deliver it once more.
+pub(crate) async fn flush_closed(broker: &Broker) {
+    let _ = timeout(CLOSING, broker.drained()).await;
+    let _ = timeout(DEAD_LETTERING, broker.dead_letters_moved()).await;
+    drain::flush_before_leaving(broker).await;
+}
+
+/// Wait until nodes that stay have the unfinished messages, and name those that they may lack at the `deadline`.
+pub(crate) async fn pass_on(node: &NodeParts, deadline: Instant) {
+    let unpassed = node.replication.pass_on(deadline).await;
+    if !unpassed.is_empty() {
+        let told = async {
+            node.watch.record_unpassed(&unpassed).await;
+            drain::flush_before_leaving(&node.broker).await;
+        };
+        let _ = timeout(LAST_EVENTS, told).await;
     }
 }

@@ -34,18 +34,12 @@ use crate::{
     client_port,
     data::{self, DataDirectory, DataError},
     error::RunError,
-    leaving::Deliveries,
+    leaving::{CLOSING, Deliveries, flush_closed, pass_on},
     nsqd_import,
     scope::Scope,
     storage::Storage,
 };
 
-/// How long connections may take to close when the node stops.
-const CLOSING: Duration = Duration::from_millis(100);
-/// How long a stop waits for failed messages to become dead letters.
-const DEAD_LETTERING: Duration = Duration::from_secs(1);
-/// How long it waits for its last events to be written and copied.
-const LAST_EVENTS: Duration = Duration::from_secs(2);
 /// How long HTTP requests in progress may then take to finish.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
@@ -469,27 +463,6 @@ impl Running {
             let _ = helper.await;
         }
         ended.map(|()| data).map_err(|_| RunError::CommitLoop)
-    }
-}
-
-/// Wait until the replicas have everything, including what becomes of the messages of the connections that are closing.
-///
-/// A closed connection can end a message's last attempt. A replica that has not heard of its death would deliver it once more.
-async fn flush_closed(broker: &Broker) {
-    let _ = timeout(CLOSING, broker.drained()).await;
-    let _ = timeout(DEAD_LETTERING, broker.dead_letters_moved()).await;
-    drain::flush_before_leaving(broker).await;
-}
-
-/// Wait until nodes that stay have the unfinished messages, and name those that they may lack at the `deadline`.
-async fn pass_on(node: &NodeParts, deadline: Instant) {
-    let unpassed = node.replication.pass_on(deadline).await;
-    if !unpassed.is_empty() {
-        let told = async {
-            node.watch.record_unpassed(&unpassed).await;
-            drain::flush_before_leaving(&node.broker).await;
-        };
-        let _ = timeout(LAST_EVENTS, told).await;
     }
 }
 
