@@ -44,6 +44,15 @@ impl Replication {
         left
     }
 
+    /// Whether messages of an owner are stored here under the policy `keep`.
+    pub(super) fn has_history_of(&self, owner: NodeId) -> bool {
+        let (broker, policies) = (&self.broker, self.broker.policies());
+        broker.replicas_of(owner.bits()).any(|key| {
+            let name = key.name().as_str();
+            !broker.is_reserved(name) && policies.history(name).is_some() && broker.replica_messages(&key) > 0
+        })
+    }
+
     /// Carry out the deletions and orders to empty that an owner has missed, and then serve what is left.
     pub(super) async fn take_over(self: Arc<Self>, owner: NodeId, silent_since: Time) {
         // The last stream may have staged a release. Topics that are served must not lose their copies.

@@ -376,7 +376,7 @@ impl Replication {
         }
 
         // This outlasts the replica, which may be replaced before the owner is forgotten.
-        self.mesh.announce_copies_finished(state.control.finished_owners());
+        self.mesh.announce_copies_finished(state.control.finished_owners(|owner| self.has_history_of(owner)));
 
         let (mut served, mut others) = state.control.announcement();
         let with_broadcasts = BTreeSet::from_iter(self.broker.owners_with_broadcasts());

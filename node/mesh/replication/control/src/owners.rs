@@ -389,8 +389,11 @@ impl Control {
     }
 
     /// The members that are away and have left no messages of users, neither here nor at another replica in reach.
+    ///
+    /// Finished messages count only if an owner `has_history` that users can replay. Others are kept just because a member is out
+    /// of reach, and an owner that has vanished is one.
     #[doc(hidden)]
-    pub fn finished_owners(&self) -> Vec<Peer> {
+    pub fn finished_owners(&self, has_history: impl Fn(NodeId) -> bool) -> Vec<Peer> {
         let has_heard_all = |id: NodeId, owner: &Owner| match self.lanes.get(&id) {
             None => owner.server.is_some() && owner.peers.is_empty(),
             Some(lane) => {
@@ -401,7 +404,9 @@ impl Control {
             }
         };
         let finished = self.owners.iter().filter(|(id, owner)| {
-            owner.left <= Left::Events && owner.silent_since.is_some() && has_heard_all(**id, owner)
+            let is_empty =
+                || owner.left <= Left::Events || (owner.left == Left::History && !has_history(**id));
+            owner.silent_since.is_some() && is_empty() && has_heard_all(**id, owner)
         });
         let members = finished.filter_map(|(id, _)| self.facts.nodes.get(id));
         members.filter(|node| !node.is_live()).map(|node| node.peer).collect()

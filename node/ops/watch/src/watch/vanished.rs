@@ -151,7 +151,12 @@ impl Watch {
             return true;
         }
 
-        let view = self.mesh.view();
+        // So may the news that it has left nothing.
+        let (view, mut case) = (self.mesh.view(), case.clone());
+        if self.mesh.has_left_nothing(&case.peer) {
+            (case.had_topics, case.had_uncopied_topics) = (false, false);
+        }
+        let case = &case;
         let is_announced = |owner| self.is_taken_over(&view, owner);
         // Only its neighbours know more than gossip does, so the others need not ask when gossip finds no fault.
         let seems_well = !case.had_topics || (is_announced(id) && !case.had_uncopied_topics);

@@ -553,13 +553,16 @@ fn a_failover_opens_no_stream_unless_there_is_something_to_copy_or_somebody_to_h
 #[test]
 fn an_owner_is_finished_once_it_is_away_and_no_replica_in_reach_can_have_more() {
     let [other] = ranked(OWNER);
-    let is_finished = |peers: &[NodeId], state, left| {
+    let is_finished_with = |has_history, peers: &[NodeId], state, left| {
         let mut scene = Scene::new(&[OWNER, other]);
         scene.retire_owner(peers);
         scene.set_state(OWNER, state);
         scene.control.survey(scene.facts.now, |_| (left, false));
-        !scene.control.finished_owners().is_empty()
+        !scene.control.finished_owners(|_| has_history).is_empty()
     };
+    let is_finished = |peers: &[NodeId], state, left| is_finished_with(true, peers, state, left);
+    assert!(is_finished_with(false, &[], MemberState::Down, Left::History));
+    assert!(!is_finished_with(false, &[], MemberState::Down, Left::Backlog));
     assert!(is_finished(&[], MemberState::Down, Left::Events));
     assert!(!is_finished(&[], MemberState::Alive, Left::Events));
     assert!(!is_finished(&[], MemberState::Down, Left::History));
