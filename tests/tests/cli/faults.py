@@ -81,9 +81,9 @@ class Operators(Plans):
         self.assertEqual(run.when("n1 is killed after 30 s"), 33_000)
 
     def test_a_loss_is_reported_although_its_hosts_are_forgotten(self) -> None:
-        more = ["audit = true", "nodes = { a = 1, b = 1, c = 3 }", 'settings = { forget_after = "5s", warn_after = "5s", c.hold_copies = false }']
+        more = ["audit = true", "nodes = 4", 'settings = { forget_after = "5s", warn_after = "5s" }']
         for address in ("a new address", "the same address"):
-            run = self.play("100s", "0s kill billing for 20s", f"19s destroy a1,b1 at {address} for 1s", more=more, code=5)
+            run = self.play("100s", "0s kill billing for 20s", f"19s destroy n1,n2,n3 at {address} for 1s", more=more, code=5)
             self.assertEqual(run.report["failed"], ["lost"])
             self.assertGreater(run.report["checks"]["told_lost"]["judged"], sum(run.report["checks"]["told_lost"]["excused"].values()))
 

@@ -6,12 +6,12 @@ use bruit_wire::human::{counted, span};
 
 use super::{
     Check, Violations,
-    schedule::{HEAL_MS, Schedule, before},
+    schedule::{HEAL_MS, KNOWN_AFTER_MS, Schedule, before},
 };
 use crate::{
     evidence::FORGET_MS,
     excuse::{Excuse, first_excuse},
-    fault::{Fault, Kind},
+    fault::{Address, Fault, Kind},
     ledger::{Ledger, Shutdown},
     loss::{self, stranded::is_stranded},
     plan::Plan,
@@ -104,14 +104,35 @@ fn forgetting_ms(schedule: &Schedule<'_>) -> Option<u64> {
     is_judged.then(|| forget_after.as_millis() as u64 + FORGET_MS)
 }
 
-/// Why a former host may still have messages in the mesh.
-fn why_remembered(Schedule { plan, ledger, .. }: &Schedule<'_>) -> Option<Excuse> {
+/// Why the mesh may go on waiting for a former host.
+fn why_remembered(schedule: &Schedule<'_>) -> Option<Excuse> {
+    let Schedule { plan, ledger, .. } = schedule;
     let is_finished =
         ledger.backlogs.as_ref().is_some_and(|all| all.values().all(|it| it.left + it.dead == 0));
     first_excuse! {
         !is_finished => ConsumersAway,
         ledger.all_policies(plan).any(|it| it.key == "keep") => History,
+        may_look_outvoted(schedule) => Split,
+        may_not_know_the_time(schedule) => Unwitnessed,
     }
+}
+
+/// Whether as many hosts have vanished as there are nodes that keep copies. Those cannot tell that from a partition.
+fn may_look_outvoted(schedule: &Schedule<'_>) -> bool {
+    let keeps_copies = |node: &usize| schedule.plan.config_of(*node).copies.hold;
+    let stays_listed =
+        |it: &Fault| it.kind == Kind::Destroy && it.cuts_power() && it.address != Some(Address::Same);
+    let faults = schedule.during(&(0..=u64::MAX)).filter(|(fault, _)| stays_listed(fault));
+    let vanished = faults.flat_map(|(fault, _)| fault.nodes()).filter(|node| keeps_copies(node));
+    vanished.count() >= (0..schedule.plan.nodes.len()).filter(keeps_copies).count().max(1)
+}
+
+/// Whether a node has stopped while no other was well, since the first host went. Nodes keep a host's `forget_after` in memory.
+fn may_not_know_the_time(schedule: &Schedule<'_>) -> bool {
+    let outages = schedule.ledger.outages.iter().skip_while(|it| it.kind != Kind::Destroy);
+    outages
+        .map(|it| before(it.from_ms, KNOWN_AFTER_MS))
+        .any(|lately| !(0..schedule.plan.nodes.len()).any(|node| schedule.is_well(node, &lately)))
 }
 
 /// Judge what the nodes have counted last.
@@ -183,6 +204,19 @@ mod tests {
         ] {
             assert!(!is_false("accounted", faults) && !is_false("served", faults), "{faults}");
         }
+    }
+
+    #[test]
+    fn a_former_host_may_be_awaited_by_a_minority_and_by_nodes_that_have_all_restarted() {
+        let excuse = |faults: &str| {
+            let mut scene = Scene::audited(&format!("faults = [{faults}]"));
+            scene.ledger.backlogs = Some([].into());
+            why_remembered(&Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap())
+        };
+        assert_eq!(excuse("'10s destroy n1,n2 for 1s', '30s restart n3'"), None);
+        assert_eq!(excuse("'10s destroy n1,n2 for 1s', '30s destroy n3 at the same address for 1s'"), None);
+        assert_eq!(excuse("'10s destroy n1,n2 for 1s', '30s destroy n3 for 1s'"), Some(Excuse::Split));
+        assert_eq!(excuse("'10s replace n1', '12s kill n2,n3'"), Some(Excuse::Unwitnessed));
     }
 
     #[test]

@@ -135,10 +135,8 @@ impl<'a> Terms<'a> {
             Some(Excuse::BeforeRoute)
         } else if self.lone_oks.contains(&attempt) {
             Some(Excuse::LoneOk)
-        } else if is_before(self.stranded) {
-            Some(Excuse::Stranded)
         } else {
-            self.excuse_by_policy(attempt, due)
+            self.excuse_by_policy(attempt, due).or(first_excuse! { is_before(self.stranded) => Stranded })
         }
     }
 
