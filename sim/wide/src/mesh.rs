@@ -65,10 +65,10 @@ pub(crate) fn plan(seed: u64, size: Size) -> Result<Plan> {
     plan_on(seed, size, Slow::default())
 }
 
-/// The text of a seed's plan. Every fifth long one is simulated on slow links anyway, every seventh with slow CPUs, and every fourth
-/// with stalls. Every eighth narrow one has nothing but stalls and restarts.
+/// The text of a seed's plan. Every fifth long one is simulated on slow links anyway, every seventh with slow CPUs, every fourth
+/// with stalls, and every eleventh with replacements. Of eight narrow ones, one is only about stalls and one about replacements.
 pub(crate) fn draw_on(seed: u64, size: Size, hosts: Hosts, slow: Slow) -> Result<String> {
-    if size == Size::Narrow && slow.replacements {
+    if size == Size::Narrow && (slow.replacements || (seed % 8 == 4 && !slow.stalls)) {
         return Ok(replacements::draw(seed));
     }
     if size == Size::Narrow && (slow.stalls || seed.is_multiple_of(8)) {
@@ -85,7 +85,7 @@ pub(crate) fn draw_on(seed: u64, size: Size, hosts: Hosts, slow: Slow) -> Result
     if slow.stalls || is_drawn(4) {
         text = stalls::add(&text, seed)?;
     }
-    if slow.replacements {
+    if slow.replacements || is_drawn(11) {
         text = replacements::add(&text, seed)?;
     }
     Ok(text)

@@ -43,8 +43,9 @@ const LOGGED: [(&str, &str); 19] = [
 ];
 
 /// The faults that wait for the mesh, and may never strike; and the verb of each.
-const STRUCK: [(&str, &str); 3] = [
+const STRUCK: [(&str, &str); 4] = [
     ("a disk is lost", " destroy "),
+    ("a host is stopped for good", " replace "),
     ("a backup is restored", " restore "),
     ("a record is damaged", " damage "),
 ];

@@ -144,7 +144,8 @@ pub(crate) fn add(text: &str, seed: u64) -> Result<String> {
     }
     series.now = series.dice.between(1000, length / 2);
     while series.now < length {
-        if series.dice.chance(250) {
+        // It may never be safe, so a scale-in comes first.
+        if series.dice.chance(400) && !series.faults.is_empty() {
             series.vanish("when safe");
         } else {
             let count = series.several();
