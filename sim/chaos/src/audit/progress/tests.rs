@@ -35,6 +35,28 @@ fn a_message_comes_within_two_seconds_of_its_due_time() {
 }
 
 #[test]
+fn the_delay_of_a_publish_that_was_sent_to_a_stalled_node_begins_when_that_goes_on() {
+    let is_late = |first_sent, at| {
+        let mut scene = Scene::audited(&format!(
+            "consumers.worker.channel = '{BILLING}'\nfaults = '10s stall n1 for 20s'"
+        ));
+        (scene.now, scene.defer) = (first_sent, 60_000);
+        scene.send("a");
+        scene.now = 15_000;
+        scene.publish("a");
+        scene.now = at;
+        scene.deliver(BILLING, "a");
+
+        let idle = Idle { queue: BILLING.to_owned(), protocol: Protocol::Nsq, node: Some(1), until: at };
+        scene.evidence().idle.insert((0, "worker".to_owned()), idle);
+        let mut found = Violations::default();
+        judge(&Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap(), BILLING, &mut found);
+        !found.checks().is_empty()
+    };
+    assert!(!is_late(11_000, 90_000) && is_late(11_000, 95_000) && is_late(9_000, 90_000));
+}
+
+#[test]
 fn a_message_waits_only_for_its_own_key() {
     let ordered = "policies.'orders/*'.order = 'by upto:|'";
     assert!(!stalls(ordered, "a|2", 0, 66_000) && stalls(ordered, "a|2", 0, 68_000));

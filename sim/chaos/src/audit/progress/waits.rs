@@ -227,7 +227,11 @@ impl<'a> Channel<'a> {
                 // Any publish of its body may have made this message.
                 let attempts = ledger.attempts.get(topic_of(self.queue))?;
                 let last = attempts.of(message.body).rfind(|attempt| attempt.sent <= step.at)?;
-                self.first_due(last, step.at)?
+                let held_up = attempts.of(message.body).filter(|attempt| attempt.sent < last.sent);
+                let held_up =
+                    held_up.filter_map(|attempt| self.stall_end(attempt.sent)).filter(|end| *end <= step.at);
+                let defer = self.publishes.get(&last)?.defer;
+                held_up.map(|end| end + defer + ROUNDING_MS).fold(self.first_due(last, step.at)?, u64::max)
             }
             _ => return None,
         };
@@ -235,6 +239,13 @@ impl<'a> Channel<'a> {
         // A request may have given it to the channel, or taken away what was ahead of it.
         let requests = ledger.operations.iter().filter(|it| it.is_about(self.queue) && it.sent <= step.at);
         Some(requests.map(|request| request.refused.unwrap_or(request.ended())).fold(due, u64::max))
+    }
+
+    /// When a node that stood still at some time went on. Only then did it read what was sent to it, and begin the delay.
+    fn stall_end(&self, at: u64) -> Option<u64> {
+        let moment = at..=at;
+        let stalls = self.schedule.during(&moment).filter(|(fault, _)| fault.kind == Kind::Stall);
+        stalls.map(|(_, lasts)| *lasts.end()).max()
     }
 
     /// When a message is due again whose `delivery` was not finished. With each failover or partition, its time may begin anew.
