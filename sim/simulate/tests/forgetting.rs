@@ -167,3 +167,13 @@ fn unfinished_messages_that_went_with_both_their_hosts_are_reported_with_their_c
         assert!(hazards.contains("has not come back. Its messages are gone, 3 of them unread"), "{hazards}");
     });
 }
+
+#[test]
+fn a_replica_whose_address_was_reused_does_not_hold_up_its_owners_next_start() {
+    story("holder", 50, SHORT, &["10s destroy n5 for 1s", "30s restart n4 for 1s"], async |user| {
+        user.at(29).await.ask("n4", "POST /pub?topic=t", "a").await;
+        user.at(31).await.once_up("n4").await;
+        let page = user.ask("n4", "POST /pull?topic=t&channel=c&wait=1s", "").await;
+        assert_eq!(page["messages"].as_array().unwrap().len(), 1);
+    });
+}

@@ -11,7 +11,7 @@ use bruit_control::{
     Action, Control, End, Facts, InboundId, Progress, ReleaseState, Share, Stream, StreamId, Time,
 };
 use bruit_env::exit::{self, Exit, Exiting};
-use bruit_gossip::{Name, NodeId, Storage, View};
+use bruit_gossip::{Name, NodeId, REMEMBERED, Storage, View};
 use tokio::{select, time::sleep};
 
 use super::{
@@ -168,6 +168,7 @@ impl Replication {
             return;
         }
         let facts = self.gather(state, &view);
+        self.forget_holders(state, facts.now);
         for action in state.control.step(facts) {
             self.act(action);
         }
@@ -231,7 +232,6 @@ impl Replication {
         }
         control.survey(now, |owner| (self.left_of(owner), self.mesh.was_written_off(owner)));
         control.rank_by_round_trips(view.members().iter().filter_map(|it| Some((it.peer.id, it.rtt?))));
-        control.write_off_holders(|node| self.mesh.was_written_off(node));
 
         let has_failed = state.disk.has_failed(self.broker.commits().awaited_write());
         match (std::mem::replace(&mut state.has_failed, has_failed), has_failed) {
@@ -326,14 +326,32 @@ impl Replication {
             Err(why) => tracing::info!("{node} does not keep copies for {whom} now: {why}"),
         }
 
-        // The step ends this task.
+        self.save_fewer_holders();
+        self.step();
+    }
+
+    /// Forget the replicas that are no members any more. Each would hold up the deliveries after every start.
+    ///
+    /// One that has yet to be heard since the start may have what this disk has lost, so that takes a write-off, or a day. If
+    /// one comes back after all, it announces its copies.
+    fn forget_holders(self: &Arc<Self>, State { control, merged, .. }: &mut State, now: Time) {
+        let before = control.own_holders().len();
+        let is_heard = |node| merged.as_ref().is_none_or(|merged| merged.contains(&node));
+        control
+            .write_off_holders(|node| is_heard(node) || now > REMEMBERED || self.mesh.was_written_off(node));
+        if control.own_holders().len() < before {
+            self.save_fewer_holders();
+        }
+    }
+
+    /// In a task of its own, since a step may end the caller's.
+    fn save_fewer_holders(self: &Arc<Self>) {
         let replication = Arc::clone(self);
         self.env.background.spawn(Box::pin(async move {
             if let Err(error) = replication.save_holders(None).await {
-                tracing::warn!("cannot note that {node} keeps no copies: {error}");
+                tracing::warn!("cannot note that a node keeps no more copies: {error}");
             }
         }));
-        self.step();
     }
 
     /// Tell the control how far a stream has got.
