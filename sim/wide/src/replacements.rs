@@ -24,6 +24,8 @@ struct Series {
     dice: Dice,
     /// The nodes that may go.
     nodes: Vec<String>,
+    /// One that runs an older release. It would pass nothing on, so it gets no SIGTERM.
+    older: Option<&'static str>,
     /// When the next fault may begin.
     now: u64,
     /// The last clauses of each `replace`.
@@ -33,16 +35,15 @@ struct Series {
 
 impl Series {
     fn new(dice: Dice, nodes: Vec<String>, now: u64) -> Self {
-        Self { dice, nodes, now, clauses: "with stranded=excused", faults: Vec::new() }
+        Self { dice, nodes, older: None, now, clauses: "with stranded=excused", faults: Vec::new() }
     }
 
     fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.dice.index(choices.len())]
     }
 
-    fn some_nodes(&mut self, count: usize) -> Vec<String> {
-        let mut rest = self.nodes.clone();
-        (0..count).map(|_| rest.swap_remove(self.dice.index(rest.len()))).collect()
+    fn any_node(&mut self) -> String {
+        self.nodes[self.dice.index(self.nodes.len())].clone()
     }
 
     /// Add a fault that takes hosts. Return when the next ones start, unless it has to wait.
@@ -54,7 +55,10 @@ impl Series {
 
     /// Stop so many hosts, with one fault or with one for each.
     fn scale_in(&mut self, count: usize) {
-        let (nodes, spread, from) = (self.some_nodes(count), self.one_of(&SPREADS), self.now);
+        let mut rest =
+            Vec::from_iter(self.nodes.iter().filter(|it| Some(it.as_str()) != self.older).cloned());
+        let nodes = Vec::from_iter((0..count).map(|_| rest.swap_remove(self.dice.index(rest.len()))));
+        let (spread, from) = (self.one_of(&SPREADS), self.now);
         for group in if spread == 0 { vec![nodes.join(",")] } else { nodes } {
             let at = from + self.dice.between(0, spread);
             self.now = self.now.max(self.take(at, "replace", &group, self.clauses));
@@ -62,7 +66,7 @@ impl Series {
     }
 
     fn vanish(&mut self, clauses: &str) {
-        let node = self.some_nodes(1).concat();
+        let node = self.any_node();
         self.now = self.take(self.now, "destroy", &node, clauses);
     }
 
@@ -74,7 +78,7 @@ impl Series {
 
     /// Hinder any node, from shortly before the next fault or just after its beginning.
     fn hinder(&mut self) {
-        let [node, other] = [(); 2].map(|()| self.some_nodes(1).concat());
+        let [node, other] = [(); 2].map(|()| self.any_node());
         let what = match self.dice.below(8) {
             0..3 => format!("stall {node}"),
             3 | 4 if node != other => format!("partition {node} from {other}"),
@@ -138,6 +142,7 @@ pub(crate) fn add(text: &str, seed: u64) -> Result<String> {
 
     let length = plan.length.as_millis() as u64;
     let mut series = Series::new(Dice::new(seed).fork(20), nodes, 0);
+    series.older = is_mixed.then_some(OLDER);
     // A stopping node cannot know that the other copy is damaged or old.
     if [" damage ", " restore ", " clone "].iter().any(|verb| text.contains(verb)) {
         series.clauses = "when safe with stranded=excused";
@@ -161,11 +166,7 @@ pub(crate) fn add(text: &str, seed: u64) -> Result<String> {
         text = String::from_iter(newer.map(|(name, _)| format!("settings.{name}.forget_after = '{time}'\n")))
             + &text;
     }
-    // An older release passes nothing on.
-    let is_of_older = |fault: &str| {
-        is_mixed && fault.starts_with("replace") && fault.split([' ', ',']).any(|it| it == OLDER)
-    };
-    for fault in series.faults.iter().filter(|(_, fault)| !is_of_older(fault)) {
+    for fault in &series.faults {
         // A plan is invalid if two faults stop a node at once.
         let longer = text.replacen("faults = [\n", &format!("faults = [\n{}", line(fault)), 1);
         if parse(&longer).is_ok() {
@@ -235,8 +236,10 @@ mod tests {
             let slow = Slow { replacements: true, ..Slow::default() };
             let all =
                 String::from_iter((1..=40).map(|seed| plan_on(seed, size, slow).unwrap().to_toml(seed)));
-            let words = "replace n1 at|replace n1,n|destroy n|a new address|the same address|when safe|forget_after| stall | partition ";
+            let words = "replace n1 at|destroy n|a new address|the same address|when safe|forget_after| stall | partition ";
             words.split('|').for_each(|word| assert!(all.contains(word), "{size:?}: {word}"));
+            let mut targets = all.split(" replace ").skip(1).filter_map(|rest| rest.split(' ').next());
+            assert!(targets.any(|nodes| nodes.contains(',')), "{size:?}: several at once");
         }
     }
 
