@@ -228,7 +228,10 @@ mod tests {
             scene.failures(judge) == [Check::Recovery]
         };
         assert!(!fails(Mode::Simulation, "", 11_000) && fails(Mode::Simulation, "", 11_100));
-        assert!(!fails(Mode::Simulation, "'9s kill n2 for 2s'", 11_100) && !fails(Mode::Test, "", 11_100));
+        assert!(
+            !fails(Mode::Simulation, "'9s kill n2 for 2s'", 11_100)
+                && !fails(Mode::Real { nodes: 3, has_program: false }, "", 11_100)
+        );
         let stalled = |back| fails(Mode::Simulation, "'9s stall n1 for 4s'", back);
         assert!(!stalled(14_000) && stalled(14_100));
     }

@@ -40,9 +40,9 @@ fn the_delay_of_a_publish_that_was_sent_to_a_stalled_node_begins_when_that_goes_
         let mut scene = Scene::audited(&format!(
             "consumers.worker.channel = '{BILLING}'\nfaults = '10s stall n1 for 20s'"
         ));
-        (scene.now, scene.defer) = (first_sent, 60_000);
+        (scene.now, scene.defer) = (first_sent, 8000);
         scene.send("a");
-        scene.now = 15_000;
+        scene.now = 25_000;
         scene.publish("a");
         scene.now = at;
         scene.deliver(BILLING, "a");
@@ -53,7 +53,7 @@ fn the_delay_of_a_publish_that_was_sent_to_a_stalled_node_begins_when_that_goes_
         judge(&Schedule::new(&scene.plan, &scene.ledger, BTreeSet::new()).unwrap(), BILLING, &mut found);
         !found.checks().is_empty()
     };
-    assert!(!is_late(11_000, 90_000) && is_late(11_000, 95_000) && is_late(9_000, 90_000));
+    assert!(!is_late(11_000, 38_000) && is_late(11_000, 43_000) && is_late(9000, 38_000));
 }
 
 #[test]
