@@ -69,6 +69,7 @@ fn a_host_stays_until_its_messages_are_finished_and_then_holds_nothing_up() {
         let _consumer = user.start_consumer("n1", "c", 9).await;
         assert_eq!(members(user.at(90).await, "n1").await, 4);
         user.ask("n1", "GET /health/safe", "").await;
+        assert!(user.ask("n2", "GET /events?n=1000", "").await.to_string().contains("node_forgotten"));
         assert!(!user.at(125).await.is_anybody_awaited().await);
     });
 }

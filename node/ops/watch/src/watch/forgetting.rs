@@ -17,6 +17,7 @@ use bruit_wire::human::span;
 use tokio::time::sleep;
 
 use super::{Watch, members::keeps_copies, neighbours::QueuesRequest, report::ReportQuery};
+use crate::events::event::{Event, Level};
 
 /// A member has to be away at two looks in a row. Its replica has taken over by then.
 const LOOK: Duration = Duration::from_secs(8);
@@ -66,9 +67,14 @@ impl Watch {
             // One that has come back meanwhile is left alone.
             self.mesh.unlist(id, host);
             if overdue.contains(&id) {
-                tracing::info!(
-                    "{label} has been away for {time}, its --forget-after, so it is no longer a member"
+                let text = format!(
+                    "{label} has been away for {time}, its --forget-after, and is no longer a member"
                 );
+                tracing::info!("{text}");
+                self.events.record(Event {
+                    subject: id.to_string(),
+                    ..Event::new("node_forgotten", Level::Info, text)
+                });
             } else {
                 tracing::info!(
                     "{label} is down and has left no messages, so it is no longer listed. In case it is only cut off, \
