@@ -175,6 +175,7 @@ fn a_replica_whose_address_was_reused_does_not_hold_up_its_owners_next_start() {
         user.at(29).await.ask("n4", "POST /pub?topic=t", "a").await;
         user.at(31).await.once_up("n4").await;
         let page = user.ask("n4", "POST /pull?topic=t&channel=c&wait=1s", "").await;
-        assert_eq!(page["messages"].as_array().unwrap().len(), 1);
+        let receipt = page["messages"][0]["receipt"].as_str().expect("a message within a second");
+        user.post("n4", &format!("/ack?topic=t&channel=c&receipt={receipt}")).await;
     });
 }

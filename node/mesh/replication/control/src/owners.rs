@@ -81,6 +81,8 @@ pub(crate) struct Owner {
     is_dead: Option<bool>,
     /// Whether it is known to have been a member. If it is none now, it has retired.
     pub(crate) was_member: bool,
+    /// Its identity when it was last a member.
+    life: Option<Peer>,
     /// The node from which its copies came last, in which generation.
     server: Option<(NodeId, u64)>,
     /// The other replicas of that server.
@@ -228,6 +230,7 @@ impl Control {
         let Self { facts, owners, .. } = self;
         let Some(owner) = owners.get_mut(&id) else { return };
         owner.was_member |= facts.nodes.contains_key(&id);
+        owner.life = facts.nodes.get(&id).map(|node| node.peer).or(owner.life);
         owner.silent_since = is_silent.then(|| owner.silent_since.unwrap_or(facts.now));
         let is_away = is_silent && facts.working(id).is_none();
         owner.away_since = is_away.then(|| owner.away_since.unwrap_or(facts.now));
@@ -388,7 +391,7 @@ impl Control {
         is_awaited && !self.facts.has_left && self.facts.now < since + HANDING_ON
     }
 
-    /// The members that are away and have left no messages of users, neither here nor at another replica in reach.
+    /// The owners that are away and have left no messages of users, neither here nor at another replica in reach.
     ///
     /// Finished messages count only if an owner `has_history` that users can replay. Others are kept just because a member is out
     /// of reach, and an owner that has vanished is one.
@@ -408,8 +411,12 @@ impl Control {
                 || owner.left <= Left::Events || (owner.left == Left::History && !has_history(**id));
             owner.silent_since.is_some() && is_empty() && has_heard_all(**id, owner)
         });
-        let members = finished.filter_map(|(id, _)| self.facts.nodes.get(id));
-        members.filter(|node| !node.is_live()).map(|node| node.peer).collect()
+        let is_away = |(id, owner): &(&NodeId, &Owner)| match self.facts.nodes.get(id) {
+            Some(node) => !node.is_live(),
+            // Its address has just been reused, and the mesh has yet to account for it.
+            None => owner.silent_since.is_some_and(|since| self.facts.now < since + LINGERING),
+        };
+        finished.filter(is_away).filter_map(|(_, owner)| owner.life).collect()
     }
 
     /// What to tell the mesh: the owners whose backlog this node serves, and the others of which it hears nothing.

@@ -213,10 +213,7 @@ impl Watch {
             }
             stays
         });
-        known
-            .iter_mut()
-            .filter(|(id, _)| is_gone(**id))
-            .for_each(|(id, gone)| self.update_gone(&view, *id, gone));
+        known.iter_mut().filter(|(id, _)| is_gone(**id)).for_each(|(_, gone)| self.update_gone(&view, gone));
         // An empty node that has taken a member's address may have responded in its place, which would hide what is lost.
         let is_live = |id| view.member(id).is_some_and(Member::is_live);
         for At { at, value: mut report } in answers.nodes.into_iter().filter(|it| is_live(it.at.node)) {
@@ -238,16 +235,12 @@ impl Watch {
 
     /// Take out of a neighbour's last report what is known to be safe. It is judged only when the neighbour is forgotten, and by
     /// then nothing may be left to show that.
-    fn update_gone(&self, view: &View, id: NodeId, Neighbour { report, .. }: &mut Neighbour) {
+    fn update_gone(&self, view: &View, Neighbour { report, .. }: &mut Neighbour) {
         report.owners.retain(|Owner { node, .. }| {
             !view.serves_itself(*node)
                 && !self.is_taken_over(view, *node)
                 && !self.has_left_nothing(view, *node)
         });
-        // A node that stops has first sent its replicas everything.
-        if report.owners.is_empty() && view.member(id).is_some_and(|it| it.state == MemberState::Left) {
-            report.exposed = 0;
-        }
     }
 
     /// Look for the messages of the neighbours that are gone.

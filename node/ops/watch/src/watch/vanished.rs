@@ -48,6 +48,8 @@ struct Case {
     /// How it went, as the rest of a sentence.
     fate: &'static str,
     is_forgotten: bool,
+    /// Whether it has stopped in order. It has then passed on what it served for others, or reported what it could not.
+    has_stopped: bool,
     /// Whether it had topics, and whether some of them are not replicated.
     had_topics: bool,
     had_uncopied_topics: bool,
@@ -102,6 +104,9 @@ impl Watch {
                 host: self.events.name_of(member).replace(' ', "_"),
                 fate,
                 is_forgotten,
+                // Its address may be reused before any view shows that it has left.
+                has_stopped: member.state == MemberState::Left
+                    || (member.is_live() && before.is_stopping(id)),
                 had_topics: !topics.is_empty(),
                 had_uncopied_topics: topics.iter().any(|name| !self.broker.replicates(name.as_str())),
                 opened: now,
@@ -203,7 +208,8 @@ impl Watch {
         let orphans = holding.iter().flat_map(|holding| &holding.owners);
         let orphans = orphans.filter(|owner| view.member(owner.node).is_none() && !is_kept(owner.node));
         let mut losses = Vec::from_iter(orphans.map(|owner| (owner.node, loss_of_orphan(case, owner))));
-        let exposed = holding.filter(|_| losses.is_empty()).map_or(0, |holding| holding.exposed);
+        let exposed =
+            holding.filter(|_| losses.is_empty() && !case.has_stopped).map_or(0, |holding| holding.exposed);
         losses.extend(loss(case, holding, is_kept(id), exposed).map(|loss| (id, loss)));
         losses.retain(|(owner, _)| !is_recorded(*owner));
         if !losses.is_empty() && !have_all_answered && case.opened.elapsed() < PATIENCE {
@@ -321,6 +327,7 @@ mod tests {
             host,
             fate: "went",
             is_forgotten,
+            has_stopped: false,
             had_topics,
             had_uncopied_topics,
             opened: now,
