@@ -273,7 +273,11 @@ impl Line {
     /// This never returns: if the link fails, the answers that came before are still to be read.
     async fn write_batches(&self, node: &Node, output: &mut Output, used: Route, ready: &Notify) -> End {
         ready.notified().await;
-        while still_leads_home(node, &self.topic, used) {
+        loop {
+            // The way may be closed for a moment only, as when two nodes begin one term. If it stays so, the link is ended.
+            while !still_leads_home(node, &self.topic, used) {
+                sleep(LOOK / 10).await;
+            }
             let frames = self.take_unsent(used);
             if frames.is_empty() {
                 self.more.notified().await;
