@@ -98,13 +98,13 @@ fn after_last_change(schedule: &Schedule<'_>, topic: &str) -> u64 {
 
 /// Whether two deliveries are of one stored message. A node whose disk has failed gets its own messages from a replica, and gives
 /// their ids another beginning to tell them from those that it has delivered itself. So does a consumer's node that reaches
-/// two servers of one owner, as at the end of a partition or of heavy packet loss.
+/// two servers of one owner, as at the end of a partition, a stall or heavy packet loss.
 fn is_renamed(schedule: &Schedule<'_>, one: &Delivered, other: &Delivered) -> bool {
     let identity =
         |it: &Delivered| (MessageId::from_hex(&it.id).map(MessageId::sequence), it.body, it.published);
     let renames = |(fault, lasts): (&Fault, Period)| match fault.kind {
         Kind::FailDisk | Kind::Partition => !fault.hits_disk_of_buffer(),
-        Kind::Delay => is_split((fault, lasts)),
+        Kind::Delay | Kind::Stall => is_split((fault, lasts)),
         _ => false,
     };
     identity(one) == identity(other)

@@ -89,7 +89,9 @@ impl Waits {
             let key =
                 ordering.as_ref().and_then(|ordering| schedule.order_key(queue, message.body, ordering));
             if step.attempt.is_some() {
-                let next = message.steps.get(index + 1).map_or(u64::MAX, |next| next.at);
+                // Of two answers in a row, the first may be that to an earlier delivery, which ends nothing.
+                let answers = message.steps[index + 1..].iter().take_while(|it| it.attempt.is_none());
+                let next = answers.last().or(message.steps.get(index + 1)).map_or(u64::MAX, |next| next.at);
                 flights.push(step.at..=next.min(step.at + lease_ms));
                 let since = channel.due(message, index).map(|due| due.max(free_since(&lines, key)));
                 waits.extend(since.map(|since| Wait {

@@ -113,14 +113,22 @@ fn a_message_that_comes_again_from_a_replica_is_no_second_one() {
         }
         passes(&scene)
     };
-    for fails in
-        ["'40s fail-disk n2 for 1m'", "'90s partition n2 for 9s'", "'90s delay all losing 50% for 5s'"]
-    {
+    for fails in [
+        "'40s fail-disk n2 for 1m'",
+        "'90s partition n2 for 9s'",
+        "'90s delay all losing 50% for 5s'",
+        "'90s stall n2 for 5s'",
+    ] {
         assert!(with(fails, b"e302000000000007", 30_000));
         assert!(!with(fails, b"e302000000000008", 30_000));
         assert!(!with(fails, b"e302000000000007", 30_020));
     }
-    for mild in ["", "'90s delay all losing 5% for 5s'", "'90s delay all losing 50% for 200ms'"] {
+    for mild in [
+        "",
+        "'90s delay all losing 5% for 5s'",
+        "'90s delay all losing 50% for 200ms'",
+        "'90s stall n2 for 200ms'",
+    ] {
         assert!(!with(mild, b"e302000000000007", 30_000));
     }
 }
