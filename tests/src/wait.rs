@@ -13,10 +13,15 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 pub const QUIET: Duration = Duration::from_millis(300);
 
 /// Wait until `condition` holds.
-pub fn until(what: &str, mut condition: impl FnMut() -> bool) {
+pub fn until(what: &str, condition: impl FnMut() -> bool) {
+    until_within(TIMEOUT, what, condition);
+}
+
+/// The same with another time limit, for what takes a good part of [`TIMEOUT`] by design.
+pub fn until_within(limit: Duration, what: &str, mut condition: impl FnMut() -> bool) {
     let started = Stopwatch::start();
     while !condition() {
-        assert!(started.elapsed() < TIMEOUT, "waited {TIMEOUT:?} in vain until {what}");
+        assert!(started.elapsed() < limit, "waited {limit:?} in vain until {what}");
         // Asking often starts a process, so a long wait asks less often.
         pause((started.elapsed() / 6).clamp(Duration::from_millis(10), Duration::from_millis(200)));
     }

@@ -65,6 +65,8 @@ fn a_position_goes_on_at_any_node_through_a_restart_a_failover_and_a_lost_disk()
     let mut mesh = keeping(copying(3, &Options::new()));
     let (all, mut reader) = (numbers(0..600), Reader::at("first"));
     (0..3).for_each(|place| mesh[place].client().publish_all("t", &all[100 * place..][..100]));
+    // A node asks only those of which gossip has said that they have the topic.
+    mesh.wait_for_producers("t", &[0, 1, 2]);
     (0..3).for_each(|place| drop(reader.ask(&mesh[place], "n=33")));
 
     mesh.iter().for_each(wait_until_safe);

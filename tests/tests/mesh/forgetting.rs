@@ -25,7 +25,12 @@ fn hosts_whose_address_was_reused_are_not_inherited() {
         mesh.wait_until_whole();
     }
     mesh.push(Options::new().join(&mesh[0]).start());
-    wait::until("only members are known", || mesh.iter().all(|node| node.mesh_stats()["fact_owners"] == 4));
+
+    // A fact that arrives after its host was replaced stays for over a minute, like that of any stranger.
+    let limit = wait::TIMEOUT * 3;
+    wait::until_within(limit, "only members are known", || {
+        mesh.iter().all(|node| node.mesh_stats()["fact_owners"] == 4)
+    });
 }
 
 #[test]
