@@ -70,8 +70,9 @@ class Operators(Plans):
         self.assertEqual(run.billing["finished"], run.billing["published"])
 
     def test_hosts_that_are_replaced_together_pass_their_backlog_on_and_are_forgotten(self) -> None:
-        faults = ["0s kill billing for 10s", "4s replace n1,n2 at a new address for 2s", "9s replace n3 at the same address"]
-        run = self.play("12s", *faults, more=["audit = true", 'settings.forget_after = "5s"'])
+        # The new hosts have settled in before the last one goes, or `growth` would be excused.
+        faults = ["0s kill billing for 13s", "4s replace n1,n2 at a new address for 2s", "12s replace n3 at the same address"]
+        run = self.play("15s", *faults, more=["audit = true", 'settings.forget_after = "5s"'])
         self.assertAlmostEqual(run.when("n1 and n2 are back") - max(run.times("n[12] has stopped")), 2000, delta=500)
         self.assertEqual(run.billing["finished"], run.billing["published"])
         self.assertEqual(run.report["checks"]["growth"], {"judged": 3, "excused": {}})
