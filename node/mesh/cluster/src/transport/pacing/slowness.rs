@@ -13,6 +13,8 @@ const NOISE: Duration = Duration::from_millis(50);
 const SLOWNESS_MAX: Duration = Duration::from_millis(2_500);
 /// A wake-up that is this late may be the end of a stall.
 pub(super) const PAUSE: Duration = Duration::from_millis(250);
+/// A stall is at least this many times as long as most other delays.
+const STANDS_OUT: u32 = 10;
 /// How many wake-ups are remembered, and of how many peers a response.
 const WAKE_UPS: usize = 5;
 const PEERS: usize = 9;
@@ -51,8 +53,10 @@ impl Slowness {
     }
 
     pub(super) fn note_response(&mut self, at: Instant, from: SocketAddr, delay: Duration) {
-        // A response that has waited through this node's own pause says nothing of the peer, and would outlast that pause here.
-        if self.overdue(at) >= PAUSE || self.resumed.is_some_and(|resumed| at < resumed + delay) {
+        // A response that has waited through this node's own stall says nothing of the peer, and would outlast that stall here.
+        let spans_pause =
+            self.overdue(at) >= PAUSE || self.resumed.is_some_and(|resumed| at < resumed + delay);
+        if spans_pause && !self.is_mostly_late(at) {
             return;
         }
         self.responses.retain(|it| it.from != from);
@@ -65,6 +69,12 @@ impl Slowness {
         let own = self.overdue(now).max(self.wake_ups[0]).max(of_most(self.wake_ups.into_iter()));
         let peers = of_most(self.responses.iter().filter(|it| now < it.at + FRESH).map(|it| it.delay));
         Some(own.max(peers).min(SLOWNESS_MAX)).filter(|it| *it >= NOISE).unwrap_or_default()
+    }
+
+    /// Whether its pauses are those of an overload. Nearly every slow response spans one then, and all of them have to count.
+    fn is_mostly_late(&self, now: Instant) -> bool {
+        let longest = self.wake_ups.into_iter().fold(self.overdue(now), Duration::max);
+        of_most(self.wake_ups.into_iter()) * STANDS_OUT > longest
     }
 
     fn overdue(&self, now: Instant) -> Duration {
@@ -122,6 +132,22 @@ mod tests {
 
         respond(&mut slowness, 5_000, 900);
         assert_eq!(slowness.at(began + ms(5_000)), ms(900));
+    }
+
+    #[test]
+    fn responses_that_span_a_pause_count_in_an_overload_but_not_after_a_stall_of_a_busy_host() {
+        let after = |wake_ups: [u64; WAKE_UPS]| {
+            let (mut slowness, mut now) = (Slowness::default(), Instant::now());
+            for late in wake_ups {
+                slowness.expect_wake_up(now);
+                now += ms(late);
+                slowness.note_wake_up(now);
+            }
+            (1..=2).for_each(|port| slowness.note_response(now, ([127, 0, 0, 1], port).into(), ms(1_500)));
+            slowness.at(now)
+        };
+        assert_eq!(after([0, 90, 60, 400, 80]), ms(1_500));
+        assert_eq!(after([0, 90, 60, 4_000, 80]), ms(80));
     }
 
     #[test]
