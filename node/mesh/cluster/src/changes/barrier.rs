@@ -21,6 +21,7 @@
 pub(crate) mod ages;
 pub(crate) mod commands;
 mod entries;
+mod extension;
 pub(crate) mod participant;
 pub(crate) mod reminders;
 mod round;

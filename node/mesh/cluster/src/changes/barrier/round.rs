@@ -20,7 +20,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::ages;
+use super::{ages, extension::Extension};
 use crate::{
     changes::{
         Changes,
@@ -32,15 +32,12 @@ use crate::{
         ask::{Missing, NodeName},
         port_check::is_refused,
     },
-    transport::pacing::RECHECK,
 };
 
 /// When the user gets an answer at the latest, if all nodes are near. nsqadmin waits for 5 s.
 const ANSWERED_BY: Duration = Duration::from_secs(2);
 /// When positions have to be here, so that there is time to act on them.
 pub(super) const PREPARED_BY: Duration = Duration::from_millis(1500);
-/// The most that slow hosts add to both. Each node that misses a deadline costs entries that all have to keep.
-const EXTRA_TIME_MAX: Duration = Duration::from_secs(2);
 /// The round trips that each of these two steps gets on top: its own, and one for a handshake or a lost packet.
 const TRIPS_PER_STEP: u32 = 2;
 /// How long to wait for a node that is known not to answer. It must not slow down every command.
@@ -74,8 +71,7 @@ struct Participant {
 pub(super) struct Round {
     changes: Arc<Changes>,
     began: Instant,
-    /// What slow hosts add to the deadlines. It only grows, or the second step would have no time left.
-    extra_time: Duration,
+    extension: Extension,
     request: Bytes,
     has_decision: bool,
     subject: Arc<Subject>,
@@ -147,7 +143,7 @@ impl Round {
         Self {
             changes: Arc::clone(changes),
             began,
-            extra_time: Duration::ZERO,
+            extension: Extension::default(),
             request: encode(request).into(),
             has_decision: matches!(request, Request::Prepare { .. } | Request::PrepareUnused(_)),
             subject: Arc::new(subject),
@@ -270,15 +266,12 @@ impl Round {
             _ => None,
         };
         while let Some(latest) = self.participants.values().filter_map(deadline).max() {
-            let Ok(Some((id, progress))) = timeout_at(latest + self.extra_time, self.reports.recv()).await
-            else {
-                let extra_time = self.changes.core.pacing.extra_time().min(EXTRA_TIME_MAX);
-                if extra_time <= self.extra_time {
-                    break;
+            let report = timeout_at(latest + self.extension.granted(), self.reports.recv()).await;
+            let Ok(Some((id, progress))) = report else {
+                if self.extension.extend(self.changes.core.pacing.extra_time(), latest.elapsed()) {
+                    continue;
                 }
-                // In steps, since the slowness may pass sooner. The next wait begins late by what this one has used.
-                self.extra_time = extra_time.min(latest.elapsed() + RECHECK);
-                continue;
+                break;
             };
             if let Some(participant) = self.participants.get_mut(&id).filter(|it| deadline(it).is_some()) {
                 participant.progress = progress;
