@@ -8,14 +8,32 @@ use futures_util::future::try_join_all;
 
 use super::{
     Nemesis,
-    strike::{Held, Strike},
+    strike::{Held, Skipped, Strike},
 };
-use crate::{fault::Kind, host::Node, ledger::Shutdown};
+use crate::{
+    fault::{Fault, Kind},
+    host::Node,
+    ledger::Shutdown,
+};
 
 /// How long a host outlasts SIGTERM, as a pod does by default.
 const GRACE: Duration = Duration::from_secs(30);
 
 impl Nemesis {
+    /// Whether another disk outlasts a fault. Without one, the run would go on without its policies and routes.
+    pub(super) fn check_other_disk(&self, fault: &Fault) -> Result<(), Skipped> {
+        let absent = self.board.now.lock().absent.clone();
+        let ledger = self.board.ledger.lock();
+        let has_disk = |node: usize| {
+            let mut lasting = ledger.outages.iter().filter(|it| it.until_ms.is_none());
+            let is_gone = lasting
+                .any(|it| it.node == self.name_of(node) && matches!(it.kind, Kind::Drain | Kind::Destroy));
+            !is_gone && !absent.contains(&node)
+        };
+        let mut others = (0..self.nodes.len()).filter(|node| !fault.nodes().contains(node));
+        if others.any(has_disk) { Ok(()) } else { Err("no other disk would be left".to_owned()) }
+    }
+
     pub(super) async fn replace_hosts(&self, strike: &Strike<'_>, mut nodes: Held<'_>) -> Result<()> {
         let told_ms = self.note_outage(&nodes, Kind::Destroy);
         try_join_all(nodes.iter_mut().map(|node| self.remove_host(strike, node, told_ms))).await?;

@@ -166,6 +166,7 @@ impl Nemesis {
         }
         match fault.kind {
             Kind::Drain => self.check_drain(fault),
+            Kind::Destroy if fault.excuses_stranded => self.check_other_disk(fault),
             Kind::Backup | Kind::Restore | Kind::Clone | Kind::Damage => self.check_disks(fault),
             kind if kind.is_of_queues() => self.node_to_ask(fault).map(drop),
             _ => Ok(()),
