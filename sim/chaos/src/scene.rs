@@ -23,7 +23,7 @@ pub(crate) struct Scene {
     pub(crate) now: u64,
     /// For how long publishes are deferred, ms.
     pub(crate) defer: u64,
-    party: Arc<Party>,
+    pub(crate) party: Arc<Party>,
 }
 
 impl Scene {

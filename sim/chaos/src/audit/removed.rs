@@ -50,7 +50,12 @@ pub(super) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut Violations
 
         for message in ledger.messages(queue).filter(|it| it.first > answered) {
             let Some(publish) = latest.get(&message.body).copied().filter(is_earlier) else { continue };
-            let excuse = Comeback { schedule, queue, removal, answered, publish, message }.excuse();
+            let comeback = |publish| Comeback { schedule, queue, removal, answered, publish, message };
+            // Or of the earlier one, at an owner that has missed the removal.
+            let mut all = ledger.publishes(queue).iter().filter(|it| it.bodies.contains(&message.body));
+            let excuse = comeback(publish).excuse().or_else(|| {
+                all.any(|it| comeback(it).has_unreached_owner()).then_some(Excuse::OwnerDidNotFollow)
+            });
             found.accuse(Check::Removed, message.first, excuse, || {
                 let how = if removal.verb == Verb::Delete { "deleted" } else { "emptied" };
                 format!(
@@ -66,19 +71,25 @@ pub(super) fn judge(schedule: &Schedule<'_>, queue: &str, found: &mut Violations
 
 impl Comeback<'_> {
     fn excuse(&self) -> Option<Excuse> {
-        let Publish { party, sent, answered, .. } = self.publish;
-        let owners = self.schedule.possible_owners(topic_of(self.queue), &party.node, &(*sent..=*answered));
-        let is_unreached = |owner: &usize| !self.has_followed(*owner) && !self.had_reachable_copy(*owner);
         let sets_back = Fault::sets_disk_back;
         first_excuse! {
             self.is_replayed() => Replayed,
             self.was_in_no_channel() || self.was_held_back() => NoChannel,
             self.was_on_its_way() => OnItsWay,
             self.may_be_another_attempt() => OtherAttempt,
-            owners.iter().any(is_unreached) => OwnerDidNotFollow,
-            owners.iter().any(|owner| self.may_be_from_stale_replica(*owner)) => ReplicaDidNotFollow,
+            self.has_unreached_owner() => OwnerDidNotFollow,
+            self.owners().iter().any(|owner| self.may_be_from_stale_replica(*owner)) => ReplicaDidNotFollow,
             self.schedule.any(&self.meanwhile(), sets_back) => DiskSetBack,
         }
+    }
+
+    fn owners(&self) -> Vec<usize> {
+        let Publish { party, sent, answered, .. } = self.publish;
+        self.schedule.possible_owners(topic_of(self.queue), &party.node, &(*sent..=*answered))
+    }
+
+    fn has_unreached_owner(&self) -> bool {
+        self.owners().into_iter().any(|owner| !self.has_followed(owner) && !self.had_reachable_copy(owner))
     }
 
     /// From the request until the delivery.
@@ -225,10 +236,13 @@ impl Comeback<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
+    use std::{collections::BTreeSet, sync::Arc};
 
     use super::*;
-    use crate::scene::{HOME, Scene};
+    use crate::{
+        ledger::Party,
+        scene::{HOME, Scene},
+    };
 
     const BILLING: &str = "orders/billing";
 
@@ -269,6 +283,18 @@ mod tests {
         assert!(!may_deliver(emptied("'10s partition n1 for 20s'"), 90_000));
         assert!(!may_deliver(emptied("'50s kill n1 for 20s'"), 90_000));
         assert!(may_deliver(emptied("'50s kill n1 for 20s', '65s kill n3 for 1m'"), 90_000));
+    }
+
+    #[test]
+    fn a_body_that_two_nodes_have_acknowledged_may_come_from_the_one_that_did_not_follow() {
+        let twice = |faults| {
+            let mut scene = emptied(faults);
+            scene.party = Arc::new(Party { node: "n2".to_owned(), client: scene.party.client.clone() });
+            scene.now = 30_000;
+            scene.publish("a");
+            may_deliver(scene, 90_000)
+        };
+        assert_eq!(["'10s partition n1 for 1m'", "'10s partition n1 for 20s'"].map(twice), [true, false]);
     }
 
     #[test]
