@@ -13,25 +13,31 @@ use super::{
 use crate::{
     fault::{Fault, Kind},
     host::Node,
-    ledger::Shutdown,
+    ledger::{Outage, Shutdown},
 };
 
 /// How long a host outlasts SIGTERM, as a pod does by default.
 const GRACE: Duration = Duration::from_secs(30);
 
 impl Nemesis {
-    /// Whether another disk outlasts a fault. Without one, the run would go on without its policies and routes.
+    /// Whether the mesh's catalogue outlasts a fault. Otherwise the run would go on without its channels, policies and routes.
     pub(super) fn check_other_disk(&self, fault: &Fault) -> Result<(), Skipped> {
+        let mut others = (0..self.nodes.len()).filter(|node| !fault.nodes().contains(node));
         let absent = self.board.now.lock().absent.clone();
         let ledger = self.board.ledger.lock();
-        let has_disk = |node: usize| {
-            let mut lasting = ledger.outages.iter().filter(|it| it.until_ms.is_none());
-            let is_gone = lasting
-                .any(|it| it.node == self.name_of(node) && matches!(it.kind, Kind::Drain | Kind::Destroy));
-            !is_gone && !absent.contains(&node)
+        let outage = |node: usize| {
+            ledger.outages.iter().find(|it| it.until_ms.is_none() && it.node == self.name_of(node))
         };
-        let mut others = (0..self.nodes.len()).filter(|node| !fault.nodes().contains(node));
-        if others.any(has_disk) { Ok(()) } else { Err("no other disk would be left".to_owned()) }
+        // A request that was made since a node went is on none of its disks.
+        let lacks_news = |it: &Outage| {
+            matches!(it.kind, Kind::Drain | Kind::Destroy)
+                || ledger.operations.iter().any(|request| request.sent >= it.from_ms)
+        };
+        let has_all = |node: usize| !absent.contains(&node) && !outage(node).is_some_and(lacks_news);
+        match others.any(has_all) {
+            true => Ok(()),
+            false => Err("no other disk has the mesh's channels and policies".to_owned()),
+        }
     }
 
     pub(super) async fn replace_hosts(&self, strike: &Strike<'_>, mut nodes: Held<'_>) -> Result<()> {
