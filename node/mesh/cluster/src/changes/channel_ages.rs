@@ -72,7 +72,10 @@ async fn ask_author(changes: &Changes, author: NodeId, creations: &[BoundaryId])
     if author == core.id() {
         return Some(own_ages(changes, creations));
     }
-    let peer = core.view().member(author).filter(|it| it.is_live())?.peer;
+    let Some(peer) = core.view().member(author).filter(|it| it.is_live()).map(|it| it.peer) else {
+        // A node that has just started takes no publishes meanwhile, so it must not wait for one that is gone for good.
+        return core.was_written_off(author).then(Vec::new);
+    };
     let request = encode(&Request::Ages(creations.to_vec()));
     let mut stream = core.pool().ok()?.open_with(&peer, Purpose::Barrier, Some(&request)).await.ok()?;
     let ages: Vec<Option<u64>> = receive(&mut stream).await.unwrap_or_default();
