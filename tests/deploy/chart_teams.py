@@ -30,6 +30,12 @@ class Application(unittest.TestCase):
         self.assertIn("--node=bruit-consumers.messaging.svc:4151", node(pod)["args"])
         self.assertIn("--node=near-consumers:4151", self.args(APP | {"mesh": {"release": "near"}}))
 
+    def test_its_token_lasts_as_long_as_the_values_say(self) -> None:
+        [volume] = pods(render(APP | {"serviceAccounts": {"tokenSeconds": 86400}}))["Deployment"]["spec"]["volumes"]
+        self.assertEqual(volume["projected"]["sources"][0]["serviceAccountToken"]["expirationSeconds"], 86400)
+        with self.assertRaisesRegex(AssertionError, "a number of seconds"):
+            render(APP | {"serviceAccounts": {"tokenSeconds": "24h"}})
+
     def test_the_authority_is_in_a_config_map_a_secret_or_the_image(self) -> None:
         for app, files in [({"caConfigMapName": "ca"}, ["/ca/ca.crt"]), ({"tokenSecretName": "s"}, ["/token/ca.crt"]), ({}, [])]:
             self.assertEqual(re.findall(r"--tls-ca-file=(\S+)", " ".join(self.args(tls=True, **app))), files)

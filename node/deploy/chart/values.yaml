@@ -45,6 +45,8 @@ serviceAccounts:
   keys: cluster
   # The mode app needs the same as the mesh.
   audience: bruit
+  # How long a pod's token lasts, also in the mode app. Messaging outlasts the API server by a fifth of that, at least.
+  tokenSeconds: 3600
   # Each namespace may publish to, consume and manage the topics NAMESPACE.* and NAMESPACE_*.
   namespacePrefixes: true
   # More entries for the file of tokens, each with a `subject` or a `sha256`.

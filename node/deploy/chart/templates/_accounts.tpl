@@ -9,7 +9,9 @@ The source of a projected volume with the pod's `token`. Takes the chart's conte
 The kubelet renews a token when a fifth of its time is left. That fifth should last for a pod that is stopping.
 */}}
 {{- define "bruit.projectedToken" -}}
-{{- $token := dict "path" "token" "audience" (include "bruit.audience" .root) "expirationSeconds" (max 3600 (mul 6 (int .grace))) }}
+{{- $wanted := (.root.Values.serviceAccounts).tokenSeconds | default 3600 | int }}
+{{- if lt $wanted 600 }}{{ fail "serviceAccounts.tokenSeconds is a number of seconds, and at least 600" }}{{ end }}
+{{- $token := dict "path" "token" "audience" (include "bruit.audience" .root) "expirationSeconds" (max $wanted (mul 6 (int .grace))) }}
 {{- dict "serviceAccountToken" $token | toJson }}
 {{- end }}
 

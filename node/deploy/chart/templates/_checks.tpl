@@ -21,7 +21,7 @@
   "mesh" "release namespace"
   "monitoring" "prometheus labels endpoint sidecarEndpoint scrapeClass dashboard"
   "service" "annotations inspectHttp"
-  "serviceAccounts" "enabled issuer keys audience namespacePrefixes tokens"
+  "serviceAccounts" "enabled issuer keys audience tokenSeconds namespacePrefixes tokens"
   "storage" "size className"
 }}
 {{- include "bruit.unknownKeys" (dict "prefix" (printf "%s." $section) "given" (index $.Values $section) "known" $known) }}
