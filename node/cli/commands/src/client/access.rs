@@ -11,6 +11,7 @@ use bruit_fetch::Dialer;
 use bruit_layers::certificates::{FlagFile, Trust};
 use bruit_wire::compress::Compression;
 use clap::{Args, ValueEnum};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use super::token;
@@ -82,6 +83,7 @@ impl AccessArgs {
                 Compress::Snappy => Compression::Snappy,
                 Compress::Deflate => Compression::Deflate { level: DEFLATE_LEVEL },
             }),
+            renewed: Arc::default(),
             dialer: Arc::default(),
         };
         // Only the first choice counts, and there is only one.
@@ -93,9 +95,11 @@ impl AccessArgs {
 /// How to connect to nodes.
 #[derive(Clone, Default)]
 pub(crate) struct Access {
-    /// The token for nodes that ask for one.
+    /// The token for nodes that ask for one, as it was at the start. See [`Self::current_token`].
     pub(crate) token: Option<String>,
     pub(crate) token_file: Option<PathBuf>,
+    /// The last usable token that its file has had since.
+    renewed: Arc<Mutex<Option<String>>>,
     /// Whether connections of NSQ's protocol use TLS, and the token is kept off plain HTTP.
     pub(crate) tls: bool,
     pub(crate) trust: Trust,
@@ -113,7 +117,23 @@ impl Access {
 
     /// The access to servers that are not nodes, and must not see the token.
     pub(crate) fn of_strangers() -> Self {
-        Self { token: None, ..Self::chosen() }
+        Self::chosen().showing(None)
+    }
+
+    /// The same access with a token that is from no file.
+    pub(crate) fn showing(self, token: Option<String>) -> Self {
+        Self { token, token_file: None, renewed: Arc::default(), ..self }
+    }
+
+    /// The token for a new connection or request. A command may outlast many, so their file is read each time.
+    pub(crate) fn current_token(&self) -> Option<String> {
+        // A pipe would be empty now, or block.
+        let file = self.token_file.as_deref().filter(|path| path.is_file());
+        let mut renewed = self.renewed.lock();
+        if let Some(Ok(token)) = file.map(|path| token::find(Some(path))) {
+            *renewed = token;
+        }
+        renewed.clone().or_else(|| self.token.clone())
     }
 
     /// The token as its file has it now. `None` if it is from no file.

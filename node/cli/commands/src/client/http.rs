@@ -219,7 +219,7 @@ impl Http {
             _ => request.method().to_string(),
         };
         let explain = |error| self.explain(error, &what);
-        let Some(token) = &self.access.token else {
+        let Some(token) = self.access.current_token() else {
             return self.client().fetch(&self.server, request, bounds).await.map_err(explain);
         };
 

@@ -96,7 +96,7 @@ impl Introduction {
             (false, true) => Tls::ForToken,
             (false, false) => Tls::Off,
         };
-        let Access { token, compression, .. } = self.access.clone();
+        let (token, compression) = (self.access.current_token(), self.access.compression);
         connection::Introduction { fields: self.fields.clone(), token, tls, certified_as: None, compression }
     }
 }

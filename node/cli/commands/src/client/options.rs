@@ -156,7 +156,7 @@ impl Options {
         });
         access.tls = self.flag("tls_v1")?.unwrap_or(access.tls);
         if let Some(secret) = self.text("auth_secret") {
-            access.token = Some(secret.to_owned());
+            access = access.showing(Some(secret.to_owned()));
         }
         let level = self
             .number("deflate_level")?
