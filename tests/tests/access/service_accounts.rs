@@ -6,7 +6,8 @@ use bruit_tests::{
     Answer, AuthServer, Client, FrameKind, Node, Options,
     certificates::Authority,
     command,
-    health::doctor_says,
+    command::{bruit, started},
+    health::{self, doctor_says},
     jwt::{ISSUER, SigningKey, claims, encode, in_seconds, key_set, signed},
     metrics::figure,
     needs::{self, Need},
@@ -252,6 +253,7 @@ fn known_keys_outlast_an_outage_and_a_restart() {
     issuer.answer(Answer::Hang);
     node.crash();
     assert_eq!(publish(&node, &old.token(USUAL)), 200);
+    health::wait_for(&node, "safe", &[]);
     issuer.answer(Answer::Json(key_set(&[&old, &new])));
     assert_eq!((publish(&node, &new.token(USUAL)), figure(&node, ISSUER_UP)), (200, 1));
 
@@ -260,6 +262,128 @@ fn known_keys_outlast_an_outage_and_a_restart() {
     node.kill();
     node.start_again_with(format!("--auth-jwt-keys=http://{}/other", issuer.address()));
     assert_eq!(publish(&node, &old.token(USUAL)), 503);
+    health::wait_for(&node, "safe", &["tokens_unverifiable"]);
+}
+
+#[test]
+fn a_node_whose_own_token_shows_wrong_keys_or_a_wrong_issuer_is_not_safe() {
+    let (files, signing, other) = (Files::new(), SigningKey::new("1"), SigningKey::new("2"));
+    let own = |changes: &Value| files.write("auth-jwt-token-file", &signing.token(changes));
+    let node = files.with_keys(&key_set(&[&other])).arg(own(&json!({ "aud": "api" }))).start();
+    let is_reported = |why| {
+        doctor_says(&node, 5, why);
+        health::wait_for(&node, "safe", &["tokens_unverifiable"]);
+        assert_eq!(figure(&node, ISSUER_UP), 0);
+    };
+    is_reported("signed with none of the issuer's listed keys");
+
+    files.write("auth-jwt-keys", &key_set(&[&signing]));
+    health::wait_for(&node, "safe", &[]);
+    // The token of a Secret has an issuer of its own, and no expiry.
+    for harmless in [json!({ "iss": "kubernetes/serviceaccount", "exp": null }), json!({ "aud": "api" })] {
+        let node = files.with_keys(&key_set(&[&signing])).arg(own(&harmless)).start();
+        assert_eq!(publish(&node, &other.token(USUAL)), 401, "this waits for a fetch");
+        assert_eq!(figure(&node, ISSUER_UP), 1);
+    }
+
+    own(&json!({ "iss": "https://real.invalid", "aud": "api" }));
+    is_reported("the issuer 'https://real.invalid'");
+    assert_eq!(publish(&node, &signing.token(USUAL)), 200);
+    health::wait_for(&node, "safe", &[]);
+}
+
+#[test]
+fn keys_count_as_issuers_write_them_and_skipped_ones_are_named() {
+    let (files, spiffe, padded) = (Files::new(), SigningKey::new("spiffe"), SigningKey::new("padded"));
+    let with = |key: &SigningKey, field: &str, value: Value| {
+        let mut jwk = key.jwk();
+        jwk[field] = value;
+        jwk
+    };
+    let plain = padded.jwk()["x"].as_str().unwrap().replace('-', "+").replace('_', "/") + "=";
+    let (for_encryption, broken) = (SigningKey::new("quiet"), SigningKey::new("broken"));
+    let keys = json!({ "keys": [
+        with(&spiffe, "use", json!("jwt-svid")),
+        with(&padded, "x", json!(plain)),
+        with(&for_encryption, "use", json!("enc")),
+        with(&broken, "y", json!("!")),
+        { "kty": "oct", "k": "c2VjcmV0" },
+    ] });
+    let node = files.with_keys(&keys.to_string()).start();
+    let keys = [spiffe, padded, for_encryption];
+    assert_eq!(keys.map(|key| publish(&node, &key.token(USUAL))), [200, 200, 401]);
+    wait_for_log(&node, "key 'broken' is skipped: it cannot be decoded");
+    wait_for_log(&node, "key number 5 is skipped: it is a shared secret");
+    assert!(!node.log().contains("'quiet'"));
+}
+
+#[test]
+fn no_placeholder_gives_one_queue_to_two_names_or_the_nodes_topics_to_any() {
+    let (files, key) = (Files::new(), SigningKey::new("1"));
+    let options = files.with_keys(&key_set(&[&key]));
+    let entries = r#"
+        [[tokens]]
+        subject = "repo:{name}"
+        authorizations = [
+            { topic = '^{name}[._]', channels = ['{name}'], permissions = ["subscribe"] },
+            { topic = '^{name}$', permissions = ["subscribe"] },
+            { topic = '^news$', channels = ['{name}'], permissions = ["subscribe"] },
+        ]
+        [[tokens]]
+        subject = "admin:{name}"
+        authorizations = [{ topic = '^(bruit\.events$|{name}\.)', permissions = ["subscribe"] }]
+    "#;
+    let checked = bruit(&["config", "check", &files.write("auth-tokens-file", entries)]);
+    assert_eq!((checked.code, checked.stdout.matches("warn   '{name}' counts as").count()), (Some(0), 1));
+    let node = options.start();
+    wait_for_log(&node, "put ^ before each placeholder");
+
+    for (subject, request, refusal) in [
+        ("repo:shop", "pull?topic=shop.js.builds&channel=eu-shop", ""),
+        ("repo:shop.js", "pull?topic=shop.js.builds&channel=shop.js", "an entry without placeholders"),
+        ("repo:shop.js", "pull?topic=shop.js&channel=c", ""),
+        ("repo:shop-eu", "pull?topic=news&channel=shop-eu", ""),
+        ("repo:shop", "pull?topic=news&channel=shop", ""),
+        ("repo:shop", "pull?topic=news&channel=shop-eu", "put ^ before each placeholder"),
+        ("admin:bruit", "pull?topic=bruit.jobs&channel=c", ""),
+        ("admin:bruit", "pull?topic=bruit.events&channel=c", ""),
+        ("admin:bruit", "pull?topic=bruit.errors&channel=c", "name them in an entry"),
+        ("repo:bruit", "pull?topic=bruit.events&channel=bruit", "name them in an entry"),
+    ] {
+        let token = key.token(&json!({ "sub": subject }));
+        let reply = ask(node.http(), &token, &format!("POST /{request}&wait=0"), "", "");
+        let is_right = match refusal {
+            "" => reply.status == 200,
+            why => reply.status == 403 && reply.header("x-bruit-hint").unwrap().contains(why),
+        };
+        assert!(is_right, "{subject} {request}: {reply:?}");
+    }
+}
+
+#[test]
+fn a_running_command_takes_a_renewed_token_and_keeps_it_while_the_file_is_empty() {
+    let (files, old, new) = (Files::new(), SigningKey::new("old"), SigningKey::new("new"));
+    let node = files.with_keys(&key_set(&[&old, &new])).start();
+    let flags = [
+        format!("--nsqd-tcp-address={}", node.tcp_address()),
+        format!("--output-dir={}", files.0.path().display()),
+        token_file(&files.0, &old.token(USUAL)),
+    ];
+    let tool = started(&["to-file", "--topic=shop.a", "--channel=c"], &flags);
+    node.wait_for("shop.a", "c", "client_count", 1);
+
+    files.write("auth-jwt-keys", &key_set(&[&new]));
+    for token in [new.token(USUAL), String::new()] {
+        token_file(&files.0, &token);
+        wait::until("the old key is gone", || publish(&node, &old.token(USUAL)) == 401);
+        // This disconnects the tool, which then subscribes again.
+        let deleted =
+            ask(node.http(), &new.token(USUAL), "POST /channel/delete?topic=shop.a&channel=c", "", "");
+        assert_eq!(deleted.status, 200);
+        node.wait_for("shop.a", "c", "client_count", 1);
+    }
+    tool.signal("TERM");
+    assert_eq!(tool.end().code, Some(0));
 }
 
 #[test]

@@ -12,9 +12,9 @@ use regex_automata::{
     util::{look::Look, primitives::StateID, syntax},
 };
 
-const NAME_BYTES: &[u8] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-#";
+pub(super) const NAME_BYTES: &[u8] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-#";
 /// Most steps that one question may take.
-const WALKS_MAX: usize = 2_000;
+pub(super) const WALKS_MAX: usize = 2_000;
 
 /// Where the automaton may be after some beginning of a name.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,9 +26,7 @@ struct Walk {
 }
 
 pub(super) fn covers(expression: &str, glob: &str) -> bool {
-    let ascii = syntax::Config::new().unicode(false).utf8(false);
-    let compiled = NFA::compiler().syntax(ascii).configure(NFA::config().utf8(false)).build(expression);
-    let Ok(nfa) = compiled else { return false };
+    let Some(nfa) = compile(expression) else { return false };
 
     let first = Walk { used: 0, is_empty: true, states: BTreeSet::from([nfa.start_unanchored()]) };
     let (mut open, mut seen) = (vec![first], BTreeSet::new());
@@ -41,7 +39,7 @@ pub(super) fn covers(expression: &str, glob: &str) -> bool {
         }
 
         // A match that does not need the end of the name holds whatever follows.
-        let reached = closure(&nfa, &walk, false);
+        let reached = closure(&nfa, &walk.states, walk.is_empty, false);
         if has_match(&nfa, &reached) {
             continue;
         }
@@ -51,7 +49,7 @@ pub(super) fn covers(expression: &str, glob: &str) -> bool {
         };
         match glob.as_bytes().get(walk.used) {
             // No name is empty.
-            None if walk.is_empty || has_match(&nfa, &closure(&nfa, &walk, true)) => {}
+            None if walk.is_empty || has_match(&nfa, &closure(&nfa, &walk.states, false, true)) => {}
             None => return false,
             Some(b'*') => {
                 open.extend(NAME_BYTES.iter().map(|byte| after(*byte, walk.used)));
@@ -63,9 +61,19 @@ pub(super) fn covers(expression: &str, glob: &str) -> bool {
     true
 }
 
+pub(super) fn compile(expression: &str) -> Option<NFA> {
+    let ascii = syntax::Config::new().unicode(false).utf8(false);
+    NFA::compiler().syntax(ascii).configure(NFA::config().utf8(false)).build(expression).ok()
+}
+
 /// The states that follow without a further byte. Of the assertions, only `^` and `$` ever hold.
-fn closure(nfa: &NFA, walk: &Walk, is_at_end: bool) -> BTreeSet<StateID> {
-    let (mut open, mut reached) = (Vec::from_iter(walk.states.iter().copied()), BTreeSet::new());
+pub(super) fn closure(
+    nfa: &NFA,
+    states: &BTreeSet<StateID>,
+    is_at_start: bool,
+    is_at_end: bool,
+) -> BTreeSet<StateID> {
+    let (mut open, mut reached) = (Vec::from_iter(states.iter().copied()), BTreeSet::new());
     while let Some(state) = open.pop() {
         if !reached.insert(state) {
             continue;
@@ -74,7 +82,7 @@ fn closure(nfa: &NFA, walk: &Walk, is_at_end: bool) -> BTreeSet<StateID> {
             State::Union { alternates } => open.extend(alternates),
             State::BinaryUnion { alt1, alt2 } => open.extend([alt1, alt2]),
             State::Capture { next, .. } => open.push(*next),
-            State::Look { look: Look::Start, next } if walk.is_empty => open.push(*next),
+            State::Look { look: Look::Start, next } if is_at_start => open.push(*next),
             State::Look { look: Look::End, next } if is_at_end => open.push(*next),
             _ => {}
         }
@@ -82,7 +90,7 @@ fn closure(nfa: &NFA, walk: &Walk, is_at_end: bool) -> BTreeSet<StateID> {
     reached
 }
 
-fn step(state: &State, byte: u8) -> Option<StateID> {
+pub(super) fn step(state: &State, byte: u8) -> Option<StateID> {
     match state {
         State::ByteRange { trans } => trans.matches_byte(byte).then_some(trans.next),
         State::Sparse(transitions) => transitions.matches_byte(byte),
@@ -91,7 +99,7 @@ fn step(state: &State, byte: u8) -> Option<StateID> {
     }
 }
 
-fn has_match(nfa: &NFA, states: &BTreeSet<StateID>) -> bool {
+pub(super) fn has_match(nfa: &NFA, states: &BTreeSet<StateID>) -> bool {
     states.iter().any(|state| matches!(nfa.state(*state), State::Match { .. }))
 }
 

@@ -4,9 +4,12 @@
 //! the memory it can claim is bounded.
 
 mod cover;
+mod overlap;
 mod pattern;
 mod reply;
 
+#[doc(hidden)]
+pub use self::overlap::overlap;
 pub use self::{
     pattern::{InvalidPattern, Pattern},
     reply::GrantError,
@@ -34,6 +37,15 @@ pub struct Authorization {
     publish: bool,
     subscribe: bool,
     manage: bool,
+    narrowed: Option<Box<Narrowed>>,
+}
+
+/// How an authorization allows less than was written.
+#[derive(Clone, Debug)]
+struct Narrowed {
+    /// The topics that it leaves out although its pattern matches them.
+    without: Vec<&'static str>,
+    why: &'static str,
 }
 
 /// A permission that NSQ knows.
@@ -83,7 +95,7 @@ impl Authorization {
     pub fn new(topic: Pattern, channels: Vec<Pattern>, permissions: &[Permission]) -> Self {
         let has = |permission| permissions.contains(&permission);
         let (publish, subscribe) = (has(Permission::Publish), has(Permission::Subscribe));
-        Self { topic, channels, publish, subscribe, manage: false }
+        Self { topic, channels, publish, subscribe, manage: false, narrowed: None }
     }
 
     /// The same from the names of the permissions: `publish`, `subscribe`, and bruit's own `manage`.
@@ -103,8 +115,26 @@ impl Authorization {
         Ok(allowed)
     }
 
+    /// The same `without` some topics. Refusals quote `why` it allows less than was written.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn narrowed(self, without: Vec<&'static str>, why: &'static str) -> Self {
+        Self { narrowed: Some(Box::new(Narrowed { without, why })), ..self }
+    }
+
+    /// Whether it is for all topics that a name, or a pattern with `*`, stands for.
+    fn has_topics(&self, topics: &str) -> bool {
+        self.topic.covers(topics) && !self.leaves_out(topics)
+    }
+
+    fn leaves_out(&self, topic: &str) -> bool {
+        self.narrowed.as_ref().is_some_and(|it| it.without.contains(&topic))
+    }
+
     fn allows(&self, topic: &str, channel: &str) -> bool {
-        self.topic.matches(topic) && self.channels.iter().any(|pattern| pattern.matches(channel))
+        self.topic.matches(topic)
+            && !self.leaves_out(topic)
+            && self.channels.iter().any(|pattern| pattern.matches(channel))
     }
 
     /// Whether it is for all channels that a name, or a pattern with `*`, stands for. A manager's channels include their dead letters.
@@ -119,7 +149,7 @@ impl Authorization {
         let is_meant = || {
             self.topic.expression().contains("bruit") || (self.topic.covers("*") && self.has_channels("*"))
         };
-        self.subscribe && self.topic.covers(topics) && (topics != ERRORS || is_meant())
+        self.subscribe && self.has_topics(topics) && (topics != ERRORS || is_meant())
     }
 }
 
@@ -128,7 +158,7 @@ impl Grant {
     #[must_use]
     pub fn permissions_text(&self) -> String {
         let mut text = format!("{} {}", self.may(Scope::Read), self.may(Scope::Admin));
-        for Authorization { topic, channels, publish, subscribe, manage } in &self.authorizations {
+        for Authorization { topic, channels, publish, subscribe, manage, .. } in &self.authorizations {
             text.push_str(&format!("\n{publish} {subscribe} {manage} {topic}"));
             text.extend(channels.iter().map(|channel| format!("\t{channel}")));
         }
@@ -141,6 +171,23 @@ impl Grant {
     /// The reply is damaged or contradicts itself. Nothing in such a reply may be used.
     pub fn parse(body: &[u8]) -> Result<Self, GrantError> {
         reply::parse(body)
+    }
+
+    /// Why the grant allows less than was written, if it does.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn why_narrowed(&self) -> Option<&'static str> {
+        self.authorizations.iter().find_map(|it| Some(it.narrowed.as_ref()?.why))
+    }
+
+    /// Add that to a refusal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn explained(&self, refusal: String) -> String {
+        match self.why_narrowed() {
+            Some(why) => format!("{refusal}. {why}"),
+            None => refusal,
+        }
     }
 
     /// Whether the owner may publish to `topic`. By nsqd's rule, a channel pattern must then match the empty name.

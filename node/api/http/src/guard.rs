@@ -289,7 +289,7 @@ fn lacking(grant: &Grant, right: Right, query: &Query) -> Option<String> {
             None => (grant.may_consume(&topic), "subscribe", topic, None),
         },
     };
-    (!is_allowed).then(|| auth::lacks(permission, &topic, channel.as_deref()))
+    (!is_allowed).then(|| grant.explained(auth::lacks(permission, &topic, channel.as_deref())))
 }
 
 /// The token of a request.

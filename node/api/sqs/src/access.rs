@@ -124,6 +124,7 @@ impl Right<'_> {
             Self::Admin if !grant.may(Scope::Admin) => "the token lacks the scope admin".to_owned(),
             _ => return Ok(()),
         };
+        let why = grant.explained(why);
         Err(Kind::AccessDenied.because(why))
     }
 }

@@ -9,6 +9,7 @@
 mod config;
 mod jwt;
 mod outage;
+mod placeholders;
 mod server;
 mod subjects;
 mod tokens;
@@ -31,7 +32,11 @@ use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::Instant};
 
 #[doc(hidden)]
-pub use self::{config::AuthOptions, jwt::KeyLocation, outage::Source};
+pub use self::{
+    config::AuthOptions,
+    jwt::{KeyLocation, Unverifiable},
+    outage::Source,
+};
 pub use self::{
     config::{AuthConfig, AuthMethod, HttpGuard, Optional, auth_server},
     tokens::{Signer, TokensStatus},
@@ -189,6 +194,7 @@ impl Auth {
             tolerated: Mutex::default(),
             started: Instant::now(),
         });
+        auth.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
         if auth.optional != Optional::Off {
             env.spawn_until(&exit, Arc::clone(&auth).tend());
         }
@@ -290,6 +296,26 @@ impl Auth {
     pub fn outages(&self) -> impl Iterator<Item = (Source, Option<Duration>)> {
         let server = self.servers.iter().map(|servers| (Source::Server, servers.outage.length()));
         server.chain(self.issuer.iter().map(|issuer| (Source::Issuer, issuer.outage())))
+    }
+
+    /// Each source that is configured, and whether it responds and is of use.
+    #[doc(hidden)]
+    pub fn sources_up(&self) -> impl Iterator<Item = (Source, bool)> {
+        let is_useless = |source| source == Source::Issuer && self.unverifiable().is_some();
+        self.outages().map(move |(source, outage)| (source, outage.is_none() && !is_useless(source)))
+    }
+
+    /// Why no token of the issuer can be valid here, if that is so.
+    #[doc(hidden)]
+    pub fn unverifiable(&self) -> Option<Unverifiable> {
+        self.issuer.as_ref()?.unverifiable()
+    }
+
+    /// The patterns and keys that do not count as they are written.
+    #[doc(hidden)]
+    pub fn warnings(&self) -> Vec<String> {
+        let patterns = self.tokens.iter().flat_map(|tokens| tokens.warnings());
+        patterns.chain(self.issuer.iter().flat_map(|issuer| issuer.skipped_keys())).collect()
     }
 
     /// Whether the issuer's keys are in a file that has become unusable.

@@ -5,13 +5,21 @@
 
 use std::time::Duration;
 
-use bruit_wire::auth::{Authorization, Grant, Pattern, Scope};
+use bruit_wire::auth::{Authorization, ERRORS, EVENTS, Grant, Pattern, Scope};
 use regex::Regex;
 use serde::{Deserialize, Deserializer, de};
 
+use super::placeholders::{Binding, NAME, contains_rival, delimited, fill, placeholders, without_names};
+
 const SUBJECT_MAX: usize = 512;
-/// What a placeholder matches: only characters of topic names, so that a subject cannot bring an expression of its own.
-const NAME: &str = "[A-Za-z0-9._-]+";
+
+/// Why an authorization allows less than was written, and what to write. Refusals and the log quote these.
+const LOOSE: &str = "A pattern in --auth-tokens-file would give one queue to two names, so it is narrowed: put ^ before \
+                     each placeholder, and $ or a separator such as [._] behind it";
+const RIVAL: &str = "A pattern in --auth-tokens-file is withheld, since this subject's name contains its separator, and a \
+                     shorter name has the same queues: give the subject an entry without placeholders";
+const OWN_TOPICS: &str =
+    "No placeholder in --auth-tokens-file gives bruit.events or bruit.errors: name them in an entry";
 
 /// What the owner of a token may do, perhaps with placeholders.
 #[derive(Debug)]
@@ -30,6 +38,9 @@ pub(super) struct Allowed {
     channels: Option<Vec<Template>>,
     #[serde(deserialize_with = "known_permissions")]
     permissions: Vec<String>,
+    /// Whether a placeholder has been [`delimited`].
+    #[serde(skip)]
+    was_loose: bool,
 }
 
 #[derive(Debug, Deserialize)]
@@ -43,10 +54,11 @@ enum Template {
 pub(super) struct SubjectEntry {
     subject: Regex,
     rights: Rights,
+    /// What is said of each pattern that does not count as it is written.
+    pub(super) warnings: Vec<String>,
 }
 
-/// A placeholder's name, and what it stands for.
-type Binding<'a> = (&'a str, &'a str);
+type Authorize = fn(&Allowed, &[Binding<'_>]) -> Result<Authorization, String>;
 
 /// Refuse a wrong permission while the parser still knows its line.
 fn known_permissions<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
@@ -56,18 +68,6 @@ fn known_permissions<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, 
         Some(unknown) => Err(de::Error::unknown_variant(unknown, KNOWN)),
         None => Ok(names),
     }
-}
-
-/// The names of the placeholders in a text. Repetitions such as `{2}` are none.
-fn placeholders(text: &str) -> impl Iterator<Item = &str> {
-    let is_name = |name: &&str| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphabetic() || c == '_');
-    text.split('{').skip(1).filter_map(|rest| Some(rest.split_once('}')?.0)).filter(is_name)
-}
-
-fn fill(text: &str, bindings: &[Binding<'_>], write: fn(&str) -> String) -> String {
-    bindings
-        .iter()
-        .fold(text.to_owned(), |text, (name, value)| text.replace(&format!("{{{name}}}"), &write(value)))
 }
 
 impl TryFrom<String> for Template {
@@ -88,6 +88,13 @@ impl TryFrom<String> for Template {
 }
 
 impl Template {
+    fn text(&self) -> Option<&str> {
+        match self {
+            Self::Fixed(_) => None,
+            Self::WithPlaceholders(text) => Some(text),
+        }
+    }
+
     fn pattern(&self, bindings: &[Binding<'_>]) -> Result<Pattern, String> {
         let text = match self {
             Self::Fixed(pattern) => return Ok(pattern.clone()),
@@ -100,16 +107,87 @@ impl Template {
     }
 }
 
-impl Rights {
-    pub(super) fn grant(&self, bindings: &[Binding<'_>]) -> Result<Grant, String> {
-        let authorization = |Allowed { topic, channels, permissions }: &Allowed| {
-            let channels = match channels {
-                Some(channels) => channels.iter().map(|it| it.pattern(bindings)).collect::<Result<_, _>>()?,
-                None => vec![Pattern::new("").map_err(|error| error.to_string())?],
-            };
-            Authorization::named(topic.pattern(bindings)?, channels, permissions)
-                .map_err(|name| format!("{name:?} is no permission"))
+impl Allowed {
+    /// The placeholders of the topic. They keep names apart whatever a channel's pattern says.
+    fn topic_names(&self) -> Vec<String> {
+        self.topic.text().into_iter().flat_map(placeholders).map(str::to_owned).collect()
+    }
+
+    /// Delimit its loose placeholders. Return each pattern that has changed, before and after.
+    fn delimit(&mut self) -> Vec<(String, String)> {
+        let topic_names = self.topic_names();
+        let channels = self.channels.iter_mut().flatten().map(|it| (it, &topic_names[..]));
+        let mut changes = Vec::new();
+        for (template, exempt) in [(&mut self.topic, &[][..])].into_iter().chain(channels) {
+            let Template::WithPlaceholders(text) = template else { continue };
+            let names = placeholders(text).filter(|name| !exempt.iter().any(|it| it == name));
+            let tight = names.fold(text.clone(), |text, name| delimited(&text, name));
+            if tight != *text {
+                changes.push((std::mem::replace(text, tight.clone()), tight));
+            }
+        }
+        self.was_loose = !changes.is_empty();
+        changes
+    }
+
+    fn as_written(&self, bindings: &[Binding<'_>]) -> Result<Authorization, String> {
+        self.with(self.topic.pattern(bindings)?, |channel| channel.pattern(bindings))
+    }
+
+    /// With this pattern for the topic, and those that `channel` makes.
+    fn with(
+        &self,
+        topic: Pattern,
+        channel: impl FnMut(&Template) -> Result<Pattern, String>,
+    ) -> Result<Authorization, String> {
+        let channels = match &self.channels {
+            Some(channels) => channels.iter().map(channel).collect::<Result<_, _>>()?,
+            None => vec![Pattern::new("").map_err(|error| error.to_string())?],
         };
+        Authorization::named(topic, channels, &self.permissions)
+            .map_err(|name| format!("{name:?} is no permission"))
+    }
+
+    /// Without what belongs to another name, or to the nodes.
+    fn kept_apart(&self, bindings: &[Binding<'_>]) -> Result<Authorization, String> {
+        let mut why = self.was_loose.then_some(LOOSE);
+        let mut pattern = |template: &Template, exempt: &[String]| {
+            // First, since it limits the length of a name.
+            let whole = template.pattern(bindings)?;
+            let Some(text) = template.text() else { return Ok(whole) };
+            let mut decisive = bindings.iter().filter(|(name, _)| {
+                placeholders(text).any(|it| it == *name) && !exempt.iter().any(|it| it == name)
+            });
+            if !decisive.any(|binding| contains_rival(text, *binding, bindings)) {
+                return Ok(whole);
+            }
+            why = Some(RIVAL);
+            Pattern::new(&without_names(text)).map_err(|error| error.to_string())
+        };
+
+        let (topic, topic_names) = (pattern(&self.topic, &[])?, self.topic_names());
+        let is_by_name = |own: &&str| {
+            let is_written = |text| Pattern::new(&without_names(text)).is_ok_and(|it| it.matches(own));
+            topic.matches(own) && self.topic.text().is_some_and(|text| !is_written(text))
+        };
+        let without = Vec::from_iter([EVENTS, ERRORS].into_iter().filter(is_by_name));
+
+        let authorization = self.with(topic, |channel| pattern(channel, &topic_names))?;
+        Ok(match if without.is_empty() { why } else { Some(OWN_TOPICS) } {
+            Some(why) => authorization.narrowed(without, why),
+            None => authorization,
+        })
+    }
+}
+
+impl Rights {
+    /// What a token without placeholders allows.
+    pub(super) fn grant(&self) -> Result<Grant, String> {
+        self.grant_by(&[], Allowed::as_written)
+    }
+
+    fn grant_by(&self, bindings: &[Binding<'_>], authorize: Authorize) -> Result<Grant, String> {
+        let authorization = |allowed| authorize(allowed, bindings);
         Ok(Grant {
             identity: fill(&self.identity, bindings, str::to_owned),
             identity_url: fill(&self.identity_url, bindings, str::to_owned),
@@ -122,7 +200,7 @@ impl Rights {
 
 impl SubjectEntry {
     /// The entry, and a sample of its grants by which two files are compared.
-    pub(super) fn new(subject: &str, rights: Rights) -> Result<(Self, Grant), String> {
+    pub(super) fn new(subject: &str, mut rights: Rights) -> Result<(Self, Grant), String> {
         if !(1..=SUBJECT_MAX).contains(&subject.len()) {
             return Err(format!("a subject has from 1 to {SUBJECT_MAX} bytes"));
         }
@@ -151,9 +229,15 @@ impl SubjectEntry {
         let matcher = Regex::new(&format!("^{expression}$"))
             .map_err(|_| "a subject can have each placeholder only once".to_owned())?;
 
-        let mut sample = rights.grant(&Vec::from_iter(names.iter().map(|name| (*name, *name))))?;
+        // The sample has the patterns as they are written, as in every release.
+        let samples = Vec::from_iter(names.iter().map(|name| (*name, *name)));
+        let mut sample = rights.grant_by(&samples, Allowed::as_written)?;
         sample.identity = format!("{subject} {}", rights.identity).trim_end().to_owned();
-        Ok((Self { subject: matcher, rights }, sample))
+
+        let changes = rights.authorizations.iter_mut().flat_map(Allowed::delimit);
+        let warning = |(loose, tight)| format!("'{loose}' counts as '{tight}' for {subject}. {LOOSE}");
+        let warnings = changes.map(warning).collect();
+        Ok((Self { subject: matcher, rights, warnings }, sample))
     }
 
     /// `None` for another subject, and for one whose names make a pattern too long.
@@ -161,7 +245,7 @@ impl SubjectEntry {
         let found = self.subject.captures(subject)?;
         let names = self.subject.capture_names().flatten();
         let bindings = Vec::from_iter(names.filter_map(|name| Some((name, found.name(name)?.as_str()))));
-        self.rights.grant(&bindings).ok()
+        self.rights.grant_by(&bindings, Allowed::kept_apart).ok()
     }
 }
 
@@ -191,6 +275,7 @@ mod tests {
             topic: topic.to_owned().try_into()?,
             channels: None,
             permissions: vec!["publish".into()],
+            was_loose: false,
         };
         let rights = Rights {
             identity: identity.into(),
@@ -214,7 +299,7 @@ mod tests {
         assert_eq!(allowed("sa:shop:web").unwrap(), "shop: xx shop.a");
         assert_eq!(allowed("sa:shop:web2").unwrap(), "shop: shop.a");
         assert_eq!(allowed("sa:shop-eu:web").unwrap(), "shop-eu: shop-eu.a");
-        assert_eq!(allowed("sa:sh.p:web").unwrap(), "sh.p: sh.p.a");
+        assert_eq!(allowed("sa:sh.p:web").unwrap(), "sh.p: ", "sh.p.a belongs to sh");
         for other in ["sa:.*:web", "sa::web", "sa:shop:a:b", "visa:shop:web", "sa:{ns}:web"] {
             assert_eq!(allowed(other), None, "{other}");
         }

@@ -120,7 +120,16 @@ impl Tokens {
     /// What the subject of a verified JWT may do.
     pub(super) fn grant_of_subject(&self, subject: &str) -> Option<Grant> {
         let table = Arc::clone(&self.table.lock());
-        subjects::grant_of(&table.subjects, subject)
+        let grant = subjects::grant_of(&table.subjects, subject)?;
+        if let Some(why) = grant.why_narrowed() {
+            tracing::warn!("{} gets less than its entries say. {why}", subject.escape_default());
+        }
+        Some(grant)
+    }
+
+    /// What is said of each pattern that does not count as it is written.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        self.table.lock().subjects.iter().flat_map(|entry| entry.warnings.clone()).collect()
     }
 
     pub(super) fn has_subjects(&self) -> bool {
@@ -178,6 +187,7 @@ impl Tokens {
         drop(current);
 
         tracing::info!(path = %self.path.display(), tokens = table.len(), "the tokens have changed");
+        self.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
         if let Some(change) = table.difference_from(&before) {
             *self.loaded.lock() = Instant::now();
             let mut untold = self.untold.lock();
@@ -373,7 +383,7 @@ impl TryFrom<Written> for Entry {
             }
             _ => return Err("this needs either token or sha256 or subject".to_owned()),
         }
-        Ok(Self { digest, grant: rights.grant(&[])?, signs_as, subject: None })
+        Ok(Self { digest, grant: rights.grant()?, signs_as, subject: None })
     }
 }
 

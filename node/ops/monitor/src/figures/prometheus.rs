@@ -43,8 +43,8 @@ pub fn render(sources: &NodeParts, topic: Option<String>) -> String {
     if let Some(auth) = &sources.auth {
         let help = "Connections and HTTP requests that were let in only because of --auth-optional.";
         out.counter("auth_tolerated_total", help).value(auth.tolerated_count());
-        let help = "0 while the authorisation servers fail, or the issuer's keys cannot be loaded.";
-        let sources = auth.outages().map(|(source, outage)| (source.name(), u64::from(outage.is_none())));
+        let help = "0 while the authorisation servers fail, or the issuer's keys cannot be loaded or verify no token.";
+        let sources = auth.sources_up().map(|(source, is_up)| (source.name(), u64::from(is_up)));
         out.gauge("auth_source_up", help).by("source", sources);
     }
     Series::take(sources, topic, None).write(&mut out);

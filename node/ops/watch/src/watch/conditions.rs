@@ -45,7 +45,7 @@ const CONDITIONS: [(&str, &str, Check); 17] = [
 ];
 
 /// The kinds of finding during which no further node should be stopped.
-const UNSAFE: [&str; 13] = [
+const UNSAFE: [&str; 14] = [
     "down",
     "stopped",
     "no_seed",
@@ -59,6 +59,7 @@ const UNSAFE: [&str; 13] = [
     "unprotected",
     "file_rejected",
     "certificate_untrusted",
+    "tokens_unverifiable",
 ];
 
 /// Those of them that say no more than that a node is away, with what only its own disk has.

@@ -187,6 +187,7 @@ fn ended(began: &Event, host: &str, at_ms: u64) -> Event {
             format!("{node} is below its limit again")
         }
         "file_rejected" => format!("{node} has accepted its files"),
+        "tokens_unverifiable" => format!("{node} can verify tokens again"),
         "certificate_expired" => format!("{node} has a valid certificate again"),
         "certificate_expiring" => format!("{node} no longer has a certificate that is about to expire"),
         "quota_full" => format!("{queue} no longer takes most of a full quota"),

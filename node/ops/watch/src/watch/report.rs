@@ -265,6 +265,9 @@ pub(crate) struct SecretsReport {
     pub(crate) server_outage_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) issuer_outage_ms: Option<u64>,
+    /// Why it can verify no token of its issuer, and for how many ms if it may be only starting.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) unverifiable: Option<(String, Option<u64>)>,
     /// Of the mesh certificate: see [`TrustDigests`](bruit_layers::certificates::TrustDigests).
     pub(crate) signers: Vec<u32>,
     pub(crate) trusted: Vec<u32>,

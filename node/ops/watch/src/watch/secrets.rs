@@ -51,6 +51,8 @@ impl Watch {
                 Source::Issuer => report.issuer_outage_ms = outage.map(millis),
             }
         }
+        report.unverifiable =
+            self.auth().and_then(Auth::unverifiable).map(|it| (it.why, it.lasted.map(millis)));
         for CertificateStatus { flag, valid_s, rejection } in self.certificates() {
             report.validities.extend(valid_s.map(|at| (flag.to_owned(), at)));
             report.rejected.extend(rejection.map(|_| flag.to_owned()));

@@ -18,9 +18,9 @@ use tokio::runtime::Handle;
 /// Print a line for each flag with a file.
 pub(super) async fn run(config: &Config, options: &Options) -> anyhow::Result<ExitCode> {
     let env = &real::env(Handle::current(), Handle::current());
-    let mut verdicts = Vec::new();
+    let (mut verdicts, mut warnings) = (Vec::new(), Vec::new());
     if let Some(path) = &config.auth.tokens_file {
-        verdicts.push(tokens(path, config, options, env).await);
+        verdicts.push(tokens(path, config, options, env, &mut warnings).await);
     }
     if let Some(acceptor) = TlsAcceptor::open(&config.tls, env).await.transpose() {
         let valid = acceptor.and_then(|acceptor| acceptor.check_validity().map(|()| acceptor.status()));
@@ -45,14 +45,24 @@ pub(super) async fn run(config: &Config, options: &Options) -> anyhow::Result<Ex
             Err(why) => writeln!(out, "error  {why}")?,
         }
     }
+    for warning in warnings {
+        writeln!(out, "warn   {warning}")?;
+    }
     Ok(if verdicts.iter().all(Result::is_ok) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-async fn tokens(path: &Path, config: &Config, options: &Options, env: &Env) -> anyhow::Result<String> {
+async fn tokens(
+    path: &Path,
+    config: &Config,
+    options: &Options,
+    env: &Env,
+    warnings: &mut Vec<String>,
+) -> anyhow::Result<String> {
     let (_exit, exiting) = exit::channel();
     let auth =
         Auth::open_with(&config.auth, &options.auth(None), config.tls.root_ca.as_deref(), env, exiting)
             .await?;
+    warnings.extend(auth.iter().flat_map(|auth| auth.warnings()));
     let count = auth.and_then(|auth| auth.tokens_status()).map_or(0, |tokens| tokens.count);
     if count == 0 {
         // A template that has failed leaves nothing, or only its opening comment.

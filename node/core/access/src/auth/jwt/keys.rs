@@ -11,6 +11,7 @@ use std::{
 };
 
 use bruit_env::Rising;
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
@@ -69,11 +70,13 @@ impl Keys {
         self.outage.length().map_or(Ok(()), |_| Err(Undecided))
     }
 
-    /// Fetch for ever, and call `changed` after each change of the keys.
-    pub(super) async fn follow(&self, changed: impl Fn()) {
+    /// Fetch for ever. Call `changed` after each change of the keys, and then `fetched` after each success, with the node's own token.
+    pub(super) async fn follow(&self, changed: impl Fn(), fetched: impl Fn(Option<Bytes>)) {
         let (mut logged, mut unsaved) = (None, None);
         loop {
             let number = self.begun.fetch_add(1, SeqCst) + 1;
+            // Before the fetch, so that its key is no newer than the list.
+            let own_token = self.source.own_token().await.ok().flatten();
             match self.source.fetch().await.and_then(|content| Ok((KeySet::parse(&content)?, content))) {
                 Ok((keys, content)) => {
                     let is_new = keys != *self.current();
@@ -81,10 +84,12 @@ impl Keys {
                         tracing::info!(keys = keys.len(), "loaded the keys of --auth-jwt-issuer");
                     }
                     if is_new {
+                        keys.skipped.iter().for_each(|skipped| tracing::warn!("{skipped}"));
                         *self.current.lock() = Arc::new(keys);
                         changed();
                         unsaved = Some(content);
                     }
+                    fetched(own_token);
                     self.outage.note_success();
                 }
                 Err(why) => {

@@ -12,7 +12,7 @@ mod verify;
 use std::{
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -20,6 +20,7 @@ use std::{
 use bruit_env::{Env, exit::Exiting};
 use bruit_wire::auth::Grant;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 pub use self::source::KeyLocation;
 pub(super) use self::verify::Invalid;
@@ -44,6 +45,21 @@ pub(super) struct Issuer {
     clock: OnceLock<Clock>,
     /// What the clock showed within the last second. A publish does not read it.
     now_s: AtomicU64,
+    opened: Instant,
+    /// What the node's own token showed to be wrong at the last fetch.
+    mismatch: Mutex<Option<String>>,
+    /// Whether a client's token was valid under the present keys. That outweighs a mismatch.
+    has_verified: AtomicBool,
+}
+
+/// Why a node can verify nobody's token.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Unverifiable {
+    /// The rest of a sentence about the node.
+    pub why: String,
+    /// For how long, if it may be only starting.
+    pub lasted: Option<Duration>,
 }
 
 #[derive(Clone)]
@@ -74,6 +90,9 @@ impl Issuer {
             cache: Mutex::default(),
             clock: OnceLock::new(),
             now_s: AtomicU64::new(0),
+            opened: Instant::now(),
+            mismatch: Mutex::default(),
+            has_verified: AtomicBool::new(false),
         }))
     }
 
@@ -85,7 +104,33 @@ impl Issuer {
     }
 
     async fn follow_keys(self: Arc<Self>) {
-        self.keys.follow(|| self.tokens.raise_version()).await;
+        let changed = || {
+            self.has_verified.store(false, Relaxed);
+            self.tokens.raise_version();
+        };
+        self.keys.follow(changed, |own| self.try_own_token(own.as_deref())).await;
+    }
+
+    fn try_own_token(&self, own: Option<&[u8]>) {
+        let (keys, now_s) = (self.keys.current(), self.read_clock());
+        let mismatch = own.and_then(|own| self.verifier.mismatch(own.trim_ascii(), &keys, now_s));
+        let before = std::mem::replace(&mut *self.mismatch.lock(), mismatch.clone());
+        if let Some(why) = mismatch.filter(|why| before.as_ref() != Some(why)) {
+            tracing::error!("this node probably cannot verify any token: {why}");
+        }
+    }
+
+    pub(super) fn unverifiable(&self) -> Option<Unverifiable> {
+        if self.keys.current().len() == 0 {
+            let why = "it has no key of --auth-jwt-issuer yet. Its log says why".to_owned();
+            return Some(Unverifiable { why, lasted: Some(self.opened.elapsed()) });
+        }
+        let why = self.mismatch.lock().clone().filter(|_| !self.has_verified.load(Relaxed))?;
+        Some(Unverifiable { why, lasted: None })
+    }
+
+    pub(super) fn skipped_keys(&self) -> Vec<String> {
+        self.keys.current().skipped.clone()
     }
 
     async fn follow_clock(self: Arc<Self>) {
@@ -118,6 +163,7 @@ impl Issuer {
         let version = self.tokens.version();
         let Valid { subject, expires_s } =
             self.verifier.verify(token, &self.keys.current(), self.read_clock())?;
+        self.has_verified.store(true, Relaxed);
 
         let shared = self.cache.lock().grant_of(&subject, version);
         let grant = shared.or_else(|| self.tokens.grant_of_subject(&subject).map(Arc::new));

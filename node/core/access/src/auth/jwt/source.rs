@@ -127,7 +127,7 @@ impl KeySource {
         HttpClient::new(&self.env, Trust { authorities, ..Trust::default() })
     }
 
-    async fn own_token(&self) -> Result<Option<Bytes>, String> {
+    pub(super) async fn own_token(&self) -> Result<Option<Bytes>, String> {
         let Some(path) = &self.options.token_file else { return Ok(None) };
         let token = read(&*self.env.disk, path).await;
         token

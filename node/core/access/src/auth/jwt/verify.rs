@@ -5,7 +5,7 @@ use jsonwebtoken::{
     dangerous::insecure_decode_claims,
     decode, decode_header,
     errors::ErrorKind,
-    jwk::{Jwk, KeyAlgorithm, PublicKeyUse},
+    jwk::{Jwk, KeyAlgorithm},
 };
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::Value;
@@ -22,7 +22,11 @@ const EXPIRY_MAX_S: f64 = 253_402_300_800.0;
 
 /// The usable keys of a JSON Web Key Set.
 #[derive(Default, PartialEq)]
-pub(super) struct KeySet(Vec<Jwk>);
+pub(super) struct KeySet {
+    keys: Vec<Jwk>,
+    /// A sentence for each key that may be meant for signatures, and is of no use.
+    pub(super) skipped: Vec<String>,
+}
 
 /// What a token has to say.
 pub(super) struct Verifier {
@@ -111,21 +115,56 @@ impl KeySet {
             format!("it is not a JSON Web Key Set, which begins with {{\"keys\": ({error})")
         })?;
 
-        let is_usable = |key: &Jwk| {
-            matches!(key.common.public_key_use, None | Some(PublicKeyUse::Signature))
-                && DecodingKey::from_jwk(key).is_ok_and(|key| key.family() != AlgorithmFamily::Hmac)
-        };
-        let keys = written.keys.into_iter().filter_map(|key| serde_json::from_value(key).ok());
-        let keys = Vec::from_iter(keys.filter(is_usable));
-        match keys.len() {
-            0 => Err("it has no public key for RSA, P-256, P-384 or Ed25519 signatures".to_owned()),
-            1..=KEYS_MAX => Ok(Self(keys)),
+        let mut set = Self::default();
+        for (position, key) in written.keys.into_iter().enumerate() {
+            let name = key["kid"]
+                .as_str()
+                .map_or_else(|| format!("number {}", position + 1), |id| Quoted::new(id).to_string());
+            match signing_key(key) {
+                Ok(key) => set.keys.extend(key),
+                Err(why) if set.skipped.len() < KEYS_MAX => {
+                    set.skipped.push(format!("the issuer's key {name} is skipped: {why}"))
+                }
+                Err(_) => {}
+            }
+        }
+        match set.len() {
+            0 => {
+                let first = set.skipped.first().map(|it| format!("; {it}")).unwrap_or_default();
+                Err(format!("it has no public key for RSA, P-256, P-384 or Ed25519 signatures{first}"))
+            }
+            1..=KEYS_MAX => Ok(set),
             count => Err(format!("it has {count} keys; the limit is {KEYS_MAX}")),
         }
     }
 
     pub(super) fn len(&self) -> usize {
-        self.0.len()
+        self.keys.len()
+    }
+}
+
+/// Read a key as issuers write it, which is not always as the standard says. `None` if it has another purpose.
+fn signing_key(mut written: Value) -> Result<Option<Jwk>, String> {
+    let fields = written.as_object_mut().ok_or("it is not an object")?;
+    let purpose = fields.remove("use").and_then(|it| it.as_str().map(str::to_lowercase));
+    match purpose.as_deref() {
+        // The other words are those of SPIFFE's bundles.
+        None | Some("sig" | "jwt-svid") => {}
+        Some("enc" | "x509-svid") => return Ok(None),
+        Some(other) => return Err(format!("its use is {}", Quoted::new(other))),
+    }
+    for field in ["n", "e", "x", "y"] {
+        if let Some(Value::String(number)) = fields.get_mut(field) {
+            *number = number.trim_end_matches('=').replace('+', "-").replace('/', "_");
+        }
+    }
+
+    let key: Jwk = serde_json::from_value(written)
+        .map_err(|_| "its type or algorithm is unknown, or a field is missing")?;
+    match DecodingKey::from_jwk(&key) {
+        Ok(decoded) if decoded.family() == AlgorithmFamily::Hmac => Err("it is a shared secret".to_owned()),
+        Ok(_) => Ok(Some(key)),
+        Err(error) => Err(format!("it cannot be decoded: {}", Quoted::new(&error.to_string()))),
     }
 }
 
@@ -149,6 +188,24 @@ impl Verifier {
         Ok(valid)
     }
 
+    /// What the node's `own` token shows to be wrong with the settings. Its audience is another one, but its issuer and key are
+    /// those of all tokens. One that is no current JWT, or has neither, shows nothing.
+    pub(super) fn mismatch(&self, own: &[u8], keys: &KeySet, now_s: u64) -> Option<String> {
+        let claims: Claims = insecure_decode_claims(own).ok()?;
+        let (is_trusted, issuer) = (self.issuers.contains(&claims.iss), Quoted::new(&claims.iss));
+        claims.at(now_s).ok()?;
+        match (is_trusted, self.check_signature(own, keys)) {
+            (true, Err(Invalid::UnknownKey | Invalid::Signature)) => Some(
+                "its own token is signed with none of the issuer's listed keys. Check --auth-jwt-keys"
+                    .to_owned(),
+            ),
+            (false, Ok(()) | Err(Invalid::Audience(_))) => Some(format!(
+                "its own token has a listed key, but the issuer {issuer}. Give that as --auth-jwt-issuer"
+            )),
+            _ => None,
+        }
+    }
+
     fn check_signature(&self, token: &[u8], keys: &KeySet) -> Result<(), Invalid> {
         if token.ends_with(b".") {
             return Err(Invalid::Unsigned);
@@ -161,7 +218,7 @@ impl Verifier {
         let header = header.ok_or(Invalid::Algorithm)?;
 
         let mut mismatch = Invalid::UnknownKey;
-        for key in &keys.0 {
+        for key in &keys.keys {
             // Where either lacks an id, only trying tells whether this is the token's key.
             let is_named = match (&header.kid, &key.common.key_id) {
                 (Some(wanted), Some(id)) if wanted != id => continue,

@@ -50,6 +50,10 @@ fn outages(mesh: &Snapshot, outcome: &mut Outcome) {
             let says = "cannot fetch the keys of --auth-jwt-issuer, and accepts only those that it knows. Its log says why.";
             outcome.lapse(node.finding(Severity::Warn, "issuer_down", says.to_owned(), for_ms));
         }
+        if let Some((why, for_ms)) = &node.figures.secrets.unverifiable {
+            let says = format!("can verify nobody's token: {why}.");
+            outcome.lapse(node.finding(Severity::Bad, "tokens_unverifiable", says, *for_ms));
+        }
     }
 }
 

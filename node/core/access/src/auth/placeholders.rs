@@ -1,0 +1,102 @@
+//! Fills the placeholders of a pattern so that no queue belongs to two names. Pure.
+//!
+//! | pattern | names that would share a queue | remedy |
+//! |---|---|---|
+//! | `^{name}` | any two of which one begins with the other | the pattern is [`delimited`] for all |
+//! | `^{name}[._]` | `shop` and `shop.js` | the longer name, which [`contains_rival`], gets nothing from it |
+//!
+//! What a pattern matches whatever the name, as `news` in `^(news|{name})$`, is shared on purpose.
+
+use bruit_wire::auth::overlap;
+
+/// What a placeholder matches: only characters of topic names, so that a subject cannot bring an expression of its own.
+pub(super) const NAME: &str = "[A-Za-z0-9._-]+";
+/// An expression that matches nothing.
+const NOTHING: &str = "(?:$.)";
+/// What follows a name that nothing else ends.
+const END: &str = "(?:$|[._#])";
+
+/// A placeholder's name, and what it stands for.
+pub(super) type Binding<'a> = (&'a str, &'a str);
+
+/// The names of the placeholders in a text. Repetitions such as `{2}` are none.
+pub(super) fn placeholders(text: &str) -> impl Iterator<Item = &str> {
+    let is_name = |name: &&str| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphabetic() || c == '_');
+    text.split('{').skip(1).filter_map(|rest| Some(rest.split_once('}')?.0)).filter(is_name)
+}
+
+pub(super) fn fill(text: &str, bindings: &[Binding<'_>], write: fn(&str) -> String) -> String {
+    bindings.iter().fold(text.to_owned(), |text, (name, value)| put(&text, name, &write(value)))
+}
+
+fn put(text: &str, name: &str, expression: &str) -> String {
+    text.replace(&format!("{{{name}}}"), expression)
+}
+
+fn put_all(text: &str, expression: &str) -> String {
+    placeholders(text).fold(text.to_owned(), |text, name| put(&text, name, expression))
+}
+
+/// The part of a pattern that no name decides.
+pub(super) fn without_names(pattern: &str) -> String {
+    put_all(pattern, NOTHING)
+}
+
+/// The pattern with a beginning and an end for the placeholder `name`, as far as it lacks them.
+pub(super) fn delimited(pattern: &str, name: &str) -> String {
+    let is_loose = |pattern: &String| {
+        let with = |value| put_all(&put(pattern, name, value), "x");
+        ["z", "qq"].into_iter().any(|other| overlap(&with("q"), &with(other), &with(NOTHING)))
+    };
+    let between = |before, after| put(pattern, name, &format!("{before}{{{name}}}{after}"));
+    let least = [between("", ""), between("", END), between("^", "")].into_iter().find(|it| !is_loose(it));
+    least.unwrap_or_else(|| between("^", END))
+}
+
+/// Whether a part of what `name` stands for, up to or after a separator, would get some of the same queues.
+pub(super) fn contains_rival(pattern: &str, (name, value): Binding<'_>, bindings: &[Binding<'_>]) -> bool {
+    let own = fill(pattern, bindings, regex::escape);
+    let shared = fill(&put(pattern, name, NOTHING), bindings, regex::escape);
+    let with = |part| put(pattern, name, &regex::escape(part));
+
+    value.match_indices(['.', '_', '-']).any(|(at, _)| {
+        let (head, tail) = (&value[..at], &value[at + 1..]);
+        // The rest of the name may become the beginning of the next placeholder.
+        let rivals = [(head, put_all(&with(head), NAME)), (tail, fill(&with(tail), bindings, regex::escape))];
+        rivals.iter().any(|(part, rival)| !part.is_empty() && overlap(&own, rival, &shared))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_loose_placeholder_is_delimited() {
+        for tight in [r"^{n}[._]", r"^{n}$", r"^{n}(\..*)?$", r"^(news|{n}\..*)$", r"\.{n}$", r"^{m}\.{n}$"] {
+            assert_eq!(delimited(tight, "n"), tight);
+        }
+        assert_eq!(delimited("^{n}.*", "n"), format!("^{{n}}{END}.*"));
+        assert_eq!(delimited("{n}$", "n"), "^{n}$");
+        assert_eq!(delimited("{n}", "n"), format!("^{{n}}{END}"));
+    }
+
+    #[test]
+    fn a_name_has_a_rival_only_if_it_contains_the_patterns_separator() {
+        for (pattern, value, expected) in [
+            (r"^{n}[._]", "shop.js", true),
+            (r"^{n}[._]", "shop-eu", false),
+            (r"^{n}[._]", "shop", false),
+            (r"^{n}$", "shop.js", false),
+            (r"^{n}-jobs$", "shop-eu", false),
+            (r"^{n}-", "shop-eu", true),
+            (r"-{n}$", "shop-eu", true),
+            (r"^{n}-{m}$", "shop-eu", true),
+            (r"^{m}-{n}$", "shop-eu", false),
+            (r"^{n}\.{m}$", "shop-eu", false),
+        ] {
+            let bindings = [("n", value), ("m", "web")];
+            assert_eq!(contains_rival(pattern, bindings[0], &bindings), expected, "{pattern} {value}");
+        }
+    }
+}
