@@ -168,7 +168,9 @@ fn the_python_client_passes_its_released_tests() {
         if !changed.is_empty() {
             let files = changed.iter().map(|name| release.path(&format!("python/{name}")));
             let pytest = ["-m", "pytest", "-q", "-p", "no:cacheprovider", "-k", PYTHON_FILTER];
-            passes(Command::new(&python).args(pytest).args(files));
+            // Some import `test_manual`, which has no copy, since it reads today's manual.
+            let todays = tree::root().join("node/client/python/tests");
+            passes(Command::new(&python).args(pytest).args(files).env("PYTHONPATH", todays));
         }
         if release.has_changed("driver.py", "tests/clients/behaviours/driver.py") {
             for style in ["sync", "asyncio"] {
