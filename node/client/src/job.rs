@@ -155,16 +155,45 @@ impl Job {
 
     /// Give back jobs of one pull that no handler has seen, in one request.
     pub(crate) async fn give_back(jobs: &[Self], delay: Duration) -> Result<(), Error> {
-        let Some(first) = jobs.first() else { return Ok(()) };
+        Self::send_all(jobs, &format!("/nack?unseen=true&delay={}ms&", delay.as_millis())).await.map(drop)
+    }
+
+    /// Finish jobs of one channel in one request, but for those whose handlers have done so.
+    pub(crate) async fn ack_all(mut jobs: Vec<Self>) {
+        jobs.retain(|job| job.0.settled.get().is_none());
+        match Self::send_all(&jobs, "/ack?").await {
+            Ok(response) => {
+                for job in &jobs {
+                    job.0.settled.get_or_init(|| !job.has_expired_in(&response));
+                }
+            }
+            Err(why) => tracing::warn!("{} messages may come again: {why}", jobs.len()),
+        }
+    }
+
+    /// Extend the leases of jobs that have yet to start, in one request. If that fails, the next one may still be in time.
+    pub(crate) async fn extend_all(jobs: Vec<Self>, lease: Duration) {
+        if let Ok(response) = Self::send_all(&jobs, &format!("/extend?lease={}ms&", lease.as_millis())).await
+        {
+            let expired = jobs.iter().filter(|job| job.has_expired_in(&response));
+            expired.filter(|job| job.0.settled.get().is_none()).for_each(|job| job.0.losses.raise(1));
+        }
+    }
+
+    fn has_expired_in(&self, response: &Value) -> bool {
+        response["expired"].as_array().is_some_and(|expired| expired.iter().any(|it| *it == self.0.receipt))
+    }
+
+    async fn send_all(jobs: &[Self], request: &str) -> Result<Value, Error> {
+        let Some(first) = jobs.first() else { return Ok(Value::Null) };
         let receipts = Vec::from_iter(jobs.iter().map(|job| job.0.receipt.as_str())).join(",");
-        let request = format!("/nack?unseen=true&delay={}ms&", delay.as_millis());
-        first.send(&request, &receipts, Instant::now() + first.0.lease).await.map(drop)
+        first.post(request, &receipts, Instant::now() + first.0.lease).await
     }
 
     async fn settle(&self, request: &str) -> Result<(), Error> {
         let has_counted = match self.0.settled.get() {
             Some(has_counted) => *has_counted,
-            None => self.send(request, &self.0.receipt, Instant::now() + self.0.lease).await?,
+            None => self.send(request, Instant::now() + self.0.lease).await?,
         };
         let lost = || Error::new(ErrorKind::Lost, format!("the lease of message {} has ended", self.id()));
         self.0.settled.get_or_init(|| has_counted).then_some(()).ok_or_else(lost)
@@ -178,8 +207,7 @@ impl Job {
         loop {
             sleep(lease / 3).await;
             let (asked, end) = (Instant::now(), extended + lease);
-            let outcome =
-                timeout_at(end.max(asked + lease / 3), self.send(&request, &self.0.receipt, end)).await;
+            let outcome = timeout_at(end.max(asked + lease / 3), self.send(&request, end)).await;
             match outcome {
                 _ if self.0.settled.get().is_some() => return,
                 Ok(Ok(true)) => extended = asked,
@@ -191,12 +219,17 @@ impl Job {
         }
     }
 
-    /// Send receipts with a request, and again until a node responds or the `deadline` has passed. Return whether one has counted.
-    async fn send(&self, request: &str, receipts: &str, deadline: Instant) -> Result<bool, Error> {
+    /// Send its own receipt, and return whether that has counted.
+    async fn send(&self, request: &str, deadline: Instant) -> Result<bool, Error> {
+        Ok(self.post(request, &self.0.receipt, deadline).await?["done"].as_u64() > Some(0))
+    }
+
+    /// Send receipts with a request, and again until a node responds or the `deadline` has passed.
+    async fn post(&self, request: &str, receipts: &str, deadline: Instant) -> Result<Value, Error> {
         loop {
             match self.0.api.post(&format!("{request}{}&receipt={receipts}", self.0.queue)).await {
                 Err(why) if why.is_transient() && Instant::now() < deadline => sleep(PAUSE).await,
-                response => return Ok(response?["done"].as_u64() > Some(0)),
+                response => return response,
             }
         }
     }

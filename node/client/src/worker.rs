@@ -4,8 +4,11 @@
 //! [`Subscription`](crate::Subscription) is faster, and loses its messages with its connection.
 //!
 //! **Invariant:** a worker has no more leases than it has places for jobs, and a place is free once its job's answer is confirmed.
+//! A broadcast is the exception, since nobody else wants its messages. It pulls a batch, which waits in line for the places. Its acks
+//! go together and hold up nothing, since they may wait for a publisher's node that has just died.
 
 use std::{
+    collections::VecDeque,
     convert::Infallible,
     future::pending,
     pin::pin,
@@ -22,7 +25,7 @@ use http::HeaderValue;
 use tokio::{
     select,
     sync::oneshot,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use crate::{
@@ -40,6 +43,8 @@ const LEASE: Duration = Duration::from_secs(30);
 const BATCH_MAX: usize = 100;
 /// How long a pull waits. A worker that stops lets its last one end, since messages may be on their way.
 const WAIT: Duration = Duration::from_secs(2);
+/// While a batch lasts, so often at least its finished jobs are acknowledged, and the leases of the waiting ones extended.
+const UPKEEP: Duration = Duration::from_secs(1);
 
 /// The settings of a worker. [`Client::worker`](crate::Client::worker) makes one.
 ///
@@ -155,27 +160,54 @@ impl Worker {
         let has_pulled = AtomicBool::new(false);
         // At most one.
         let mut pulls = FuturesUnordered::new();
+        let (mut line, mut finished) = (VecDeque::<Admitted<'_>>::new(), Vec::new());
+        let (mut acks, mut extensions) = (FuturesUnordered::new(), FuturesUnordered::new());
+        let upkeep_every = UPKEEP.min(self.lease / 6);
+        let mut upkeep = pin!(sleep(upkeep_every));
         let outcome = loop {
-            if pulls.is_empty() && running.len() < self.concurrency {
-                pulls.push(self.pull(self.concurrency - running.len(), &has_pulled, own_channel.as_ref()));
+            let starting = line.len().min(self.concurrency.saturating_sub(running.len()));
+            running.extend(line.drain(..starting).map(|job| self.work(job, Arc::clone(&handler))));
+            if line.is_empty() {
+                acks.extend(acks_of(&mut finished));
+                if pulls.is_empty() && running.len() < self.concurrency {
+                    pulls.push(self.pull(
+                        self.concurrency - running.len(),
+                        &has_pulled,
+                        own_channel.as_ref(),
+                    ));
+                }
             }
             select! {
                 biased;
                 () = &mut stop => break Ok(()),
-                Some(()) = running.next() => {}
+                Some(()) = acks.next() => {}
+                Some(()) = extensions.next() => {}
+                () = &mut upkeep, if !line.is_empty() => {
+                    acks.extend(acks_of(&mut finished));
+                    extensions.push(Job::extend_all(line.iter().map(|(job, _)| job.clone()).collect(), self.lease));
+                    upkeep.as_mut().reset(Instant::now() + upkeep_every);
+                }
+                Some(job) = running.next() => finished.extend(job),
                 Some(pulled) = pulls.next() => match pulled {
-                    Ok(jobs) => running.extend(jobs.into_iter().map(|job| self.work(job, Arc::clone(&handler)))),
+                    Ok(jobs) => {
+                        line.extend(jobs);
+                        upkeep.as_mut().reset(Instant::now() + upkeep_every);
+                    }
                     Err(why) => break Err(why),
                 },
             }
         };
 
         let give_back = async {
+            // There is a pull only while the line is empty.
             if let Ok(Some(Ok(jobs))) = timeout(2 * WAIT, pulls.next()).await {
-                self.give_back(&Vec::from_iter(jobs.into_iter().map(|(job, _)| job)), Duration::ZERO).await;
+                line.extend(jobs);
             }
+            self.give_back(&Vec::from_iter(line.into_iter().map(|(job, _)| job)), Duration::ZERO).await;
         };
-        tokio::join!(biased; give_back, running.collect::<()>());
+        acks.extend(acks_of(&mut finished));
+        let finish = running.for_each_concurrent(None, |job| Job::ack_all(Vec::from_iter(job)));
+        tokio::join!(biased; give_back, acks.collect::<()>(), finish);
         if let Some(own_channel) = &own_channel {
             own_channel.leave(&self.api).await;
         }
@@ -190,7 +222,7 @@ impl Worker {
     ) -> Result<Vec<Admitted<'_>>, Error> {
         let queue = self.queue.as_ref().map_err(Error::clone)?;
         let queue = own_channel.map_or(queue, |it| &it.queue);
-        let count = room.min(BATCH_MAX);
+        let count = if self.is_broadcast { BATCH_MAX } else { room.min(BATCH_MAX) };
         let target =
             format!("/pull?{queue}&n={count}&wait={}s&lease={}ms", WAIT.as_secs(), self.lease.as_millis());
         let mut request = post(&target, Bytes::new())?;
@@ -231,7 +263,8 @@ impl Worker {
     async fn admit(&self, jobs: Vec<Job>) -> Vec<Admitted<'_>> {
         let (mut admitted, mut surplus) = (Vec::new(), Vec::new());
         for job in jobs {
-            if !(self.isolates && job.was_unanswered()) {
+            // A broadcast that kills the process takes its channel along.
+            if self.is_broadcast || !(self.isolates && job.was_unanswered()) {
                 admitted.push((job, None));
             } else if let Some(place) = self.isolation.admit(job.attempts(), self.concurrency) {
                 admitted.push((job, Some(place)));
@@ -264,11 +297,13 @@ impl Worker {
         }
     }
 
+    /// Run a job, and answer for it. A broadcast's job is returned instead if it only needs an ack.
     async fn work<F>(
         &self,
         (job, place): Admitted<'_>,
         handler: Arc<impl Fn(Job) -> F + Send + Sync + 'static>,
-    ) where
+    ) -> Option<Job>
+    where
         F: Future<Output = Result<(), Failure>> + Send + 'static,
     {
         let mut keeping = Box::pin(job.keep().then(|()| pending::<Infallible>()));
@@ -301,16 +336,23 @@ impl Worker {
 
         let _answering = self.isolation.answering();
         let settled = match &result {
+            Ok(()) if self.is_broadcast => return Some(job),
             Ok(()) => job.ack().await,
             // Without dead letters, a nack would bring it back.
             Err(failure) if self.is_broadcast && failure.is_rejection() => {
                 tracing::warn!("message {} is rejected, and dropped: {}", job.id(), failure.text());
-                job.ack().await
+                return Some(job);
             }
             Err(failure) => job.nack(failure).await,
         };
         if let Err(why) = settled {
             tracing::warn!("message {} may come again: {why}", job.id());
         }
+        None
     }
+}
+
+/// Take all `finished` jobs, and make the requests that acknowledge them.
+fn acks_of(finished: &mut Vec<Job>) -> Vec<impl Future<Output = ()> + use<>> {
+    std::mem::take(finished).chunks(BATCH_MAX).map(|jobs| Job::ack_all(jobs.to_vec())).collect()
 }

@@ -7,10 +7,13 @@ import json
 import os
 import re
 import signal
+import threading
+import time
 from collections.abc import Iterator
 from typing import Any
+from urllib.parse import quote
 
-from behaviours import behaviour, numbered, same
+from behaviours import SHORT_LEASE, behaviour, numbered, same
 from harness import BRUIT, Node, Process, request, until
 from stage import CHANNEL, TOPIC, Driver, Stage, unused_address
 
@@ -29,6 +32,24 @@ def publish(node: Node, *bodies: str) -> None:
 def own_channels(node: Node) -> list[dict[str, Any]]:
     [topic] = node.get(f"/stats?format=json&topic={TOPIC}")["topics"]
     return [channel for channel in topic["channels"] if channel["channel_name"] != CHANNEL]
+
+
+def wait_for_figures(node: Node, **figures: int) -> None:
+    until(f"the channel has {figures}", lambda: figures.items() <= own_channels(node)[0].items())
+
+
+def in_batch(stage: Stage, bodies: list[str], concurrency: int = 1, **fields: object) -> Driver:
+    """Start a worker that finds all `bodies` waiting. Its first jobs, one for each slot, have kept it from pulling until then."""
+    node, driver = stage.start(), stage.driver()
+    driver.work(concurrency, channel=None, **fields)
+    driver.until("the subscription stands", lambda: driver.resets)
+    publish(node, *["opener"] * concurrency)
+    driver.job(concurrency)
+    publish(node, *bodies)
+    for opener in driver.jobs[:concurrency]:
+        driver.finish(opener)
+    driver.job(concurrency + 1)
+    return driver
 
 
 def receive(driver: Driver, *bodies: str) -> None:
@@ -86,6 +107,106 @@ def own_failures(stage: Stage) -> None:
     driver.finish(driver.job(2), "reject", "never")
     until("it is dropped", lambda: not any(map(own_channels(node)[0].get, ["depth", "in_flight_count", "deferred_count"])))
     same(len(driver.jobs), 2)
+
+
+@behaviour
+def own_batch(stage: Stage) -> None:
+    bodies = numbered(110)
+    driver = in_batch(stage, bodies)
+    wait_for_figures(stage.nodes[0], in_flight_count=100, depth=10)
+    for number, body in enumerate(bodies, start=2):
+        same((driver.job(number)["body"], len(driver.jobs)), (body, number))
+        driver.finish(driver.job(number))
+    wait_for_figures(stage.nodes[0], in_flight_count=0, depth=0)
+
+
+@behaviour
+def own_batch_concurrency(stage: Stage) -> None:
+    driver = in_batch(stage, numbered(10), concurrency=3)
+    wait_for_figures(stage.nodes[0], in_flight_count=10)
+    # Two jobs go on running, and the others pass through the third slot.
+    for number in range(6, 14):
+        driver.job(number)
+        same(driver.bodies(), sorted(["opener"] * 3 + numbered(10)[:number - 3]))
+        driver.finish(driver.job(number))
+
+
+@behaviour
+def own_batch_leases(stage: Stage) -> None:
+    stage.lease = SHORT_LEASE
+    driver = in_batch(stage, ["quick", "slow", "waiting"])
+    driver.finish(driver.job(2))
+    wait_for_figures(stage.nodes[0], in_flight_count=2, depth=0)
+    time.sleep(1.5 * SHORT_LEASE)
+
+    receive(driver, "waiting")
+    wait_for_figures(stage.nodes[0], in_flight_count=0, depth=0, timeout_count=0)
+    same(([job["body"] for job in driver.jobs], driver.lost), (["opener", "quick", "slow", "waiting"], set()))
+
+
+@behaviour
+def own_batch_failures(stage: Stage) -> None:
+    driver = in_batch(stage, ["fails", "hangs", "hangs too", "last"], timeout_ms=3000)
+    driver.finish(driver.job(2), "fail", "not now")
+    # It has waited for twice its timeout, which begins only with its job.
+    same([(driver.job(number)["body"], driver.job(number)["attempts"]) for number in (3, 4, 5)],
+         [("hangs", 1), ("hangs too", 1), ("last", 1)])
+    driver.finish(driver.job(5))
+    driver.finished |= {3, 4}
+    retried = {"fails", "hangs", "hangs too"}
+    driver.ack_until("they are retried", lambda: retried <= {job["body"] for job in driver.jobs[5:]})
+
+
+@behaviour
+def own_batch_unanswered(stage: Stage) -> None:
+    node = stage.start()
+    driver = subscribed(stage.driver(), concurrency=1)
+    publish(node, "opener")
+    driver.job(1)
+    publish(node, *numbered(10))
+    # As if a response had not reached the worker.
+    stage.post(f"/pull?topic={TOPIC}&channel={quote(own_channels(node)[0]['channel_name'])}&n=10&lease=100ms")
+    wait_for_figures(node, timeout_count=10, depth=10)
+
+    driver.finish(driver.job(1))
+    same(driver.job(2)["attempts"], 2)
+    wait_for_figures(node, in_flight_count=10, depth=0, deferred_count=0)
+    receive(driver, *numbered(10))
+
+
+@behaviour
+def own_batch_stop(stage: Stage) -> None:
+    driver = in_batch(stage, numbered(10))
+    wait_for_figures(stage.nodes[0], in_flight_count=10)
+    stopping = driver.send("stop")
+    wait_for_figures(stage.nodes[0], in_flight_count=1, depth=9)
+    driver.finish(driver.job(2))
+    driver.reply(stopping)
+    same(len(driver.jobs), 2)
+    until("the channel is gone", lambda: not own_channels(stage.nodes[0]), timeout=45)
+
+
+@behaviour
+def held_acks(stage: Stage) -> None:
+    node, is_over = stage.start(), threading.Event()
+    held: set[str] = set()
+
+    def respond(target: str, method: str, body: str) -> tuple[int, Any]:
+        """Hold acks as a node does while it waits for a dead owner, and tell of no way around this proxy."""
+        if re.search(r"^/ack\?|[?&]ack=", target):
+            held.add(target.partition("?")[0])
+            is_over.wait()
+        return (404, {}) if target.startswith("/mesh/") else request(node.http, target, method, body)
+
+    driver = subscribed(stage.driver(stage.proxy(respond)), concurrency=1)
+    stage.callback(is_over.set)
+    for body in numbered(3):
+        publish(node, body)
+        receive(driver, body)
+    is_over.set()
+    stop(driver)
+    # A pull that was held would have been given up after a while, and so have passed too.
+    same(held, {"/ack"})
 
 
 @behaviour
@@ -155,9 +276,9 @@ def upgrade(stage: Stage) -> None:
 
     def expect_resets(count: int, step: str) -> None:
         # The first may go to a pull that was waiting already.
-        bodies = [f"{step} {number}" for number in range(3)]
-        publish(node, *bodies)
-        receive(driver, *bodies)
+        for number in range(3):
+            publish(node, f"{step} {number}")
+            receive(driver, f"{step} {number}")
         same((step, driver.resets), (step, count))
 
     refusals.append(502)

@@ -152,6 +152,27 @@ def test_a_reset_that_fails_is_repeated_and_one_that_hangs_holds_up_no_stop(brui
     may_end.set()
 
 
+def test_a_batch_waits_at_max_abandoned_until_a_handler_returns(
+    bruit_node: Node, caplog: pytest.LogCaptureFixture
+) -> None:
+    bodies: list[str] = []
+    may_return = threading.Event()
+
+    def publish() -> None:
+        bruit_node.client.publish_many("prices", ["hangs", "waits"])
+
+    @bruit.worker("prices", broadcast=True, on_reset=publish, timeout=1, max_abandoned=1)
+    def handle(message: bruit.Message) -> None:
+        bodies.append(message.text())
+        may_return.wait()
+
+    with handle.running():
+        until(lambda: "It has no other jobs left" in caplog.text)
+        assert bodies == ["hangs"]
+        may_return.set()
+        until(lambda: "waits" in bodies)
+
+
 def test_the_fixture_gives_each_worker_each_message_once(bruit_node: Node) -> None:
     messages: list[bruit.Message] = []
     workers = [bruit.worker("prices", broadcast=True)(messages.append) for _ in range(2)]

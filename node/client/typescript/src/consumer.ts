@@ -1,4 +1,5 @@
 // One run of a worker, from its start to its stop: pulls as many messages as it has free slots, and runs the handler.
+// A broadcast worker pulls a whole batch, since nobody else wants the messages of its channel.
 
 import { Abandoned } from './abandoned.js'
 import { type Broadcast, OwnChannel, type Progress } from './broadcast.js'
@@ -94,9 +95,9 @@ export class Consumer {
   /** The stores of each `AsyncLocalStorage` at the worker's start. */
   private readonly context = new asyncHooks.AsyncResource('bruit.worker')
   private readonly stopping = new AbortController()
-  /** Each has a slot and a lease, whether it has started or not. */
+  /** Each has a lease, whether it has started or not. */
   private readonly jobs = new Set<Job>()
-  /** Those that wait only for their turn of the event loop. */
+  /** Those that wait for their turn of the event loop, and in a broadcast for a slot. */
   private readonly ready: Job[] = []
   /** Receipts of finished jobs, which leave with the next `dispatch`. */
   private readonly acks: string[] = []
@@ -108,6 +109,7 @@ export class Consumer {
   /** Pulls that have failed in a row. */
   private failures = 0
   private stopTimer?: NodeJS.Timeout
+  private ackTimer?: NodeJS.Timeout
   private wake = () => {}
 
   constructor(
@@ -151,7 +153,20 @@ export class Consumer {
   }
 
   get isStuck(): boolean {
-    return this.abandoned.isFull && !this.isBusy
+    return this.abandoned.isFull && this.running === 0
+  }
+
+  private get running(): number {
+    return this.jobs.size - this.ready.length
+  }
+
+  private get hasFreeSlot(): boolean {
+    return this.running < this.settings.concurrency && !this.abandoned.isFull
+  }
+
+  /** Whether the first of `ready` can start, or has to go back. The pull of a shared channel has reserved its slot. */
+  private get canAdvance(): boolean {
+    return this.ready.length > 0 && (!this.ownChannel || this.hasFreeSlot || this.isStopping)
   }
 
   private get headers(): Record<string, string> {
@@ -197,9 +212,9 @@ export class Consumer {
 
   private async run(): Promise<void> {
     for (;;) {
-      while (this.ready.length > 0) await this.startReady()
+      while (this.canAdvance) await this.startReady()
       this.dispatch()
-      const isIdle = this.pulls === 0 && this.jobs.size === 0
+      const isIdle = this.pulls === 0 && this.running === 0
       this.abandoned.review(isIdle && !this.isStopping)
       if (isIdle && this.isStopping) break
       await new Promise<void>((resolve) => (this.wake = resolve))
@@ -215,7 +230,7 @@ export class Consumer {
   /** One job in each turn of the event loop. Otherwise the times for which they block it would add up, and outlast their leases. */
   private async startReady(): Promise<void> {
     let dispatchedAt = performance.now()
-    while (this.ready.length > 0) {
+    while (this.canAdvance) {
       // A handler may stop its worker.
       if (this.isStopping) return this.giveBack(this.ready.splice(0))
       const began = performance.now()
@@ -232,12 +247,29 @@ export class Consumer {
 
   /** A finished job frees a slot, so its ack usually rides on the pull that fills it again. No ack waits for a pull. */
   private dispatch(): void {
-    if (this.failures > 0) this.leases.ack(this.acks.splice(0))
+    if (this.ownChannel) return this.dispatchBroadcast()
+    if (this.failures > 0) this.sendAcks()
     while (!this.isStopping && !this.abandoned.isFull && this.pulls < (this.acks.length > 0 ? PULLS_MAX : 1)) {
       const count = Math.min(this.settings.concurrency - this.jobs.size - this.reserved, BATCH_MAX)
       if (count <= 0) break
       void this.pull(count, this.acks.splice(0, BATCH_MAX))
     }
+    this.sendAcks()
+  }
+
+  /** Its acks never ride on a pull. That would wait for them, and so for a publisher's node that has just died. */
+  private dispatchBroadcast(): void {
+    if (this.ready.length === 0) {
+      this.sendAcks()
+      if (!this.isStopping && this.pulls === 0 && this.hasFreeSlot) void this.pull(BATCH_MAX, [])
+    } else if (this.acks.length > 0) {
+      this.ackTimer ??= setTimeout(() => this.sendAcks(), GATHER)
+    }
+  }
+
+  private sendAcks(): void {
+    clearTimeout(this.ackTimer)
+    this.ackTimer = undefined
     this.leases.ack(this.acks.splice(0))
   }
 
@@ -295,7 +327,8 @@ export class Consumer {
     const unseated: string[] = []
     for (const raw of messages) {
       if (raw.headers?.[RUN_HEADER] && !(await this.runs.admits(raw, this.leases))) continue
-      const isSuspect = isolate && raw.unanswered
+      // A broadcast that kills the process takes its channel along.
+      const isSuspect = isolate && raw.unanswered && !this.ownChannel
       const seat = isSuspect ? takeSeat(raw.attempts, concurrency) : undefined
       if (seat) suspects.push(this.hold(raw, seat))
       else if (isSuspect) unseated.push(raw.receipt)
@@ -316,7 +349,7 @@ export class Consumer {
     await Promise.allSettled(this.open)
     // In which those pulls give back what has no seat.
     await nextTurn()
-    this.leases.ack(this.acks.splice(0))
+    this.sendAcks()
     await this.leases.confirmed()
   }
 
@@ -329,7 +362,7 @@ export class Consumer {
 
   private begin(job: Job): void {
     // Its lease was lost while it waited, so another worker may have it.
-    if (!this.leases.holds(job.receipt)) return this.giveBack([job])
+    if (!this.ownChannel && !this.leases.holds(job.receipt)) return this.giveBack([job])
     const { timeout } = this.settings
     job.hasStarted = true
     if (timeout < Infinity) job.timer = after(timeout, () => this.timeOut(job, working))

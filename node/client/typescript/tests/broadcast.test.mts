@@ -30,6 +30,26 @@ test('a reset that fails is repeated, and one that hangs holds up no stop', asyn
   expect(String(onError.mock.calls[0])).toContain('no database')
 })
 
+test('a batch waits at maxAbandoned until a handler returns', async ({ bruitNode: { client } }) => {
+  const bodies: string[] = []
+  let letReturn = () => {}
+  const mayReturn = new Promise<void>((resolve) => (letReturn = resolve))
+  const onReset = () => client.publishMany('prices', ['hangs', 'waits'])
+  const onError = vi.fn()
+  const options = { client, broadcast: true, onReset, onError, timeout: 100, maxAbandoned: 1 }
+  const forget = await started(
+    worker('prices', options, (message) => {
+      bodies.push(message.text())
+      return mayReturn
+    }),
+  )
+  await expect.poll(() => String(onError.mock.calls)).toContain('the worker is stuck')
+  expect(bodies).toEqual(['hangs'])
+  letReturn()
+  await expect.poll(() => bodies).toContain('waits')
+  await forget.stop()
+})
+
 test('the fixture gives each worker each message once', async ({ bruitNode }) => {
   const bodies: string[] = []
   const workers = [1, 2].map(() => worker('prices', { broadcast: true }, (message) => bodies.push(message.text())))

@@ -1,4 +1,4 @@
-"""A running worker. One thread pulls what can start. Another watches the time, and waits for no node or handler."""
+"""A running worker. One thread pulls once there is room. Another watches the time, and waits for no node or handler."""
 
 from __future__ import annotations
 
@@ -143,6 +143,9 @@ class Consumer:
                 self._keep_trying(step)
 
         while room := self._jobs.wait_for_room():
+            if self._jobs.has_line:
+                self._start(self._jobs.advance_line())
+                continue
             try:
                 # A suspect may hold the GIL until it dies. A waiting pull would take the others in meanwhile.
                 if not self._suspects.are_running:
@@ -153,6 +156,8 @@ class Consumer:
                 if not self._stopping.is_set():
                     self._log.warning("cannot pull, and will try again: %s", error)
                     self._stopping.wait(PAUSE)
+        if unstarted := self._jobs.clear_line():
+            self._leases.nack(unstarted, unseen="true")
 
     def _start_or_fail(self, steps: list[Callable[[], None]]) -> None:
         try:
@@ -205,7 +210,8 @@ class Consumer:
 
     def _pull(self, room: int, wait: float) -> bool:
         """Return whether any message has come."""
-        leases = self._leases.pull(room, wait, self._stopping)
+        # Nobody else wants the messages of its own channel, so those may wait here.
+        leases = self._leases.pull(_requests.BATCH_MAX if self.own_channel else room, wait, self._stopping)
         if not leases:
             return False
         if self._stopping.is_set() or self._jobs.is_at_bound:
@@ -213,12 +219,20 @@ class Consumer:
             return True
 
         leases = [lease for lease in leases if self._runs.admits(lease, self._leases)]
-        if self._options.isolate and any(lease.was_unanswered for lease in leases):
-            leases = self._isolate(leases)
-        if leases:
+        if self.own_channel:
+            # None is a suspect: a message that kills the process takes its channel along.
+            self._jobs.line_up(leases)
+            leases = self._jobs.advance_line()
+        else:
+            if self._options.isolate and any(lease.was_unanswered for lease in leases):
+                leases = self._isolate(leases)
             self._jobs.add(leases)
-            self._handlers.start(leases)
+        self._start(leases)
         return True
+
+    def _start(self, leases: list[Lease]) -> None:
+        if leases:
+            self._handlers.start(leases)
 
     def _isolate(self, leases: list[Lease]) -> list[Lease]:
         """Return those that may start, once a crash can cost nothing to other suspects or to finished jobs."""
@@ -244,7 +258,7 @@ class Consumer:
     def _release(self, lease: Lease) -> None:
         if lease.was_unanswered:
             self._suspects.release(lease)
-        self._jobs.answered()
+        self._start(self._jobs.answered())
         if self._stopping.is_set():
             self._wake.set()
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import threading
+from collections import deque
 from collections.abc import Callable, Sequence
 
 from ._leases import Lease
@@ -20,7 +21,10 @@ class Interrupted(Exception):
 
 
 class Jobs:
-    """A job waits for its start, runs, and keeps its slot until it is answered. Only its first outcome counts."""
+    """A job waits for its start, runs, and keeps its slot until it is answered. Only its first outcome counts.
+
+    A broadcast worker pulls more messages than it has slots. They stand in line for one, without a deadline.
+    """
 
     def __init__(self, options: Options, on_outcome: Callable[[Lease, Outcome], None]) -> None:
         self._options = options
@@ -28,6 +32,7 @@ class Jobs:
         self._on_outcome = on_outcome
         self._changed = threading.Condition()
         self._stop_deadline: float | None = None
+        self._line: deque[Lease] = deque()
         # Both with their deadlines.
         self._waiting: dict[Lease, float] = {}
         self._running: dict[Lease, float] = {}
@@ -38,6 +43,10 @@ class Jobs:
     @property
     def is_at_bound(self) -> bool:
         return len(self.abandoned) >= self._options.max_abandoned
+
+    @property
+    def has_line(self) -> bool:
+        return bool(self._line)
 
     def wait_for_room(self) -> int:
         """How many jobs can start, or 0 after a stop."""
@@ -52,6 +61,24 @@ class Jobs:
         with self._changed:
             self.slots_taken += len(leases)
             self._waiting.update(dict.fromkeys(leases, now() + max(self._timeout, START_TIMEOUT)))
+
+    def line_up(self, leases: Sequence[Lease]) -> None:
+        with self._changed:
+            self._line.extend(leases)
+
+    def advance_line(self) -> list[Lease]:
+        """Give the free slots to the first in line, which the caller has to start."""
+        with self._changed:
+            if not self._line or self._stop_deadline is not None:
+                return []
+            leases = [self._line.popleft() for _ in range(min(self._room(), len(self._line)))]
+            self.add(leases)
+        return leases
+
+    def clear_line(self) -> list[Lease]:
+        with self._changed:
+            leases, self._line = list(self._line), deque()
+        return leases
 
     def begin(self, lease: Lease) -> bool:
         """Start its time, unless it has gone back meanwhile. Either way, `returned` follows."""
@@ -70,10 +97,13 @@ class Jobs:
                 return
         self._on_outcome(lease, outcome)
 
-    def answered(self) -> None:
+    def answered(self) -> list[Lease]:
+        """Free a slot, and advance the line. Waking another thread for each job would cost a wait for the GIL."""
         with self._changed:
             self.slots_taken -= 1
+            leases = self.advance_line()
             self._tell_of_room()
+        return leases
 
     def stop(self) -> None:
         with self._changed:

@@ -12,11 +12,13 @@ from ._errors import BruitError, InvalidRequestError
 from ._log import Log
 from ._message import Message, parse_message
 from ._requests import BATCH_MAX, Request, batches, duration, names
-from ._threads import now, spawn, start
+from ._threads import Pool, now, spawn, start
 from ._transport import Transport
 
 # For so many seconds an ack waits for a pull to ride on. Then it gets a request of its own.
 ACK_LINGER = 0.005
+# The most requests with a broadcast worker's acks that are on their way at a time.
+ACK_REQUESTS_MAX = 16
 
 
 @dataclass(eq=False)
@@ -50,6 +52,7 @@ class Leases:
         self._on_deletion = on_deletion
         self._has_acks = threading.Event()
         self._closed = threading.Event()
+        self._ack_requests = Pool("bruit-ack", limit=ACK_REQUESTS_MAX)
 
         # It guards what follows, and is never held during a request.
         self._lock = threading.Lock()
@@ -65,12 +68,18 @@ class Leases:
         self._closed.set()
         self._has_acks.set()
         self.confirm_acks()
+        self._ack_requests.close()
         if self._own_channel:
             self._own_channel.leave(self._transport)
 
     def pull(self, room: int, wait: float, give_up: threading.Event) -> list[Lease]:
         query = {**self._names, "n": str(min(room, BATCH_MAX)), "wait": duration(wait), "lease": duration(self._length)}
-        if acks := self._take_acks():
+        acks = self._take_acks()
+        if acks and self._own_channel:
+            # A pull waits for its acks, and so for a publisher's node that has just died.
+            self._ack_requests.submit(partial(self._send_acks, acks))
+            acks = []
+        elif acks:
             query["ack"] = ",".join(acks)
 
         headers = {"Bruit-Last-Deletion": self._last_deletion} if self._on_deletion else {}
