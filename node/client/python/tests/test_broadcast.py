@@ -2,9 +2,13 @@
 
 import asyncio
 import json
+import os
 import re
+import signal
+import subprocess
 import sys
 import threading
+from pathlib import Path
 from typing import Any
 from urllib.request import Request, urlopen
 
@@ -23,6 +27,17 @@ def tell_pid(response):
     response.headers["pid"] = os.getpid()
     return response
 """
+UWSGI_APP = """
+import os, threading, uwsgi, bruit
+def note(what): os.write(1, f"<{{what}} in {{os.getpid()}}>\\n".encode())
+def application(environ, start): return []
+{before}
+bruit.worker("prices", broadcast=True, on_reset=lambda: note("reset"))(lambda message: note(message.text())).start()
+{after}
+note(f"loaded with {{threading.active_count()}} thread")
+"""
+OWN_HOOK = "uwsgi.post_fork_hook = lambda: note('hook')"
+DECORATED_HOOK = "import uwsgidecorators; uwsgidecorators.postfork(lambda: note('hook'))"
 FORK_DURING_JOB = """
 import os, threading, time, bruit
 lock, has_begun, has_second = threading.Lock(), threading.Event(), threading.Event()
@@ -64,6 +79,36 @@ def channels(node: Node) -> list[str]:
         return [it["channel_name"] for topic in json.load(response)["topics"] or [] for it in topic["channels"]]
 
 
+def change_price(address: str, price: bytes) -> None:
+    """Return once each process of the manual's application serves it."""
+    url, by_pid = f"http://{address}/prices/7", {}
+
+    def all_have_it() -> bool:
+        with urlopen(url, timeout=TIMEOUT) as response:
+            by_pid[response.headers["pid"]] = response.read()
+        return list(by_pid.values()) == [price] * WORKERS
+
+    urlopen(Request(url, price, method="PUT"), timeout=TIMEOUT).close()
+    until(all_have_it)
+
+
+def start_uwsgi(programs: Programs, address: str, module: str, flags: str) -> subprocess.Popen[bytes]:
+    words = [f"--http-socket={address}", f"--processes={WORKERS}", f"--virtualenv={sys.prefix}", f"--module={module}"]
+    # Killing only its first process would leave the others behind.
+    server = programs.start("setsid", str(Path(sys.executable).with_name("uwsgi")), *words, *flags.split())
+    programs.callback(os.killpg, server.pid, signal.SIGKILL)
+    return server
+
+
+def noted(programs: Programs, what: str) -> list[int]:
+    """The processes of `UWSGI_APP` that have said so."""
+    return sorted(map(int, re.findall(rf"<{what} in (\d+)>", programs.log())))
+
+
+def uwsgi_workers(programs: Programs) -> list[int]:
+    return sorted(map(int, re.findall(r"uWSGI worker \d+ \((?:new )?pid: (\d+)(?:, cores: 1)?\)\n", programs.log())))
+
+
 @pytest.mark.parametrize(
     ("flags", "prelude"),
     [
@@ -82,26 +127,65 @@ def test_the_manuals_cache_is_invalidated_in_each_worker_of_gunicorn(
     words = [f"--workers={WORKERS}", f"--bind={unused_address}", f"--timeout={TIMEOUT}", "--no-control-socket"]
     server = programs.start(sys.executable, "-m", "gunicorn", *words, *flags.split(), "prices:app")
     until(lambda: len(channels(bruit_node)) == WORKERS + ("--preload" in flags))
-    url, by_pid = f"http://{unused_address}/prices/7", {}
-
-    def change_to(price: bytes) -> None:
-        def all_have_it() -> bool:
-            with urlopen(url, timeout=TIMEOUT) as response:
-                by_pid[response.headers["pid"]] = response.read()
-            return list(by_pid.values()) == [price] * WORKERS
-
-        urlopen(Request(url, price, method="PUT"), timeout=TIMEOUT).close()
-        until(all_have_it)
-
-    change_to(b"10")
-    change_to(b"11")
+    change_price(unused_address, b"10")
+    change_price(unused_address, b"11")
     bruit_node.crash()
-    change_to(b"12")
+    change_price(unused_address, b"12")
 
     server.terminate()
     assert server.wait(TIMEOUT) == 0
     assert channels(bruit_node) == []
     assert "Traceback" not in programs.log()
+
+
+@pytest.mark.parametrize("flags", ["", "--master", "--master --lazy-apps", "--master --py-call-uwsgi-fork-hooks"])
+def test_the_manuals_cache_is_invalidated_in_each_worker_of_uwsgi(
+    bruit_node: Node, programs: Programs, unused_address: str, flags: str
+) -> None:
+    [code] = examples("broadcast.md")
+    (programs.folder / "prices.py").write_text(code + TELL_PID)
+    start_uwsgi(programs, unused_address, "prices:app", flags)
+    until(lambda: len(channels(bruit_node)) >= WORKERS and len(uwsgi_workers(programs)) == WORKERS)
+    change_price(unused_address, b"10")
+    change_price(unused_address, b"11")
+    assert sorted(int(name.split(".")[2]) for name in channels(bruit_node)) == uwsgi_workers(programs)
+    assert "Traceback" not in programs.log()
+
+
+@pytest.mark.parametrize(("before", "after"), [(OWN_HOOK, ""), ("", OWN_HOOK), ("", DECORATED_HOOK)])
+def test_uwsgis_master_has_no_thread_and_the_applications_hook_still_runs(
+    bruit_node: Node, programs: Programs, unused_address: str, before: str, after: str
+) -> None:
+    (programs.folder / "app.py").write_text(UWSGI_APP.format(before=before, after=after))
+    master = start_uwsgi(programs, unused_address, "app", "--master")
+    until(lambda: noted(programs, r"loaded with \d+ thread"))
+    assert noted(programs, "loaded with 1 thread") == [master.pid]
+    until(lambda: len(noted(programs, "reset")) == len(uwsgi_workers(programs)) == WORKERS)
+    assert noted(programs, "hook") == noted(programs, "reset") == uwsgi_workers(programs)
+
+    killed = uwsgi_workers(programs)[0]
+    os.kill(killed, signal.SIGKILL)
+    until(lambda: len(noted(programs, "reset")) == len(uwsgi_workers(programs)) == WORKERS + 1)
+    bruit_node.client.publish("prices", "changed")
+    until(lambda: noted(programs, "changed") == [pid for pid in uwsgi_workers(programs) if pid != killed])
+
+
+def test_a_process_of_uwsgi_whose_start_fails_keeps_trying(
+    bruit_node: Node, programs: Programs, unused_address: str
+) -> None:
+    # The first request of each process finds no token.
+    before = """
+import functools
+tokens = [bruit.PermissionDeniedError("not yet")]
+def token():
+    if tokens: raise tokens.pop()
+    return "any"
+bruit.worker = functools.partial(bruit.worker, client=bruit.Client(token=token))
+"""
+    (programs.folder / "app.py").write_text(UWSGI_APP.format(before=before, after=""))
+    start_uwsgi(programs, unused_address, "app", "--master")
+    until(lambda: len(noted(programs, "reset")) == WORKERS)
+    assert programs.log().count("cannot start yet, and will keep trying") == WORKERS
 
 
 def test_a_child_gets_no_locked_lock_and_goes_on_where_its_parent_was(bruit_node: Node, programs: Programs) -> None:

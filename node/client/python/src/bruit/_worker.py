@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import atexit
+import logging
 import os
 import threading
 from collections.abc import Callable, Mapping, Sequence
@@ -12,11 +13,11 @@ from dataclasses import replace
 from datetime import tzinfo
 from typing import Any, Generic, TypeVar
 
-from . import _exit
+from . import _exit, _uwsgi
 from ._broadcast import Broadcast
 from ._client import AsyncClient, Client
 from ._consumer import Consumer
-from ._errors import InvalidRequestError
+from ._errors import BruitError, InvalidRequestError
 from ._executor import TrackingExecutor
 from ._fork_gate import ForkGate
 from ._late_patch import spawn_after_patch
@@ -29,6 +30,8 @@ from ._threads import fulfil, start
 from ._wrapping import Around, Handler, is_async
 
 R = TypeVar("R")
+
+log = logging.getLogger("bruit")
 
 # The least default of `max_abandoned`.
 ABANDONED_MIN = 8
@@ -60,11 +63,26 @@ class Worker(Generic[R]):
         """Work beside the rest of the program until it exits, as in a WSGI application.
 
         With `broadcast`, each process that this thread forks later gets a worker and a channel of its own.
+        In uWSGI's master it returns at once, and the worker starts in each process that uWSGI forks.
         """
         if is_async(self.handler):
             raise InvalidRequestError("an async handler needs an event loop: write `async with worker.running()`")
+        if _uwsgi.is_about_to_fork():
+            _uwsgi.after_fork(self._start_under_uwsgi)
+        else:
+            self._start_once(self._options)
+
+    def _start_once(self, options: Options) -> None:
         if not (self._background and self._background.pid == os.getpid()):
-            self._background = _Background(self)
+            self._background = _Background(self, options)
+
+    def _start_under_uwsgi(self) -> None:
+        """The process serves requests even if this fails, so it must not stay without its worker."""
+        try:
+            self._start_once(self._options)
+        except BruitError as error:
+            log.warning("%s: cannot start yet, and will keep trying: %s", self._options.queue, error)
+            self._start_once(replace(self._options, fail_fast=False))
 
 
 def worker(
@@ -227,9 +245,9 @@ class Running:
 class _Background:
     """A run that lasts as long as its process."""
 
-    def __init__(self, worker: Worker[Any]) -> None:
+    def __init__(self, worker: Worker[Any], options: Options) -> None:
         self._worker = worker
-        self._options = worker._options
+        self._options = options
         # The id of the thread whose fork it follows. In the child, gevent replaces the object of that thread.
         self._forking: int | None = None
         self._starting: futures.Future[Any] | None = None
