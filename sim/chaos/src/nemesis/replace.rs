@@ -13,7 +13,7 @@ use super::{
 use crate::{
     fault::{Fault, Kind},
     host::Node,
-    ledger::{Outage, Shutdown},
+    ledger::Shutdown,
 };
 
 /// How long a host outlasts SIGTERM, as a pod does by default.
@@ -23,21 +23,34 @@ impl Nemesis {
     /// Whether the mesh's catalogue outlasts a fault. Otherwise the run would go on without its channels, policies and routes.
     pub(super) fn check_other_disk(&self, fault: &Fault) -> Result<(), Skipped> {
         let mut others = (0..self.nodes.len()).filter(|node| !fault.nodes().contains(node));
-        let absent = self.board.now.lock().absent.clone();
-        let ledger = self.board.ledger.lock();
-        let outage = |node: usize| {
-            ledger.outages.iter().find(|it| it.until_ms.is_none() && it.node == self.name_of(node))
-        };
-        // A request that was made since a node went is on none of its disks.
-        let lacks_news = |it: &Outage| {
-            matches!(it.kind, Kind::Drain | Kind::Destroy)
-                || ledger.operations.iter().any(|request| request.sent >= it.from_ms)
-        };
-        let has_all = |node: usize| !absent.contains(&node) && !outage(node).is_some_and(lacks_news);
-        match others.any(has_all) {
+        match others.any(|other| self.has_catalogue_of(fault, other)) {
             true => Ok(()),
             false => Err("no other disk has the mesh's channels and policies".to_owned()),
         }
+    }
+
+    /// Whether a node has a disk, and has been in touch with those of a `fault` since the last request and since it got that disk.
+    fn has_catalogue_of(&self, fault: &Fault, node: usize) -> bool {
+        let (is_absent, cut_off_ms) = {
+            let now = self.board.now.lock();
+            let cuts = |it: &&Fault| {
+                it.kind == Kind::Partition && fault.nodes().iter().all(|own| it.separates(*own, node))
+            };
+            (
+                now.absent.contains(&node),
+                now.faults.values().filter(cuts).map(|it| it.at.as_millis() as u64).min(),
+            )
+        };
+        let ledger = self.board.ledger.lock();
+        let outages = || ledger.outages.iter().filter(|it| it.node == self.name_of(node));
+        let down_ms = outages().find(|it| it.until_ms.is_none()).map(|it| it.from_ms);
+
+        let has_missed = |since_ms: u64| {
+            let mut without_disk = outages().filter(|it| matches!(it.kind, Kind::Drain | Kind::Destroy));
+            without_disk.any(|it| it.until_ms.is_none_or(|back_ms| back_ms >= since_ms))
+                || ledger.operations.iter().any(|request| request.sent >= since_ms)
+        };
+        !is_absent && !down_ms.into_iter().chain(cut_off_ms).any(has_missed)
     }
 
     pub(super) async fn replace_hosts(&self, strike: &Strike<'_>, mut nodes: Held<'_>) -> Result<()> {
