@@ -56,8 +56,15 @@ pub(super) fn has_lost(schedule: &Schedule<'_>) -> bool {
 
 /// Why `doctor` may say `at` some time that messages are lost or missing.
 pub(super) fn why_loss_is_reported(schedule: &Schedule<'_>, at: u64) -> Option<Excuse> {
+    // To the others, a host that stays down beyond its `forget_after` has gone with its disk.
+    let is_forgotten = |fault: &Fault| {
+        let away = fault.lasts.min(Duration::from_millis(at).saturating_sub(fault.at));
+        let outlasts = |node: &usize| away > schedule.plan.options_of(*node).forget_after;
+        matches!(fault.kind, Kind::Kill | Kind::PowerOff) && fault.nodes().iter().any(outlasts)
+    };
     let may_lose = |fault: &Fault| {
-        fault.sets_disk_back() || (fault.kind == Kind::Destroy && !is_harmless(schedule, fault))
+        let is_gone = fault.kind == Kind::Destroy || is_forgotten(fault);
+        fault.sets_disk_back() || (is_gone && !is_harmless(schedule, fault))
     };
     first_excuse! {
         schedule.any(&(0..=at), may_lose) => DiskLost,
@@ -173,7 +180,11 @@ mod tests {
 
     /// Whether it is a false alarm that a condition fails after two minutes.
     fn is_false(condition: &str, faults: &str) -> bool {
-        let mut scene = Scene::audited(&format!("nodes = 4\nfaults = [{faults}]"));
+        is_false_with("", condition, faults)
+    }
+
+    fn is_false_with(more: &str, condition: &str, faults: &str) -> bool {
+        let mut scene = Scene::audited(&format!("nodes = 4\n{more}\nfaults = [{faults}]"));
         let answer = serde_json::json!({"findings": [{"condition": condition}]});
         scene.evidence().verdicts.push(Verdict::of(120_000, 0, &answer));
         scene.failures(conduct::judge) == [Check::FalseAlarm]
@@ -204,6 +215,15 @@ mod tests {
         ] {
             assert!(!is_false("accounted", faults) && !is_false("served", faults), "{faults}");
         }
+    }
+
+    #[test]
+    fn a_host_that_is_down_beyond_its_forget_after_is_judged_like_one_that_has_vanished() {
+        let brief = "settings.forget_after = '5s'";
+        let beside_a_fault = "'28s stall n3 for 4s', '30s kill n2 for 40s'";
+        assert!(!is_false_with(brief, "accounted", beside_a_fault));
+        assert!(is_false_with("", "accounted", beside_a_fault));
+        assert!(is_false_with(brief, "accounted", "'30s kill n2 for 40s'"));
     }
 
     #[test]
