@@ -218,7 +218,8 @@ mod tests {
         let foreign = "cacert cascade data-urlencode endpoint-url from-file git health-cmd keep-directory-symlink locked \
                        message-body no-overwrite-dir now open path print-architecture profile queue-name queue-url reuse-values set \
                        omit pack-destination save-dev save-optional strip-components backend concurrency no-tasks queue worker \
-                       workers preload nocapture raw namespace values audience hosts";
+                       workers preload nocapture raw namespace values audience hosts \
+                       http master processes module lazy-apps enable-threads";
         let mut flags: BTreeSet<String> = foreign.split(' ').map(str::to_owned).collect();
         // clap adds these when it parses.
         flags.extend(["help", "version"].map(str::to_owned));
