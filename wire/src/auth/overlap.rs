@@ -24,17 +24,18 @@ enum Progress {
 #[must_use]
 pub fn overlap(one: &str, other: &str, unless: &str) -> bool {
     let [Some(one), Some(other), Some(unless)] = [one, other, unless].map(compile) else { return false };
-    let automata = [one, other, unless];
-    let first = automata.each_ref().map(|nfa| Progress::of(nfa, &[nfa.start_unanchored()].into(), true));
+    let first = [&one, &other, &unless].map(|nfa| Progress::of(nfa, &[nfa.start_unanchored()].into(), true));
 
     let (mut open, mut seen) = (VecDeque::from([first]), BTreeSet::new());
-    while let Some(walk) = open.pop_front().filter(|_| seen.len() < WALKS_MAX) {
-        for byte in NAME_BYTES {
-            let next = [0, 1, 2].map(|at| walk[at].after(&automata[at], *byte));
-            if next[..2].iter().any(Progress::is_over) || !seen.insert(next.clone()) {
+    while let Some([in_one, in_other, in_unless]) = open.pop_front().filter(|_| seen.len() < WALKS_MAX) {
+        for &byte in NAME_BYTES {
+            let next =
+                [in_one.after(&one, byte), in_other.after(&other, byte), in_unless.after(&unless, byte)];
+            let [in_one, in_other, in_unless] = &next;
+            if in_one.is_over() || in_other.is_over() || !seen.insert(next.clone()) {
                 continue;
             }
-            if [0, 1, 2].map(|at| next[at].may_end(&automata[at])) == [true, true, false] {
+            if in_one.may_end(&one) && in_other.may_end(&other) && !in_unless.may_end(&unless) {
                 return true;
             }
             open.push_back(next);
