@@ -286,6 +286,7 @@ fn a_node_whose_own_token_shows_wrong_keys_or_a_wrong_issuer_is_not_safe() {
         assert_eq!(figure(&node, ISSUER_UP), 1);
     }
 
+    assert_eq!(publish(&node, &signing.token(USUAL)), 200, "this says nothing of later tokens");
     own(&json!({ "iss": "https://real.invalid", "aud": "api" }));
     is_reported("the issuer 'https://real.invalid'");
     assert_eq!(publish(&node, &signing.token(USUAL)), 200);

@@ -48,7 +48,7 @@ pub(super) struct Issuer {
     opened: Instant,
     /// What the node's own token showed to be wrong at the last fetch.
     mismatch: Mutex<Option<String>>,
-    /// Whether a client's token was valid under the present keys. That outweighs a mismatch.
+    /// Whether a client's token has been valid since the keys or the mismatch came. That outweighs the mismatch.
     has_verified: AtomicBool,
 }
 
@@ -104,11 +104,13 @@ impl Issuer {
     }
 
     async fn follow_keys(self: Arc<Self>) {
-        let changed = || {
-            self.has_verified.store(false, Relaxed);
-            self.tokens.raise_version();
-        };
-        self.keys.follow(changed, |own| self.try_own_token(own.as_deref())).await;
+        self.keys.follow(|| self.verify_anew(), |own| self.try_own_token(own.as_deref())).await;
+    }
+
+    /// Forget which tokens were valid.
+    fn verify_anew(&self) {
+        self.has_verified.store(false, Relaxed);
+        self.tokens.raise_version();
     }
 
     fn try_own_token(&self, own: Option<&[u8]>) {
@@ -117,6 +119,7 @@ impl Issuer {
         let before = std::mem::replace(&mut *self.mismatch.lock(), mismatch.clone());
         if let Some(why) = mismatch.filter(|why| before.as_ref() != Some(why)) {
             tracing::error!("this node probably cannot verify any token: {why}");
+            self.verify_anew();
         }
     }
 
