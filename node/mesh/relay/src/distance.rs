@@ -63,6 +63,10 @@ impl Pacing {
             (self.debt + passed * self.away * PARTS).saturating_sub(passed * 1000).min(REST_MAX * 1000);
     }
 
+    pub(super) const fn now(&self) -> u64 {
+        self.now
+    }
+
     pub(super) const fn note_near_message(&mut self) {
         self.near_at = Some(self.now);
     }

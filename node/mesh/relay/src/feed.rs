@@ -5,13 +5,15 @@
 //! that owners may send, those that have arrived and those that consumers hold never total more than the
 //! consumers' RDY when credit was granted. Second, no consumer is given more than its RDY.
 //!
-//! [`own`] has the part of the node's own channel, and [`parting`] what happens when a link ends in good order.
+//! [`own`] has the part of the node's own channel, [`parting`] what happens when a link ends in good order, and [`silence`] the one
+//! exception to the first bound.
 
 mod answers;
 mod own;
 mod parting;
 mod priorities;
 mod shares;
+mod silence;
 
 use std::{
     collections::BTreeMap,
@@ -33,7 +35,10 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 pub use self::parting::Confirmation;
-use self::parting::{Confirmations, Parked};
+use self::{
+    parting::{Confirmations, Parked},
+    silence::Silence,
+};
 use super::{distance::Pacing, inbound::Inbound, resume::history::History};
 
 /// Maximum number of owners whose alias is remembered, beyond those with a link.
@@ -108,6 +113,8 @@ struct Link {
     is_closing: bool,
     /// Whether the owner has said that messages wait, and has had neither credit nor a pass since.
     owes_answer: bool,
+    /// Only for an `#ephemeral` channel.
+    silence: Option<Silence>,
 }
 
 /// A link as `/stats` shows it.
@@ -286,10 +293,17 @@ impl Feed {
         let alias = state.alias(owner, far_end.tag, self.tag);
         let mut inbound = state.unpark(owner, far_end).unwrap_or_else(|| Inbound::new(far_end.tag, alias));
         inbound.can_detach = far_end.version >= LEASES;
-        let confirmations = Confirmations::default();
-        let (scheduled, is_closing, owes_answer) = (u64::MAX, false, false);
-        let link =
-            Link { far_end, inbound, distance: 0, signal, scheduled, confirmations, is_closing, owes_answer };
+        let link = Link {
+            far_end,
+            inbound,
+            distance: 0,
+            signal,
+            scheduled: u64::MAX,
+            confirmations: Confirmations::default(),
+            is_closing: false,
+            owes_answer: false,
+            silence: self.channel.is_ephemeral().then(Silence::default),
+        };
         state.links.insert(owner, link);
         self.links.store(state.links.len(), Ordering::Relaxed);
         state.balance();
@@ -313,10 +327,11 @@ impl Feed {
     pub(super) fn arrive(&self, owner: NodeId, frames: Bytes, count: u32) -> Result<(), InvalidRelay> {
         let mut state = self.state.lock();
         state.turns += 1;
-        let turn = state.turns;
+        let (turn, now) = (state.turns, state.pacing.now());
         let link = state.links.get_mut(&owner).ok_or(InvalidRelay)?;
         link.inbound.arrive(frames, count)?;
         link.inbound.turn = turn;
+        link.silence.iter_mut().for_each(|silence| silence.hear_messages(now));
         if link.is_closing {
             link.refuse_arrived();
             return Ok(());
@@ -348,6 +363,7 @@ impl Feed {
             _ => return Err(InvalidRelay),
         };
         link.inbound.grant.confirm(serial, limit)?;
+        link.silence.iter_mut().for_each(Silence::hear_state);
         link.owes_answer = waiting > 0 && (link.owes_answer || link.inbound.waiting == 0);
         (link.inbound.waiting, link.inbound.served) = (waiting, served);
         state.balance();
@@ -366,9 +382,11 @@ impl Feed {
         let Some(link) = state.links.get_mut(&owner) else { return (None, None) };
         let lost = link.inbound.expire(now);
         let asks = link.inbound.has_asks().then(|| link.inbound.take_asks());
-        let next = link.inbound.next_deadline().into_iter().chain(balance_at).min();
+        let was_overdue = link.is_overdue();
+        let overdue_at = link.time_silence(now);
+        let next = link.inbound.next_deadline().into_iter().chain(balance_at).chain(overdue_at).min();
         link.scheduled = next.unwrap_or(u64::MAX);
-        if !lost.is_empty() {
+        if !lost.is_empty() || link.is_overdue() != was_overdue {
             state.lose(&lost);
             state.balance();
         }
@@ -430,7 +448,7 @@ impl FeedState {
     }
 
     fn outstanding(&self) -> u64 {
-        self.links.values().map(|link| link.inbound.grant.outstanding()).sum()
+        self.links.values().map(Link::credit).sum()
     }
 
     /// Give back what no consumer can take, and change what owners may send.
@@ -448,6 +466,7 @@ impl FeedState {
         let shares = self.shares(capacity);
         self.grant(capacity, &shares);
         self.wake_turned_away();
+        self.links.values_mut().for_each(Link::notice_silence);
         self.links.values().filter(|link| link.inbound.has_asks()).for_each(|link| link.signal.wake());
     }
 
@@ -460,7 +479,10 @@ impl FeedState {
         let mut missing = outstanding.saturating_sub(capacity);
         let own = capacity - shares.iter().sum::<u64>();
         for (link, &share) in self.links.values_mut().filter(|link| !link.is_closing).zip(shares) {
-            let now = link.inbound.grant.outstanding();
+            if link.is_overdue() {
+                continue;
+            }
+            let now = link.credit();
             // While more than half of the share is outstanding, raising it is not worth a message.
             let raised = if now > share / 2 { now } else { share.min(now + pool) };
             pool -= raised.saturating_sub(now);

@@ -20,7 +20,7 @@ impl Feed {
 impl FeedState {
     /// The highest priority that waits at any owner.
     fn highest_priority(&self) -> i64 {
-        let waiting = self.links.values().filter(|link| link.inbound.waiting > 0 && !link.is_closing);
+        let waiting = self.links.values().filter(|link| link.waiting() > 0 && !link.is_closing);
         let own = self.own_priority.filter(|_| self.own_waits);
         waiting.map(|link| link.inbound.priority).chain(own).max().unwrap_or(i64::MIN)
     }

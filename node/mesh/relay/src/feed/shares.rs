@@ -32,17 +32,18 @@ impl FeedState {
     /// The shares of the links that are not closing.
     pub(super) fn shares(&mut self, capacity: u64) -> Vec<u64> {
         let highest = self.rank_owners();
-        let is_outranked = |link: &Link| link.inbound.waiting > 0 && link.inbound.priority < highest;
+        let is_outranked = |link: &Link| link.waiting() > 0 && link.inbound.priority < highest;
         let open = || self.links.values().filter(|link| !link.is_closing);
-        let is_overtaken = |link: &Link| link.inbound.is_overtaken() && !is_outranked(link);
+        let is_overtaken =
+            |link: &Link| link.inbound.is_overtaken() && !is_outranked(link) && !link.is_overdue();
         let ready: u64 = self.consumers.iter().map(|client| client.ready.load(Relaxed)).sum();
         let owners = Vec::from_iter(open().map(|link| {
             let for_its_turn =
                 |count: u64| if count > 0 && is_overtaken(link) { count.max(ready) } else { count };
             Owner {
-                waiting: if is_outranked(link) { 0 } else { for_its_turn(link.inbound.waiting) },
+                waiting: if is_outranked(link) { 0 } else { for_its_turn(link.waiting()) },
                 served: link.inbound.served,
-                held: for_its_turn(link.inbound.grant.outstanding()),
+                held: for_its_turn(link.credit()),
                 turn: link.inbound.turn,
                 distance: link.distance,
             }
