@@ -36,8 +36,17 @@ impl User {
 
     /// The whole response, whatever its status.
     pub(crate) async fn response_to(&self, node: &str, request: &str, body: &str) -> String {
-        let request =
-            format!("{request} HTTP/1.0\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        self.exchange(node, request, &format!("Content-Length: {}\r\n\r\n{body}", body.len())).await
+    }
+
+    /// The JSON of the response to a request with further `headers`, and without a body.
+    pub(crate) async fn ask_with(&self, node: &str, request: &str, headers: &str) -> Value {
+        let response = self.exchange(node, request, &format!("{headers}Content-Length: 0\r\n\r\n")).await;
+        serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
+    }
+
+    async fn exchange(&self, node: &str, request: &str, rest: &str) -> String {
+        let request = format!("{request} HTTP/1.0\r\nHost: localhost\r\n{rest}");
         let mut conn = self.net.connect_http(node).await.unwrap();
         conn.write_all(request.as_bytes()).await.unwrap();
         let mut answer = String::new();

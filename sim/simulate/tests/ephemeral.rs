@@ -3,10 +3,11 @@
 
 use std::{cell::RefCell, rc::Rc, time::Duration};
 
+use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     task::JoinHandle,
-    time::sleep,
+    time::{Instant, sleep},
 };
 
 use crate::doubts::{User, story, story_of_plan, story_with};
@@ -89,6 +90,35 @@ async fn publish(user: &User, topics: &[&str], bodies: &str) {
 async fn missed(user: &User, node: &str) -> u64 {
     let metrics = user.response_to(node, "GET /metrics", "").await;
     metrics.lines().find_map(|line| line.strip_prefix("bruit_ephemeral_missed_total ")?.parse().ok()).unwrap()
+}
+
+/// A worker of `t` at n1 that pulls with a bookmark.
+struct Worker {
+    bookmark: String,
+    receipts: Vec<String>,
+    missed: u64,
+}
+
+impl Worker {
+    async fn new(user: &User) -> Self {
+        let mut worker = Self { bookmark: "new".to_owned(), receipts: Vec::new(), missed: 0 };
+        worker.pull(user).await;
+        worker
+    }
+
+    /// Acknowledge the last batch, and return the bodies of the next.
+    async fn pull(&mut self, user: &User) -> Vec<String> {
+        let acks =
+            String::from_iter(self.receipts.first().map(|_| format!("&ack={}", self.receipts.join(","))));
+        let target = format!("POST /pull?topic=t&channel=w%23ephemeral&n=100&wait=2s{acks}");
+        let pulled = user.ask_with("n1", &target, &format!("Bruit-Bookmark: {}\r\n", self.bookmark)).await;
+        let text = |value: &Value| value.as_str().unwrap().to_owned();
+        let messages = pulled["messages"].as_array().unwrap();
+        self.bookmark = text(&pulled["bookmark"]);
+        self.missed += pulled["missed"].as_u64().unwrap_or(0);
+        self.receipts = Vec::from_iter(messages.iter().map(|it| text(&it["receipt"])));
+        Vec::from_iter(messages.iter().map(|it| text(&it["body"])))
+    }
 }
 
 async fn has(user: &User, node: &str, name: &str) -> bool {
@@ -240,6 +270,50 @@ fn the_limit_holds_through_a_partition_and_the_gap_is_counted() {
 
         assert_eq!(missed(user.at(80).await, "n3").await, 4);
         [cut_off, slow].iter().for_each(|it| it.expect("c d e"));
+    });
+}
+
+#[test]
+fn a_worker_hears_of_the_gap_at_a_replica_and_of_none_in_an_ordinary_failover() {
+    for (bodies, has_gap) in [("a b c", false), ("x y a b c", true)] {
+        let faults = ["10s partition n1 for 30s", "30s destroy n3"];
+        story_with("mem_queue_size = 3", "ephemeral-replica", 4, &faults, async move |user| {
+            let _durable = Listener::new(user.at(5).await, "n3", "t", "c").await;
+            let mut worker = Worker::new(user).await;
+            publish(user.at(25).await, &["t"], bodies).await;
+
+            user.at(50).await;
+            let mut got = Vec::new();
+            for _ in 0..10 {
+                got.extend(worker.pull(user).await);
+            }
+            assert_eq!((got.join(" "), worker.missed > 0), ("a b c".to_owned(), has_gap));
+        });
+    }
+}
+
+#[test]
+fn a_publisher_that_dies_with_a_backlog_holds_up_no_other() {
+    story("ephemeral-dead", 3, &["20s power-off n3 for 60s"], async |user| {
+        let mut worker = Worker::new(user.at(5).await).await;
+        user.ask("n2", "POST /pub?topic=t", "first").await;
+        user.ask("n3", "POST /mpub?topic=t", &"backlog\n".repeat(1000)).await;
+        worker.pull(user.at(10).await).await;
+        worker.receipts.clear();
+
+        user.at(20).await;
+        sleep(Duration::from_millis(50)).await;
+        let began = Instant::now();
+        let publishing = async {
+            sleep(Duration::from_millis(50)).await;
+            user.ask("n1", "POST /pub?topic=t", "other").await;
+        };
+        let pulling = async {
+            while !worker.pull(user).await.contains(&"other".to_owned()) {}
+            began.elapsed()
+        };
+        let ((), waited) = tokio::join!(biased; publishing, pulling);
+        assert!(waited < Duration::from_millis(500), "{waited:?}");
     });
 }
 

@@ -1,6 +1,11 @@
 //! Pulling from an `#ephemeral` channel with the header `Bruit-Bookmark`, and `/unsubscribe`.
 
-use bruit_tests::{Node, Options, Reply, pull::receipt};
+use bruit_tests::{
+    Mesh, Node, Options, Reply,
+    data_directory::{flip, segments, written_offset},
+    pull::receipt,
+    wait,
+};
 use serde_json::Value;
 
 const QUEUE: &str = "topic=t&channel=c%23ephemeral";
@@ -44,6 +49,65 @@ fn a_gap_is_told_until_a_bookmark_shows_that_the_worker_knows() {
     let (lost, repeated) = (pull_after(&node, &first), pull_after(&node, &first));
     assert_eq!([&lost["missed"], &repeated["missed"]], [2, 2]);
     assert_eq!(pull_after(&node, &repeated).get("missed"), None);
+}
+
+/// Pull until a later message has come, and return how many were reported as missed by then.
+fn missed_until_later(worker: &Node, publisher: &Node, mut last: Value, expected: u64) -> u64 {
+    let mut missed = 0;
+    wait::until("a later message comes, and the gap is told", || {
+        publisher.http().post_ok("/pub?topic=t", "later");
+        let is_empty = last["messages"].as_array().is_some_and(Vec::is_empty);
+        last = pull_after(worker, &last);
+        missed += last["missed"].as_u64().unwrap_or(0);
+        !is_empty && missed >= expected
+    });
+    missed
+}
+
+#[test]
+fn whatever_removes_waiting_messages_is_a_gap_except_for_a_filter() {
+    let policy = |setting| format!("/policies/set?pattern=t/*%23ephemeral&{setting}");
+    let removals = [
+        (policy("key=expire&value=1s"), 3),
+        (policy("key=max-depth&value=1+drop"), 2),
+        (format!("/channel/empty?{QUEUE}"), 3),
+        (format!("/messages/finish?{QUEUE}&from=first"), 3),
+        (policy("key=only&value=body+%3D+later"), 0),
+    ];
+    for (request, count) in removals {
+        let mesh = Mesh::start(2);
+        let first = subscribe(&mesh[0]);
+        mesh[1].http().post_ok("/topic/create?topic=t", "");
+        let depth = || mesh[1].channel_stats("t", "c#ephemeral").and_then(|stats| stats["depth"].as_u64());
+        wait::until("the link stands", || depth().is_some());
+        mesh[1].http().post_ok("/mpub?topic=t", "1\n2\n3");
+
+        mesh[0].http().post_ok(&request, "");
+        wait::until("they have gone", || depth() <= Some(3 - count));
+        let missed = missed_until_later(&mesh[0], &mesh[1], first, count);
+        assert_eq!(missed > 0, count > 0, "{request}");
+    }
+}
+
+#[test]
+fn emptying_a_paused_topic_is_a_gap() {
+    let node = Node::start();
+    let first = subscribe(&node);
+    for (request, body) in [("topic/pause", ""), ("mpub", "1\n2"), ("topic/empty", ""), ("topic/unpause", "")]
+    {
+        node.http().post_ok(&format!("/{request}?topic=t"), body);
+    }
+    assert_eq!(missed_until_later(&node, &node, first, 2), 2);
+}
+
+#[test]
+fn damage_is_a_gap() {
+    let node = Options::new().arg("--cache-size=1MiB").start();
+    let first = subscribe(&node);
+    (0..8).for_each(|_| node.http().post_ok("/pub?topic=t", "x".repeat(500_000)));
+    let segment = &segments(&node)[0];
+    flip(segment, written_offset(segment, 1).expect("it has records"));
+    assert_eq!(missed_until_later(&node, &node, first, 1), 1);
 }
 
 #[test]

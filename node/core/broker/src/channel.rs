@@ -102,6 +102,8 @@ struct ChannelCore {
     deleted: bool,
     /// See [`Channel::missed`].
     missed: u64,
+    /// How many damaged messages lay behind the cursor when that was last counted.
+    passed_damaged: u64,
     known_replays: KnownReplays,
     /// Redeliveries of a failover that this process has queued or taken over, with their due times.
     resumed: RangeMap<u64>,
@@ -152,6 +154,7 @@ impl Channel {
             allowance: None,
             deleted: false,
             missed: 0,
+            passed_damaged: 0,
             known_replays: KnownReplays::default(),
             resumed,
             recovered: boundaries::Reentries::default(),
@@ -402,8 +405,10 @@ impl Channel {
         let tail = self.tail.lock();
         let before = state.queue.unfinished(&tail);
         let lost = state.queue.empty_below(end, &tail);
-        state.queue.done_count += before.saturating_sub(state.queue.unfinished(&tail));
+        let count = before.saturating_sub(state.queue.unfinished(&tail));
         drop(tail);
+        state.queue.done_count += count;
+        self.count_gap(&mut state, count, "it was emptied");
         for client in state.waiters.all() {
             client.lost(lost.get(&client.id).copied().unwrap_or_default());
         }

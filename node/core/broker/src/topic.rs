@@ -340,8 +340,12 @@ impl Topic {
     pub(super) fn empty_below(self: &Arc<Self>, end: u64) -> Ticket {
         let mut core = self.core.lock();
         let mut tail = self.tail.lock();
+        let hidden = |tail: &Tail| tail.hidden().waiting + tail.hidden().deferred;
+        let before = hidden(&tail);
         let Range { start: from, end: to } = tail.drop_hidden_below(end);
+        let count = before.saturating_sub(hidden(&tail));
         drop(tail);
+        core.channels.values().for_each(|channel| channel.note_withheld(count));
         self.change(&mut core, None, Op::TopicEmptied { from, to })
     }
 

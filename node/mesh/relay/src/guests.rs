@@ -59,7 +59,7 @@ pub(super) struct Visit {
     pub(super) is_dismissed: AtomicBool,
     /// Whether the link has moved to a trunk.
     pub(super) holds_trunk: AtomicBool,
-    /// Only if the link resumes an ephemeral channel of this node's own topic: the reports, and those that are yet to be sent.
+    /// Only if the link resumes an ephemeral channel: the reports, and those that are yet to be sent.
     pub(super) reports: Option<Mutex<(Reports, Vec<u8>)>>,
 }
 
@@ -73,9 +73,12 @@ impl Visit {
         let Some(reports) = &self.reports else { return };
         let (reports, unsent) = &mut *reports.lock();
         let finished = self.client.finish_count.load(Relaxed);
-        if unsent.is_empty()
-            && let Some(report) = reports.due(self.channel.consumed(), finished, self.channel.missed())
-        {
+        let due = match self.topic.key().is_replica() {
+            _ if !unsent.is_empty() => None,
+            true => reports.due_of_copy(self.channel.missed()),
+            false => reports.due(self.channel.consumed(), finished, self.channel.missed()),
+        };
+        if let Some(report) = due {
             report.put(unsent);
             self.client.signal.wake();
         }

@@ -126,7 +126,7 @@ pub(super) async fn run(
     };
     let outcome = select! {
         biased;
-        outcome = hear(relays, feed, link, (recv, input), stop) => outcome,
+        outcome = hear(relays, feed, (link, origin), (recv, input), stop) => outcome,
         outcome = speak(relays, feed, (link, origin, has_successor), &mut send, stop) => outcome,
         outcome = overdue => outcome,
     };
@@ -214,7 +214,7 @@ async fn open(relays: &Relays, feed: &Feed, origin: &Origin) -> io::Result<Optio
 async fn hear(
     relays: &Relays,
     feed: &Feed,
-    link: NodeId,
+    (link, origin): (NodeId, &Origin),
     (mut recv, mut input): (RecvHalf, BytesMut),
     stop: &Stop,
 ) -> io::Result<()> {
@@ -226,16 +226,15 @@ async fn hear(
                 if let Some(delivery) = suspects::parse(&input[..head]) {
                     feed.note_suspect(link, delivery);
                 }
-                // Only owners report, so the link's key is the owner. One that is stopped may be of an earlier consumer.
+                // A link that is stopped may be of an earlier consumer.
                 if let Some(history) = feed.history.as_ref().filter(|_| !stop.is_asked())
                     && let Some(report) = Report::parse(&input[..head])
                 {
-                    history.lock().take_report(
-                        link,
-                        report,
-                        std::mem::take(&mut is_first_report),
-                        Instant::now(),
-                    );
+                    let (mut history, is_first) = (history.lock(), std::mem::take(&mut is_first_report));
+                    match origin.owner == origin.at.id {
+                        true => history.take_report(origin.owner, report, is_first, Instant::now()),
+                        false => history.missed = history.missed.saturating_add(report.missed),
+                    }
                 }
                 input.advance(head);
                 match tell {

@@ -165,8 +165,7 @@ impl Resumption {
         let is_new = self.consumed.first_wanted().is_none();
         let missed = topic.channel(name.as_str()).filter(|_| is_new).map_or(0, |channel| channel.missed());
         let channel = topic.resume_channel(name, self.first, &self.consumed).ok()?;
-        // A copy passes over messages that its owner may still have.
-        Some((channel, (!topic.key().is_replica()).then(|| Reports::beyond(missed))))
+        Some((channel, Some(Reports::beyond(missed))))
     }
 }
 

@@ -86,7 +86,9 @@ impl Channel {
             }
         }
         let below = taken.missing(0, u64::MAX).next().map_or(u64::MAX, |(first, _)| first);
-        (self.remove_locked(&mut state, &taken, None), below)
+        let count = self.remove_locked(&mut state, &taken, None);
+        self.count_gap(&mut state, count, "it was emptied");
+        (count, below)
     }
 
     /// Whether it has been decided where in this log the channel begins.

@@ -240,6 +240,8 @@ impl Channel {
         let expired = expire(queue, age.first..age.end, &tail) + expire(queue, found, &tail);
         let dropped = if self.may_cut(queue) { cut(queue, &tail) } else { 0 };
         drop(tail);
+        self.count_gap(&mut state, expired, "the policy expire has dropped them");
+        self.count_gap(&mut state, dropped, "the policy max-depth has dropped them");
         self.dispatch_pending(&mut state);
         self.watch_depth(&mut state);
         if over_bounds || expired + dropped > 0 {

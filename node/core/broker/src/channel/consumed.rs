@@ -1,5 +1,7 @@
 //! How far an `#ephemeral` channel has got, and what it has missed. The journal has neither.
 
+use std::fmt::Display;
+
 use bruit_delivery::{queue::Queue, tail::Tail};
 use bruit_journal::ranges::RangeSet;
 
@@ -34,15 +36,40 @@ impl Channel {
     /// How many messages of this log its consumers are known to have missed.
     #[doc(hidden)]
     pub fn missed(&self) -> u64 {
-        self.state.lock().missed
+        let mut state = self.state.lock();
+        // Any reader may find damage, and cursors then pass over it without a word.
+        let cursor = state.queue.cursor.next;
+        let passed = self.began().min(cursor)..cursor;
+        let damaged = self.tail.lock().damaged.within(passed.start, passed.end).map(|it| it.1 - it.0).sum();
+        let earlier = std::mem::replace(&mut state.passed_damaged, damaged);
+        self.count_gap(&mut state, damaged.saturating_sub(earlier), "they are damaged");
+        state.missed
     }
 
+    /// Count messages that a consumer which is about to join will not get.
     pub(crate) fn note_missed(&self, count: u64, cause: &str) {
         self.state.lock().missed += count;
         self.shared.gaps.note(self.topic.name(), &self.name, count, cause);
     }
 
-    /// Count the messages that `make_room` drops for the sake of a `limit`, if a consumer is there to miss them.
+    /// Count messages that the topic has dropped on their way to this channel.
+    pub(crate) fn note_withheld(&self, count: u64) {
+        self.count_gap(&mut self.state.lock(), count, "their topic was emptied");
+    }
+
+    /// Count messages that leave an ephemeral channel although its consumers have neither answered nor filtered them.
+    pub(super) fn count_gap(&self, state: &mut ChannelCore, count: u64, cause: impl Display) {
+        if state.queue.storage.journalled {
+            return;
+        }
+        // Also without a consumer: a link makes its channel a moment before it joins.
+        state.missed += count;
+        if !state.waiters.all().is_empty() {
+            self.shared.gaps.note(self.topic.name(), &self.name, count, cause);
+        }
+    }
+
+    /// Count the messages that `make_room` drops for the sake of a `limit`.
     pub(super) fn overflow(
         &self,
         state: &mut ChannelCore,
@@ -54,15 +81,6 @@ impl Channel {
         make_room(&mut state.queue, &tail);
         let count = before.saturating_sub(state.queue.depth(&tail));
         drop(tail);
-
-        if count > 0 && !state.waiters.all().is_empty() {
-            state.missed += count;
-            self.shared.gaps.note(
-                self.topic.name(),
-                &self.name,
-                count,
-                format_args!("it is behind by more than {limit}"),
-            );
-        }
+        self.count_gap(state, count, format_args!("it is behind by more than {limit}"));
     }
 }

@@ -98,6 +98,7 @@ impl Channel {
             queue.done_count += count;
         }
         drop(tail);
+        self.count_gap(&mut state, if dry { 0 } else { count }, "they were skipped");
         self.dispatch_pending(&mut state);
         count
     }

@@ -2,6 +2,9 @@
 //!
 //! The other end counts its own FINs, so a trickle needs hardly any report. It cannot know what other consumers, policies and
 //! commands have taken.
+//!
+//! A replica reports only what the channel has missed. Its copy passes over messages that the owner may still have, so its position
+//! would hide them.
 
 use bruit_broker::Consumed;
 
@@ -23,6 +26,12 @@ impl Reports {
     /// For a link that need not hear of the first `missed` messages.
     pub(crate) fn beyond(missed: u64) -> Self {
         Self { missed, ..Self::default() }
+    }
+
+    /// A replica's report, if one is due.
+    pub(crate) fn due_of_copy(&mut self, missed: u64) -> Option<Report> {
+        let more = missed.saturating_sub(std::mem::replace(&mut self.missed, missed));
+        (more > 0).then(|| Report { consumed: Consumed::default(), missed: more })
     }
 
     /// The report that is due, if any. `finished` counts the FINs of this link, and `missed` is the channel's total.
