@@ -1,9 +1,9 @@
 //! The policy `unused` deletes the channel of a host that has vanished, and none that has a consumer of any kind.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use bruit_tests::{
-    Client, Mesh, Options,
+    Client, Mesh, Node, Options,
     classic::Nsqd,
     command::{asked, said},
     push::{App, status},
@@ -47,6 +47,27 @@ fn only_the_channel_of_a_vanished_host_goes_and_its_return_is_reported() {
     mesh[0].client().publish("t", "later");
     assert_eq!(returned.message().text(), "later");
     assert_eq!(asked(&mesh[0], &["events"]).stdout.matches("policy unused deleted").count(), 1);
+}
+
+#[test]
+#[ignore = "waits for over a minute"]
+fn a_sidecar_keeps_its_channel_while_its_application_is_down() {
+    let (node, app) = (Node::start(), App::start(|_| status(503)));
+    let push = |channel| format!("--push=t/{channel}=http://{}/ health=/ready", app.address);
+    let _waiting = ready(beside(&node).arg(push("waiting")));
+    wait::until("it has made its channel", || node.channel_stats("t", "waiting").is_some());
+    wait::pause(Duration::from_secs(10));
+    let mut vanishing = ready(beside(&node).arg(push("vanished")));
+    wait::until("so has the other one", || node.channel_stats("t", "vanished").is_some());
+    vanishing.kill();
+
+    node.client().publish("t", "a");
+    said(&node, &["policy", "set", "t/*", "unused=1s", "--yes"]);
+    wait::until_within(3 * wait::TIMEOUT, "one channel goes", || {
+        node.channel_stats("t", "vanished").is_none()
+    });
+    let stats = node.channel_stats("t", "waiting").expect("the channel is there");
+    assert_eq!([&stats["depth"], &stats["requeue_count"]], [1, 0]);
 }
 
 #[test]

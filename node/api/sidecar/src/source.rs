@@ -10,6 +10,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
     sync::Arc,
     time::Duration,
 };
@@ -33,7 +34,10 @@ use futures_util::future::join_all;
 use http::{HeaderValue, Method, Request, StatusCode, request};
 use parking_lot::Mutex;
 use serde::{Deserialize, de::DeserializeOwned};
-use tokio::{sync::oneshot, time::sleep};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep},
+};
 
 /// The lease in ms, and how often it is extended. The difference is time enough to leave a node that has fallen silent.
 const LEASE: u32 = 7_000;
@@ -42,6 +46,8 @@ const EXTEND_EVERY: Duration = Duration::from_millis(1_500);
 const BATCH_MAX: usize = 100;
 /// A pull that waits at all waits this long. A node answers it at once when it has a message.
 const WAIT: Duration = Duration::from_secs(5);
+/// For how long it may send no pull. A node keeps its consumer twice as long.
+const QUIET_MAX: Duration = Duration::from_secs(30);
 /// How often the topics are listed for a pattern.
 const LIST_EVERY: Duration = Duration::from_secs(2);
 /// With this header, a pull does not bring a deleted channel back.
@@ -71,6 +77,8 @@ struct Channel {
     /// The messages that have no answer yet.
     held: BTreeMap<(NodeId, MessageId), Held>,
     is_extending: bool,
+    /// When a node last responded to a pull.
+    pulled_at: Option<Instant>,
 }
 
 struct Held {
@@ -187,7 +195,8 @@ impl Remote {
     }
 
     fn with_channel<T>(&self, queue: &Queue, action: impl FnOnce(&mut Channel) -> T) -> T {
-        let new = || Channel { terms: USUAL_TERMS, held: BTreeMap::new(), is_extending: false };
+        let new =
+            || Channel { terms: USUAL_TERMS, held: BTreeMap::new(), is_extending: false, pulled_at: None };
         action(self.0.channels.lock().entry(queue.clone()).or_insert_with(new))
     }
 
@@ -237,11 +246,14 @@ impl Remote {
         known: Option<LastDeletion>,
     ) -> Result<Unclaimed, SourceError> {
         let (count, wait) =
-            (messages.min(BATCH_MAX as u64), if wait.is_zero() { 0 } else { WAIT.as_millis() });
+            (messages.clamp(1, BATCH_MAX as u64), if wait.is_zero() { 0 } else { WAIT.as_millis() });
         let target = format!("/pull?{}&n={count}&wait={wait}ms&lease={LEASE}ms", query(&queue));
         let mut request = Request::post(target);
         if let Some(known) = known {
             request = request.header(LAST_DELETION, known.to_string());
+        }
+        if messages == 0 {
+            request = request.header(sidecar::WAITS, "true");
         }
         let PullAnswer { messages, terms, last_deletion } = self.send(request).await?;
         if let Some(last) = last_deletion.as_deref().and_then(LastDeletion::parse) {
@@ -250,6 +262,7 @@ impl Remote {
 
         let mut leased = Vec::from_iter(messages.into_iter().filter_map(|message| message.leased(&queue)));
         self.with_channel(&queue, |channel| {
+            channel.pulled_at = Some(Instant::now());
             channel.terms = terms.unwrap_or(channel.terms);
             leased.retain(|it| channel.hold(it.receipt));
         });
@@ -359,6 +372,26 @@ impl Source for Remote {
                 sleep(EXTEND_EVERY).await;
             }
             left
+        })
+    }
+
+    fn attend<'a>(&'a self, queue: &'a Queue) -> BoxFut<'a, Infallible> {
+        Box::pin(async move {
+            loop {
+                sleep(WAIT).await;
+                // Before the first pull, the channel may still have to be declared.
+                if self
+                    .with_channel(queue, |channel| channel.pulled_at)
+                    .is_some_and(|at| at.elapsed() >= QUIET_MAX)
+                {
+                    // A message that an earlier release sends all the same is dropped, and so goes back unseen.
+                    drop(
+                        self.clone()
+                            .fetch(queue.clone(), Wanted { messages: 0, wait: Duration::ZERO }, None)
+                            .await,
+                    );
+                }
+            }
         })
     }
 

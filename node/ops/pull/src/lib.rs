@@ -206,6 +206,15 @@ impl Pulls {
         Ok(request.messages().await)
     }
 
+    /// Have a channel's consumer here for another minute, as after a pull, and take no message.
+    ///
+    /// # Errors
+    /// This node cannot consume the channel now.
+    #[doc(hidden)]
+    pub fn renew(self: &Arc<Self>, queue: &Queue) -> Result<(), PullError> {
+        self.with_consumer((queue.clone(), Via::Pull), None, PullConsumer::renewed).map(drop)
+    }
+
     /// Use a consumer, which may have to be made first. `enter` returns `None` for one that has left.
     fn with_consumer<T>(
         self: &Arc<Self>,

@@ -99,6 +99,14 @@ impl Pusher {
 
     /// Keep as many requests open as the application can take, until told to [end](Self::end).
     pub(crate) async fn run(&self) {
+        select! {
+            biased;
+            () = self.push() => {}
+            never = self.shared.source.attend(&self.queue) => match never {},
+        }
+    }
+
+    async fn push(&self) {
         let mut work = Work {
             pusher: self,
             breaker: Breaker::new(self.application.target.concurrency, self.shared.grace_period),

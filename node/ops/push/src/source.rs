@@ -1,6 +1,6 @@
 //! Where pushers get their messages: from this node, or in a sidecar from the nodes of its mesh.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{convert::Infallible, fmt, future::pending, sync::Arc, time::Duration};
 
 use bruit_broker::{Backoff, Broker};
 use bruit_cluster::MeshHandle;
@@ -37,6 +37,12 @@ pub trait Source: Send + Sync + 'static {
         outcome: Outcome,
         error: Option<&'a str>,
     ) -> BoxFut<'a, Vec<Receipt>>;
+
+    /// Keep a channel from counting as unused while its pusher takes no messages, for as long as this is polled.
+    #[doc(hidden)]
+    fn attend<'a>(&'a self, _queue: &'a Queue) -> BoxFut<'a, Infallible> {
+        Box::pin(pending())
+    }
 
     /// Whether a message is still this consumer's.
     fn holds(&self, queue: &Queue, receipt: &Receipt) -> bool;

@@ -8,7 +8,7 @@ use bruit_gossip::Name;
 use bruit_http::{
     query::Query,
     reply::{self, Answer, ApiError},
-    sidecar::{PUSHES, Terms},
+    sidecar::{PUSHES, Terms, WAITS},
 };
 use bruit_pull::{HeadStart, Leased, Progress, Pull, Queue, Resumed, Settled};
 use bruit_queues::Error;
@@ -70,6 +70,9 @@ pub(crate) async fn pull(call: Call) -> Answer {
     let acks = query.get("ack").map(|_| leases::receipts(query, "ack", 0, &queue)).transpose()?;
     // The server notices that a client has hung up only once it has read the whole request.
     call.refuse_body().await?;
+    if call.request.headers.contains_key(WAITS) {
+        return stay(&call, &queue);
+    }
     let terms = call.request.headers.contains_key(PUSHES).then(|| terms(state, &queue));
     let name = || Name::channel(queue.topic.clone(), queue.channel.clone());
     let defaults =
@@ -115,6 +118,14 @@ pub(crate) async fn pull(call: Call) -> Answer {
     let mut json = Vec::with_capacity(leased.iter().map(|leased| leased.frame.len() + JSON_OVERHEAD).sum());
     serde_json::to_writer(&mut json, &pulled).map_err(|_| ApiError::internal())?;
     Ok(reply::json_bytes(state.front.output(json)))
+}
+
+/// Keep the consumer of a sidecar whose application is down, so that the policy `unused` spares its channel. This creates none.
+fn stay(call: &Call, queue: &Queue) -> Answer {
+    if call.state.mesh.admit_consumer(&Name::channel(queue.topic.clone(), queue.channel.clone())) {
+        call.state.pulls.renew(queue).map_err(Error::from)?;
+    }
+    Ok(reply::json(&Pulled::default()))
 }
 
 /// `POST /unsubscribe?topic=&channel=`
