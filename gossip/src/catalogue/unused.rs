@@ -27,9 +27,14 @@ impl Catalogue {
         self.put_note(Note { stamp: self.deleted_at(name), key: &key(DELETED, name), value: &[] })
     }
 
+    /// The last deletion of a channel, if that was the policy's.
+    pub(crate) fn last_deletion_as_unused(&self, name: &Name) -> Option<Stamp> {
+        self.deleted_as_unused(name).filter(|stamp| *stamp == self.deleted_at(name))
+    }
+
     /// Say that the gap behind such a deletion is being reported. `None` if there is none, or a node has said so before.
     pub(crate) fn note_gap(&mut self, name: &Name) -> Option<Vec<u8>> {
-        let stamp = self.deleted_as_unused(name).filter(|stamp| *stamp == self.deleted_at(name))?;
+        let stamp = self.last_deletion_as_unused(name)?;
         self.put_note(Note { stamp, key: &key(REPORTED, name), value: &[] })
     }
 

@@ -290,7 +290,67 @@ async fn bodies_after_return(user: &User) -> Vec<String> {
 #[test]
 fn a_host_that_returns_gets_a_new_channel_and_is_told_of_the_gap() {
     story("off", 100, "", &["25s power-off n3 for 50s"], async |user| lose_and_return(user).await);
-    story("cut", 100, "", &["25s partition n3 from n1,n2 for 50s"], async |user| lose_and_return(user).await);
+}
+
+#[test]
+fn a_connected_consumer_of_a_returning_host_keeps_its_backlog_unless_an_operator_has_deleted_it() {
+    for is_by_operator in [false, true] {
+        story("cut", 125, "", &["25s partition n3 from n1,n2 for 50s"], async move |user| {
+            user.set_unused("20s").await;
+            let _other = user.start_consumer("n1", "other", 9).await;
+            let slow = user.at(18).await.start_consumer("n3", "c", 0).await;
+            user.at(35).await.ask("n3", "POST /pub?topic=t", "local").await;
+            if is_by_operator {
+                user.response_to("n1", "POST /channel/delete?topic=t&channel=c", "").await;
+            }
+            expect(user, 70, "n1", &["other"]).await;
+
+            user.at(110).await;
+            assert_eq!(slow.is_connected(), !is_by_operator);
+            assert_eq!(events(user, "event", "channel_gap").await.len(), usize::from(!is_by_operator));
+            let next = user.start_consumer("n2", "c", 9).await;
+            user.at(120).await;
+            assert!(is_by_operator || next.bodies.borrow().contains(&"local".to_owned()));
+        });
+    }
+}
+
+#[test]
+fn wide_patterns_spare_the_targets_of_dead_letters_until_their_sources_have_gone() {
+    story("targets", 90, "", &[], async |user| {
+        let call = async |action, arguments| sqs::call(&user.net, "n1", action, &arguments).await.unwrap();
+        let redrive = json!({ "deadLetterTargetArn": "arn:aws:sqs:local:000000000000:dlq" }).to_string();
+        call("CreateQueue", json!({ "QueueName": "dlq" })).await;
+        call("CreateQueue", json!({ "QueueName": "t", "Attributes": { "RedrivePolicy": redrive } })).await;
+        let mut consumers = vec![user.start_consumer("n2", "sqs", 0).await];
+        for (source, target) in [("c", "bare"), ("d", "named")] {
+            consumers.push(user.start_consumer("n2", source, 0).await);
+            user.post("n1", &format!("/policies/set?pattern=t/{source}&key=dead-to&value={target}")).await;
+        }
+        for topic in ["dlq", "bare", "named"] {
+            user.ask("n3", &format!("POST /pub?topic={topic}"), "letter").await;
+        }
+        for (pattern, key) in [("*/*", "unused"), ("b*", "unclaimed"), ("named", "unclaimed")] {
+            user.post("n1", &format!("/policies/set?pattern={pattern}&key={key}&value=10s")).await;
+        }
+
+        let letters = async |second| {
+            let mut counts = Vec::new();
+            for topic in ["dlq", "bare", "named"] {
+                let stats = user
+                    .at(second)
+                    .await
+                    .ask("n3", &format!("GET /stats?format=json&topic={topic}"), "")
+                    .await;
+                let topic = &stats["topics"][0];
+                counts.push(topic["channels"][0]["depth"].as_u64().or_else(|| topic["depth"].as_u64()));
+            }
+            counts
+        };
+        assert_eq!(letters(40).await, [1, 1, 0].map(Some));
+        drop(consumers);
+        assert_eq!(letters(80).await, [Some(0); 3]);
+    });
 }
 
 #[test]

@@ -67,6 +67,27 @@ fn the_preview_of_unused_counts_the_channels_that_would_go() {
 }
 
 #[test]
+fn the_preview_of_unused_goes_by_the_consumers_that_the_nodes_have_now() {
+    let mesh = Mesh::start(2);
+    let [_remote, mut leaving] = ["remote", "left"].map(|channel| mesh[1].consumer("t", channel, 0));
+    mesh[0].client().publish("t", "early");
+    leaving.send("RDY 1\n");
+    leaving.finish_messages(1);
+    drop(leaving);
+    wait::until("it has left", || {
+        mesh[1].channel_stats("t", "left").is_some_and(|it| it["client_count"] == 0)
+    });
+    wait::until("its link has ended", || {
+        mesh[0].channel_stats("t", "left").is_some_and(|it| it["in_flight_count"] == 0)
+    });
+
+    mesh[0].client().publish_all("t", &["1", "2"]);
+    let preview = asked(&mesh[0], &["policy", "set", "t/*", "unused=1h", "--dry-run"]);
+    assert_eq!(preview.stdout, "unused: 2 messages of t/left will be deleted with the channel\n");
+    assert!(preview.stderr.contains("bruit: t/left will be deleted"), "{}", preview.stderr);
+}
+
+#[test]
 fn an_old_instance_does_not_shorten_a_declared_limit_again() {
     let node = Node::start();
     for (queue, key) in [("topic=t&channel=c", "unused"), ("topic=t", "unclaimed")] {

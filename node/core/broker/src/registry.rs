@@ -50,6 +50,12 @@ pub trait Beginnings: Send + Sync {
         false
     }
 
+    /// Whether the dead letters of one of the mesh's channels move to the topic.
+    #[doc(hidden)]
+    fn takes_dead_letters(&self, _topic: &TopicName, _policies: &Policies) -> bool {
+        false
+    }
+
     /// Whether others must be asked for more channels. The topic then hides its messages from its channels until
     /// [`Topic::release`].
     fn must_ask(&self, topic: &Arc<Topic>) -> bool;

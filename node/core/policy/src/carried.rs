@@ -5,12 +5,21 @@
 
 use super::{Policies, home::SQS_HOME};
 
-const KEYS: [&str; 5] = [SQS_HOME, "sqs-echoed", "sqs-name", "sqs-options", "sqs-redrive"];
+/// The name of a queue, if that is too long for a topic.
+pub(super) const SQS_NAME: &str = "sqs-name";
+/// The queue that gets the dead letters, as `NAME` or `NAME/CHANNEL`.
+pub(super) const SQS_REDRIVE: &str = "sqs-redrive";
+const KEYS: [&str; 5] = [SQS_HOME, "sqs-echoed", SQS_NAME, "sqs-options", SQS_REDRIVE];
 /// Begins the keys that hold a queue's tags.
 const TAG_PREFIX: &str = "sqs-tag-";
 
 pub(super) fn is_carried(key: &str) -> bool {
     KEYS.contains(&key) || key.starts_with(TAG_PREFIX)
+}
+
+/// The name of the queue in a value of [`SQS_REDRIVE`].
+pub(super) fn queue_of(redrive: &str) -> &str {
+    redrive.split_once('/').map_or(redrive, |(name, _)| name)
 }
 
 impl Policies {

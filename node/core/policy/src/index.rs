@@ -8,7 +8,12 @@ use std::{
 
 use bruit_wire::SharedMap;
 
-use super::{ARRANGEMENTS, COPIES_MAX, Policy, Value, is_route, routes::Table};
+use super::{
+    ARRANGEMENTS, COPIES_MAX, Policy, Value,
+    carried::{SQS_REDRIVE, queue_of},
+    is_route,
+    routes::Table,
+};
 
 /// Up to so many policies with a `*`, trying each is quicker than looking up which may match.
 const FEW: usize = 8;
@@ -34,6 +39,8 @@ pub(super) struct Index {
     pub(super) unused: isize,
     /// The pattern and the limit of each quota.
     pub(super) quotas: Arc<Vec<(String, u64)>>,
+    /// How many policies move dead letters, by the name of the target and the pattern of the source.
+    pub(super) moves: SharedMap<(Arc<str>, Arc<str>), isize>,
     /// Routes are kept apart: thousands may be about one topic, and none decides anything else.
     pub(super) routes: Table,
 }
@@ -112,6 +119,10 @@ impl Index {
                 Value::Expire(..) | Value::MaxDepth(..) => self.bounds += step,
                 Value::Unclaimed(Some(_)) => self.unclaimed += step,
                 Value::Unused(Some(_)) => self.unused += step,
+                Value::DeadTo(target) => self.count_move(target.as_str(), policy, step),
+                Value::Carried if policy.key == SQS_REDRIVE => {
+                    self.count_move(queue_of(&policy.value), policy, step)
+                }
                 Value::Quota(limit) => {
                     let quotas = Arc::make_mut(&mut self.quotas);
                     let quota = (policy.pattern.clone(), *limit);
@@ -123,6 +134,12 @@ impl Index {
                 _ => {}
             }
         }
+    }
+
+    fn count_move(&mut self, target: &str, policy: &Policy, step: isize) {
+        let key = (target.into(), policy.pattern.as_str().into());
+        let count = self.moves.get(&key).unwrap_or(&0) + step;
+        self.moves.set(key, (count > 0).then_some(count));
     }
 
     /// The most copies that any of them asks for.

@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use super::{Policies, TIME_MAX, Value, span};
+use super::{
+    Policies, TIME_MAX, Value,
+    carried::{SQS_NAME, SQS_REDRIVE, queue_of},
+    named_topic, span,
+};
 
 pub const UNCLAIMED: &str = "unclaimed";
 pub const UNUSED: &str = "unused";
@@ -36,6 +40,33 @@ impl Policies {
     pub const fn have_unclaimed(&self) -> bool {
         self.index.unclaimed > 0
     }
+
+    /// Whether a channel's `unused`, or else the topic's `unclaimed`, comes from a pattern that does not name the topic.
+    pub fn has_wide_limit(&self, topic: &str, channel: Option<&str>) -> bool {
+        let key = if channel.is_some() { UNUSED } else { UNCLAIMED };
+        let mut candidates = self.index.candidates(topic).map(|(policy, _)| policy);
+        let deciding = candidates.find(|policy| policy.key == key && policy.is_about(topic, channel));
+        deciding.is_some_and(|policy| named_topic(&policy.pattern).is_none())
+    }
+
+    /// The patterns of the channels whose dead letters may move to a topic, by `dead-to` or by SQS's redrive policy.
+    pub fn dead_letter_sources<'a>(&'a self, topic: &'a str) -> impl Iterator<Item = &'a str> {
+        [Some(topic), self.long_name(topic)].into_iter().flatten().flat_map(|name| {
+            let moves = self.index.moves.starting_at(&(name.into(), "".into())).map(|(key, _)| key);
+            moves.take_while(move |(target, _)| **target == *name).map(|(_, pattern)| &**pattern)
+        })
+    }
+
+    /// Whether the dead letters of a channel do move to a topic.
+    pub fn moves_dead_letters(&self, (source, channel): (&str, &str), topic: &str) -> bool {
+        let redriven = || self.text(source, channel, SQS_REDRIVE).map(queue_of);
+        let target = self.dead_to(source, channel).map(|it| it.as_str()).or_else(redriven);
+        target.is_some_and(|target| target == topic || Some(target) == self.long_name(topic))
+    }
+
+    fn long_name(&self, topic: &str) -> Option<&str> {
+        self.text(topic, "sqs", SQS_NAME)
+    }
 }
 
 /// Read a time, or `off`, which exempts some of the names that a wider pattern matches.
@@ -62,6 +93,25 @@ mod tests {
 
         let changed = policies.with_topics([("t", vec![policy("t/audit unused off")])].into_iter());
         assert!(policies.have_unused() && !changed.have_unused() && changed.have_unclaimed());
+    }
+
+    #[test]
+    fn the_targets_of_dead_letters_are_found_by_any_of_their_names() {
+        let all =
+            ["a/* dead-to failed", "a/c dead-to other", "b/sqs sqs-redrive long/c", "cut/sqs sqs-name long"];
+        let policies = Policies::new(all.into_iter().map(policy));
+        let sources = |topic| Vec::from_iter(policies.dead_letter_sources(topic));
+        assert_eq!(["failed", "cut", "fail"].map(sources), [vec!["a/*"], vec!["b/sqs"], vec![]]);
+
+        let moves = |(source, channel, topic)| policies.moves_dead_letters((source, channel), topic);
+        assert_eq!(
+            [("a", "d", "failed"), ("a", "c", "failed"), ("b", "sqs", "cut")].map(moves),
+            [true, false, true]
+        );
+        assert_eq!(
+            policies.with_topics([("a", vec![])].into_iter()).dead_letter_sources("failed").count(),
+            0
+        );
     }
 
     #[test]

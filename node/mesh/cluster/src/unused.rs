@@ -19,7 +19,8 @@ mod uses;
 
 use std::sync::Arc;
 
-use bruit_gossip::{Input, Interest, Name};
+use bruit_broker::{Policies, named_topic};
+use bruit_gossip::{Input, Interest, Name, View};
 use parking_lot::Mutex;
 
 use self::{idleness::Idleness, quorum::Quorum, uses::Uses};
@@ -44,6 +45,21 @@ pub trait Hooks: Send + Sync {
 
     /// That is over.
     fn resumed(&self);
+}
+
+/// Whether the dead letters of some channel move to a topic. They wait there for a person, so a
+/// [wide limit](Policies::has_wide_limit) spares that topic until the channel has gone.
+#[doc(hidden)]
+pub fn takes_dead_letters(view: &View, policies: &Policies, topic: &str) -> bool {
+    let is_source = |source: &str| {
+        view.lasting_channels(source)
+            .iter()
+            .any(|it| policies.moves_dead_letters((source, it.as_str()), topic))
+    };
+    policies.dead_letter_sources(topic).any(|pattern| match named_topic(pattern) {
+        Some(source) => is_source(source),
+        None => view.topics().iter().any(|source| is_source(source.as_str())),
+    })
 }
 
 /// The policy's state at one node.

@@ -13,8 +13,8 @@ mod registry;
 
 use std::sync::Arc;
 
-use bruit_broker::{Beginnings, Broker, Topic};
-use bruit_cluster::MeshHandle;
+use bruit_broker::{Beginnings, Broker, Policies, Topic};
+use bruit_cluster::{MeshHandle, unused::takes_dead_letters};
 use bruit_config::{Config, NSQ_VERSION, Ports};
 use bruit_env::{Env, exit::Exiting};
 use bruit_gossip::{Name, View};
@@ -95,6 +95,10 @@ impl Beginnings for KnownChannels {
 
     fn has_ephemeral_channels(&self, topic: &TopicName) -> bool {
         self.mesh.borrow().has_ephemeral_channels(topic.as_str())
+    }
+
+    fn takes_dead_letters(&self, topic: &TopicName, policies: &Policies) -> bool {
+        takes_dead_letters(&self.mesh.borrow(), policies, topic.as_str())
     }
 
     fn must_ask(&self, topic: &Arc<Topic>) -> bool {

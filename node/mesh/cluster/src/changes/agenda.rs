@@ -20,6 +20,8 @@ pub(crate) struct Agenda {
     pub(crate) to_follow: BTreeSet<Name>,
     /// Names whose deletion a barrier has just brought. Its user is still waiting.
     pub(crate) deleted_in_time: BTreeSet<Name>,
+    /// The channels under the policy `unused` that were in use here at its last scan.
+    pub(crate) in_use: BTreeSet<Name>,
     /// Whether a command has left entries in the catalogue since the last review of contact.
     pub(crate) has_heard_command: bool,
     /// Creations that this node has made up for, and the others have yet to be told of.

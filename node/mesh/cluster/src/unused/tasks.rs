@@ -60,6 +60,7 @@ async fn watch(unused: &Unused, hooks: &dyn Hooks) {
             let _ = timeout(TICK.min(scan_at - Instant::now()), core.view_after(shown)).await;
         }
         unused.known.lock().forget();
+        unused.changes.agenda.lock().in_use.clear();
     }
 }
 

@@ -14,6 +14,7 @@ use super::{
     Unused,
     idleness::{Idleness, Watched},
     quorum::{Node, Voters},
+    takes_dead_letters,
 };
 use crate::{
     core::Core,
@@ -102,7 +103,7 @@ pub(crate) fn voters(unused: &Unused, view: &View) -> Voters {
 /// Find the channels under the policy, and which of them are in use here. Return how many names that has looked at.
 pub(crate) fn scan(unused: &Unused, is_pushed: impl Fn(&Name) -> bool) -> usize {
     let core = &unused.core;
-    let view = core.view();
+    let (view, policies) = (core.view(), core.broker.policies());
     let (mut all, mut in_use, mut count) = (BTreeMap::new(), Vec::new(), 0);
     for topic in view.topics() {
         let channels = view.lasting_channels(topic.as_str());
@@ -113,7 +114,11 @@ pub(crate) fn scan(unused: &Unused, is_pushed: impl Fn(&Name) -> bool) -> usize 
         let spared = BTreeSet::from_iter(sources.filter_map(|it| dead_letter_channel(&topic, it)));
 
         let logs = core.broker.topics_named(topic.as_str());
+        let takes_letters = takes_dead_letters(&view, &policies, topic.as_str());
         for channel in channels.into_iter().filter(|it| !spared.contains(it)) {
+            if takes_letters && policies.has_wide_limit(topic.as_str(), Some(channel.as_str())) {
+                continue;
+            }
             let name = Name::channel(topic.clone(), channel);
             let Some(watched) = watched(core, &name) else { continue };
             if logs.iter().any(|log| is_used_in(log, &name)) || is_pushed(&name) {
@@ -123,6 +128,7 @@ pub(crate) fn scan(unused: &Unused, is_pushed: impl Fn(&Name) -> bool) -> usize 
         }
     }
 
+    unused.changes.agenda.lock().in_use = in_use.iter().cloned().collect();
     // New channels count from this look.
     let _ = look(unused);
     let mut known = unused.known.lock();

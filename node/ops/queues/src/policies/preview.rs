@@ -3,11 +3,14 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bruit_access::http_client::escaped;
-use bruit_broker::{Broker, Loss, Policies, Policy, Sifted, Topic, Trial, is_route, is_source, plain_key};
+use bruit_broker::{
+    Broker, Loss, Policies, Policy, Sifted, Topic, Trial, UNUSED, is_route, is_source, plain_key,
+};
 use bruit_cluster::{
     ask::{At, INTERACTIVE, Missing, Request, SCAN, Who},
     policies::{self, Setting},
 };
+use bruit_gossip::View;
 use bruit_wire::{
     auth::{Grant, Scope},
     human::{counted, grouped},
@@ -19,7 +22,7 @@ use super::{
     route_effects::{bypassed_quota, refusing_behind},
     sifting::{self, Lost},
     source::Source,
-    unattended,
+    unattended::{self, Attendance, Consumers},
 };
 use crate::{error::Error, messages::Reach, queues::Queues};
 
@@ -48,6 +51,9 @@ pub struct Losses {
     /// Warnings for the user, as sentences without a full stop.
     #[serde(default)]
     pub notes: Vec<String>,
+    /// Only between nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    attendance: Option<Attendance>,
 }
 
 /// Who gets to see a preview or a warning.
@@ -80,20 +86,39 @@ impl Queues {
         let setting = source.read(&super::checks::meant(&self.node.mesh.view(), typed, source))?;
         self.check_setting(&setting, source)?;
 
-        let mut report = self.preview_here(&setting, viewer.grant).await;
+        let view = self.node.mesh.current_view().await;
+        let (before, after) = self.policies_around(&setting, &view);
+        let mut report = self.preview_here(&setting, &view, (&before, &after)).await;
+        let mut consumers = Consumers::default();
+        report.attendance.take().into_iter().for_each(|mine| consumers.add(&self.node.mesh.name(), mine));
+        let mut unasked = None;
         if reach == Reach::Mesh {
             let answers = self.node.mesh.request(Who::All, &PreviewRequest(&setting), SCAN).await;
-            answers.nodes.into_iter().for_each(|theirs| report.add(theirs.value));
+            for At { at, value: mut theirs } in answers.nodes {
+                theirs.attendance.take().into_iter().for_each(|it| consumers.add(&at, it));
+                report.add(theirs);
+            }
             // A note names the nodes that refuse the question because they do not know the policy.
-            let view = self.node.mesh.view();
             let unanswered = answers
                 .missing
                 .into_iter()
                 .filter(|it| !unattended::ignores(&view, it.at.node, &setting.key));
             let missing = self.away_with_topics_of(&setting).into_iter().chain(unanswered);
             report.missing = BTreeMap::from_iter(missing.map(|it| (it.at.node, it))).into_values().collect();
-            report.notes.extend(self.note_on_unasked(&setting, &report.missing));
+            unasked = self.note_on_unasked(&setting, &report.missing);
         }
+        report.losses.extend(consumers.losses(&view));
+        if let Some(policy) = setting.policy() {
+            report.notes = notes::before_setting(&policy, &view, &after, viewer.grant);
+            report.notes.extend(unattended::notes(
+                &policy,
+                &view,
+                &after,
+                &consumers,
+                self.node.mesh.pause_test(),
+            ));
+        }
+        report.notes.extend(unasked);
         withhold_bodies(viewer, &setting, &mut report);
         if let Some(trial) = setting.policy().filter(|it| !is_route(&it.key)).as_ref().and_then(Trial::of) {
             report.notes.extend(notes_on_trial(&setting.key, &trial, &report));
@@ -159,34 +184,48 @@ impl Queues {
         Ok(match setting.policy().filter(|it| is_route(&it.key)) {
             // A route drops nothing, and there may be many thousands to compare.
             Some(route) => Losses { keyed: self.try_route_here(&route).await, ..Losses::default() },
-            None => self.preview_here(&setting, None).await,
+            None => {
+                let view = self.node.mesh.current_view().await;
+                let (before, after) = self.policies_around(&setting, &view);
+                self.preview_here(&setting, &view, (&before, &after)).await
+            }
         })
     }
 
-    async fn preview_here(&self, setting: &Setting, grant: Option<&Grant>) -> Losses {
-        let node = &self.node;
-        let view = node.mesh.current_view().await;
-        let in_force = || policies::of(&view, &node.config.policies);
+    /// All policies before and after a setting.
+    fn policies_around(&self, setting: &Setting, view: &View) -> (Policies, Policies) {
+        let in_force = || policies::of(view, &self.node.config.policies);
         let others = in_force().filter(|it| it.pattern != setting.pattern || it.key != setting.key);
-        let (before, after) = (Policies::new(in_force()), Policies::new(others.chain(setting.policy())));
+        (Policies::new(in_force()), Policies::new(others.chain(setting.policy())))
+    }
+
+    async fn preview_here(
+        &self,
+        setting: &Setting,
+        view: &View,
+        (before, after): (&Policies, &Policies),
+    ) -> Losses {
+        let node = &self.node;
         let topics = self.topics_to_try();
 
-        let mut found = node.broker.losses(&topics, &after).await;
+        let mut found = node.broker.losses(&topics, after).await;
         // A node that has just started retains all history for a while. That it ceases to is not this change's doing.
         let retention = |policies: &Policies, topic: &str| {
-            (policies.keep(topic), policies.history(topic), policies.unclaimed(topic))
+            let unclaimed = (policies.unclaimed(topic), policies.has_wide_limit(topic, None));
+            (policies.keep(topic), policies.history(topic), unclaimed)
         };
         found.retain(|it| {
             it.channel.is_some()
-                || retention(&before, it.topic.as_str()) != retention(&after, it.topic.as_str())
+                || retention(before, it.topic.as_str()) != retention(after, it.topic.as_str())
         });
-        found.extend(unattended::losses(&topics, &view, &before, &after));
-        let (filtered, filtered_more) = sifting::filtered(&topics, &before, &after).await;
+        let (unconsumed, attendance) = unattended::losses(node, &topics, view, (before, after));
+        let (filtered, filtered_more) = sifting::filtered(&topics, before, after).await;
 
         let here = |value| At { at: node.mesh.name(), value };
         let lost = |Loss { topic, channel, messages, dead }| here(Lost { topic, channel, messages, dead });
         let mut report = Losses {
-            losses: found.into_iter().map(lost).collect(),
+            losses: found.into_iter().map(lost).chain(unconsumed.into_iter().map(here)).collect(),
+            attendance: (plain_key(&setting.key) == UNUSED).then_some(attendance),
             filtered: filtered.into_iter().map(here).collect(),
             filtered_more,
             ..Losses::default()
@@ -194,8 +233,6 @@ impl Queues {
         if let Some(policy) = setting.policy() {
             report.only = Broker::sift(&topics, &policy).await;
             report.keyed = sifting::keyed(&topics, &policy).await;
-            report.notes = notes::before_setting(&policy, &view, &after, grant);
-            report.notes.extend(unattended::notes(&policy, &view, &after, node.mesh.pause_test()));
             report.value = Some(policy.value);
         }
         report

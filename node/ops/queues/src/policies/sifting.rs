@@ -15,7 +15,7 @@ const WAITING_MAX: (usize, usize) = (20_000, 4 << 20);
 const LATEST_MAX: (u64, usize) = (1000, 4 << 20);
 
 /// Messages that a change of policies takes out of a queue.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct Lost {
     pub topic: String,
     /// `None` for the topic's retained history, or what waits for its first channel.

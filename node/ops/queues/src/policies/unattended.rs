@@ -1,36 +1,90 @@
 //! What the policies `unused` and `unclaimed` would do, for a preview.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
-use bruit_broker::{Loss, Policies, Policy, Topic, UNCLAIMED, UNUSED, is_dead_letter_channel, plain_key};
-use bruit_cluster::ask::NodeName;
+use bruit_broker::{Policies, Policy, Topic, UNCLAIMED, UNUSED, is_dead_letter_channel, plain_key};
+use bruit_cluster::{
+    ask::{At, NodeName},
+    unused::takes_dead_letters,
+};
 use bruit_gossip::{Capability, Name, NodeId, View};
+use bruit_parts::NodeParts;
+use serde::{Deserialize, Serialize};
+
+use super::sifting::Lost;
 
 /// How many older nodes a note names. It counts the rest.
 const NAMED_MAX: usize = 10;
 
+/// One node's part in a preview of `unused`, beyond the losses of which it is sure.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Attendance {
+    /// The channels with a limit that have a consumer there, as `TOPIC/CHANNEL`.
+    consumed: BTreeSet<String>,
+    /// The losses of channels for which some node announces a consumer. That may have left half a minute ago.
+    doubtful: Vec<Lost>,
+}
+
+/// What the nodes have said of their consumers.
+#[derive(Default)]
+pub(super) struct Consumers {
+    /// Earlier releases do not say, so their announcements count.
+    asked: BTreeSet<NodeId>,
+    consumed: BTreeSet<String>,
+    doubtful: Vec<At<Lost>>,
+}
+
+impl Consumers {
+    pub(super) fn add(&mut self, at: &NodeName, Attendance { consumed, doubtful }: Attendance) {
+        self.asked.insert(at.node);
+        self.consumed.extend(consumed);
+        self.doubtful.extend(doubtful.into_iter().map(|value| At { at: at.clone(), value }));
+    }
+
+    fn have(&self, view: &View, topic: &str, channel: &str) -> bool {
+        self.consumed.contains(&format!("{topic}/{channel}"))
+            || view.consumers(topic, channel).iter().any(|it| !self.asked.contains(&it.peer.id))
+    }
+
+    /// The doubtful losses whose channels have turned out to have no consumer.
+    pub(super) fn losses(&self, view: &View) -> impl Iterator<Item = At<Lost>> {
+        let is_lost = |Lost { topic, channel, .. }: &Lost| {
+            !self.have(view, topic, channel.as_deref().unwrap_or_default())
+        };
+        self.doubtful.iter().filter(move |it| is_lost(&it.value)).cloned()
+    }
+}
+
 /// The messages of the channels that have no consumer, and that `unused` deletes sooner `after` a change than `before`.
-pub(super) fn losses(topics: &[Arc<Topic>], view: &View, before: &Policies, after: &Policies) -> Vec<Loss> {
-    let mut losses = Vec::new();
-    for topic in topics.iter().filter(|topic| after.have_unused() && !topic.stats().paused) {
-        for channel in topic.unfinished_channels() {
-            let (topic, name, stats) = (topic.name().as_str(), channel.name().as_str(), channel.stats());
-            let is_sooner = after
-                .unused(topic, name)
-                .is_some_and(|new| before.unused(topic, name).is_none_or(|old| new < old));
-            let is_used = stats.paused || stats.client_count + stats.relay_client_count > 0;
-            if is_sooner && !is_used && view.consumers(topic, name).is_empty() {
-                let messages = channel.unfinished();
-                losses.push(Loss {
-                    topic: topic.to_owned(),
-                    channel: Some(name.to_owned()),
-                    messages,
-                    dead: false,
-                });
+pub(super) fn losses(
+    node: &NodeParts,
+    topics: &[Arc<Topic>],
+    view: &View,
+    (before, after): (&Policies, &Policies),
+) -> (Vec<Lost>, Attendance) {
+    let (mut losses, mut attendance) = (Vec::new(), Attendance::default());
+    for log in topics.iter().filter(|topic| after.have_unused() && !topic.stats().paused) {
+        let takes_letters = takes_dead_letters(view, after, log.name().as_str());
+        for channel in log.channels() {
+            let (topic, name, stats) = (log.name().as_str(), channel.name().as_str(), channel.stats());
+            let Some(limit) = after.unused(topic, name) else { continue };
+            if stats.client_count > 0 || node.watch.pushes.has(log.name(), channel.name()) {
+                attendance.consumed.insert(format!("{topic}/{name}"));
+                continue;
+            }
+
+            let is_spared = |policies: &Policies| takes_letters && policies.has_wide_limit(topic, Some(name));
+            let is_sooner = is_spared(before) || before.unused(topic, name).is_none_or(|old| limit < old);
+            let messages = channel.unfinished();
+            if is_sooner && !is_spared(after) && !stats.paused && messages > 0 {
+                let lost =
+                    Lost { topic: topic.to_owned(), channel: Some(name.to_owned()), messages, dead: false };
+                let is_announced = stats.relay_client_count > 0 || !view.consumers(topic, name).is_empty();
+                if is_announced { &mut attendance.doubtful } else { &mut losses }.push(lost);
             }
         }
     }
-    losses
+    (losses, attendance)
 }
 
 /// What to know before either policy is set. `after` has it already.
@@ -38,12 +92,13 @@ pub(super) fn notes(
     policy: &Policy,
     view: &View,
     after: &Policies,
+    consumers: &Consumers,
     is_paused: impl Fn(&Name) -> bool,
 ) -> Vec<String> {
     let key = plain_key(&policy.key);
     let (mut notes, beside_older) = match key {
         _ if policy.value == "off" => return Vec::new(),
-        UNUSED => (notes_on_unused(policy, view, after, is_paused), "no channel is deleted"),
+        UNUSED => (notes_on_unused(policy, view, after, consumers, is_paused), "no channel is deleted"),
         UNCLAIMED => (Vec::from_iter(note_on_unclaimed(policy, view)), "the backlog there stays"),
         _ => return Vec::new(),
     };
@@ -76,6 +131,7 @@ fn notes_on_unused(
     policy: &Policy,
     view: &View,
     after: &Policies,
+    consumers: &Consumers,
     is_paused: impl Fn(&Name) -> bool,
 ) -> Vec<String> {
     if policy.pattern.split('/').any(|name| name.ends_with("#ephemeral")) {
@@ -88,8 +144,11 @@ fn notes_on_unused(
     let (mut idle, mut unbounded) = (Vec::new(), None);
     for name in view.topics().iter().filter(|it| policy.matches_topic(it.as_str())) {
         let topic = name.as_str();
+        let takes_letters = takes_dead_letters(view, after, topic);
         let (limited, others): (Vec<_>, Vec<_>) = view.lasting_channels(topic).into_iter().partition(|it| {
-            policy.is_about(topic, Some(it.as_str())) && after.unused(topic, it.as_str()).is_some()
+            policy.is_about(topic, Some(it.as_str()))
+                && after.unused(topic, it.as_str()).is_some()
+                && !(takes_letters && after.has_wide_limit(topic, Some(it.as_str())))
         });
         if !limited.is_empty()
             && others.iter().all(is_dead_letter_channel)
@@ -101,8 +160,7 @@ fn notes_on_unused(
             continue;
         }
         let unused = limited.into_iter().filter(|it| {
-            view.consumers(topic, it.as_str()).is_empty()
-                && !is_paused(&Name::channel(name.clone(), it.clone()))
+            !consumers.have(view, topic, it.as_str()) && !is_paused(&Name::channel(name.clone(), it.clone()))
         });
         idle.extend(unused.map(|channel| format!("{topic}/{channel}")));
     }

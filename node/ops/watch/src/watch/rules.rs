@@ -17,12 +17,17 @@ impl TopicRow {
         self.diagnose_under(alarms, &Policies::default());
     }
 
-    /// The same, but a topic with the policy `unclaimed` is expected to do without channels.
+    /// The same, but a topic with the policy `unclaimed` is expected to do without channels, unless that spares its dead letters.
     #[doc(hidden)]
     pub fn diagnose_under(&mut self, alarms: &Alarms, policies: &Policies) {
         let has_no_reader = !self.paused && self.channel_count == 0 && self.channels.is_empty();
         let is_unread = has_no_reader && self.depth > 0 && self.oldest_ms > Some(millis(alarms.unread));
-        self.trouble = (is_unread && policies.unclaimed(&self.topic).is_none()).then_some(Trouble::Unread);
+        let keeps_letters = || {
+            policies.has_wide_limit(&self.topic, None)
+                && policies.dead_letter_sources(&self.topic).next().is_some()
+        };
+        let is_unbounded = || policies.unclaimed(&self.topic).is_none() || keeps_letters();
+        self.trouble = (is_unread && is_unbounded()).then_some(Trouble::Unread);
         let waits = Vec::from_iter(self.channels.iter().map(|channel| Wait::of(self, channel)));
         for (channel, wait) in self.channels.iter_mut().zip(waits) {
             channel.wait = wait;

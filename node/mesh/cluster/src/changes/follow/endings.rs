@@ -5,13 +5,15 @@
 //! | a topic | it goes | it stays, as a publish would have made it again |
 //! | dead letters | they go | they stay, as a death would have made their channel again |
 //! | a channel | it goes | it stays if it is made again, which its consumers get a moment for |
+//!
+//! A channel that the policy `unused` has deleted while it was in use here is made again at once.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bruit_broker::{Channel, Topic, is_dead_letter_channel};
 use bruit_gossip::{Input, LocalChange, LocalWhat, Name, Verb};
 
-use super::{cuts, strangers::DeletedChannels};
+use super::{cuts, revivals, strangers::DeletedChannels};
 use crate::{changes::Changes, core::Core};
 
 /// How long a channel that was deleted without this node keeps later messages. Consumers that were still using it subscribe
@@ -30,6 +32,8 @@ struct Ending {
     number: u64,
     /// When its consumers were closed.
     since: Option<Duration>,
+    /// Whether it is a channel that was in use at this node when the deletion came.
+    was_in_use: bool,
 }
 
 /// How a deletion has come.
@@ -44,11 +48,14 @@ enum Arrival {
 impl Endings {
     pub(crate) fn add(&mut self, changes: &Changes, name: Name, number: u64) {
         changes.agenda.lock().to_follow.insert(name.clone());
-        for channel in channels_of(&changes.core, &name) {
+        let channels = channels_of(&changes.core, &name);
+        for channel in &channels {
             let channel = Name::channel(name.topic.clone(), channel.name().clone());
             self.deleted_channels.add(channel, changes.core.now().elapsed);
         }
-        self.queues.insert(name, Ending { number, since: None });
+        let has_consumer = name.channel.is_some() && channels.iter().any(|it| it.stats().client_count > 0);
+        let was_in_use = has_consumer || changes.agenda.lock().in_use.contains(&name);
+        self.queues.insert(name, Ending { number, since: None, was_in_use });
     }
 
     pub(super) fn follow(&mut self, changes: &Changes) {
@@ -71,13 +78,21 @@ impl Ending {
             // Gossip has overtaken the barrier.
             return false;
         }
+        let keeps_consumers =
+            self.was_in_use && !is_in_time && core.state.lock().mesh.was_deleted_as_unused(name);
         let now = core.now().elapsed;
         let since = *self.since.get_or_insert_with(|| {
             // A topic that is made from now on must not begin with deleted channels.
             changes.show();
-            channels_of(core, name).iter().for_each(|channel| channel.close_consumers());
+            if !keeps_consumers {
+                channels_of(core, name).iter().for_each(|channel| channel.close_consumers());
+            }
             now
         });
+        // At every look, since the policy's note may come after its deletion.
+        if keeps_consumers && !core.exists(name) {
+            revivals::create_late(changes, name, Verb::Create);
+        }
 
         let late = if now < since + SECOND_THOUGHTS { Arrival::Lately } else { Arrival::Earlier };
         let arrival = if is_in_time { Arrival::InTime } else { late };
