@@ -48,7 +48,9 @@ impl<'a> Examiner<'a> {
             let left = span(deadline - now);
             format!("{queue}: its consumer has up to {left} to notice that its node has lost power")
         };
-        deadlines.map(explain).collect()
+        let held_ms = self.board.ledger.lock().outside.held_until.saturating_sub(now);
+        let held = (held_ms > 0).then(|| format!("a late repeat comes in {}", span(held_ms)));
+        deadlines.map(explain).chain(held).collect()
     }
 
     /// Wait for the channels whose consumers may be right not to have noticed a dead host yet. The time that this has
@@ -119,6 +121,14 @@ impl<'a> Examiner<'a> {
         let _ = timeout(UNTIL_KILLED.saturating_sub(since), cut_short.told()).await;
     }
 
+    /// Wait until the messages that are held back are due. That does not count against the time to catch up.
+    pub(crate) async fn wait_for_late_repeats(self, cut_short: &Exiting) {
+        let due = self.board.ledger.lock().outside.held_until;
+        if let Some(left_ms) = due.checked_sub(self.board.clock()).filter(|left| *left > 0) {
+            let _ = timeout(Duration::from_millis(left_ms) + POLL_INTERVAL, cut_short.told()).await;
+        }
+    }
+
     /// `jobs` ends with a kill of the program's node. Some of NSQ's libraries reconnect only after a minute, which would
     /// leave them no time to catch up.
     async fn wait_for_subscriber(self, latest: Instant, cut_short: &Exiting) {
@@ -174,13 +184,21 @@ impl<'a> Examiner<'a> {
         self.board.ledger.lock().outside.has_check = true;
     }
 
+    /// Note, before the faults begin, that the program is to exit by itself.
+    #[doc(hidden)]
+    pub fn note_wait(self) {
+        self.board.ledger.lock().outside.ends_itself = true;
+    }
+
     /// [Terminate](Program::terminate) the program, and record how it takes that.
     #[doc(hidden)]
     pub async fn terminate(self, program: &Program) -> Option<ExitStatus> {
         if !program.is_running() {
             return program.terminate().await;
         }
-        let too_late = self.board.clock() + GRACE_PERIOD.saturating_sub(LONG_POLL).as_millis() as u64;
+        let now = self.board.clock();
+        self.board.ledger.lock().outside.sigterms.push(now);
+        let too_late = now + GRACE_PERIOD.saturating_sub(LONG_POLL).as_millis() as u64;
         let mut ending = pin!(program.terminate());
         // Its connections have to be looked at before it is killed.
         let (goes_on, status) = match timeout(GRACE_PERIOD.saturating_sub(POLL_INTERVAL), &mut ending).await {

@@ -29,6 +29,13 @@ impl Exchange {
         extend(&mut self.request, bytes, request)
     }
 
+    /// How many bytes have come of a request that is not whole yet. `None` if its client waits before it sends the rest.
+    pub(crate) fn partial_request(&self) -> Option<usize> {
+        const EXPECT: &[u8] = b"100-continue";
+        let bytes = self.request.as_ref()?;
+        (!bytes.windows(EXPECT.len()).any(|it| it.eq_ignore_ascii_case(EXPECT))).then_some(bytes.len())
+    }
+
     /// Add what the server has sent. Return the answer once it is whole.
     pub(crate) fn answered(&mut self, bytes: &[u8]) -> Option<Response<Vec<u8>>> {
         // The body of the request is still to come.

@@ -22,6 +22,7 @@ use crate::{
     lost_ack::LostAck,
     operations::{Operation, Subscription, Verb},
     outside::{KEY_HEADER, Phase, Redelivery, Via},
+    passage::HELD_MAX,
     sqs::{
         Call,
         tap::{Asked, Recorder},
@@ -44,6 +45,17 @@ pub(crate) struct HttpTap {
     /// The topic and the key of each message that the user's program is publishing.
     keys: Vec<(String, String)>,
     lost_ack: Option<LostAck>,
+    /// Whether the node has got the beginning of a request, and whether the rest is awaited before it gets any.
+    has_passed_part: bool,
+    holds_request: bool,
+    spoiled: Option<Spoiled>,
+}
+
+/// How far a batch has come of which one entry is to fail.
+enum Spoiled {
+    Request(Vec<u8>),
+    Sent,
+    Response(Vec<u8>),
 }
 
 /// A request whose answer matters.
@@ -79,6 +91,9 @@ impl HttpTap {
             awaited: None,
             keys: Vec::new(),
             lost_ack: None,
+            has_passed_part: false,
+            holds_request: false,
+            spoiled: None,
         }
     }
 
@@ -88,14 +103,22 @@ impl HttpTap {
         self.keys.clear();
         let Some(topic) = parameter(request, "topic").filter(|_| request.method() == Method::POST) else {
             self.set_policy(request);
-            return Call::of(request).is_some_and(|call| self.call(&call));
+            let Some(call) = Call::of(request) else { return false };
+            if self.is_of_program() && !self.has_passed_part {
+                let batches = &mut self.board.ledger.lock().outside.partial_batches;
+                self.spoiled = batches.spoil(&call, request).map(Spoiled::Request);
+            }
+            return self.call(&call);
         };
         let queue = parameter(request, "channel").map(|channel| format!("{topic}/{channel}"));
         match (request.uri().path(), queue) {
             ("/pub" | "/publish", _) => self.publish(&topic, &[only_entry(request)]),
             ("/publish/batch", _) => self.publish(&topic, &batch::parse(request.body()).unwrap_or_default()),
             ("/publish/check", _) => self.awaited = Some(Awaited::Check),
-            ("/mpub", _) => self.board.ledger.lock().attempts_at(&self.board.plan, &topic).note_unread(),
+            ("/mpub", _) => {
+                self.note_publish();
+                self.board.ledger.lock().attempts_at(&self.board.plan, &topic).note_unread();
+            }
             ("/nack", Some(queue)) if self.is_of_program() => self.nack(&queue, request),
             ("/declare", queue) => self.declare(&topic, queue, request),
             ("/pull", Some(queue)) => {
@@ -142,6 +165,12 @@ impl HttpTap {
         }
     }
 
+    fn note_publish(&self) {
+        if self.is_of_program() {
+            self.board.ledger.lock().outside.note_publish(self.connection);
+        }
+    }
+
     /// Record the keys under which the user's program publishes.
     fn note_keys(&mut self, topic: &str, entries: &[Entry]) {
         let (plan, now) = (&self.board.plan, self.board.clock());
@@ -160,6 +189,7 @@ impl HttpTap {
     }
 
     fn publish(&mut self, topic: &str, entries: &[Entry]) {
+        self.note_publish();
         if self.is_of_program() {
             self.note_keys(topic, entries);
         }
@@ -257,7 +287,8 @@ impl HttpTap {
         let mut asked = self.recorder(&mut self.board.ledger.lock(), now).request(call);
         match &mut asked {
             Some(Asked::Send { topic, .. }) => {
-                self.describe(|client| client.publishes.extend([topic.clone()]))
+                self.note_publish();
+                self.describe(|client| client.publishes.extend([topic.clone()]));
             }
             Some(Asked::Receive { queue }) => self.consumes(queue),
             Some(Asked::Finish { queue, lost }) => {
@@ -300,6 +331,9 @@ impl HttpTap {
         let (now, status) = (self.board.clock(), answer.status());
         let json = || serde_json::from_slice::<serde_json::Value>(answer.body()).unwrap_or_default();
         let mut ledger = self.board.ledger.lock();
+        if self.spoiled.is_some() {
+            self.spoiled = Some(Spoiled::Response(ledger.outside.partial_batches.respond(answer)));
+        }
         for name in self.keys.drain(..) {
             ledger
                 .outside
@@ -392,14 +426,28 @@ impl HttpTap {
 impl Tap for HttpTap {
     fn read_from_client(&mut self, bytes: &[u8]) -> bool {
         // The next process gets the push that a kill has cut off at once, as it gets what was leased.
-        if bytes.is_empty() && self.awaits_program() && self.board.ledger.lock().outside.phase == Phase::Down
+        if bytes.is_empty()
+            && self.is_push
+            && self.awaits_program()
+            && self.board.ledger.lock().outside.phase == Phase::Down
         {
             self.lost_ack = Some(LostAck::of_push(Redelivery::AtOnce));
         }
-        match self.is_push {
-            true => self.exchange.answered(bytes).is_some_and(|answer| self.answer(&answer)),
-            false => self.exchange.asked(bytes).is_some_and(|request| self.request(&request)),
+        if self.is_push {
+            return self.exchange.answered(bytes).is_some_and(|answer| self.answer(&answer));
         }
+        let Some(request) = self.exchange.asked(bytes) else {
+            let may_spoil = self.is_of_program()
+                && !self.has_passed_part
+                && self.board.ledger.lock().outside.partial_batches.are_wanted;
+            self.holds_request =
+                may_spoil && self.exchange.partial_request().is_some_and(|len| len < HELD_MAX);
+            self.has_passed_part = !self.holds_request;
+            return false;
+        };
+        let finishes = self.request(&request);
+        (self.has_passed_part, self.holds_request) = (false, false);
+        finishes
     }
 
     fn take_lost_ack(&mut self) -> Option<LostAck> {
@@ -407,7 +455,23 @@ impl Tap for HttpTap {
     }
 
     fn awaits_program(&self) -> bool {
-        matches!(self.awaited, Some(Awaited::Push { .. })) && self.is_of_program()
+        self.holds_request || (matches!(self.awaited, Some(Awaited::Push { .. })) && self.is_of_program())
+    }
+
+    fn rewrite_request(&mut self, unsent: &mut Vec<u8>) {
+        if let Some(Spoiled::Request(request)) = self.spoiled.take_if(|it| matches!(it, Spoiled::Request(_)))
+        {
+            (*unsent, self.spoiled) = (request, Some(Spoiled::Sent));
+        }
+    }
+
+    fn rewrite_response(&mut self, bytes: &mut Vec<u8>) {
+        match self.spoiled.take_if(|it| matches!(it, Spoiled::Response(_))) {
+            Some(Spoiled::Response(response)) => *bytes = response,
+            // The response is not whole yet.
+            _ if self.spoiled.is_some() => bytes.clear(),
+            _ => {}
+        }
     }
 
     fn read_from_node(&mut self, bytes: &[u8]) {

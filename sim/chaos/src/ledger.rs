@@ -17,7 +17,7 @@ use crate::{
     aliases::Aliases,
     attempts::Attempts,
     buffered::Buffered,
-    conduct::Conduct,
+    conduct::{Conduct, OUTSIDER},
     evidence::{Evidence, News, Refusal},
     fault::{Fault, Kind},
     operations::{Operation, PolicyChange, REJOIN_MS, Subscription, Verb},
@@ -386,9 +386,13 @@ impl Ledger {
             Step { at: now, party: Arc::clone(party), attempt: Some(attempts), place: self.deliveries };
         let new = || Delivered { id: *id, body: print, published, first: now, ..Delivered::default() };
         let known = self.channel(queue).entry(*id).or_insert_with(new);
-        let is_first_repeat = !known.steps.is_empty() && !std::mem::replace(&mut known.repeated, true);
+        let is_first = known.steps.is_empty();
+        let is_first_repeat = !is_first && !std::mem::replace(&mut known.repeated, true);
         known.attempts = attempts;
         known.step(step);
+        if party.client == OUTSIDER {
+            self.outside.begin_job(queue, id, print, is_first, now);
+        }
         if let Some(key) = message.headers.get(KEY_HEADER) {
             self.note_key(queue, id, key);
         }
@@ -409,6 +413,9 @@ impl Ledger {
     pub(crate) fn finished(&mut self, queue: &str, id: &Id, party: &Arc<Party>, now: u64) {
         let place = self.deliveries;
         let id = &self.aliases.first(queue, id);
+        if party.client == OUTSIDER {
+            self.outside.finish_job(queue, id, now);
+        }
         if let Some(message) = self.channel(queue).get_mut(id) {
             message.finished.get_or_insert((now, message.attempts));
             message.step(Step { at: now, party: Arc::clone(party), attempt: None, place });

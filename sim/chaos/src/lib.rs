@@ -14,6 +14,7 @@
 //!
 //! A connection's [`passage`] through the fault proxy also notes the [`conduct`] of its consumer, and the [`examiner`] completes
 //! that once the faults are over. What the user's program holds, and which of its acks are lost, is in [`outside`].
+//! A [`trap`] holds it still for a fault, and its check gets the [`history`] of each message.
 //!
 //! **Invariants:** faults affect only what this process started. During a run, only [`real`], [`socket`], [`binary`] and
 //! [`program`] touch the operating system.
@@ -40,6 +41,7 @@ pub mod fault;
 mod fault_proxy;
 mod faulty;
 mod figure;
+mod history;
 mod holding;
 mod host;
 mod http_tap;
@@ -84,6 +86,7 @@ mod staying;
 mod story;
 mod tap;
 mod traffic;
+mod trap;
 mod uses;
 mod waits;
 

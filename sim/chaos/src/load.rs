@@ -165,8 +165,9 @@ async fn produce_steadily(
             let (mut ticks, mut numbers, mut bodies) = (turn.lock().await, Vec::new(), Vec::new());
             while numbers.is_empty() {
                 ticks.tick().await;
+                let due = (began.elapsed().as_millis() as f64 * per_ms) as usize;
                 (numbers, bodies) =
-                    outbox.lock().take(producer, (began.elapsed().as_millis() as f64 * per_ms) as usize);
+                    outbox.lock().take(producer, due.min(board.plan.most_messages_of(producer)));
             }
             drop(ticks);
             // A node may hang up on a message or batch that is too large before the producer can read why.

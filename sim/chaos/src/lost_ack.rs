@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use crate::{
     ledger::{Id, Ledger, Setback},
-    outside::Redelivery,
+    outside::{LATE, Redelivery},
 };
 
 /// How the ack in the bytes that a tap has just read gets lost.
@@ -29,7 +29,13 @@ impl LostAck {
     /// Unlike a hang-up, this keeps the policy `backoff` out, which may be longer than the run.
     pub(crate) fn of_push(redelivery: Redelivery) -> Self {
         let header = format!("Retry-After: {}", redelivery.delay().as_secs());
-        Self::Refuse(last_response("503 Service Unavailable", &header, ""))
+        // After a 503, a node may spare the whole application for that long.
+        let status = if redelivery == Redelivery::Late {
+            "500 Internal Server Error"
+        } else {
+            "503 Service Unavailable"
+        };
+        Self::Refuse(last_response(status, &header, ""))
     }
 
     /// An SDK would repeat a delete that fails, and raise an error if it kept failing.
@@ -47,9 +53,10 @@ fn last_response(status: &str, header: &str, body: &str) -> Vec<u8> {
 impl Ledger {
     /// Follow the receipts that one request acknowledges, and record those that are lost.
     pub(crate) fn follow_acks<'a>(&mut self, queue: &str, receipts: impl Iterator<Item = &'a str>, now: u64) {
-        for lost in self.outside.ack(queue, receipts) {
-            if let Some(id) = self.receipts.get(lost).copied() {
-                self.note_setback(queue, &id, Setback::LostAck, now);
+        let Some((lost, redelivery)) = self.outside.ack(queue, receipts) else { return };
+        for receipt in lost {
+            if let Some(id) = self.receipts.get(receipt).copied() {
+                self.note_lost_ack(queue, &id, redelivery, now);
             }
         }
     }
@@ -57,7 +64,17 @@ impl Ledger {
     /// Follow a FIN or a 2xx of the program. If it is lost, return when its message comes again.
     pub(crate) fn loses_ack(&mut self, queue: &str, id: &Id, now: u64) -> Option<Redelivery> {
         let redelivery = self.outside.loses_acks(queue, 1)?;
-        self.note_setback(queue, id, Setback::LostAck, now);
+        self.note_lost_ack(queue, id, redelivery, now);
         Some(redelivery)
+    }
+
+    fn note_lost_ack(&mut self, queue: &str, id: &Id, redelivery: Redelivery, now: u64) {
+        self.note_setback(queue, id, Setback::LostAck, now);
+        if redelivery == Redelivery::Late {
+            self.outside.held_back.insert(*id);
+            self.outside.held_until = now + LATE.as_millis() as u64;
+            let id = String::from_utf8_lossy(id);
+            self.note(now, format!("{queue}: the ack of {id} is lost, and its repeat is held back"));
+        }
     }
 }

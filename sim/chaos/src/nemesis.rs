@@ -7,6 +7,7 @@ mod disks;
 mod drain;
 mod expire;
 mod images;
+mod jobs;
 mod moments;
 mod outage;
 mod policies;
@@ -23,7 +24,7 @@ use bruit_env::{
     exit::{self, Exiting},
 };
 use bruit_node::Config;
-use futures_util::future::try_join_all;
+use futures_util::{FutureExt, future::try_join_all};
 use http::Method;
 use serde_json::Value;
 use tokio::{
@@ -82,7 +83,7 @@ pub struct Nemesis {
     violations: parking_lot::Mutex<Violations>,
     /// Nodes start one at a time, so that each finds those before it.
     starting: Mutex<()>,
-    /// Kills of the program wait for their moments one at a time.
+    /// Faults of the program wait for their moments one at a time.
     aiming: Mutex<()>,
     /// The idle publishers of a test.
     publishers: parking_lot::Mutex<Vec<Publisher>>,
@@ -181,6 +182,7 @@ impl Nemesis {
         let outside = &mut board.ledger.lock().outside;
         outside.acks_to_lose.clear();
         outside.oks_to_lose.clear();
+        outside.partial_batches.are_wanted = false;
         Ok(())
     }
 
@@ -200,7 +202,7 @@ impl Nemesis {
         };
         let frail = (0..plan.nodes.len()).filter(|node| plan.may_hit(*node, Kind::FailDisk));
         let supervisors = try_join_all(frail.map(|node| self.revive(stage, node, &over)));
-        try_join!(biased; faults, supervisors).map(drop)
+        try_join!(biased; faults, supervisors, self.harm_first_jobs(stage, &over).map(Ok)).map(drop)
     }
 
     /// Where a node runs now, if it does.
@@ -227,6 +229,7 @@ impl Nemesis {
         let now = self.board.clock();
         self.board.ledger.lock().ended = Some(now);
         self.examiner().wait_for_restart(cut_short).await;
+        self.examiner().wait_for_late_repeats(cut_short).await;
         self.examiner().wait_for_stranded(cut_short).await;
         let observer = Observer::new(&self.board);
         observer.compare_policies(cut_short).await?;

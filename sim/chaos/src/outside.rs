@@ -10,11 +10,20 @@ use std::{
 
 use percent_encoding::percent_decode_str;
 
+use crate::{
+    ledger::Id,
+    sqs::partial::PartialBatches,
+    trap::{Trap, Workload},
+};
+
 /// The header by which bruit's clients recognise a repeat.
 pub(crate) const KEY_HEADER: &str = "idempotency-key";
 
 /// For how long a message without a lease stays away, if it is meant for the program's next process.
 pub(crate) const UNTIL_KILLED: Duration = Duration::from_secs(3);
+
+/// For how long the message of a late repeat stays away: from the beginning of `jobs` until after its end.
+pub(crate) const LATE: Duration = Duration::from_secs(35);
 
 /// Times are milliseconds since the plan began.
 #[derive(Default)]
@@ -27,12 +36,14 @@ pub(crate) struct Outside {
     pub(crate) uses_sqs: bool,
     /// Whether a command of the user's is going to check its data.
     pub(crate) has_check: bool,
+    /// Whether it is to exit by itself, as a test suite does.
+    pub(crate) ends_itself: bool,
+    pub(crate) has_published: bool,
     pub(crate) last_pull: Option<u64>,
     /// How many messages it has got.
     pub(crate) received: u64,
-    /// How many it has acknowledged: by now, and when it got the last one.
+    /// How many it has acknowledged.
     pub(crate) acked: usize,
-    pub(crate) acked_at_delivery: usize,
     /// How many of those acks were lost.
     pub(crate) lost_acks: usize,
     /// The channel of each receipt for which no node has got an answer.
@@ -45,15 +56,35 @@ pub(crate) struct Outside {
     pub(crate) was_struck: bool,
     /// The receipts whose acks never reach a node.
     pub(crate) lost: BTreeSet<String>,
-    /// The leases that are to end now, in the form of `leases`.
-    pub(crate) ending: BTreeMap<String, String>,
+    /// The leases that are to end now.
+    pub(crate) ending: Vec<Ending>,
+    /// The messages that are held back for a late repeat, and when the last of them is due.
+    pub(crate) held_back: BTreeSet<Id>,
+    pub(crate) held_until: u64,
+    pub(crate) partial_batches: PartialBatches,
+    /// By `topic/channel`.
+    pub(crate) workloads: BTreeMap<String, Workload>,
+    /// Whether the last message that it has got was no new job.
+    is_at_repeat: bool,
+    pub(crate) trap: Trap,
     /// Its publishes over HTTP, by the topic that they name and their key.
     pub(crate) publishes: BTreeMap<(String, String), Tries>,
     /// When faults have ended its process.
     pub(crate) stops: Vec<u64>,
+    /// When `kill program` has struck, and when it was sent SIGTERM.
+    pub(crate) kills: Vec<u64>,
+    pub(crate) sigterms: Vec<u64>,
     /// Whether it was still running when all was over, which a test suite is not.
     pub(crate) is_service: bool,
     pub(crate) sigterm: Sigterm,
+}
+
+/// A lease whose answer will never come.
+pub(crate) struct Ending {
+    pub(crate) receipt: String,
+    pub(crate) queue: String,
+    /// For how long its message then stays away.
+    pub(crate) delay: Duration,
 }
 
 /// How far the program has come since a fault last stopped it.
@@ -81,6 +112,8 @@ pub(crate) enum Via {
 pub(crate) enum Redelivery {
     AtOnce,
     AfterKill,
+    /// When a program with a short memory has forgotten it.
+    Late,
 }
 
 impl Redelivery {
@@ -89,6 +122,7 @@ impl Redelivery {
         match self {
             Self::AtOnce => Duration::ZERO,
             Self::AfterKill => UNTIL_KILLED,
+            Self::Late => LATE,
         }
     }
 }
@@ -137,7 +171,29 @@ impl Outside {
 
     pub(crate) const fn note_delivery(&mut self) {
         self.received += 1;
-        self.acked_at_delivery = self.acked;
+    }
+
+    /// The program gets a message with the fingerprint `body`.
+    pub(crate) fn begin_job(&mut self, queue: &str, id: &Id, body: u64, is_first_delivery: bool, now: u64) {
+        let workload = self.workloads.entry(queue.to_owned()).or_default();
+        self.is_at_repeat = !workload.begin(id, body, is_first_delivery, now);
+        if !self.is_at_repeat {
+            self.trap.meet_delivery(queue, id);
+        }
+    }
+
+    pub(crate) fn finish_job(&mut self, queue: &str, id: &Id, now: u64) {
+        if self.workloads.get_mut(queue).is_some_and(|workload| workload.finish(id, now)) {
+            self.trap.meet_ack(queue);
+        }
+    }
+
+    /// The program publishes on the connection with this number.
+    pub(crate) fn note_publish(&mut self, connection: u64) {
+        self.has_published = true;
+        if !self.is_at_repeat {
+            self.trap.meet_publish(connection);
+        }
     }
 
     pub(crate) fn note_lease(&mut self, queue: &str, receipt: &str) {
@@ -154,23 +210,28 @@ impl Outside {
         Some(redelivery)
     }
 
-    /// Follow the acks of one request. Return those that are lost now.
-    pub(crate) fn ack<'a>(&mut self, queue: &str, receipts: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
+    /// Follow the acks of one request. Return those that are lost now, and when their messages come again.
+    pub(crate) fn ack<'a>(
+        &mut self,
+        queue: &str,
+        receipts: impl Iterator<Item = &'a str>,
+    ) -> Option<(Vec<&'a str>, Redelivery)> {
         let fresh = receipts.filter(|it| !self.lost.contains(*it) && self.leases.remove(*it).is_some());
         let fresh = Vec::from_iter(fresh);
         if fresh.is_empty() {
-            return fresh;
+            return None;
         }
-        let leases = match self.loses_acks(queue, fresh.len()) {
-            None => return Vec::new(),
-            Some(Redelivery::AtOnce) => &mut self.ending,
-            Some(Redelivery::AfterKill) => &mut self.leases,
-        };
+        let redelivery = self.loses_acks(queue, fresh.len())?;
         for &receipt in &fresh {
-            leases.insert(receipt.to_owned(), queue.to_owned());
             self.lost.insert(receipt.to_owned());
+            let (receipt, queue) = (receipt.to_owned(), queue.to_owned());
+            if redelivery == Redelivery::AfterKill {
+                self.leases.insert(receipt, queue);
+            } else {
+                self.ending.push(Ending { receipt, queue, delay: redelivery.delay() });
+            }
         }
-        fresh
+        Some((fresh, redelivery))
     }
 
     /// Whether the `OK` that a topic is giving now is lost.
@@ -223,9 +284,9 @@ mod tests {
         let mut outside = Outside::default();
         outside.leases.extend(["a", "b"].map(|it| (it.to_owned(), "t/c".to_owned())));
         outside.acks_to_lose.insert("t/c".to_owned(), Redelivery::AtOnce);
-        assert!(outside.ack("t/c", "stale".split(',')).is_empty());
-        assert_eq!(outside.ack("t/c", "a".split(',')), ["a"]);
-        assert!(outside.ack("t/c", "a,b".split(',')).is_empty());
+        assert!(outside.ack("t/c", "stale".split(',')).is_none());
+        assert_eq!(outside.ack("t/c", "a".split(',')).unwrap().0, ["a"]);
+        assert!(outside.ack("t/c", "a,b".split(',')).is_none());
 
         let request = |target: &str| format!("POST {target} HTTP/1.1\r\n\r\n").into_bytes();
         for (sent, passed) in [

@@ -28,10 +28,11 @@ use crate::{
     link::CHUNK,
     lost_ack::LostAck,
     observer::Observer,
-    outside::UNTIL_KILLED,
+    outside::{Phase, UNTIL_KILLED},
     plan::Protocol,
     socket::ClientEnd,
     tap::{NsqTap, Tap},
+    trap::Trap,
 };
 
 /// How long a `disconnect` waits for its moment.
@@ -42,8 +43,10 @@ const LAST_PACKETS: Duration = Duration::from_millis(250);
 /// a small frame, and real networks do.
 const SPLIT_INTERVAL_MS: u64 = 2000;
 const SPLIT_PAUSE: Duration = Duration::from_millis(50);
-/// How much of the response to a push a node reads.
-const RESPONSE_MAX: usize = 64 << 10;
+/// How much of a request or response of the program is held until it is whole. A node reads no more of the response to a push.
+pub(crate) const HELD_MAX: usize = 64 << 10;
+/// How often to look whether a trap has opened.
+const TRAP_INTERVAL: Duration = Duration::from_millis(1);
 
 pub(crate) struct Passage {
     board: Arc<Board>,
@@ -179,17 +182,27 @@ impl Passage {
             self.unblocked().await;
             let has_fin = self.tap.lock().read_from_client(&unsent[held..]);
             // A 2xx cannot be lost once the node has its first line.
-            if !has_hung_up && unsent.len() < RESPONSE_MAX && self.tap.lock().awaits_program() {
+            if !has_hung_up && unsent.len() < HELD_MAX && self.tap.lock().awaits_program() {
                 continue;
             }
+
+            let was_trapped =
+                self.wait_in(|trap| matches!(trap, Trap::HoldsPublish(it) if *it == self.number)).await;
+            // The program was killed before its publish had left the host.
+            if was_trapped && self.board.ledger.lock().outside.phase == Phase::Down {
+                return Ok(Vec::new());
+            }
+            self.tap.lock().rewrite_request(unsent);
 
             if has_fin && self.protocol == Protocol::Http {
                 self.lose_acks(unsent);
             }
-            if has_fin && self.spend_cut_at_fin() {
+            let lost_ack = self.tap.lock().take_lost_ack();
+            // A cut would take the delay of such a message with it.
+            let is_delayed = matches!(lost_ack, Some(LostAck::Replace(..) | LostAck::Refuse(_)));
+            if has_fin && !is_delayed && self.spend_cut_at_fin() {
                 return Ok(Vec::new());
             }
-            let lost_ack = self.tap.lock().take_lost_ack();
             match lost_ack {
                 None => {}
                 Some(LostAck::Replace(place, bytes)) => drop(unsent.splice(place, bytes)),
@@ -209,6 +222,16 @@ impl Passage {
             }
             unsent.clear();
         }
+    }
+
+    /// Wait for as long as a trap `holds` this connection. Return whether it did.
+    async fn wait_in(&self, holds: impl Fn(&Trap) -> bool) -> bool {
+        let mut has_waited = false;
+        while holds(&self.board.ledger.lock().outside.trap) {
+            has_waited = true;
+            sleep(TRAP_INTERVAL).await;
+        }
+        has_waited
     }
 
     /// Take the acks that a fault loses out of a request, and have their messages come again.
@@ -288,7 +311,10 @@ impl Passage {
             }
 
             self.tap.lock().read_from_node(&chunk);
-            let split = if may_interfere { self.split(&chunk) } else { None };
+            self.tap.lock().rewrite_response(&mut chunk);
+            // A fault counts the time of its job from here.
+            let was_trapped = self.wait_in(|trap| matches!(trap, Trap::HoldsDelivery(_))).await;
+            let split = if may_interfere && !was_trapped { self.split(&chunk) } else { None };
             self.write(&mut to, &chunk, split).await?;
             if self.client(|it| it.cut) == Some(Cut::AtDelivery) {
                 return Ok(());

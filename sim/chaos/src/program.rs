@@ -1,7 +1,11 @@
 //! The user's program, in a process group of its own so that signals reach whatever it has started.
 
 use std::{
+    collections::BTreeSet,
+    fs,
+    ops::Range,
     os::unix::process::CommandExt,
+    path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
     sync::atomic::{AtomicBool, Ordering::Relaxed},
     time::Duration,
@@ -11,6 +15,8 @@ use anyhow::{Context, Result};
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::time::{Instant, sleep};
+
+use crate::trap::Freeze;
 
 /// How long the program has to exit after SIGTERM, as in Kubernetes.
 pub(crate) const GRACE_PERIOD: Duration = Duration::from_secs(30);
@@ -22,6 +28,9 @@ pub struct Program {
     command: Mutex<Command>,
     running: Mutex<Option<Group>>,
     has_ignored_sigterm: AtomicBool,
+    /// Its log of work, and the bytes of that which it has written after each SIGTERM.
+    log: Option<PathBuf>,
+    last_words: Mutex<Vec<Range<usize>>>,
 }
 
 #[derive(Debug)]
@@ -38,8 +47,28 @@ impl Program {
             command: Mutex::new(command),
             running: Mutex::default(),
             has_ignored_sigterm: false.into(),
+            log: None,
+            last_words: Mutex::default(),
         };
         program.start().map(|()| program)
+    }
+
+    /// Name the file in which it logs its work.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn logging_to(self, path: &Path) -> Self {
+        Self { log: Some(path.to_owned()), ..self }
+    }
+
+    /// Its `log` without what it has written at one exit, and again at a later one. A program may write the whole log from
+    /// its database whenever it exits.
+    #[doc(hidden)]
+    pub fn without_rewritten(&self, log: &str) -> String {
+        without_rewritten(log, &self.last_words.lock())
+    }
+
+    fn logged_bytes(&self) -> usize {
+        self.log.as_ref().and_then(|path| fs::metadata(path).ok()).map_or(0, |it| it.len() as usize)
     }
 
     pub(crate) fn start(&self) -> Result<()> {
@@ -60,12 +89,16 @@ impl Program {
     /// Send SIGTERM, and SIGKILL if that does not end it. Return how it exited, unless it had to be killed.
     pub async fn terminate(&self) -> Option<ExitStatus> {
         let mut group = self.running.lock().take()?;
+        let logged = self.logged_bytes();
         group.signal(Signal::TERM);
+        // It is frozen if the run has ended just before a kill.
+        group.signal(Signal::CONT);
         let began = Instant::now();
         while group.status().is_none() && began.elapsed() < GRACE_PERIOD {
             sleep(POLL_INTERVAL).await;
         }
         let status = group.status();
+        self.last_words.lock().push(logged..self.logged_bytes());
         self.has_ignored_sigterm.fetch_or(status.is_none(), Relaxed);
         status
     }
@@ -82,6 +115,28 @@ impl Program {
     pub(crate) fn kill(&self) {
         *self.running.lock() = None;
     }
+
+    /// What suspends the running processes from any thread. Only a kill may follow, since some calls fail when they resume.
+    pub(crate) fn freeze(&self) -> Freeze {
+        let group = self.running.lock().as_ref().map(|group| Pid::from_child(&group.0));
+        Box::new(move || {
+            // It fails if all of them have exited.
+            let _ = group.map(|group| kill_process_group(group, Signal::STOP));
+        })
+    }
+}
+
+fn without_rewritten(log: &str, exits: &[Range<usize>]) -> String {
+    let (mut kept, mut later, mut end) = (Vec::new(), BTreeSet::new(), log.len());
+    for exit in exits.iter().rev() {
+        let Some((written, after)) = log.get(exit.clone()).zip(log.get(exit.end..end)) else { continue };
+        kept.push(after);
+        kept.extend(written.split_inclusive('\n').rev().filter(|line| !later.contains(line)));
+        later.extend(written.split_inclusive('\n'));
+        end = exit.start;
+    }
+    kept.push(&log[..end]);
+    kept.into_iter().rev().collect()
 }
 
 impl Group {
@@ -99,5 +154,17 @@ impl Drop for Group {
     fn drop(&mut self) {
         self.signal(Signal::KILL);
         let _ = self.0.wait();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_lines_that_a_later_exit_writes_again_are_left_out() {
+        assert_eq!(without_rewritten("a\nb\na\nb\nb\n", &[0..4, 4..10]), "a\nb\nb\n");
+        assert_eq!(without_rewritten("a\nb\nb\nc\n", &[2..4, 6..8]), "a\nb\nb\nc\n");
+        assert_eq!(without_rewritten("a\n", &[0..4, 4..2]), "a\n");
     }
 }

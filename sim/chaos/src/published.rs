@@ -10,18 +10,28 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use bruit_wire::nsq::Content;
 use serde::Serialize;
 
-use crate::{attempts::Attempt, ledger::Ledger, nemesis::Nemesis, outside::KEY_HEADER, plan::Plan};
+use crate::{
+    attempts::Attempt,
+    history::{Entry, Histories},
+    ledger::{Ledger, Publish},
+    nemesis::Nemesis,
+    outside::KEY_HEADER,
+    plan::Plan,
+};
 
 #[derive(Serialize)]
 struct Line<'a> {
     #[serde(skip)]
-    answered: u64,
+    publish: &'a Publish,
+    #[serde(skip)]
+    fingerprint: u64,
     topic: &'a str,
     #[serde(flatten)]
     body: Body<'a>,
     key: Option<Cow<'a, str>>,
     headers: BTreeMap<&'a str, Cow<'a, str>>,
     finished_by: Vec<&'a str>,
+    history: Vec<Entry<'a>>,
 }
 
 #[derive(Serialize)]
@@ -48,7 +58,7 @@ impl Nemesis {
 
         let mut all =
             Vec::from_iter(ledger.attempts.keys().flat_map(|topic| lines(&self.board.plan, &ledger, topic)));
-        all.sort_by_key(|line| line.answered);
+        all.sort_by_key(|line| line.publish.answered);
         for line in all {
             serde_json::to_writer(&mut out, &line)?;
             out.write_all(b"\n")?;
@@ -84,16 +94,30 @@ fn lines<'a>(plan: &Plan, ledger: &'a Ledger, topic: &'a str) -> Vec<Line<'a>> {
                 continue;
             }
             lines.push(Line {
-                answered: publish.answered,
+                publish,
+                fingerprint: print,
                 topic,
                 body: str::from_utf8(body).map_or_else(|_| Body::Binary(STANDARD.encode(body)), Body::Text),
                 headers: headers.iter().map(|(name, value)| (name, String::from_utf8_lossy(value))).collect(),
                 finished_by: channels.iter_mut().filter_map(|it| it.take(print, key.as_deref())).collect(),
                 key,
+                history: Vec::new(),
             });
         }
     }
+    add_histories(&mut lines, &Histories::of(ledger, topic));
     lines
+}
+
+fn add_histories<'a>(lines: &mut [Line<'a>], histories: &Histories<'a>) {
+    let mut counts = BTreeMap::<u64, usize>::new();
+    for line in &*lines {
+        *counts.entry(line.fingerprint).or_default() += 1;
+    }
+    for line in lines {
+        let is_unique = counts[&line.fingerprint] == 1;
+        line.history = histories.tell(line.publish, (line.fingerprint, line.key.as_deref()), is_unique);
+    }
 }
 
 impl<'a> Finished<'a> {

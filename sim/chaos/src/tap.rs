@@ -16,10 +16,14 @@ use crate::{
     lost_ack::LostAck,
     operations::Subscription,
     outside::Via,
+    plan::Intensity,
 };
 
 /// Longest command or frame that is followed. The node enforces its own limits.
 pub(crate) const SIZE_MAX: usize = 256 << 20;
+
+/// The longest delay of a REQ under `jobs`. Its full disks have room again after that.
+const RETRY_MAX_MS: u64 = 20_000;
 
 /// Follows one connection, and records what happens to messages on it.
 pub(crate) trait Tap: Send {
@@ -29,10 +33,16 @@ pub(crate) trait Tap: Send {
     /// What to do if a fault loses an ack in those bytes.
     fn take_lost_ack(&mut self) -> Option<LostAck>;
 
-    /// Whether the user's program has yet to complete its response to a push.
+    /// Whether the user's program has yet to complete a request or a response that a fault may change.
     fn awaits_program(&self) -> bool {
         false
     }
+
+    /// Change what the client has sent and the node has yet to get, if a fault does.
+    fn rewrite_request(&mut self, _unsent: &mut Vec<u8>) {}
+
+    /// The same for the bytes that were last read from the node.
+    fn rewrite_response(&mut self, _bytes: &mut Vec<u8>) {}
 
     /// Follow what the node sends.
     fn read_from_node(&mut self, bytes: &[u8]);
@@ -70,6 +80,8 @@ pub(crate) struct NsqTap {
     subscribed_at: Option<usize>,
     holding: Holding,
     lost_ack: Option<LostAck>,
+    /// Where the delays begin that are to be cut in the client's latest bytes.
+    long_delays: Vec<usize>,
 }
 
 /// A command that awaits its response.
@@ -108,6 +120,7 @@ impl NsqTap {
             subscribed_at: None,
             holding: Holding::default(),
             lost_ack: None,
+            long_delays: Vec::new(),
         }
     }
 
@@ -171,6 +184,9 @@ impl NsqTap {
         self.describe(|client| client.publishes.extend([topic.to_owned()]));
         let sent = self.board.clock();
         let mut ledger = self.board.ledger.lock();
+        if self.is_of_program() {
+            ledger.outside.note_publish(self.connection);
+        }
         let attempts = ledger.attempts_at(&self.board.plan, topic);
         let bodies = bodies.into_iter().map(|bytes| match Content::published(bytes) {
             Ok(content) if self.has_headers => content,
@@ -193,6 +209,13 @@ impl NsqTap {
         let now = self.board.clock();
         if let Some(redelivery) = self.board.ledger.lock().loses_ack(&self.queue, id, now) {
             self.lost_ack = Some(LostAck::of_fin(place, id, redelivery));
+        }
+    }
+
+    /// `jobs` has jobs fail by refusing their publishes. By default, NSQ's libraries would put the retries off until after the run.
+    fn follow_req(&mut self, delay_ms: u64, start: usize) {
+        if delay_ms > RETRY_MAX_MS && self.board.plan.random == Some(Intensity::Jobs) {
+            self.long_delays.push(start + "REQ ".len() + size_of::<Id>() + " ".len());
         }
     }
 
@@ -261,13 +284,16 @@ impl Tap for NsqTap {
             match self.decoder.decode(&input[taken..], &self.rules) {
                 Ok(Decoded::Command { command, consumed }) => {
                     has_fin |= matches!(command, Command::Finish { .. });
-                    // A FIN whose beginning has reached the node cannot be lost any more.
-                    if let Command::Finish { id } = command
-                        && taken >= passed
-                        && self.is_of_program()
-                    {
+                    // A command whose beginning has reached the node cannot be changed any more.
+                    if taken >= passed && self.is_of_program() {
                         let start = skipped + taken - passed;
-                        self.follow_fin(id, start..start + consumed);
+                        match command {
+                            Command::Finish { id } if self.lost_ack.is_none() => {
+                                self.follow_fin(id, start..start + consumed)
+                            }
+                            Command::Requeue { delay_ms, .. } => self.follow_req(delay_ms, start),
+                            _ => {}
+                        }
                     }
                     self.command(command);
                     taken += consumed;
@@ -284,6 +310,18 @@ impl Tap for NsqTap {
 
     fn take_lost_ack(&mut self) -> Option<LostAck> {
         self.lost_ack.take()
+    }
+
+    fn rewrite_request(&mut self, unsent: &mut Vec<u8>) {
+        // Leading zeros keep all other commands in their places.
+        for start in self.long_delays.drain(..) {
+            let rest = unsent.get_mut(start..).unwrap_or_default();
+            let width = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+            let digits = format!("{RETRY_MAX_MS:0width$}");
+            if digits.len() == width {
+                rest[..width].copy_from_slice(digits.as_bytes());
+            }
+        }
     }
 
     fn accepted_topic(&self, bytes: &[u8]) -> Option<String> {

@@ -140,7 +140,7 @@ class Conduct(Chaos):
         self.catches("idles", plan)
         quiet = ["--", "env", "CHAOS_DONE_FILE=/dev/null", *worker("correct")[1:]]
         self.assertIn("the work was not checked", self.play(plan, *quiet))
-        self.assertEqual(self.report()["tested"], ["SIGTERM"])
+        self.assertEqual((self.report()["tested"], self.report()["not_tested"]["SIGTERM"]), ([], "none came during a job"))
         self.assertIn("no record of the work", self.report()["not_tested"]["redelivery"])
 
     def test_a_retried_publish_is_the_same_work(self):

@@ -60,13 +60,16 @@ class Check(Case):
 
     def test_the_manuals_check_finds_double_charges(self):
         said = self.bill([f"--check={sys.executable} check.py"], "", 0, code=5)
-        self.assertRegex(said, r"was charged \d times\n--seed 7 draws these faults again:\n  \S+ disconnect billing")
+        self.assertRegex(said, r"was charged \d times: published, delivered, finished, .*delivered.*\n--seed 7 draws these faults again:\n  \S+ disconnect billing")
         self.assertEqual(self.report["failed"], ["check"])
 
     def test_a_right_program_passes_once_its_follow_ups_are_done(self):
         said = self.bill([f'--check=cp "$CHAOS_PUBLISHED_FILE" list && {sys.executable} check.py'], "UNIQUE", 8)
         self.assertEqual({(it["topic"], *it["finished_by"]) for it in self.published()}, {("orders", "billing"), ("parcels", "carrier")})
         self.assertIn("redelivery", self.report["tested"])
+        history = next(it["history"] for it in self.published() if "ack_lost" in json.dumps(it))
+        self.assertEqual([it["event"] for it in history[:4]], ["published", "delivered", "finished", "ack_lost"])
+        self.assertEqual((history[-1]["channel"], history[-1]["id"]), ("billing", history[1]["id"]))
         self.assertNotRegex(said, "nobody checked|not checked")
 
     def test_a_program_that_never_stops_publishing_passes_and_is_told_what_that_means(self):

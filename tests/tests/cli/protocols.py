@@ -135,9 +135,10 @@ class Waits(Runs):
         jobs = 'faults = "jobs"\n' + LOAD
         unaimed, aimed = (self.begin(jobs, sys.executable, "-c", POLLER + FRAIL, check=it) for it in ["", "true"])
 
+        starts = [word for stop in ["kill", "restart"] * 2 + ["kill"] * 2 for word in ("starting", "started", stop)]
         for run, node in [(nsq, "n3"), (push, r"n\d")]:
             said = self.ends(run, 0, f"kill {node} for 1s")
-            self.assertEqual(re.findall(r"(?m)(?:^|\d  )(starting|started|kill)", said), ["starting", "started", "kill"] * 4)
+            self.assertEqual(re.findall(r"(?m)(?:^|\d  )(starting|started|kill|restart)", said), starts)
         self.ends(written, 0, "kill n2")
         self.assertNotIn("was killed", self.ends(logs_at_exit, 5, "worked on twice"))
         self.ends(slow, 0, "did not exit in time after SIGTERM, and was killed after 30 s")

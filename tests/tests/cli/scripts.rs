@@ -42,7 +42,13 @@ fn chaos_judges_programs_on_our_own_clients() {
 
 #[test]
 fn chaos_checks_the_databases_of_applications() {
-    python(&["cli/short_twins.py"], &[Need::Python, Need::JavaScript, Need::Django]);
+    python(&["cli/short_twins.py", "Checks"], &[Need::Python, Need::JavaScript, Need::Django]);
+}
+
+#[test]
+#[ignore = "long: tests/run all runs it"]
+fn jobs_does_the_common_harms() {
+    python(&["cli/short_twins.py", "Jobs"], &[]);
 }
 
 #[test]

@@ -1,6 +1,7 @@
-"""The programs of twins.py under short plans, in which no verdict depends on a fault meeting the right moment."""
+"""The programs of twins.py under plans in which no verdict depends on luck."""
 
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
 from twins import TWINS, Twins, play
@@ -38,6 +39,25 @@ class Checks(unittest.TestCase):
         damage = f"import sqlite3; sqlite3.connect('shop.db').executescript('{insert}')"
         # This site never stops publishing, so it could use up all of `settle`. Its check allows for waiting tasks.
         self.assert_passes_until(TWINS["dual-write"], 'length = "3s"\nsettle = "2s"\nfaults = []', f'python3 -c "{damage}"')
+
+
+class Jobs(unittest.TestCase):
+    """Each harm that only the whole of `jobs` does. These runs mostly wait, so they go side by side."""
+
+    def test_a_deploy_a_late_repeat_a_partial_batch_and_a_refused_follow_up_do_their_harm(self) -> None:
+        harms = {
+            "sigterm-pull": "SIGTERM",
+            "short-memory-nsq": "late repeat",
+            "partial-batch": "partial batch",
+            "swallows-nsq": "SIGTERM",
+        }
+        with ThreadPoolExecutor(len(harms)) as pool:
+            for mode in "wrong", "right":
+                runs = [pool.submit(play, TWINS[name], mode, 1, 'faults = "jobs"\nsettle = "5m"') for name in harms]
+                for run, situation in zip(runs, harms.values()):
+                    outcome = run.result()
+                    self.assertTrue(outcome.harmed if mode == "wrong" else outcome.passed, outcome.output)
+                    self.assertRegex(outcome.output, f"\ntested: .*{situation}")
 
 
 if __name__ == "__main__":

@@ -16,10 +16,10 @@ import tempfile
 import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
-from harness import BRUIT, ENV, LIBRARIES, ROOT
+from harness import BRUIT, ENV, LIBRARIES, ROOT, reserved_port
 
 CLIENTS = ROOT / "tests/clients"
 
@@ -49,6 +49,21 @@ def python(environment: str, script: str) -> list[str]:
     return [str(LIBRARIES / environment / "bin/python"), "-B", str(CLIENTS / script)]
 
 
+def payments(way: str, bug: str) -> Twins:
+    load = PAYMENTS
+    if way == "push":
+        way, load = PORT, f'{load}settings.push = "orders/billing=http://127.0.0.1:{PORT}/"\n'
+    return Twins([sys.executable, "-B", str(CLIENTS / "twins/payments.py"), way, bug], load, "orders are wrong")
+
+
+# In a command or a plan, this stands for a port that each run has to itself.
+PORT = "{port}"
+PAYMENTS = """
+topics.orders.channels = ["billing"]
+topics.receipts.channels = ["sqs"]
+producers.shop = { topic = "orders", rate = "4/s" }
+consumers.mail.channel = "receipts/sqs"
+"""
 SHIPPING = """
 topics.orders.channels = ["billing"]
 topics.shipments.channels = ["carrier"]
@@ -80,11 +95,19 @@ TWINS = {
         "documents are not found",
         wrapper=python("django", "django_site/with_wagtail.py"),
     ),
+    **{
+        f"{bug}-{way}": payments(way, bug)
+        for bug in ("sigterm", "short-memory", "acks-first", "marks-first", "dual-write", "swallows")
+        for way in ("pull", "sqs", "nsq", "push")
+    },
+    "partial-batch": payments("sqs", "partial-batch"),
 }
 
 
 def play(twins: Twins, mode: str, seed: int, faults: str, check: str = "{check}") -> Outcome:
     """Run one twin. In the shell command `check`, `{check}` stands for the program's own."""
+    port = str(reserved_port())
+    twins = replace(twins, command=[it.replace(PORT, port) for it in twins.command], load=twins.load.replace(PORT, port))
     check = check.format(check=shlex.join([*twins.command, "check"]))
     dev = [BRUIT, "dev", "--chaos=plan.toml", f"--seed={seed}", "--report=run.json", f"--check={check}", "--check-timeout=5m"]
     words = [*twins.wrapper, "timeout", "--kill-after=60", "900", *dev, "--", *twins.command, mode]

@@ -1,5 +1,7 @@
 //! Which properties of the user's program a run has put to the test. It goes by what happened, not by the plan. Pure.
 
+use std::ops::RangeInclusive;
+
 use bruit_wire::human::counted;
 
 use super::{
@@ -7,10 +9,13 @@ use super::{
     jobs::{self, Job},
     work::{Log, times},
 };
-use crate::{outside::Sigterm, report::Report};
+use crate::{ledger::Delivered, outside::Outside, report::Report};
 
 /// bruit's clients retry a publish for 15 s, with pauses of up to a second. Only then does the program learn of it.
 const RETRIED_MS: u64 = 15_000;
+
+/// A repeat is late if it comes this long after the first ack.
+const LATE_MS: u64 = 20_000;
 
 /// Something that can happen to a job.
 struct Trial {
@@ -22,7 +27,7 @@ struct Trial {
     missed: &'static str,
 }
 
-const TRIALS: [Trial; 4] = [
+const TRIALS: [Trial; 5] = [
     Trial {
         name: "redelivery",
         has_met: |job, _| job.iter().any(|it| jobs::came_back(it)),
@@ -43,9 +48,15 @@ const TRIALS: [Trial; 4] = [
     },
     Trial {
         name: "interrupted job",
-        has_met: is_interrupted,
+        has_met: |job, stops| job.iter().any(|it| stops.iter().any(|stop| was_in_hand(it, 0..=*stop))),
         is_of_repeats: false,
         missed: "the program was not stopped during a job",
+    },
+    Trial {
+        name: "late repeat",
+        has_met: is_repeated_late,
+        is_of_repeats: true,
+        missed: "no job came again 20 s after it was finished",
     },
 ];
 
@@ -87,7 +98,16 @@ impl Report {
             "none was given up, or refused for 15 s"
         };
         self.cover("failed publish", has_failed, why_not);
-        self.cover("SIGTERM", outside.sigterm != Sigterm::NotSent, "none was sent");
+        let has_failed_entry = outside.partial_batches.failures > 0;
+        let why_not = match has_failed_entry {
+            true => "that needs a check",
+            false => "only SQS's SendMessageBatch can fail in part, and none did",
+        };
+        self.cover("partial batch", has_failed_entry && has_check, why_not);
+
+        let mut messages = run.ledger.channels.keys().flat_map(|queue| run.ledger.messages(queue));
+        let why_not = if outside.sigterms.is_empty() { "none was sent" } else { "none came during a job" };
+        self.cover("SIGTERM", messages.any(|it| has_met_sigterm(it, outside)), why_not);
 
         for (queue, left) in run.ledger.unfinished_follow_ups().filter(|_| outside.is_service) {
             let left = counted(left, "message");
@@ -128,15 +148,22 @@ fn is_repeated_after_stop(job: &Job<'_>, stops: &[u64]) -> bool {
     })
 }
 
-fn is_interrupted(job: &Job<'_>, stops: &[u64]) -> bool {
-    job.iter().any(|message| {
-        stops.iter().any(|stop| {
-            let Some(got) = jobs::deliveries(message).filter(|it| it.at <= *stop).last() else {
-                return false;
-            };
-            let mut answers =
-                jobs::finishes(message).map(|it| it.at).chain(message.setbacks.iter().map(|it| it.0));
-            !answers.any(|at| (got.at..=*stop).contains(&at))
-        })
-    })
+fn is_repeated_late(job: &Job<'_>, _stops: &[u64]) -> bool {
+    let finished = job.iter().flat_map(|it| jobs::finishes(it)).map(|step| step.at).min();
+    finished
+        .is_some_and(|at| job.iter().flat_map(|it| jobs::deliveries(it)).any(|step| step.at >= at + LATE_MS))
+}
+
+fn has_met_sigterm(message: &Delivered, Outside { sigterms, stops, .. }: &Outside) -> bool {
+    let started = |sigterm: u64| stops.iter().copied().rfind(|stop| *stop < sigterm).unwrap_or(0);
+    sigterms.iter().any(|sigterm| was_in_hand(message, started(*sigterm)..=*sigterm))
+}
+
+/// Whether the program has got a message during a `period`, and has not answered by its end.
+fn was_in_hand(message: &Delivered, period: RangeInclusive<u64>) -> bool {
+    let Some(got) = jobs::deliveries(message).filter(|it| period.contains(&it.at)).last() else {
+        return false;
+    };
+    let mut answers = jobs::finishes(message).map(|it| it.at).chain(message.setbacks.iter().map(|it| it.0));
+    !answers.any(|at| (got.at..=*period.end()).contains(&at))
 }

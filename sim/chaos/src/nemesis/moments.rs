@@ -13,19 +13,24 @@ use super::{
 use crate::{
     fault::{Fault, Kind, Target},
     observer::Observer,
-    outside::{Outside, Phase, Redelivery, Via},
-    plan::Intensity,
+    outside::{Ending, Outside, Phase, Redelivery, Sigterm, Via},
+    plan::topic_of,
     program::Program,
+    trap::Trap,
 };
 
-/// How long beyond the end of `jobs` its kills wait for the program to start.
+/// How long beyond the end of `jobs`, or beyond a later stop, its faults wait for the program to start.
 const START_WAIT: Duration = Duration::from_secs(30);
-/// How long a kill waits for each ack or delivery.
+/// How long a fault waits for each ack, delivery or publish.
 const MOMENT_WAIT: Duration = Duration::from_secs(2);
-/// The time between the last kill of the program and that of a node, as `jobs` schedules them.
-const NODE_KILL_GAP_MS: u64 = 2500;
+/// How many jobs may end before a stop has met one.
+const JOBS_TRIED: usize = 3;
+/// No timer meets the middle of a shorter job.
+const SHORTEST_JOB_MS: u64 = 5;
+/// What is assumed until the program has finished one.
+const USUAL_JOB_MS: u64 = 100;
 /// How long an ack takes to reach its node.
-const ACK_TRANSIT: Duration = Duration::from_millis(15);
+const ACK_TRANSIT: Duration = Duration::from_millis(100);
 /// How long a node may take to notice that a connection has closed.
 const HANG_UP: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -54,111 +59,152 @@ impl Nemesis {
         awaited
     }
 
-    /// Have the node's kill of `jobs` follow those of the program, and hit the node that the last process uses.
-    pub(super) async fn aim_at_node(&self, strike: &mut Strike<'_>) -> Result<(), Skipped> {
-        let (plan, fault) = (&self.board.plan, &strike.fault);
-        let is_written = plan.faults.iter().any(|it| it.kind == fault.kind && it.at == fault.at);
-        let kills_node = fault.kind == Kind::Kill && !fault.nodes().is_empty();
-        if !self.is_of_jobs() || is_written || !kills_node || strike.stage.program.is_none() {
+    /// Hold a kill or a restart of the program back until it does harm.
+    pub(super) async fn aim_stop(&self, strike: &mut Strike<'_>) -> Result<(), Skipped> {
+        let Some(program) = strike.stage.program.filter(|_| strike.fault.target == Target::Program) else {
+            return Ok(());
+        };
+        if !self.is_of_jobs() && !self.is_worker() {
             return Ok(());
         }
         let _turn = self.aiming.lock().await;
-        if let Some(pause) = self.pause_before_unaimed_kill() {
-            let _ = timeout(pause, strike.stage.cut_short.told()).await;
-            let note =
-                "the node's kill may have missed the program: over SQS, only a run with --check aims it";
-            self.notes.lock().push(note.to_owned());
-            return self.begin_now(strike);
+        let is_restart = strike.fault.kind == Kind::Restart;
+        if is_restart && self.is_drawn_by_jobs(&strike.fault) {
+            self.check_deploy()?;
         }
-        self.await_start(strike).await?;
-        // One of its workers may be up while another still declares its channel.
-        let acked = self.board.ledger.lock().outside.acked;
-        self.await_program(strike, |outside| outside.acked > acked).await;
-        self.begin_now(strike)?;
-
-        let node = self.board.ledger.lock().outside.node;
-        if let Some(node) = node {
-            let name = self.name_of(node).to_owned();
-            let aimed = Fault { name, target: Target::Nodes(vec![node]), ..strike.fault.clone() };
-            if !plan.faults.iter().any(|written| aimed.clashes_with(written)) {
-                strike.fault = aimed;
-            }
-        }
-        Ok(())
-    }
-
-    /// Programs for SQS, such as Celery, expect an endpoint that stays up, and get one from a sidecar or a load balancer.
-    /// Their runs from before `--check` have to keep passing, so there the kill stays at the first node and waits for no start.
-    fn pause_before_unaimed_kill(&self) -> Option<Duration> {
-        let now = self.board.clock();
-        let outside = &self.board.ledger.lock().outside;
-        let due = outside.stops.last().map_or(now, |stop| stop + NODE_KILL_GAP_MS);
-        (outside.uses_sqs && !outside.has_check).then(|| Duration::from_millis(due.saturating_sub(now)))
-    }
-
-    /// Hold a kill of the program back until it does harm.
-    pub(super) async fn aim_kill(&self, strike: &mut Strike<'_>) -> Result<(), Skipped> {
-        let kills_program = strike.fault.kind == Kind::Kill && strike.fault.target == Target::Program;
-        if !kills_program || strike.stage.program.is_none() {
-            return Ok(());
-        }
-        let is_worker = || !self.board.ledger.lock().outside.consumed.is_empty();
-        if !self.is_of_jobs() && !is_worker() {
-            return Ok(());
-        }
-        let _turn = self.aiming.lock().await;
         if self.is_of_jobs() {
             self.await_start(strike).await?;
         }
-        if is_worker() {
-            self.await_moment(strike).await;
+
+        if is_restart {
+            self.await_moment_of_restart(strike).await;
+        } else {
+            self.await_moment_of_kill(strike, program).await;
         }
-        self.begin_now(strike)?;
-        self.board.ledger.lock().outside.phase = Phase::Down;
-        Ok(())
+        let begun = self.begin_now(strike);
+        let outside = &mut self.board.ledger.lock().outside;
+        match begun {
+            Ok(()) => outside.phase = Phase::Down,
+            Err(_) => outside.trap = Trap::Open,
+        }
+        begun
     }
 
-    /// Wait until a worker has finished one job in vain and has got another. Kills take turns to strike during that job,
-    /// and just after an ack.
-    async fn await_moment(&self, strike: &Strike<'_>) {
-        let (stops, lost) = {
+    /// A new process begins with repeats, so let it finish one first.
+    async fn await_moment_of_restart(&self, strike: &Strike<'_>) {
+        if self.is_worker() {
+            let acked = self.board.ledger.lock().outside.acked;
+            self.await_program(strike, |outside| outside.acked > acked).await;
+            self.await_job(strike).await;
+        }
+    }
+
+    /// Kills take turns to strike during a job, at an ack, and at a publish.
+    async fn await_moment_of_kill(&self, strike: &Strike<'_>, program: &Program) {
+        let (kills, has_published) = {
+            let outside = &self.board.ledger.lock().outside;
+            (outside.kills.len(), outside.has_published)
+        };
+        if kills % 3 == 2 && has_published && self.spring(strike, Trap::AwaitsPublish).await {
+            return;
+        }
+        if !self.is_worker() {
+            return;
+        }
+
+        self.lose_ack(strike, kills).await;
+        // A worker that acks first seems to take no time.
+        let is_instant = self.longest_job().is_some_and(|(_, ms)| ms < SHORTEST_JOB_MS);
+        if kills % 3 == 1 || is_instant {
+            self.await_ack(strike, program).await;
+        } else {
+            self.await_job(strike).await;
+        }
+    }
+
+    /// Wait until a worker has finished one job in vain.
+    async fn lose_ack(&self, strike: &Strike<'_>, kills: usize) {
+        let lost = {
             let outside = &mut self.board.ledger.lock().outside;
-            let stops = outside.stops.len();
             // A worker takes no other job while it waits for its delete, so most kills leave those of FIFO queues alone.
             let queues =
-                outside.consumed.iter().filter(|(_, via)| **via != Via::Fifo || stops.is_multiple_of(4));
+                outside.consumed.iter().filter(|(_, via)| **via != Via::Fifo || kills.is_multiple_of(4));
             outside.acks_to_lose.extend(queues.map(|(queue, _)| (queue.clone(), Redelivery::AfterKill)));
-            (stops, outside.lost_acks)
+            outside.lost_acks
         };
         self.await_program(strike, |it| it.lost_acks > lost || it.acks_to_lose.is_empty()).await;
-
-        let received = self.board.ledger.lock().outside.received;
-        self.await_program(strike, |outside| outside.received > received).await;
-        if stops.is_multiple_of(2) {
-            let into_job_ms = self.dice(&strike.fault).random_range(20..=70);
-            sleep(Duration::from_millis(into_job_ms)).await;
-        } else {
-            let acked = {
-                let outside = &self.board.ledger.lock().outside;
-                // A worker that acks first has done so already. One that works through a batch has had no delivery.
-                if outside.received > received { outside.acked_at_delivery } else { outside.acked }
-            };
-            self.await_program(strike, |outside| outside.acked > acked).await;
-            sleep(ACK_TRANSIT).await;
-        }
         self.board.ledger.lock().outside.acks_to_lose.retain(|_, it| *it == Redelivery::AtOnce);
     }
 
-    fn is_of_jobs(&self) -> bool {
-        self.board.plan.random == Some(Intensity::Jobs)
+    /// Wait until a worker is about halfway through a new job.
+    async fn await_job(&self, strike: &Strike<'_>) {
+        let mut dice = self.dice(&strike.fault);
+        for _ in 0..JOBS_TRIED {
+            let Some((queue, job_ms)) = self.longest_job() else { return };
+            self.spring(strike, Trap::AwaitsDelivery(queue.clone())).await;
+            let Trap::HoldsDelivery(id) = mem::take(&mut self.board.ledger.lock().outside.trap) else {
+                return;
+            };
+            if job_ms >= SHORTEST_JOB_MS {
+                sleep(Duration::from_millis(job_ms * dice.random_range(35..=65) / 100).min(MOMENT_WAIT))
+                    .await;
+            }
+            if self.board.ledger.lock().outside.workloads[&queue].open.contains_key(&id) {
+                return;
+            }
+        }
+    }
+
+    /// Wait until a worker has acknowledged a new job, and let it do nothing more. It is one of the plan's, if there are any.
+    async fn await_ack(&self, strike: &Strike<'_>, program: &Program) {
+        let is_of_plan = |queue: &str| self.board.plan.producers.iter().any(|it| it.topic == topic_of(queue));
+        let queue = {
+            let workloads = &self.board.ledger.lock().outside.workloads;
+            workloads
+                .iter()
+                .max_by_key(|(queue, it)| (is_of_plan(queue), it.messages))
+                .map(|(queue, _)| queue.clone())
+        };
+        if let Some(queue) = queue
+            && self.spring(strike, Trap::AwaitsAck(queue, program.freeze())).await
+        {
+            sleep(ACK_TRANSIT).await;
+        }
+    }
+
+    /// The channel whose jobs take longest, among those that get many, and that time in milliseconds.
+    fn longest_job(&self) -> Option<(String, u64)> {
+        let workloads = &self.board.ledger.lock().outside.workloads;
+        let most = workloads.values().map(|it| it.messages).max()?;
+        let busy = workloads.iter().filter(|(_, it)| it.messages * 2 >= most);
+        busy.map(|(queue, it)| (queue.clone(), it.job_ms().unwrap_or(USUAL_JOB_MS))).max_by_key(|(_, ms)| *ms)
+    }
+
+    /// Set a trap, and return whether it has sprung in time. If so, it is for the caller to open it.
+    pub(super) async fn spring(&self, strike: &Strike<'_>, trap: Trap) -> bool {
+        self.board.ledger.lock().outside.trap = trap;
+        self.await_program(strike, |outside| outside.trap.has_sprung()).await;
+        let trap = &mut self.board.ledger.lock().outside.trap;
+        if !trap.has_sprung() {
+            *trap = Trap::Open;
+        }
+        trap.has_sprung()
+    }
+
+    pub(super) fn is_worker(&self) -> bool {
+        !self.board.ledger.lock().outside.consumed.is_empty()
     }
 
     /// `jobs` would test little of a program that is slow to start, so it may overrun. Other plans keep their length.
     fn latest(&self, strike: &Strike<'_>) -> Instant {
-        if self.is_of_jobs() { strike.stage.end + START_WAIT } else { strike.stage.end }
+        if !self.is_of_jobs() {
+            return strike.stage.end;
+        }
+        let stopped_ms = self.board.ledger.lock().outside.stops.last().copied().unwrap_or(0);
+        strike.stage.end.max(strike.stage.began + Duration::from_millis(stopped_ms)) + START_WAIT
     }
 
-    fn begin_now(&self, strike: &mut Strike<'_>) -> Result<(), Skipped> {
+    pub(super) fn begin_now(&self, strike: &mut Strike<'_>) -> Result<(), Skipped> {
         if strike.stage.cut_short.is_told() {
             return Err("the run has ended".to_owned());
         }
@@ -166,13 +212,13 @@ impl Nemesis {
         Ok(())
     }
 
-    async fn await_start(&self, strike: &mut Strike<'_>) -> Result<(), Skipped> {
+    pub(super) async fn await_start(&self, strike: &mut Strike<'_>) -> Result<(), Skipped> {
         let has_started = self.examiner().wait_for_start(self.latest(strike), strike.stage.cut_short).await;
         self.begin_now(strike)?;
         has_started.then_some(()).ok_or_else(|| "the program is not at work yet".to_owned())
     }
 
-    async fn await_program(&self, strike: &Strike<'_>, holds: impl Fn(&Outside) -> bool) {
+    pub(super) async fn await_program(&self, strike: &Strike<'_>, holds: impl Fn(&Outside) -> bool) {
         let deadline = self.latest(strike).min(Instant::now() + MOMENT_WAIT);
         while Instant::now() < deadline && !holds(&self.board.ledger.lock().outside) {
             if timeout(POLL_INTERVAL, strike.stage.cut_short.told()).await.is_ok() {
@@ -185,18 +231,31 @@ impl Nemesis {
     pub(super) async fn replace(&self, program: &Program, strike: &Strike<'_>) -> Result<()> {
         self.board.ledger.lock().outside.phase = Phase::Down;
         if strike.fault.kind == Kind::Restart {
+            let before = self.board.ledger.lock().outside.sigterm;
             self.examiner().terminate(program).await;
+            // It may be working until its channel is empty. Under `jobs`, the SIGTERM at the end shows whether it ignores them.
+            if self.is_of_jobs() {
+                let sigterm = &mut self.board.ledger.lock().outside.sigterm;
+                *sigterm = before.max(Sigterm::Slow.min(*sigterm));
+            }
         }
         program.kill();
         let now = self.board.clock();
-        self.board.ledger.lock().outside.stops.push(now);
+        {
+            let outside = &mut self.board.ledger.lock().outside;
+            outside.stops.push(now);
+            outside.kills.extend((strike.fault.kind == Kind::Kill).then_some(now));
+            outside.trap = Trap::Open;
+        }
         self.endure(strike).await;
 
         // A pull of the dead process could still take the messages, until its node has seen it hang up.
         sleep(HANG_UP).await;
         let leases = mem::take(&mut self.board.ledger.lock().outside.leases);
         self.board.ledger.lock().outside.phase = Phase::Starting;
-        self.board.spawn(Observer::new(&self.board).end_leases(leases));
+        let endings =
+            leases.into_iter().map(|(receipt, queue)| Ending { receipt, queue, delay: Duration::ZERO });
+        self.board.spawn(Observer::new(&self.board).end_leases(endings.collect()));
         program.start()
     }
 }

@@ -110,7 +110,7 @@ impl Nemesis {
 
     /// Wait until the fault can strike.
     async fn await_turn(&self, strike: &mut Strike<'_>) -> Result<Held<'_>, Skipped> {
-        self.aim_at_node(strike).await?;
+        self.aim_in_jobs(strike).await?;
         let held = if strike.fault.when_safe {
             let held = self.await_safety(strike).await?;
             strike.postpone(self.board.clock())?;
@@ -124,7 +124,7 @@ impl Nemesis {
             held
         };
         self.check(&strike.fault)?;
-        self.aim_kill(strike).await?;
+        self.aim_stop(strike).await?;
         Ok(held)
     }
 

@@ -136,6 +136,7 @@ impl Observer {
         let target = format!("/messages?{}", Queue::named(queue).query());
         let Some(left) = leftovers::all(&target, &get).await else { return };
 
+        let now = self.board.clock();
         let (plan, ledger) = (&self.board.plan, self.board.ledger.lock());
         let ended = ledger.ended.unwrap_or(0);
         // The other half of the time is for the work.
@@ -144,6 +145,8 @@ impl Observer {
         // A retry is owed however long its backoff is, unless the program has chosen its time.
         let late = late.filter(|it| ledger.message(queue, &it.id).is_none_or(|it| it.is_put_off(plan)));
         scheduled.extend(late.map(|it| it.id));
+        // The run was cut short before a late repeat.
+        scheduled.extend(ledger.outside.held_back.iter().filter(|_| now < ledger.outside.held_until));
 
         backlog.scheduled = left.iter().filter(|it| scheduled.contains(&it.id)).count() as u64;
         // A list that is shorter than the count says nothing of the others.

@@ -279,6 +279,17 @@ impl Plan {
         (producer.per_second * self.length.as_millis() as f64 / 1000.0) as u64
     }
 
+    /// `jobs` may overrun. A file that has lines for the plan's length must not begin again for that.
+    pub(crate) fn most_messages_of(&self, producer: &Producer) -> usize {
+        let lines = producer.bodies.len();
+        let may_overrun = self.random == Some(Intensity::Jobs) && !self.is_simulated();
+        if may_overrun && lines > 0 && lines as u64 >= self.messages_of(producer) {
+            lines
+        } else {
+            usize::MAX
+        }
+    }
+
     /// How many deliveries a run makes, if each message is delivered once to each channel of its topic.
     pub fn deliveries(&self) -> u64 {
         let channels = |topic: &str| {

@@ -28,7 +28,7 @@ pub(crate) struct Call {
     pub(super) queue: String,
     /// In the query protocol, `A.1.B=x` becomes `{"A": {"1": {"B": "x"}}}`.
     pub(super) parameters: Value,
-    is_json: bool,
+    pub(super) is_json: bool,
 }
 
 impl Call {
@@ -172,7 +172,7 @@ fn elements<'a>(mut xml: &'a str, name: &str) -> impl Iterator<Item = &'a str> +
 }
 
 /// The text of the first element with this name.
-fn field(xml: &str, name: &str) -> String {
+pub(super) fn field(xml: &str, name: &str) -> String {
     const ENTITIES: [(&str, &str); 5] =
         [("&lt;", "<"), ("&gt;", ">"), ("&quot;", "\""), ("&#13;", "\r"), ("&amp;", "&")];
     let escaped = elements(xml, name).next().unwrap_or_default().to_owned();

@@ -98,6 +98,9 @@ pub(super) async fn run(
     if args.chaos.check.is_some() {
         nemesis.examiner().note_check();
     }
+    if args.chaos.wait {
+        nemesis.examiner().note_wait();
+    }
     let outcome = async {
         nemesis.prepare().await?;
         exercise(args, &plan, &nemesis, &ports, signal).await
@@ -176,7 +179,11 @@ async fn exercise(
         args.chaos.check.as_deref().map(|line| Check::prepare(line, args.chaos.check_timeout, nemesis));
     let check = check.transpose()?;
     // Before the check, whose own requests are not the program's.
-    let mut report = nemesis.report(&done.read()?, exited && was_cut);
+    let mut log = done.read()?;
+    if let Some(program) = &program {
+        log = program.without_rewritten(&log);
+    }
+    let mut report = nemesis.report(&log, exited && was_cut);
 
     // Work on the plan's messages speaks for itself. A program that brings its own may be a test suite, which only its exit
     // code or a check can judge.
@@ -214,7 +221,7 @@ fn start_program(words: &[OsString], ports: &[Ports], done: &Path) -> Result<Opt
     say(&format!("NSQD_TCP_ADDRESS={} NSQLOOKUPD_HTTP_ADDRESS={}", ports[0].tcp, ports[0].http));
     let Some(mut command) = command::with_addresses(words, ports) else { return Ok(None) };
     command.env("CHAOS_DONE_FILE", done);
-    Program::new(command).map(Some)
+    Ok(Some(Program::new(command)?.logging_to(done)))
 }
 
 /// The exit code of a program that failed. Ending on SIGTERM is not a failure.
