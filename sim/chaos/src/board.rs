@@ -58,6 +58,8 @@ pub(crate) struct Conditions {
     pub(crate) disk_errors: BTreeMap<usize, Instant>,
     /// The nodes that have exited because of that, and what they said.
     pub(crate) exited: BTreeMap<usize, String>,
+    /// The free bytes that each node has last found on its disk.
+    pub(crate) free_bytes: BTreeMap<usize, u64>,
     /// The node whose disk is being copied.
     pub(crate) frozen: Option<usize>,
     /// The nodes that run from another binary: their processes, and all ids that they have had.

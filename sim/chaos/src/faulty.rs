@@ -14,6 +14,7 @@ use std::{
 
 use bruit_env::{AlignedBuf, BoxFut, Conn, DirEntry, DirLock, Disk, DiskFile, Env, Listener, Net, Open};
 use bytes::Bytes;
+use futures_util::TryFutureExt;
 use parking_lot::Mutex;
 use quinn::{
     AsyncUdpSocket, UdpPoller,
@@ -253,7 +254,12 @@ impl Disk for Faulty<dyn Disk> {
 
     fn free_bytes<'a>(&'a self, dir: &'a Path) -> BoxFut<'a, io::Result<u64>> {
         let is_full = self.board.now.lock().plain_on_node(self.node, Kind::FillDisk).is_some();
-        if is_full { Box::pin(async { Ok(0) }) } else { self.inner.free_bytes(dir) }
+        if is_full {
+            return Box::pin(async { Ok(0) });
+        }
+        Box::pin(self.inner.free_bytes(dir).inspect_ok(|free| {
+            self.board.now.lock().free_bytes.insert(self.node, *free);
+        }))
     }
 
     fn used_bytes<'a>(&'a self, dir: &'a Path) -> BoxFut<'a, io::Result<u64>> {

@@ -10,13 +10,13 @@ mod work;
 
 use std::time::Duration;
 
-use bruit_wire::human::{bytes, counted, grouped};
+use bruit_wire::human::{bytes, count, counted, grouped};
 
 use crate::{
     fault::{Fault, Target},
     figure::Figure,
     ledger::{Backlog, Delivered, Event, Ledger},
-    loss::{self, Loss},
+    loss::{self, Broadcast, Loss},
     plan::Plan,
     report::{ChannelReport, Report, Series},
     story,
@@ -53,7 +53,7 @@ pub(crate) fn report(plan: &Plan, seed: u64, ledger: &Ledger, now: u64, done: &s
         published: ledger.acknowledged.values().flatten().map(|it| it.bodies.len() as u64 * bundle).sum(),
         refused: ledger.refused,
         slowest_publish_ms: ledger.slowest_publish,
-        events: ledger.events.clone(),
+        events: ledger.events.iter().map(|event| unscaled(plan, event)).collect(),
         repeated_messages: ledger.repeats.clone(),
         ..Report::default()
     };
@@ -87,6 +87,17 @@ fn line(plan: &Plan, fault: &Fault) -> String {
     } else {
         fault.line()
     }
+}
+
+/// A node whose disk is scaled down quotes sizes that the plan does not have.
+fn unscaled(plan: &Plan, event: &Event) -> Event {
+    const FULL: &str = " refuses publishes: disk full";
+    let name = event.text.split_once(FULL).map(|(name, _)| name).filter(|_| plan.disk_scale() > 1);
+    let Some(node) = plan.nodes.iter().position(|(it, _)| Some(it.as_str()) == name) else {
+        return event.clone();
+    };
+    let min_free = plan.config_of(node).journal.min_free_bytes >> 20;
+    Event { text: format!("{}{FULL}, since {min_free} MiB are to stay free", plan.nodes[node].0), ..*event }
 }
 
 fn verdict(plan: &Plan, report: &Report, ledger: &Ledger) -> String {
@@ -185,6 +196,14 @@ impl Report {
         if let Loss::NotCounted(reason) = &loss {
             self.notes.push(format!("{queue}: losses are not counted, because {reason}"));
             self.not_counted.insert(queue.to_owned(), reason.to_string());
+        }
+        if let Some(Broadcast { published, missed }) = loss::of_broadcast(ledger, queue) {
+            let [published, missed] = [published, missed].map(|messages| messages * self.bundle);
+            self.notes.push(format!(
+                "{queue}: its consumer has missed {} of the {} published since it first subscribed",
+                count(missed),
+                counted(published, "message")
+            ));
         }
         let lost = loss.count()? * self.bundle;
         if lost > 0 {

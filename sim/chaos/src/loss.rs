@@ -120,6 +120,25 @@ fn unmatched<P>(owed: Vec<(P, u64)>, found: impl IntoIterator<Item = u64>) -> Ve
     owed.into_iter().filter(|(_, body)| take(*body).is_none()).map(|(origin, _)| origin).collect()
 }
 
+/// How many messages were acknowledged between the first subscription of an ephemeral channel and the end of its last one,
+/// and how many of them it has not delivered. That includes the gaps between subscriptions, in which it owes none.
+pub(crate) struct Broadcast {
+    pub(crate) published: u64,
+    pub(crate) missed: u64,
+}
+
+/// `None` unless it is the channel of one of the plan's consumers with `broadcast`.
+pub(crate) fn of_broadcast(ledger: &Ledger, queue: &str) -> Option<Broadcast> {
+    let stays = ledger.uses.stays.get(queue)?;
+    let (since, until) = (stays.iter().find_map(|it| it.confirmed)?, stays.last()?.ended.unwrap_or(u64::MAX));
+    let publishes = ledger.publishes(queue).iter().filter(|it| since < it.sent && it.answered <= until);
+    let published = Vec::from_iter(publishes.flat_map(|it| it.bodies.iter().map(|body| ((), *body))));
+    Some(Broadcast {
+        published: published.len() as u64,
+        missed: unmatched(published, ledger.messages(queue).map(|it| it.body)).len() as u64,
+    })
+}
+
 /// Every `topic/channel` that the plan, a client or a node has named.
 pub(crate) fn channels(plan: &Plan, ledger: &Ledger) -> BTreeSet<String> {
     let creations = ledger.operations.iter().filter(|it| it.verb == Verb::Create && it.answered.is_some());

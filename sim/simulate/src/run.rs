@@ -134,6 +134,10 @@ async fn start(plan: &Plan, seed: u64, world: &Arc<World>) -> Result<(Nemesis, V
         let dice = dice.fork(bruit_chaos::fingerprint(name.as_bytes()));
         Ok((Box::new(SimHost::new(world, &format!("{name}.buffer"), dice, None)), DATA.into()))
     })?;
+    // Even a sleep of no time would change the runs that are recorded.
+    if !plan.warm_up().is_zero() {
+        sleep(plan.warm_up()).await;
+    }
     nemesis.prepare().await?;
 
     // Each seed's faults meet the nodes' timers in another phase.

@@ -106,7 +106,8 @@ impl Search<'_> {
         let mut plan = self.smallest.plan.with_faults(faults.to_vec());
         plan.length = length;
         self.runs += 1;
-        self.spent += (plan.deliveries() + SECOND * length.as_secs()) * plan.nodes.len() as u64;
+        self.spent +=
+            (plan.deliveries() + SECOND * (plan.warm_up() + length).as_secs()) * plan.nodes.len() as u64;
         let is_spent = match self.effort {
             Effort::Quick => self.runs > RUNS_MAX || self.spent > BUDGET,
             Effort::Thorough => self.runs > THOROUGH_RUNS_MAX,

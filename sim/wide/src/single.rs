@@ -46,7 +46,7 @@ pub(crate) fn run(
     let (file, page) = (file.display(), page.display());
     writeln!(
         io::stdout(),
-        "page: {page}\nagain: bruit simulate {file}\non real nodes: bruit dev --chaos {file} --once"
+        "page: {page}\nagain: bruit simulate --cold-start {file}\non real nodes: bruit dev --chaos {file} --once"
     )?;
     Ok(false)
 }

@@ -66,11 +66,34 @@ class Simulate(Case):
         faults = ["1s disconnect billing", "2s delay a1 by 5ms for 1s", "4s kill b for 4s", "9s slow-disk a by 5ms"]
         text = plan("10s", *faults, more='expect.refused = 0\nsettings.when_alone = "refuse"').replace(', c = ["c1"]', "")
         said = self.simulate(text, "--seeds=2", "--report=run.xml", code=5, GITHUB_ACTIONS="true")
-        for phrase in ("2 runs: 0 as expected, 2 not", "::error file=plan.toml,line=3::refused", "One of its 4 faults"):
+        for phrase in ("2 runs: 0 as expected, 2 not", "::error file=plan.toml,line=3::refused", "--no-shrink skips", "One of its 4 faults"):
             self.assertIn(phrase, said)
         self.assertIsNotNone(ElementTree.fromstring(self.read("run.xml")).find("*[@name='refused']/failure"))
         self.assertRegex(self.read("plan.failed.toml"), r'faults = \[\s+"1s kill b for \ds",\s+\]')
         self.assertIn("a1 refuses publishes", self.call(BRUIT, "simulate", "plan.failed.toml", code=5))
+
+    def test_shrinking_can_be_skipped(self):
+        self.assertNotIn("smallest", self.simulate(plan("3s", "1s fill-disk all", more="expect.refused = 0"), "--no-shrink", code=5))
+
+    def test_a_plan_begins_when_the_copies_have_spread_over_the_zones(self):
+        text = re.sub("nodes = .*", "nodes = { a = 4, b = 4, c = 4 }", plan("12s", "2s power-off b")).replace("24/s", "2/s")
+
+        def zones(*words):
+            return set(re.findall(r"([ac])\d takes over for b", self.simulate(text, *words)))
+
+        self.assertEqual((zones(), zones("--cold-start")), ({"a", "c"}, {"a"}))
+
+    def test_events_tell_of_full_disks_in_the_sizes_of_the_plan(self):
+        text = plan("1m", "1s pause orders/billing", more='hosts.disk = "768MiB"').replace('"24/s"', '"30/s", size = 1000000')
+        said = self.simulate(text, "--no-shrink", code=5)
+        self.assertRegex(said, r"has 0 of 1 replica: other nodes take no more copies, and their disks are down to \d+ MB free")
+        self.assertIn("refuses publishes: disk full, since 256 MiB are to stay free", said)
+        self.assertNotIn("no more copies", self.simulate(plan("20s", "1s kill b1,c1 for 15s")))
+
+    def test_a_report_says_what_a_broadcast_has_missed(self):
+        subscribers = 'consumers.cache = { broadcast = "orders", count = 2, at = "a1", reconnect = "3s" }'
+        self.assertRegex(self.simulate(plan("9s", "2s disconnect cache", more=subscribers)), r"cache.*: its consumer has missed [1-9]")
+        self.assertRegex(self.simulate(plan("3s", more=subscribers)), r"cache.*: its consumer has missed 0 of the \d+ messages")
 
     def test_a_loss_is_found_and_a_second_copy_prevents_it(self):
         safe = plan("6s", "0s kill billing for 4s", "3s destroy b1 for 1s")
@@ -131,9 +154,9 @@ class Simulate(Case):
 
     def test_an_audit_finds_what_the_promises_alone_do_not(self):
         known = ROOT / "sim/wide/plans/failing/batch-from-one-owner-priority.failed.toml"
-        self.assertEqual(self.report(known.read_text().replace("audit = true", ""))["failed"], [])
+        self.assertEqual(self.report(known.read_text().replace("audit = true", ""), "--cold-start")["failed"], [])
         # A plan with such a name is not shrunk.
-        self.call(BRUIT, "simulate", str(known), "--report=run.json", code=5)
+        self.call(BRUIT, "simulate", str(known), "--cold-start", "--report=run.json", code=5)
         report = json.loads(self.read("run.json"))
         self.assertEqual((report["failed"], report["lost"]), (["priority"], 0))
         self.assertRegex(report["findings"][0], "waits, which has a higher priority")

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_wire::human::counted;
+use bruit_wire::human::{bytes, counted};
 use futures_util::future::join_all;
 use http::Method;
 use serde_json::Value;
@@ -25,11 +25,21 @@ use crate::{
 /// A node that takes longer to answer is left out of that sample.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// A node that lacks a replica for so many milliseconds, while no fault hits any node, is not just changing it.
+const UNEXPLAINED_MS: u64 = 10_000;
+
+/// A time in which a node has too few replicas, and no fault explains it.
+struct Shortage {
+    since: u64,
+    is_told: bool,
+}
+
 impl Observer {
     /// Record failovers, and how many messages are on one disk only.
     pub(crate) async fn watch(self) {
         // The owners that each process was last seen to serve.
         let mut served: BTreeMap<usize, (Addresses, BTreeSet<String>)> = BTreeMap::new();
+        let mut shortages = BTreeMap::new();
         loop {
             sleep(Duration::from_millis(sample_ms(&self.board.plan))).await;
             tracing::debug!("traffic so far: {}", self.board.meter.lock());
@@ -45,6 +55,7 @@ impl Observer {
                 let before = served.remove(&node).filter(|(earlier, _)| *earlier == process);
                 let before = before.map(|(_, owners)| owners).unwrap_or_default();
                 served.insert(node, (process, self.note_failovers(&mut ledger, now, node, &copies, &before)));
+                self.note_shortage(&mut ledger, now, node, &copies, &mut shortages);
                 if let Some(evidence) = &mut ledger.evidence {
                     evidence.sample(now, node, &copies);
                 }
@@ -71,6 +82,49 @@ impl Observer {
                 evidence.count(&(asked..=answered), &answer);
             }
         }
+    }
+
+    /// Record when other nodes stop taking the copies of a node, and when they take them again.
+    fn note_shortage(
+        &self,
+        ledger: &mut Ledger,
+        now: u64,
+        node: usize,
+        copies: &Value,
+        shortages: &mut BTreeMap<usize, Shortage>,
+    ) {
+        let (plan, name) = (&self.board.plan, &self.board.plan.nodes[node].0);
+        let (replicas, wanted) =
+            (number(&copies["have"]).saturating_sub(1), plan.first_replicas(node) as u64);
+        if replicas >= wanted {
+            if shortages.remove(&node).is_some_and(|it| it.is_told) {
+                ledger.note(now, format!("other nodes take the copies of {name} again"));
+            }
+            return;
+        }
+
+        let conditions = self.board.now.lock();
+        let shortage = shortages.entry(node).or_insert(Shortage { since: now, is_told: false });
+        if conditions.running.len() + conditions.absent.len() < plan.nodes.len()
+            || conditions.faults.values().any(|fault| !fault.nodes().is_empty())
+        {
+            shortage.since = now;
+        }
+        if now < shortage.since + UNEXPLAINED_MS || std::mem::replace(&mut shortage.is_told, true) {
+            return;
+        }
+        // Nodes decline copies well before they refuse publishes.
+        let others = conditions
+            .free_bytes
+            .iter()
+            .filter(|(other, _)| **other < plan.nodes.len() && plan.may_copy(node, **other));
+        let free = others.map(|(_, free)| free.saturating_mul(plan.disk_scale())).min();
+        let free = free.filter(|free| free / 4 < plan.config.journal.min_free_bytes);
+        let why = free
+            .map(|free| format!(", and their disks are down to {} free", bytes(free)))
+            .unwrap_or_default();
+        let replicas = format!("{replicas} of {}", counted(wanted, "replica"));
+        ledger.note(shortage.since, format!("{name} has {replicas}: other nodes take no more copies{why}"));
     }
 
     /// Record the owners that a node serves now and did not `before`. Return all that it serves.

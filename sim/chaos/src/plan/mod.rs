@@ -46,6 +46,8 @@ pub struct Plan {
     pub settle: Duration,
     /// Whether that is the user's word, and not the default.
     pub(crate) names_settle: bool,
+    /// For how long its nodes run before it begins.
+    pub(crate) warm_up: Duration,
     /// The seed to use if the user names none.
     pub seed: Option<u64>,
     /// The name and the zone of each node.

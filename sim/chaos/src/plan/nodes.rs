@@ -7,6 +7,9 @@ use bruit_node::{Config, Options};
 use super::Plan;
 use crate::fault::{Fault, Kind, Target};
 
+/// Copies move to a node for its rank once it has been a member for a minute.
+const PLACEMENT: Duration = Duration::from_secs(65);
+
 /// What `[settings.NAME]` and `[hosts.NAME]` say of a node.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Own {
@@ -91,7 +94,28 @@ impl Plan {
 
     /// How many replicas a node can have before the first fault.
     pub(crate) fn first_replicas(&self, node: usize) -> usize {
-        let holds = |other: &usize| !self.adds(*other) && self.may_copy(node, *other);
-        (0..self.nodes.len()).filter(holds).count().min(self.config_of(node).copies.others())
+        self.first_candidates(node).min(self.config_of(node).copies.others())
+    }
+
+    fn first_candidates(&self, node: usize) -> usize {
+        (0..self.nodes.len()).filter(|other| !self.adds(*other) && self.may_copy(node, *other)).count()
+    }
+
+    /// The same plan, which begins only once its copies are where they stay. Until then, they are on the nodes that started first.
+    ///
+    /// Real nodes take real time for that, so only plans about zones wait there.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn warmed_up(self) -> Self {
+        let has_choice = |node| (1..self.first_candidates(node)).contains(&self.first_replicas(node));
+        let has_zones = self.nodes.len() > 3 && self.nodes.iter().any(|(_, zone)| *zone != self.nodes[0].1);
+        let is_worth_it = (0..self.nodes.len()).any(has_choice) && (self.is_simulated() || has_zones);
+        Self { warm_up: if is_worth_it { PLACEMENT } else { Duration::ZERO }, ..self }
+    }
+
+    /// For how long its nodes run before it begins.
+    #[doc(hidden)]
+    pub const fn warm_up(&self) -> Duration {
+        self.warm_up
     }
 }

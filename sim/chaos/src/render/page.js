@@ -47,9 +47,20 @@ function lane ({ title, height, lines, pick, band, steady }) {
     <svg viewBox="0 0 100 100" preserveAspectRatio="none" aria-hidden="true">${area}${spread}${paths}</svg></div></div>`
 }
 
+/** Faults that overlap or touch get rows of their own. */
+function faultRows () {
+  const rows = [[]]
+  for (const fault of [...timeline.faults].sort((one, other) => one[0] - other[0])) {
+    const row = rows.find((it) => !it.length || share(fault[0] - it.at(-1)[1]) > 0.5)
+    if (row) row.push(fault)
+    else rows.push([fault])
+  }
+  return rows
+}
+
 /** A fault's name goes inside its bar, or behind it if there is more room. */
-function faultBar ([from, to, text], i) {
-  const gap = (timeline.faults[i + 1]?.[0] ?? length) - to
+function faultBar ([from, to, text], i, row) {
+  const gap = (row[i + 1]?.[0] ?? length) - to
   const isShort = share(to - from) < 10 && gap > to - from
   const room = $('axis').clientWidth * (isShort ? gap : to - from) / length
   const label = room < 48 ? '' : `<span style="max-width:${room}px">${safe(text.split(' ', 2).join(' '))}</span>`
@@ -89,7 +100,7 @@ function draw () {
   $('figures').innerHTML = each(data.figures, figure)
   $('lanes').innerHTML = `
     <div class="over">${each(timeline.faults, ([from, to]) => `<div class="shade" style="${place(from, to)}"></div>`)}</div>
-    <div class="lane"><h2>Faults</h2><div class="plot faults">${each(timeline.faults, faultBar)}</div></div>
+    <div class="lane"><h2>Faults</h2><div>${each(faultRows(), (row) => `<div class="plot faults">${each(row, faultBar)}</div>`)}</div></div>
     ${nodeLane()}${queue ? channelLanes() : ''}
     ${lane({ title: 'On one disk only', height: 48, lines: alone, pick: (it) => it.on_one_disk })}
     <div class="over">${at === null ? '' : `<div class="cursor" style="left:${share(at)}%"><time>${clock(at)}</time></div>`}</div>`

@@ -49,6 +49,12 @@ pub(crate) struct SimulateArgs {
     /// Also write the report as .html, .json, .md or .xml (JUnit); may be repeated
     #[arg(long, value_name = "FILE", value_parser = report_path)]
     report: Vec<PathBuf>,
+    /// Begin as soon as the nodes have started, while their copies are still on those that started first
+    #[arg(long)]
+    cold_start: bool,
+    /// After a failure, do not look for the smallest plan that fails
+    #[arg(long)]
+    no_shrink: bool,
 }
 
 fn subject(text: &str) -> Result<String, &'static str> {
@@ -71,7 +77,9 @@ fn report_path(text: &str) -> Result<PathBuf, &'static str> {
 /// # Errors
 /// A plan is invalid, its mesh does not come up, or a report cannot be written.
 pub(crate) fn run(args: &SimulateArgs) -> Result<ExitCode> {
-    let load = |path: &Path| Plan::load(path, Mode::Simulation);
+    let load = |path: &Path| {
+        Plan::load(path, Mode::Simulation).map(|plan| if args.cold_start { plan } else { plan.warmed_up() })
+    };
     let (plan, other) = match (load(&args.plan), args.compare.as_deref().map(load).transpose()) {
         (Err(one), Err(other)) => return Err(SettingsError([one.0, other.0].concat()).into()),
         (plan, other) => (plan?, other?),
@@ -94,7 +102,11 @@ pub(crate) fn run(args: &SimulateArgs) -> Result<ExitCode> {
     let has_passed = report.findings.is_empty();
     print(&format!("{}{}\n", report.to_text(), if has_passed { "passed" } else { "failed" }))?;
     save(&plan, &report, &args.report)?;
-    if !has_passed && !report.faults.is_empty() && !plan.name.ends_with(&format!(".{SHRUNK}")) {
+    if !has_passed
+        && !args.no_shrink
+        && !report.faults.is_empty()
+        && !plan.name.ends_with(&format!(".{SHRUNK}"))
+    {
         shrink(&plan, &report, &args.plan.with_extension(SHRUNK))?;
     }
     Ok(if has_passed { ExitCode::SUCCESS } else { UNHEALTHY.into() })
@@ -163,7 +175,10 @@ fn sweep(plan: &Plan, first: u64, count: u64, dull: impl Fn(&Report) -> bool + S
 }
 
 fn shrink(plan: &Plan, report: &Report, path: &Path) -> Result<()> {
-    let progress = progress(0, "looking for the smallest plan that fails, {elapsed}")?;
+    remark!(
+        "bruit: looking for the smallest plan that fails, which takes many more runs; --no-shrink skips this"
+    );
+    let progress = progress(0, "shrinking, {elapsed}")?;
     let smallest =
         command::shrink(plan, report, Effort::Quick, &|plan| command::run(plan, report.seed, None));
     progress.finish_and_clear();

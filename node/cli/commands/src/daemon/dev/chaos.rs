@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use bruit_chaos::{Mode, Nemesis, Plan, Ports, Program, Report};
 use bruit_env::exit;
 use bruit_wire::{
@@ -16,7 +16,11 @@ use bruit_wire::{
     show_duration,
 };
 use clap::Args;
-use tokio::{select, sync::oneshot, time::sleep};
+use tokio::{
+    select,
+    sync::oneshot,
+    time::{sleep, timeout},
+};
 
 use super::{
     DevArgs,
@@ -74,10 +78,11 @@ pub(super) async fn run(
     args: &DevArgs,
     path: &Path,
     root: &DataRoot,
-    signal: oneshot::Receiver<()>,
+    mut signal: oneshot::Receiver<()>,
 ) -> Result<ExitCode> {
     let plan =
-        Plan::load(path, Mode::Real { nodes: args.nodes.into(), has_program: !args.command.is_empty() })?;
+        Plan::load(path, Mode::Real { nodes: args.nodes.into(), has_program: !args.command.is_empty() })?
+            .warmed_up();
     if plan.destroys_data() && args.data_path.is_some() {
         return Err(SettingsError(vec![format!(
             "{} destroys a data directory: leave out --data-path",
@@ -102,6 +107,13 @@ pub(super) async fn run(
         nemesis.examiner().note_wait();
     }
     let outcome = async {
+        if !plan.warm_up().is_zero() {
+            say(&format!(
+                "waiting {} for the copies to spread over the zones",
+                show_duration(plan.warm_up())
+            ));
+            ensure!(timeout(plan.warm_up(), &mut signal).await.is_err(), "interrupted before the plan began");
+        }
         nemesis.prepare().await?;
         exercise(args, &plan, &nemesis, &ports, signal).await
     };
