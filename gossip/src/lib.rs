@@ -66,7 +66,7 @@ pub use identity::{Identity, IdentityError, InvalidNodeId, NodeId};
 pub use interest::{ChannelHash, Interest};
 pub use keyring::{Fingerprint, InvalidFingerprint, KEYS_MAX, Keyring, KeyringError};
 #[doc(hidden)]
-pub use mesh::FORGET_AFTER_MAX;
+pub use mesh::{CallsElsewhere, FORGET_AFTER_MAX};
 pub use mesh::{
     Excerpt, ExchangeError, Mesh, REMEMBERED, Setup, answered_identity, ask_identity, asked_identity,
 };

@@ -6,6 +6,7 @@
 //!
 //! Time comes in with each call and all timers are kept here, so the same inputs give the same outputs.
 
+mod addressing;
 mod ahead;
 mod down;
 mod exchange;
@@ -31,6 +32,7 @@ use std::{
     time::Duration,
 };
 
+pub use addressing::CallsElsewhere;
 pub use ahead::Excerpt;
 use bytes::Bytes;
 pub use exchange::ExchangeError;
@@ -107,6 +109,7 @@ pub struct Mesh {
     exchange: exchange::Exchanging,
     /// Addresses that have not answered a hello yet, and how many hellos were sent to each.
     joins: BTreeMap<SocketAddr, u32>,
+    addressing: addressing::Addressing,
     last_death: Duration,
     /// When the catalogue was last searched for what former members have left.
     catalogue_swept: Duration,
@@ -196,6 +199,7 @@ impl Mesh {
             summaries: spread::Summaries::default(),
             exchange: exchange::Exchanging::default(),
             joins: BTreeMap::new(),
+            addressing: addressing::Addressing::default(),
             last_death: Duration::ZERO,
             catalogue_swept: Duration::ZERO,
             full_since: None,

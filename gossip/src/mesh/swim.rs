@@ -109,7 +109,7 @@ impl Mesh {
             self.heard = now.elapsed;
         }
         match datagram {
-            Some(Datagram::Swim { packet, items }) => self.swim(now, sender, packet, items),
+            Some(Datagram::Swim { packet, items }) => self.swim(now, from, sender, packet, items),
             Some(Datagram::News(items)) => self.hear_all(now, sender, items),
             Some(Datagram::Look(look)) => self.looked_at(now, from, &look),
             Some(Datagram::Looked { nonce, peer, incarnation }) if peer.id == sender => {
@@ -126,7 +126,7 @@ impl Mesh {
         }
     }
 
-    fn swim(&mut self, now: Now, sender: NodeId, packet: &[u8], items: Items<'_>) {
+    fn swim(&mut self, now: Now, from: SocketAddr, sender: NodeId, packet: &[u8], items: Items<'_>) {
         let Some(mut packet) = Packet::parse(packet) else {
             return self.refuse("malformed packet");
         };
@@ -144,6 +144,7 @@ impl Mesh {
             // Nodes send `Datagram::Revive` instead, which says more.
             return self.refuse("malformed packet");
         }
+        self.addressing.note(now, self.me.gossip, super::join::plain(from), &header);
         // A hello may arrive at an address that this node does not know as its own: another address of its host,
         // or a translated one. foca answers if the hello names this node.
         let is_hello = header.message == Message::Announce && header.dst.id == SOMEBODY;

@@ -190,3 +190,19 @@ fn many_silent_seeds_keep_no_other_from_being_called() {
         wait::until("each seed is called", || seed.calls() > 0);
     }
 }
+
+#[test]
+fn only_a_listed_seed_that_stays_silent_is_warned_of() {
+    let (seed, folder) = (Node::start(), tempfile::tempdir().unwrap());
+    let dead = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let joining = |name: &str, address: SocketAddr| {
+        let list = folder.path().join(name);
+        fs::write(&list, address.to_string()).unwrap();
+        Options::new().arg(format!("--join=file:{}", list.display())).start()
+    };
+    let joined = joining("live", seed.gossip_address());
+    wait::until("it has joined", || joined.alive().len() == 2);
+
+    wait_for_log(&joining("dead", dead.local_addr().unwrap()), "no response yet from");
+    assert!(!joined.log().contains("no response yet"), "{}", joined.log());
+}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import sys
+import time
 from typing import Any
 
 from harness import BRUIT, ROOT, Case, Process, main_in_namespaces, until
@@ -146,6 +147,72 @@ class Offline(Hosts):
         self.wait_for_members(self.hub, 1, 2, 3)
         self.receive(self.hub, "original", "clone")
         self.assertEqual({self.ask(self.shop, "/mesh/members")["node"]}, self.ids)
+
+
+class FirstNode(Hosts):
+    """It has no seed that would show it its address, and others join it at 10.0.0.1."""
+
+    def with_default_route(self, name: str, number: int, address: str = "10.0.2.15") -> Host:
+        """As under Vagrant, where a NAT gives each host the same address."""
+        host = self.plug(self.host(name), number)
+        self.sh(f"""ip link add nat up type veth peer name outer; ip link set outer up
+                    ip address add {address}/24 dev nat; ip route add default via 10.0.2.2""", host)
+        return host
+
+    def test_it_takes_the_address_at_which_it_is_called_and_keeps_that(self) -> None:
+        first, second = self.with_default_route("first", 1), self.with_default_route("second", 2)
+        node = self.member(first, "first")
+        self.assertEqual(node.address("gossip"), "10.0.2.15:4160")
+        self.call(*first, BRUIT, "pub", "t", "before")
+        peer = self.member(second, "second", "--join=10.0.0.1")
+
+        self.wait_for_members(second, 1, 2)
+        self.receive(second, "before")
+        self.assertNotIn("certificate", peer.log())
+        node.stop()
+        self.assertEqual(self.member(first, "first").address("gossip"), "10.0.0.1:4160")
+
+    def test_it_keeps_an_address_that_works_too(self) -> None:
+        first, second = self.with_default_route("first", 1), self.plug(self.host("second"), 2)
+        self.sh("ip route add 10.0.2.15 via 10.0.0.1", second)
+        node = self.member(first, "first")
+        self.call(*first, BRUIT, "pub", "t", "before")
+        self.member(second, "second", "--join=10.0.0.1")
+        self.receive(second, "before")
+
+        # Longer than a wrong address lasts.
+        time.sleep(8)
+        self.assertNotRegex(node.log(), "starting again|--broadcast-address")
+
+    def test_a_wrong_address_in_the_flag_stays_and_all_name_the_flag(self) -> None:
+        first, second = self.with_default_route("first", 1), self.with_default_route("second", 2)
+        node = self.member(first, "first", "--broadcast-address=10.0.2.15")
+        peer = self.member(second, "second", "--join=10.0.0.1")
+
+        self.doctor_says(first, "announces 10.0.2.15:4160, where nothing arrives, while 10.0.0.2 calls it at 10.0.0.1:4160")
+        node.says("set --broadcast-address")
+        peer.says("its packets come from 10.0.0.1. .* --broadcast-address")
+        self.assertNotIn("certificate", peer.log())
+        self.assertNotIn("starting again", node.log())
+
+    def test_behind_one_to_one_nat_it_names_the_flag_and_works_with_it(self) -> None:
+        router, first, second = self.plug(self.host("router"), 1), self.host("first"), self.plug(self.host("second"), 2)
+        self.sh("""ip address add 192.168.0.1/24 dev eth0; echo 1 > /proc/sys/net/ipv4/ip_forward
+                   nft 'add table nat; add chain nat out { type nat hook postrouting priority 100; }'
+                   nft 'add chain nat in { type nat hook prerouting priority -100; }'
+                   nft add rule nat in ip daddr 10.0.0.1 dnat to 192.168.0.2
+                   nft add rule nat out ip saddr 192.168.0.2 snat to 10.0.0.1""", router)
+        self.sh("ip link set eth0 up; ip address add 192.168.0.2/24 dev eth0; ip route add default via 192.168.0.1", first)
+        node, peer = self.member(first, "first"), self.member(second, "second", "--join=10.0.0.1")
+        self.doctor_says(first, "set --broadcast-address")
+        peer.says("its packets come from 10.0.0.1. .* --broadcast-address")
+
+        node.stop()
+        self.member(first, "first", "--broadcast-address=10.0.0.1")
+        self.wait_for_members(second, 1, 2)
+        self.call(*first, BRUIT, "pub", "t", "through")
+        self.receive(second, "through")
+        self.assertNotIn("--broadcast-address", self.doctor(first))
 
 
 class Obstacles(Hosts):

@@ -33,6 +33,11 @@ fn hosts_behind_firewalls_and_nat() {
 }
 
 #[test]
+fn a_first_node_behind_nat() {
+    python(&["mesh/fleet.py", "FirstNode"], &[Need::Namespaces, Need::Program("curl"), Need::Program("nft")]);
+}
+
+#[test]
 fn what_a_dead_host_leaves_to_do() {
     python(&["mesh/fleet.py", "DeadHost"], &[Need::Namespaces, Need::Program("curl")]);
 }

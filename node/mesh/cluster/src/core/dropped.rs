@@ -69,6 +69,23 @@ impl Dropped {
         }
     }
 
+    /// Warn now and then about a peer that is not reached at the `address` that it announces, and sends `from` another.
+    pub(crate) fn note_translated(&mut self, name: &str, address: SocketAddr, from: IpAddr) {
+        if self.claim_warning("translated") {
+            tracing::warn!(
+                "no connection to node {name} at {address}, which it announces, but its packets come from {from}. If this \
+                 goes on while it runs, set its --broadcast-address to the IP address at which other nodes reach it"
+            );
+        }
+    }
+
+    /// Warn now and then that the same is true of this node.
+    pub(crate) fn note_wrong_address(&mut self, says: &str) {
+        if self.claim_warning("address") {
+            tracing::warn!("this node {says}");
+        }
+    }
+
     /// Allow one warning per reason every [`NAMED_EVERY`]. Return whether this one may be logged.
     fn claim_warning(&mut self, reason: &'static str) -> bool {
         let now = Instant::now();

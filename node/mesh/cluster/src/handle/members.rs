@@ -252,6 +252,12 @@ impl MeshHandle {
         self.core.state.lock().dropped.foreign_sender()
     }
 
+    /// For how long others have not reached the address that this node announces, and what to do. The first sentence lacks its subject.
+    #[doc(hidden)]
+    pub fn wrong_address(&self) -> Option<(Duration, String)> {
+        obstacle::wrong_address(&self.core)
+    }
+
     /// For how long a probation has kept this node apart, its own or a seed's, and what to do. The first sentence lacks its subject.
     #[doc(hidden)]
     pub fn probation(&self) -> Option<(Duration, String)> {

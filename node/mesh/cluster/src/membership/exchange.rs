@@ -6,7 +6,10 @@ use bruit_gossip::{LEG_MAX, NodeId, Peer};
 use bruit_wire::peer::Purpose;
 
 use super::Membership;
-use crate::transport::{pacing::Work, quic::PeerStream};
+use crate::{
+    core::Core,
+    transport::{pacing::Work, quic::PeerStream},
+};
 
 /// An exchange leaves out the notes beyond a quarter of a leg. One of fewer bytes than this has brought them all.
 pub(crate) const WHOLE_BELOW: u64 = LEG_MAX as u64 / 5;
@@ -47,14 +50,22 @@ pub(crate) fn begin(membership: &Arc<Membership>, peer: Peer) {
     spawn.spawn(Box::pin(async move {
         let outcome = lead(&membership, &peer).await;
         if let Err(error) = &outcome {
-            let name = membership.core.hosts.label(peer.id);
-            tracing::debug!("no exchange with {name} at {}: {error}", peer.mesh());
-            if error.kind() == io::ErrorKind::PermissionDenied {
-                membership.core.state.lock().dropped.note_certificates(&name, peer.mesh(), error);
-            }
+            log_failure(&membership.core, &peer, error);
         }
         membership.core.with_mesh(|mesh, now| mesh.exchange_over(now, &peer, outcome.ok()));
     }));
+}
+
+fn log_failure(core: &Core, peer: &Peer, error: &io::Error) {
+    let name = core.hosts.label(peer.id);
+    tracing::debug!("no exchange with {name} at {}: {error}", peer.mesh());
+
+    let mut state = core.state.lock();
+    match (error.kind(), state.mesh.other_source(peer)) {
+        (io::ErrorKind::PermissionDenied, _) => state.dropped.note_certificates(&name, peer.mesh(), error),
+        (_, Some(from)) => state.dropped.note_translated(&name, peer.mesh(), from.ip()),
+        (_, None) => {}
+    }
 }
 
 /// Run an exchange that this node begins. Return the bytes sent in both directions.

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_gossip::{MemberState, NodeId, Sealer};
+use bruit_gossip::{CallsElsewhere, MemberState, NodeId, Sealer};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -77,7 +77,20 @@ pub(crate) fn current(membership: &Membership) -> Option<Obstacle> {
     })
 }
 
-/// Examine the network whenever the node is alone.
+/// See [`MeshHandle::wrong_address`](crate::MeshHandle::wrong_address).
+pub(crate) fn wrong_address(core: &Core) -> Option<(Duration, String)> {
+    let now = core.now();
+    let CallsElsewhere { caller, called, first, .. } = core.state.lock().mesh.calls_elsewhere(now)?;
+    let says = format!(
+        "announces {}, where nothing arrives, while {} calls it at {called}. It is behind NAT or has several networks: set \
+         --broadcast-address to the IP address at which other nodes reach it, and forward its UDP ports unchanged.",
+        core.me.gossip,
+        caller.ip()
+    );
+    Some((now.elapsed.saturating_sub(first), says))
+}
+
+/// Examine the network whenever the node is alone, and log it if others do not reach its address.
 pub(crate) async fn run(membership: Arc<Membership>) {
     let core = &membership.core;
     let (mut stranger, mut before, mut pause) = (None, None, SOON);
@@ -86,6 +99,10 @@ pub(crate) async fn run(membership: Arc<Membership>) {
     loop {
         let received = core.traffic.lock().packets_in;
         sleep(pause).await;
+        if let Some((_, says)) = wrong_address(core) {
+            core.state.lock().dropped.note_wrong_address(&says);
+        }
+
         let mut found = None;
         let round = membership.seeds.last_round().unwrap_or_default();
         let has_seeds = round.unresolved.is_some() || round.seeds.iter().any(|at| *at != core.me.gossip);

@@ -32,6 +32,8 @@ const RETRY_JOINED: Duration = Duration::from_secs(19);
 const LIST_ALONE: Duration = Duration::from_secs(4);
 /// Time limit for the resolver. The next attempt asks it again.
 const RESOLVE: Duration = Duration::from_secs(5);
+/// How long a seed has to be silent before it is logged. Until then, its answer may be on the way.
+const SILENT_FOR: Duration = Duration::from_secs(2);
 /// Log silent seeds at most this often.
 const NAMED_EVERY: Duration = Duration::from_secs(60);
 /// Maximum number of addresses per name.
@@ -79,6 +81,26 @@ impl Round {
     pub(crate) fn silent(&self, core: &Core) -> BTreeSet<Endpoint> {
         let addresses = missing(core, &self.seeds).into_iter().map(Endpoint::from);
         addresses.chain(self.unresolved_names.iter().cloned()).collect()
+    }
+}
+
+/// Decides when silent seeds are logged.
+#[derive(Default)]
+struct Silences {
+    since: BTreeMap<Endpoint, Instant>,
+    logged: Option<Instant>,
+}
+
+impl Silences {
+    /// Note the seeds that are `silent` in this round, each with how it is shown. Return those that are due for the log.
+    fn overdue(&mut self, silent: BTreeMap<Endpoint, String>) -> Vec<String> {
+        self.since.retain(|name, _| silent.contains_key(name));
+        let is_due = self.logged.is_none_or(|at| at.elapsed() >= NAMED_EVERY);
+        let overdue = silent.into_iter().filter_map(|(name, shown)| {
+            let since = self.since.entry(name).or_insert_with(Instant::now);
+            (is_due && since.elapsed() >= SILENT_FOR).then_some(shown)
+        });
+        overdue.collect()
     }
 }
 
@@ -206,15 +228,13 @@ pub(crate) async fn run(membership: Arc<Membership>, mut remembered: Remembered,
     for (position, source) in core.config.seed_sources.iter().cloned().enumerate() {
         core.env.spawn_until(&exit, follow(Arc::clone(&membership), position, source));
     }
-    let mut named: Option<Instant> = None;
-    let mut first = true;
+    let mut silences = Silences::default();
     loop {
         let alone = select! {
             biased;
             () = exit.told() => return,
-            alone = join_missing(&membership, &mut remembered, &mut named, first) => alone,
+            alone = join_missing(&membership, &mut remembered, &mut silences) => alone,
         };
-        first = false;
         let is_urgent = alone || membership.joining.lock().seniority(core.now()) == Seniority::MissesSeed;
         let delay = core.pacing.retry_delay(if is_urgent { RETRY_ALONE } else { RETRY_JOINED });
         select! {
@@ -255,17 +275,12 @@ async fn follow(membership: Arc<Membership>, position: usize, source: SeedSource
 }
 
 /// Join what is missing, once. Return whether this node is alone but knows of others.
-async fn join_missing(
-    membership: &Membership,
-    remembered: &mut Remembered,
-    named: &mut Option<Instant>,
-    first: bool,
-) -> bool {
+async fn join_missing(membership: &Membership, remembered: &mut Remembered, silences: &mut Silences) -> bool {
     let core = &membership.core;
     if membership.has_left() {
         return false;
     }
-    let (mut silent, mut round) = (Vec::new(), Round::default());
+    let (mut silent, mut round) = (BTreeMap::new(), Round::default());
     let mut has_missing = membership.seeds.listed.lock().len() < core.config.seed_sources.len();
     let lists = membership.seeds.listed.lock().values().filter(|list| !list.is_empty()).count();
     round.fingerprint = membership.seeds.fingerprint();
@@ -289,14 +304,14 @@ async fn join_missing(
                 if missing.len() < addresses.len() {
                     attempt = Attempt::Answered;
                 } else if !addresses.is_empty() {
-                    silent.push(name.to_string());
+                    silent.insert(name.clone(), name.to_string());
                 }
                 missing.into_iter().for_each(|address| core.input(Input::Join { address }));
             }
             Err(error) => {
                 misses_seed = true;
-                silent.push(format!("{name} ({error})"));
-                round.unresolved = silent.last().cloned();
+                let shown = round.unresolved.insert(format!("{name} ({error})"));
+                silent.insert(name.clone(), shown.clone());
                 round.unresolved_names.insert(name.clone());
             }
         }
@@ -326,14 +341,14 @@ async fn join_missing(
     if alone && !hopes && membership.reach(Stage::Alone) {
         core.woken.notify_one();
     }
-    let due = named.is_none_or(|at| at.elapsed() >= NAMED_EVERY);
+    let overdue = silences.overdue(silent);
     let is_explained = core.refusal_to_join().is_some() || core.turned_away().is_some();
-    if alone && !silent.is_empty() && !first && due && !is_explained {
-        *named = Some(Instant::now());
+    if alone && !overdue.is_empty() && !is_explained {
+        silences.logged = Some(Instant::now());
         tracing::warn!(
             "no response yet from {}; still trying. Are the secret and --cluster-name the same there? If not, the log of \
              that node says so. Otherwise check that its UDP port is open",
-            silent.join(", ")
+            overdue.join(", ")
         );
     }
     alone && hopes

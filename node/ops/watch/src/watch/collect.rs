@@ -111,6 +111,7 @@ impl Watch {
                 .collect(),
             is_seeking: !self.mesh.has_settled() && self.mesh.is_alone(),
             obstacle: self.obstacle(),
+            wrong_address: self.mesh.wrong_address().map(|(lasted, says)| (millis(lasted), says)),
             refusal_to_join: self.mesh.refusal_to_join(),
             foreign_sender: self.mesh.foreign_sender().map(|host| host.to_string()),
             probation: self.mesh.probation().map(|(lasted, says)| (lasted.as_millis() as u64, says)),

@@ -1,11 +1,18 @@
-//! Chooses the address again while the node has none, has lost its own, or reaches nobody from it.
+//! Chooses the address again while the node has none, has lost its own, reaches nobody from it, or is not reached there.
 
-use std::{net::SocketAddr, sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::atomic::Ordering::Relaxed,
+    time::Duration,
+};
 
 use tokio::time::sleep;
 
-use super::choice::{Basis, Choice, Destinations, is_missing};
-use crate::membership::{Membership, seeds};
+use super::choice::{Basis, Choice, Destinations, is_missing, source};
+use crate::{
+    core::Core,
+    membership::{Membership, seeds},
+};
 
 /// How often to look at the host's addresses and routes.
 const CHECK: Duration = Duration::from_secs(1);
@@ -30,6 +37,10 @@ pub(crate) async fn better_address(membership: &Membership, mut current: Choice)
     let mut lag = Duration::ZERO;
     loop {
         sleep(CHECK).await;
+        if let Some(ip) = called_address(&membership.core, current) {
+            tracing::warn!("other nodes call this one at {ip}, and do not reach it at {}", current.ip);
+            return Choice { is_change: true, ..wanted.take(ip, Basis::Route) };
+        }
         let is_listed = net.interfaces().contains(&current.ip);
         was_listed |= is_listed;
         match choose_again(membership, current, was_listed && !is_listed) {
@@ -50,6 +61,18 @@ pub(crate) async fn better_address(membership: &Membership, mut current: Choice)
             None => lag = Duration::ZERO,
         }
     }
+}
+
+/// The address at which others call this node, if that is its host's own and they do not reach the announced one.
+///
+/// Without a seed, the default route has decided. That may lead to a NAT, while another network joins the hosts.
+fn called_address(core: &Core, current: Choice) -> Option<IpAddr> {
+    let now = core.now();
+    let calls = core.state.lock().mesh.calls_elsewhere(now)?;
+    let ip = source(&*core.env.net, calls.caller.ip()).filter(|ip| *ip == calls.called.ip())?;
+    // The address that leads to a seed would be chosen again whenever the node is alone.
+    let is_open = current.basis != Basis::Seed && current.wanted.named.is_none();
+    (is_open && ip != current.ip && ip.is_ipv4() == current.ip.is_ipv4()).then_some(ip)
 }
 
 /// The best address, if there is a reason to take it.

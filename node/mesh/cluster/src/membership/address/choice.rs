@@ -32,7 +32,7 @@ pub(crate) struct Wanted {
     /// That of `--gossip-address`. A wildcard only says which family comes first.
     pub(crate) bound: IpAddr,
     /// The first IP address in `--broadcast-address`.
-    named: Option<IpAddr>,
+    pub(crate) named: Option<IpAddr>,
     has_seeds: bool,
 }
 

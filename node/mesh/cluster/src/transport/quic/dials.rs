@@ -150,6 +150,10 @@ fn undone(error: ConnectionError) -> io::Error {
         ConnectionError::ConnectionClosed(close) => u64::from(close.error_code),
         _ => 0,
     };
+    // QUIC keeps only the text of what rustls has found.
+    if error.to_string().contains("certificate not valid for name") {
+        return io::Error::other("another node responds there");
+    }
     // These codes are TLS alerts (RFC 9001, section 4.8).
     let kind = if (0x100..0x200).contains(&code) { PermissionDenied } else { Other };
     io::Error::new(kind, error)

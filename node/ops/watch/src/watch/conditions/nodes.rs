@@ -74,6 +74,10 @@ pub(super) fn present(mesh: &Snapshot, outcome: &mut Outcome) {
         outcome.lapse(node.finding(Severity::Bad, "no_seed", says, Some(for_ms)));
     }
     for node in mesh.answering() {
+        if let Some((for_ms, says)) = node.figures.wrong_address.clone() {
+            outcome.lapse(node.finding(Severity::Bad, "unreachable", says, Some(for_ms)));
+            continue;
+        }
         let Some(Unreachable { host, quic, for_ms, others }) = &node.figures.unreachable else { continue };
         let which =
             if *others == 0 { ", which is".to_owned() } else { format!(" and {others} more, which are") };
