@@ -334,7 +334,7 @@ fn settle(config: &mut Config, texts: &Texts, warnings: &mut Vec<String>) {
     if limits.mem_queue_size == 0 {
         limits.mem_queue_size = 1;
         warnings.push(
-            "mem-queue-size 0 is taken as 1: it concerns #ephemeral topics and channels only, all others are on \
+            "mem-queue-size 0 is taken as 1: it limits only #ephemeral topics and channels, all others are on \
              disk"
                 .to_owned(),
         );

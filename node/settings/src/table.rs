@@ -362,7 +362,7 @@ pub(super) static SETTINGS: &[Setting] = &[
     applied!("output-buffer-timeout", "TIME", GoDuration, Duration, limits.output_buffer_timeout,
         "Output buffer timeout that clients are told; the node sends as soon as it is idle anyway"),
     applied!("mem-queue-size", "N", count, One, limits.mem_queue_size,
-        "Messages in line that an #ephemeral topic or channel keeps; the others are on disk and have no such limit"),
+        "Messages in line that an #ephemeral topic or channel keeps; the others are on disk, and count any more as backend_depth"),
     applied!("mem-queue-bytes", "SIZE", Size, One, limits.mem_queue_bytes,
         "Memory for the messages in line in all #ephemeral topics; the fullest drop their oldest"),
     applied!("auth-http-address", "ADDR", List(UrlBy(auth_server)), Many, auth.servers,

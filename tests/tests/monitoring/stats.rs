@@ -1,6 +1,6 @@
 //! `/stats` as JSON and as text (protocol.md, "Stats"), without anything that would crash nsqadmin.
 
-use bruit_tests::{Client, Node, wait};
+use bruit_tests::{Client, Node, Options, metrics::figure, wait};
 use serde_json::{Value, json};
 
 /// A node with an empty topic, and a topic with two channels, one of which has a consumer that holds one of three
@@ -112,6 +112,30 @@ fn every_field_that_nsq_has_is_there() {
     for key in ["authed", "auth_identity", "auth_identity_url"] {
         assert!(shown.get(key).is_none(), "{key} is shown although it is empty");
     }
+}
+
+#[test]
+fn backend_depth_is_what_nsqd_would_have_on_disk() {
+    let node = Options::new().arg("--mem-queue-size=3").start();
+    node.http().post_ok("/topic/create?topic=t", "");
+    node.http().post_ok("/channel/create?topic=t&channel=c", "");
+    let _idle = node.consumer("t", "e#ephemeral", 0);
+    for topic in ["t", "unread", "e#ephemeral"] {
+        node.client().publish_all(topic, &["x"; 10]);
+    }
+    node.client().publish_all("short", &["x"; 3]);
+    node.wait_for("t", "c", "depth", 10);
+
+    let channels =
+        ["c", "e#ephemeral"].map(|name| node.channel_stats("t", name).unwrap()["backend_depth"].clone());
+    assert_eq!(channels, [7, 0]);
+    let topics = ["e#ephemeral", "short", "t", "unread"];
+    let all = stats(&node, "");
+    for (name, expected) in topics.into_iter().zip([0, 0, 0, 7]) {
+        let topic = all["topics"].as_array().unwrap().iter().find(|it| it["topic_name"] == name).unwrap();
+        assert_eq!(topic["backend_depth"], expected, "{name}");
+    }
+    assert_eq!(figure(&node, r#"nsq_topic_channel_backend_depth{topic="t",channel="c"}"#), 7);
 }
 
 #[test]

@@ -122,6 +122,13 @@ impl Limits {
     }
 }
 
+impl Limits {
+    /// How many of the messages in a queue nsqd would have on disk. Here all are, but alerts for NSQ take this figure for a backlog.
+    pub(crate) const fn backend_depth(&self, depth: u64, is_ephemeral: bool) -> u64 {
+        if is_ephemeral { 0 } else { depth.saturating_sub(self.mem_queue_size as u64) }
+    }
+}
+
 impl Default for Limits {
     fn default() -> Self {
         Self {

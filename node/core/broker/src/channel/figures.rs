@@ -17,7 +17,7 @@ use super::{Channel, allowance::Limit};
 pub struct ChannelStats {
     /// Messages that wait for delivery, without those in flight or deferred.
     pub depth: u64,
-    /// Those of `depth` that are not in memory.
+    /// Those of `depth` that nsqd would have on disk.
     pub backend_depth: u64,
     /// Messages delivered but not yet answered.
     pub in_flight_count: u64,
@@ -72,7 +72,7 @@ impl Channel {
         let relay_client_count = state.waiters.all().iter().filter(|client| client.is_relay()).count() as u64;
         ChannelStats {
             depth,
-            backend_depth: tail.on_disk(depth, queue.cursor.next),
+            backend_depth: self.shared.limits.backend_depth(depth, !queue.storage.journalled),
             in_flight_count: queue.flight.window.len(),
             deferred_count: queue.deferred_count(),
             message_count: queue.message_count(tail.mark()),

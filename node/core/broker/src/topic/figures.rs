@@ -11,7 +11,7 @@ use super::Topic;
 pub struct TopicStats {
     /// Messages that no channel sees yet, because the topic is paused or has no channel.
     pub depth: u64,
-    /// Those of `depth` that are not in memory.
+    /// Those of `depth` that nsqd would have on disk.
     pub backend_depth: u64,
     /// Messages published.
     pub message_count: u64,
@@ -52,10 +52,10 @@ impl Topic {
         let core = self.core.lock();
         let tail = self.tail.lock();
         let Hidden { waiting, deferred } = tail.hidden();
-        let backend_depth = tail.on_disk(waiting, tail.mark());
+        let depth = waiting + deferred;
         TopicStats {
-            depth: waiting + deferred,
-            backend_depth,
+            depth,
+            backend_depth: self.shared.limits.backend_depth(depth, self.name().is_ephemeral()),
             message_count: tail.message_count,
             message_bytes: tail.message_bytes,
             paused: core.paused,

@@ -30,13 +30,17 @@ pub(crate) const TOPIC: [Figure<TopicRow>; 4] = [
     ("message_count", Counter, "Messages published.", |row| row.local.stats.message_count),
     ("message_bytes", Counter, "Bytes published.", |row| row.local.stats.message_bytes),
     ("depth", Gauge, "Messages that no channel has seen yet.", |row| row.depth),
-    ("backend_depth", Gauge, "Waiting messages that are on disk only.", |row| row.local.stats.backend_depth),
+    ("backend_depth", Gauge, "Waiting messages beyond --mem-queue-size.", |row| {
+        row.local.stats.backend_depth
+    }),
 ];
 
 pub(crate) const CHANNEL: [Figure<ChannelRow>; 8] = [
     ("message_count", Counter, "Messages that reached the channel.", |row| row.local.stats.message_count),
     ("depth", Gauge, "Messages waiting to be delivered.", |row| row.depth),
-    ("backend_depth", Gauge, "Waiting messages that are on disk only.", |row| row.local.stats.backend_depth),
+    ("backend_depth", Gauge, "Waiting messages beyond --mem-queue-size.", |row| {
+        row.local.stats.backend_depth
+    }),
     ("in_flight_count", Gauge, "Messages delivered and not yet finished.", |row| row.in_flight),
     ("deferred_count", Gauge, "Messages delayed until they are due.", |row| row.deferred),
     ("requeue_count", Counter, "Messages that consumers requeued.", |row| row.local.stats.requeue_count),

@@ -41,7 +41,6 @@ fn with_sibling(mut sum: ChannelRow, mut row: ChannelRow) -> ChannelRow {
     }
     sum.trouble = sum.trouble.or(row.trouble);
     sum.wait = sum.wait.or(row.wait.take());
-    sum.local.stats.backend_depth += row.local.stats.backend_depth;
     sum.local.stats.client_count += row.local.stats.client_count;
     sum.local.stats.full |= row.local.stats.full;
     sum.add(row);
