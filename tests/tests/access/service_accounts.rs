@@ -359,6 +359,13 @@ fn no_placeholder_gives_one_queue_to_two_names_or_the_nodes_topics_to_any() {
         };
         assert!(is_right, "{subject} {request}: {reply:?}");
     }
+
+    let mut client = node.client();
+    client.identify("{}");
+    client.send(command("AUTH", key.token(&json!({ "sub": "repo:shop.js" })).as_bytes()));
+    client.frame();
+    client.send("SUB shop.js.builds shop.js\n");
+    expect_unauthorized(&mut client, r#"AUTH failed for SUB on "shop.js.builds" "shop.js". A pattern in"#);
 }
 
 #[test]

@@ -70,13 +70,16 @@ struct Offence {
 
 impl Offence {
     /// A command of a client that has shown no token, or one that does not allow it.
-    fn of(name: &'static str, topic: &str, channel: Option<&str>, has_token: bool) -> Self {
+    fn of(name: &'static str, topic: &str, channel: Option<&str>, grant: Option<&Grant>) -> Self {
         let request = Vec::from_iter([name, topic].into_iter().chain(channel)).join(" ");
-        if !has_token {
+        let Some(grant) = grant else {
             return Self { error: ClientError::auth_first(name), request, why: auth::NO_TOKEN.to_owned() };
-        }
+        };
         let why = auth::lacks(if channel.is_some() { "subscribe" } else { "publish" }, topic, channel);
-        Self { error: ClientError::unauthorized(name, topic, channel.unwrap_or_default()), request, why }
+        let mut error = ClientError::unauthorized(name, topic, channel.unwrap_or_default());
+        // A hint follows nsqd's words, and only for a kind of grant that nsqd does not have.
+        error.text = grant.explained(error.text.into_owned()).into();
+        Self { error, request, why }
     }
 }
 
@@ -140,7 +143,7 @@ impl Authorization {
         let Some(decision) = &self.decision else {
             return match self.tolerated {
                 Some(_) => Verdict::Go,
-                None => Verdict::Refuse(Offence::of(name, topic, channel, false)),
+                None => Verdict::Refuse(Offence::of(name, topic, channel, None)),
             };
         };
         if !auth.is_current(decision) {
@@ -164,7 +167,7 @@ impl Authorization {
         if allowed {
             return Verdict::Go;
         }
-        Verdict::Refuse(Offence::of(name, topic, channel, true))
+        Verdict::Refuse(Offence::of(name, topic, channel, Some(grant)))
     }
 }
 
@@ -393,7 +396,7 @@ impl Connection {
         let (subscription, decision) = (self.subscription.as_ref()?, self.authorization.decision.as_ref()?);
         let (topic, channel) = (subscription.topic().as_str(), subscription.channel().as_str());
         (!decision.grant.may_subscribe(topic, channel))
-            .then(|| Offence::of("SUB", topic, Some(channel), true))
+            .then(|| Offence::of("SUB", topic, Some(channel), Some(&decision.grant)))
     }
 
     fn asker(&self) -> Asker {
