@@ -150,6 +150,21 @@ class Manual(unittest.TestCase):
         self.assertIn(f"--metrics-address=0.0.0.0:{port['containerPort']}", sidecar["args"])
         self.assertEqual(release["PodMonitor/queue-sidecars"]["spec"]["podMetricsEndpoints"], [{"port": port["name"]}])
 
+    def test_a_node_starts_only_once_it_takes_its_own_token_where_that_has_to_work(self) -> None:
+        def probe(values: dict) -> str:
+            [pod] = pods(render(values)).values()
+            return json.dumps(node(pod)["startupProbe"])
+
+        for values in [ACCOUNTS, ACCOUNTS | {"mode": "daemonset"}]:
+            self.assertIn("--token-file=/accounts/token", probe(values))
+        for values in [
+            {},
+            ACCOUNTS | {"settings": {"auth-tokens-file": "/own/tokens.toml"}},
+            ACCOUNTS | {"settings": {"tls_client_auth_policy": "require"}},
+            ACCOUNTS | {"extraEnv": [{"name": "BRUIT_HTTP_ADDRESS", "value": "$(POD_IP):4151"}]},
+        ]:
+            self.assertIn("/health/startup", probe(values))
+
     def test_values_without_a_token_keep_their_members(self) -> None:
         self.assertIn("--drain-on-stop=true", node(pods(render(SIDECAR))["Deployment"])["args"])
 

@@ -178,7 +178,7 @@ class Pod:
         if f"{kind}Probe" not in self.container:
             return True
         if action := self.container[f"{kind}Probe"].get("exec"):
-            return self.exec(" ".join(action["command"]), check=False) == "ok"
+            return self.exec(" ".join(action["command"]) + " >/dev/null 2>&1 && echo ok", check=False) == "ok"
         probe = self.container[f"{kind}Probe"]["httpGet"]
         try:
             return urllib.request.urlopen(f"http://{bracketed(self.address)}:{probe['port']}{probe['path']}", timeout=5).status == 200

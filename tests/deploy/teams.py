@@ -147,6 +147,14 @@ def check(cluster: Cluster) -> None:
     print("the hook and Prometheus have their tokens, and one entry shares a topic")
 
     node.delete(signal.SIGKILL)
+    mistyped = values["serviceAccounts"] | {"issuer": "https://mistyped.invalid"}
+    cluster.helm("bruit", NAMESPACE, **values | {"serviceAccounts": mistyped})
+    node = Pod(cluster, "statefulsets/bruit", "bruit-0", NAMESPACE)
+    until("it serves", lambda: node.probe("liveness"))
+    assert not node.probe("startup")
+    print("a node with the wrong issuer does not start, so a rollout ends there")
+
+    node.delete(signal.SIGKILL)
     cluster.helm("bruit", NAMESPACE, **values, mode="daemonset")
     on_host = Pod(cluster, "daemonsets/bruit", "host", NAMESPACE).ready()
     assert "1 alive" in operate(on_host, "members -o table")

@@ -58,3 +58,15 @@ auth-jwt-keys: {{ quote $keys }}
 {{- range .Values.extraEnv }}{{ if eq .name "BRUIT_TOKEN" }}yes{{ end }}{{ end }}
 {{- range .Values.preStopArgs }}{{ if hasPrefix "--token-file" (toString .) }}yes{{ end }}{{ end }}
 {{- end }}
+
+{{/*
+Not empty if a command in a node's pod is sure to get in with the pod's token: the chart has granted that, and the node listens on
+loopback and wants no certificate. Takes the chart's context as `root`, and the node's `settings`.
+*/}}
+{{- define "bruit.probesWithToken" -}}
+{{- $isSure := include "bruit.writesTokens" .root }}
+{{- range $name := list "http-address" "https-address" "tls-client-auth-policy" }}
+{{- if or (hasKey $.settings $name) (include "bruit.isSetElsewhere" (dict "root" $.root "name" $name)) }}{{ $isSure = "" }}{{ end }}
+{{- end }}
+{{- $isSure }}
+{{- end }}

@@ -132,7 +132,13 @@ ports:
   - {name: bruit-gossip, containerPort: 4160, protocol: UDP}
   - {name: bruit-quic, containerPort: 4161, protocol: UDP}
 startupProbe:
+  {{- if include "bruit.probesWithToken" (dict "root" .root "settings" $settings) }}
+  {{- /* A node that refuses valid tokens never starts, which ends a rollout. A hook could only delay that. */}}
+  exec: {command: [bruit, members, "--node=127.0.0.1:4151", --token-file=/accounts/token, --tls-insecure]}
+  timeoutSeconds: 10
+  {{- else }}
   httpGet: {path: /health/startup, port: 4151}
+  {{- end }}
   periodSeconds: 1
   failureThreshold: 600
 readinessProbe:
