@@ -12,6 +12,7 @@
 //! - [`parse_duration`], [`parse_size`]: `1h30m` and `64KiB`.
 //! - [`human`]: counts, rates, durations and sizes, formatted for people.
 //! - [`decode_text`]: the content of a text file, however it was saved.
+//! - `mistake`: how the readers of such files report what is wrong.
 //! - [`go_quote`]: Go's `%q`, which NSQ's error texts use.
 //! - [`SharedMap`]: a map of names of which snapshots are cheap.
 //! - [`nsq`]: the V2 protocol between a node and its clients.
@@ -39,6 +40,8 @@ pub mod human;
 mod id;
 pub mod invitation;
 pub mod lookup;
+#[doc(hidden)]
+pub mod mistake;
 mod name;
 pub mod nsq;
 pub mod peer;

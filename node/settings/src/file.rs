@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use bruit_wire::mistake::{Mistake, line_at};
 use strsim::levenshtein;
 use toml::{
     Spanned,
@@ -23,13 +24,6 @@ pub(super) struct File {
     pub(super) bare: Vec<String>,
 }
 
-/// Characters that word processors and chats put in place of others, with those that TOML knows.
-const TYPOGRAPHIC: [(&str, &str); 3] = [
-    ("“”„‟«»", "a straight quotation mark (\")"),
-    ("‘’‚‛", "a straight quotation mark (')"),
-    ("\u{a0}", "a space"),
-];
-
 /// Read the settings in `content`, the content of the file at `path`.
 ///
 /// # Errors
@@ -37,18 +31,13 @@ const TYPOGRAPHIC: [(&str, &str); 3] = [
 pub(super) fn parse(path: &Path, content: &str) -> Result<File, Vec<String>> {
     let place = |line: usize| format!("{}:{line}", path.display());
     let table = DeTable::parse(content).map_err(|error| {
-        let line = error.span().map_or(1, |span| line_of(content, span.start));
-        vec![format!(
-            "{}: this is not TOML: {}",
-            place(line),
-            typographic(content, line).unwrap_or_else(|| error.message().to_owned())
-        )]
+        vec![format!("{}:{}", path.display(), Mistake::not_toml(content, error.span(), error.message()))]
     })?;
     let (mut file, mut problems) = (File::default(), Vec::new());
     let mut entries: Vec<_> = table.get_ref().iter().collect();
     entries.sort_by_key(|(key, _)| key.span().start);
     for (key, value) in entries {
-        let line = line_of(content, key.span().start);
+        let line = line_at(content, key.span().start);
         let name: &str = key.get_ref();
         let Some(setting) = SETTINGS.iter().find(|setting| setting.key() == name) else {
             file.unknown.push(format!("{}: {name} is not a setting{}", place(line), suggestion(name)));
@@ -62,7 +51,7 @@ pub(super) fn parse(path: &Path, content: &str) -> Result<File, Vec<String>> {
         if let (DeValue::Table(table), "push") = (value.get_ref(), setting.name) {
             let mut text = String::new();
             for (queue, value) in table {
-                let at = place(line_of(content, queue.span().start));
+                let at = place(line_at(content, queue.span().start));
                 match push::of_entry(queue.get_ref(), value.get_ref()) {
                     Ok(entry) => text.push_str(&entry),
                     Err(problem) => problems.push(format!("{at}: {} in [push] {problem}", queue.get_ref())),
@@ -90,11 +79,6 @@ pub(super) fn parse(path: &Path, content: &str) -> Result<File, Vec<String>> {
         }
     }
     if problems.is_empty() { Ok(file) } else { Err(problems) }
-}
-
-/// The line, from 1, of the byte at `offset`.
-fn line_of(content: &str, offset: usize) -> usize {
-    content.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1
 }
 
 /// The value in the form that a flag takes.
@@ -128,14 +112,6 @@ fn scalar(value: &DeValue<'_>) -> Result<String, String> {
 /// The number that a duration is without a unit.
 fn bare(setting: &Setting, text: &str) -> Option<u64> {
     text.parse().ok().filter(|number| setting.shape == Shape::Duration && *number > 0)
-}
-
-/// Say which character in a line looks like one of TOML but is another, if there is one.
-fn typographic(content: &str, line: usize) -> Option<String> {
-    content.lines().nth(line - 1)?.chars().find_map(|character| {
-        let (_, meant) = TYPOGRAPHIC.iter().find(|(characters, _)| characters.contains(character))?;
-        Some(format!("{character:?} should be {meant}"))
-    })
 }
 
 /// Suggest the key that was probably meant.

@@ -9,7 +9,12 @@ use std::{collections::BTreeMap, ops::RangeInclusive, path::Path, time::Duration
 use bruit_access::http_client::escaped;
 use bruit_node::Policy;
 use bruit_settings::{SettingsError, text};
-use bruit_wire::{human::count, is_valid_name, parse_size, show_size};
+use bruit_wire::{
+    human::count,
+    is_valid_name,
+    mistake::{Mistake, line_at},
+    parse_size, show_size,
+};
 use toml::{
     Spanned,
     de::{DeTable, DeValue},
@@ -74,10 +79,9 @@ impl Plan {
     /// All its problems, each with its line.
     pub fn parse(text: &str, path: &Path, mode: Mode) -> Result<Self, SettingsError> {
         let name = path.display().to_string();
-        let locate = |(at, problem)| format!("{name}:{}: {problem}", line(text, at));
+        let locate = |(at, problem)| format!("{name}:{}: {problem}", line_at(text, at));
         let root = DeTable::parse(text).map_err(|error| {
-            let problem = format!("this is not TOML: {}", error.message());
-            SettingsError(vec![locate((error.span().unwrap_or_default().start, problem))])
+            SettingsError(vec![format!("{name}:{}", Mistake::not_toml(text, error.span(), error.message()))])
         })?;
         let plan = Self { name: name.clone(), mode, rest: rest(text, root.get_ref()), ..Self::default() };
         let root = Spanned::new(0..0, DeValue::Table(root.into_inner()));
@@ -190,7 +194,9 @@ impl<'a> Reader<'a> {
                 _ => number(0..=u32::MAX.into())(text),
             });
             if let Some(worst) = worst {
-                self.plan.expect.insert(figure, (worst, line(self.text, table[figure.key()].span().start)));
+                self.plan
+                    .expect
+                    .insert(figure, (worst, line_at(self.text, table[figure.key()].span().start)));
             }
         }
     }
@@ -231,7 +237,7 @@ impl<'a> Reader<'a> {
             _ => (3, SIMULATED_NODES_MAX),
         };
         // `nodes = 5` is a mesh without zones.
-        let count = zones.filter(|value| value.get_ref().is_integer());
+        let count = zones.filter(|value| value.get_ref().is_integer() || value.get_ref().is_str());
         let unnamed = count.and_then(|count| self.node_count(count, limit));
         for (zone, nodes) in self.table(zones.filter(|_| count.is_none()), "") {
             let first = self.plan.nodes.len();
@@ -421,7 +427,7 @@ impl<'a> Reader<'a> {
             size,
             bodies: bodies.into(),
             file,
-            line: line(self.text, value.span().start),
+            line: line_at(self.text, value.span().start),
         });
     }
 
@@ -516,7 +522,8 @@ impl<'a> Reader<'a> {
     fn table(&mut self, value: Option<&'a Value<'a>>, known: &str) -> Table<'a> {
         let Some(value) = value else { return Table::new() };
         let Some(table) = value.get_ref().as_table() else {
-            self.complain(value, format!("{} should be a table", self.text_of(value)));
+            let written = self.text.get(value.span()).unwrap_or_default();
+            self.complain(value, format!("write a table, such as {{ KEY = VALUE }}, in place of {written}"));
             return Table::new();
         };
         for key in
@@ -547,16 +554,12 @@ impl<'a> Reader<'a> {
     }
 }
 
-fn line(text: &str, offset: usize) -> usize {
-    text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1
-}
-
 /// A plan's text without its opening comment, and without the lines that shrinking rewrites.
 fn rest(text: &str, root: &DeTable<'_>) -> String {
     let rewritten =
         root.iter().filter(|(key, _)| ["length", "seed", "faults"].contains(&key.get_ref().as_ref()));
     let rewritten = Vec::from_iter(
-        rewritten.map(|(key, value)| line(text, key.span().start)..=line(text, value.span().end)),
+        rewritten.map(|(key, value)| line_at(text, key.span().start)..=line_at(text, value.span().end)),
     );
     let kept =
         text.split_inclusive('\n').zip(1..).filter(|(_, at)| !rewritten.iter().any(|it| it.contains(at)));

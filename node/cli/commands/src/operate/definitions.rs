@@ -11,7 +11,7 @@ use std::{
 use anyhow::{Context, anyhow, bail};
 use bruit_access::http_client::escaped;
 use bruit_broker::{ARRANGEMENTS, Policy, SQS_HOME, is_dead_letter_channel, is_route};
-use bruit_wire::{ChannelName, TopicName};
+use bruit_wire::{ChannelName, TopicName, mistake::Mistake};
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
@@ -86,7 +86,7 @@ struct Topic {
 
 /// A text, which people may write as a number.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(untagged)]
+#[serde(untagged, expecting = "the value of a policy is a string or a whole number, such as \"10m\" or 5")]
 enum Text {
     Text(String),
     Number(u64),
@@ -136,7 +136,7 @@ pub(crate) async fn import(args: &ImportArgs) -> anyhow::Result<ExitCode> {
     if text.lines().any(|line| line.trim() == HEAD) && !text.lines().any(|line| line.trim() == END) {
         bail!("{name} was cut: its last line is not there, which is \"{END}\". Export it again");
     }
-    let wanted = Definitions::parse(&text).with_context(|| format!("{name} cannot be imported"))?;
+    let wanted = Definitions::parse(&text).map_err(|mistake| anyhow!("{name}:{mistake}"))?;
     wanted.check().with_context(|| format!("{name} cannot be imported"))?;
     change(&args.node.http(), wanted, args).await
 }
@@ -304,13 +304,12 @@ impl Text {
 
 impl Definitions {
     /// Read an export, or the topics and policies of a plan.
-    fn parse(text: &str) -> Result<Self, toml::de::Error> {
-        let mut root = toml::de::DeTable::parse(text)?;
+    fn parse(text: &str) -> Result<Self, Mistake> {
+        let mut root = toml::de::DeTable::parse(text)
+            .map_err(|error| Mistake::not_toml(text, error.span(), error.message()))?;
         bruit_chaos::KEYS.split(' ').for_each(|key| drop(root.get_mut().remove(key)));
-        let mut parsed = Self::deserialize(toml::de::Deserializer::from(root)).map_err(|mut error| {
-            error.set_input(Some(text));
-            error
-        })?;
+        let mut parsed = Self::deserialize(toml::de::Deserializer::from(root))
+            .map_err(|error| Mistake::in_toml(text, error.span(), error.message()))?;
         // 0.2.0 has exported who was the home of a FIFO queue at the time.
         parsed.policies.retain(|_, keys| keys.remove(SQS_HOME).is_none() || !keys.is_empty());
         Ok(parsed)

@@ -19,6 +19,7 @@ use bruit_env::{Disk, Env, Open, Reload, WatchedFiles, exit::Exiting};
 use bruit_wire::{
     auth::{Grant, Scope},
     decode_text,
+    mistake::{Mistake, line_at},
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -28,6 +29,7 @@ use serde::{
     de::{self, SeqAccess, Visitor},
 };
 use tokio::time::Instant;
+use toml::de::DeTable;
 
 use super::{
     AuthError,
@@ -276,30 +278,26 @@ fn table(key: &hmac::Key, content: &[u8]) -> Result<Table, String> {
 /// Parse TOML, or JSON if the content begins with a brace.
 fn parse(content: &[u8]) -> Result<File, String> {
     let text = decode_text(content).map_err(|error| format!(": {error}"))?;
-    if text.trim_start().starts_with('{') {
-        return serde_json::from_str(&text).map_err(|error| {
-            let message = error.to_string();
-            let message = message.split(" at line ").next().unwrap_or_default();
-            format!(":{}: {message}", error.line())
-        });
-    }
-    parse_toml(&text).map_err(|(offset, message)| {
-        let line = text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1;
-        format!(":{line}: {}", message.trim_end())
-    })
+    let parsed = match text.trim_start().starts_with('{') {
+        true => serde_json::from_str(&text).map_err(|error| Mistake::in_json(&text, &error)),
+        false => parse_toml(&text),
+    };
+    parsed.map_err(|mistake| format!(":{mistake}"))
 }
 
-/// Parse TOML. An error comes with its offset.
-fn parse_toml(text: &str) -> Result<File, (usize, String)> {
-    let file: TomlFile = toml::from_str(text)
-        .map_err(|error| (error.span().map_or(0, |span| span.start), error.message().to_owned()))?;
+fn parse_toml(text: &str) -> Result<File, Mistake> {
+    let root =
+        DeTable::parse(text).map_err(|error| Mistake::not_toml(text, error.span(), error.message()))?;
+    let file = TomlFile::deserialize(toml::de::Deserializer::from(root))
+        .map_err(|error| Mistake::in_toml(text, error.span(), error.message()))?;
     let mut tokens = Vec::with_capacity(file.tokens.len());
     let mut seen = BTreeSet::new();
     for written in file.tokens {
-        let start = written.span().start;
-        let entry = Entry::try_from(written.into_inner()).map_err(|message| (start, message))?;
+        let span = written.span();
+        let wrong = |problem| Mistake { line: line_at(text, span.start), problem };
+        let entry = Entry::try_from(written.into_inner()).map_err(wrong)?;
         if entry.subject.is_none() && !seen.insert(entry.digest) {
-            return Err((start, same(tokens.len(), &entry)));
+            return Err(wrong(same(tokens.len(), &entry)));
         }
         tokens.push(entry);
     }

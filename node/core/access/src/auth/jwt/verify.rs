@@ -112,7 +112,8 @@ impl KeySet {
         }
         let text = bruit_wire::decode_text(content).map_err(|error| error.to_string())?;
         let written: Written = serde_json::from_str(&text).map_err(|error| {
-            format!("it is not a JSON Web Key Set, which begins with {{\"keys\": ({error})")
+            let mistake = bruit_wire::mistake::Mistake::in_json(&text, &error);
+            format!("it is not a JSON Web Key Set, which begins with {{\"keys\": (line {mistake})")
         })?;
 
         let mut set = Self::default();
