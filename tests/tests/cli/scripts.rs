@@ -1,4 +1,4 @@
-//! Plans on real and simulated nodes: runs the Python tests of this folder.
+//! Plans on real and simulated nodes, signals and files: runs the Python tests of this folder.
 
 use std::process::Command;
 
@@ -91,4 +91,14 @@ fn real_nodes_suffer_the_same_faults() {
 #[test]
 fn a_producer_that_cannot_go_on_ends_the_run() {
     simulations(&["cli/stuck_producers.py"], &["Real", "headers", "full"]);
+}
+
+#[test]
+fn sighup_reloads_every_service_and_ends_none() {
+    python(&["cli/hangups.py"], &[Need::Program("openssl")]);
+}
+
+#[test]
+fn every_kind_of_file_reports_mistakes_alike() {
+    python(&["cli/mistakes.py"], &[]);
 }

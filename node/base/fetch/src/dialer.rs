@@ -1,8 +1,14 @@
 //! Opens connections to servers, and encrypts them.
 
-use std::{fmt, io, sync::Arc};
+use std::{
+    fmt, io,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+};
 
-use bruit_env::{BoxFut, Conn, Env};
+use bruit_env::{BoxFut, Conn, Env, Reload};
 use bruit_layers::{
     Layered, Stack,
     certificates::{TlsError, Trust, client_config},
@@ -27,6 +33,9 @@ pub struct Dialer {
     tls: OnceCell<Arc<ClientConfig>>,
     /// Replaces it once the files have changed.
     reloaded_tls: Mutex<Option<Arc<ClientConfig>>>,
+    /// The requests to read the files again, and how many of them have been followed.
+    reload: Reload,
+    reloads_followed: AtomicU64,
     resolver: Option<Resolver>,
     proxy: Option<Proxy>,
 }
@@ -41,6 +50,8 @@ impl Dialer {
             trust,
             tls: OnceCell::new(),
             reloaded_tls: Mutex::default(),
+            reload: Reload::default(),
+            reloads_followed: AtomicU64::new(0),
             resolver: None,
             proxy: None,
         }
@@ -57,6 +68,13 @@ impl Dialer {
     #[must_use]
     pub fn through(self, proxy: Option<Proxy>) -> Self {
         Self { proxy, ..self }
+    }
+
+    /// After each request, read the TLS files again for the next connection. Unusable ones replace nothing.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reloading_at(self, reload: &Reload) -> Self {
+        Self { reload: reload.clone(), reloads_followed: reload.asked().into(), ..self }
     }
 
     #[doc(hidden)]
@@ -100,6 +118,13 @@ impl Dialer {
     /// A file is unusable, or the host cannot be a name in a certificate.
     #[bruit_env::compiled_once]
     pub async fn encrypt(&self, conn: Conn, host: &str) -> Result<(Conn, Layered), TlsError> {
+        let asked = self.reload.asked();
+        if self.reloads_followed.swap(asked, Relaxed) != asked
+            && let Ok(config) = client_config(&self.trust, &self.env).await
+        {
+            self.set_tls(config);
+        }
+
         let reloaded = self.reloaded_tls.lock().clone();
         let config = match reloaded {
             Some(config) => config,

@@ -33,7 +33,7 @@ use bruit_settings::text;
 use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use self::{
-    client::{AccessArgs, node},
+    client::{Access, AccessArgs, node, reload},
     daemon::{config, dev, nsqadmin, serve, sidecar, simulate},
     offline::{backup, journal},
     operate::{
@@ -275,9 +275,9 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Simulate(args) => simulate::run(&args),
         Command::Pub(args) => block_on(publish::run(&args)),
         Command::Tail(args) => block_on_with_worker(tail::tail(&args, &mut escapes::guarded(io::stdout()))),
-        Command::ToFile(args) => block_on_with_worker(to_file::run(&args)),
-        Command::ToHttp(args) => block_on_with_worker(to_http::run(&args)),
-        Command::ToMesh(args) => block_on_with_worker(to_mesh::run(&args)),
+        Command::ToFile(args) => run_as_service(to_file::run(&args)),
+        Command::ToHttp(args) => run_as_service(to_http::run(&args)),
+        Command::ToMesh(args) => run_as_service(to_mesh::run(&args)),
         Command::Stat(args) => block_on(stat::watch(&args, &mut io::stdout())),
         Command::Doctor(args) => block_on(doctor::doctor(&args)),
         Command::Top(args) => block_on(doctor::top(&args)),
@@ -317,6 +317,14 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Bench(args) => bruit_bench::run(args),
         Command::Help(args) => manual::run(&args, overview::grouped(command_line())),
     }
+}
+
+/// Run a client that a supervisor keeps going. Unlike the commands for a terminal, it does not end at SIGHUP.
+fn run_as_service(work: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
+    block_on_with_worker(async {
+        reload::at_hangup(Access::chosen().trust)?;
+        work.await
+    })
 }
 
 #[cfg(test)]

@@ -6,7 +6,11 @@ use std::{
 };
 
 use anyhow::Context;
+use bruit_env::Reload;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// What a daemon logs at SIGHUP.
+pub(super) const RELOADING: &str = "SIGHUP: reading again what can be read again";
 
 pub(super) fn hostname() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
@@ -25,6 +29,19 @@ pub(super) fn random_fraction() -> f64 {
 /// Handle a signal from now on. Call this on a runtime.
 pub(super) fn listen_for(kind: SignalKind) -> anyhow::Result<Signal> {
     signal(kind).context("cannot listen to signals")
+}
+
+/// Turn each signal of a kind into a request, and log the `answer`. Without this the signal would end the process. Call this on
+/// a runtime.
+pub(super) fn pass_on(kind: SignalKind, request: Reload, answer: &'static str) -> anyhow::Result<()> {
+    let mut signals = listen_for(kind)?;
+    tokio::spawn(async move {
+        while signals.recv().await.is_some() {
+            tracing::info!("{answer}");
+            request.ask();
+        }
+    });
+    Ok(())
 }
 
 /// SIGTERM and SIGINT.

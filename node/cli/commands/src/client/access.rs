@@ -14,7 +14,7 @@ use clap::{Args, ValueEnum};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
-use super::token;
+use super::{reload::HANGUPS, token};
 
 /// The access chosen on the command line, once per process.
 static CHOSEN: OnceLock<Access> = OnceLock::new();
@@ -147,9 +147,12 @@ impl Access {
     }
 
     pub(super) fn dialer(&self) -> &Dialer {
-        self.dialer.get_or_init(|| {
-            Dialer::new(&real::env(Handle::current(), Handle::current()), self.trust.clone(), None)
-        })
+        self.dialer.get_or_init(|| self.new_dialer())
+    }
+
+    pub(super) fn new_dialer(&self) -> Dialer {
+        let env = real::env(Handle::current(), Handle::current());
+        Dialer::new(&env, self.trust.clone(), None).reloading_at(&HANGUPS)
     }
 }
 

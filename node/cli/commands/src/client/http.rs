@@ -10,13 +10,12 @@ use std::{
 use anyhow::{Context, anyhow, bail};
 use bruit_access::http_client::{Bounds, HttpClient, HttpServer, RequestError};
 use bruit_admin::http::reply::HINT;
-use bruit_env::real;
 use bruit_wire::{Endpoint, parse_duration, refusal::Code};
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, header::AUTHORIZATION};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tokio::{runtime::Handle, sync::OnceCell};
+use tokio::sync::OnceCell;
 
 use super::Access;
 
@@ -243,10 +242,7 @@ impl Http {
     }
 
     fn client(&self) -> &HttpClient {
-        self.client.get_or_init(|| {
-            let runtime = Handle::current();
-            HttpClient::new(&real::env(runtime.clone(), runtime), self.access.trust.clone())
-        })
+        self.client.get_or_init(|| HttpClient::over(self.access.new_dialer()))
     }
 
     /// Where the token may go. `None` if TLS was asked for, and no port of the node is known to have it.

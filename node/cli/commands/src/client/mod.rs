@@ -12,6 +12,7 @@ pub(crate) mod node;
 mod options;
 pub(crate) mod queue_name;
 pub(crate) mod queues;
+pub(crate) mod reload;
 pub(crate) mod show;
 mod token;
 

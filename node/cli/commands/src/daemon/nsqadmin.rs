@@ -3,16 +3,20 @@
 use std::{net::SocketAddr, path::PathBuf, process::ExitCode, time::Duration};
 
 use anyhow::{Context, bail};
-use bruit_access::http_client::{Bounds, HttpClient, HttpServer};
+use bruit_access::http_client::{Bounds, Dialer, HttpClient, HttpServer};
 use bruit_env::{exit, real};
 use bruit_layers::certificates::{FlagFile, Trust};
 use bruit_nsqadmin::{Nsqadmin, Upstreams};
-use bruit_wire::parse_duration;
+use bruit_wire::{mistake::Mistake, parse_duration};
 use clap::Args;
 use serde::Deserialize;
+use toml::de::DeTable;
 
 use super::serve;
-use crate::{client::http, log, settings, text};
+use crate::{
+    client::{http, reload},
+    log, settings, text,
+};
 
 /// Arguments of `bruit nsqadmin`.
 #[derive(Debug, Args)]
@@ -119,6 +123,15 @@ struct File {
     tls: ClientTls,
 }
 
+impl File {
+    fn parse(text: &str) -> Result<Self, Mistake> {
+        let root =
+            DeTable::parse(text).map_err(|error| Mistake::not_toml(text, error.span(), error.message()))?;
+        Self::deserialize(toml::de::Deserializer::from(root))
+            .map_err(|error| Mistake::in_toml(text, error.span(), error.message()))
+    }
+}
+
 /// Serve the web UI until a signal stops it.
 ///
 /// # Errors
@@ -127,7 +140,7 @@ pub(crate) fn run(args: &AdminArgs) -> anyhow::Result<ExitCode> {
     log::start(&bruit_node::LogControl::default())?;
     let file = args.config.as_ref().map(|path| {
         let text = text::read(path, 1 << 20).with_context(|| format!("cannot read {}", path.display()))?;
-        toml::from_str::<File>(&text).with_context(|| format!("{} is not nsqadmin's file", path.display()))
+        File::parse(&text).map_err(|mistake| anyhow::anyhow!("{}:{mistake}", path.display()))
     });
     let file = file.transpose()?.unwrap_or_default();
     let (nsqds, lookupds) = upstreams(args, &file)?;
@@ -146,7 +159,9 @@ pub(crate) fn run(args: &AdminArgs) -> anyhow::Result<ExitCode> {
     let env = real::env(background.handle().clone(), background.handle().clone());
     let own = rustix::system::uname().nodename().to_str().map(str::to_owned);
     let (connect, answer) = (args.http_client_connect_timeout, args.http_client_request_timeout);
-    let client = HttpClient::new(&env, args.tls.trust(&file.tls)?);
+    let trust = args.tls.trust(&file.tls)?;
+    background.block_on(async { reload::at_hangup(trust.clone()) })?;
+    let client = HttpClient::over(Dialer::new(&env, trust, None).reloading_at(&reload::HANGUPS));
     let header = args.acl_http_header.as_ref().or(file.acl_http_header.as_ref());
     let header = header.filter(|name| !name.is_empty()).map_or("X-Forwarded-User", String::as_str);
     let nsqadmin = Nsqadmin {

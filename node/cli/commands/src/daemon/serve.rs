@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::Context;
 use bruit_admin::listen::Address;
-use bruit_env::{Reload, memory::MemoryDisk, real};
+use bruit_env::{memory::MemoryDisk, real};
 use bruit_journal::{Durability, JournalConfig, RecoveryReport};
 use bruit_layers::TlsRequired;
 use bruit_node::{MeshReady, Ready, Role, Sockets};
@@ -25,7 +25,7 @@ use super::{config, descriptors, parent, systemd};
 use crate::{
     classic, log,
     settings::{Flags, Persona, Resolved},
-    system::{StopSignals, listen_for},
+    system::{RELOADING, StopSignals, pass_on},
     version,
 };
 
@@ -84,16 +84,11 @@ pub(crate) fn run(persona: Persona, args: &ServeArgs) -> anyhow::Result<ExitCode
         Builder::new_current_thread().enable_all().build().context("cannot start the runtime")?;
     let stopping = watch_signals(&background)?;
 
-    for (signal, request, answer) in [
-        (SignalKind::hangup(), &settings.config.reload, "SIGHUP: reading again what can be read again"),
-        (
-            SignalKind::user_defined2(),
-            &settings.config.retire,
-            "SIGUSR2: handing over everything, then stopping",
-        ),
-    ] {
-        pass_on(&background, signal, request.clone(), answer)?;
-    }
+    background.block_on(async {
+        let retiring = "SIGUSR2: handing over everything, then stopping";
+        pass_on(SignalKind::user_defined2(), settings.config.retire.clone(), retiring)?;
+        pass_on(SignalKind::hangup(), settings.config.reload.clone(), RELOADING)
+    })?;
 
     let mut env = real::env(data_plane.handle().clone(), background.handle().clone());
     env.net = net;
@@ -187,24 +182,6 @@ pub(crate) fn watch_signals(background: &Runtime) -> anyhow::Result<oneshot::Rec
         std::process::exit(signals.next().await)
     });
     Ok(stopping)
-}
-
-/// Turn each signal of a kind into a request to the node. Without this handler the signal would end the process.
-fn pass_on(
-    background: &Runtime,
-    kind: SignalKind,
-    request: Reload,
-    answer: &'static str,
-) -> anyhow::Result<()> {
-    let _context = background.enter();
-    let mut signals = listen_for(kind)?;
-    background.spawn(async move {
-        while signals.recv().await.is_some() {
-            tracing::info!("{answer}");
-            request.ask();
-        }
-    });
-    Ok(())
 }
 
 /// The data directory, as the banner names it.

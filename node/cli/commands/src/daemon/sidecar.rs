@@ -7,13 +7,13 @@ use std::{path::PathBuf, pin::pin, process::ExitCode, time::Duration};
 
 use anyhow::Context;
 use bruit_client::{Builder, node_address};
-use bruit_env::real;
+use bruit_env::{Reload, real};
 use bruit_fetch::{HttpServer, Proxy};
 use bruit_node::PushTarget;
 use bruit_sidecar::{Address, Settings, Sidecar, buffer::Buffer, listen};
 use bruit_wire::{Endpoint, parse_duration, parse_size};
 use clap::Args;
-use tokio::{runtime::Handle, select};
+use tokio::{runtime::Handle, select, signal::unix::SignalKind};
 
 use self::{
     credentials::Credentials,
@@ -24,7 +24,7 @@ use crate::{
     client::Access,
     log,
     settings::{self, PushEntries, SettingsError},
-    system::{StopSignals, hostname},
+    system::{RELOADING, StopSignals, hostname, pass_on},
 };
 
 /// Arguments of `bruit sidecar`.
@@ -114,7 +114,8 @@ pub(crate) async fn run(args: &SidecarArgs) -> anyhow::Result<ExitCode> {
         tracing::warn!("{warning}");
     }
     let builder = args.builder(&access, &seeds, proxy.clone()).map_err(wrong)?;
-    let mut signals = StopSignals::listen()?;
+    let (mut signals, reload) = (StopSignals::listen()?, Reload::default());
+    pass_on(SignalKind::hangup(), reload.clone(), RELOADING)?;
     // Each connection of the application takes two descriptors, and systemd grants 1,024 until it is asked for more.
     let _ = real::Platform::NATIVE.raise_descriptor_limit();
     log_route(&seeds, proxy.as_ref(), &access);
@@ -157,7 +158,7 @@ pub(crate) async fn run(args: &SidecarArgs) -> anyhow::Result<ExitCode> {
         Some(())
     };
     // Also while it stops: the last jobs still need a valid token.
-    let mut following = pin!(credentials.follow());
+    let mut following = pin!(credentials.follow(&reload));
     select! {
         biased;
         _ = signals.next() => tracing::info!("stopping; a second signal stops at once"),

@@ -15,6 +15,7 @@ pub(super) struct Credentials<'a> {
     nodes: &'a Nodes,
     token: Arc<WatchedFiles>,
     tls: Arc<WatchedFiles>,
+    has_tls_files: bool,
 }
 
 impl<'a> Credentials<'a> {
@@ -33,7 +34,7 @@ impl<'a> Credentials<'a> {
         if has_tls_files {
             nodes.dialer().set_tls(client_config(&access.trust, env).await?);
         }
-        Ok(Self { access, env, nodes, token, tls })
+        Ok(Self { access, env, nodes, token, tls, has_tls_files })
     }
 
     pub(super) fn report_to(&self, sidecar: &Sidecar) {
@@ -41,12 +42,16 @@ impl<'a> Credentials<'a> {
         sidecar.report_files("tls", Arc::clone(&self.tls));
     }
 
-    /// Never returns.
-    pub(super) async fn follow(&self) {
-        tokio::join!(biased; self.follow_token(), self.follow_tls());
+    /// Load the files when they change, and when `asked`. Never returns.
+    pub(super) async fn follow(&self, asked: &Reload) {
+        // A token from a variable or a pipe cannot be read again.
+        let has_token_file = self.access.token_file.as_ref().is_some_and(|path| path.is_file());
+        let never = Reload::default();
+        let [token, tls] = [has_token_file, self.has_tls_files].map(|has| if has { asked } else { &never });
+        tokio::join!(biased; self.follow_token(token), self.follow_tls(tls));
     }
 
-    async fn follow_token(&self) {
+    async fn follow_token(&self, asked: &Reload) {
         let load = || async {
             self.new_token().await.map_err(|why| format!("the token before stays in use: {why:#}"))
         };
@@ -54,7 +59,7 @@ impl<'a> Credentials<'a> {
             self.nodes.set_token(token);
             tracing::info!("read the token again");
         };
-        self.token.follow(&Reload::default(), load, apply).await;
+        self.token.follow(asked, load, apply).await;
     }
 
     /// The token in the file, once the nodes know it. Kubernetes updates each pod's Secrets in its own time.
@@ -68,7 +73,7 @@ impl<'a> Credentials<'a> {
         Ok(token)
     }
 
-    async fn follow_tls(&self) {
+    async fn follow_tls(&self, asked: &Reload) {
         let load = || async {
             let rejected = |why| format!("the TLS files before stay in use: {why}");
             self.check_dates().await.map_err(rejected)?;
@@ -78,7 +83,7 @@ impl<'a> Credentials<'a> {
             self.nodes.dialer().set_tls(config);
             tracing::info!("read the TLS files again: new connections use them");
         };
-        self.tls.follow(&Reload::default(), load, apply).await;
+        self.tls.follow(asked, load, apply).await;
     }
 
     async fn check_dates(&self) -> Result<(), TlsError> {
