@@ -294,6 +294,31 @@ fn a_node_whose_own_token_shows_wrong_keys_or_a_wrong_issuer_is_not_safe() {
 }
 
 #[test]
+fn the_charts_startup_probe_passes_only_at_a_node_that_takes_valid_tokens() {
+    let (files, signing, other) = (Files::new(), SigningKey::new("1"), SigningKey::new("2"));
+    let options = files.with_keys(&key_set(&[&other])).arg("--http-auth=all").arg("--tls-required=true");
+    files.write(
+        "auth-tokens-file",
+        r#"tokens = [{ subject = "system:serviceaccount:*:*", scopes = ["admin"] }]"#,
+    );
+    let authority = Authority::new("authority");
+    let certified = authority.certify_for("node", &["bruit-consumers"]);
+    let options = options.arg(format!("--tls-cert={}", certified.cert_file.display()));
+    let node = options
+        .arg(format!("--tls-key={}", certified.key_file.display()))
+        .arg("--https-address=127.0.0.1:0")
+        .start();
+    let (at, token) =
+        (format!("--node={}", node.http_address()), token_file(&files.0, &signing.token(USUAL)));
+    let probe = || bruit(&["members", &at, &token, "--tls-insecure"]);
+
+    let refused = probe();
+    assert!(refused.code == Some(1) && refused.stderr.contains("key"), "{refused:?}");
+    files.write("auth-jwt-keys", &key_set(&[&signing]));
+    wait::until("the probe passes", || probe().code == Some(0));
+}
+
+#[test]
 fn keys_count_as_issuers_write_them_and_skipped_ones_are_named() {
     let (files, spiffe, padded) = (Files::new(), SigningKey::new("spiffe"), SigningKey::new("padded"));
     let with = |key: &SigningKey, field: &str, value: Value| {

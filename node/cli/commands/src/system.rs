@@ -7,7 +7,10 @@ use std::{
 
 use anyhow::Context;
 use bruit_env::Reload;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::{
+    runtime::Handle,
+    signal::unix::{Signal, SignalKind, signal},
+};
 
 /// What a daemon logs at SIGHUP.
 pub(super) const RELOADING: &str = "SIGHUP: reading again what can be read again";
@@ -35,7 +38,7 @@ pub(super) fn listen_for(kind: SignalKind) -> anyhow::Result<Signal> {
 /// a runtime.
 pub(super) fn pass_on(kind: SignalKind, request: Reload, answer: &'static str) -> anyhow::Result<()> {
     let mut signals = listen_for(kind)?;
-    tokio::spawn(async move {
+    Handle::current().spawn(async move {
         while signals.recv().await.is_some() {
             tracing::info!("{answer}");
             request.ask();

@@ -16,7 +16,7 @@ pub(crate) fn at_hangup(trust: Trust) -> anyhow::Result<()> {
     let mut hangups = listen_for(SignalKind::hangup())?;
     let env = real::env(Handle::current(), Handle::current());
     let has_files = trust.authorities.is_some() || trust.shown.is_some();
-    tokio::spawn(async move {
+    Handle::current().spawn(async move {
         while hangups.recv().await.is_some() {
             HANGUPS.ask();
             // The dialers read them only for their next connection, which may be days away.
