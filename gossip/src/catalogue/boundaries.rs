@@ -11,7 +11,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bruit_wire::TopicName;
 use serde::{Deserialize, Serialize};
 
 use super::{Catalogue, lasting_with_topic, notes::Note};
@@ -217,21 +216,28 @@ impl Catalogue {
         self.entries_of(&Name::topic(name.topic.clone())).chain(self.entries_of(name)).any(is_the_deletion)
     }
 
-    /// Make the deleted names of a topic again that a user has created without the deletion knowing of it. Only clocks could
-    /// say which came first, and a name that stays loses nothing.
-    pub(crate) fn revive(&mut self, now: Now, topic: &TopicName) {
+    /// Have a name followed again if its deletion has come after that deletion's entries.
+    pub(super) fn note_deletion(&mut self, name: &Name) {
+        if self.has_entries_of_deletion(name) {
+            self.notes.with_new_boundaries.insert(name.clone());
+        }
+    }
+
+    /// Make a deleted channel, or the deleted names of a topic, again if a user has created them without the deletion knowing
+    /// of it. Only clocks could say which came first, and a name that stays loses nothing.
+    pub(crate) fn revive(&mut self, now: Now, within: &Name) {
         let is_created = |name: &Name| self.standing_creations(name).iter().any(|(it, _)| *it == name);
         // Until the deletion's entries are here, nobody can tell what it knew of.
         let is_overruled = |name: &&Name| {
             self.made_at(name).is_none() && self.has_entries_of_deletion(name) && is_created(name)
         };
-        for name in Vec::from_iter(self.names_with_entries(topic).filter(is_overruled).cloned()) {
+        for name in Vec::from_iter(self.names_with_entries(within).filter(is_overruled).cloned()) {
             self.create(now, &name);
         }
     }
 
-    /// The names within a topic that have entries. Each may have some for every node, so those are skipped.
-    fn names_with_entries(&self, topic: &TopicName) -> impl Iterator<Item = &Name> {
+    /// The names `within` one that have entries. Each may have some for every node, so those are skipped.
+    fn names_with_entries(&self, within: &Name) -> impl Iterator<Item = &Name> {
         let highest = BoundaryId {
             stamp: Stamp::from_bits(u64::MAX),
             author: NodeId::new(u64::MAX),
@@ -240,8 +246,8 @@ impl Catalogue {
         let next = move |(name, ..): &&Keyed| {
             self.notes.boundaries.range((name.clone(), highest, Entry::Given)..).find(|(it, ..)| it != name)
         };
-        let first = self.entries_within(&Name::topic(topic.clone())).next();
-        std::iter::successors(first, next).map(|(name, ..)| name).take_while(move |it| it.topic == *topic)
+        let first = self.entries_within(within).next();
+        std::iter::successors(first, next).map(|(name, ..)| name).take_while(move |it| is_within(it, within))
     }
 
     /// The notes of the creations that a deletion of this name would supersede.
@@ -281,8 +287,13 @@ impl Catalogue {
         let name = name.clone();
         let lowest = BoundaryId { stamp: Stamp::NEVER, author: NodeId::new(0), verb: Verb::Create };
         let from = self.notes.boundaries.range((name.clone(), lowest, Entry::Given)..);
-        from.take_while(move |(it, ..)| *it == name || (it.topic == name.topic && name.channel.is_none()))
+        from.take_while(move |(it, ..)| is_within(it, &name))
     }
+}
+
+/// Whether a name is that `other` one, or one of its channels.
+pub(super) fn is_within(name: &Name, other: &Name) -> bool {
+    name == other || (name.topic == other.topic && other.channel.is_none())
 }
 
 #[cfg(test)]
@@ -300,8 +311,44 @@ mod tests {
 
     fn tell(from: &mut Node, to: &mut Node) {
         exchange(now(0), from, to, 1 << 20);
+        tell_notes(from, to);
+    }
+
+    fn tell_notes(from: &Node, to: &mut Node) {
         let notes = from.catalogue.answer_notes(&to.catalogue.notes_digest(), 1 << 20);
         to.catalogue.merge_notes(now(0), crate::packet::Items::new(&notes), &mut crate::Merged::default());
+    }
+
+    fn revive_news(node: &mut Node) {
+        for name in node.catalogue.take_names_with_new_boundaries() {
+            node.catalogue.revive(now(0), &name);
+        }
+    }
+
+    #[test]
+    fn news_of_one_channel_looks_at_no_other() {
+        let mut node = Node::new(1);
+        for number in 0..100 {
+            command(&mut node, number, &format!("t/c{number}"), Verb::Delete);
+        }
+        let looked_at = |within| node.catalogue.names_with_entries(&name(within)).count();
+        assert_eq!(["t/c1", "t/c1x", "t", "s"].map(looked_at), [1, 0, 100, 0]);
+    }
+
+    #[test]
+    fn a_deletion_that_comes_after_its_entries_is_overruled_too() {
+        for deleted in ["t/c", "t"] {
+            let [mut deleter, mut creator] = [1, 2].map(Node::new);
+            command(&mut creator, 0, "t/c", Verb::Confirm);
+            let id = command(&mut deleter, 3_600_000, deleted, Verb::Delete);
+            tell_notes(&deleter, &mut creator);
+            revive_news(&mut creator);
+
+            tell(&mut deleter, &mut creator);
+            revive_news(&mut creator);
+            let made = creator.catalogue.made_at(&name("t/c"));
+            assert!(made.is_some_and(|made| made > id.stamp), "{deleted}");
+        }
     }
 
     #[test]
@@ -314,7 +361,7 @@ mod tests {
             }
             command(&mut deleter, 3_600_000, deleted, Verb::Delete);
             tell(&mut deleter, &mut creator);
-            creator.catalogue.revive(now(0), &name("t").topic);
+            revive_news(&mut creator);
             assert_eq!(creator.catalogue.made_at(&name("t/c")).is_none(), knew, "{deleted}");
         }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bruit_wire::{ChannelName, TopicName};
 
-use super::{Catalogue, DOOMED_MAX, RECOVERED_BY, Removal};
+use super::{Catalogue, DOOMED_MAX, RECOVERED_BY, Removal, boundaries::is_within};
 use crate::{
     Command, LocalChange, LocalWhat, Name, Now,
     names::{Handle, Mark},
@@ -78,12 +78,9 @@ impl Catalogue {
             return None;
         }
         self.local.remove(&handle);
-        let is_of_change = |name: &Name| name == &change.name || change.name.channel.is_none();
-        let same_topic = self.doomed.range_mut(Name::topic(change.name.topic.clone())..);
-        for (name, until) in same_topic.take_while(|(name, _)| name.topic == change.name.topic) {
-            if is_of_change(name) {
-                *until = now.elapsed + JOURNALLED_AFTER;
-            }
+        let doomed = self.doomed.range_mut(&change.name..);
+        for (_, until) in doomed.take_while(|(name, _)| is_within(name, &change.name)) {
+            *until = now.elapsed + JOURNALLED_AFTER;
         }
         if change.name.channel.is_none() {
             for (channel, _) in self.channels_of(&change.name.topic) {
@@ -146,6 +143,9 @@ impl Catalogue {
                     now,
                     Removal { name: name.clone(), until_ms: deleted.ms(), is_deletion: true },
                 );
+            }
+            if deleted > deleted_before {
+                self.note_deletion(name);
             }
             self.clock.observe(mark.latest());
             self.name_changed(name);

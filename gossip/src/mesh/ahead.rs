@@ -133,7 +133,13 @@ impl Mesh {
 
     /// Make the deleted names of a topic again that a user has created without the deletion knowing of it.
     pub fn revive(&mut self, now: Now, topic: &TopicName) {
-        self.catalogue.revive(now, topic);
+        self.revive_within(now, &Name::topic(topic.clone()));
+    }
+
+    /// The same for one channel, or for a topic with its channels.
+    #[doc(hidden)]
+    pub fn revive_within(&mut self, now: Now, name: &Name) {
+        self.catalogue.revive(now, name);
         self.follow_catalogue(now);
     }
 

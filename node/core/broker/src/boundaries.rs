@@ -27,10 +27,14 @@ impl Broker {
     }
 
     fn position_of_copy(&self, key: &TopicKey, channel: Option<&ChannelName>) -> Option<Position> {
-        let state = self.replica_state(key)?;
+        let dead_channel = channel.and_then(|name| dead_letter_channel(key.name(), name));
+        let wanted = Vec::from_iter(channel.into_iter().chain(&dead_channel).map(ChannelName::as_str));
+        let state = match channel {
+            Some(_) => self.replicas.lock().state_for(key, &wanted)?,
+            None => self.replica_state(key)?,
+        };
         let used = used_numbers(&self.replica_present(key)?);
         let mut position = Position { mark: mark_of(&state), end: state.next, used, ..Position::default() };
-        let dead_channel = channel.and_then(|name| dead_letter_channel(key.name(), name));
         for one in &state.channels {
             let Ok(name) = ChannelName::new(&one.name) else { continue };
             if dead_channel.as_ref() == Some(&name) {

@@ -17,7 +17,7 @@ use super::{
     known_replays::ByChannel,
     ranges::RangeSet,
     record::{Held, NewRecord, Op, Record, Redelivery, Span},
-    replay::{RecoveredTopic, Replay, TopicReplay},
+    replay::{ChannelReplay, RecoveredTopic, Replay, TopicReplay},
 };
 
 /// Entries of one record of finished or requeued messages.
@@ -165,18 +165,16 @@ impl Replicas {
 
     /// The state of a replica, for a checkpoint and for other nodes.
     pub fn state(&self, name: &TopicKey) -> Option<TopicState> {
+        self.get(name).map(|topic| state_with(&topic, topic.channels.iter()))
+    }
+
+    /// The same with only the `wanted` channels, of perhaps thousands. If any channel follows the topic, one that does comes too.
+    #[doc(hidden)]
+    pub fn state_for(&self, name: &TopicKey, wanted: &[&str]) -> Option<TopicState> {
         let topic = self.get(name)?;
-        let channels = topic.channels.iter().map(|(name, channel)| {
-            // One that gets only redeliveries is done with all that it does not hold.
-            let (next, finished) = match channel.follows() {
-                true => (0, channel.finished.iter().collect()),
-                false => (u64::MAX, channel.ended().iter().collect()),
-            };
-            let (held, message_count) =
-                (channel.known().collect(), channel.message_count(&topic.runs, topic.state.mark));
-            ChannelState { name: name.clone(), next, paused: channel.paused, held, finished, message_count }
-        });
-        Some(TopicState { channels: channels.collect(), ..topic.state.clone() })
+        let follower = topic.channels.iter().find(|(_, channel)| channel.follows());
+        let wanted = wanted.iter().filter_map(|name| topic.channels.get_key_value(*name));
+        Some(state_with(&topic, BTreeMap::from_iter(wanted.chain(follower)).into_iter()))
     }
 
     /// What a start would make of a replica, to deliver its messages.
@@ -302,6 +300,23 @@ impl Replicas {
         let Some(topic) = self.unpack(name.as_str()) else { return };
         topic.runs.relocate(from, run);
     }
+}
+
+fn state_with<'a>(
+    topic: &TopicReplay,
+    channels: impl Iterator<Item = (&'a String, &'a Box<ChannelReplay>)>,
+) -> TopicState {
+    let channels = channels.map(|(name, channel)| {
+        // One that gets only redeliveries is done with all that it does not hold.
+        let (next, finished) = match channel.follows() {
+            true => (0, channel.finished.iter().collect()),
+            false => (u64::MAX, channel.ended().iter().collect()),
+        };
+        let (held, message_count) =
+            (channel.known().collect(), channel.message_count(&topic.runs, topic.state.mark));
+        ChannelState { name: name.clone(), next, paused: channel.paused, held, finished, message_count }
+    });
+    TopicState { channels: channels.collect(), ..topic.state.clone() }
 }
 
 /// The parts of `first..end` that some channel of the topic has not finished; all of it if no channel has seen it.
@@ -489,6 +504,22 @@ mod tests {
         let mut out = AlignedBuf::default();
         describe(&state, 1, 1, &mut out);
         assert!(out.as_slice().len() < 4096);
+    }
+
+    #[test]
+    fn a_state_for_some_channels_shows_whether_any_follows() {
+        let (name, mut replicas) =
+            (TopicKey::replica(7, &"t".parse().unwrap()).unwrap(), Replicas::default());
+        for (number, channel) in (1..).zip(["a.dead", "b", "c", "d"]) {
+            let op = Op::ChannelCreated { first: 0, follows: channel != "a.dead" };
+            replicas.apply(1, 0, 0, &Record::Control { topic: name.as_str(), channel, op, number });
+        }
+        let channels = |wanted: &[&str]| {
+            Vec::from_iter(replicas.state_for(&name, wanted).unwrap().channels.into_iter().map(|it| it.name))
+        };
+        assert_eq!(channels(&["d", "d.dead"]), ["b", "d"]);
+        assert_eq!(channels(&["a.dead"]), ["a.dead", "b"]);
+        assert_eq!(channels(&["b"]), ["b"]);
     }
 
     #[test]
