@@ -3,7 +3,10 @@
 //! In a subject, `*` stands for any characters but a colon. A placeholder such as `{namespace}` stands for a name, which then
 //! takes its place in the entry's identity and patterns.
 
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use bruit_wire::auth::{Authorization, ERRORS, EVENTS, Grant, Pattern, Scope};
 use regex::Regex;
@@ -53,9 +56,22 @@ enum Template {
 #[derive(Debug)]
 pub(super) struct SubjectEntry {
     subject: Regex,
+    ends: Ends,
     rights: Rights,
     /// What is said of each pattern that does not count as it is written.
     pub(super) warnings: Vec<String>,
+}
+
+/// What a subject has before the first part that varies, and after the last.
+type Ends = (String, String);
+
+/// The entries of a file, which may have one for each of thousands of subjects. Only those whose [`Ends`] fit are tried.
+#[derive(Default)]
+pub(super) struct Subjects {
+    pub(super) entries: Vec<SubjectEntry>,
+    /// The places in `entries`.
+    by_ends: BTreeMap<Ends, Vec<usize>>,
+    lengths: BTreeSet<(usize, usize)>,
 }
 
 type Authorize = fn(&Allowed, &[Binding<'_>]) -> Result<Authorization, String>;
@@ -237,7 +253,7 @@ impl SubjectEntry {
         let changes = rights.authorizations.iter_mut().flat_map(Allowed::delimit);
         let warning = |(loose, tight)| format!("'{loose}' counts as '{tight}' for {subject}. {LOOSE}");
         let warnings = changes.map(warning).collect();
-        Ok((Self { subject: matcher, rights, warnings }, sample))
+        Ok((Self { subject: matcher, ends: ends_of(subject), rights, warnings }, sample))
     }
 
     /// `None` for another subject, and for one whose names make a pattern too long.
@@ -249,21 +265,45 @@ impl SubjectEntry {
     }
 }
 
-/// What all entries for a subject allow together. The first identity among them counts, or else the subject.
-pub(super) fn grant_of(entries: &[SubjectEntry], subject: &str) -> Option<Grant> {
-    let mut grants = entries.iter().filter_map(|entry| entry.grant(subject));
-    let mut all = grants.next()?;
-    for more in grants {
-        if all.identity.is_empty() {
-            (all.identity, all.identity_url) = (more.identity, more.identity_url);
+fn ends_of(subject: &str) -> Ends {
+    let head = subject.split(['*', '{']).next().unwrap_or_default();
+    let tail = subject[head.len()..].rsplit(['*', '}']).next().unwrap_or_default();
+    (head.to_owned(), tail.to_owned())
+}
+
+impl Subjects {
+    pub(super) fn add(&mut self, entry: SubjectEntry) {
+        let (head, tail) = &entry.ends;
+        self.lengths.insert((head.len(), tail.len()));
+        self.by_ends.entry(entry.ends.clone()).or_default().push(self.entries.len());
+        self.entries.push(entry);
+    }
+
+    /// The entries that begin and end as a subject does, in the order of the file.
+    fn candidates(&self, subject: &str) -> impl Iterator<Item = &SubjectEntry> {
+        let lists = self.lengths.iter().filter_map(|&(head, tail)| {
+            let (head, tail) = (subject.get(..head)?, subject.get(subject.len().checked_sub(tail)?..)?);
+            self.by_ends.get(&(head.to_owned(), tail.to_owned()))
+        });
+        BTreeSet::from_iter(lists.flatten()).into_iter().map(|place| &self.entries[*place])
+    }
+
+    /// What all entries for a subject allow together. The first identity among them counts, or else the subject.
+    pub(super) fn grant_of(&self, subject: &str) -> Option<Grant> {
+        let mut grants = self.candidates(subject).filter_map(|entry| entry.grant(subject));
+        let mut all = grants.next()?;
+        for more in grants {
+            if all.identity.is_empty() {
+                (all.identity, all.identity_url) = (more.identity, more.identity_url);
+            }
+            all.authorizations.extend(more.authorizations);
+            all.scopes.extend(more.scopes);
         }
-        all.authorizations.extend(more.authorizations);
-        all.scopes.extend(more.scopes);
+        if all.identity.is_empty() {
+            subject.clone_into(&mut all.identity);
+        }
+        Some(all)
     }
-    if all.identity.is_empty() {
-        subject.clone_into(&mut all.identity);
-    }
-    Some(all)
 }
 
 #[cfg(test)]
@@ -286,12 +326,29 @@ mod tests {
         Ok(SubjectEntry::new(subject, rights)?.0)
     }
 
+    fn subjects(entries: impl IntoIterator<Item = Result<SubjectEntry, String>>) -> Subjects {
+        let mut subjects = Subjects::default();
+        entries.into_iter().for_each(|entry| subjects.add(entry.unwrap()));
+        subjects
+    }
+
+    #[test]
+    fn the_entries_of_other_subjects_are_not_tried() {
+        let forms = ["sa:teamN:{name}", "sa:teamN:appN", "*:appN", "sa:{ns}:appN", "sa:teamN*N"];
+        let written = (0..30).flat_map(|n| forms.map(|form| form.replace('N', &n.to_string())));
+        let subjects = subjects(written.map(|subject| entry(&subject, "", "^x$")));
+
+        // `sa:team1*1` begins like the subject, and ends otherwise.
+        let tried = Vec::from_iter(subjects.candidates("sa:team17:app17").map(|it| it.ends.clone()));
+        assert_eq!(tried, forms.map(|form| ends_of(&form.replace('N', "17"))));
+        assert_eq!(subjects.candidates("é").count(), 0);
+    }
+
     #[test]
     fn a_subject_gets_what_all_its_entries_allow() {
-        let entries =
-            [entry("sa:shop:web", "", "^x{2}$").unwrap(), entry("sa:{ns}:*", "{ns}", "^{ns}[._]").unwrap()];
+        let entries = subjects([entry("sa:shop:web", "", "^x{2}$"), entry("sa:{ns}:*", "{ns}", "^{ns}[._]")]);
         let allowed = |subject| {
-            let grant = grant_of(&entries, subject)?;
+            let grant = entries.grant_of(subject)?;
             let topics =
                 ["xx", "shop.a", "shop-eu.a", "sh.p.a"].into_iter().filter(|it| grant.may_publish(it));
             Some(format!("{}: {}", grant.identity, Vec::from_iter(topics).join(" ")))
@@ -303,7 +360,8 @@ mod tests {
         for other in ["sa:.*:web", "sa::web", "sa:shop:a:b", "visa:shop:web", "sa:{ns}:web"] {
             assert_eq!(allowed(other), None, "{other}");
         }
-        assert_eq!(grant_of(&entries[..1], "sa:shop:web").unwrap().identity, "sa:shop:web");
+        let nameless = subjects([entry("sa:shop:web", "", "^x{2}$")]);
+        assert_eq!(nameless.grant_of("sa:shop:web").unwrap().identity, "sa:shop:web");
     }
 
     #[test]

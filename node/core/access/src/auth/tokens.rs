@@ -33,7 +33,7 @@ use toml::de::DeTable;
 
 use super::{
     AuthError,
-    subjects::{self, Allowed, Rights, SubjectEntry},
+    subjects::{Allowed, Rights, SubjectEntry, Subjects},
 };
 
 /// Maximum size of the file, in bytes.
@@ -73,7 +73,7 @@ pub struct TokensStatus {
 struct Table {
     /// What each token allows, by its keyed digest.
     grants: BTreeMap<[u8; 32], Arc<Grant>>,
-    subjects: Vec<SubjectEntry>,
+    subjects: Subjects,
     /// An old and a new token may share an access key.
     signers: BTreeMap<String, Vec<Signer>>,
     /// By identity, a digest of each token with what it allows.
@@ -122,7 +122,7 @@ impl Tokens {
     /// What the subject of a verified JWT may do.
     pub(super) fn grant_of_subject(&self, subject: &str) -> Option<Grant> {
         let table = Arc::clone(&self.table.lock());
-        let grant = subjects::grant_of(&table.subjects, subject)?;
+        let grant = table.subjects.grant_of(subject)?;
         if let Some(why) = grant.why_narrowed() {
             tracing::warn!("{} gets less than its entries say. {why}", subject.escape_default());
         }
@@ -131,11 +131,11 @@ impl Tokens {
 
     /// What is said of each pattern that does not count as it is written.
     pub(super) fn warnings(&self) -> Vec<String> {
-        self.table.lock().subjects.iter().flat_map(|entry| entry.warnings.clone()).collect()
+        self.table.lock().subjects.entries.iter().flat_map(|entry| entry.warnings.clone()).collect()
     }
 
     pub(super) fn has_subjects(&self) -> bool {
-        !self.table.lock().subjects.is_empty()
+        !self.table.lock().subjects.entries.is_empty()
     }
 
     pub(super) fn signers(&self, access_key: &str) -> Vec<Signer> {
@@ -201,7 +201,7 @@ impl Tokens {
 
 impl Table {
     fn len(&self) -> usize {
-        self.grants.len() + self.subjects.len()
+        self.grants.len() + self.subjects.entries.len()
     }
 
     /// Whose tokens were added, removed or changed, in words.
@@ -251,7 +251,7 @@ fn table(key: &hmac::Key, content: &[u8]) -> Result<Table, String> {
     for Entry { digest, grant, signs_as, subject } in parse(content)?.tokens {
         let grant = Arc::new(grant);
         match subject {
-            Some(entry) => table.subjects.push(entry),
+            Some(entry) => table.subjects.add(entry),
             None => drop(table.grants.insert(tag(key, &digest), Arc::clone(&grant))),
         }
         let access_key = signs_as.as_ref().map_or("", |(access_key, _)| access_key);

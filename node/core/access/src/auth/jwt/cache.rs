@@ -1,11 +1,14 @@
 //! The tokens that were verified, so that a request costs a comparison and not a signature. Pure.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use bruit_wire::auth::Grant;
 use ring::digest;
 
-use super::Verified;
+use super::{Validity, Verified};
 
 const TOKENS_MAX: usize = 4096;
 /// So many bytes at a token's end choose its slot. They are all of its signature, and fit one block of SHA-256.
@@ -17,7 +20,12 @@ const TAIL: usize = 48;
 pub(super) struct Slot(u128);
 
 #[derive(Default)]
-pub(super) struct Cache(BTreeMap<Slot, Entry>);
+pub(super) struct Cache {
+    entries: BTreeMap<Slot, Entry>,
+    by_subject: BTreeSet<(String, Slot)>,
+    /// Those that are out of date come first.
+    by_validity: BTreeSet<(Validity, Slot)>,
+}
 
 pub(super) struct Entry {
     pub(super) token: Box<[u8]>,
@@ -35,43 +43,66 @@ impl Slot {
 
 impl Cache {
     pub(super) fn get(&self, slot: Slot, token: &[u8]) -> Option<&Verified> {
-        self.0.get(&slot).filter(|entry| *entry.token == *token).map(|entry| &entry.verified)
+        self.entries.get(&slot).filter(|entry| *entry.token == *token).map(|entry| &entry.verified)
     }
 
     /// The pods of one service account share a grant, whose compiled patterns are larger than a token.
     pub(super) fn grant_of(&self, subject: &str, version: u64) -> Option<Arc<Grant>> {
-        let is_alike =
-            |entry: &&Entry| entry.verified.validity.version == version && entry.subject == subject;
-        self.0.values().find(is_alike).map(|entry| Arc::clone(&entry.verified.grant))
+        let slots =
+            self.by_subject.range((subject.to_owned(), Slot(0))..=(subject.to_owned(), Slot(u128::MAX)));
+        let mut alike = slots.filter_map(|(_, slot)| self.entries.get(slot)).map(|entry| &entry.verified);
+        alike.find(|it| it.validity.version == version).map(|it| Arc::clone(&it.grant))
     }
 
-    pub(super) fn insert(&mut self, slot: Slot, entry: Entry, is_current: impl Fn(&Verified) -> bool) {
-        self.0.retain(|_, entry| is_current(&entry.verified));
-        if self.0.len() >= TOKENS_MAX {
-            self.0.pop_first();
+    pub(super) fn insert(&mut self, slot: Slot, entry: Entry, is_current: impl Fn(Validity) -> bool) {
+        self.remove(slot);
+        while let Some(&(_, outdated)) = self.by_validity.first().filter(|(it, _)| !is_current(*it)) {
+            self.remove(outdated);
         }
-        self.0.insert(slot, entry);
+        if let Some(&any) = self.entries.keys().next().filter(|_| self.entries.len() >= TOKENS_MAX) {
+            self.remove(any);
+        }
+
+        self.by_subject.insert((entry.subject.clone(), slot));
+        self.by_validity.insert((entry.verified.validity, slot));
+        self.entries.insert(slot, entry);
+    }
+
+    fn remove(&mut self, slot: Slot) {
+        if let Some(Entry { subject, verified, .. }) = self.entries.remove(&slot) {
+            self.by_subject.remove(&(subject, slot));
+            self.by_validity.remove(&(verified.validity, slot));
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{super::Validity, *};
+    use std::cell::Cell;
+
+    use super::*;
 
     #[test]
     fn the_cache_is_bounded_and_drops_what_has_expired() {
-        let mut cache = Cache::default();
+        let (mut cache, looks) = (Cache::default(), Cell::new(0));
         let mut insert = |number: u64, now_s: u64| {
             let token = format!("{number:0100}").into_bytes();
             let slot = Slot::of(&token).unwrap();
             let verified =
                 Verified { grant: Arc::default(), validity: Validity { version: 1, expires_s: number } };
-            let entry = Entry { token: token[..].into(), subject: String::new(), verified };
-            cache.insert(slot, entry, |it| it.validity.expires_s > now_s);
+            let entry = Entry { token: token[..].into(), subject: number.to_string(), verified };
+            cache.insert(slot, entry, |it| {
+                looks.set(looks.get() + 1);
+                it.expires_s > now_s
+            });
             assert!(cache.get(slot, &token).is_some());
-            cache.0.len()
+            let has_grant = |version| cache.grant_of(&number.to_string(), version).is_some();
+            assert!(has_grant(1) && !has_grant(2) && cache.grant_of("0", 1).is_none());
+            assert_eq!([cache.by_subject.len(), cache.by_validity.len()], [cache.entries.len(); 2]);
+            cache.entries.len()
         };
         assert_eq!((1..4200).map(|number| insert(number, 0)).max(), Some(TOKENS_MAX));
+        assert!(looks.get() < 4200, "a new token does not look at all others");
         assert_eq!(insert(9000, 5000), 1);
     }
 }

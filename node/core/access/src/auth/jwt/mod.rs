@@ -68,7 +68,7 @@ pub(super) struct Verified {
     pub(super) validity: Validity,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Validity {
     /// Of the file of tokens. A change of the keys raises it too.
     version: u64,
@@ -175,7 +175,7 @@ impl Issuer {
         let verified = Verified { grant, validity: Validity { version, expires_s } };
         if let Some(slot) = Slot::of(token) {
             let entry = Entry { token: token.into(), subject, verified: verified.clone() };
-            self.cache.lock().insert(slot, entry, |it| self.is_current(it.validity));
+            self.cache.lock().insert(slot, entry, |it| self.is_current(it));
         }
         Ok(verified)
     }
