@@ -4,7 +4,7 @@
 //!
 //! **Invariant:** in doubt the answer is no.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use regex_automata::{nfa::thompson::NFA, util::primitives::StateID};
 
@@ -25,10 +25,13 @@ enum Progress {
 pub fn overlap(one: &str, other: &str, unless: &str) -> bool {
     let [Some(one), Some(other), Some(unless)] = [one, other, unless].map(compile) else { return false };
     let first = [&one, &other, &unless].map(|nfa| Progress::of(nfa, &[nfa.start_unanchored()].into(), true));
+    // Most bytes are alike to all three, and one of each kind stands for the rest.
+    let kind = |byte: u8| [&one, &other, &unless].map(|nfa| nfa.byte_classes().get(byte));
+    let bytes = BTreeMap::from_iter(NAME_BYTES.iter().map(|byte| (kind(*byte), *byte)));
 
     let (mut open, mut seen) = (VecDeque::from([first]), BTreeSet::new());
     while let Some([in_one, in_other, in_unless]) = open.pop_front().filter(|_| seen.len() < WALKS_MAX) {
-        for &byte in NAME_BYTES {
+        for &byte in bytes.values() {
             let next =
                 [in_one.after(&one, byte), in_other.after(&other, byte), in_unless.after(&unless, byte)];
             let [in_one, in_other, in_unless] = &next;
