@@ -11,7 +11,7 @@ use crate::{
 };
 
 #[doc(hidden)]
-pub use crate::changes::policies::{Setting, Unset};
+pub use crate::changes::policies::{Setting, Unset, naming};
 pub use crate::changes::policies::{capability_for, of, uncovered, warn_of_patterns};
 
 /// Have the broker follow the policies as they are now: those of the mesh, and those `configured` for this node. Return the

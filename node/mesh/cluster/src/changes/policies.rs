@@ -155,16 +155,8 @@ pub(crate) async fn follow_views(
 
 /// Like [`apply`], if only the homes of these topics, or policies that name them, have changed. Thousands of queues may each have their own.
 fn apply_to(topics: &BTreeSet<&str>, view: &Arc<View>, broker: &Broker, configured: &[Policy]) -> Arc<View> {
-    let naming = |topic: &str| {
-        let shared = Vec::from_iter(view.policies_naming(topic).map(followed));
-        let is_uncovered = |own: &&Policy| {
-            named_topic(&own.pattern) == Some(topic)
-                && !shared.iter().any(|shared| shared.pattern == own.pattern && shared.key == own.key)
-        };
-        let own = Vec::from_iter(configured.iter().filter(is_uncovered).cloned());
-        [shared, own].concat()
-    };
-    let policies = broker.policies().with_topics(topics.iter().map(|topic| (*topic, naming(topic))));
+    let policies =
+        broker.policies().with_topics(topics.iter().map(|topic| (*topic, naming(view, configured, topic))));
     let policies = policies.with_gates(topics.iter().map(|topic| (*topic, gates_of(view, topic))));
     broker.set_policies_of(policies, topics.iter().copied());
     Arc::clone(view)
@@ -185,11 +177,16 @@ pub fn of(view: &View, configured: &[Policy]) -> impl Iterator<Item = Policy> {
     view.policies().map(followed).chain(uncovered(view, configured).cloned())
 }
 
+/// Those of them whose pattern names this very topic.
+#[doc(hidden)]
+pub fn naming(view: &View, configured: &[Policy], topic: &str) -> Vec<Policy> {
+    let own = uncovered(view, configured).filter(|own| named_topic(&own.pattern) == Some(topic));
+    view.policies_naming(topic).map(followed).chain(own.cloned()).collect()
+}
+
 /// Those of the `configured` policies for which the mesh has none with the same pattern and key.
 pub fn uncovered<'a>(view: &View, configured: &'a [Policy]) -> impl Iterator<Item = &'a Policy> {
-    configured.iter().filter(|policy| {
-        !view.policies().any(|shared| shared.pattern == policy.pattern && shared.key == policy.key)
-    })
+    configured.iter().filter(|policy| view.policy(&policy.pattern, &policy.key).is_none())
 }
 
 /// See [`MeshHandle::hear_policies`](crate::MeshHandle::hear_policies).

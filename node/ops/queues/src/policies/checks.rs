@@ -8,7 +8,7 @@ use bruit_cluster::{
 use bruit_gossip::{Capability, Deletion, Name, POLICIES_MAX, View};
 use bruit_homes::is_home_text;
 
-use super::source::Source;
+use super::{notes::matching_topics, source::Source};
 use crate::{error::Error, queues::Queues};
 
 /// Most policies that the mesh may have when a queue's attributes add one. The rest is left to operators.
@@ -100,7 +100,7 @@ impl Queues {
             return Ok(());
         }
         let view = self.node.mesh.view();
-        let mut topics = view.topics().into_iter().filter(|topic| policy.matches_topic(topic.as_str()));
+        let mut topics = matching_topics(&view, policy).into_iter();
         let found = topics.find_map(|topic| Some((view.channels(topic.as_str()).into_iter().next()?, topic)));
         let Some((channel, topic)) = found else { return Ok(()) };
         Err(Error::InvalidPolicy(format!(
@@ -129,7 +129,7 @@ impl Queues {
         // The pattern stands for the channels that are yet to come.
         let own = policy.pattern.split_once('/').and_then(|(topic, channel)| rival_in(topic, channel));
         let existing = || {
-            let mut topics = view.topics().into_iter().filter(|topic| policy.matches_topic(topic.as_str()));
+            let mut topics = matching_topics(&view, policy).into_iter();
             topics.find_map(|topic| {
                 view.channels(topic.as_str()).iter().find_map(|it| rival_in(topic.as_str(), it.as_str()))
             })

@@ -1,9 +1,14 @@
 //! What a user should know about a policy, as sentences without a full stop. Pure.
 
-use bruit_broker::{DEAD_TO, HOME, Policies, Policy, QUOTA, SQS_HOME, STORE, dead_letter_channel, glob_for};
+use bruit_broker::{
+    DEAD_TO, HOME, Policies, Policy, QUOTA, SQS_HOME, STORE, dead_letter_channel, glob_for, named_topic,
+};
 use bruit_cluster::policies;
 use bruit_gossip::View;
-use bruit_wire::auth::{Grant, Scope};
+use bruit_wire::{
+    TopicName,
+    auth::{Grant, Scope},
+};
 
 use super::route_effects::bypassed_quota;
 
@@ -24,7 +29,7 @@ pub(super) fn before_setting(
 
 fn notes_on_matches(policy: &Policy, view: &View, grant: Option<&Grant>) -> Vec<String> {
     let (mut is_about_any, mut without) = (false, Vec::new());
-    for topic in view.topics().iter().filter(|topic| policy.matches_topic(topic.as_str())) {
+    for topic in &matching_topics(view, policy) {
         if !policy.pattern.contains('/') {
             is_about_any = true;
             break;
@@ -69,11 +74,7 @@ fn notes_on_matches(policy: &Policy, view: &View, grant: Option<&Grant>) -> Vec<
 fn note_on_home(policy: &Policy, view: &View, after: &Policies) -> Option<String> {
     let topics = policy.pattern.split('/').next()?;
     let without_home = || {
-        let known = view
-            .topics()
-            .into_iter()
-            .map(|topic| topic.to_string())
-            .filter(|topic| policy.matches_topic(topic));
+        let known = matching_topics(view, policy).into_iter().map(|topic| topic.to_string());
         // A pattern stands for the topics that are yet to come.
         known.chain([topics.to_owned()]).any(|topic| !after.has_home(&topic))
     };
@@ -122,7 +123,8 @@ fn notes_on_quota(policy: &Policy, view: &View, after: &Policies) -> Vec<String>
         return notes;
     }
     let is_covered = |topic: &str| after.quotas_of(topic).any(|it| it.pattern == policy.pattern);
-    if view.topics().iter().any(|topic| is_covered(topic.as_str()) && after.keep(topic.as_str()).is_some()) {
+    let topics = matching_topics(view, policy);
+    if topics.iter().any(|topic| is_covered(topic.as_str()) && after.keep(topic.as_str()).is_some()) {
         notes.push("history that does not fit into the quota is deleted, whatever keep says".to_owned());
     }
     if policies::of(view, &[]).any(|route| bypassed_quota(after, &route).as_ref() == Some(&policy.pattern)) {
@@ -144,6 +146,14 @@ pub(super) fn ring_warning(policies: &Policies, policy: &Policy, team: Option<&G
         "this closes a ring ({}): all channels on it get a message that keeps failing again, until it has been moved ten times",
         Vec::from_iter(names).join(" -> ")
     ))
+}
+
+/// The topics of the mesh that a policy's pattern matches, by name. If it names one, no other is looked at.
+pub(super) fn matching_topics(view: &View, policy: &Policy) -> Vec<TopicName> {
+    match named_topic(&policy.pattern) {
+        Some(name) => Vec::from_iter(name.parse().ok().filter(|_| view.knows(name))),
+        None => view.topics().into_iter().filter(|topic| policy.matches_topic(topic.as_str())).collect(),
+    }
 }
 
 /// The part of a pattern that is about topics.

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bruit_access::http_client::escaped;
 use bruit_broker::{
-    Broker, Loss, Policies, Policy, Sifted, Topic, Trial, UNUSED, is_route, is_source, plain_key,
+    Broker, Loss, Policies, Policy, Sifted, Topic, Trial, UNUSED, is_route, is_source, named_topic, plain_key,
 };
 use bruit_cluster::{
     ask::{At, INTERACTIVE, Missing, Request, SCAN, Who},
@@ -18,7 +18,7 @@ use bruit_wire::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    notes::{self, topics_of},
+    notes::{self, matching_topics, topics_of},
     route_effects::{bypassed_quota, refusing_behind},
     sifting::{self, Lost},
     source::Source,
@@ -152,9 +152,10 @@ impl Queues {
             return Vec::new();
         }
         let policy = Policy { pattern: pattern.clone(), key: key.clone(), value: String::new() };
-        let topics = view.topics();
-        let matching = topics.iter().filter(|topic| policy.matches_topic(topic.as_str()));
-        matching.flat_map(|topic| mesh.away(Who::Messages(topic.as_str(), None))).collect()
+        matching_topics(&view, &policy)
+            .iter()
+            .flat_map(|topic| mesh.away(Who::Messages(topic.as_str(), None)))
+            .collect()
     }
 
     /// Say that other nodes are away too, and that no replica has answered for them. A node can go before gossip has told of
@@ -194,9 +195,7 @@ impl Queues {
 
     /// All policies before and after a setting.
     fn policies_around(&self, setting: &Setting, view: &View) -> (Policies, Policies) {
-        let in_force = || policies::of(view, &self.node.config.policies);
-        let others = in_force().filter(|it| it.pattern != setting.pattern || it.key != setting.key);
-        (Policies::new(in_force()), Policies::new(others.chain(setting.policy())))
+        around(setting, &self.node.broker.policies(), view, &self.node.config.policies).into()
     }
 
     async fn preview_here(
@@ -206,7 +205,7 @@ impl Queues {
         (before, after): (&Policies, &Policies),
     ) -> Losses {
         let node = &self.node;
-        let topics = self.topics_to_try();
+        let topics = self.topics_to_try(&setting.pattern);
 
         let mut found = node.broker.losses(&topics, after).await;
         // A node that has just started retains all history for a while. That it ceases to is not this change's doing.
@@ -238,12 +237,21 @@ impl Queues {
         report
     }
 
-    fn topics_to_try(&self) -> Vec<Arc<Topic>> {
-        self.node.broker.topics().chain(self.node.watch.taken_over()).collect()
+    /// The topics served here that a pattern may be about.
+    fn topics_to_try(&self, pattern: &str) -> Vec<Arc<Topic>> {
+        let (broker, taken_over) = (&self.node.broker, self.node.watch.taken_over());
+        match named_topic(pattern) {
+            Some(name) => broker
+                .topic(name)
+                .into_iter()
+                .chain(taken_over.filter(|it| it.name().as_str() == name))
+                .collect(),
+            None => broker.topics().chain(taken_over).collect(),
+        }
     }
 
     async fn try_route_here(&self, route: &Policy) -> Option<Sifted> {
-        let mut sources = self.topics_to_try();
+        let mut sources = self.topics_to_try(&route.pattern);
         sources.retain(|topic| is_source(&route.pattern, topic.name().as_str()));
         sifting::keyed(&sources, route).await
     }
@@ -263,6 +271,23 @@ impl Queues {
         let parts = Vec::from_iter(none.into_iter().chain(Trial::of(&route)?.hint()));
         (!parts.is_empty()).then(|| parts.join(": "))
     }
+}
+
+/// The policies before and after a setting. Thousands of queues may each have their own, so those about other topics are taken
+/// as the broker has `followed` them.
+fn around(setting: &Setting, followed: &Policies, view: &View, configured: &[Policy]) -> [Policies; 2] {
+    let topic = named_topic(&setting.pattern);
+    let before = match topic {
+        Some(topic) => policies::naming(view, configured, topic),
+        None => policies::of(view, configured).collect(),
+    };
+    let others = before.iter().filter(|it| it.pattern != setting.pattern || it.key != setting.key);
+    let after = others.cloned().chain(setting.policy()).collect();
+
+    [before, after].map(|list| match topic {
+        Some(topic) => followed.with_topics([(topic, list)].into_iter()).keeping_all(false),
+        None => Policies::new(list.into_iter()),
+    })
 }
 
 impl Losses {
@@ -324,4 +349,29 @@ fn withhold_bodies(viewer: &Viewer<'_>, Setting { pattern, key, .. }: &Setting, 
         report.notes.push(note.to_owned());
     }
     (report.only, report.keyed, report.filtered, report.filtered_more) = (None, None, Vec::new(), false);
+}
+
+#[cfg(test)]
+mod tests {
+    use bruit_gossip::NodeId;
+
+    use super::*;
+
+    #[test]
+    fn a_setting_for_one_topic_parses_no_policy_of_another() {
+        let keep = |pattern: &str, value: &str| Setting::new(pattern, "keep", Some(value));
+        // Only the broker has these, so they cannot have been parsed again.
+        let followed = [keep("*", "1s"), keep("other", "2s"), keep("t", "3s")];
+        let followed = Policies::new(followed.iter().filter_map(Setting::policy)).keeping_all(true);
+        let configured = Vec::from_iter(keep("t", "4s").policy());
+
+        let kept_ms = |setting: Setting, topic| {
+            let both = around(&setting, &followed, &View::empty(NodeId::new(1)), &configured);
+            both.map(|policies| policies.keep(topic).and_then(|keep| keep.age))
+        };
+        assert_eq!(kept_ms(keep("t", "5s"), "t"), [Some(4000), Some(5000)]);
+        assert_eq!(kept_ms(keep("t", "5s"), "other"), [Some(2000); 2]);
+        assert_eq!(kept_ms(Setting::new("t", "keep", None), "t"), [Some(4000), Some(1000)]);
+        assert_eq!(kept_ms(keep("o*", "5s"), "other"), [None, Some(5000)]);
+    }
 }

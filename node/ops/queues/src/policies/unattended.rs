@@ -13,6 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use super::sifting::Lost;
 
+use super::notes::matching_topics;
+
 /// How many older nodes a note names. It counts the rest.
 const NAMED_MAX: usize = 10;
 
@@ -142,7 +144,7 @@ fn notes_on_unused(
     }
 
     let (mut idle, mut unbounded) = (Vec::new(), None);
-    for name in view.topics().iter().filter(|it| policy.matches_topic(it.as_str())) {
+    for name in &matching_topics(view, policy) {
         let topic = name.as_str();
         let takes_letters = takes_dead_letters(view, after, topic);
         let (limited, others): (Vec<_>, Vec<_>) = view.lasting_channels(topic).into_iter().partition(|it| {
