@@ -4,7 +4,7 @@ use std::{
     collections::BTreeSet,
     fs,
     ops::Range,
-    os::unix::process::CommandExt,
+    os::unix::process::{CommandExt, ExitStatusExt},
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
     sync::atomic::{AtomicBool, Ordering::Relaxed},
@@ -13,13 +13,15 @@ use std::{
 
 use anyhow::{Context, Result};
 use parking_lot::Mutex;
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, getpgid, kill_process, kill_process_group};
 use tokio::time::{Instant, sleep};
 
 use crate::trap::Freeze;
 
 /// How long the program has to exit after SIGTERM, as in Kubernetes.
 pub(crate) const GRACE_PERIOD: Duration = Duration::from_secs(30);
+/// The same for the commands of a shell. Nobody may reap those, so their end may never show.
+const WRAPPED_GRACE_PERIOD: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A program that faults can stop and start. Dropping it kills it.
@@ -35,6 +37,16 @@ pub struct Program {
 
 #[derive(Debug)]
 struct Group(Child);
+
+/// Who gets a SIGTERM.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// All processes, as under systemd.
+    Group,
+    /// The first one, as in Kubernetes, so that a pool's processes finish their jobs. If it dies of the signal, as a shell
+    /// does, its children are next.
+    Main,
+}
 
 impl Program {
     /// Start `command`.
@@ -88,16 +100,31 @@ impl Program {
 
     /// Send SIGTERM, and SIGKILL if that does not end it. Return how it exited, unless it had to be killed.
     pub async fn terminate(&self) -> Option<ExitStatus> {
+        self.stop(Reach::Group).await
+    }
+
+    pub(crate) async fn stop(&self, reach: Reach) -> Option<ExitStatus> {
         let mut group = self.running.lock().take()?;
         let logged = self.logged_bytes();
-        group.signal(Signal::TERM);
+        let children = group.children();
+        match reach {
+            Reach::Group => group.signal(Signal::TERM),
+            Reach::Main => group.terminate(Pid::from_child(&group.0)),
+        }
         // It is frozen if the run has ended just before a kill.
         group.signal(Signal::CONT);
         let began = Instant::now();
         while group.status().is_none() && began.elapsed() < GRACE_PERIOD {
-            sleep(POLL_INTERVAL).await;
+            // A shell dies at once, and the job of its command is still to be met.
+            sleep(began.elapsed().min(POLL_INTERVAL)).await;
         }
         let status = group.status();
+        if reach == Reach::Main && status.is_some_and(|it| it.signal().is_some()) {
+            children.iter().for_each(|child| group.terminate(*child));
+            while children.iter().any(|child| group.has(*child)) && began.elapsed() < WRAPPED_GRACE_PERIOD {
+                sleep(POLL_INTERVAL).await;
+            }
+        }
         self.last_words.lock().push(logged..self.logged_bytes());
         self.has_ignored_sigterm.fetch_or(status.is_none(), Relaxed);
         status
@@ -142,6 +169,24 @@ fn without_rewritten(log: &str, exits: &[Range<usize>]) -> String {
 impl Group {
     fn status(&mut self) -> Option<ExitStatus> {
         self.0.try_wait().ok().flatten()
+    }
+
+    /// Those of the first process. Only Linux tells them.
+    fn children(&self) -> Vec<Pid> {
+        let listed =
+            fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.0.id())).unwrap_or_default();
+        listed.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)).collect()
+    }
+
+    fn has(&self, process: Pid) -> bool {
+        getpgid(Some(process)) == Ok(Pid::from_child(&self.0))
+    }
+
+    fn terminate(&self, process: Pid) {
+        if self.has(process) {
+            // It may have exited just now.
+            let _ = kill_process(process, Signal::TERM);
+        }
     }
 
     fn signal(&self, signal: Signal) {

@@ -62,6 +62,20 @@ while bodies.count(str(sent)) < 2:
         sqs.delete_message(QueueUrl=url, ReceiptHandle=message["ReceiptHandle"])
 print("stored twice")
 """
+BATCHER = """
+import boto3, os, time
+endpoint = os.environ["AWS_ENDPOINT_URL_SQS"]
+sqs = boto3.client("sqs", "local", endpoint_url=endpoint, aws_access_key_id="x", aws_secret_access_key="x")
+url = sqs.create_queue(QueueName="q")["QueueUrl"]
+for sent in range(100):
+    answer = sqs.send_message_batch(QueueUrl=url, Entries=[{"Id": it, "MessageBody": f"{it}{sent}"} for it in "ab"])
+    if answer.get("Failed"):
+        break
+    time.sleep(0.05)
+[failed] = answer["Failed"]
+stored = sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["All"])["Attributes"]["ApproximateNumberOfMessages"]
+print(answer["Successful"][0]["Id"], failed["Id"], failed["Code"], failed["SenderFault"], int(stored) % 2)
+"""
 
 
 def plan(length: str, *faults: str) -> str:
@@ -110,6 +124,20 @@ class Faults(Runs):
             self.ends(wrong, 5, "worked on twice.*stopped in between")
             self.ends(right, 0, "\ntested: .*repeat after restart")
 
+    def test_an_sdk_is_told_of_a_failed_entry_that_is_not_stored(self) -> None:
+        for sdk in ["", QUERY_PROTOCOL]:
+            self.ends(self.begin('faults = "jobs"', BOTO3, "-c", BATCHER, PYTHONPATH=sdk), 0, "a b InternalError False 1")
+
+    def test_a_log_that_is_written_at_each_exit_counts_once(self) -> None:
+        program = """
+while not signals:
+    poll(1)
+    open("table", "a").writelines(f"orders/billing {it}\\n" for it in table)
+    table.clear()
+open(os.environ["CHAOS_DONE_FILE"], "a").writelines(set(open("table")))
+"""
+        self.ends(self.begin(plan("5s", "2s restart program") + LOAD, sys.executable, "-c", POLLER + program), 0, "passed")
+
     def test_a_sidecar_learns_no_port_that_leads_past_the_faults(self) -> None:
         program = """
 import json, os, urllib.request
@@ -145,6 +173,23 @@ class Waits(Runs):
         self.ends(deaf, 5, "ignored SIGTERM")
         self.ends(unaimed, 0, "(?s)kill n1 for 1s.*only a run with --check aims it")
         self.assertNotIn("aims it", self.ends(aimed, 1, "kill n3 for 1s"))
+
+    def test_a_deploy_reaches_the_worker_behind_a_shell_and_spares_its_children(self) -> None:
+        program = """
+import subprocess, time
+child = subprocess.Popen(["sleep", "600"])
+while not signals:
+    try:
+        poll(1)
+    except Exception:
+        time.sleep(0.1)
+time.sleep(0.3)
+print("its child has", "gone" if child.poll() else "stayed", flush=True)
+"""
+        shells = [[], ["sh", "-c", 'until "$@"; do :; done', "sh"]]
+        runs = [self.begin('faults = "jobs"\n' + LOAD, *shell, sys.executable, "-c", POLLER + program) for shell in shells]
+        for run in runs:
+            self.assertEqual(self.ends(run, 0, "passed").count("its child has stayed"), 2)
 
 
 if __name__ == "__main__":

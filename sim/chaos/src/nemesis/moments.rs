@@ -15,7 +15,7 @@ use crate::{
     observer::Observer,
     outside::{Ending, Outside, Phase, Redelivery, Sigterm, Via},
     plan::topic_of,
-    program::Program,
+    program::{Program, Reach},
     trap::Trap,
 };
 
@@ -232,7 +232,13 @@ impl Nemesis {
         self.board.ledger.lock().outside.phase = Phase::Down;
         if strike.fault.kind == Kind::Restart {
             let before = self.board.ledger.lock().outside.sigterm;
-            self.examiner().terminate(program).await;
+            let is_written = self
+                .board
+                .plan
+                .faults
+                .iter()
+                .any(|it| it.kind == Kind::Restart && it.target == Target::Program);
+            self.examiner().stop(program, if is_written { Reach::Group } else { Reach::Main }).await;
             // It may be working until its channel is empty. Under `jobs`, the SIGTERM at the end shows whether it ignores them.
             if self.is_of_jobs() {
                 let sigterm = &mut self.board.ledger.lock().outside.sigterm;

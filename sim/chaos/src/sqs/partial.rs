@@ -86,3 +86,22 @@ fn written(first_line: &str, headers: &HeaderMap, body: String) -> Vec<u8> {
     }
     [bytes, b"\r\n".to_vec(), body.into_bytes()].concat()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_entry_of_every_third_batch_is_spoiled_but_no_body_twice() {
+        let mut batches = PartialBatches { are_wanted: true, ..PartialBatches::default() };
+        let spoiled = ["a", "a", "b", "a", "c", "d", "e"].map(|last| {
+            let entry = "SendMessageBatchRequestEntry";
+            let form =
+                format!("Action=SendMessageBatch&{entry}.1.MessageBody=x&{entry}.2.MessageBody={last}");
+            let request = Request::post("/000000000000/q").body(form.into_bytes()).unwrap();
+            let sent = batches.spoil(&Call::of(&request).unwrap(), &request);
+            sent.is_some_and(|it| it.ends_with(format!("=x&{entry}.2.MessageBody=%00{last}").as_bytes()))
+        });
+        assert_eq!(spoiled, [true, false, false, false, false, false, true]);
+    }
+}
