@@ -290,6 +290,7 @@ pub(crate) async fn start(
     let watch =
         Watch::start(&env, &config, &broker, &mesh, &replication, &deliveries.pushes, exiting.clone());
     deliveries.pulls.observe(watch.callers.observer());
+    watch.measure_relays(&deliveries.relays);
     let figures = NodeParts {
         started: env.wall.now(),
         started_at: Instant::now(),

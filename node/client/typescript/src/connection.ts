@@ -122,7 +122,7 @@ export class Connection {
 
   private async send(node: Address, request: Request, deadline: number): Promise<Response> {
     const sendWith = (token: string) => {
-      const headers: Request['headers'] = { ...request.headers, 'bruit-client': this.name }
+      const headers: Request['headers'] = { ...request.headers, 'user-agent': 'bruit-typescript', 'bruit-client': this.name }
       if (token) headers.authorization = `Bearer ${token}`
       if (node.id) headers['bruit-mesh-of'] = node.id
       const timeout = Math.max(1, Math.min(request.timeout, deadline - performance.now()))

@@ -134,6 +134,12 @@ impl Relays {
         RelayReport { links, guests, peers: peers.into_values().collect() }
     }
 
+    /// How many messages have gone to the consumers of each other node.
+    #[doc(hidden)]
+    pub fn sent(&self) -> Vec<(NodeId, u64)> {
+        self.totals.lock().iter().map(|(node, totals)| (*node, totals.sent)).collect()
+    }
+
     pub(super) fn count_out(&self, to: NodeId, count: u64) {
         self.totals.lock().entry(to).or_default().sent += count;
     }

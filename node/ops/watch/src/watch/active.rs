@@ -4,6 +4,7 @@
 //! only for somebody who reads them.
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::Duration,
@@ -17,6 +18,7 @@ use tokio::time::Instant;
 use super::{
     Watch,
     charts::STEP_MS,
+    pasts::{QUEUES_MAX, Sample},
     report::{DeadLetters, Lapses},
     rows::{ChannelRow, TopicRow},
     team::Team,
@@ -48,6 +50,7 @@ pub(crate) struct Active {
     pub(super) dead_letters: Vec<DeadLetters>,
     pub(super) copies: ReplicationReport,
     pub(super) lapses: Lapses,
+    pub(super) sample: Sample,
 }
 
 /// Counts of messages, as in a row.
@@ -130,6 +133,7 @@ impl Watch {
             dead_letters: DeadLetters::merge(dead_letters, DEAD_LETTER_QUEUES_MAX),
             lapses: self.lapses(copied, events, &copies),
             copies,
+            sample: self.busiest(&parts),
         };
         Arc::clone(last.insert(Arc::new(active)))
     }
@@ -229,6 +233,35 @@ impl Watch {
         let were_old = row.dead_ms > Some(millis(NEW)) && !self.inherited.lock().contains(&number);
         let ago = if were_old { charts.age_ms(now_ms).min(millis(NEW)) } else { millis(NEW) };
         charts.depth_at(number, now_ms.saturating_sub(ago) / STEP_MS, row.unfinished()).unwrap_or(0)
+    }
+
+    /// The rates and depths for a neighbour to chart.
+    fn busiest(&self, parts: &BTreeMap<TopicName, Vec<Arc<Topic>>>) -> Sample {
+        let rates = Arc::clone(&self.rates.lock());
+        let rate_of = |topic: &Topic| rates.counts.rate(topic.number());
+        let mut topics = Vec::from_iter(parts.values().flatten());
+        topics.sort_by_cached_key(|topic| Reverse(rate_of(topic).to_bits()));
+
+        let mut sample = Sample { is_partial: topics.len() > QUEUES_MAX, ..Sample::default() };
+        for topic in topics.into_iter().take(QUEUES_MAX) {
+            let own = (None, rate_of(topic), topic.stats().depth);
+            let channels = topic.channels();
+            let channels = channels
+                .iter()
+                .map(|it| (Some(it.name()), rates.succeeded.rate(it.number()), it.stats().depth));
+            for (channel, rate, depth) in
+                [own].into_iter().chain(channels).filter(|it| it.1 > 0.0 || it.2 > 0)
+            {
+                if sample.queues.len() == QUEUES_MAX {
+                    return Sample { is_partial: true, ..sample };
+                }
+                let name =
+                    channel.map_or_else(|| topic.name().to_string(), |it| format!("{}/{it}", topic.name()));
+                let sum = sample.queues.entry(name).or_default();
+                *sum = (sum.0 + rate as f32, sum.1 + depth);
+            }
+        }
+        sample
     }
 
     /// The rows for a neighbour to remember. `sizes` are those of all channels.

@@ -3,6 +3,9 @@
 //! All series have one shape: 360 steps of 10 s, then 288 of 5 min, on the grid of the wall clock, so that those of
 //! several nodes add up step by step. A series begins when its value first differs from 0, and goes on as it was while nobody
 //! notes it, so idle queues cost nothing.
+//!
+//! Their values are rounded. So a series of published or finished messages also has their exact number for each quarter of an
+//! hour: the day of every time zone begins with one.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +17,11 @@ const FINE: u64 = 360;
 const COARSE: u64 = 288;
 /// Fine steps in a coarse one.
 const FOLD: u64 = 30;
-/// Most series. With 1.4 KB each, they take 16 MiB.
+pub(super) const DAY_STEPS: u64 = COARSE * FOLD;
+/// Fine steps in a quarter of an hour, and how many quarters are counted. A day can have 25 hours.
+const QUARTER: u64 = 90;
+const QUARTERS: u64 = 104;
+/// Most series. With 1.4 KB each, or 1.8 KB with counts, they take 21 MiB.
 const SERIES_MAX: usize = 12_000;
 
 /// The number of the series with what waits at the whole node, without dead letters.
@@ -62,13 +69,15 @@ pub(crate) struct Charts {
 }
 
 #[derive(Debug, Clone)]
-struct Series {
+pub(super) struct Series {
     began: u64,
     /// When the value last changed.
     moved: u64,
     end: u64,
     fine: Box<[u16; FINE as usize]>,
     coarse: Box<[u16; COARSE as usize]>,
+    /// Each quarter of an hour up to that of `end`.
+    counts: Option<Box<[u32; QUARTERS as usize]>>,
 }
 
 impl ChartRange {
@@ -90,6 +99,10 @@ impl ChartRange {
         }
     }
 
+    pub(super) const fn steps(self) -> u64 {
+        self.points().0 * self.points().1
+    }
+
     /// Time between two points, ms.
     pub(crate) const fn pace_ms(self) -> u64 {
         self.points().1 * STEP_MS
@@ -101,7 +114,7 @@ impl Charts {
     /// only those that changed.
     pub(crate) fn begin(&mut self, now_ms: u64) -> bool {
         let step = now_ms / STEP_MS;
-        if step < self.step || step > self.step + FINE {
+        if !Series::can_follow(self.step, step) {
             self.series.clear();
             self.began = step;
         }
@@ -112,16 +125,35 @@ impl Charts {
 
     /// Note a value of the current step.
     pub(crate) fn note(&mut self, number: u64, measure: Measure, value: f64) {
-        let (step, value) = (self.step, pack(value));
+        let step = self.step;
         match self.series.get_mut(&(number, measure)) {
             Some(series) => series.note(step, value),
-            None if value == 0 => {}
+            None if pack(value) == 0 => {}
             None => {
                 let mut series = Series::new(step);
                 series.note(step, value);
                 self.series.insert((number, measure), series);
             }
         }
+    }
+
+    /// Count the messages of the current step, once their rate has been noted.
+    pub(super) fn count(&mut self, number: u64, measure: Measure, messages: u64) {
+        if let Some(series) = self.series.get_mut(&(number, measure)).filter(|_| messages > 0) {
+            let counts = series.counts.get_or_insert_with(|| Box::new([0; QUARTERS as usize]));
+            let count = &mut counts[(quarter_of(self.step) % QUARTERS) as usize];
+            *count = count.saturating_add(u32::try_from(messages).unwrap_or(u32::MAX));
+        }
+    }
+
+    /// The messages that were counted from the first full quarter of an hour after `since_ms` on.
+    pub(super) fn count_since(&self, number: u64, measure: Measure, since_ms: u64) -> u64 {
+        let Some(Series { counts: Some(counts), end, .. }) = self.series.get(&(number, measure)) else {
+            return 0;
+        };
+        let last = quarter_of(*end);
+        let first = since_ms.div_ceil(QUARTER * STEP_MS).max((last + 1).saturating_sub(QUARTERS));
+        (first..=last).map(|quarter| u64::from(counts[(quarter % QUARTERS) as usize])).sum()
     }
 
     /// End the step: forget queues that are gone and, if there are too many, those that have not moved for longest.
@@ -144,10 +176,7 @@ impl Charts {
 
     /// The points of a chart that ends with the step `until`. Empty if nothing is known.
     pub(crate) fn read(&self, number: u64, measure: Measure, range: ChartRange, until: u64) -> Vec<f32> {
-        let Some(series) = self.series.get(&(number, measure)) else { return Vec::new() };
-        let (count, width) = range.points();
-        let last = until / width;
-        (0..count).map(|back| series.point(range, (last + 1 + back).saturating_sub(count))).collect()
+        self.series.get(&(number, measure)).map(|series| series.points(range, until)).unwrap_or_default()
     }
 
     /// The same for a queue's depth, ending with what waits `now`. The last step may be 20 seconds old, and a failover since would
@@ -195,13 +224,36 @@ impl Charts {
 }
 
 impl Series {
-    fn new(step: u64) -> Self {
+    pub(super) fn new(step: u64) -> Self {
         let (fine, coarse) = (Box::new([0; FINE as usize]), Box::new([0; COARSE as usize]));
-        Self { began: step, moved: step, end: step, fine, coarse }
+        Self { began: step, moved: step, end: step, fine, coarse, counts: None }
     }
 
-    fn note(&mut self, step: u64, value: u16) {
-        let before = self.fine[(self.end % FINE) as usize];
+    /// Whether a series can go on from the `last` step to the `next`, or the clock has jumped.
+    pub(super) fn can_follow(last: u64, next: u64) -> bool {
+        (last..=last + FINE).contains(&next)
+    }
+
+    /// The same, and then zeros.
+    pub(super) fn ended(&self) -> Self {
+        let mut series = self.clone();
+        // As far as the next coarse point, which would otherwise lack the last minutes.
+        (self.end + 1..=self.end / FOLD * FOLD + FOLD).for_each(|step| series.put(step, 0));
+        series
+    }
+
+    /// The points of a chart that ends with the step `until`.
+    pub(super) fn points(&self, range: ChartRange, until: u64) -> Vec<f32> {
+        let (count, width) = range.points();
+        let last = until / width;
+        (0..count).map(|back| self.point(range, (last + 1 + back).saturating_sub(count))).collect()
+    }
+
+    pub(super) fn note(&mut self, step: u64, value: f64) {
+        if let Some(counts) = &mut self.counts {
+            (quarter_of(self.end) + 1..=quarter_of(step)).for_each(|it| counts[(it % QUARTERS) as usize] = 0);
+        }
+        let (before, value) = (self.fine[(self.end % FINE) as usize], pack(value));
         // Steps at which nothing moved, or the node did not run.
         for missed in self.end + 1..step {
             self.put(missed, before);
@@ -238,6 +290,11 @@ impl Series {
             _ => (from..=to).map(|step| self.fine(step)).sum::<f32>() / width as f32,
         }
     }
+}
+
+/// The quarter of an hour in which the messages of a step came. They are measured at its end.
+const fn quarter_of(step: u64) -> u64 {
+    step.saturating_sub(1) / QUARTER
 }
 
 /// The upper half of an `f32`, rounded: at most 0.4 % off, which is less than the width of a line.
@@ -295,6 +352,19 @@ mod tests {
         assert!(near(chart[144], 300.0) && near(chart[287], 300.0), "{chart:?}");
         let hour = charts.read(7, Measure::Waiting, ChartRange::Hour, NOON / STEP_MS + 8_639);
         assert!(hour.len() == 120 && hour.iter().all(|value| near(*value, 300.0)));
+    }
+
+    #[test]
+    fn messages_are_counted_exactly_from_any_midnight() {
+        let mut charts = Charts::default();
+        for step in 1..=2 * DAY_STEPS {
+            charts.begin(NOON + step * STEP_MS);
+            charts.note(7, Measure::Published, 100.1);
+            charts.count(7, Measure::Published, 1001);
+        }
+        let since =
+            |quarters: u64| charts.count_since(7, Measure::Published, NOON + quarters * QUARTER * STEP_MS);
+        assert_eq!([92, 191, 192].map(since), [100, 1, 0].map(|quarters| quarters * QUARTER * 1001));
     }
 
     #[test]

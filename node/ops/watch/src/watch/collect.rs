@@ -1,6 +1,6 @@
 //! Builds this node's report: totals over all queues, the top topics, and the rows of the topics that a screen shows.
 
-use std::{cmp::Reverse, sync::Arc, time::UNIX_EPOCH};
+use std::{cmp::Reverse, collections::BTreeSet, sync::Arc, time::UNIX_EPOCH};
 
 use bruit_access::auth::{HttpGuard, Optional};
 use bruit_broker::{Channel, ClientStats, Topic, dead_letter_channel, millis};
@@ -53,15 +53,18 @@ impl Watch {
         } else {
             report.copies.holders = self.replication.replicas();
         }
+        let mut with_workers = BTreeSet::new();
         for topic in self.served(Some(&wanted.topics)) {
-            report.topics.push(self.detailed_row(&topic, wanted, team).await);
+            report.topics.push(self.detailed_row(&topic, wanted, team, &mut with_workers).await);
         }
+        let view = self.mesh.view();
+        let is_shown = |queue: &str| team.is_none_or(|team| team.sees_queue(queue));
+        report.pasts = self.pasts.lock().read(wanted, |life| self.has_ended(&view, life), is_shown);
         report.topics = TopicRow::merge(report.topics).into_values().collect();
         if wanted.clients {
             report.clients = self.connections(team);
         }
         if wanted.trips {
-            let view = self.mesh.view();
             let trips = view.members().iter().filter(|member| member.is_live());
             report.trips =
                 trips.filter_map(|member| Some((member.peer.id, member.rtt?.as_micros() as u64))).collect();
@@ -174,7 +177,14 @@ impl Watch {
         report.troubled.truncate(TROUBLED_MAX);
     }
 
-    async fn detailed_row(&self, topic: &Topic, wanted: &ReportQuery, team: Option<&Team>) -> TopicRow {
+    /// The row of one log. In a failover a channel has several, and only the first lists its workers.
+    async fn detailed_row(
+        &self,
+        topic: &Topic,
+        wanted: &ReportQuery,
+        team: Option<&Team>,
+        with_workers: &mut BTreeSet<Queue>,
+    ) -> TopicRow {
         let is_alone = wanted.topics.len() == 1;
         let mut channels = topic.channels();
         channels.retain(|it| team.is_none_or(|team| team.owns(topic.name().as_str(), it.name().as_str())));
@@ -207,9 +217,9 @@ impl Watch {
         row.published =
             self.charts.lock().read(topic.number(), Measure::Published, wanted.range, wanted.until);
         for (figures, channel) in row.channels.iter_mut().zip(&channels) {
-            let workers = self
-                .callers
-                .rows(Some(Queue { topic: topic.name().clone(), channel: channel.name().clone() }));
+            let queue = Queue { topic: topic.name().clone(), channel: channel.name().clone() };
+            let workers =
+                if with_workers.insert(queue.clone()) { self.callers.rows(Some(queue)) } else { Vec::new() };
             let is_busy = figures.in_flight > 0 || self.rates.lock().failed.contains(&channel.number());
             let is_listed = is_busy || wanted.channel.is_some() || !workers.is_empty();
             let mut clients = if is_listed { self.consumers(&row.topic, channel) } else { Vec::new() };
@@ -218,7 +228,8 @@ impl Watch {
                 figures.consumers += workers.len().saturating_sub(1) as u64;
             }
             clients.extend(workers);
-            let screen = self.detail(channel.number(), figures, clients, wanted);
+            let mut screen = self.detail(channel.number(), figures, clients, wanted);
+            screen.consumed_per_s = is_alone.then(|| self.consumed_per_s(channel));
             figures.detail.get_or_insert_default().screen = Some(screen);
         }
         if folds {
@@ -255,7 +266,22 @@ impl Watch {
         let before =
             charts.at(number, Measure::Waiting, self.now_ms().saturating_sub(millis(WINDOW)) / STEP_MS);
         let waited_before = before.map(|waited| waited as u64);
-        ChannelScreen { finished, waited, failures, deaths, failing, waited_before, clients }
+        ChannelScreen {
+            finished,
+            waited,
+            failures,
+            deaths,
+            failing,
+            waited_before,
+            clients,
+            ..ChannelScreen::default()
+        }
+    }
+
+    /// How many messages a second the consumers at this node finish, of whichever owner.
+    fn consumed_per_s(&self, channel: &Channel) -> f64 {
+        let rates = Arc::clone(&self.rates.lock());
+        channel.clients().iter().filter(|it| !it.is_relay).map(|it| rates.finished.rate(it.id)).sum()
     }
 
     fn consumers(&self, topic: &str, channel: &Channel) -> Vec<ClientRow> {

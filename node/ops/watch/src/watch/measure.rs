@@ -41,6 +41,9 @@ impl Watch {
             waiting += sample.waiting;
             dead += sample.dead;
         }
+        for (node, total) in self.relays.get().map(|relays| relays.sent()).unwrap_or_default() {
+            next.count_relayed(&old, node.bits(), total);
+        }
         noted.push((BACKLOG, Measure::Waiting, (waiting - dead) as f64));
         let mut charts = self.charts.lock();
         let sums = [
@@ -49,10 +52,15 @@ impl Watch {
             (Measure::Waiting, waiting as f64),
         ];
         noted.extend(sums.map(|(measure, sum)| (0, measure, sum)));
-        noted.into_iter().for_each(|(number, measure, value)| charts.note(number, measure, value));
+        for (number, measure, value) in noted {
+            charts.note(number, measure, value);
+            if matches!(measure, Measure::Published | Measure::Finished) {
+                charts.count(number, measure, next.messages_at(value));
+            }
+        }
         charts.end();
-        drop(charts);
         *self.rates.lock() = Arc::new(next);
+        drop(charts);
         *self.active.lock() = None;
         self.callers.measure();
     }
@@ -63,6 +71,7 @@ impl Watch {
         let published = next.count(old, topic.number(), topic.stats().message_count, is_taken_over);
         noted.push((topic.number(), Measure::Published, published));
         next.published_per_s += published;
+        next.copied_per_s += if topic.is_replicated() { published } else { 0.0 };
         let depth = topic.stats().depth;
         noted.push((topic.number(), Measure::Waiting, depth as f64));
         next.find_oldest(old, topic, None, (depth > 0).then(|| topic.unseen_from())).await;

@@ -3,7 +3,8 @@
 //! `measure` samples every queue into `rates` and `charts`. `queues` turns queues into [`rows`], which `rules` diagnose.
 //! `active` keeps sums and the worst rows. `collect` builds a node's [`report`], and [`snapshot`] merges the reports of all nodes. `conditions` says what has to be true
 //! of that, with the help of `lapses` for copies and `members` for absent nodes, and yields [`findings`].
-//! `neighbours` keeps the backlog of a dead node in view, `searches` asks replicas for what is `sought` of it,
+//! [`extras`] has what only the map and the wall need.
+//! `neighbours` keeps the backlog of a dead node in view, and `pasts` its charts. `searches` asks replicas for what is `sought` of it,
 //! `forgetting` takes it off the lists, `vanished` and `restores` account for it,
 //! and `incidents` remembers what was lost. `membership` and
 //! `problems` turn what changes into events. [`callers`] lists the clients that keep no connection, with their `worker_stats`.
@@ -22,6 +23,8 @@ pub mod charts;
 mod clones;
 pub mod collect;
 mod conditions;
+#[doc(hidden)]
+pub mod extras;
 pub mod findings;
 mod folding;
 mod forgetting;
@@ -32,6 +35,7 @@ mod measure;
 mod members;
 mod membership;
 pub mod neighbours;
+mod pasts;
 mod problems;
 pub mod queues;
 mod rates;
@@ -64,6 +68,7 @@ use bruit_config::Config;
 use bruit_env::{Env, LogThrottle, exit::Exiting};
 use bruit_gossip::NodeId;
 use bruit_push::Pushes;
+use bruit_relay::Relays;
 pub use bruit_replication::RESTORED;
 use bruit_replication::Replication;
 use parking_lot::Mutex;
@@ -77,6 +82,7 @@ use self::{
     lapses::Onsets,
     membership::Membership,
     neighbours::{Neighbour, QueueReport},
+    pasts::Pasts,
     problems::Problems,
     rates::Rates,
     restores::Restores,
@@ -95,8 +101,11 @@ pub struct Watch {
     started_ms: u64,
     replication: Arc<Replication>,
     pub pushes: Arc<Pushes>,
+    relays: OnceLock<Arc<Relays>>,
     rates: Mutex<Arc<Rates>>,
+    /// Locked before the rates.
     charts: Mutex<Charts>,
+    pasts: Mutex<Pasts>,
     active: Mutex<Option<Arc<Active>>>,
     /// The topics that had trouble in the last one.
     troubled: Mutex<BTreeSet<String>>,
@@ -134,8 +143,10 @@ impl Watch {
             started_ms: env.wall_ms(),
             replication: Arc::clone(replication),
             pushes: Arc::clone(pushes),
+            relays: OnceLock::new(),
             rates: Mutex::default(),
             charts: Mutex::default(),
+            pasts: Mutex::default(),
             active: Mutex::default(),
             troubled: Mutex::default(),
             events: EventLog::start(env, config, broker, mesh, exit.clone()),
@@ -152,6 +163,12 @@ impl Watch {
         });
         env.background.spawn(Box::pin(Arc::clone(&watch).run(exit)));
         watch
+    }
+
+    /// Also measure what these send to other nodes.
+    #[doc(hidden)]
+    pub fn measure_relays(&self, relays: &Arc<Relays>) {
+        self.relays.get_or_init(|| Arc::clone(relays));
     }
 
     async fn run(self: Arc<Self>, exit: Exiting) {

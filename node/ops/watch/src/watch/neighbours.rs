@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     Watch,
     members::keeps_copies,
+    pasts::{Life, Sample},
     report::{Guards, Holding, HostFigures},
     rows::TopicRow,
     sought::{Ranges, Search, UnreadByTopic},
@@ -97,6 +98,8 @@ pub struct QueueReport {
     /// While no replica is known to have everything: what to look for if the node goes.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) unread: UnreadByTopic,
+    #[serde(skip_serializing_if = "Sample::is_empty")]
+    pub(crate) sample: Sample,
 }
 
 /// The last known backlog of a node that is gone.
@@ -149,6 +152,7 @@ impl Watch {
             exposed: served.min(active.copies.at_risk),
             lacks_replica,
             unread,
+            sample: active.sample.clone(),
             guards: Some(self.guards()),
             ..QueueReport::default()
         }
@@ -202,6 +206,7 @@ impl Watch {
         let answers = self.mesh.request(Who::Only(&due), &QueuesRequest::Backlog, NORMAL).await;
         let (view, now_ms) = (self.mesh.view(), self.now_ms());
         self.note_vanished(&view);
+        self.chart_neighbours(&view, &ids, &answers.nodes);
         let sought = self.sought();
         let mut known = self.neighbours.lock();
         // Forget former neighbours, unless they are gone and not accounted for.
@@ -231,6 +236,22 @@ impl Watch {
                 Neighbour { asked: Instant::now(), report, search, skew_ms, is_logged: false },
             );
         }
+    }
+
+    fn chart_neighbours(&self, view: &View, ids: &[NodeId], reports: &[At<QueueReport>]) {
+        let mut pasts = self.pasts.lock();
+        for At { at, value: report } in reports {
+            if let Some(member) = view.member(at.node).filter(|it| it.is_live()) {
+                pasts.note((at.node, member.peer.generation), report.now_ms, &report.sample);
+            }
+        }
+        pasts.retain(self.now_ms(), ids, |life| self.has_ended(view, life));
+    }
+
+    /// Whether a process may have ended. If it reports all the same, the node that asks goes by that.
+    pub(super) fn has_ended(&self, view: &View, (node, generation): Life) -> bool {
+        let runs = |it: &Member| it.state == MemberState::Alive && it.peer.generation == generation;
+        !view.member(node).is_some_and(runs) || self.mesh.is_silent(node)
     }
 
     /// Take out of a neighbour's last report what is known to be safe. It is judged only when the neighbour is forgotten, and by

@@ -19,6 +19,10 @@ pub(super) struct Rates {
     /// Of all queues.
     pub(super) published_per_s: f64,
     pub(super) finished_per_s: f64,
+    /// The part of the published ones that goes to replicas.
+    pub(super) copied_per_s: f64,
+    /// Messages that went to the consumers of each other node, by the bits of its id.
+    pub(super) relayed: Counts,
     /// Messages that each consumer has finished, by its id.
     pub(super) finished: Counts,
     requeued: Counts,
@@ -71,7 +75,8 @@ impl Rates {
         let mut next = if is_full_scan { Self::default() } else { self.clone() };
         let seconds = self.measured.map(|measured| (now - measured).as_secs_f64());
         (next.measured, next.seconds) = (Some(now), seconds.filter(|seconds| *seconds > 0.0));
-        (next.published_per_s, next.finished_per_s) = (0.0, 0.0);
+        (next.published_per_s, next.finished_per_s, next.copied_per_s) = (0.0, 0.0, 0.0);
+        next.relayed = Counts::default();
         let Self { counts, succeeded, died, finished, requeued, arrived, returned, .. } = &mut next;
         for counts in [counts, succeeded, died, finished, requeued, arrived, returned] {
             counts.rates.clear();
@@ -100,6 +105,16 @@ impl Rates {
     /// Note how many messages a channel has had back from its consumers, and return the rate.
     pub(super) fn count_failures(&mut self, before: &Self, channel: u64, total: u64) -> f64 {
         self.returned.note(&before.returned, self.seconds, channel, total)
+    }
+
+    /// Note how many messages have gone to the consumers of another node.
+    pub(super) fn count_relayed(&mut self, before: &Self, node: u64, total: u64) {
+        self.relayed.note(&before.relayed, self.seconds, node, total);
+    }
+
+    /// How many messages one of this measurement's rates stands for.
+    pub(super) fn messages_at(&self, rate: f64) -> u64 {
+        (rate * self.seconds.unwrap_or_default()).round() as u64
     }
 
     /// Note how many dead letters a channel was given.
@@ -147,9 +162,18 @@ impl Counts {
         self.rates.get(&number).copied().unwrap_or_default()
     }
 
+    pub(super) fn total(&self, number: u64) -> u64 {
+        self.totals.get(&number).copied().unwrap_or_default()
+    }
+
+    /// The counters that have risen, each with its rate.
+    pub(super) fn all(&self) -> impl Iterator<Item = (u64, f64)> {
+        self.rates.iter().map(|(number, rate)| (*number, *rate))
+    }
+
     /// Note a counter's value, and return by how much it rose per second.
     fn note(&mut self, before: &Self, seconds: Option<f64>, number: u64, total: u64) -> f64 {
-        let last = before.totals.get(&number).copied().unwrap_or_default();
+        let last = before.total(number);
         let rate = seconds.map_or(0.0, |seconds| total.saturating_sub(last) as f64 / seconds);
         self.totals.insert(number, total);
         if rate > 0.0 {

@@ -14,7 +14,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     charts::ChartRange,
+    extras::{Links, Tiles},
     findings::Finding,
+    pasts::Past,
     rows::{ClientRow, TopicRow, add_series, brief, sum, unchanged},
     sought::UnreadByTopic,
 };
@@ -93,6 +95,13 @@ pub struct NodeReport {
     pub(crate) trips: BTreeMap<NodeId, u64>,
     pub(crate) activity: Vec<Activity>,
     pub events: Vec<Event>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) pasts: Vec<Past>,
+    /// These two come with the [extras](super::extras).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) links: Option<Links>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) tiles: Option<Tiles>,
 }
 
 /// A change as the Activity screen lists it.
@@ -400,6 +409,7 @@ impl NodeReport {
     pub fn forget_queues(&mut self) {
         self.sums = Sums { connections: self.sums.connections, change_per_s: Some(0.0), ..Sums::default() };
         (self.backlog, self.letters, self.topics) = Default::default();
+        self.tiles.iter_mut().for_each(|tiles| *tiles = Tiles::default());
     }
 
     /// Its backlog. For an earlier release that is an estimate, as if it always had the dead letters that it has now.

@@ -187,6 +187,21 @@ pub(crate) struct ChannelScreen {
     pub(crate) waited_before: Option<u64>,
     /// Failing and slow consumers first.
     pub(crate) clients: Vec<ClientRow>,
+    /// What one node's consumers finish, on the screen of a topic. The other rates are about its own messages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) consumed_per_s: Option<f64>,
+    /// The nodes that have consumers or a backlog. Filled in by the node that asked.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) places: Vec<Place>,
+}
+
+/// One node's part in a channel.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Place {
+    pub(crate) host: String,
+    pub(crate) consumers: u64,
+    pub(crate) consumed_per_s: Option<f64>,
+    pub(crate) waiting: u64,
 }
 
 /// A connection, or a [client without one](super::callers).
@@ -427,6 +442,9 @@ impl ChannelRow {
             sum.failing += other.failing;
             sum.waited_before = sum.waited_before.into_iter().chain(other.waited_before).reduce(|a, b| a + b);
             sum.clients.extend(other.clients);
+            sum.consumed_per_s =
+                sum.consumed_per_s.into_iter().chain(other.consumed_per_s).reduce(|a, b| a + b);
+            sum.places.extend(other.places);
         }
     }
 
@@ -443,9 +461,9 @@ impl ChannelRow {
     /// List and count each worker once. One that has moved, or goes through a balancer, is known to several nodes.
     pub(crate) fn merge_workers(&mut self) {
         let Some(ChannelDetail { screen: Some(detail), .. }) = &mut self.detail else { return };
-        let mut workers: BTreeMap<[String; 3], ClientRow> = BTreeMap::new();
+        let mut workers: BTreeMap<[String; 4], ClientRow> = BTreeMap::new();
         for row in detail.clients.extract_if(.., |client| client.timed_out.is_some()) {
-            match workers.entry([&row.id, &row.identity, &row.address].map(String::clone)) {
+            match workers.entry([&row.id, &row.identity, &row.address, &row.host].map(String::clone)) {
                 Entry::Vacant(place) => drop(place.insert(row)),
                 Entry::Occupied(mut known) => {
                     self.consumers -= u64::from(self.consumers > 1);

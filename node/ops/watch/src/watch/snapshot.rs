@@ -3,6 +3,7 @@
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
 };
 
 use bruit_cluster::ask::NodeName;
@@ -14,11 +15,13 @@ use super::{
     buffer_row::BufferRow,
     charts::{ChartRange, STEP_MS},
     collect::DEAD_LETTER_QUEUES_MAX,
+    extras::Links,
     findings::{Condition, Finding},
+    pasts::{self, Past, split_queue},
     report::{Activity, Backlog, DeadLetters, HostFigures, Lapses, NodeReport, ReportQuery, Sums},
-    rows::{ChannelRow, ClientRow, TopicRow},
+    rows::{ChannelRow, ClientRow, Place, TopicRow, add_series},
 };
-use crate::events::event::{Event, LATEST, newest};
+use crate::events::event::{Event, LATEST, newest, without_repeats};
 
 /// What a screen shows, and `/ui/data` answers.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -75,7 +78,12 @@ pub struct TimeAxis {
 
 impl TimeAxis {
     /// The axis for the sum of these nodes' series.
-    fn of<'a>(wanted: &ReportQuery, now_ms: u64, nodes: impl Iterator<Item = &'a NodeRow>) -> Self {
+    fn of<'a>(
+        wanted: &ReportQuery,
+        now_ms: u64,
+        nodes: impl Iterator<Item = &'a NodeRow>,
+        pasts: &[Past],
+    ) -> Self {
         let (range, until_ms) = (wanted.range, (wanted.until + 1) * STEP_MS);
         let mut axis =
             Self { range, pace_ms: range.pace_ms(), until_ms, since_ms: now_ms, ..Self::default() };
@@ -98,7 +106,11 @@ impl TimeAxis {
                 axis.lacks_rates |= node.figures.lacks_rates;
                 now_ms.saturating_sub(node.figures.charted_ms.map_or(up_ms, |ms| ms.min(up_ms)))
             };
-            axis.whole_from_ms = axis.whole_from_ms.max(whole_from_ms);
+            // Its neighbours may have charted its last process.
+            let has_ended = node.is_absent() || node.has_answered();
+            let past = pasts.iter().rfind(|past| has_ended && past.life.0.to_string() == node.id);
+            let charted_from_ms = past.and_then(|past| past.whole_from_ms).unwrap_or(u64::MAX);
+            axis.whole_from_ms = axis.whole_from_ms.max(whole_from_ms.min(charted_from_ms));
         }
         axis
     }
@@ -167,6 +179,11 @@ pub struct NodeRow {
     pub(crate) lost: u64,
     /// Round trips to other nodes, µs.
     pub(crate) trips: BTreeMap<NodeId, u64>,
+    /// Only for the map, and not from earlier releases.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) links: Option<Links>,
+    #[serde(skip)]
+    pub(crate) generation: u64,
 }
 
 impl NodeRow {
@@ -188,6 +205,7 @@ impl NodeRow {
             quic: member.peer.mesh().to_string(),
             state: state.to_owned(),
             since_ms: member.since_ms,
+            generation: member.peer.generation,
             zone: about.topology_zone,
             region: about.topology_region,
             version: about.version,
@@ -223,7 +241,38 @@ impl ClientRow {
     fn connected_to(&mut self, node: &NodeRow) {
         self.node.clone_from(&node.host);
         self.at.clone_from(&node.id);
+
+        // Every host has a 127.0.0.1, and our own clients call themselves HOST-PID or HOST:PID.
+        let ip = self.host.parse().or_else(|_| self.host.parse().map(|it: SocketAddr| it.ip()));
+        let machine = node.host.split(':').next().unwrap_or_default();
+        let pid = self.host.strip_prefix(machine).and_then(|rest| rest.strip_prefix(['-', ':']));
+        let is_process = self.agent.starts_with("bruit-") && pid.is_some_and(|it| it.parse::<u32>().is_ok());
+        if is_process {
+            self.host = machine.to_owned();
+        } else if ip.is_ok_and(|ip| ip.to_canonical().is_loopback()) {
+            self.host.clone_from(&node.host);
+        }
     }
+}
+
+impl ChannelRow {
+    /// Say of which node this is a part.
+    fn held_by(&mut self, node: &NodeRow) {
+        let (consumers, waiting) = (self.consumers, self.depth);
+        let Some(screen) = self.screen_mut() else { return };
+        screen.clients.iter_mut().for_each(|client| client.connected_to(node));
+        let consumed_per_s = screen.consumed_per_s.take();
+        let place = || Place { host: node.host.clone(), consumers, consumed_per_s, waiting };
+        screen.places.extend((consumers + waiting > 0).then(place));
+    }
+}
+
+/// The charts of the processes that have not reported themselves, as other nodes have them.
+pub(super) fn chosen_pasts(nodes: &[NodeRow], reports: &BTreeMap<NodeId, NodeReport>) -> Vec<Past> {
+    pasts::choose(reports.values().flat_map(|report| &report.pasts), |(id, generation)| {
+        reports.contains_key(&id)
+            && nodes.iter().any(|it| it.generation == generation && it.id.parse() == Ok(id))
+    })
 }
 
 /// Nodes that share a host are named with their ports.
@@ -306,6 +355,7 @@ impl Snapshot {
         mut reports: BTreeMap<NodeId, NodeReport>,
     ) -> Self {
         disambiguate(&mut nodes);
+        let pasts = if shown.is_none() { chosen_pasts(&nodes, &reports) } else { Vec::new() };
         let (mut sums, mut topics) = (Sums { change_per_s: Some(0.0), ..Sums::default() }, Vec::new());
         let (mut clients, mut activity, mut dead_letters) = (Vec::new(), Vec::new(), Vec::new());
         let mut events = Vec::new();
@@ -319,7 +369,7 @@ impl Snapshot {
             if shown != Some(&*node.id) {
                 node.sums.forget_series();
             }
-            node.trips = report.trips;
+            (node.trips, node.links) = (report.trips, report.links);
             (node.copies, node.lapses) = (report.copies, report.lapses);
             dead_letters.append(&mut report.letters);
             events.append(&mut report.events);
@@ -331,13 +381,7 @@ impl Snapshot {
                 let known = lost.entry(gone.to_string()).or_insert((asked_ms, held));
                 *known = (*known).min((asked_ms, held));
             }
-            report.topics.iter_mut().flat_map(|topic| &mut topic.channels).for_each(|channel| {
-                channel
-                    .screen_mut()
-                    .into_iter()
-                    .flat_map(|detail| &mut detail.clients)
-                    .for_each(|client| client.connected_to(node));
-            });
+            report.topics.iter_mut().flat_map(|topic| &mut topic.channels).for_each(|it| it.held_by(node));
             report.clients.iter_mut().for_each(|client| client.connected_to(node));
             clients.append(&mut report.clients);
             if wanted.topics.len() == 1 {
@@ -350,7 +394,7 @@ impl Snapshot {
             node.lost = lost.get(&node.id).map_or(0, |(_, held)| *held);
         }
         let measuring = nodes.iter().filter(|node| shown.is_none_or(|shown| shown == node.id));
-        let chart = TimeAxis::of(wanted, now_ms, measuring);
+        let chart = TimeAxis::of(wanted, now_ms, measuring, &pasts);
         let stopped = nodes.extract_if(.., |node| node.is_absent() && node.state == "left").collect();
         nodes.sort_by(|one, other| {
             (&one.zone, &one.host, &one.id).cmp(&(&other.zone, &other.host, &other.id))
@@ -362,7 +406,7 @@ impl Snapshot {
         merged.values_mut().flat_map(|topic| &mut topic.channels).for_each(ChannelRow::merge_workers);
         // In the order in which they were asked for.
         let topics: Vec<TopicRow> = wanted.topics.iter().filter_map(|topic| merged.remove(topic)).collect();
-        Self {
+        let mut snapshot = Self {
             now_ms,
             chart,
             sums,
@@ -372,8 +416,34 @@ impl Snapshot {
             clients,
             letters: DeadLetters::merge(dead_letters, DEAD_LETTER_QUEUES_MAX),
             activity,
-            events: newest(events, LATEST),
+            events: without_repeats(newest(events, LATEST)),
             ..Self::default()
+        };
+        pasts.iter().for_each(|past| snapshot.add_past(past));
+        snapshot
+    }
+
+    fn add_past(&mut self, past: &Past) {
+        let Sums { published, finished, waited, .. } = &mut self.sums;
+        add_series(published, &past.sums.published);
+        add_series(finished, &past.sums.finished);
+        add_series(waited, &past.sums.waited);
+        // The backlog is summed from the nodes' parts, so any of them can carry this one.
+        if let Some(backlog) = self.nodes.iter_mut().find_map(|node| node.backlog.as_mut()) {
+            add_series(&mut backlog.waited, &past.backlog.waited);
+        }
+
+        let has_channel_charts = self.topics.len() == 1;
+        for (queue, lines) in &past.queues {
+            let (topic, channel) = split_queue(queue);
+            let Some(topic) = self.topics.iter_mut().find(|it| it.topic == topic) else { continue };
+            let row = topic.channels.iter_mut().find(|it| has_channel_charts && it.channel == channel);
+            if let Some(screen) = row.and_then(ChannelRow::screen_mut) {
+                add_series(&mut screen.finished, &lines.rates);
+                add_series(&mut screen.waited, &lines.waited);
+            } else if channel.is_empty() {
+                add_series(&mut topic.published, &lines.rates);
+            }
         }
     }
 }
@@ -407,12 +477,26 @@ mod tests {
             ..node(uptime_s, "alive")
         });
         let axis = |nodes: &[NodeRow]| {
-            let axis = TimeAxis::of(&ReportQuery::default(), 1_000_000, nodes.iter());
+            let axis = TimeAxis::of(&ReportQuery::default(), 1_000_000, nodes.iter(), &[]);
             (axis.since_ms, axis.whole_from_ms, axis.lacks_counts)
         };
         assert_eq!(axis(&nodes), (400_000, 970_000, false));
         nodes[1].why = "did not respond".into();
         assert_eq!(axis(&nodes), (400_000, 1_000_000, true));
+    }
+
+    #[test]
+    fn a_client_beside_its_node_is_on_that_host() {
+        let host_of = |(host, agent): (&str, &str)| {
+            let mut client = ClientRow { host: host.into(), agent: agent.into(), ..ClientRow::default() };
+            client.connected_to(&node(1, "alive"));
+            client.host
+        };
+        let local =
+            [("127.0.0.1", ""), ("[::1]:4000", ""), ("h-812", "bruit-python"), ("h:812", "bruit-typescript")];
+        assert_eq!(local.map(host_of), ["h"; 4]);
+        let others = [("10.0.0.7", ""), ("h-812", "curl"), ("pod-7", "bruit-python")];
+        assert_eq!(others.map(host_of), others.map(|(host, _)| host));
     }
 
     #[test]

@@ -68,6 +68,11 @@ impl Team {
         !topic.is_empty() && self.0.manages(topic, Some(channel).filter(|it| !it.is_empty()))
     }
 
+    /// The same for `TOPIC/CHANNEL`, or whether it sees `TOPIC`.
+    pub(super) fn sees_queue(&self, queue: &str) -> bool {
+        queue.split_once('/').map_or_else(|| self.sees(queue), |(topic, channel)| self.owns(topic, channel))
+    }
+
     /// A topic's row without the channels of others.
     pub fn topic(&self, mut row: TopicRow) -> Option<TopicRow> {
         if !self.sees(&row.topic) {

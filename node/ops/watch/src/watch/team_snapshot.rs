@@ -28,6 +28,7 @@ impl NodeReport {
         });
         self.events = self.events.iter().filter_map(|event| team.event(event)).collect();
         if !self.is_for_team {
+            (self.pasts, self.tiles) = Default::default();
             // The topics on the screen are all that there is to go by.
             (self.sums, self.backlog, self.host.charted_ms) = (Sums::default(), None, Some(0));
             self.topics.iter().for_each(|row| self.sums.add(&sums_of(row)));

@@ -7,11 +7,12 @@ use std::{
 };
 
 use bruit_cluster::ask::{INTERACTIVE, NORMAL, Request, Who};
-use bruit_gossip::{NodeId, View};
+use bruit_gossip::{MemberState, NodeId, View};
 use bruit_http::reply::{self, Answer, ApiError};
 use bruit_watch::watch::{
     charts::{ChartRange, STEP_MS},
     collect::TROUBLED_MAX,
+    extras::{Extras, TILES_MAX, Tiles},
     report::{Backlog, NodeReport, ReportQuery, top},
     snapshot::{NodeRow, Snapshot},
     team::Team,
@@ -41,7 +42,24 @@ struct Screen<'a> {
     who: User,
     backlog: Backlog,
     #[serde(flatten)]
-    snapshot: &'a Snapshot,
+    gathered: &'a Gathered,
+}
+
+/// What all nodes have said.
+#[derive(Debug, Default, Serialize)]
+struct Gathered {
+    #[serde(flatten)]
+    snapshot: Snapshot,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tiles: Option<Tiles>,
+}
+
+/// The members as this node sees them at this moment. It asks no other node, so a map can look often.
+#[derive(Serialize)]
+struct States {
+    members: usize,
+    /// Those that are not alive.
+    unusual: BTreeMap<NodeId, &'static str>,
 }
 
 #[derive(Serialize)]
@@ -56,6 +74,8 @@ struct User {
     manages: bool,
     /// Whether it sees only the topics that it manages.
     team: bool,
+    /// Whether its token allows nothing but to read figures.
+    reads_only: bool,
 }
 
 /// How long a snapshot is reused.
@@ -67,16 +87,16 @@ const KEPT_MAX: usize = 64;
 #[derive(Debug, Clone, Default)]
 pub(in crate::http) struct SnapshotCache(Arc<Mutex<BTreeMap<String, Kept>>>);
 
-type Kept = (Instant, Arc<OnceCell<Arc<Snapshot>>>);
+type Kept = (Instant, Arc<OnceCell<Arc<Gathered>>>);
 
 impl SnapshotCache {
-    async fn cached(&self, question: String, build: impl Future<Output = Snapshot>) -> Arc<Snapshot> {
+    async fn cached(&self, question: String, build: impl Future<Output = Gathered>) -> Arc<Gathered> {
         let answer = self.find(question);
         Arc::clone(answer.get_or_init(|| async { Arc::new(build.await) }).await)
     }
 
     /// The snapshot for a query. It may still be in the making.
-    fn find(&self, question: String) -> Arc<OnceCell<Arc<Snapshot>>> {
+    fn find(&self, question: String) -> Arc<OnceCell<Arc<Gathered>>> {
         let now = Instant::now();
         let mut answers = self.0.lock();
         answers.retain(|_, (asked, _)| now < *asked + TTL);
@@ -88,18 +108,22 @@ impl SnapshotCache {
     }
 }
 
-/// `GET /ui/data?topic=&channel=&find=&sort=&rows=&range=&clients=&trips=&activity=&events=&node=`
+/// `GET /ui/data?topic=&channel=&find=&sort=&rows=&range=&clients=&trips=&activity=&events=&node=&links=&queues=&since=&states=`
 pub(in crate::http) async fn data(call: Call) -> Answer {
     let Call { state, query, .. } = &call;
     if call.is_local() {
         let wanted = serde_json::from_str(&query.first("wish").unwrap_or_default());
         let wanted = wanted.map_err(|_| ApiError::bad("INVALID_WISH"))?;
-        return Ok(reply::json(&state.watch.report_for(&wanted, call.watching_team().as_ref()).await));
+        let extras = serde_json::from_str(&query.first("extras").unwrap_or_default()).unwrap_or_default();
+        return Ok(reply::json(&own_report(&call, &wanted, &extras).await));
+    }
+    if query.flag("states", false) {
+        return Ok(reply::json(&states(&state.mesh.view())));
     }
     // After a change, the page bypasses the cache to show its effect.
-    let snapshot = &match query.flag("fresh", false) || call.team().is_some() {
-        true => Arc::new(snapshot(&call).await),
-        false => state.snapshots.cached(call.peer_query.replace("&again=1", ""), snapshot(&call)).await,
+    let gathered = &match query.flag("fresh", false) || call.team().is_some() {
+        true => Arc::new(gather(&call).await),
+        false => state.snapshots.cached(call.peer_query.replace("&again=1", ""), gather(&call)).await,
     };
     let manages = |grant: &Grant| match query.text("topic") {
         Some(topic) => grant.manages(&topic, query.text("channel").as_deref()),
@@ -110,6 +134,7 @@ pub(in crate::http) async fn data(call: Call) -> Answer {
         team: call.team().is_some(),
         name: call.grant().map(|grant| grant.identity.clone()).unwrap_or_default(),
         known: call.grant().is_some(),
+        reads_only: call.grant().is_some_and(|it| it.authorizations.is_empty() && !it.may(Scope::Admin)),
         open: state.is_open(),
         admin: state.is_open() || call.grant().is_some_and(|grant| grant.may(Scope::Admin)),
     };
@@ -119,17 +144,44 @@ pub(in crate::http) async fn data(call: Call) -> Answer {
         host,
         cluster,
         who,
-        backlog: snapshot.backlog(),
-        snapshot,
+        backlog: gathered.snapshot.backlog(),
+        gathered,
     }))
 }
 
-async fn snapshot(call: &Call) -> Snapshot {
-    let Call { state, query, .. } = call;
-    let (view, now_ms) = (state.mesh.current_view().await, state.env.wall_ms());
-    let rows = query.number("rows").unwrap_or(0).min(ROWS_MAX);
-    let mut wanted = ReportQuery {
-        topics: query.text("topic").into_iter().collect(),
+fn states(view: &View) -> States {
+    let unusual = view.members().iter().filter_map(|member| {
+        let state = match member.state {
+            MemberState::Alive => return None,
+            MemberState::Suspect => "suspect",
+            MemberState::Down => "down",
+            MemberState::Left => "left",
+        };
+        Some((member.peer.id, state))
+    });
+    States { members: view.members().len(), unusual: unusual.collect() }
+}
+
+async fn own_report(call: &Call, wanted: &ReportQuery, extras: &Extras) -> NodeReport {
+    let (watch, team) = (&call.state.watch, call.watching_team());
+    let mut report = watch.report_for(wanted, team.as_ref()).await;
+    watch.add_extras(wanted, extras, team.as_ref(), &mut report);
+    report
+}
+
+/// What each node is to be asked for a screen.
+fn questions(Call { query, .. }: &Call, now_ms: u64) -> (ReportQuery, Extras) {
+    let queues = query.text("queues").unwrap_or_default();
+    let queues = BTreeSet::from_iter(queues.split(',').filter(|it| !it.is_empty()).take(TILES_MAX));
+    let extras = Extras {
+        links: query.flag("links", false),
+        queues: queues.into_iter().map(str::to_owned).collect(),
+        since_ms: query.number("since").unwrap_or(0),
+    };
+    // A wall needs the rows of its topics for their findings.
+    let of_tiles = || BTreeSet::from_iter(extras.topics()).into_iter().map(str::to_owned).collect();
+    let wanted = ReportQuery {
+        topics: query.text("topic").map_or_else(of_tiles, |topic| vec![topic]),
         channel: query.text("channel"),
         find: query.text("find").unwrap_or_default(),
         clients: query.flag("clients", false),
@@ -143,6 +195,14 @@ async fn snapshot(call: &Call) -> Snapshot {
         fresh: query.flag("fresh", false),
         leaders: 0,
     };
+    (wanted, extras)
+}
+
+async fn gather(call: &Call) -> Gathered {
+    let Call { state, query, .. } = call;
+    let (view, now_ms) = (state.mesh.current_view().await, state.env.wall_ms());
+    let rows = query.number("rows").unwrap_or(0).min(ROWS_MAX);
+    let (mut wanted, extras) = questions(call, now_ms);
     let timeout = if query.flag("again", false) { INTERACTIVE } else { FIRST_PAINT };
     // A screen asks again in a moment. A command does not, so it gives each node its time.
     let mut round = Round::new(call, &view, timeout, if wanted.fresh { timeout } else { SILENT_TIMEOUT });
@@ -164,12 +224,13 @@ async fn snapshot(call: &Call) -> Snapshot {
         let idle: Vec<String> = idle.take(rows.saturating_sub(wanted.topics.len())).collect();
         wanted.topics.extend(idle);
     }
-    round.ask(&wanted).await;
+    round.ask(&wanted, &extras).await;
     if let Some(team) = &team {
         round.reports.values_mut().for_each(|report| report.restrict(team));
     }
-    let mut snapshot =
-        Snapshot::of(&wanted, query.text("node").as_deref(), now_ms, round.rows(), round.reports);
+    let nodes = round.rows();
+    let tiles = (!extras.queues.is_empty()).then(|| Tiles::of(&extras, now_ms, &nodes, &mut round.reports));
+    let mut snapshot = Snapshot::of(&wanted, query.text("node").as_deref(), now_ms, nodes, round.reports);
     (snapshot.topic_count, snapshot.found) = (topic_count, names.len() as u64);
     match &team {
         Some(team) => snapshot.diagnose_for_team(team, &state.config.alarms, &state.broker.policies()),
@@ -182,7 +243,7 @@ async fn snapshot(call: &Call) -> Snapshot {
     if !query.is("sort", "both") || rows == 0 || !wanted.find.is_empty() || query.first("topic").is_some() {
         snapshot.conditions.clear();
     }
-    snapshot
+    Gathered { snapshot, tiles }
 }
 
 /// Why no further node should be stopped now, by what all nodes say at this moment.
@@ -193,21 +254,21 @@ pub(in crate::http) async fn hazards(
     let (view, now_ms) = (call.state.mesh.current_view().await, call.state.env.wall_ms());
     let wanted = ReportQuery { sums: true, fresh: true, ..ReportQuery::default() };
     let mut round = Round::new(call, &view, NORMAL, NORMAL);
-    round.ask(&wanted).await;
+    round.ask(&wanted, &Extras::default()).await;
     let mut snapshot = Snapshot::of(&wanted, None, now_ms, round.rows(), round.reports);
     snapshot.diagnose(&call.state.config.alarms);
     ignore_away.map_or_else(|| snapshot.hazards(), |away| snapshot.hazards_ignoring(away))
 }
 
 /// What another node is asked, and for which team.
-struct ReportRequest<'a>(&'a ReportQuery, Option<&'a Team>);
+struct ReportRequest<'a>(&'a ReportQuery, &'a Extras, Option<&'a Team>);
 
 impl Request for ReportRequest<'_> {
     type Response = NodeReport;
 
     fn target(&self) -> (impl AsRef<str> + Send, String) {
         let (path, query) = self.0.target();
-        (path, query + &self.1.map(Team::query).unwrap_or_default())
+        (path, query + &self.1.query() + &self.2.map(Team::query).unwrap_or_default())
     }
 
     fn read_response(json: &[u8]) -> serde_json::Result<Option<NodeReport>> {
@@ -232,7 +293,7 @@ impl<'a> Round<'a> {
         Self { call, view, timeout, silent_timeout, reports: BTreeMap::new(), late: BTreeMap::new() }
     }
 
-    async fn ask(&mut self, wanted: &ReportQuery) {
+    async fn ask(&mut self, wanted: &ReportQuery, extras: &Extras) {
         let (state, view, timeout) = (&self.call.state, self.view, self.timeout);
         let mut ids = BTreeSet::new();
         if self.reports.is_empty() {
@@ -247,9 +308,9 @@ impl<'a> Round<'a> {
         }
         let (silent, others): (Vec<_>, Vec<_>) = ids.into_iter().partition(|id| state.mesh.is_silent(*id));
         let team = self.call.watching_team();
-        let request = &ReportRequest(wanted, team.as_ref());
+        let request = &ReportRequest(wanted, extras, team.as_ref());
         let (mine, others, silent) = tokio::join!(
-            state.watch.report_for(wanted, team.as_ref()),
+            own_report(self.call, wanted, extras),
             state.mesh.request(Who::Only(&others), request, timeout),
             state.mesh.request(Who::Only(&silent), request, self.silent_timeout)
         );
@@ -273,7 +334,7 @@ impl<'a> Round<'a> {
     /// The topics with the largest sums. Each node names twice as many as are shown, so a topic that is missed is far from the
     /// top everywhere. The overview also gets those with trouble, however small they are.
     async fn top_topics(&mut self, wanted: &ReportQuery, sort: &str, rows: usize) -> Vec<String> {
-        self.ask(&ReportQuery { leaders: 2 * rows, ..wanted.clone() }).await;
+        self.ask(&ReportQuery { leaders: 2 * rows, ..wanted.clone() }, &Extras::default()).await;
         let busiest = self.reports.values().flat_map(|report| report.busiest.clone());
         let fullest = self.reports.values().flat_map(|report| report.fullest.clone());
         let troubled =
@@ -339,12 +400,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn those_who_ask_the_same_share_an_answer_for_a_moment() {
         let answers = SnapshotCache::default();
-        let found = |count| async move { Snapshot { found: count, ..Snapshot::default() } };
-        assert_eq!(answers.cached("a".into(), found(1)).await.found, 1);
-        assert_eq!(answers.cached("a".into(), found(2)).await.found, 1);
-        assert_eq!(answers.cached("b".into(), found(3)).await.found, 3);
+        let found = |count| async move {
+            Gathered { snapshot: Snapshot { found: count, ..Snapshot::default() }, tiles: None }
+        };
+        assert_eq!(answers.cached("a".into(), found(1)).await.snapshot.found, 1);
+        assert_eq!(answers.cached("a".into(), found(2)).await.snapshot.found, 1);
+        assert_eq!(answers.cached("b".into(), found(3)).await.snapshot.found, 3);
         tokio::time::advance(TTL).await;
-        assert_eq!(answers.cached("a".into(), found(4)).await.found, 4);
+        assert_eq!(answers.cached("a".into(), found(4)).await.snapshot.found, 4);
         for question in 0..2 * KEPT_MAX {
             answers.cached(question.to_string(), found(0)).await;
         }
