@@ -88,6 +88,7 @@ mod tap;
 mod traffic;
 mod trap;
 mod uses;
+mod viewer;
 mod waits;
 
 // Releases have offered it by this name.

@@ -56,7 +56,7 @@ struct Reader<'a> {
 }
 
 impl Plan {
-    /// Read the plan at `path`. `mild`, `rough` and `jobs` are built in.
+    /// Read the plan at `path`. `mild`, `rough`, `jobs` and `demo` are built in.
     ///
     /// # Errors
     /// All its problems, each with its line.
@@ -65,6 +65,7 @@ impl Plan {
             Some(built_in @ ("mild" | "rough")) => Ok(format!("faults = {built_in:?}")),
             // A file of that name comes first.
             Some("jobs") => text::read(path, PLAN_MAX).or_else(|_| Ok("faults = \"jobs\"".to_owned())),
+            Some("demo") => text::read(path, PLAN_MAX).or_else(|_| Ok(include_str!("demo.toml").to_owned())),
             _ => text::read(path, PLAN_MAX),
         };
         let hint = if mode == Mode::Simulation { "" } else { "; name a plan file, mild, rough or jobs" };

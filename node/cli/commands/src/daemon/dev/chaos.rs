@@ -45,7 +45,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Chaos testing (bruit help chaos)")]
 pub(super) struct ChaosArgs {
-    /// Inject faults: rough (the default), mild, jobs, or those of a plan file
+    /// Inject faults: rough (the default), mild, jobs, or those of a plan file. demo also brings traffic
     #[arg(long = "chaos", id = "chaos", value_name = "PLAN", num_args = 0..=1, default_missing_value = "rough")]
     pub(super) plan: Option<PathBuf>,
     /// A shell command that checks the program's data once it has stopped. CHAOS_PUBLISHED_FILE lists the acknowledged messages
@@ -100,6 +100,10 @@ pub(super) async fn run(
     say(&format!("{} in one process, {root}", counted(plan.nodes.len() as u64, "node")));
     let (length, msg_timeout) = (show_duration(plan.length), show_duration(plan.config.limits.msg_timeout));
     say(&format!("{}, {length}, seed {seed}. A message times out after {msg_timeout} here.", path.display()));
+    match nemesis.serve_viewers().await {
+        Ok(address) => say(&super::map_at(address)),
+        Err(error) => say(&format!("there is no map of this run: {error}")),
+    }
     if args.chaos.check.is_some() {
         nemesis.examiner().note_check();
     }

@@ -7,7 +7,7 @@ mod demonstration;
 mod nodes;
 mod work_log;
 
-use std::{ffi::OsString, io::Write as _, path::PathBuf, process::ExitCode};
+use std::{ffi::OsString, io::Write as _, net::SocketAddr, path::PathBuf, process::ExitCode};
 
 use anyhow::{Context, anyhow};
 use bruit_node::{LogControl, Ready};
@@ -145,14 +145,19 @@ fn ideas(nodes: &[Ready]) -> anyhow::Result<String> {
     let [first, http] = [first, last].map(|node| node.http_address.ok_or_else(nothing_there));
     let (first, http, topic) = (first?, http?, demonstration::TOPIC);
     Ok(format!(
-        "\nOpen http://{first}/ in a browser to see the mesh and publish, or try, in another terminal:\n\
+        "\n{}\nOpen http://{first}/ in a browser to see the mesh and publish, or try, in another terminal:\n\
         \x20 bruit members --node {http}\n\
         \x20 seq 1000 | bruit pub {topic} --node {first}\n\
         \x20 bruit lookup {topic} --node {http}\n\
         \x20 bruit tail {topic} -n 5 --node {http}\n\
         \x20 curl 'http://{http}/lookup?topic={topic}'\n\
-         or give {http} to any NSQ consumer as its lookupd address. Ctrl-C ends the mesh.\n"
+         or give {http} to any NSQ consumer as its lookupd address. Ctrl-C ends the mesh.\n",
+        map_at(first)
     ))
+}
+
+fn map_at(address: SocketAddr) -> String {
+    format!("The map of the mesh is at http://{address}/ui/#/mesh")
 }
 
 fn nothing_there() -> anyhow::Error {
