@@ -413,7 +413,7 @@ fn the_architecture_names_files_that_exist() {
 
 #[test]
 fn the_picture_on_the_front_page_stays_small() {
-    let picture = tree::root().join("node/manual/overview.png");
+    let picture = tree::root().join("node/manual/map.png");
     let size = std::fs::metadata(picture).expect("the picture of the web UI").len();
     assert!(size <= 150_000, "the picture in README.md has {size} bytes; it is to have at most 150,000");
 }

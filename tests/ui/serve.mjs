@@ -13,9 +13,9 @@ createServer(async ({ method, url, headers }, answer) => {
   const path = url === '/ui/' ? 'index.html' : /^\/ui\/files\/([\w/]+\.\w+)$/.exec(url)?.[1]
   if (path) {
     try {
-      // The node serves both styles as one file.
-      const theme = path === 'ui.css' ? await readFile(new URL('theme.css', folder), 'utf8') : ''
-      const text = theme + (await readFile(new URL(path, folder), 'utf8')).replaceAll('FILES', 'files')
+      // The node serves all styles as one file.
+      const parts = (path === 'ui.css' ? ['theme.css', path, 'drawings.css'] : [path]).map((name) => readFile(new URL(name, folder), 'utf8'))
+      const text = (await Promise.all(parts)).join('').replaceAll('FILES', 'files')
       answer.writeHead(200, { 'content-type': kinds[path.split('.').at(-1)], 'cache-control': 'no-store' }).end(text)
     } catch {
       answer.writeHead(404).end()

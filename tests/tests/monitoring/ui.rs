@@ -236,24 +236,85 @@ fn a_browser_signs_in_with_a_token() {
     browse("enters", &[&guarded(&dir).start()]);
 }
 
-#[test]
-fn a_new_user_breaks_a_consumer_and_mends_it_on_the_page() {
+/// Run a script against the address that `bruit dev` prints behind these `words`.
+fn browse_dev(args: &[&str], words: &str, script: &str) {
     if lacks(&[Need::Browser]) {
         return;
     }
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut dev = Command::new(binary::bruit());
-    dev.args(["dev", "--log-level=fatal", "--data-path"]).arg(dir.path()).stdout(Stdio::piped());
+    dev.args(["dev", "--log-level=fatal", "--data-path"]).arg(dir.path()).args(args).stdout(Stdio::piped());
     let mut dev = Program(dev.spawn().expect("the binary runs"));
-    let told = BufReader::new(dev.0.stdout.take().expect("standard output is piped"));
-    let told =
-        told.lines().map(|line| line.expect("it writes text")).find(|line| line.starts_with("Open http://"));
-    let told = told.expect("it names the web UI");
-    let address = told.split(' ').nth(1).expect("an address");
-    let mut browser = program("begins.mjs");
+    let mut told = BufReader::new(dev.0.stdout.take().expect("standard output is piped")).lines();
+    let address = |line: String| Some(line.strip_prefix(words)?.split(' ').next()?.to_owned());
+    let address = told.by_ref().map_while(Result::ok).find_map(address).expect("it names the web UI");
+    let mut browser = program(script);
     browser.arg(address);
     let ended = run_in_steps(browser);
     assert_eq!(ended.code, Some(0), "{}\n{}", ended.stderr, ended.stdout);
+}
+
+#[test]
+fn a_new_user_breaks_a_consumer_and_mends_it_on_the_page() {
+    browse_dev(&[], "Open ", "begins.mjs");
+}
+
+#[test]
+fn a_new_user_watches_a_takeover_on_the_map() {
+    browse_dev(&["--chaos=demo"], "The map of the mesh is at ", "demo.mjs");
+}
+
+/// Run a script that starts its own nodes.
+fn browse_fleet(script: &str, part: &str) {
+    if lacks(&[Need::Browser, Need::Namespaces]) {
+        return;
+    }
+    let mut browser = program(script);
+    browser.arg(part).env("BRUIT_BIN", binary::bruit());
+    let ended = run_in_steps(browser);
+    assert_eq!(ended.code, Some(0), "{}\n{}", ended.stderr, ended.stdout);
+}
+
+#[test]
+fn the_map_shows_a_death_a_takeover_and_a_return() {
+    browse_fleet("map.mjs", "few");
+}
+
+#[test]
+fn the_map_keeps_hosts_in_their_zones() {
+    browse_fleet("map.mjs", "zones");
+}
+
+#[test]
+#[ignore = "takes a hundred nodes"]
+fn the_map_names_what_is_unusual_among_a_hundred_hosts() {
+    browse_fleet("map.mjs", "many");
+}
+
+#[test]
+fn the_wall_outlasts_its_node_and_its_cookie() {
+    browse_fleet("wall.mjs", "");
+}
+
+#[test]
+fn a_worker_is_counted_once_in_a_failover() {
+    let mut mesh = Mesh::start(2);
+    ["work", "unread"]
+        .iter()
+        .for_each(|it| mesh[0].http().post_ok(&format!("/declare?topic=t&channel={it}"), ""));
+    mesh[1].client().publish("t", "m");
+    let taken = |mesh: &Mesh| {
+        let told = mesh[0].http().get("/ui/data?fresh=1&topic=t&channel=work").json();
+        let clients = told["topics"][0]["channels"][0]["clients"].as_array().cloned().unwrap_or_default();
+        clients.iter().filter(|it| it["via"] == "HTTP").filter_map(|it| it["taken"].as_u64()).sum::<u64>()
+    };
+    mesh[0].http().post_ok("/pull?topic=t&channel=work&wait=30s", "");
+    wait::until("the message is copied", || {
+        mesh[0].http().get("/mesh/copies").text().contains("\"messages\":1")
+    });
+    mesh[1].kill();
+    wait::until("the failover", || mesh[0].http().get("/mesh/copies").text().contains("\"handed_out\":true"));
+    assert_eq!(taken(&mesh), 1);
 }
 
 #[test]

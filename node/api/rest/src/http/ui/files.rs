@@ -20,9 +20,10 @@ macro_rules! files {
 }
 
 const INDEX: &str = include_str!("page/index.html");
-const STYLE: &str = concat!(include_str!("page/theme.css"), include_str!("page/ui.css"));
+const STYLE: &str =
+    concat!(include_str!("page/theme.css"), include_str!("page/ui.css"), include_str!("page/drawings.css"));
 /// Each comes after those that it imports.
-static MODULES: [(&str, &str); 23] = files![
+static MODULES: [(&str, &str); 29] = files![
     "dom.js",
     "live.js",
     "format.js",
@@ -33,6 +34,11 @@ static MODULES: [(&str, &str); 23] = files![
     "history.js",
     "messages.js",
     "tail.js",
+    "map/model.js",
+    "map/layout.js",
+    "map/map.js",
+    "flow.js",
+    "session.js",
     "screens/activity.js",
     "screens/overview.js",
     "screens/routes.js",
@@ -45,6 +51,7 @@ static MODULES: [(&str, &str); 23] = files![
     "screens/mesh.js",
     "screens/node.js",
     "screens/topics.js",
+    "screens/wall.js",
     "app.js",
 ];
 

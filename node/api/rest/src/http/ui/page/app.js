@@ -3,8 +3,8 @@
 import { keyList } from './dialogs.js'
 import { h, patch } from './dom.js'
 import { clock, count } from './format.js'
-import { Refused, ask, forgetAsides, keepAsking } from './live.js'
-import { button, heading, icon } from './parts.js'
+import { Refused, forgetAsides, keepAsking, watchStates } from './live.js'
+import { button, heading, icon, wallAddress } from './parts.js'
 import { activity } from './screens/activity.js'
 import { channel } from './screens/channel.js'
 import { clients } from './screens/clients.js'
@@ -16,12 +16,14 @@ import { overview } from './screens/overview.js'
 import { policies } from './screens/policies.js'
 import { topic } from './screens/topic.js'
 import { topics } from './screens/topics.js'
+import { wall } from './screens/wall.js'
+import { keepToken, signIn, signInAgain, signOut } from './session.js'
 import { leave, toggle } from './tail.js'
 
 /**
  * The places of the sidebar: name, key after `g`, and the screens below it, by how many names follow. A screen has `ask`, the
  * parameters of `/ui/data` that it needs, and `draw`, which makes a tree of the answer. A token that sees only its own topics gets
- * the places that are `ofTeams`.
+ * the places that are `ofTeams`. The wall has no key, and is not in the sidebar.
  */
 const places = {
   overview: { name: 'Overview', key: 'o', screens: [overview], ofTeams: true },
@@ -32,6 +34,7 @@ const places = {
   policies: { name: 'Policies', key: 'p', screens: [policies], ofTeams: true },
   mesh: { name: 'Mesh', key: 'm', screens: [mesh, node] },
   activity: { name: 'Activity', key: 'a', screens: [activity], ofTeams: true },
+  wall: { name: 'Wall', screens: [wall], ofTeams: true },
 }
 
 let state = {
@@ -41,7 +44,7 @@ let state = {
   fault: null,
   said: null,
   menu: false,
-  wall: false,
+  states: null,
   find: '',
   group: null,
   sort: 'published',
@@ -51,6 +54,9 @@ let state = {
 let shown = null
 /** How many dead letters there are; the screens of a topic do not say. */
 let dead = 0
+/** When this node last answered, and the screen from which the wall was opened. */
+let heard = null
+let beforeWall = '#/overview'
 /** Since when this node has not answered. */
 let gone = null
 /** Whether somebody is to show a token: `needed` before anything is shown, or `asked` for, to change something. */
@@ -75,30 +81,31 @@ function set(changes, anew = false) {
   if (anew) refresh()
 }
 
-/** Where the address leads: the place, the names after it, and the screen for them. */
+/** Where the address leads: the place, the names after it, the screen for them, and the parameters of a wall. */
 function here() {
-  const path = location.hash.slice(2).split('/').filter(Boolean).map(decodeURIComponent)
+  const [, address, query = ''] = /^([^?]*)(\?.*)?$/s.exec(location.hash.slice(2))
+  const path = address.split('/').filter(Boolean).map(decodeURIComponent)
   const [place = 'overview', ...names] = path
-  return { place, names, path: path.join('/'), screen: places[place]?.screens[names.length] }
+  return { place, names, path: path.join('/') + query, parameters: new URLSearchParams(query), screen: places[place]?.screens[names.length] }
 }
 
 const missing = (name) => [heading('Not found'), h('p.empty', `There is no screen at “${name}”.`)]
 
 function content() {
-  const { names, path, screen } = here()
+  const { place, names, path, parameters, screen } = here()
   if (!screen) return missing(path)
   // A screen that is still being asked for is a frame with its title.
-  if (shown?.path !== path) return [heading(names.at(-1) ?? places[path || 'overview'].name)]
-  return screen.draw(shown.data, state, set, names, { set, refresh })
+  if (shown?.path !== path) return [heading(names.at(-1) ?? places[place].name), screen === wall && gone && absence()]
+  return screen.draw(shown.data, state, set, names, screen === wall ? { parameters, goneSince: gone && heard } : { set, refresh })
 }
 
 function draw() {
   drawing = false
-  const { place, names } = here()
+  const { place, names, screen } = here()
   document.title = `${names.at(-1) ?? places[place]?.name ?? 'bruit'} · bruit`
-  patch(document.body, login ? [entrance()] : frame(place))
+  patch(document.body, login ? [entrance()] : screen === wall ? [bare()] : frame(place))
   const dialog = document.querySelector('dialog')
-  if (state.dialog && !dialog.open) dialog.showModal()
+  if (state.dialog && dialog?.open === false) dialog.showModal()
   if (!state.dialog && dialog?.open) dialog.close()
 }
 
@@ -109,6 +116,8 @@ const brand = (...more) =>
     'bruit',
     more,
   )
+
+const bare = () => h('main.wall', { key: 'wall', class: gone ? 'gone' : null, 'data-place': shown?.path }, content())
 
 const frame = (place) => [
   button('Skip to content', () => document.querySelector('main').focus(), { class: 'skip' }),
@@ -126,7 +135,7 @@ const frame = (place) => [
     h(
       'nav',
       { 'aria-label': 'Main', onclick: () => set({ menu: false }) },
-      Object.entries(places).filter(([, { ofTeams }]) => ofTeams || !shown?.data.who.team).map(([id, { name }]) =>
+      Object.entries(places).filter(([, { key, ofTeams }]) => key && (ofTeams || !shown?.data.who.team)).map(([id, { name }]) =>
         h(
           'a',
           { href: `#/${id}`, 'aria-current': place === id && 'page' },
@@ -152,7 +161,7 @@ function foot({ node, nodes, who }) {
       'div',
       answered < nodes.length && h('p.warn.answer', h('a', { href: who.team ? '#/overview' : '#/mesh' }, `${answered} of ${nodes.length} nodes responding`)),
       h('p', [host, who.name].filter(Boolean).join(' · ')),
-      !who.open && h('p', who.known ? button('Sign out', signOut, { class: 'row' }) : button('Sign in', () => enter('asked'), { class: 'row' })),
+      !who.open && h('p', who.known ? button('Sign out', exit, { class: 'row' }) : button('Sign in', () => enter('asked'), { class: 'row' })),
     ),
     h(
       'div',
@@ -189,8 +198,8 @@ function refuse({ message }) {
   login = 'needed'
 }
 
-async function signOut() {
-  await ask('logout', { method: 'POST' })
+async function exit() {
+  await signOut()
   set({ said: 'You are signed out.' }, true)
 }
 
@@ -204,7 +213,7 @@ const entrance = () =>
         onsubmit: async (event) => {
           event.preventDefault()
           try {
-            await ask('login', { method: 'POST', body: event.target.elements.token.value })
+            await signIn(event.target.elements.token.value)
             login = null
             set({ fault: null }, true)
           } catch (error) {
@@ -238,8 +247,8 @@ addEventListener('keydown', (event) => {
   if (place) location.hash = `#/${place[0]}`
   else if (event.key === '/') document.querySelector('input[type=search]')?.focus()
   else if (event.key === 't') theme()
-  else if (event.key === '?') set({ dialog: keyList({ set }) })
-  else if (event.key === 'f') set({ wall: !state.wall })
+  else if (event.key === '?' && here().screen !== wall) set({ dialog: keyList({ set }) })
+  else if (event.key === 'f') toggleWall()
   else if (event.key === ' ' && !event.target.matches('button, a') && toggle(set)) event.preventDefault()
   else if (range) set({ range, hover: null }, true)
   else if (event.key === 'Backspace') location.hash = location.hash.replace(/\/[^/]*$/, '')
@@ -247,13 +256,29 @@ addEventListener('keydown', (event) => {
   else return
   event.preventDefault()
 })
+function toggleWall() {
+  const { place, names, screen } = here()
+  location.hash = screen === wall ? beforeWall : wallAddress(place === 'topics' ? names : [], place === 'mesh')
+}
 function walk(by) {
   const rows = [...document.querySelectorAll('tbody tr :is(a, button):first-of-type')]
   rows[rows.indexOf(document.activeElement) + by]?.focus()
 }
 
+/** A wall's address may choose its theme, since nobody is there to press a key after a reload. */
+function followTheme() {
+  const wanted = here().parameters.get('theme')
+  if (['light', 'dark'].includes(wanted)) document.documentElement.dataset.theme = wanted
+}
+
+// The map has one format for wide screens, and one for narrow ones.
+addEventListener('resize', () => set({}))
+
 let turning
-addEventListener('hashchange', () => {
+addEventListener('hashchange', ({ oldURL }) => {
+  const { hash } = new URL(oldURL)
+  if (!hash.startsWith('#/wall')) beforeWall = hash
+  followTheme()
   state = { ...state, hover: null, find: '', rows: 100, dialog: null, chosen: null, shared: null, listed: null }
   leave()
   stopSearching()
@@ -266,10 +291,11 @@ addEventListener('hashchange', () => {
 })
 
 document.body.replaceChildren()
+followTheme()
 refresh = keepAsking(
   () => {
-    const { names, screen } = here()
-    return { range: state.range, ...screen?.ask(state, names), path: here().path }
+    const { names, path, parameters, screen } = here()
+    return { range: state.range, ...screen?.ask(state, names, parameters), path }
   },
   (data, { path, topic }) => {
     if (data.who.team && !places[here().place]?.ofTeams) return location.replace('#/topics')
@@ -277,13 +303,21 @@ refresh = keepAsking(
     shown = { path, data }
     if (!topic) dead = data.letters.reduce((sum, one) => sum + one.count, 0)
     gone = null
+    heard = Date.now()
+    keepToken(data.who, here().screen === wall)
     if (login === 'needed') login = null
     set({})
   },
-  (error) => {
-    if (error instanceof Refused && error.status === 401) login = 'needed'
+  async (error) => {
+    const isUnknown = error instanceof Refused && error.status === 401
+    if (isUnknown && here().screen === wall && (await signInAgain())) return refresh()
+    if (isUnknown) login = 'needed'
     else if (error instanceof Refused && error.status === 403) refuse(error)
     else gone ??= Date.now()
     set({})
   },
+)
+watchStates(
+  () => !login && !shown?.data.who.team && here().screen?.hasMap?.(here().parameters),
+  (states, isChange) => set({ states }, isChange),
 )

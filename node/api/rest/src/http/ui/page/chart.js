@@ -18,9 +18,11 @@ const picture = (length, ...paths) =>
 
 /** How often nodes measure. */
 const STEP_MS = 10_000
+/** How many points a chart has. */
+const LENGTHS = { '10m': 60, '1h': 120, '1d': 288 }
 
 /**
- * The points of a series: `{ at, value, isPart }`. A node's charts end with its process, so from before a restart a sum is only a
+ * The points of a series: `{ at, value, isPart }`. If no neighbour has kept a node's charts, a sum from before its restart is only a
  * part of the truth. If that part is 0, nothing is known, and the value is `null`. A depth ends with what waits now.
  */
 function points(values, { pace_ms, until_ms, since_ms = 0, whole_from_ms = 0, lacks_counts }, isDepth) {
@@ -54,6 +56,13 @@ export const spark = (values, look, axis, least = 0) => {
   return h('span.spark', picture(values.length, paths(points(values, axis, look === 'wait'), top, look, true)))
 }
 
+/** A chart of a rate that fills its box, for the wall. */
+export function wideChart(values, look, axis) {
+  const all = values.length > 0 ? values : Array(LENGTHS[axis.range]).fill(0)
+  const top = ceiling(Math.max(...all) * 1.13)
+  return h('div.plot', h('i.rule'), picture(all.length, paths(points(all, axis, false), top, look, true)), h('small', short(rate(top))))
+}
+
 const looks = { Published: 'in', Finished: 'out', Waiting: 'wait', Retried: 'wait', Died: 'bad' }
 
 /**
@@ -62,7 +71,7 @@ const looks = { Published: 'in', Finished: 'out', Waiting: 'wait', Retried: 'wai
  */
 export function charted(quantities, { chart: axis }, { hover }, set, height = 148) {
   const { range, pace_ms, until_ms } = axis
-  const length = { '10m': 60, '1h': 120, '1d': 288 }[range]
+  const length = LENGTHS[range]
   const names = Object.keys(quantities)
   // Nothing is kept of what never moved.
   const series = names.map((name) => ({ name, look: looks[name], values: quantities[name].length > 0 ? quantities[name] : Array(length).fill(0) }))

@@ -197,7 +197,8 @@ const keys = [
   ['j, k, Enter, Backspace', 'next, previous, open, up'],
   ['Space', 'stop or start the live tail'],
   ['1, 2, 3', 'time range'],
-  ['f', 'stats only, for a screen on the wall'],
+  ['f', 'this screen for a wall, and back'],
+  ['arrows, Enter, Escape', 'move, select and deselect on the map'],
   ['t', 'light or dark'],
 ]
 export const keyList =

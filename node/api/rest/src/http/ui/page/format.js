@@ -9,6 +9,9 @@ export function count(n) {
   return `${(n / by).toPrecision(3)} ${unit}`
 }
 
+/** 1,204,812 */
+export const exactly = (n) => exact.format(n)
+
 /** 1 topic · 4,812 topics */
 export const counted = (n, noun) => `${count(n)} ${noun}${n === 1 ? '' : 's'}`
 

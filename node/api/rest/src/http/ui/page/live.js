@@ -75,6 +75,23 @@ export function aside(path, set, options) {
 
 export const forgetAsides = () => (asides = new Map())
 
+/** How often a map looks whether a member's state has changed. That asks no other node. */
+const STATES_EVERY = 500
+
+/** While `isWanted()`, tells `hear(states, isChange)` of each change among the members, which need not wait for the figures of all. */
+export function watchStates(isWanted, hear) {
+  let known = null
+  async function next() {
+    const states = !document.hidden && isWanted() ? await ask('data?states=1').catch(() => null) : null
+    // An earlier release answers with a whole screen.
+    const text = states?.unusual ? JSON.stringify(states) : null
+    if (text !== known) hear(text && states, known != null && text != null)
+    known = text
+    setTimeout(next, states && !text ? HOLDS : STATES_EVERY)
+  }
+  next()
+}
+
 /**
  * Keeps asking. `question()` are the parameters of the moment; `hear(answer, parameters)` gets what the node says, and
  * `fail(error)` why it says nothing. Returns what asks at once; `true` after something was changed.

@@ -25,6 +25,14 @@ export const badge = (look, text) => h('span', { class: `badge ${look}` }, text)
 /** The address of a screen. */
 export const address = (...names) => `#/${names.filter(Boolean).map(encodeURIComponent).join('/')}`
 
+/** The address of a wall with a topic or channel, or else with the totals. */
+export const wallAddress = (names, hasMap) => {
+  const parameters = [names.length > 0 && `show=${names.map(encodeURIComponent).join('/')}`, hasMap && 'map'].filter(Boolean)
+  return `#/wall${parameters.length > 0 ? '?' : ''}${parameters.join('&')}`
+}
+
+export const wallButton = (names, hasMap) => button('Wall', () => (location.hash = wallAddress(names, hasMap)), { 'aria-keyshortcuts': 'f', class: 'small' })
+
 export const link = (to, ...children) => h('a', { href: address(...to) }, children)
 
 /** A link to a node's screen, which a team does not have. */

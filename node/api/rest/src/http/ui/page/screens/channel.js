@@ -5,7 +5,7 @@ import { count, countSum, counted, dated, rateSum, span, trend } from '../format
 import { promoting, replaying, skipping } from '../history.js'
 import { aside, query } from '../live.js'
 import { brief, read } from '../messages.js'
-import { badge, button, choice, crumbs, drops, figures, findings, heading, isForWorkers, link, listing, may, panel, ranges, waitReason, wire } from '../parts.js'
+import { badge, button, choice, crumbs, drops, figures, findings, heading, isForWorkers, link, listing, may, panel, ranges, waitReason, wallButton, wire } from '../parts.js'
 import { holding } from './policies.js'
 import { BROADCASTS, absent, topic as topicScreen } from './topic.js'
 
@@ -36,6 +36,7 @@ export const channel = {
         channel.is_beyond_sorting && badge('warn', 'Too scattered to sort'),
         dead?.depth > 0 && link(['letters', topicName, name], badge('warn', `${count(dead.depth)} dead`)),
         ranges(state, set),
+        wallButton([topicName, name]),
         button('Replay…', () => set({ dialog: replaying(tools, topicName, name) }), may(data)),
         channel.depth > 0 && button('Skip…', () => set({ dialog: skipping(tools, topicName, name) }), may(data)),
         channel.deferred > 0 && button('Promote…', () => set({ dialog: promoting(tools, topicName, name) }), may(data)),

@@ -1,14 +1,17 @@
 import { adding } from '../dialogs.js'
 import { h } from '../dom.js'
 import { count, dated, rate, span } from '../format.js'
-import { badge, button, copies, figures, findings, heading, link, listing, panel } from '../parts.js'
+import { meshMap } from '../map/map.js'
+import { badge, button, copies, figures, findings, heading, link, listing, panel, wallButton } from '../parts.js'
 import { full } from './overview.js'
 
 /** Clocks may differ by what an answer takes. */
 const median = (values) => values.toSorted((one, other) => one - other)[Math.floor(values.length / 2)]
 
 export const mesh = {
-  ask: () => ({ trips: 1, events: 1 }),
+  ask: () => ({ trips: 1, events: 1, links: 1 }),
+
+  hasMap: () => true,
 
   draw(data, state, set, _, tools) {
     const nodes = [...data.nodes, ...(data.stopped ?? [])]
@@ -18,7 +21,8 @@ export const mesh = {
     const silent = nodes.filter((node) => node.why).length
     const held = nodes.reduce((sum, node) => sum + node.lost, 0)
     return [
-      heading('Mesh', h('span.space'), button('Add a node…', () => set({ dialog: adding(tools, data) }))),
+      heading('Mesh', h('span.space'), wallButton([], true), button('Add a node…', () => set({ dialog: adding(tools, data) }))),
+      meshMap(data, state, set),
       findings(data.findings),
       figures([
         {
@@ -27,7 +31,7 @@ export const mesh = {
           note: [silent > 0 && `${silent} not responding`, draining > 0 && `${draining} draining`].filter(Boolean).join(', ') || 'all respond',
         },
         { name: 'Round trip', value: trips.length > 0 ? span(median(trips) / 1e6) : '–', note: 'median of all pairs' },
-        { name: versions.length === 1 ? 'Version' : 'Versions', value: versions.length === 1 ? versions[0] : count(versions.length), note: versions.length === 1 ? 'on all nodes' : versions.join(', '), isText: true },
+        { name: versions.length === 1 ? 'Version' : 'Versions', ...described(versions), isText: true },
         held > 0
           ? { name: 'Out of reach', value: count(held), note: 'messages on nodes that are away', alarm: 'bad' }
           : { name: 'Topics', value: count(data.topic_count), note: 'known to all' },
@@ -36,6 +40,13 @@ export const mesh = {
       h('div.columns', data.nodes.length > 1 && panel({ title: 'Round trips', note: 'from row to column' }, matrix(data.nodes)), panel({ title: 'What happened' }, happened(data))),
     ]
   },
+}
+
+/** A build's version goes on with its commit, for which a figure has no room. */
+function described(versions) {
+  if (versions.length !== 1) return { value: count(versions.length), note: versions.join(', ') }
+  const [, number, build] = /^([\d.]*)(.*)$/s.exec(versions[0])
+  return { value: number || '–', note: [build.replace(/^[\s+-]+/, ''), 'on all nodes'].filter(Boolean).join(' ') }
 }
 
 export const states = ({ state, why, draining }) => {
@@ -47,9 +58,9 @@ export const states = ({ state, why, draining }) => {
 
 const columns = (data, versions) => [
   { name: 'Node', cell: (row) => [link(['mesh', row.id], row.host), states(row), versions.length > 1 && badge('', row.version)] },
-  { name: 'Published', number: true, cell: (row) => (row.why || row.draining || row.figures.lacks_rates ? '–' : rate(row.sums.published_per_s)) },
+  { name: 'Published', number: true, small: true, cell: (row) => (row.why || row.draining || row.figures.lacks_rates ? '–' : rate(row.sums.published_per_s)) },
   { name: 'Waiting', number: true, cell: (row) => (row.why ? (row.lost ? count(row.lost) : '–') : count(row.sums.waiting)) },
-  { name: 'Copies at', small: true, cell: (row) => h('span.soft', copies(row, data)) },
+  { name: 'Copies at', cell: (row) => h('span.soft', copies(row, data)) },
   { name: 'Disk', small: true, cell: (row) => disk(row) },
   { name: 'Connections', number: true, small: true, cell: (row) => (row.why ? '–' : count(row.sums.connections)) },
   { name: 'Zone', small: true, cell: (row) => h('span.soft', row.zone) },
@@ -94,10 +105,11 @@ function matrix(nodes) {
   const size = places.length * 20 - 2
   return h(
     'div.matrix',
-    places.length <= NAMED && h('ol', places.map(([name]) => h('li', name))),
+    { style: { '--places': places.length }, class: places.length <= NAMED && 'named' },
+    places.length <= NAMED && ['to', 'from'].map((side) => h(`ol.${side}`, { 'aria-label': side }, places.map(([name]) => h('li', { title: name }, name)))),
     h(
       'svg',
-      { viewBox: `0 0 ${size} ${size}`, style: { width: `${places.length * 36}px` }, role: 'img', 'aria-label': 'Round trips between all pairs' },
+      { viewBox: `0 0 ${size} ${size}`, role: 'img', 'aria-label': 'Round trips between all pairs' },
       trips.map((row, y) =>
         row.map((trip, x) =>
           h(

@@ -1,7 +1,7 @@
 import { charted, spark } from '../chart.js'
 import { h } from '../dom.js'
 import { change, count, countSum, counted, rateSum, span, trend } from '../format.js'
-import { backlogOf, badge, button, figures, findings, heading, isDead, link, listing, nodeLink, panel, ranges, replicaNotes, trouble } from '../parts.js'
+import { backlogOf, badge, button, figures, findings, heading, isDead, link, listing, nodeLink, panel, ranges, replicaNotes, trouble, wallButton } from '../parts.js'
 
 const sum = (list, value) => list.reduce((total, one) => total + value(one), 0)
 
@@ -16,49 +16,49 @@ const behind = (data) =>
     .toSorted((one, other) => other.depth - one.depth)
     .slice(0, 8)
 
+/** The few numbers that say how the whole mesh goes. */
+export function totals(data) {
+  // Earlier releases do not tell the backlog from the dead letters.
+  const { sums, backlog = sums, nodes, topics, who } = data
+  const dead = sums.waiting - backlog.waiting
+  // What waits for a first channel lies in the topic itself.
+  const oldest = topics
+    .filter((topic) => !topic.paused)
+    .flatMap((topic) => [{ oldest_ms: topic.oldest_ms, at: [topic.topic] }, ...topic.channels.filter((one) => !isDead(one)).map((one) => ({ ...one, at: [topic.topic, one.channel] }))])
+    .filter((one) => !one.paused && one.oldest_ms != null)
+    .reduce((old, one) => (one.oldest_ms > (old?.oldest_ms ?? -1) ? one : old), null)
+  const members = [...nodes, ...(data.stopped ?? [])]
+  const alone = members.filter((node) => atRisk(node) > 0)
+  const copies = Math.max(...nodes.map((node) => node.copies.wanted))
+  return [
+    { name: 'Published', value: rateSum(data, sums.published_per_s), note: counted(data.topic_count, 'topic') },
+    { name: 'Finished', value: rateSum(data, sums.finished_per_s), note: who.team ? 'in your channels' : 'in all channels' },
+    { name: 'Waiting', value: countSum(data, backlog.waiting), note: trend(backlog.change_per_s), alarm: backlog.change_per_s > 100 && 'warn' },
+    ...(dead > 0 ? [{ name: 'Dead', value: count(dead), note: link(['letters'], 'see why') }] : []),
+    {
+      name: 'Oldest',
+      value: oldest ? span(oldest.oldest_ms / 1000) : '–',
+      note: oldest ? link(['topics', ...oldest.at], oldest.at.join(' / ')) : backlog.waiting > 0 || data.chart.lacks_counts ? 'not known yet' : 'nothing waits',
+    },
+    alone.length > 0 && members.length > 1
+      ? { name: 'At risk', value: count(sum(alone, atRisk)), note: `only on ${alone.map((node) => node.host).join(', ')}`, alarm: 'bad' }
+      : copies > 1 && nodes.length > 1 && !who.team
+        ? { name: 'At risk', value: countSum(data, 0), note: `${copies} copies of each` }
+        : { name: 'In flight', value: countSum(data, sums.in_flight), note: who.team ? 'at your consumers' : counted(sums.connections, 'connection') },
+  ]
+}
+
 export const overview = {
   ask: () => ({ rows: 5, sort: 'both' }),
 
   draw(data, state, set) {
-    // Earlier releases do not tell the backlog from the dead letters.
     const { sums, backlog = sums, nodes, topics, who } = data
-    const dead = sums.waiting - backlog.waiting
     const busy = topics.toSorted((one, other) => other.published_per_s - one.published_per_s).slice(0, 5)
-    // What waits for a first channel lies in the topic itself.
-    const oldest = topics
-      .filter((topic) => !topic.paused)
-      .flatMap((topic) => [{ oldest_ms: topic.oldest_ms, at: [topic.topic] }, ...topic.channels.filter((one) => !isDead(one)).map((one) => ({ ...one, at: [topic.topic, one.channel] }))])
-      .filter((one) => !one.paused && one.oldest_ms != null)
-      .reduce((old, one) => (one.oldest_ms > (old?.oldest_ms ?? -1) ? one : old), null)
-    const members = [...nodes, ...(data.stopped ?? [])]
-    const alone = members.filter((node) => atRisk(node) > 0)
-    const copies = Math.max(...nodes.map((node) => node.copies.wanted))
-    const numbers = figures(
-      [
-        { name: 'Published', value: rateSum(data, sums.published_per_s), note: counted(data.topic_count, 'topic') },
-        { name: 'Finished', value: rateSum(data, sums.finished_per_s), note: who.team ? 'in your channels' : 'in all channels' },
-        { name: 'Waiting', value: countSum(data, backlog.waiting), note: trend(backlog.change_per_s), alarm: backlog.change_per_s > 100 && 'warn' },
-        ...(dead > 0 ? [{ name: 'Dead', value: count(dead), note: link(['letters'], 'see why') }] : []),
-        {
-          name: 'Oldest',
-          value: oldest ? span(oldest.oldest_ms / 1000) : '–',
-          note: oldest ? link(['topics', ...oldest.at], oldest.at.join(' / ')) : backlog.waiting > 0 || data.chart.lacks_counts ? 'not known yet' : 'nothing waits',
-        },
-        alone.length > 0 && members.length > 1
-          ? { name: 'At risk', value: count(sum(alone, atRisk)), note: `only on ${alone.map((node) => node.host).join(', ')}`, alarm: 'bad' }
-          : copies > 1 && nodes.length > 1 && !who.team
-            ? { name: 'At risk', value: countSum(data, 0), note: `${copies} copies of each` }
-            : { name: 'In flight', value: countSum(data, sums.in_flight), note: who.team ? 'at your consumers' : counted(sums.connections, 'connection') },
-      ],
-      state.wall && 'wall',
-    )
-    const fold = button(state.wall ? 'Show all' : 'Stats only', () => set({ wall: !state.wall }), { 'aria-keyshortcuts': 'f', class: 'small' })
-    if (state.wall) return [heading('Overview', h('span.space'), fold), findings(data.findings, who.team), numbers]
     return [
-      heading('Overview', who.team && h('p.soft', `the queues of ${who.name || 'your token'}`), ranges(state, set), fold),
+      heading('Overview', who.team && h('p.soft', `the queues of ${who.name || 'your token'}`), ranges(state, set), wallButton([])),
       findings(data.findings, who.team),
       replicaNotes(nodes),
-      numbers,
+      figures(totals(data)),
       h(
         'div.columns.thirds',
         charted({ Published: sums.published }, data, state, set),

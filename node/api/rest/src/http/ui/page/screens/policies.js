@@ -88,7 +88,7 @@ export function holding(data, set, tools, topic, channel, fails) {
   const pattern = [topic, channel].filter(Boolean).join('/')
   const holds = said.policies.filter((one) => one.holds)
   const ask = (row) => set({ dialog: setting(tools, data, said.keys, { pattern, ...row }) })
-  const isStuck = fails && !holds.some((one) => one.key === 'max-attempts')
+  const isStuck = fails && !holds.some((one) => one.key.replace(/^default:/, '') === 'max-attempts')
   return panel(
     { title: 'Policies', tools: [button('Set policy…', () => ask({}), may(data))] },
     isStuck &&

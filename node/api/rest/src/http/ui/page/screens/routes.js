@@ -7,9 +7,11 @@ import { button, link, listing, may } from '../parts.js'
 /** Most routes in the table. */
 const SHOWN = 200
 
+export const routesOf = (topic, set) => aside(`../routes?${query({ topic })}`, set)
+
 /** The routes to and from a topic, or all. On a topic's own screen, `isOptional` leaves out an empty table. */
 export function routing(data, set, tools, topic, isOptional) {
-  const { said, refused } = aside(`../routes?${query({ topic })}`, set)
+  const { said, refused } = routesOf(topic, set)
   const routes = said?.routes ?? []
   if (isOptional && routes.length === 0) return null
   const named = (name) => (name.includes('*') ? h('b', name) : link(['topics', name], name))

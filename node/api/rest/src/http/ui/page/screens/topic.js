@@ -1,23 +1,29 @@
 import { charted, spark } from '../chart.js'
 import { creating, hiding, publishing, ruling } from '../dialogs.js'
 import { h } from '../dom.js'
+import { flow, neighboursOf } from '../flow.js'
 import { bytes, count, countSum, counted, rate, rateSum } from '../format.js'
 import { replaying, skipping } from '../history.js'
-import { ailment, backlogOf, badge, button, copies, crumbs, drops, figures, finder, findings, heading, link, listing, may, mayAdminister, panel, ranges, waitReason } from '../parts.js'
+import { ailment, backlogOf, badge, button, copies, crumbs, drops, figures, finder, findings, heading, link, listing, may, mayAdminister, panel, ranges, waitReason, wallButton } from '../parts.js'
 import { liveTail } from '../tail.js'
 import { holding, quotas } from './policies.js'
-import { routing } from './routes.js'
+import { routesOf, routing } from './routes.js'
 
 /** The row that stands for the channels of all broadcast workers. */
 export const BROADCASTS = 'broadcast.*#ephemeral'
 
+/** The topics at the other ends of a topic's routes, once those are known. */
+let routed = {}
+
 export const topic = {
-  ask: ({ find }, [topic]) => ({ topic, find }),
+  ask: ({ find }, [topic]) => ({ topic, find, queues: routed.topic === topic && routed.names.join(',') }),
 
   draw(data, state, set, [name], tools) {
     const topic = data.topics[0]
     if (!topic) return absent(name, data)
     const channels = topic.channels.map((one) => one.channel).filter((one) => !one.endsWith('.dead') && one !== BROADCASTS)
+    const routes = routesOf(name, set).said?.routes ?? []
+    routed = { topic: name, names: neighboursOf(name, routes) }
     return [
       crumbs(['topics']),
       heading(
@@ -25,12 +31,14 @@ export const topic = {
         topic.paused && badge('', 'Paused'),
         ranges(state, set),
         link(['find', name], 'Find…'),
+        wallButton([name]),
         button('Publish…', () => set({ dialog: publishing(tools, name) })),
         button('Replay…', () => set({ dialog: replaying(tools, name, null, channels) }), may(data)),
         channels.length > 0 && button('Skip…', () => set({ dialog: skipping(tools, name, null, channels) }), may(data)),
         ruling(data, tools, { paused: topic.paused, waiting: topic.depth, all: topic.waiting }, name),
       ),
       findings(data.findings.filter(({ at }) => at[1] === name)),
+      flow(topic, data, routes),
       h('div.columns.beside', h('div.stack', numbers(topic, data, state, set, tools)), liveTail(name, set)),
     ]
   },
@@ -96,7 +104,7 @@ function numbers(topic, data, state, set, tools) {
         { name: 'Published', number: true, cell: (row) => rateSum(data, row.topic.published_per_s) },
         { name: 'Messages', number: true, small: true, cell: (row) => count(row.topic.message_count) },
         { name: 'Waiting', number: true, cell: (row) => count(row.topic.waiting) },
-        { name: 'Copies at', small: true, cell: (row) => h('span.soft', row.topic.copied ? copies(row, data) : 'none') },
+        { name: 'Copies at', cell: (row) => h('span.soft', row.topic.copied ? copies(row, data) : 'none') },
         { name: h('span.hidden', 'Do'), number: true, small: true, cell: (row) => button('Hide…', () => set({ dialog: hiding(tools, name, row) }), { ...mayAdminister(data), class: 'plain' }) },
       ],
     }),
