@@ -22,12 +22,11 @@ use crate::{
     lost_ack::LostAck,
     operations::{Operation, Subscription, Verb},
     outside::{KEY_HEADER, Phase, Redelivery, Via},
-    passage::HELD_MAX,
     sqs::{
         Call,
         tap::{Asked, Recorder},
     },
-    tap::Tap,
+    tap::{HELD_MAX, Tap},
 };
 
 /// The characters of a handler's error that are kept.

@@ -13,6 +13,7 @@ use http::HeaderMap;
 use serde::Serialize;
 
 pub use crate::attempts::fingerprint;
+pub(crate) use crate::id::Id;
 use crate::{
     aliases::Aliases,
     attempts::Attempts,
@@ -32,7 +33,6 @@ const BODY_MAX: usize = 4096;
 /// Most deliveries and FINs of one message that are remembered.
 pub(crate) const STEPS_MAX: usize = 32;
 
-pub(crate) type Id = [u8; 16];
 pub(crate) type Messages = BTreeMap<Id, Delivered>;
 
 #[derive(Default)]

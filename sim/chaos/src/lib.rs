@@ -45,6 +45,7 @@ mod history;
 mod holding;
 mod host;
 mod http_tap;
+mod id;
 mod idle;
 pub mod json;
 mod judge;

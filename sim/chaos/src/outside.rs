@@ -11,8 +11,7 @@ use std::{
 use percent_encoding::percent_decode_str;
 
 use crate::{
-    ledger::Id,
-    sqs::partial::PartialBatches,
+    id::Id,
     trap::{Trap, Workload},
 };
 
@@ -77,6 +76,17 @@ pub(crate) struct Outside {
     /// Whether it was still running when all was over, which a test suite is not.
     pub(crate) is_service: bool,
     pub(crate) sigterm: Sigterm,
+}
+
+/// Which of the program's batches fail.
+#[derive(Default)]
+pub(crate) struct PartialBatches {
+    pub(crate) are_wanted: bool,
+    /// Of how many failed entries the program has been told.
+    pub(crate) failures: usize,
+    pub(crate) seen: usize,
+    /// The bodies of those entries. None fails twice.
+    pub(crate) bodies: BTreeSet<u64>,
 }
 
 /// A lease whose answer will never come.

@@ -31,7 +31,7 @@ use crate::{
     outside::{Phase, UNTIL_KILLED},
     plan::Protocol,
     socket::ClientEnd,
-    tap::{NsqTap, Tap},
+    tap::{HELD_MAX, NsqTap, Tap},
     trap::Trap,
 };
 
@@ -43,8 +43,6 @@ const LAST_PACKETS: Duration = Duration::from_millis(250);
 /// a small frame, and real networks do.
 const SPLIT_INTERVAL_MS: u64 = 2000;
 const SPLIT_PAUSE: Duration = Duration::from_millis(50);
-/// How much of a request or response of the program is held until it is whole. A node reads no more of the response to a push.
-pub(crate) const HELD_MAX: usize = 64 << 10;
 /// How often to look whether a trap has opened.
 const TRAP_INTERVAL: Duration = Duration::from_millis(1);
 

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    fs,
+    fs, mem,
     ops::Range,
     os::unix::process::{CommandExt, ExitStatusExt},
     path::{Path, PathBuf},
@@ -33,6 +33,8 @@ pub struct Program {
     /// Its log of work, and the bytes of that which it has written after each SIGTERM.
     log: Option<PathBuf>,
     last_words: Mutex<Vec<Range<usize>>>,
+    /// Those of its first process, if they were looked up for the next stop.
+    children: Mutex<Vec<Pid>>,
 }
 
 #[derive(Debug)]
@@ -61,6 +63,7 @@ impl Program {
             has_ignored_sigterm: false.into(),
             log: None,
             last_words: Mutex::default(),
+            children: Mutex::default(),
         };
         program.start().map(|()| program)
     }
@@ -103,10 +106,18 @@ impl Program {
         self.stop(Reach::Group).await
     }
 
+    /// Prepare for [`Reach::Main`]. This may take longer than a job. Without `pgrep`, the children are just killed.
+    pub(crate) fn look_up_children(&self) {
+        let Some(first) = self.running.lock().as_ref().map(|group| group.0.id()) else { return };
+        let listed = Command::new("pgrep").args(["-P", &first.to_string()]).output().map(|it| it.stdout);
+        let listed = String::from_utf8(listed.unwrap_or_default()).unwrap_or_default();
+        *self.children.lock() = listed.lines().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)).collect();
+    }
+
     pub(crate) async fn stop(&self, reach: Reach) -> Option<ExitStatus> {
         let mut group = self.running.lock().take()?;
         let logged = self.logged_bytes();
-        let children = group.children();
+        let children = mem::take(&mut *self.children.lock());
         match reach {
             Reach::Group => group.signal(Signal::TERM),
             Reach::Main => group.terminate(Pid::from_child(&group.0)),
@@ -169,13 +180,6 @@ fn without_rewritten(log: &str, exits: &[Range<usize>]) -> String {
 impl Group {
     fn status(&mut self) -> Option<ExitStatus> {
         self.0.try_wait().ok().flatten()
-    }
-
-    /// Those of the first process. Only Linux tells them.
-    fn children(&self) -> Vec<Pid> {
-        let listed =
-            fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.0.id())).unwrap_or_default();
-        listed.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)).collect()
     }
 
     fn has(&self, process: Pid) -> bool {

@@ -21,6 +21,8 @@ use crate::{
 
 /// Longest command or frame that is followed. The node enforces its own limits.
 pub(crate) const SIZE_MAX: usize = 256 << 20;
+/// How much of a request or response of the program is held until it is whole. A node reads no more of the response to a push.
+pub(crate) const HELD_MAX: usize = 64 << 10;
 
 /// The longest delay of a REQ under `jobs`. Its full disks have room again after that.
 const RETRY_MAX_MS: u64 = 20_000;

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ledger::Id;
+use crate::id::Id;
 
 /// How many jobs of a channel are timed.
 const TIMED_MAX: usize = 256;

@@ -77,6 +77,7 @@ impl Nemesis {
         }
 
         if is_restart {
+            program.look_up_children();
             self.await_moment_of_restart(strike).await;
         } else {
             self.await_moment_of_kill(strike, program).await;

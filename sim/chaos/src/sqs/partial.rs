@@ -3,13 +3,11 @@
 //! The node gets that entry with a character that SQS forbids, and so stores only the others. The program is then told that
 //! the fault was not its own, so that it sends the entry again.
 
-use std::collections::BTreeSet;
-
 use http::{HeaderMap, Request, Response, header::CONTENT_LENGTH};
 use serde_json::{Value, json};
 
 use super::call::{Call, field};
-use crate::{json::text, ledger::fingerprint};
+use crate::{json::text, ledger::fingerprint, outside::PartialBatches};
 
 /// More than one, since a job that is repeated for another reason makes up for its lost entry.
 const FAILURES_MAX: usize = 10;
@@ -17,17 +15,6 @@ const FAILURES_MAX: usize = 10;
 const INTERVAL: usize = 3;
 const CODE: &str = "InternalError";
 const MESSAGE: &str = "The chaos test has failed this entry. Send it again.";
-
-/// Which of the program's batches fail.
-#[derive(Default)]
-pub(crate) struct PartialBatches {
-    pub(crate) are_wanted: bool,
-    /// Of how many failed entries the program has been told.
-    pub(crate) failures: usize,
-    seen: usize,
-    /// The bodies of those entries. None fails twice.
-    bodies: BTreeSet<u64>,
-}
 
 impl PartialBatches {
     /// The request that the node gets in place of this one, if its turn has come.
