@@ -292,6 +292,7 @@ impl Feed {
         let mut state = self.state.lock();
         let alias = state.alias(owner, far_end.tag, self.tag);
         let mut inbound = state.unpark(owner, far_end).unwrap_or_else(|| Inbound::new(far_end.tag, alias));
+        inbound.returned = self.channel.is_ephemeral().then(Default::default);
         inbound.can_detach = far_end.version >= LEASES;
         let link = Link {
             far_end,
@@ -329,7 +330,9 @@ impl Feed {
         state.turns += 1;
         let (turn, now) = (state.turns, state.pacing.now());
         let link = state.links.get_mut(&owner).ok_or(InvalidRelay)?;
+        let expected = link.inbound.arrived() + u64::from(count);
         link.inbound.arrive(frames, count)?;
+        let has_given_back = link.inbound.arrived() < expected;
         link.inbound.turn = turn;
         link.silence.iter_mut().for_each(|silence| silence.hear_messages(now));
         if link.is_closing {
@@ -338,6 +341,9 @@ impl Feed {
         }
         if link.distance == 0 {
             state.pacing.note_near_message();
+        }
+        if has_given_back {
+            state.balance();
         }
         state.wake_for_arrived();
         Ok(())

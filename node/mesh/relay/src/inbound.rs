@@ -9,7 +9,7 @@ use bruit_wire::{
 };
 use bytes::{Bytes, BytesMut};
 
-use super::grant::Grant;
+use super::{grant::Grant, returned::Returned};
 
 /// While more bytes than this wait to be sent, the owner is not told of TOUCH. Every other request is bounded by
 /// the messages that the owner has sent.
@@ -36,6 +36,8 @@ pub(super) struct Inbound {
     pub(super) turn: u64,
     /// Whether the last messages went back, or their credit, because no consumer had room for them any more.
     pub(super) came_too_late: bool,
+    /// Only on links that keep the owner's order.
+    pub(super) returned: Option<Returned>,
     arrived: VecDeque<Arrived>,
     arrived_count: u64,
     flight: Flight,
@@ -69,6 +71,7 @@ impl Inbound {
             priority: i64::MIN,
             turn: 0,
             came_too_late: false,
+            returned: None,
             arrived: VecDeque::new(),
             arrived_count: 0,
             flight: Flight::default(),
@@ -123,6 +126,13 @@ impl Inbound {
             let (first, count, len) = run.ok_or(InvalidRelay)?;
             left = left.checked_sub(count).ok_or(InvalidRelay)?;
             self.keep(first.sequence(), count, frames.split_to(len));
+            if self
+                .returned
+                .as_mut()
+                .is_some_and(|returned| returned.is_overtaken_by(first.sequence(), count))
+            {
+                self.give_back(count);
+            }
         }
         if left == 0 { Ok(()) } else { Err(InvalidRelay) }
     }
@@ -189,6 +199,7 @@ impl Inbound {
     /// were given back.
     pub(super) fn give_back(&mut self, count: u64) -> u64 {
         let mut left = count;
+        self.returned.iter_mut().for_each(Returned::begin_turn);
         while left > 0 {
             let Some(mut run) = self.arrived.pop_back() else { break };
             let back = run.count.min(left);
@@ -197,6 +208,7 @@ impl Inbound {
             self.arrived_count -= back;
             for sequence in run.first + run.count..run.first + run.count + back {
                 self.put(Ask::GiveBack { sequence, how: GiveBack::Unseen });
+                self.returned.iter_mut().for_each(|returned| returned.add(sequence));
             }
             if run.count > 0 {
                 run.frames.truncate(nsq::messages_len(&run.frames, run.count).unwrap_or(0));
@@ -477,6 +489,23 @@ mod tests {
         assert_eq!(inbound.hand_over(0, &mut want(1, 9), &mut out).0, 1);
         assert_eq!(ids(&out), [MessageId::new(TAG, 1)]);
         assert_eq!(inbound.give_back(2), 0);
+    }
+
+    #[test]
+    fn what_overtakes_returned_messages_goes_back_once_and_only_where_order_is_kept() {
+        // What arrives after 2 and 3 went back, and what a consumer then gets.
+        for (keeps_order, batches, expected) in [
+            (true, &[&[4, 5][..], &[2, 3], &[6], &[4, 5, 6], &[7]][..], &[1, 2, 3, 4, 5, 6, 7][..]),
+            (true, &[&[4], &[4], &[5]], &[1, 4, 5]),
+            (false, &[&[4], &[2, 3]], &[1, 4, 2, 3]),
+        ] {
+            let (mut inbound, mut out) = (inbound(TAG, &[1, 2, 3]), Output::new());
+            inbound.returned = keeps_order.then(Returned::default);
+            inbound.give_back(2);
+            batches.iter().for_each(|batch| inbound.arrive(frames(batch), batch.len() as u32).unwrap());
+            inbound.hand_over(0, &mut want(1, 99), &mut out);
+            assert_eq!(Vec::from_iter(ids(&out).iter().map(|id| id.sequence())), expected);
+        }
     }
 
     #[test]

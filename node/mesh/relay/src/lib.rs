@@ -24,6 +24,7 @@ mod owner;
 mod reconcile;
 mod report;
 mod resume;
+mod returned;
 mod room;
 mod subscription;
 mod suspects;
