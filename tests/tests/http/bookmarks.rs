@@ -101,6 +101,19 @@ fn emptying_a_paused_topic_is_a_gap() {
 }
 
 #[test]
+fn deleting_the_topic_is_a_gap_once_and_only_for_who_had_subscribed() {
+    let node = Node::start();
+    let first = subscribe(&node);
+    node.http().post_ok("/pub?topic=t", "lost");
+    node.http().post_ok("/topic/delete?topic=t", "");
+
+    let newcomer = subscribe(&node);
+    assert_eq!(newcomer.get("missed"), None);
+    assert_eq!(missed_until_later(&node, &node, first, 1), 1);
+    assert_eq!(missed_until_later(&node, &node, newcomer, 0), 0);
+}
+
+#[test]
 fn damage_is_a_gap() {
     let node = Options::new().arg("--cache-size=1MiB").start();
     let first = subscribe(&node);

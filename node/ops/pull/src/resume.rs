@@ -69,13 +69,18 @@ impl Resumed {
 
     /// The worker's progress by now, and how many more messages it has missed.
     ///
+    /// `deletion` identifies the topic's last one, if it had any. That took the channel and its count along, so it counts as one
+    /// missed message.
+    ///
     /// # Errors
     /// The consumer has left before it could give a first bookmark.
-    pub fn advance(self) -> Result<(Progress, u64), PullError> {
+    pub fn advance(self, deletion: Option<u64>) -> Result<(Progress, u64), PullError> {
+        let is_new = self.is_new();
         let Self { consumer, mut progress } = self;
         progress.bookmark = Some(consumer.bookmark().or(progress.bookmark).ok_or(Refused::Exiting)?);
         let missed = progress.tell(Gaps { consumer: consumer.id(), missed: consumer.missed() });
-        Ok((progress, missed))
+        let deleted = deletion.map_or(0, |id| progress.tell(Gaps { consumer: id, missed: 1 }));
+        Ok((progress, missed + if is_new { 0 } else { deleted }))
     }
 }
 

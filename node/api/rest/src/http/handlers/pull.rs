@@ -111,7 +111,8 @@ pub(crate) async fn pull(call: Call) -> Answer {
     state.watch.callers.note_leases(&caller, &queue, &leased, pull.lease);
 
     if let Some(resumed) = resumed {
-        let (progress, missed) = resumed.advance().map_err(Error::from)?;
+        let deletion = deletion_after(&state, &Name::topic(queue.topic.clone()), 0).and_then(|it| rank(&it));
+        let (progress, missed) = resumed.advance(deletion).map_err(Error::from)?;
         (pulled.bookmark, pulled.missed) = (Some(progress.to_string()), (missed > 0).then_some(missed));
     }
     pulled.messages = leased.iter().filter_map(|leased| message(&state, &queue, leased)).collect();
