@@ -144,7 +144,8 @@ impl Connection {
     }
 
     /// Send the `current` token if it is new, so that the connection outlasts the old one.
-    pub(crate) fn renew_token(&mut self, current: Option<String>) {
+    #[doc(hidden)]
+    pub fn renew_token(&mut self, current: Option<String>) {
         let is_new = |token: &String| !token.is_empty() && self.token.0.as_ref() != Some(token);
         if let Some(token) = current.filter(is_new).filter(|_| self.has_reauth()) {
             nsq::put_reauth(&mut self.out, token.as_bytes());

@@ -1,5 +1,7 @@
 //! What a command says about itself when it connects in NSQ's protocol.
 
+use std::{future::pending, time::Duration};
+
 use anyhow::anyhow;
 use bruit_client::{
     ErrorKind,
@@ -7,9 +9,31 @@ use bruit_client::{
 };
 use bruit_wire::Endpoint;
 use serde_json::{Map, Value};
+use tokio::time::{Instant, sleep_until};
 
 use super::{Access, node, options::Options};
 use crate::system::hostname;
+
+/// How often the token's file is read for an open connection.
+const REREAD_EVERY: Duration = Duration::from_secs(1);
+
+/// Keeps an open connection's token current, since the node ends a connection whose token has expired.
+pub(crate) struct Renewal {
+    access: Access,
+    due: Instant,
+}
+
+impl Renewal {
+    /// Wait until it is time to read the token's file, and return the token for [`Connection::renew_token`]. May be dropped.
+    pub(crate) async fn next(&mut self) -> Option<String> {
+        if self.access.token_file.is_none() {
+            return pending().await;
+        }
+        sleep_until(self.due).await;
+        self.due = Instant::now() + REREAD_EVERY;
+        self.access.current_token()
+    }
+}
 
 /// What a client says about itself, and what it asks for.
 #[derive(Debug, Clone)]
@@ -88,6 +112,10 @@ impl Introduction {
             };
             anyhow!("{text}: {remedy}")
         })
+    }
+
+    pub(crate) fn renewal(&self) -> Renewal {
+        Renewal { access: self.access.clone(), due: Instant::now() + REREAD_EVERY }
     }
 
     fn in_full(&self) -> connection::Introduction {

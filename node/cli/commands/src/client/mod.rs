@@ -21,7 +21,7 @@ use bruit_wire::{Endpoint, InvalidEndpoint};
 
 pub(super) use self::{
     access::{Access, AccessArgs},
-    introduction::Introduction,
+    introduction::{Introduction, Renewal},
     options::Options,
 };
 

@@ -27,7 +27,9 @@ use tokio::{select, sync::mpsc, time::Instant};
 
 use self::input::Input;
 use super::lines::{Chunk, Format, TooLong};
-use crate::client::{self, Connection, Introduction, Options, Reply, headers::header_block, node::NodeArgs};
+use crate::client::{
+    self, Connection, Introduction, Options, Renewal, Reply, headers::header_block, node::NodeArgs,
+};
 
 /// Most unacknowledged messages in flight.
 const WINDOW: usize = 4096;
@@ -172,7 +174,7 @@ pub(crate) async fn run(args: &PublishArgs) -> anyhow::Result<ExitCode> {
     let outcome = select! {
         biased;
         interrupted = tokio::signal::ctrl_c() => interrupted.map(|()| INTERRUPTED).map_err(anyhow::Error::from),
-        outcome = publisher.run(chunks) => outcome.map(|()| 0).map_err(|error| name_permission(error, topic)),
+        outcome = publisher.run(chunks, introduction.renewal()) => outcome.map(|()| 0).map_err(|error| name_permission(error, topic)),
     };
     publisher.bar.finish_and_clear();
     // Whether anybody reads the count must not affect the exit code: a script would publish all of it again.
@@ -261,7 +263,11 @@ struct Sent {
 
 impl Publisher {
     /// Publish all chunks, and return when the last one is acknowledged. May be dropped at any time.
-    async fn run(&mut self, mut chunks: mpsc::Receiver<io::Result<Chunk>>) -> anyhow::Result<()> {
+    async fn run(
+        &mut self,
+        mut chunks: mpsc::Receiver<io::Result<Chunk>>,
+        mut renewal: Renewal,
+    ) -> anyhow::Result<()> {
         let mut ended = false;
         loop {
             self.take_answers()?;
@@ -273,6 +279,7 @@ impl Publisher {
             let (wants_lines, is_paced) = (!ended && self.chunk.is_empty(), !self.chunk.is_empty());
             select! {
                 biased;
+                token = renewal.next() => self.client.renew_token(token),
                 chunk = chunks.recv(), if wants_lines => match chunk {
                     Some(Ok(mut chunk)) => {
                         chunk.follow(&self.chunk);

@@ -71,6 +71,7 @@ pub(super) async fn run(address: &Endpoint, topic: &TopicName, shared: &Shared) 
             ready = share;
         }
     };
+    let mut renewal = shared.introduction.renewal();
     loop {
         let seen = pace.changes();
         follow(&mut client, &mut most);
@@ -105,6 +106,7 @@ pub(super) async fn run(address: &Endpoint, topic: &TopicName, shared: &Shared) 
         }
         select! {
             biased;
+            token = renewal.next() => client.renew_token(token),
             Some(answer) = answered.recv() => {
                 // Lower RDY before finishing a message, or the node would deliver too much.
                 follow(&mut client, &mut most);
