@@ -31,6 +31,10 @@ identity = "{namespace}"
 authorizations = [{ topic = '^{namespace}[._]', permissions = ["publish", "subscribe", "manage"] }]
 
 [[tokens]]
+subject = "renewed"
+authorizations = [{ topic = '^shop\.', permissions = ["publish", "subscribe"] }]
+
+[[tokens]]
 token = "static"
 authorizations = [{ topic = '.*', permissions = ["publish"] }]
 "#;
@@ -334,13 +338,20 @@ fn keys_count_as_issuers_write_them_and_skipped_ones_are_named() {
         with(&for_encryption, "use", json!("enc")),
         with(&broken, "y", json!("!")),
         { "kty": "oct", "k": "c2VjcmV0" },
+        { "kty": "RSA", "kid": "short", "n": encode([255; 128]), "e": "AQAB" },
+        with(&SigningKey::new("long"), "crv", json!("P-521")),
     ] });
     let node = files.with_keys(&keys.to_string()).start();
     let keys = [spiffe, padded, for_encryption];
     assert_eq!(keys.map(|key| publish(&node, &key.token(USUAL))), [200, 200, 401]);
     wait_for_log(&node, "key 'broken' is skipped: it cannot be decoded");
     wait_for_log(&node, "key number 5 is skipped: it is a shared secret");
+    wait_for_log(&node, "key 'short' is skipped: it has 1024 bits");
+    wait_for_log(&node, "key 'long' is skipped: its curve");
     assert!(!node.log().contains("'quiet'"));
+
+    let only_weak = json!({ "keys": [{ "kty": "RSA", "n": encode([255; 128]), "e": "AQAB" }] });
+    wait_for_log(&files.with_keys(&only_weak.to_string()).start(), "key number 1 is skipped");
 }
 
 #[test]
@@ -352,7 +363,7 @@ fn no_placeholder_gives_one_queue_to_two_names_or_the_nodes_topics_to_any() {
         subject = "repo:{name}"
         authorizations = [
             { topic = '^{name}[._]', channels = ['{name}'], permissions = ["subscribe"] },
-            { topic = '^{name}$', permissions = ["subscribe"] },
+            { topic = '^jobs-{name}$', permissions = ["subscribe"] },
             { topic = '^news$', channels = ['{name}'], permissions = ["subscribe"] },
         ]
         [[tokens]]
@@ -367,7 +378,8 @@ fn no_placeholder_gives_one_queue_to_two_names_or_the_nodes_topics_to_any() {
     for (subject, request, refusal) in [
         ("repo:shop", "pull?topic=shop.js.builds&channel=eu-shop", ""),
         ("repo:shop.js", "pull?topic=shop.js.builds&channel=shop.js", "an entry without placeholders"),
-        ("repo:shop.js", "pull?topic=shop.js&channel=c", ""),
+        ("repo:shop.js", "pull?topic=jobs-shop.js&channel=c", ""),
+        ("repo:jobs-shop", "pull?topic=jobs-shop.js&channel=c", "another pattern of its entry"),
         ("repo:shop-eu", "pull?topic=news&channel=shop-eu", ""),
         ("repo:shop", "pull?topic=news&channel=shop", ""),
         ("repo:shop", "pull?topic=news&channel=shop-eu", "put ^ before each placeholder"),
@@ -417,6 +429,28 @@ fn a_running_command_takes_a_renewed_token_and_keeps_it_while_the_file_is_empty(
     }
     tool.signal("TERM");
     assert_eq!(tool.end().code, Some(0));
+}
+
+#[test]
+fn open_connections_of_commands_move_to_a_renewed_token() {
+    let (files, key) = (Files::new(), SigningKey::new("1"));
+    let node = files.with_keys(&key_set(&[&key])).start();
+    let flags =
+        [format!("--nsqd-tcp-address={}", node.tcp_address()), token_file(&files.0, &key.token(USUAL))];
+    let lines = format!("--file={}", files.0.path().join("lines").display());
+    files.write("lines", &"line\n".repeat(10_000));
+    let tail = started(&["tail", "--topic=shop.a", "--channel=c"], &flags);
+    node.wait_for("shop.a", "c", "client_count", 1);
+    let publisher = started(&["pub", "shop.b", "--rate=5", &lines], &flags);
+    let stats = || ask(node.http(), &key.token(USUAL), "GET /stats?format=json", "", "").text();
+    wait::until("both are connected", || stats().matches(r#""auth_identity":"shop""#).count() == 2);
+
+    token_file(&files.0, &key.token(&json!({ "sub": "renewed" })));
+    wait::until("both have moved", || stats().matches(r#""auth_identity":"renewed""#).count() == 2);
+    for tool in [tail, publisher] {
+        tool.signal("INT");
+        assert!(!tool.end().stderr.contains("E_"));
+    }
 }
 
 #[test]

@@ -39,7 +39,7 @@ pub(super) fn covers(expression: &str, glob: &str) -> bool {
         }
 
         // A match that does not need the end of the name holds whatever follows.
-        let reached = closure(&nfa, &walk.states, walk.is_empty, false);
+        let reached = closure(&nfa, &walk.states, |look| look == Look::Start && walk.is_empty);
         if has_match(&nfa, &reached) {
             continue;
         }
@@ -49,7 +49,8 @@ pub(super) fn covers(expression: &str, glob: &str) -> bool {
         };
         match glob.as_bytes().get(walk.used) {
             // No name is empty.
-            None if walk.is_empty || has_match(&nfa, &closure(&nfa, &walk.states, false, true)) => {}
+            None if walk.is_empty
+                || has_match(&nfa, &closure(&nfa, &walk.states, |look| look == Look::End)) => {}
             None => return false,
             Some(b'*') => {
                 open.extend(NAME_BYTES.iter().map(|byte| after(*byte, walk.used)));
@@ -66,12 +67,11 @@ pub(super) fn compile(expression: &str) -> Option<NFA> {
     NFA::compiler().syntax(ascii).configure(NFA::config().utf8(false)).build(expression).ok()
 }
 
-/// The states that follow without a further byte. Of the assertions, only `^` and `$` ever hold.
+/// The states that follow without a further byte, given which assertions hold.
 pub(super) fn closure(
     nfa: &NFA,
     states: &BTreeSet<StateID>,
-    is_at_start: bool,
-    is_at_end: bool,
+    holds: impl Fn(Look) -> bool,
 ) -> BTreeSet<StateID> {
     let (mut open, mut reached) = (Vec::from_iter(states.iter().copied()), BTreeSet::new());
     while let Some(state) = open.pop() {
@@ -82,8 +82,7 @@ pub(super) fn closure(
             State::Union { alternates } => open.extend(alternates),
             State::BinaryUnion { alt1, alt2 } => open.extend([alt1, alt2]),
             State::Capture { next, .. } => open.push(*next),
-            State::Look { look: Look::Start, next } if is_at_start => open.push(*next),
-            State::Look { look: Look::End, next } if is_at_end => open.push(*next),
+            State::Look { look, next } if holds(*look) => open.push(*next),
             _ => {}
         }
     }

@@ -24,38 +24,45 @@ enum Progress {
 #[must_use]
 pub fn overlap(one: &str, other: &str, unless: &str) -> bool {
     let [Some(one), Some(other), Some(unless)] = [one, other, unless].map(compile) else { return false };
-    let first = [&one, &other, &unless].map(|nfa| Progress::of(nfa, &[nfa.start_unanchored()].into(), true));
+    let first = [&one, &other, &unless].map(|nfa| Progress::In([nfa.start_unanchored()].into()));
     // Most bytes are alike to all three, and one of each kind stands for the rest.
     let kind = |byte: u8| [&one, &other, &unless].map(|nfa| nfa.byte_classes().get(byte));
     let bytes = BTreeMap::from_iter(NAME_BYTES.iter().map(|byte| (kind(*byte), *byte)));
 
-    let (mut open, mut seen) = (VecDeque::from([first]), BTreeSet::new());
-    while let Some([in_one, in_other, in_unless]) = open.pop_front().filter(|_| seen.len() < WALKS_MAX) {
+    let (mut open, mut seen) = (VecDeque::from([(first, None)]), BTreeSet::new());
+    while let Some(([in_one, in_other, in_unless], last)) =
+        open.pop_front().filter(|_| seen.len() < WALKS_MAX)
+    {
         for &byte in bytes.values() {
-            let next =
-                [in_one.after(&one, byte), in_other.after(&other, byte), in_unless.after(&unless, byte)];
+            let next = [(&in_one, &one), (&in_other, &other), (&in_unless, &unless)];
+            let next = next.map(|(progress, nfa)| progress.after(nfa, last, byte));
+            // Of the byte before them, assertions ask only whether it belongs to a word.
+            let last = Some(if byte.is_ascii_alphanumeric() || byte == b'_' { b'a' } else { b'.' });
             let [in_one, in_other, in_unless] = &next;
-            if in_one.is_over() || in_other.is_over() || !seen.insert(next.clone()) {
+            if in_one.is_over() || in_other.is_over() || !seen.insert((next.clone(), last)) {
                 continue;
             }
-            if in_one.may_end(&one) && in_other.may_end(&other) && !in_unless.may_end(&unless) {
+            if in_one.may_end(&one, last)
+                && in_other.may_end(&other, last)
+                && !in_unless.may_end(&unless, last)
+            {
                 return true;
             }
-            open.push_back(next);
+            open.push_back((next, last));
         }
     }
     false
 }
 
 impl Progress {
-    fn of(nfa: &NFA, states: &BTreeSet<StateID>, is_at_start: bool) -> Self {
-        let reached = closure(nfa, states, is_at_start, false);
-        if has_match(nfa, &reached) { Self::Matched } else { Self::In(reached) }
-    }
-
-    fn after(&self, nfa: &NFA, byte: u8) -> Self {
+    /// With `byte` behind the `last` one.
+    fn after(&self, nfa: &NFA, last: Option<u8>, byte: u8) -> Self {
         let Self::In(states) = self else { return Self::Matched };
-        Self::of(nfa, &states.iter().filter_map(|state| step(nfa.state(*state), byte)).collect(), false)
+        let reached = between(nfa, states, last, Some(byte));
+        if has_match(nfa, &reached) {
+            return Self::Matched;
+        }
+        Self::In(reached.iter().filter_map(|state| step(nfa.state(*state), byte)).collect())
     }
 
     fn is_over(&self) -> bool {
@@ -63,10 +70,16 @@ impl Progress {
     }
 
     /// Whether it matches a name that ends here.
-    fn may_end(&self, nfa: &NFA) -> bool {
+    fn may_end(&self, nfa: &NFA, last: Option<u8>) -> bool {
         let Self::In(states) = self else { return true };
-        has_match(nfa, &closure(nfa, states, false, true))
+        has_match(nfa, &between(nfa, states, last, None))
     }
+}
+
+/// The states that follow between two bytes. `None` is the beginning or the end of the name.
+fn between(nfa: &NFA, states: &BTreeSet<StateID>, last: Option<u8>, next: Option<u8>) -> BTreeSet<StateID> {
+    let around = Vec::from_iter(last.into_iter().chain(next));
+    closure(nfa, states, |look| nfa.look_matcher().matches(look, &around, usize::from(last.is_some())))
 }
 
 #[cfg(test)]
@@ -83,6 +96,8 @@ mod tests {
             (r"-shop$", r"-eu-shop$", "^$", true),
             (r"^(news|a\..*)$", r"^(news|b\..*)$", "^news$", false),
             (r"^(news|a.*)$", r"^(news|ab.*)$", "^news$", true),
+            (r"^shop\b", r"^shop-eu\b", "^$", true),
+            (r"^shop\b", r"^shop_eu\b", "^$", false),
             (r"(", r"", "^$", false),
         ] {
             assert_eq!(overlap(one, other, unless), expected, "{one} and {other}");

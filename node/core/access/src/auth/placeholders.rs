@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `^{name}` | any two of which one begins with the other | the pattern is [`delimited`] for all |
 //! | `^{name}[._]` | `shop` and `shop.js` | the longer name, which [`contains_rival`], gets nothing from it |
+//! | `^{name}$` and `^{name}-dlq$` | `shop` and `shop-dlq` | the same, for the patterns that are [`neighbours`] |
 //!
 //! What a pattern matches whatever the name, as `news` in `^(news|{name})$`, is shared on purpose.
 
@@ -13,6 +14,8 @@ use bruit_wire::auth::overlap;
 pub(super) const NAME: &str = "[A-Za-z0-9._-]+";
 /// An expression that matches nothing.
 const NOTHING: &str = "(?:$.)";
+/// A name that is nobody's.
+const STRANGER: &str = "q0zq";
 /// What follows a name that nothing else ends.
 const END: &str = "(?:$|[._#])";
 
@@ -53,11 +56,40 @@ pub(super) fn delimited(pattern: &str, name: &str) -> String {
     least.unwrap_or_else(|| between("^", END))
 }
 
-/// Whether a part of what `name` stands for, up to or after a separator, would get some of the same queues.
-pub(super) fn contains_rival(pattern: &str, (name, value): Binding<'_>, bindings: &[Binding<'_>]) -> bool {
+/// Those `others` of an entry's patterns that are meant for other queues than `pattern`, as one expression.
+///
+/// Two patterns that overlap for any two names, as `^{name}\.` and `\.{name}$` do, share their queues on purpose.
+pub(super) fn neighbours<'a>(pattern: &str, others: impl Iterator<Item = &'a str>) -> Option<String> {
+    let (own, shared) = (put_all(pattern, "z"), without_names(pattern));
+    let apart =
+        others.filter(|other| *other != pattern && !overlap(&own, &put_all(other, STRANGER), &shared));
+    apart.map(|other| format!("(?:{other})")).reduce(|all, other| format!("{all}|{other}"))
+}
+
+/// Whether another name would get some of the same queues from the pattern's [`neighbours`].
+pub(super) fn meets_neighbour(
+    pattern: &str,
+    neighbours: &str,
+    binding: Binding<'_>,
+    bindings: &[Binding<'_>],
+) -> bool {
     let own = fill(pattern, bindings, regex::escape);
-    let shared = fill(&put(pattern, name, NOTHING), bindings, regex::escape);
-    let with = |part| put(pattern, name, &regex::escape(part));
+    // As the name `shared` does with `^{name}\.` beside `^shared\.{name}$`.
+    let has_everybodys =
+        overlap(&own, &put_all(neighbours, STRANGER), &without_names(&format!("{pattern}|{neighbours}")));
+    has_everybodys || part_overlaps(pattern, neighbours, binding, bindings)
+}
+
+/// Whether a part of what `name` stands for, up to or after a separator, would get some of the same queues.
+pub(super) fn contains_rival(pattern: &str, binding: Binding<'_>, bindings: &[Binding<'_>]) -> bool {
+    part_overlaps(pattern, pattern, binding, bindings)
+}
+
+/// The same, where that part fills the `rivals` pattern.
+fn part_overlaps(pattern: &str, rivals: &str, (name, value): Binding<'_>, bindings: &[Binding<'_>]) -> bool {
+    let own = fill(pattern, bindings, regex::escape);
+    let shared = fill(&put(&format!("(?:{pattern})|{rivals}"), name, NOTHING), bindings, regex::escape);
+    let with = |part| put(rivals, name, &regex::escape(part));
 
     value.match_indices(['.', '_', '-']).any(|(at, _)| {
         let (head, tail) = (&value[..at], &value[at + 1..]);
@@ -82,12 +114,31 @@ mod tests {
     }
 
     #[test]
+    fn a_name_meets_a_neighbour_only_where_that_is_not_the_patterns_purpose() {
+        for (pattern, other, value, expected) in [
+            (r"^{n}$", r"^{n}-dlq$", "shop-dlq", true),
+            (r"^{n}$", r"^{n}-dlq$", "shop-eu", false),
+            (r"^{n}-dlq$", r"^{n}$", "shop", false),
+            (r"^{n}\.", r"^shared\.{n}$", "shared", true),
+            (r"^{n}\.", r"^shared\.{n}$", "shop", false),
+            (r"^shared\.{n}$", r"^{n}\.", "shop", false),
+            (r"^{n}\.", r"\.{n}$", "shop-eu", false),
+            (r"^{n}\.", r"^(shop\.news|{n}-x)$", "shop", false),
+        ] {
+            let meets = |others: String| meets_neighbour(pattern, &others, ("n", value), &[("n", value)]);
+            let neighbours = neighbours(pattern, [pattern, other].into_iter());
+            assert_eq!(neighbours.is_some_and(meets), expected, "{pattern} {other} {value}");
+        }
+    }
+
+    #[test]
     fn a_name_has_a_rival_only_if_it_contains_the_patterns_separator() {
         for (pattern, value, expected) in [
             (r"^{n}[._]", "shop.js", true),
             (r"^{n}[._]", "shop-eu", false),
             (r"^{n}[._]", "shop", false),
             (r"^{n}$", "shop.js", false),
+            (r"^{n}\b", "shop-eu", true),
             (r"^{n}-jobs$", "shop-eu", false),
             (r"^{n}-", "shop-eu", true),
             (r"-{n}$", "shop-eu", true),

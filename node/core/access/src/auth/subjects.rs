@@ -12,7 +12,9 @@ use bruit_wire::auth::{Authorization, ERRORS, EVENTS, Grant, Pattern, Scope};
 use regex::Regex;
 use serde::{Deserialize, Deserializer, de};
 
-use super::placeholders::{Binding, NAME, contains_rival, delimited, fill, placeholders, without_names};
+use super::placeholders::{
+    Binding, NAME, contains_rival, delimited, fill, meets_neighbour, neighbours, placeholders, without_names,
+};
 
 const SUBJECT_MAX: usize = 512;
 
@@ -21,6 +23,8 @@ const LOOSE: &str = "A pattern in --auth-tokens-file would give one queue to two
                      each placeholder, and $ or a separator such as [._] behind it";
 const RIVAL: &str = "A pattern in --auth-tokens-file is withheld, since this subject's name contains its separator, and a \
                      shorter name has the same queues: give the subject an entry without placeholders";
+const NEIGHBOUR: &str = "A pattern in --auth-tokens-file is withheld, since another pattern of its entry gives the same \
+                         queues to another name: give the subject an entry without placeholders";
 const OWN_TOPICS: &str =
     "No placeholder in --auth-tokens-file gives bruit.events or bruit.errors: name them in an entry";
 
@@ -44,6 +48,9 @@ pub(super) struct Allowed {
     /// Whether a placeholder has been [`delimited`].
     #[serde(skip)]
     was_loose: bool,
+    /// The [`neighbours`] of its topic.
+    #[serde(skip)]
+    neighbours: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -167,28 +174,34 @@ impl Allowed {
     /// Without what belongs to another name, or to the nodes.
     fn kept_apart(&self, bindings: &[Binding<'_>]) -> Result<Authorization, String> {
         let mut why = self.was_loose.then_some(LOOSE);
-        let mut pattern = |template: &Template, exempt: &[String]| {
+        let mut pattern = |template: &Template, exempt: &[String], neighbours: Option<&str>| {
             // First, since it limits the length of a name.
             let whole = template.pattern(bindings)?;
             let Some(text) = template.text() else { return Ok(whole) };
             let mut decisive = bindings.iter().filter(|(name, _)| {
                 placeholders(text).any(|it| it == *name) && !exempt.iter().any(|it| it == name)
             });
-            if !decisive.any(|binding| contains_rival(text, *binding, bindings)) {
+            let Some(reason) = decisive.find_map(|&binding| match contains_rival(text, binding, bindings) {
+                true => Some(RIVAL),
+                false => {
+                    neighbours.filter(|it| meets_neighbour(text, it, binding, bindings)).and(Some(NEIGHBOUR))
+                }
+            }) else {
                 return Ok(whole);
-            }
-            why = Some(RIVAL);
+            };
+            why = Some(reason);
             Pattern::new(&without_names(text)).map_err(|error| error.to_string())
         };
 
-        let (topic, topic_names) = (pattern(&self.topic, &[])?, self.topic_names());
+        let (topic, topic_names) =
+            (pattern(&self.topic, &[], self.neighbours.as_deref())?, self.topic_names());
         let is_by_name = |own: &&str| {
             let is_written = |text| Pattern::new(&without_names(text)).is_ok_and(|it| it.matches(own));
             topic.matches(own) && self.topic.text().is_some_and(|text| !is_written(text))
         };
         let without = Vec::from_iter([EVENTS, ERRORS].into_iter().filter(is_by_name));
 
-        let authorization = self.with(topic, |channel| pattern(channel, &topic_names))?;
+        let authorization = self.with(topic, |channel| pattern(channel, &topic_names, None))?;
         Ok(match if without.is_empty() { why } else { Some(OWN_TOPICS) } {
             Some(why) => authorization.narrowed(without, why),
             None => authorization,
@@ -253,6 +266,13 @@ impl SubjectEntry {
         let changes = rights.authorizations.iter_mut().flat_map(Allowed::delimit);
         let warning = |(loose, tight)| format!("'{loose}' counts as '{tight}' for {subject}. {LOOSE}");
         let warnings = changes.map(warning).collect();
+
+        let topics =
+            Vec::from_iter(rights.authorizations.iter().filter_map(|it| it.topic.text()).map(str::to_owned));
+        for allowed in &mut rights.authorizations {
+            allowed.neighbours =
+                allowed.topic.text().and_then(|it| neighbours(it, topics.iter().map(String::as_str)));
+        }
         Ok((Self { subject: matcher, ends: ends_of(subject), rights, warnings }, sample))
     }
 

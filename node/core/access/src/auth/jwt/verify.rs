@@ -5,7 +5,7 @@ use jsonwebtoken::{
     dangerous::insecure_decode_claims,
     decode, decode_header,
     errors::ErrorKind,
-    jwk::{Jwk, KeyAlgorithm},
+    jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyAlgorithm},
 };
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::Value;
@@ -116,12 +116,14 @@ impl KeySet {
             format!("it is not a JSON Web Key Set, which begins with {{\"keys\": (line {mistake})")
         })?;
 
-        let mut set = Self::default();
+        let (mut set, mut has_public_key) = (Self::default(), false);
         for (position, key) in written.keys.into_iter().enumerate() {
             let name = key["kid"]
                 .as_str()
                 .map_or_else(|| format!("number {}", position + 1), |id| Quoted::new(id).to_string());
-            match signing_key(key) {
+            let key = signing_key(key);
+            has_public_key |= matches!(key, Ok(Some(_)));
+            match key.and_then(|key| key.map(supported).transpose()) {
                 Ok(key) => set.keys.extend(key),
                 Err(why) if set.skipped.len() < KEYS_MAX => {
                     set.skipped.push(format!("the issuer's key {name} is skipped: {why}"))
@@ -130,6 +132,8 @@ impl KeySet {
             }
         }
         match set.len() {
+            // Earlier releases start with such a set. The node then reports that it can verify nobody.
+            0 if has_public_key => Ok(set),
             0 => {
                 let first = set.skipped.first().map(|it| format!("; {it}")).unwrap_or_default();
                 Err(format!("it has no public key for RSA, P-256, P-384 or Ed25519 signatures{first}"))
@@ -166,6 +170,25 @@ fn signing_key(mut written: Value) -> Result<Option<Jwk>, String> {
         Ok(decoded) if decoded.family() == AlgorithmFamily::Hmac => Err("it is a shared secret".to_owned()),
         Ok(_) => Ok(Some(key)),
         Err(error) => Err(format!("it cannot be decoded: {}", Quoted::new(&error.to_string()))),
+    }
+}
+
+/// Refuse a key with which no signature would ever be accepted.
+fn supported(key: Jwk) -> Result<Jwk, String> {
+    match &key.algorithm {
+        AlgorithmParameters::RSA(rsa) => {
+            // Base64 has six bits a character. Some issuers put a zero byte first.
+            let bits = rsa.n.len() * 6 / 8 * 8;
+            if (2048..=8192 + 8).contains(&bits) {
+                Ok(key)
+            } else {
+                Err(format!("it has {bits} bits, not 2048 to 8192"))
+            }
+        }
+        AlgorithmParameters::EllipticCurve(ec) if ec.curve == EllipticCurve::P521 => {
+            Err("its curve is P-521, not P-256 or P-384".to_owned())
+        }
+        _ => Ok(key),
     }
 }
 
