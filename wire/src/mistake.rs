@@ -30,7 +30,15 @@ pub struct Mistake {
 impl Mistake {
     /// The `text` is not TOML. `span` and `message` are the parser's.
     pub fn not_toml(text: &str, span: Option<Range<usize>>, message: &str) -> Self {
-        Self::of_syntax("TOML", text, line_at(text, span.unwrap_or_default().start), message)
+        let start = span.unwrap_or_default().start;
+        // The parser takes `30s` and `10.0.0.1:4152` for numbers, and a word that begins with t or f for a boolean.
+        let is_unquoted = ["float", "integer", "boolean", "number"].iter().any(|it| message.contains(it));
+        let hint = match message.contains("escape") {
+            true => ". Put text with a backslash in single quotes",
+            false if is_unquoted => ". Put text in quotes",
+            false => "",
+        };
+        Self::of_syntax("TOML", text, line_at(text, start), &format!("{}{hint}", message.trim_end()))
     }
 
     /// The `text` is TOML, but a key or value is not what its reader expects.

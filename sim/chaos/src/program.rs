@@ -214,6 +214,6 @@ mod tests {
     fn only_lines_that_a_later_exit_writes_again_are_left_out() {
         assert_eq!(without_rewritten("a\nb\na\nb\nb\n", &[0..4, 4..10]), "a\nb\nb\n");
         assert_eq!(without_rewritten("a\nb\nb\nc\n", &[2..4, 6..8]), "a\nb\nb\nc\n");
-        assert_eq!(without_rewritten("a\n", &[0..4, 4..2]), "a\n");
+        assert_eq!(without_rewritten("a\n", &[0..4, Range { start: 4, end: 2 }]), "a\n");
     }
 }

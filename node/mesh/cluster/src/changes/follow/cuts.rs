@@ -41,7 +41,7 @@ pub(super) fn catch_up(changes: &Arc<Changes>, log: &Arc<Topic>, name: &Name) {
         dropped += cut(log, name, boundary.id.verb, &numbers, &seen);
         if dropped > 0 {
             tracing::info!(
-                "a user has {} while {} was away: {dropped} messages dropped",
+                "a user has {} while {} was away: {dropped} messages dropped, by command or by policy",
                 described(name, boundary.id.verb),
                 core.hosts.label(owner)
             );
