@@ -24,7 +24,7 @@ use crate::{
     message::{Message, TIMEOUT, publish_timeout, requeue_ms},
     observer::Observer,
     outside::KEY_HEADER,
-    plan::{Consumer, KEY_BYTES, Producer, Protocol},
+    plan::{Consumer, Intensity, KEY_BYTES, Producer, Protocol},
     posting::post_all,
     pulling::pull_at,
     refusals::{Attempt, Refusals, Refused},
@@ -48,6 +48,10 @@ const DEFERRED_BATCH_MAX: usize = 1000;
 /// The same over HTTP, where each one waits for the answer to the one before.
 const POSTED_BATCH_MAX: usize = 20;
 
+/// The messages that `jobs` publishes twice in one batch, so that two workers have them at once. They are done before the program
+/// is stopped, where a copy could make up for a lost job.
+const TWINS: [usize; 2] = [1, 2];
+
 /// The numbers of a producer's messages that it has yet to publish.
 #[derive(Default)]
 struct Outbox {
@@ -62,6 +66,8 @@ struct Outbox {
     picked: Option<usize>,
     /// Those that were picked before it.
     repeated: BTreeSet<usize>,
+    /// Whether it publishes the [`TWINS`] twice.
+    has_twins: bool,
 }
 
 impl Outbox {
@@ -90,6 +96,12 @@ impl Outbox {
             }
             self.again.remove(&number);
             self.next = self.next.max(number + 1);
+            let with_twin = bytes + body.len() + 4 + self.key_bytes;
+            if self.has_twins && TWINS.contains(&number) && 4 + with_twin <= largest {
+                bytes = with_twin;
+                numbers.push(number);
+                bodies.push(body.clone().into_bytes());
+            }
             numbers.push(number);
             bodies.push(body.into_bytes());
         }
@@ -165,6 +177,8 @@ async fn produce_steadily(
             let (mut ticks, mut numbers, mut bodies) = (turn.lock().await, Vec::new(), Vec::new());
             while numbers.is_empty() {
                 ticks.tick().await;
+                let has_twins = wants_twins(board, producer);
+                outbox.lock().has_twins = has_twins;
                 let due = (began.elapsed().as_millis() as f64 * per_ms) as usize;
                 (numbers, bodies) =
                     outbox.lock().take(producer, due.min(board.plan.most_messages_of(producer)));
@@ -214,6 +228,15 @@ async fn produce_steadily(
         }
     };
     try_join_all(board.plan.entrances_of(producer).into_iter().map(publish_at)).await.map(drop)
+}
+
+/// Only the user's worker meets them. A test suite that ends by itself may count its messages.
+fn wants_twins(board: &Board, producer: &Producer) -> bool {
+    let is_of_jobs = board.plan.random == Some(Intensity::Jobs) && matches!(producer.protocol, Protocol::Nsq);
+    is_of_jobs && {
+        let outside = &board.ledger.lock().outside;
+        !outside.consumed.is_empty() && !outside.ends_itself
+    }
 }
 
 /// Put a header block with its key before each body.

@@ -336,6 +336,7 @@ mod tests {
             channels: None,
             permissions: vec!["publish".into()],
             was_loose: false,
+            neighbours: None,
         };
         let rights = Rights {
             identity: identity.into(),
