@@ -367,6 +367,12 @@ fn no_placeholder_gives_one_queue_to_two_names_or_the_nodes_topics_to_any() {
             { topic = '^news$', channels = ['{name}'], permissions = ["subscribe"] },
         ]
         [[tokens]]
+        subject = "app:{name}"
+        authorizations = [
+            { topic = '^{name}$', permissions = ["subscribe"] },
+            { topic = '^{name}-dlq$', permissions = ["subscribe"] },
+        ]
+        [[tokens]]
         subject = "admin:{name}"
         authorizations = [{ topic = '^(bruit\.events$|{name}\.)', permissions = ["subscribe"] }]
     "#;
@@ -379,7 +385,9 @@ fn no_placeholder_gives_one_queue_to_two_names_or_the_nodes_topics_to_any() {
         ("repo:shop", "pull?topic=shop.js.builds&channel=eu-shop", ""),
         ("repo:shop.js", "pull?topic=shop.js.builds&channel=shop.js", "an entry without placeholders"),
         ("repo:shop.js", "pull?topic=jobs-shop.js&channel=c", ""),
-        ("repo:jobs-shop", "pull?topic=jobs-shop.js&channel=c", "another pattern of its entry"),
+        ("app:shop", "pull?topic=shop-dlq&channel=c", ""),
+        ("app:shop-dlq", "pull?topic=shop-dlq&channel=c", "another pattern of its entry"),
+        ("app:shop-eu", "pull?topic=shop-eu&channel=c", ""),
         ("repo:shop-eu", "pull?topic=news&channel=shop-eu", ""),
         ("repo:shop", "pull?topic=news&channel=shop", ""),
         ("repo:shop", "pull?topic=news&channel=shop-eu", "put ^ before each placeholder"),

@@ -90,6 +90,9 @@ impl Introduction {
     pub(crate) async fn connect(&self, address: &Endpoint) -> anyhow::Result<Connection> {
         let mut introduction = self.in_full();
         introduction.fields.extend(node::expected_at(address).map(|id| ("mesh_of".to_owned(), id.into())));
+        introduction
+            .fields
+            .extend(self.access.token_file.is_some().then(|| ("reauth".to_owned(), true.into())));
         let opened = Connection::open(self.access.dialer(), address, &introduction).await;
         opened.inspect(|_| node::note_connected(address)).map_err(|error| {
             let text = error.to_string();
