@@ -13,6 +13,7 @@ use bruit_tests::{
     libraries,
     mesh::secret_file,
     needs::{Need, lacks},
+    pull::receipt,
     tree, wait,
 };
 
@@ -315,6 +316,38 @@ fn a_worker_is_counted_once_in_a_failover() {
     mesh[1].kill();
     wait::until("the failover", || mesh[0].http().get("/mesh/copies").text().contains("\"handed_out\":true"));
     assert_eq!(taken(&mesh), 1);
+}
+
+#[test]
+fn what_was_finished_in_a_failover_is_not_counted_again_by_its_owner() {
+    let mut mesh = Mesh::start(2);
+    mesh[0].http().post_ok("/declare?topic=t&channel=c", "");
+    mesh[1].http().post_ok("/mpub?topic=t", "1\n2\n3");
+    let tile = |mesh: &Mesh| {
+        mesh[0].http().get("/ui/data?fresh=1&queues=t/c").json()["tiles"]["queues"]["t/c"].clone()
+    };
+    let finish_one = |mesh: &Mesh| {
+        let pulled = mesh[0].http().post("/pull?topic=t&channel=c&wait=30s", "").json();
+        mesh[0]
+            .http()
+            .post_ok(&format!("/ack?topic=t&channel=c&receipt={}", receipt(&pulled["messages"][0])), "");
+    };
+    wait::until("they are copied", || mesh[0].http().get("/mesh/copies").text().contains("\"messages\":3"));
+    mesh[1].kill();
+    let is_served = |mesh: &Mesh| mesh[0].http().get("/mesh/copies").text().contains("\"handed_out\":true");
+    wait::until("the failover", || is_served(&mesh));
+    finish_one(&mesh);
+    wait::until("it is counted", || tile(&mesh)["counts"].as_object().is_some_and(|it| it.len() == 1));
+
+    mesh[1].start_again();
+    wait::until("the owner has taken over", || !is_served(&mesh) && tile(&mesh)["waiting"] == 2);
+    assert_eq!(tile(&mesh)["counts"], serde_json::json!({}));
+    finish_one(&mesh);
+    wait::until("its own are counted", || {
+        tile(&mesh)["counts"]
+            .as_object()
+            .is_some_and(|it| it.values().map(|count| count.as_u64()).eq([Some(1)]))
+    });
 }
 
 #[test]

@@ -102,6 +102,8 @@ struct ChannelCore {
     deleted: bool,
     /// See [`Channel::missed`].
     missed: u64,
+    /// See [`Channel::finished_elsewhere`].
+    finished_elsewhere: u64,
     /// How many damaged messages lay behind the cursor when that was last counted.
     passed_damaged: u64,
     known_replays: KnownReplays,
@@ -154,6 +156,7 @@ impl Channel {
             allowance: None,
             deleted: false,
             missed: 0,
+            finished_elsewhere: 0,
             passed_damaged: 0,
             known_replays: KnownReplays::default(),
             resumed,

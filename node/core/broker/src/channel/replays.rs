@@ -33,7 +33,13 @@ impl Channel {
         for (cause, ranges) in dead {
             self.remove_locked(&mut state, &ranges.intersection(&finished), Some(*cause));
         }
-        self.remove_locked(&mut state, &without(&finished, dead), None);
+        state.finished_elsewhere += self.remove_locked(&mut state, &without(&finished, dead), None);
+    }
+
+    /// The part of its `finish_count` that another node has finished in a failover, and counted there.
+    #[doc(hidden)]
+    pub fn finished_elsewhere(&self) -> u64 {
+        self.state.lock().finished_elsewhere
     }
 
     /// Note a replay, under the same lock as its messages are queued. A copy then never has the id without the messages.

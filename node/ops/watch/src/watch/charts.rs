@@ -156,6 +156,17 @@ impl Charts {
         (first..=last).map(|quarter| u64::from(counts[(quarter % QUARTERS) as usize])).sum()
     }
 
+    /// Add the past of a channel whose failover has `ended` to that of this node's own, or the outage would vanish from the charts.
+    /// Its counts are not passed on, since a wall remembers those.
+    pub(super) fn pass_on(&mut self, ended: u64, heir: u64) {
+        for measure in [Measure::Finished, Measure::Waiting, Measure::Failed, Measure::Died] {
+            if let Some(past) = self.series.remove(&(ended, measure)) {
+                let own = self.series.entry((heir, measure)).or_insert_with(|| Series::new(self.step));
+                own.add_past(past, self.step);
+            }
+        }
+    }
+
     /// End the step: forget queues that are gone and, if there are too many, those that have not moved for longest.
     pub(crate) fn end(&mut self) {
         let step = self.step;
@@ -242,6 +253,17 @@ impl Series {
         series
     }
 
+    /// Add what another series had before this `step`.
+    fn add_past(&mut self, mut past: Self, step: u64) {
+        self.note(step, self.fine(self.end).into());
+        past.note(step, 0.0);
+        let add = |own: &mut u16, more: &u16| *own = pack(f64::from(unpack(*own) + unpack(*more)));
+        // Both end with the same step, so their slots stand for the same times.
+        self.fine.iter_mut().zip(past.fine.iter()).for_each(|(own, more)| add(own, more));
+        self.coarse.iter_mut().zip(past.coarse.iter()).for_each(|(own, more)| add(own, more));
+        self.began = self.began.min(past.began);
+    }
+
     /// The points of a chart that ends with the step `until`.
     pub(super) fn points(&self, range: ChartRange, until: u64) -> Vec<f32> {
         let (count, width) = range.points();
@@ -324,6 +346,20 @@ mod tests {
 
     fn near(found: f32, wanted: f32) -> bool {
         (found - wanted).abs() <= wanted * 0.004
+    }
+
+    #[test]
+    fn the_past_of_a_failover_is_added_to_the_own_channel() {
+        for (own, expected) in [(0.0, [0.0, 8.0, 8.0, 0.0]), (2.0, [0.0, 8.0, 10.0, 2.0])] {
+            let mut charts = noted([(1, 8.0)]);
+            charts.begin(NOON + 2 * STEP_MS);
+            charts.note(9, Measure::Waiting, own);
+            charts.begin(NOON + 3 * STEP_MS);
+            charts.pass_on(7, 9);
+            let read =
+                |number| charts.read(number, Measure::Waiting, ChartRange::Minutes, NOON / STEP_MS + 3);
+            assert_eq!((&read(9)[56..], read(7).len()), (&expected[..], 0));
+        }
     }
 
     #[test]

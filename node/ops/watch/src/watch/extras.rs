@@ -151,7 +151,12 @@ impl Watch {
         } else {
             let channel = log.channel(channel)?;
             let stats = channel.stats();
-            (channel.number(), Measure::Finished, stats.finish_count, stats.depth)
+            (
+                channel.number(),
+                Measure::Finished,
+                stats.finish_count.saturating_sub(channel.finished_elsewhere()),
+                stats.depth,
+            )
         };
 
         // A measurement replaces the rates under this lock, so each message is in the charts or beyond the last total.

@@ -1,8 +1,9 @@
 //! Samples all queues every ten seconds, for rates and charts.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bruit_broker::{Channel, ChannelStats, Topic, is_dead_letter_channel};
+use bruit_pull::Queue;
 use tokio::time::Instant;
 
 use super::{
@@ -45,6 +46,13 @@ impl Watch {
             next.count_relayed(&old, node.bits(), total);
         }
         noted.push((BACKLOG, Measure::Waiting, (waiting - dead) as f64));
+        next.taken_over = self.taken_over_channels();
+        let ended = old.taken_over.iter().filter(|(number, _)| !next.taken_over.contains_key(number));
+        let own = |queue: &Queue| {
+            Some(self.broker.topic(queue.topic.as_str())?.channel(queue.channel.as_str())?.number())
+        };
+        let heirs = Vec::from_iter(ended.filter_map(|(number, queue)| Some((*number, own(queue)?))));
+
         let mut charts = self.charts.lock();
         let sums = [
             (Measure::Published, next.published_per_s),
@@ -58,11 +66,22 @@ impl Watch {
                 charts.count(number, measure, next.messages_at(value));
             }
         }
+        heirs.into_iter().for_each(|(ended, heir)| charts.pass_on(ended, heir));
         charts.end();
         *self.rates.lock() = Arc::new(next);
         drop(charts);
         *self.active.lock() = None;
         self.callers.measure();
+    }
+
+    fn taken_over_channels(&self) -> BTreeMap<u64, Queue> {
+        let named = |channel: Arc<Channel>| {
+            (
+                channel.number(),
+                Queue { topic: channel.topic_key().name().clone(), channel: channel.name().clone() },
+            )
+        };
+        self.taken_over().flat_map(|topic| topic.channels()).map(named).collect()
     }
 
     /// Sample a topic and its channels, and return their total depth and the dead letters in that.
@@ -77,9 +96,11 @@ impl Watch {
         next.find_oldest(old, topic, None, (depth > 0).then(|| topic.unseen_from())).await;
         let (mut waiting, mut dead) = (depth, 0);
         for channel in topic.channels() {
-            let (number, stats) = (channel.number(), channel.stats());
-            next.count(old, number, left(&stats), is_taken_over);
-            let (done, died) = next.count_outcomes(old, number, (stats.finish_count, stats.dead_count));
+            let (number, elsewhere, stats) =
+                (channel.number(), channel.finished_elsewhere(), channel.stats());
+            next.count(old, number, left(&stats).saturating_sub(elsewhere), is_taken_over);
+            let finished = stats.finish_count.saturating_sub(elsewhere);
+            let (done, died) = next.count_outcomes(old, number, (finished, stats.dead_count));
             noted.push((number, Measure::Finished, done));
             noted.push((number, Measure::Died, died));
             noted.push((number, Measure::Waiting, stats.depth as f64));

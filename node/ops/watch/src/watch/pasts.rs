@@ -142,7 +142,10 @@ impl Record {
         let (sums, backlog, queues) = Default::default();
         let mut past = Past { life, whole_from_ms, sums, backlog, queues };
         for (queue, series) in self.queues.iter().filter(|(queue, _)| is_shown(queue)) {
-            let [rates, waited] = series.each_ref().map(|it| it.ended().points(wanted.range, wanted.until));
+            let [rates, mut waited] =
+                series.each_ref().map(|it| it.ended().points(wanted.range, wanted.until));
+            // The last point is what waits now, which a replica may have taken over.
+            waited.last_mut().into_iter().for_each(|now| *now = 0.0);
             let (topic, channel) = split_queue(queue);
             add_series(
                 if channel.is_empty() { &mut past.sums.published } else { &mut past.sums.finished },
@@ -206,6 +209,7 @@ mod tests {
             [9.0, 4.0, 18.0, 16.0]
         );
         assert!(!past.queues.contains_key("other"));
+        assert_eq!(pasts.read(&query(2), |_| true, |_| true)[0].queues["t/c"].waited[58..], [16.0, 0.0]);
         assert_eq!(pasts.read(&query(4), |_| true, |queue| queue != "other")[0].sums.published[57], 8.0);
     }
 

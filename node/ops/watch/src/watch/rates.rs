@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bruit_pull::Queue;
 use tokio::time::Instant;
 
 /// What the last measurement found, by the numbers of topics and channels.
@@ -36,6 +37,8 @@ pub(super) struct Rates {
     pub(super) oldest: BTreeMap<u64, (u64, u64)>,
     /// Whether each channel that ever had consumers has some.
     pub(super) presence: BTreeMap<u64, Presence>,
+    /// The channels that this node serves for absent owners.
+    pub(super) taken_over: BTreeMap<u64, Queue>,
     /// Space left on the disk of the journal.
     pub(super) free_bytes: Option<u64>,
     /// Space that all files take there.

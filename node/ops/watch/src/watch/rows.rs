@@ -468,6 +468,15 @@ impl ChannelRow {
                 Entry::Occupied(mut known) => {
                     self.consumers -= u64::from(self.consumers > 1);
                     detail.failing = detail.failing.saturating_sub(u64::from(known.get().fails && row.fails));
+                    // The flow shows it only at the node where more is consumed.
+                    let both = detail
+                        .places
+                        .iter_mut()
+                        .filter(|it| it.consumers > 0 && [&row.node, &known.get().node].contains(&&it.host));
+                    let rate = |place: &Place| place.consumed_per_s.unwrap_or_default();
+                    if let Some(idler) = both.min_by(|one, other| rate(one).total_cmp(&rate(other))) {
+                        idler.consumers -= 1;
+                    }
                     known.get_mut().add(&row);
                 }
             }
