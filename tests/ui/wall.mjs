@@ -39,7 +39,7 @@ await run(async () => {
   await first.publish('texts', 7, ADMIN)
   await second.post('messages/finish?topic=calls&channel=other&to=now', '', ADMIN)
 
-  const place = 'wall?show=calls,calls/billing,calls/other,texts,<b>typo'
+  const place = 'wall?show=calls,calls/billing,calls/other,texts,<b>typo&range=24h'
   const timezoneId = noonZone()
   const page = await open(first, place, { viewport: TV, timezoneId })
   const asked = page.waitForRequest(/since=/)
@@ -50,6 +50,7 @@ await run(async () => {
   await shows(page, '.tile', /^callstoday, partial≥ 1,234.*waiting1,234/)
   await shows(page, '.tile', /^calls\/billing.*waiting1,234/)
   await shows(page, '.tile', '<b>typoNo node that responds has this.')
+  await shows(page, 'footer', 'not understood: range')
   assert.equal(await page.locator('nav, button, a').count(), 0)
   await until('the count is in the charts too', async () => (await first.get('ui/data?queues=calls', ADMIN)).tiles.queues.calls.rates.some(Boolean))
   await examine(page, 'wall')
@@ -93,7 +94,7 @@ await run(async () => {
   await page.getByRole('heading', { name: 'Flow' }).waitFor()
   await page.keyboard.press('f')
   await until('the key opens the wall', () => page.url().endsWith('#/wall?show=calls'))
-  await page.goto(`http://${first.http}/ui/#/wall`)
+  await page.goto(`http://${first.http}/ui/#wall`)
   await shows(page, '.totals', 'Published')
   await examine(page, 'wall-totals')
 

@@ -83,7 +83,7 @@ function set(changes, anew = false) {
 
 /** Where the address leads: the place, the names after it, the screen for them, and the parameters of a wall. */
 function here() {
-  const [, address, query = ''] = /^([^?]*)(\?.*)?$/s.exec(location.hash.slice(2))
+  const [, address, query = ''] = /^([^?]*)(\?.*)?$/s.exec(location.hash.replace(/^#\/?/, ''))
   const path = address.split('/').filter(Boolean).map(decodeURIComponent)
   const [place = 'overview', ...names] = path
   return { place, names, path: path.join('/') + query, parameters: new URLSearchParams(query), screen: places[place]?.screens[names.length] }

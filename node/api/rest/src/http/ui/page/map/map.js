@@ -66,13 +66,14 @@ function selectable(host, { selected, select }, isTabStop) {
   return { ...named, role: 'button', tabindex: isTabStop ? '0' : '-1', 'aria-pressed': String(host === selected), onclick: toggle, onkeydown }
 }
 
-function card({ host, x, y, width, height }, view) {
+/** A card that does not stand in its zone names it. */
+function card({ host, x, y, width, height }, view, namesZone = false) {
   const { look, words } = looksOf(host)
   const most = Math.floor(width / 8.2)
   const [first, second] = figuresOf(host, most + 4)
   const isFull = view.backlogs.includes(host)
   const lines = [
-    h('text.name', shortened(host.name, most)),
+    h('text.name', shortened(host.name, most), namesZone && host.zone && host.name.length + host.zone.length < most && h('tspan', ` in ${host.zone}`)),
     words.length > 0 && h('text.state', [conditions[host.condition]?.[2], words.join(' · ')].filter(Boolean).join(' ')),
     first && h('text', first),
     second && h('text', { class: isFull ? 'backlog' : null }, isFull ? `Backlog: ${count(host.waiting)}` : second),
@@ -195,7 +196,7 @@ function manyHosts(zones, format, view) {
   const ofCards = drawn(links, cardOf(cards), cards, { x: 0, y: top, width: format.width, height: height - top })
 
   const groups = boxes.map((box) => zoneGroup(box, sums, view, boxes[0].cells[0]))
-  return { height, hidden: ofZones.hidden + ofCards.hidden, parts: [h('g', groups), ofZones.picture, ofCards.picture, h('g', cards.map((one) => card(one, view)))] }
+  return { height, hidden: ofZones.hidden + ofCards.hidden, parts: [h('g', groups), ofZones.picture, ofCards.picture, h('g', cards.map((one) => card(one, view, boxes.length > 1)))] }
 }
 
 /** The picture alone, and how many links it leaves out. With `select`, a host can be `selected`, and only its links are drawn. */

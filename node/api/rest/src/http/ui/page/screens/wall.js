@@ -14,9 +14,15 @@ const [TILES_MAX, TROUBLES_MAX] = [24, 3]
 /** The findings that the story of the hosts tells more briefly. */
 const TOLD = ['down', 'stopped']
 
+const RANGES = { '10m': '10 minutes', '1h': 'one hour', '1d': 'one day' }
+
+/** What the address has that means nothing. */
+const mistakes = (parameters) =>
+  [...parameters].filter(([name, value]) => (name === 'range' ? !Object.hasOwn(RANGES, value) : !['show', 'map', 'theme'].includes(name))).map(([name]) => name)
+
 const wishes = (parameters) => ({
   queues: [...new Set(parameters.getAll('show').flatMap((list) => list.split(',')).map((name) => name.trim()).filter(Boolean))],
-  hasMap: parameters.has('map'),
+  hasMap: parameters.has('map') && !['false', '0', 'no'].includes(parameters.get('map')),
 })
 
 export const wall = {
@@ -33,8 +39,13 @@ export const wall = {
     const mesh = survey(data, hasMap ? state.states : null)
     const isShown = ({ at: [, topic, channel] }) => queues.length === 0 || queues.some((queue) => [topic, `${topic}/${channel}`].includes(queue) || (!channel && queue.startsWith(`${topic}/`)))
     const found = data.findings.filter((one) => (one.at[0] === 'mesh' ? !TOLD.includes(one.kind) : isShown(one)))
-    const troubles = [...hostStory(mesh), ...found.map(({ gravity, what, says }) => ({ look: gravity, text: `${what} ${says.split(/(?<=\.) /)[0]}` }))]
     const shown = queues.slice(0, TILES_MAX)
+    const missing = data.tiles?.lacks_nodes === false ? shown.filter((queue) => !data.tiles.queues[queue]) : []
+    const troubles = [
+      ...hostStory(mesh),
+      ...found.map(({ gravity, what, says }) => ({ look: gravity, text: `${what} ${says.split(/(?<=\.) /)[0]}` })),
+      ...missing.map((queue) => ({ look: 'warn', text: `${queue} is not found.` })),
+    ]
     const across = Math.ceil(shown.length / Math.ceil(shown.length / (hasMap ? 6 : Math.ceil(Math.sqrt(2 * shown.length)))))
     return [
       goneSince ? stale(data, goneSince) : banner(troubles, data),
@@ -42,7 +53,7 @@ export const wall = {
         ? figures(totals(data).map((one) => ({ ...one, note: null })), 'totals')
         : h('div.tiles', { style: { '--across': across } }, shown.map((queue) => tile(queue, data, found))),
       hasMap && !data.who.team && drawing(mesh).picture,
-      foot(data, queues.length - shown.length, hasMap),
+      foot(data, queues.length - shown.length, hasMap, mistakes(parameters)),
     ]
   },
 }
@@ -94,12 +105,14 @@ function tile(queue, data, found) {
   )
 }
 
-const foot = ({ host, who, now_ms: now, chart }, left, hasMap) =>
+const foot = ({ host, who, now_ms: now, chart, tiles }, left, hasMap, ignored) =>
   h(
     'footer',
     [
       `As ${host} sees it at ${clock(now)}`,
-      `charts: ${{ '10m': '10 minutes', '1h': 'one hour', '1d': 'one day' }[chart.range]}`,
+      `charts: ${RANGES[chart.range]}`,
+      ignored.length > 0 && `not understood: ${ignored.join(', ')}. Write show=TOPIC,TOPIC/CHANNEL, map, and range=10m, 1h or 1d`,
+      tiles?.lacks_nodes && 'nodes before 0.7.0 are left out',
       left > 0 && `${count(left)} more queues do not fit`,
       hasMap && who.team && 'the map needs a token with the scope read',
       who.known && !(who.reads_only && hasKeptToken()) && 'signed in for 12 hours at most: sign in from this tab with a read-only token to stay',
