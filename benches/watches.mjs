@@ -30,6 +30,24 @@ async function death() {
   return (await (await shown).jsonValue()) - unnoticed
 }
 
+/** All that the tab's heaps keep alive, except the record of each request, which exists only while a debugger is attached. */
+async function heapBytes(tools) {
+  const chunks = []
+  const keep = ({ chunk }) => chunks.push(chunk)
+  tools.on('HeapProfiler.addHeapSnapshotChunk', keep)
+  await tools.send('HeapProfiler.takeHeapSnapshot')
+  tools.off('HeapProfiler.addHeapSnapshotChunk', keep)
+
+  const { snapshot, nodes, strings } = JSON.parse(chunks.join(''))
+  const fields = snapshot.meta.node_fields
+  const [name, size] = [fields.indexOf('name'), fields.indexOf('self_size')]
+  let bytes = 0
+  for (let at = 0; at < nodes.length; at += fields.length) {
+    if (!strings[nodes[at + name]].includes('NetworkResourcesData')) bytes += nodes[at + size]
+  }
+  return bytes
+}
+
 async function wall() {
   // The page refreshes every 2 s. Here it does so at once, and waits whenever its memory is to be read.
   await page.addInitScript(() => {
@@ -47,9 +65,7 @@ async function wall() {
     await page.waitForFunction(() => globalThis.refreshes >= globalThis.limit, null, { polling: 500 })
     // Each request's timeout holds on to it for 5 s.
     await pause(Math.min(6000, 60 * count))
-    await tools.send('HeapProfiler.collectGarbage')
-    const { usedSize, embedderHeapUsedSize = 0 } = await tools.send('Runtime.getHeapUsage')
-    return { bytes: usedSize + embedderHeapUsedSize, elements: (await tools.send('Memory.getDOMCounters')).nodes }
+    return { bytes: await heapBytes(tools), elements: (await tools.send('Memory.getDOMCounters')).nodes }
   }
   return [await after(Math.ceil(number / 100)), await after(Number(number))]
 }
