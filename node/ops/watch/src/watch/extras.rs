@@ -13,9 +13,10 @@ use super::{
     charts::Measure,
     pasts::split_queue,
     report::{NodeReport, ReportQuery},
-    rows::{add_series, brief},
+    rows::add_series,
     snapshot::{NodeRow, chosen_pasts},
     team::Team,
+    tiles::{Links, Tile, Tiles},
 };
 
 /// Most tiles on a screen.
@@ -30,44 +31,6 @@ pub struct Extras {
     pub queues: Vec<String>,
     /// From when on their messages are counted: the viewer's midnight.
     pub since_ms: u64,
-}
-
-/// What a node sends to others, in messages a second.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Links {
-    /// To each of its replicas.
-    copied_per_s: f32,
-    /// To the consumers of each other node.
-    delivered_per_s: BTreeMap<NodeId, f32>,
-    /// Its backlog, without dead letters.
-    waiting: u64,
-}
-
-/// The tiles of one node, or of all.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Tiles {
-    /// Only the queues that exist.
-    queues: BTreeMap<String, Tile>,
-    /// From when on messages were to be counted, and from when on the counts lack nothing.
-    since_ms: u64,
-    counted_from_ms: u64,
-    /// Whether a node has responded without its tiles, as earlier releases do.
-    lacks_nodes: bool,
-}
-
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-struct Tile {
-    /// Messages that are published to a topic, or finished in a channel.
-    per_s: f64,
-    #[serde(serialize_with = "brief")]
-    rates: Vec<f32>,
-    /// How many of those there were in all, by counter. One ends with its process, so only a page that has seen it can keep its part.
-    counts: BTreeMap<String, u64>,
-    /// Without dead letters, unless the queue is one of those.
-    waiting: u64,
 }
 
 impl Extras {
@@ -172,15 +135,6 @@ impl Watch {
             counts: BTreeMap::from_iter((count > 0 && total > 0).then_some((counter, count))),
             waiting,
         })
-    }
-}
-
-impl Tile {
-    fn add(&mut self, other: Self) {
-        self.per_s += other.per_s;
-        add_series(&mut self.rates, &other.rates);
-        self.counts.extend(other.counts);
-        self.waiting += other.waiting;
     }
 }
 

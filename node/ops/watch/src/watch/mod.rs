@@ -50,6 +50,8 @@ pub mod snapshot;
 mod sought;
 pub mod team;
 mod team_snapshot;
+#[doc(hidden)]
+pub mod tiles;
 mod totals;
 mod unpassed;
 mod vanished;

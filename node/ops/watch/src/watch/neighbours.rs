@@ -17,8 +17,8 @@ use tokio::time::{Instant, sleep};
 use super::{
     Watch,
     members::keeps_copies,
-    pasts::{Life, Sample},
-    report::{Guards, Holding, HostFigures},
+    pasts::Sample,
+    report::{Guards, Holding, HostFigures, Life},
     rows::TopicRow,
     sought::{Ranges, Search, UnreadByTopic},
 };

@@ -11,16 +11,13 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     charts::{DAY_STEPS, STEP_MS, Series},
-    report::{Backlog, ReportQuery, Sums},
-    rows::{add_series, brief},
+    report::{Life, Lines, Past, ReportQuery},
+    rows::add_series,
 };
 
 /// Most queues that are charted for one process, and most processes that have ended. With 2.8 KB a queue, that makes 3 MB at most.
 pub(super) const QUEUES_MAX: usize = 100;
 const ENDED_MAX: usize = 8;
-
-/// One process of a node, by its generation.
-pub(super) type Life = (NodeId, u64);
 
 /// The queues of a node that move or have a backlog, as `TOPIC` or `TOPIC/CHANNEL`. An idle node sends nothing.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -49,26 +46,6 @@ struct Record {
     is_partial: bool,
     /// The rate and the depth of each queue.
     queues: BTreeMap<String, [Series; 2]>,
-}
-
-/// The charts of a process that has ended.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Past {
-    pub(super) life: Life,
-    /// From when on they lack nothing. `None` if they have only some of its queues.
-    pub(super) whole_from_ms: Option<u64>,
-    /// Of the queues that the viewer may see.
-    pub(super) sums: Sums,
-    pub(super) backlog: Backlog,
-    pub(super) queues: BTreeMap<String, Lines>,
-}
-
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct Lines {
-    #[serde(serialize_with = "brief")]
-    pub(super) rates: Vec<f32>,
-    #[serde(serialize_with = "brief")]
-    pub(super) waited: Vec<f32>,
 }
 
 /// The topic and the channel in the name of a queue. The channel may be empty.
@@ -179,6 +156,7 @@ pub(super) fn choose<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::watch::report::Sums;
 
     const NOON: u64 = 1_795_262_400_000;
     const LIFE: Life = (NodeId::new(1), 7);

@@ -14,11 +14,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     charts::ChartRange,
-    extras::{Links, Tiles},
     findings::Finding,
-    pasts::Past,
     rows::{ClientRow, TopicRow, add_series, brief, sum, unchanged},
     sought::UnreadByTopic,
+    tiles::{Links, Tiles},
 };
 use crate::events::event::{Change, Event};
 
@@ -137,6 +136,29 @@ pub struct DeadLetters {
     pub(crate) before: u64,
     /// Age of the oldest one, from when it was published.
     pub oldest_ms: Option<u64>,
+}
+
+/// One process of a node, by its generation.
+pub(super) type Life = (NodeId, u64);
+
+/// The charts of a process that has ended.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Past {
+    pub(super) life: Life,
+    /// From when on they lack nothing. `None` if they have only some of its queues.
+    pub(super) whole_from_ms: Option<u64>,
+    /// Of the queues that the viewer may see.
+    pub(super) sums: Sums,
+    pub(super) backlog: Backlog,
+    pub(super) queues: BTreeMap<String, Lines>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct Lines {
+    #[serde(serialize_with = "brief")]
+    pub(super) rates: Vec<f32>,
+    #[serde(serialize_with = "brief")]
+    pub(super) waited: Vec<f32>,
 }
 
 /// Figures of all queues of a node, or of all nodes.

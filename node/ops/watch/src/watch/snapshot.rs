@@ -15,11 +15,11 @@ use super::{
     buffer_row::BufferRow,
     charts::{ChartRange, STEP_MS},
     collect::DEAD_LETTER_QUEUES_MAX,
-    extras::Links,
     findings::{Condition, Finding},
-    pasts::{self, Past, split_queue},
-    report::{Activity, Backlog, DeadLetters, HostFigures, Lapses, NodeReport, ReportQuery, Sums},
+    pasts::{self, split_queue},
+    report::{Activity, Backlog, DeadLetters, HostFigures, Lapses, NodeReport, Past, ReportQuery, Sums},
     rows::{ChannelRow, ClientRow, Place, TopicRow, add_series},
+    tiles::Links,
 };
 use crate::events::event::{Event, LATEST, newest, without_repeats};
 

@@ -12,10 +12,11 @@ use bruit_http::reply::{self, Answer, ApiError};
 use bruit_watch::watch::{
     charts::{ChartRange, STEP_MS},
     collect::TROUBLED_MAX,
-    extras::{Extras, TILES_MAX, Tiles},
+    extras::{Extras, TILES_MAX},
     report::{Backlog, NodeReport, ReportQuery, top},
     snapshot::{NodeRow, Snapshot},
     team::Team,
+    tiles::Tiles,
 };
 use bruit_wire::auth::{Grant, Scope};
 use parking_lot::Mutex;
