@@ -44,7 +44,7 @@ await page.getByRole('row', { name: 'billing-1' }).getByText('Fails').waitFor()
 // Until it is mended, what fails is put aside.
 await press('Put aside what fails…')
 await page.locator('dialog .main').click()
-await page.getByRole('link', { name: /dead$/ }).click()
+await page.getByRole('link', { name: /dead$/ }).first().click()
 await page.locator('.letters td code', { hasText: /FR/ }).waitFor()
 
 stop()

@@ -174,7 +174,7 @@ await step('acts', 'what is done on the page is done on every node', async () =>
     await until(`${i} messages are published`, async () => (await stats('ui.test', null, 'message_count')) === i)
     await page.waitForSelector('dialog:not([open])', { state: 'attached' })
   }
-  await page.getByRole('link', { name: 'reader' }).click()
+  await page.getByRole('table', { name: 'Channels' }).getByRole('link', { name: 'reader' }).click()
   // The topic's own screen has the same figure and buttons.
   await page.getByRole('heading', { name: 'reader', exact: true }).waitFor()
   await until('the page shows what waits', async () => (await figure('Waiting')) === '3')
@@ -474,7 +474,7 @@ await step('many', 'ten thousand channels with the longest names are found', asy
   await page.getByText('200 of 10.0 k channels').waitFor()
   console.log('the channels are listed')
   await page.getByLabel('Find a channel').fill('c07321')
-  await page.getByRole('link', { name: name(7321) }).click()
+  await page.getByRole('table', { name: 'Channels' }).getByRole('link', { name: name(7321) }).click()
   await page.getByRole('heading', { name: name(7321) }).waitFor()
   for (const place of [`topics/${topic}/${name(7321)}`, `topics/${topic}`, 'topics', 'overview']) {
     await page.goto(home + place)

@@ -6,7 +6,7 @@ const chromium = await browser()
 const page = await chromium.newPage()
 page.setDefaultTimeout(80_000)
 await page.goto(process.argv[2])
-await page.getByRole('link', { name: 'mail' }).click()
+await page.getByRole('link', { name: 'mail' }).first().click()
 await page.getByRole('heading', { name: 'orders / mail' }).waitFor()
 console.log(await page.locator('main').innerText())
 // One of the nsqds is broken, so the page warns.

@@ -244,7 +244,7 @@ fn browse_dev(args: &[&str], words: &str, script: &str) {
     }
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut dev = Command::new(binary::bruit());
-    dev.args(["dev", "--log-level=fatal", "--data-path"]).arg(dir.path()).args(args).stdout(Stdio::piped());
+    dev.args(["dev", "--log-level=fatal"]).env("TMPDIR", dir.path()).args(args).stdout(Stdio::piped());
     let mut dev = Program(dev.spawn().expect("the binary runs"));
     let mut told = BufReader::new(dev.0.stdout.take().expect("standard output is piped")).lines();
     let address = |line: String| Some(line.strip_prefix(words)?.split(' ').next()?.to_owned());
