@@ -275,7 +275,7 @@ async fn lose_and_return(user: &User) {
 async fn bodies_after_return(user: &User) -> Vec<String> {
     user.set_unused("20s").await;
     let _other = user.start_consumer("n1", "other", 9).await;
-    let _first = user.at(18).await.start_consumer("n3", "c", 9).await;
+    let first = user.at(18).await.start_consumer("n3", "c", 9).await;
     user.at(30).await.publish().await;
     expect(user, 44, "n1", &["c", "other"]).await;
     expect(user, 70, "n1", &["other"]).await;
@@ -284,7 +284,8 @@ async fn bodies_after_return(user: &User) -> Vec<String> {
     user.ask("n3", "POST /pub?topic=t", "later").await;
     let gaps = events(user.at(99).await, "event", "channel_gap").await;
     assert_eq!(Vec::from_iter(gaps.iter().map(|it| [&it["host"], &it["channel"]])), [["n3", "c"]]);
-    second.bodies.take()
+    // If its host was only cut off, the first is still connected.
+    [first.bodies.take(), second.bodies.take()].concat()
 }
 
 #[test]
