@@ -6,6 +6,9 @@ import assert from 'node:assert/strict'
 import { readFile } from 'node:fs/promises'
 import { axe, browser } from './chromium.mjs'
 
+/** The requests for a screen's figures. The map also asks for the hosts' states alone. */
+const SCREENS = /\/ui\/data\?(?!states=)/
+
 const [part, pid, ...nodes] = process.argv.slice(2)
 const home = `http://${nodes[0]}/ui/#/`
 const chromium = await browser()
@@ -257,7 +260,7 @@ await step('looks', 'binary, long and deeply nested bodies are shown', async () 
 
 await step('looks', 'a node of another version is named, and so is one that does not know the question', async () => {
   const page = await open('overview')
-  await page.route('**/ui/data?*', async (route) => {
+  await page.route(SCREENS, async (route) => {
     const response = await route.fetch()
     const told = await response.json()
     told.nodes[1].version = '9.0.0'
@@ -430,7 +433,7 @@ await step('enters', 'a team has its overview, clients and activity, and what is
 
   const page = await open('overview')
   // As if a node had restarted 100 s ago, and the others had only had the first ten points.
-  await page.route('**/ui/data?*', async (route) => {
+  await page.route(SCREENS, async (route) => {
     const response = await route.fetch()
     const json = await response.json()
     if (response.ok()) {
