@@ -20,11 +20,11 @@ const drawn = (page, { name }, kind = 'card') => page.locator(`.map .${kind}`, {
 
 /** Where on the screen each host is. */
 const places = (page, kind) =>
-  page.locator(`.map .${kind}`).evaluateAll((all) => all.map((one) => `${one.dataset.host} ${one.getScreenCTM().e.toFixed()} ${one.getScreenCTM().f.toFixed()}`))
+  page.locator(`.map .${kind}`).evaluateAll((all) => all.map((one) => `${one.dataset.host} ${one.getScreenCTM().e.toFixed()} ${(one.getScreenCTM().f + globalThis.scrollY).toFixed()}`))
 
 async function assertKept(page, kind, before) {
   const now = await places(page, kind)
-  assert.deepEqual(before.filter((place) => !now.includes(place)), [], 'hosts have moved')
+  assert.deepEqual(before.filter((place) => !now.includes(place)), [], `hosts have moved to ${now}`)
 }
 
 async function onOtherScreens(page, host, name) {
@@ -111,6 +111,7 @@ async function few() {
   await whole([...hosts, newcomer])
   await shows(page, '.map .card', newcomer.name)
   await until('no host is down', async () => (await page.locator('.map .card.down').count()) === 0)
+  await until('the newcomer has told its zone', async () => (await page.locator('.map .zone').count()) === 3)
   assert.equal(await page.locator('.map img, .map image').count(), 0)
   await assertKept(page, 'card', before)
   await drawn(page, second).click()

@@ -35,9 +35,14 @@ let hostSeats = new Map()
 
 /** The zones in their seats, each as `{ name, seats }`. A free seat is `null`. */
 export function seated(hosts) {
+  // A host that has just started may not have told its zone yet.
+  const lastZone = ({ id }) => [...hostSeats].find(([, seats]) => seats.includes(id))?.[0]
+  for (const host of hosts.filter(({ zone, row }) => !zone && !row)) host.zone = lastZone(host) ?? host.zone
   const zones = Map.groupBy(hosts.toSorted((one, other) => inOrder(one.name, other.name)), (host) => host.zone)
   const byId = new Map(hosts.map((host) => [host.id, host]))
   zoneSeats = seat(zoneSeats, [...zones.keys()].toSorted(inOrder))
+  // Otherwise a newcomer that had no zone for a moment would leave an empty column.
+  while (zoneSeats.at(-1) === null) zoneSeats.pop()
   hostSeats = new Map([...zones].map(([name, members]) => [name, seat(hostSeats.get(name), members.map((host) => host.id))]))
   return zoneSeats.map((name) => (name == null ? null : { name, seats: hostSeats.get(name).map((id) => byId.get(id) ?? null) }))
 }
