@@ -144,7 +144,7 @@ async function among(count, kind) {
   await shows(page, STORY, /web-5 is down\. web-\d+ serves its messages: 4,000 left/)
   await shows(page, STORY, `at ${full.name}`)
   await shows(page, STORY, 'web-6 is draining')
-  await shows(page, '.map .card', /web-5 in fra-2× Down/)
+  await shows(page, '.map .card', kind === 'cell' ? /web-5 in fra-2× Down/ : /web-5× Down/)
   await assertKept(page, kind, before)
   assert.ok((await page.locator('.map .arrow').count()) <= 30)
   await examine(page, `${count}-failover`)
