@@ -11,7 +11,7 @@ use crate::id::Id;
 const TIMED_MAX: usize = 256;
 
 /// Suspends the program's processes.
-pub(crate) type Freeze = Box<dyn Fn() + Send>;
+pub(crate) type Freeze = Box<dyn Fn() + Send + Sync>;
 
 /// Each waits for a new job, and some name its `topic/channel`. Whatever happens to a repeat, its work was done before.
 #[derive(Default)]
