@@ -177,7 +177,8 @@ async fn produce_steadily(
             let (mut ticks, mut numbers, mut bodies) = (turn.lock().await, Vec::new(), Vec::new());
             while numbers.is_empty() {
                 ticks.tick().await;
-                let has_twins = wants_twins(board, producer);
+                // Without a key, the user's check would be told of two jobs.
+                let has_twins = key_prefix.is_some() && wants_twins(board, producer);
                 outbox.lock().has_twins = has_twins;
                 let due = (began.elapsed().as_millis() as f64 * per_ms) as usize;
                 (numbers, bodies) =
