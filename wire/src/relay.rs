@@ -24,6 +24,7 @@
 //!           130 0 u16                                      idle
 //!           131 8 u16 | priority i64                       priority
 //!           132 10 u16 | sequence u64 | attempts u16       unanswered; `bruit-relay` reads and writes it
+//!           135 1 u16 | allowed u8                         finishes may wait; likewise
 //! ```
 //!
 //! `bruit-relay` also has the asks 132 and 133, the tells 133 and 134, and the end of an open, for `#ephemeral` channels.

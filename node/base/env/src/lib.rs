@@ -30,11 +30,14 @@ use std::{
     path::{Path, PathBuf},
     pin::Pin,
     sync::Arc,
-    time::SystemTime,
+    time::{Duration, SystemTime},
 };
 
 use bytes::Bytes;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    time::{Instant, Sleep, sleep},
+};
 
 #[doc(hidden)]
 pub use bruit_macros::compiled_once;
@@ -109,6 +112,23 @@ impl Env {
                 () = task => {}
             }
         }));
+    }
+
+    /// How long a task that runs once in each `period` should sleep now.
+    ///
+    /// On a quiet host, waking a thread costs more than most tasks do. So all of them run at multiples of their period since the
+    /// node's start, and share their wake-ups. One that is out of step gets there by sleeping up to a quarter less, and never longer.
+    #[doc(hidden)]
+    pub fn until_tick(&self, period: Duration) -> Duration {
+        let age = self.background.origin().map(|origin| origin.elapsed().as_nanos());
+        let late = age.and_then(|age| u64::try_from(age.checked_rem(period.as_nanos())?).ok());
+        period - Duration::from_nanos(late.unwrap_or(0)).min(period / 4)
+    }
+
+    /// Sleep for [that long](Self::until_tick).
+    #[doc(hidden)]
+    pub fn tick(&self, period: Duration) -> Sleep {
+        sleep(self.until_tick(period))
     }
 
     /// The wall clock, in milliseconds since 1970.
@@ -312,6 +332,12 @@ pub trait Spawn: Debug + Send + Sync + 'static {
 
     /// Another one for gossip's packets and timers, so that a busy node is not taken for a dead one.
     fn for_gossip(&self) -> Option<Arc<dyn Spawn>> {
+        None
+    }
+
+    /// The time from which periodic tasks count their [ticks](Env::until_tick), if they share one.
+    #[doc(hidden)]
+    fn origin(&self) -> Option<Instant> {
         None
     }
 }

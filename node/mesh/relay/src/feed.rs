@@ -39,7 +39,7 @@ use self::{
     parting::{Confirmations, Parked},
     silence::Silence,
 };
-use super::{distance::Pacing, inbound::Inbound, resume::history::History};
+use super::{acks::AckPacing, distance::Pacing, inbound::Inbound, resume::history::History};
 
 /// Maximum number of owners whose alias is remembered, beyond those with a link.
 const ALIASES_MAX: usize = 1_024;
@@ -108,6 +108,7 @@ struct Link {
     signal: Arc<Signal>,
     /// When that task next checks for timeouts, in ms of node time.
     scheduled: u64,
+    acks: AckPacing,
     confirmations: Confirmations,
     /// Whether it takes no more messages, and ends once its requests are confirmed.
     is_closing: bool,
@@ -300,6 +301,7 @@ impl Feed {
             distance: 0,
             signal,
             scheduled: u64::MAX,
+            acks: AckPacing::default(),
             confirmations: Confirmations::default(),
             is_closing: false,
             owes_answer: false,
@@ -387,10 +389,15 @@ impl Feed {
         let balance_at = state.balance_at;
         let Some(link) = state.links.get_mut(&owner) else { return (None, None) };
         let lost = link.inbound.expire(now);
-        let asks = link.inbound.has_asks().then(|| link.inbound.take_asks());
+        let held_until = link.holds_asks_until(now);
+        let asks = (link.inbound.has_asks() && held_until.is_none()).then(|| {
+            link.acks.note_sent(now);
+            link.inbound.take_asks()
+        });
         let was_overdue = link.is_overdue();
         let overdue_at = link.time_silence(now);
-        let next = link.inbound.next_deadline().into_iter().chain(balance_at).chain(overdue_at).min();
+        let next =
+            [link.inbound.next_deadline(), balance_at, overdue_at, held_until].into_iter().flatten().min();
         link.scheduled = next.unwrap_or(u64::MAX);
         if !lost.is_empty() || link.is_overdue() != was_overdue {
             state.lose(&lost);
@@ -400,10 +407,21 @@ impl Feed {
     }
 
     /// Whether there are requests to send to an owner, and when the next timeout is, in ms of node time.
-    pub(super) fn pending(&self, owner: NodeId) -> (bool, u64) {
+    pub(super) fn pending(&self, now: u64, owner: NodeId) -> (bool, u64) {
         let state = self.state.lock();
-        let link = state.links.get(&owner);
-        link.map_or((false, u64::MAX), |link| (link.inbound.has_asks(), link.scheduled))
+        let Some(link) = state.links.get(&owner) else { return (false, u64::MAX) };
+        match link.holds_asks_until(now) {
+            Some(until) => (false, link.scheduled.min(until)),
+            None => (link.inbound.has_asks(), link.scheduled),
+        }
+    }
+
+    /// Have a link send FINs at most every so many ms.
+    pub(super) fn space_acks(&self, owner: NodeId, spacing: u64) {
+        if let Some(link) = self.state.lock().links.get_mut(&owner) {
+            link.acks.set_spacing(spacing);
+            link.signal.wake();
+        }
     }
 
     /// A link's figures, if it is open.
@@ -417,6 +435,12 @@ impl Feed {
             finished: inbound.finished,
             waiting: inbound.waiting,
         })
+    }
+}
+
+impl Link {
+    fn holds_asks_until(&self, now: u64) -> Option<u64> {
+        self.acks.held_until(now).filter(|_| self.inbound.has_only_finishes() && !self.is_closing)
     }
 }
 

@@ -46,6 +46,8 @@ pub(super) struct Inbound {
     /// Finished messages that are not in [`Self::asks`] yet.
     finishing: Option<(u64, u32)>,
     asks: Vec<u8>,
+    /// Whether any of those is not a FIN.
+    is_urgent: bool,
     /// Messages that consumers here have finished.
     pub(super) finished: u64,
     /// Whether the owner understands [`Ask::Detach`] and [`Ask::Confirm`].
@@ -78,6 +80,7 @@ impl Inbound {
             suspects: Suspects::default(),
             finishing: None,
             asks: Vec::new(),
+            is_urgent: false,
             finished: 0,
             can_detach: false,
         }
@@ -355,6 +358,7 @@ impl Inbound {
         }
         self.flush_finished();
         ask.put(&mut self.asks);
+        self.is_urgent = true;
     }
 
     /// Whether there are requests to send.
@@ -362,8 +366,14 @@ impl Inbound {
         self.finishing.is_some() || !self.asks.is_empty()
     }
 
+    /// Whether there are some, and all of them are FINs.
+    pub(super) const fn has_only_finishes(&self) -> bool {
+        self.has_asks() && !self.is_urgent
+    }
+
     /// Take the requests to send.
     pub(super) fn take_asks(&mut self) -> Vec<u8> {
+        self.is_urgent = false;
         self.flush_finished();
         std::mem::take(&mut self.asks)
     }

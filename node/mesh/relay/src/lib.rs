@@ -12,6 +12,7 @@
 //! topic, and creates a channel on another node only if the channel or its topic is `#ephemeral`. Consumers of
 //! other nodes cause no links, so no message goes in circles. Nothing here is stored.
 
+mod acks;
 mod credit;
 mod distance;
 mod feed;
@@ -78,6 +79,7 @@ pub struct Relays {
     broker: Arc<Broker>,
     mesh: MeshHandle,
     limits: Limits,
+    finish_delay: Duration,
     place: Location,
     host: String,
     tag: u16,
@@ -126,6 +128,7 @@ impl Relays {
             broker: Arc::clone(broker),
             mesh: mesh.clone(),
             limits: config.limits.clone(),
+            finish_delay: config.journal.finish_delay,
             place,
             host: config.hostname.clone(),
             tag: broker.tag(),
@@ -210,7 +213,7 @@ impl Relays {
                 self.guests.lock().expel(&view);
             }
             if began >= tick {
-                tick = began + TICK;
+                tick = began + self.env.until_tick(TICK);
                 let busy = self.guests.lock().tend(&view, began, self.limits.max_links);
                 inviter.widen(&self, &view, busy);
                 self.follow_distances();

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::Signal;
+use bruit_broker::{Signal, millis};
 use bruit_cluster::{BulkStream, RecvHalf, SendHalf, patience::Patience};
 use bruit_gossip::NodeId;
 use bruit_wire::{
@@ -27,7 +27,7 @@ use tokio::{
 };
 
 use super::{
-    Origin, Relays,
+    Origin, Relays, acks,
     feed::{FarEnd, Feed},
     resume::messages::{self, GOODBYE, Report, WHAT_AGE},
     suspects,
@@ -226,6 +226,9 @@ async fn hear(
                 if let Some(delivery) = suspects::parse(&input[..head]) {
                     feed.note_suspect(link, delivery);
                 }
+                if let Some(is_allowed) = acks::parse(&input[..head]) {
+                    feed.space_acks(link, if is_allowed { millis(relays.finish_delay) } else { 0 });
+                }
                 // A link that is stopped may be of an earlier consumer.
                 if let Some(history) = feed.history.as_ref().filter(|_| !stop.is_asked())
                     && let Some(report) = Report::parse(&input[..head])
@@ -291,7 +294,7 @@ async fn speak(
         let mut due = pin!(sleep_until(clock.instant(next.unwrap_or_default())));
         poll_fn(|cx| {
             stop.signal.register(cx);
-            let (has_asks, now_next) = feed.pending(link);
+            let (has_asks, now_next) = feed.pending(clock.now(), link);
             let is_due = next.is_some() && due.as_mut().poll(cx).is_ready();
             let is_earlier = now_next < next.unwrap_or(u64::MAX);
             let goes_on_closing = if is_closing { feed.has_closed(link) } else { stop.is_asked() };

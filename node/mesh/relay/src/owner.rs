@@ -26,7 +26,7 @@ use tokio::{
 };
 
 use super::{
-    Relays,
+    Relays, acks,
     guests::{Guest, Visit},
     inbound::GRACE,
     link::STEP,
@@ -63,6 +63,8 @@ struct Account {
     told: u64,
     told_served: bool,
     told_priority: Option<i64>,
+    /// Whether it was told that its FINs may wait.
+    may_space_acks: bool,
     /// The serial of the confirmation that the peer waits for.
     confirms: Option<u32>,
     /// Whether the peer has been asked to close the link.
@@ -350,6 +352,9 @@ impl<'a> Host<'a> {
                     self.visit.report();
                 }
                 let mut tells = self.visit.take_report();
+                if count > 0 && send.version() >= LEASES {
+                    tells.extend(self.news_of_acks().into_iter().flat_map(acks::tell));
+                }
                 self.priority(send.version())
                     .into_iter()
                     .chain(state)
@@ -401,6 +406,13 @@ impl<'a> Host<'a> {
         let is_news =
             account.told > 0 && account.told_priority.unwrap_or(i64::MIN) != priority && version >= LEASES;
         is_news.then(|| Tell::Priority(*account.told_priority.insert(priority)))
+    }
+
+    /// Whether FINs may wait at the peer, if it has been told otherwise. A broadcast resumes behind the last FIN that has come.
+    fn news_of_acks(&self) -> Option<bool> {
+        let is_allowed = self.visit.reports.is_none() && !self.visit.channel.waits_for_finishes();
+        let was_allowed = std::mem::replace(&mut self.account.lock().may_space_acks, is_allowed);
+        (is_allowed != was_allowed).then_some(is_allowed)
     }
 
     /// What the peer has to be told apart from messages and credit.

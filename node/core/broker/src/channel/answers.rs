@@ -27,6 +27,13 @@ impl Channel {
         client.finish_count.fetch_add(finished, Ordering::Relaxed);
     }
 
+    /// Whether a policy may hold a message back, or refuse one, until others are finished.
+    #[doc(hidden)]
+    pub fn waits_for_finishes(&self) -> bool {
+        let state = self.state.lock();
+        state.allowance.is_some() || state.queue.is_selective() || state.queue.bounds.max_depth.is_some()
+    }
+
     /// Put a message back, for delivery after `delay` ms. Without a delay, the channel's backoff applies.
     ///
     /// # Errors

@@ -106,6 +106,12 @@ impl Rules {
 }
 
 impl Queue {
+    /// Whether a policy picks the next message.
+    #[doc(hidden)]
+    pub const fn is_selective(&self) -> bool {
+        self.rules.is_some() || self.sorter.is_some()
+    }
+
     /// Look for this in messages from now on.
     pub fn follow(&mut self, rules: Option<Rules>) {
         self.reconsider_unwanted();

@@ -173,6 +173,43 @@ fn another_consumer_is_woken_if_the_first_leaves_without_its_message() {
     assert_eq!(woken_by_arrivals(1, |feed, first| assert!(!feed.leave(first))), 2);
 }
 
+/// A consumer finishes a message at each of these times, in ms. Return when requests leave, up to 100 ms.
+fn packets(ready: u64, spacing: u64, times: &[u64]) -> Vec<u64> {
+    let (feed, client, mut model) = (feed(1), client(1, ready), Model::default());
+    feed.join(&client);
+    feed.space_acks(id(1), spacing);
+    feed.balance(0);
+    model.backlog = times.len() as u64;
+    for _ in 0..2 {
+        model.turn(&feed, 1);
+        model.arrive(&feed, 1);
+    }
+    let (mut ids, mut alarm) = (take(&feed, &client).1.into_iter(), u64::MAX);
+    let sends = |now: &u64| {
+        if times.contains(now) {
+            feed.finish(&client, &[ids.next().unwrap()], |_, why| panic!("{why:?}"));
+            feed.balance(0);
+        } else if *now < alarm {
+            return false;
+        }
+        let is_due = feed.pending(*now, id(1)).0;
+        let (asks, next) = feed.take_asks(*now, id(1));
+        assert_eq!(asks.is_some(), is_due);
+        alarm = next.unwrap_or(u64::MAX);
+        is_due
+    };
+    (0..100).filter(sends).collect()
+}
+
+#[test]
+fn close_finishes_share_a_packet_if_the_owner_allows_and_credit_never_waits() {
+    let times = [10, 14, 18, 22, 26, 80];
+    assert_eq!(packets(100, 10, &times), [10, 22, 42, 80]);
+    assert_eq!(packets(100, 5_000, &times), [10, 22, 42, 80]);
+    assert_eq!(packets(100, 0, &times), times);
+    assert_eq!(packets(1, 10, &[1]), [1]);
+}
+
 #[test]
 fn the_nodes_own_channel_gets_what_is_not_lent() {
     let (feed, client) = (feed(2), client(1, 100));

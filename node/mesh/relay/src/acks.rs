@@ -1,0 +1,47 @@
+//! When the FINs of a busy link leave for its owner. Pure.
+//!
+//! A packet for each FIN wakes the owner once more for every message. So a FIN that closely follows another waits, and leaves with
+//! a later one or with any other request. Credit never waits. Under some policies a FIN frees the next message, and only the owner
+//! knows all of its policies, so it has to allow this:
+//!
+//! ```text
+//! 135 1 u16 | allowed u8        a tell, which earlier releases skip and never send
+//! ```
+
+const HEAD: [u8; 3] = [135, 1, 0];
+/// Longest time between two packets of FINs while they keep coming, in ms.
+const SPACING_MAX: u64 = 10;
+
+pub(super) fn tell(is_allowed: bool) -> impl Iterator<Item = u8> {
+    HEAD.into_iter().chain([u8::from(is_allowed)])
+}
+
+/// Read a whole tell. `None` if it is of another kind.
+pub(super) fn parse(tell: &[u8]) -> Option<bool> {
+    Some(tell.strip_prefix(&HEAD)? == [1])
+}
+
+/// All times are in ms of node time.
+#[derive(Debug, Default)]
+pub(super) struct AckPacing {
+    spacing: u64,
+    last_sent: u64,
+}
+
+impl AckPacing {
+    /// Send FINs at most so often, or at once if this is 0.
+    pub(super) fn set_spacing(&mut self, spacing: u64) {
+        self.spacing = spacing.min(SPACING_MAX);
+    }
+
+    pub(super) const fn note_sent(&mut self, now: u64) {
+        self.last_sent = now;
+    }
+
+    /// When FINs have to leave at the latest. `None` if they leave now.
+    ///
+    /// That is later than the next FIN would take them along, so that a steady flow never runs into the timer.
+    pub(super) fn held_until(&self, now: u64) -> Option<u64> {
+        (now < self.last_sent + self.spacing).then_some(self.last_sent + 2 * self.spacing)
+    }
+}
