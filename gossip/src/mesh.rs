@@ -269,6 +269,13 @@ impl Mesh {
         self.outputs.remove(first)
     }
 
+    /// Whether there is an output, or a newer view than the last one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_news(&self) -> bool {
+        !self.outputs.is_empty() || self.shown != Some((self.members_version, self.catalogue.changed()))
+    }
+
     /// Return when to pass in [`Input::Timeout`], in terms of [`Now::elapsed`].
     #[must_use]
     pub fn next_timeout(&self) -> Option<Duration> {

@@ -10,7 +10,7 @@ use std::{
 };
 
 use bruit_env::{BoxFut, Env, Rising, Spawn};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// Dropping it leaves its tasks running.
 #[derive(Debug, Default, Clone)]
@@ -28,6 +28,7 @@ struct Shared {
 struct Scoped {
     inner: Arc<dyn Spawn>,
     scope: Scope,
+    origin: Instant,
     requests: Option<Arc<dyn Spawn>>,
     gossip: Option<Arc<dyn Spawn>>,
 }
@@ -35,7 +36,8 @@ struct Scoped {
 impl Scope {
     /// An environment whose tasks belong to this scope.
     pub(crate) fn enclose(&self, env: Env) -> Env {
-        let scoped = |inner| Scoped { inner, scope: self.clone(), requests: None, gossip: None };
+        let origin = Instant::now();
+        let scoped = |inner| Scoped { inner, scope: self.clone(), origin, requests: None, gossip: None };
         let wrap = |inner| Arc::new(scoped(inner)) as Arc<dyn Spawn>;
         let (requests, gossip) =
             (env.background.for_requests().map(wrap), env.background.for_gossip().map(wrap));
@@ -85,5 +87,28 @@ impl Spawn for Scoped {
 
     fn for_gossip(&self) -> Option<Arc<dyn Spawn>> {
         self.gossip.clone()
+    }
+
+    fn origin(&self) -> Option<Instant> {
+        Some(self.origin)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::runtime::Handle;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn periodic_tasks_fall_into_step_and_never_sleep_longer_than_their_period() {
+        let env = Scope::default().enclose(bruit_env::real::env(Handle::current(), Handle::current()));
+        let (origin, mut times) = (Instant::now(), Vec::new());
+        sleep(Duration::from_millis(700)).await;
+        for _ in 0..5 {
+            env.tick(Duration::from_secs(1)).await;
+            times.push(origin.elapsed().as_millis());
+        }
+        assert_eq!(times, [1450, 2200, 3000, 4000, 5000]);
     }
 }

@@ -65,7 +65,7 @@ pub async fn keep(
             biased;
             () = exit.told() => return,
             () = store.spares.lacking.notified() => {}
-            () = tokio::time::sleep(INTERVAL) => {}
+            () = store.env.tick(INTERVAL) => {}
         }
     }
 }

@@ -57,7 +57,7 @@ impl Replication {
                 self.batch_sent.notified().await;
             }
             // Before the wait, so that a stream counts too which is given up meanwhile for being late.
-            let (tasks, look) = (self.tasks_of_own_replicas(), Delay::of(LOOK));
+            let (tasks, look) = (self.tasks_of_own_replicas(), Delay::of(self.env.until_tick(LOOK)));
             if !probed.is_empty() {
                 self.compare_nodes(&Vec::from_iter(probed)).await;
             }

@@ -85,7 +85,7 @@ impl Replication {
         loop {
             let shown = self.mesh.views_shown();
             self.step();
-            let pause = if self.is_busy.load(Ordering::Relaxed) { SOON } else { IDLE };
+            let pause = if self.is_busy.load(Ordering::Relaxed) { SOON } else { self.env.until_tick(IDLE) };
             select! {
                 biased;
                 () = exit.told() => break,
@@ -121,7 +121,7 @@ impl Replication {
 
             // Frequent ticks would be most of what the data plane of an idle node does.
             let may_rest = !is_overdue && !self.is_busy.load(Ordering::Relaxed);
-            let pause = if may_rest && outbox.rest() { IDLE } else { SOON };
+            let pause = if may_rest && outbox.rest() { self.env.until_tick(IDLE) } else { SOON };
             self.clock.tick(pause);
             select! {
                 biased;

@@ -39,7 +39,8 @@ struct Ahead {
 
 /// Hold channels to their bounds until the node exits.
 pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
-    let mut round = Instant::now() + INTERVAL;
+    let next_round = || Instant::now() + broker.shared().env.until_tick(INTERVAL);
+    let mut round = next_round();
     let mut progress_recorded = Instant::now();
     let mut ahead = BTreeMap::new();
     loop {
@@ -54,7 +55,7 @@ pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
                     backlogs::record_progress(&broker);
                     progress_recorded = Instant::now();
                 }
-                round = Instant::now() + INTERVAL;
+                round = next_round();
             }
             channels = over_bounds.next() => {
                 for (topic, name) in channels {

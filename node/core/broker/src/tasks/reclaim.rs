@@ -26,7 +26,7 @@ use std::{
 use bruit_env::exit::Exiting;
 use bruit_journal::Op;
 use bruit_policy::Keep;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 pub(super) use self::choice::level;
 #[cfg(test)]
@@ -89,7 +89,7 @@ pub(crate) async fn run(broker: Arc<Broker>, exit: Exiting) {
                 biased;
                 () = broker.checkpoint_written() => reclaimer.rests_until = None,
                 () = broker.shared().regrouping.requested.notified() => {}
-                () = sleep(if broker.is_disk_full() { FULL_INTERVAL } else { INTERVAL }) => {}
+                () = broker.shared().env.tick(if broker.is_disk_full() { FULL_INTERVAL } else { INTERVAL }) => {}
             }
             while reclaimer.pass(&broker).await {
                 tokio::task::yield_now().await;

@@ -4,7 +4,6 @@ use std::{sync::Arc, time::Duration};
 
 use bruit_broker::Topic;
 use bruit_gossip::{LogEnd, NodeId};
-use tokio::time::sleep;
 
 use super::{Changes, barrier::commands::spread};
 
@@ -44,7 +43,7 @@ pub(crate) async fn note(changes: &Arc<Changes>, topics: Vec<Arc<Topic>>) {
 pub(crate) async fn note_for_absent_owners(changes: &Arc<Changes>) {
     let core = &changes.core;
     loop {
-        sleep(INTERVAL).await;
+        core.env.tick(INTERVAL).await;
         let view = core.view();
         let restarting_since = core.env.wall_ms().saturating_sub(RESTART_MAX);
         let is_long_away = |topic: &Arc<Topic>| {

@@ -31,7 +31,7 @@ use crate::{
 /// If a task wakes up this much too late, the node has stood still and may have missed news.
 const PAUSED: Duration = Duration::from_secs(1);
 /// How long to sleep when the machine has no time-out pending.
-const IDLE: Duration = Duration::from_secs(3600);
+pub(crate) const IDLE: Duration = Duration::from_secs(3600);
 
 #[derive(Default)]
 pub(crate) struct Detector {
@@ -81,17 +81,24 @@ impl Detector {
             while let Some(Output::Send { to, datagram }) = next_send() {
                 self.send(&membership, to, &datagram);
             }
-            core.woken.notify_one();
+            // Most packets are probes and their acks, which leave nothing to do.
+            if !membership.has_joined() || core.state.lock().mesh.has_news() {
+                core.woken.notify_one();
+            }
         }
     }
 
-    /// Have the detector wake up for the machine's next time-out, which may have become earlier. Return when that is.
-    pub(crate) fn reschedule(&self, core: &Core) -> Instant {
+    /// Have the detector wake up for the machine's next time-out, which may have become earlier.
+    pub(crate) fn reschedule(&self, core: &Core) {
         let next = next_timeout(core);
         if self.alarm.lock().is_some_and(|alarm| next < alarm) {
             self.rescheduled.notify_one();
         }
-        next
+    }
+
+    /// Whether the mesh is on.
+    pub(crate) const fn has_socket(&self) -> bool {
+        self.sender.is_some()
     }
 
     /// Seal a datagram, and send it.

@@ -35,6 +35,6 @@ pub(crate) async fn outlive(membership: Arc<Membership>) {
             let is_enough = |present| membership.outlived.lock().count(present, live, &missing);
             roll_call::call(core, &[&peers[..], &[core.id()]].concat(), is_enough).await;
         }
-        core.pacing.wait(Delay::of(INTERVAL)).await;
+        core.pacing.wait(Delay::of(core.env.until_tick(INTERVAL))).await;
     }
 }

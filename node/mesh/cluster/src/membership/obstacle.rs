@@ -13,7 +13,7 @@ use std::{
 
 use bruit_gossip::{CallsElsewhere, MemberState, NodeId, Sealer};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::{
     Membership,
@@ -98,7 +98,7 @@ pub(crate) async fn run(membership: Arc<Membership>) {
     let had_interface = !core.env.net.interfaces().is_empty();
     loop {
         let received = core.traffic.lock().packets_in;
-        sleep(pause).await;
+        core.env.tick(pause).await;
         if let Some((_, says)) = wrong_address(core) {
             core.state.lock().dropped.note_wrong_address(&says);
         }

@@ -21,7 +21,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// Keep pinging the members that are in doubt.
 pub(crate) async fn run(core: Arc<Core>, pool: Arc<Pool>) {
     loop {
-        core.pacing.wait(Delay::of(INTERVAL)).await;
+        core.pacing.wait(Delay::of(core.env.until_tick(INTERVAL))).await;
         let indirect = core.state.lock().mesh.take_reached_indirectly();
         indirect.iter().for_each(|peer| pool.unanswered.lock().expect(peer));
 

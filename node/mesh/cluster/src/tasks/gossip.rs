@@ -28,6 +28,8 @@ use crate::{
 
 /// Minimum time between two views, if a client may wait for the second. Readers see closer changes together.
 const VIEW_EVERY: Duration = Duration::from_millis(10);
+/// How often to look at what only time changes.
+const REVIEW: Duration = Duration::from_millis(500);
 
 enum Woken {
     Exit,
@@ -50,13 +52,15 @@ async fn follow(changes: Arc<Changes>, detector: &Detector, mut local: Local, ex
     let mut shown = Shown { at: None, waits: true, interval: VIEW_EVERY };
     let mut told = 0;
     loop {
-        // The detector wakes this task by then.
-        let expected = detector.reschedule(core);
+        detector.reschedule(core);
+        let expected =
+            Instant::now() + core.env.until_tick(if detector.has_socket() { REVIEW } else { detector::IDLE });
         let woken = select! {
             biased;
             () = exit.told() => Woken::Exit,
             (latest, changed) = core.broker.changes().next() => Woken::Local(latest, changed),
             () = core.woken.notified() => Woken::Machine,
+            () = sleep_until(expected) => Woken::Machine,
             () = sleep_until(shown.next()), if shown.waits => Woken::Machine,
         };
         let _turn = detector.turn.lock();

@@ -15,7 +15,7 @@ use bruit_env::exit::Exiting;
 use bruit_gossip::{Capability, MemberState, MeshTime, NodeId, Peer, REMEMBERED, View};
 use bruit_wire::peer::Purpose;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use self::{
     clocks::{Agreement, Reading},
@@ -142,7 +142,7 @@ async fn beat(membership: Arc<Membership>, lease: Arc<Mutex<Lease>>) {
     let core = &membership.core;
     let mut latest = Agreement::latest(None, core.now());
     loop {
-        sleep(HEARTBEAT).await;
+        core.env.tick(HEARTBEAT).await;
         latest = Agreement::latest(Some(latest), core.now());
         notice_lag(core, latest);
         // A round would notice this seconds later, since it waits for the very peers that have gone.
@@ -196,7 +196,7 @@ impl Inquiry {
 
     /// Wait for the next round, which comes early while it could make the node sure.
     async fn pause(&self) {
-        let end = Instant::now() + INTERVAL;
+        let end = Instant::now() + self.core.env.until_tick(INTERVAL);
         while Instant::now() < end && self.unsure_for().is_some_and(|lasted| lasted < SURE_FOR) {
             let _ = timeout_at(end, self.core.pacing.wait(Delay::of(HURRIED))).await;
             if self.readings.is_empty() || self.company() != Company::CutOff {

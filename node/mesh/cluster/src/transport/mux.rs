@@ -23,7 +23,7 @@ use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     select,
     sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc},
-    time::{Instant, sleep},
+    time::{Instant, Sleep},
 };
 
 /// Most streams, as in every release. Further ones take QUIC.
@@ -141,18 +141,18 @@ impl Mux {
     }
 
     /// Carry the streams until the connection fails, goes unused, or `revoked` resolves. `serve` gets the streams that
-    /// the peer opens. A silent peer gets `extra_time`.
+    /// the peer opens. A silent peer gets `extra_time`. `tick` is [`Env::tick`](bruit_env::Env::tick).
     pub(super) async fn run(
         self: &Arc<Self>,
         Conn { reader, writer }: Conn,
         serve: impl Fn(Purpose, Stream),
-        extra_time: impl Fn() -> Duration,
+        (tick, extra_time): (impl Fn(Duration) -> Sleep, impl Fn() -> Duration),
         revoked: impl Future<Output = ()>,
     ) -> io::Result<()> {
         // The reader comes last: it can use up the task's whole turn.
         let outcome = select! {
             biased;
-            outcome = self.beat(extra_time) => outcome,
+            outcome = self.beat(tick, extra_time) => outcome,
             outcome = self.write(writer) => outcome,
             () = revoked => Ok(()),
             outcome = self.read(reader, serve) => outcome,
@@ -254,10 +254,14 @@ impl Mux {
     }
 
     /// Count beats and not time, so that a pause of this process is not held against the peer.
-    async fn beat(&self, extra_time: impl Fn() -> Duration) -> io::Result<()> {
+    async fn beat(
+        &self,
+        tick: impl Fn(Duration) -> Sleep,
+        extra_time: impl Fn() -> Duration,
+    ) -> io::Result<()> {
         let mut unused = 0;
         while unused < UNUSED_MAX {
-            sleep(BEAT).await;
+            tick(BEAT).await;
             let silent = self.silent.fetch_add(1, Relaxed);
             if silent >= SILENT_MAX && BEAT * (silent - SILENT_MAX) >= extra_time() {
                 return Err(io::Error::new(ErrorKind::TimedOut, "the peer has gone silent"));

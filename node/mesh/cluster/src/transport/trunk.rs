@@ -311,7 +311,8 @@ fn start(
             _ => trunks.handlers.dispatch(peer, purpose, BulkStream::of_trunk(stream, over.version)),
         };
         let extra_time = || trunks.pool().map_or(Duration::ZERO, |pool| pool.pacing.extra_time());
-        if let Err(error) = mux.run(conn, serve, extra_time, async { drop(over.quic.closed().await) }).await {
+        let timing = (|period| trunks.env.tick(period), extra_time);
+        if let Err(error) = mux.run(conn, serve, timing, async { drop(over.quic.closed().await) }).await {
             tracing::debug!("a trunk with node {} has ended: {error}", trunks.hosts.label(peer));
         }
         trunks.open.fetch_sub(1, Relaxed);

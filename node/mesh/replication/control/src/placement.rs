@@ -61,7 +61,7 @@ impl Fit {
         let group = || chosen.iter().copied().chain([server]);
         Self {
             is_on_other_host: group().all(|other| other.peer.gossip.ip() != node.peer.gossip.ip()),
-            is_in_region: node.region() == server.region(),
+            is_in_region: place(node)[0] == place(server)[0],
             is_in_other_zone: group().all(|other| place(other) != place(node)),
         }
     }
@@ -154,7 +154,8 @@ pub(crate) fn alternatives(
     candidates.iter().take(count).map(|it| it.node.peer.id).collect()
 }
 
-/// A node's region and zone.
-fn place(node: &Node) -> (&str, &str) {
-    node.about.as_deref().map_or(("", ""), |about| (&about.topology_region, &about.topology_zone))
+/// A node's region and zone, if it has such labels. Each step compares those of all members, and empty strings are slow to compare.
+fn place(node: &Node) -> [Option<&String>; 2] {
+    let labels = node.about.as_deref().map(|about| [&about.topology_region, &about.topology_zone]);
+    labels.map_or([None; 2], |labels| labels.map(|label| (!label.is_empty()).then_some(label)))
 }

@@ -8,7 +8,6 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bruit_cluster::ask::{At, NORMAL, Who};
 use bruit_gossip::{Name, NodeId};
-use tokio::time::sleep;
 
 use super::{
     Watch,
@@ -82,7 +81,7 @@ impl Watch {
 
     pub(super) async fn follow_restores(&self) {
         loop {
-            sleep(INTERVAL).await;
+            self.env.tick(INTERVAL).await;
             let view = self.mesh.view();
             // A member that vanishes is accounted for as a whole.
             self.restores.lock().retain(|id, _| view.member(*id).is_some());

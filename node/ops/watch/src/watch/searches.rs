@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use bruit_cluster::ask::{NORMAL, Who};
 use bruit_gossip::{Member, NodeId, View};
 use bruit_wire::{TopicKey, TopicName};
-use tokio::time::sleep;
 
 use super::{
     Watch,
@@ -49,7 +48,7 @@ impl Watch {
 
     pub(super) async fn follow_searches(&self) {
         loop {
-            sleep(OFTEN).await;
+            self.env.tick(OFTEN).await;
             self.search_for_neighbours().await;
             self.search_for_losses().await;
         }

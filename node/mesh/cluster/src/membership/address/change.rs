@@ -36,7 +36,7 @@ pub(crate) async fn better_address(membership: &Membership, mut current: Choice)
     let mut was_listed = net.interfaces().contains(&current.ip);
     let mut lag = Duration::ZERO;
     loop {
-        sleep(CHECK).await;
+        membership.core.env.tick(CHECK).await;
         if let Some(ip) = called_address(&membership.core, current) {
             tracing::warn!("other nodes call this one at {ip}, and do not reach it at {}", current.ip);
             return Choice { is_change: true, ..wanted.take(ip, Basis::Route) };

@@ -21,7 +21,14 @@ fn end(socket: DuplexStream) -> End {
     let (mux, (reader, writer), (serve, opened)) = (Mux::new(), split(socket), mpsc::unbounded_channel());
     let (running, conn) = (Arc::clone(&mux), Conn { reader: Box::new(reader), writer: Box::new(writer) });
     let task = tokio::spawn(async move {
-        running.run(conn, |_, stream| drop(serve.send(stream)), Duration::default, pending()).await
+        running
+            .run(
+                conn,
+                |_, stream| drop(serve.send(stream)),
+                (tokio::time::sleep, Duration::default),
+                pending(),
+            )
+            .await
     });
     End { mux, opened, task }
 }

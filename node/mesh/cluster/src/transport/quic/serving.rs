@@ -53,7 +53,7 @@ impl Pool {
 
     async fn watch_connections(&self) {
         loop {
-            self.pacing.sleep_and_measure(BEAT).await;
+            self.pacing.sleep_and_measure(self.env.until_tick(BEAT)).await;
             let Chores { to_ping, to_redial } = self.connections.lock().beat(self.pacing.extra_time());
             self.ping_in_background(to_ping);
             to_redial.into_iter().for_each(|address| self.unanswered.lock().expect_at(address));
