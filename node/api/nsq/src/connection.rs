@@ -23,7 +23,7 @@ use std::{
 use bruit_access::places::Place;
 use bruit_broker::{Broker, Client, Topic, Want, millis};
 use bruit_cluster::MeshHandle;
-use bruit_env::{Conn, exit::Exit};
+use bruit_env::{AlignedBuf, Conn, exit::Exit};
 use bruit_layers::Layered;
 use bruit_queues::{Pipeline, PublishRouter};
 use bruit_relay::{Relays, Subscription};
@@ -71,7 +71,7 @@ const LINGER: Duration = Duration::from_secs(1);
 const LINGER_MAX: usize = 1024 * 1024;
 
 thread_local! {
-    static READ: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+    static READ: RefCell<AlignedBuf> = RefCell::new(AlignedBuf::on_demand(SCRATCH));
 }
 
 /// Why the task ends.
@@ -279,7 +279,7 @@ impl Connection {
         }
         // All connections of a thread share the read buffer, so that idle connections hold none.
         READ.with_borrow_mut(|scratch| {
-            scratch.resize(SCRATCH, 0);
+            let scratch = scratch.as_mut_slice();
             // Leave room for the start of an incomplete command: it is cheaper to move than everything that follows.
             let begun = if self.input.len() <= BEGUN_MAX { self.input.len() } else { 0 };
             let mut buffer = ReadBuf::new(&mut scratch[begun..]);

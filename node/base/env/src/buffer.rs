@@ -75,6 +75,14 @@ impl AlignedBuf {
         Self { memory: Memory::heap(len), len }
     }
 
+    /// The same for a buffer that lasts, and is seldom filled. Its pages take memory only once they are written.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn on_demand(len: usize) -> Self {
+        MmapMut::map_anon(len)
+            .map_or_else(|_| Self::zeroed(len), |map| Self { memory: Memory::Mapped(map), len })
+    }
+
     #[must_use]
     pub fn len(&self) -> usize {
         self.len

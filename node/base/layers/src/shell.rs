@@ -3,6 +3,7 @@
 //! Written bytes wait until a flush, and then leave in one piece, as far as the socket takes them.
 
 use std::{
+    cell::Cell,
     io::{self, IoSlice},
     pin::{Pin, pin},
     sync::Arc,
@@ -28,6 +29,11 @@ const CHUNK: usize = 96 * 1024;
 const EMPTY_READS_MAX: usize = 16;
 /// How long a peer may take for its handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
+
+thread_local! {
+    /// The read buffer that a connection has last given up. Allocating one for each read costs more than decrypting a small message.
+    static SPARE: Cell<BytesMut> = Cell::default();
+}
 
 /// The state of a handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -137,11 +143,14 @@ impl Shared {
     /// Read from the socket.
     fn poll_socket(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let input = self.stack.input();
+        if input.capacity() == 0 {
+            *input = SPARE.take();
+        }
         input.reserve(CHUNK);
         let read = pin!(self.conn.reader.read_buf(input)).poll(cx);
         if input.is_empty() {
             // An idle connection holds no buffer.
-            *input = BytesMut::new();
+            SPARE.set(std::mem::take(input));
         }
         if ready!(read)? == 0 {
             self.stack.end();

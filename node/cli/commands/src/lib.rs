@@ -222,6 +222,8 @@ pub fn main(argv: Vec<OsString>, commit: Option<&'static str>, seconds: Option<&
             matches.subcommand_name().and_then(|name| command.find_subcommand(name)).is_some_and(asks_nodes);
         Ok((Cli::from_arg_matches(&matches)?, asks))
     });
+    // It takes more than a megabyte, which a node would keep for as long as it runs.
+    drop(command);
     let outcome = match parsed {
         Ok((cli, asks)) => start(cli, asks),
         Err(error) => {

@@ -8,6 +8,7 @@ use std::{
     sync::Arc,
 };
 
+use bruit_env::AlignedBuf;
 use quinn::{
     AsyncUdpSocket,
     udp::{RecvMeta, Transmit},
@@ -20,7 +21,7 @@ const BUFFERS: usize = 4;
 
 pub(crate) struct Datagrams {
     socket: Arc<dyn AsyncUdpSocket>,
-    buffers: Vec<Vec<u8>>,
+    buffers: AlignedBuf,
     received: Vec<Received>,
 }
 
@@ -34,7 +35,7 @@ struct Received {
 
 impl Datagrams {
     pub(crate) fn new(socket: Arc<dyn AsyncUdpSocket>) -> Self {
-        Self { socket, buffers: vec![vec![0; BUFFER]; BUFFERS], received: Vec::new() }
+        Self { socket, buffers: AlignedBuf::on_demand(BUFFERS * BUFFER), received: Vec::new() }
     }
 
     /// Wait for datagrams; [`drain`](Self::drain) then hands them out.
@@ -49,7 +50,7 @@ impl Datagrams {
         let Self { socket, buffers, received } = self;
         let mut meta = [RecvMeta::default(); BUFFERS];
         let count = poll_fn(|cx| {
-            let mut slices: Vec<IoSliceMut<'_>> = buffers.iter_mut().map(|b| IoSliceMut::new(b)).collect();
+            let mut slices = Vec::from_iter(buffers.as_mut_slice().chunks_mut(BUFFER).map(IoSliceMut::new));
             socket.poll_recv(cx, &mut slices, &mut meta)
         })
         .await?;
@@ -68,7 +69,12 @@ impl Datagrams {
     /// Hand each received datagram to `each`, with its sender's address.
     pub(crate) fn drain(&mut self, mut each: impl FnMut(SocketAddr, &mut [u8])) {
         for Received { from, buffer, bytes } in self.received.drain(..) {
-            let datagram = self.buffers.get_mut(buffer).and_then(|buffer| buffer.get_mut(bytes));
+            let datagram = self
+                .buffers
+                .as_mut_slice()
+                .chunks_mut(BUFFER)
+                .nth(buffer)
+                .and_then(|buffer| buffer.get_mut(bytes));
             if let Some(datagram) = datagram {
                 each(from, datagram);
             }
