@@ -27,6 +27,8 @@ use super::{
 const SPARE_AT: u64 = 4;
 /// Largest buffer kept between commits, bytes. A larger one, left by a burst, is replaced.
 const BUFFER_KEPT: usize = 16 * 1024 * 1024;
+/// The buffer of a quiet journal, bytes.
+const BUFFER_FIRST: usize = 64 * 1024;
 /// Most runs in one index record.
 const INDEX_ENTRIES: usize = 4096;
 
@@ -38,6 +40,8 @@ pub struct Writer {
     spare_buffer: Option<AlignedBuf>,
     /// Whether a segment was filled since the start.
     is_busy: bool,
+    /// Whether a commit has needed more than [`BUFFER_FIRST`] since the last [`Self::shrink`].
+    has_had_burst: bool,
 }
 
 /// The segment that is being written.
@@ -72,7 +76,7 @@ pub enum Full {
 
 impl Writer {
     pub(super) const fn new(store: Arc<Store>, next_number: u64) -> Self {
-        Self { store, active: None, next_number, spare_buffer: None, is_busy: false }
+        Self { store, active: None, next_number, spare_buffer: None, is_busy: false, has_had_burst: false }
     }
 
     /// Number of the segment being written, or else of the next one.
@@ -92,8 +96,19 @@ impl Writer {
 
     /// Make room for a batch of about `bytes` bytes.
     pub fn expect(&mut self, bytes: usize) {
+        self.has_had_burst |= bytes > BUFFER_FIRST;
         if let Some(active) = &mut self.active {
             active.buffer.reserve_for_writing(bytes);
+        }
+    }
+
+    /// Give up the buffer that a burst has left, unless it was needed since the last call.
+    #[doc(hidden)]
+    pub fn shrink(&mut self) {
+        if !std::mem::take(&mut self.has_had_burst)
+            && let Some(active) = &mut self.active
+        {
+            active.shrink_buffer(2 * BUFFER_FIRST);
         }
     }
 
@@ -265,7 +280,7 @@ impl Writer {
         let file = self.store.disk().open(&path, Open::Direct).await?;
         let blocks = u32::try_from(spare.len / ALIGNMENT as u64).unwrap_or(u32::MAX);
         let header = SegmentHeader { number, stamp: self.random_stamp(), blocks };
-        let mut buffer = self.spare_buffer.take().unwrap_or_else(|| AlignedBuf::with_capacity(64 * 1024));
+        let mut buffer = self.spare_buffer.take().unwrap_or_else(|| AlignedBuf::with_capacity(BUFFER_FIRST));
         buffer.resize(0);
         buffer.extend_from_slice(&header.encode(FORMAT));
         let (buffer, written) = file.write_at(0, buffer, true).await;
@@ -385,11 +400,7 @@ impl Active {
         let tail = used % ALIGNMENT;
         self.buffer.resize(used);
         self.buffer.keep_last(tail);
-        if self.buffer.capacity() > BUFFER_KEPT {
-            let mut smaller = AlignedBuf::default();
-            smaller.extend_from_slice(self.buffer.as_slice());
-            self.buffer = smaller;
-        }
+        self.shrink_buffer(BUFFER_KEPT);
         self.base = end - tail as u64;
         self.last_commit = self.committed;
         self.committed = end;
@@ -397,6 +408,15 @@ impl Active {
             self.index.push(topic, run);
         }
         Ok(())
+    }
+
+    /// Replace the buffer if it has room for more than `most` bytes.
+    fn shrink_buffer(&mut self, most: usize) {
+        if self.buffer.capacity() > most {
+            let mut smaller = AlignedBuf::default();
+            smaller.extend_from_slice(self.buffer.as_slice());
+            self.buffer = smaller;
+        }
     }
 
     fn append_index(&mut self) {

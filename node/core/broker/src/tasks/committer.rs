@@ -4,9 +4,12 @@
 //! [briefly](crate::log::gathering) for each other. Only this loop holds the journal's writer.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::BTreeMap,
+    future::poll_fn,
     io,
+    pin::Pin,
     sync::{Arc, atomic::Ordering},
+    task::Poll,
     time::Duration,
 };
 
@@ -23,7 +26,7 @@ use bruit_journal::{
 use bruit_policy::EVENTS;
 use bruit_wire::TopicKey;
 use bytes::Bytes;
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep};
 
 use super::checkpoints;
 use crate::{
@@ -32,13 +35,14 @@ use crate::{
         commits::{Batch, Change, ChannelProgress, CommitSource, Move, ReplicaRecords, Stored},
         gathering::Gathering,
         outbox::Posting,
+        recent::Recent,
         stage::Staged,
     },
     registry::Broker,
 };
 
-/// Bytes that a record in memory takes beside its frames. Each scheduled message may be one.
-const CACHED_OVERHEAD: usize = 128;
+/// How often a node that is not busy gives back the memory of a burst.
+const SHRINK: Duration = Duration::from_secs(10);
 /// Shortest and longest delay before a failed disk is tried again.
 const RETRY: Backoff = Backoff::millis(100, 5_000);
 /// How long records of finished messages may stay written but not synced. After a power cut, a few more messages
@@ -53,9 +57,9 @@ pub(crate) struct Committer {
     broker: Arc<Broker>,
     writer: Writer,
     exit: Exiting,
-    /// The topics and sizes of the records in memory, oldest first.
-    cached: VecDeque<(Arc<dyn CommitSource>, usize)>,
-    cached_bytes: usize,
+    recent: Recent,
+    /// It lasts from one commit to the next, so that none has to set a timer.
+    shrinking: Pin<Box<Sleep>>,
     retry: Option<(Instant, Duration)>,
     /// When to sync records of finished messages, unless a publish does so earlier.
     sync_at: Option<Instant>,
@@ -110,14 +114,27 @@ impl Written {
     }
 }
 
+/// Go to the end of the runtime's queue. Unlike tokio's `yield_now`, this makes no system call to look at the sockets.
+async fn yield_to_woken_tasks() {
+    let mut has_yielded = false;
+    poll_fn(|cx| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+}
+
 impl Committer {
     pub(crate) fn new(broker: Arc<Broker>, writer: Writer, exit: Exiting) -> Self {
         Self {
+            shrinking: Box::pin(broker.shared().env.tick(SHRINK)),
             broker,
             writer,
             exit,
-            cached: VecDeque::new(),
-            cached_bytes: 0,
+            recent: Recent::default(),
             retry: None,
             sync_at: None,
             outgoing: None,
@@ -130,9 +147,17 @@ impl Committer {
     /// Commit until the node exits, then write the rest and a last checkpoint.
     pub(crate) async fn run(mut self) {
         self.reopen().await;
-        while self.wait().await {
-            // Let every ready connection stage its messages first.
-            tokio::task::yield_now().await;
+        loop {
+            let is_busy = self.broker.commits().waiting().0;
+            if !self.wait().await {
+                break;
+            }
+            // Let every ready connection stage its messages first. After a sleep, the runtime knows already which those are.
+            if is_busy {
+                tokio::task::yield_now().await
+            } else {
+                yield_to_woken_tasks().await
+            }
             if !self.broker.commits().has_incoming() {
                 self.gathering.wait(&self.broker.commits().awaited).await;
             }
@@ -190,6 +215,11 @@ impl Committer {
                 () = shared.commits.changed.notified() => {}
                 () = tokio::time::sleep_until(commit_at.unwrap_or_else(Instant::now)), if commit_at.is_some() => {
                     return true;
+                }
+                () = &mut self.shrinking => {
+                    self.shrinking.set(shared.env.tick(SHRINK));
+                    self.recent.trim(shared.journal.cache_bytes, shared.clock.now());
+                    self.writer.shrink();
                 }
             }
         }
@@ -464,24 +494,17 @@ impl Committer {
 
     /// Show the written messages to channels, and drop messages from memory beyond the budget.
     fn publish(&mut self, written: &mut Written) {
+        let now = self.broker.clock().now();
         for Publishes { topic, staged: Staged { parts, .. } } in &mut written.topics {
             if topic.durability() != Durability::Memory {
-                for part in parts.iter() {
-                    let bytes = part.frames.len() + CACHED_OVERHEAD;
-                    self.cached_bytes += bytes;
-                    self.cached.push_back((Arc::clone(topic), bytes));
-                }
+                parts.iter().for_each(|part| self.recent.add(topic, part.frames.len(), now));
             }
             topic.committed(std::mem::take(parts));
         }
         for (topic, from, run) in written.moved.drain(..) {
             topic.moved(from, run);
         }
-        while self.cached_bytes > self.broker.shared().journal.cache_bytes {
-            let Some((topic, bytes)) = self.cached.pop_front() else { break };
-            topic.evict_oldest();
-            self.cached_bytes -= bytes;
-        }
+        self.recent.trim(self.broker.shared().journal.cache_bytes, now);
         if let Some(topic) = self.broker.trim_ephemeral_topics()
             && self.trimmed.due().is_some()
         {

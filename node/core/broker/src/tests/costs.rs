@@ -158,3 +158,34 @@ async fn no_segment_is_regrouped_into_itself() {
     let node = node.after_power_cut(&disk).await;
     node.expect(&node.topics(50)[25..], 0..20, 1_000).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_record_leaves_memory_after_a_minute_and_is_then_read_from_disk() {
+    for (seconds, is_read) in [(55, false), (75, true)] {
+        let (node, disk) = Fixture::simulated(16 * MIB, None).await;
+        let topic = node.topic("t");
+        let consumer = node.consumer(&topic, "c");
+        node.publish(&topic, &["kept"]).await;
+        sleep(Duration::from_secs(seconds)).await;
+        disk.take_traffic();
+        assert_eq!(consumer.hold(1).await[0].1, "kept");
+        assert_eq!(disk.take_traffic().read > 0, is_read, "after {seconds} s");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn finishes_are_urgent_under_the_policies_that_count_messages_in_flight() {
+    let (node, _) = Fixture::simulated(16 * MIB, None).await;
+    let channel = node.consumer(&node.topic("t"), "c").channel;
+    for (key, value, waits) in [
+        ("order", "by json:/key", true),
+        ("max-attempts", "5", false),
+        ("concurrency", "2", true),
+        ("fair", "by json:/key", true),
+        ("max-depth", "10", true),
+        ("backoff", "1s", false),
+    ] {
+        node.follow("t/c", key, value);
+        assert_eq!(channel.waits_for_finishes(), waits, "{key}");
+    }
+}

@@ -34,6 +34,21 @@ fn append(writer: &mut Writer, first: u64, count: u32) -> Result<Run, Full> {
     writer.append_messages(&topic, Span { first, count }, 0, &frames("t", first, count))
 }
 
+#[tokio::test]
+async fn giving_up_the_buffer_of_a_burst_keeps_the_block_that_is_written_again() {
+    let disk = MemoryDisk::default();
+    let mut journal = writing(&disk).await;
+    for first in 0..3 {
+        journal.writer.expect(1 << 20);
+        append(&mut journal.writer, first, 1).unwrap();
+        journal.writer.commit(true).await.unwrap();
+        journal.writer.shrink();
+        journal.writer.shrink();
+    }
+    drop(journal);
+    assert_eq!(found(&disk).await, (vec![0, 1, 2], vec![]));
+}
+
 /// The messages that a start finds, and the damage that it reports.
 async fn found(disk: &MemoryDisk) -> (Vec<u64>, Vec<String>) {
     let opened = opened(disk).await;
