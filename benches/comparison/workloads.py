@@ -166,8 +166,8 @@ WORKLOADS = {
     "flow4": Workload("publish and consume batches of 100, 4 channels", NSQ, partial(flow, batch=100, channels=4)),
     "flow_pipelined": Workload("publish and consume batches of 100, 10 in flight", NSQ, partial(flow, batch=100, pipeline=10)),
     **{
-        f"e2e{rate // 1000}k": Workload(f"end to end at {rate:,} a second", BENCH_CONSUMES, partial(end_to_end, rate=rate), LATENCIES)
-        for rate in (1000, 2000, 20_000)
+        f"e2e{name}": Workload(f"end to end at {rate:,} a second", BENCH_CONSUMES, partial(end_to_end, rate=rate), LATENCIES)
+        for name, rate in {"200": 200, "1k": 1000, "2k": 2000, "20k": 20_000}.items()
     },
     "idle_node": Workload("an idle node", BENCH_PUBLISHES, idle_node, ("cores", "private_bytes"), (), is_apart=True),
     "idle": Workload("an idle consumer", NSQ, idle_consumers, ("bytes_each",), ("of",), is_apart=True),
