@@ -5,11 +5,9 @@
 
 use std::{
     collections::BTreeMap,
-    future::poll_fn,
     io,
     pin::Pin,
     sync::{Arc, atomic::Ordering},
-    task::Poll,
     time::Duration,
 };
 
@@ -114,19 +112,6 @@ impl Written {
     }
 }
 
-/// Go to the end of the runtime's queue. Unlike tokio's `yield_now`, this makes no system call to look at the sockets.
-async fn yield_to_woken_tasks() {
-    let mut has_yielded = false;
-    poll_fn(|cx| {
-        if std::mem::replace(&mut has_yielded, true) {
-            return Poll::Ready(());
-        }
-        cx.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
-}
-
 impl Committer {
     pub(crate) fn new(broker: Arc<Broker>, writer: Writer, exit: Exiting) -> Self {
         Self {
@@ -147,17 +132,9 @@ impl Committer {
     /// Commit until the node exits, then write the rest and a last checkpoint.
     pub(crate) async fn run(mut self) {
         self.reopen().await;
-        loop {
-            let is_busy = self.broker.commits().waiting().0;
-            if !self.wait().await {
-                break;
-            }
-            // Let every ready connection stage its messages first. After a sleep, the runtime knows already which those are.
-            if is_busy {
-                tokio::task::yield_now().await
-            } else {
-                yield_to_woken_tasks().await
-            }
+        while self.wait().await {
+            // Let every ready connection stage its messages first.
+            tokio::task::yield_now().await;
             if !self.broker.commits().has_incoming() {
                 self.gathering.wait(&self.broker.commits().awaited).await;
             }
