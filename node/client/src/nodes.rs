@@ -52,7 +52,7 @@ pub use self::node::Node;
 use self::{
     choice::Choice,
     pacing::Urgency,
-    round::{Attempt, PassedOver, TokenRefusals, more_telling},
+    round::{Attempt, Round, more_telling},
     traffic::Traffic,
 };
 use crate::{
@@ -323,7 +323,7 @@ impl Nodes {
         Ok(answer)
     }
 
-    /// Try the nodes in their order, round after round.
+    /// Try the nodes in their order, round after round, until one serves the request or a [`Round`] has a verdict.
     async fn insist<T, F: Future<Output = Attempt<T>>>(
         &self,
         traffic: Traffic,
@@ -334,82 +334,64 @@ impl Nodes {
         let _ = timeout_at(deadline, self.discover_once()).await;
         let (mut rounds, time_left) = (0, || deadline.saturating_duration_since(Instant::now()));
         loop {
-            let (mut first, mut full, mut foreign) = (None, None, None);
-            let (mut passed_over, mut refusals) = (PassedOver::default(), TokenRefusals::new());
+            let mut round = Round::new();
             for node in self.shared.in_order(traffic) {
-                if node.is_out_of_reach()
-                    || (node.has_failed() && full.is_some())
-                    || (matches!(foreign, Some(Ok(_))) && node.is_down())
-                    || refusals.skips(&node, time_left())
-                {
+                if round.skips(&node, time_left()) {
                     continue;
                 }
                 if urgency.ignores_pauses(rounds, time_left()) {
                     node.pacing.lock().end_pause();
                 }
-                // The last hope gets all the time that is left.
-                let silent = async {
-                    if let Urgency::Background { sending, .. } = urgency {
-                        sleep(sending).await;
-                    }
-                    let mut why = self.until_unanswered(&node).await;
-                    while !self.shared.has_other(&node) && Instant::now() < deadline {
-                        why = self.until_unanswered(&node).await;
-                    }
-                    why
-                };
                 let outcome = select! {
                     biased;
                     outcome = attempt(Arc::clone(&node)) => outcome,
-                    why = silent => Attempt::Failed(Err(why)),
+                    why = self.until_given_up(&node, urgency, deadline) => Attempt::Failed(Err(why)),
                 };
                 if !matches!(outcome, Attempt::Final(_)) {
                     self.count_failed_attempt(traffic);
                 }
-                let failure = match outcome {
+                match outcome {
                     Attempt::Final(result) => {
-                        passed_over.leave(&self.shared);
-                        refusals.avoid(traffic);
+                        round.blame_others(&self.shared, traffic);
                         return result;
                     }
-                    Attempt::TokenRefused(result, code) => {
-                        refusals.add(node, code, result);
-                        continue;
+                    Attempt::Failed(result) => {
+                        self.shared.note_failure(&node, result.as_ref().err());
+                        round.failed = Some(more_telling(round.failed, result));
+                        if Instant::now() >= deadline && !self.shared.has_other(&node) {
+                            break;
+                        }
                     }
-                    Attempt::Foreign(result, why) => {
-                        passed_over.add(node, why);
-                        foreign = Some(more_telling(foreign, result));
-                        continue;
-                    }
-                    Attempt::Failed(result) => result,
                     Attempt::Full(result) => {
                         node.avoid(traffic);
-                        full = Some(result);
-                        continue;
+                        round.full = Some(result);
                     }
-                };
-                self.shared.note_failure(&node, failure.as_ref().err());
-                first = Some(more_telling(first, failure));
-                if Instant::now() >= deadline && !self.shared.has_other(&node) {
-                    break;
+                    Attempt::Foreign(result, why) => {
+                        round.proxies.push((node, why));
+                        round.foreign = Some(more_telling(round.foreign, result));
+                    }
+                    Attempt::TokenRefused(result, code) => round.refusals.push((node, code, result)),
                 }
             }
-            // If all are full or refuse the token, the application has to hear that. Further rounds would add to their load.
-            if let Some(refusal) = full.take_if(|it| it.is_ok()).or_else(|| refusals.most_telling()) {
-                return refusal;
-            }
-            match foreign {
-                // Proxies that all refuse a request would do so again.
-                Some(result) if first.is_none() && full.is_none() => return result,
-                // An address that is down may stay so for days, and must not hold up every refusal until then.
-                Some(Ok(page)) => return more_telling(first, Ok(page)),
-                Some(result) => first = Some(more_telling(first, result)),
-                None => {}
-            }
+
             rounds += 1;
-            match (full.or(first), urgency.pause(rounds, time_left())) {
-                (Some(failure), None) => return failure,
-                (_, pause) => sleep(pause.unwrap_or(SILENCE)).await,
+            let pause = urgency.pause(rounds, time_left());
+            if let Some(result) = round.verdict(pause.is_none()) {
+                return result;
+            }
+            sleep(pause.unwrap_or(SILENCE)).await;
+        }
+    }
+
+    /// Resolves once an attempt should stop waiting for a silent node. The last node that has not failed gets until the `deadline`.
+    async fn until_given_up(&self, node: &Node, urgency: Urgency, deadline: Instant) -> Error {
+        if let Urgency::Background { sending, .. } = urgency {
+            sleep(sending).await;
+        }
+        loop {
+            let why = self.until_unanswered(node).await;
+            if self.shared.has_other(node) || Instant::now() >= deadline {
+                return why;
             }
         }
     }

@@ -16,7 +16,7 @@ use http::StatusCode;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use super::{Node, PROBE, SILENCE, Shared, get, round::PassedOver, traffic::Traffic};
+use super::{Node, PROBE, SILENCE, Shared, get, round::leave_proxies, traffic::Traffic};
 use crate::error::{Error, ErrorKind, Result};
 
 /// How often the mesh is asked while all is well, and while some node has failed.
@@ -71,10 +71,10 @@ async fn probe(shared: &Shared, is_due: fn(&Node) -> bool) {
 /// Ask one node after the other until one names the others.
 pub(super) async fn refresh(shared: &Shared) -> Result<()> {
     let mut first: Option<Error> = None;
-    let mut passed_over = PassedOver::default();
+    let mut proxies = Vec::new();
     for node in shared.in_order(Traffic::Request) {
         let Err(why) = ask(shared, &node).await else {
-            passed_over.leave(shared);
+            leave_proxies(shared, proxies);
             // One of the others may be the node to use, which has to be known before the first publish.
             if shared.zone.is_some() || shared.choice.lock().is_spreading {
                 let probing = probe(shared, is_untried);
@@ -91,7 +91,7 @@ pub(super) async fn refresh(shared: &Shared) -> Result<()> {
             shared.note_failure(&node, Some(&why));
         }
         if why.is_of_proxy() || why.kind() == ErrorKind::Foreign {
-            passed_over.add(node, why.clone());
+            proxies.push((node, why.clone()));
         }
         first = Some(first.filter(|it| !it.is_transient() || why.is_transient()).unwrap_or(why));
     }

@@ -20,50 +20,40 @@ pub(super) enum Attempt<T> {
     TokenRefused(Result<T>, Code),
 }
 
-/// The addresses at which a proxy has responded to one request.
-///
-/// A proxy may refuse that request alone, for its path, its token or its content. So its address has failed only once the same
-/// request has reached a node elsewhere.
-#[derive(Default)]
-pub(super) struct PassedOver(Vec<(Arc<Node>, Error)>);
-
-impl PassedOver {
-    pub(super) fn add(&mut self, node: Arc<Node>, why: Error) {
-        self.0.push((node, why));
-    }
-
-    pub(super) fn leave(self, shared: &Shared) {
-        for (node, why) in self.0 {
-            node.set_blocked(true);
-            shared.note_failure(&node, Some(&why));
-        }
-    }
+/// What the attempts of one round have come to so far.
+pub(super) struct Round<T> {
+    /// The most telling result of the nodes that have failed.
+    pub(super) failed: Option<Result<T>>,
+    /// The result of the last node that was full.
+    pub(super) full: Option<Result<T>>,
+    /// The most telling response of a proxy.
+    pub(super) foreign: Option<Result<T>>,
+    /// The addresses at which a proxy has responded, for [`leave_proxies`].
+    pub(super) proxies: Vec<(Arc<Node>, Error)>,
+    /// The nodes that have not taken the token. They are ready, so no probe tells when that ends. Like full ones, they are avoided
+    /// for a while, but only once another node has taken the token: one that is wrong everywhere must not move its client.
+    pub(super) refusals: Vec<(Arc<Node>, Code, Result<T>)>,
 }
 
-/// The nodes that have not taken the token of one request.
-///
-/// They are ready, so no probe tells when that ends. Like full ones, they are avoided for a while, but only once another node has
-/// taken the token: one that is wrong everywhere must not move its client.
-pub(super) struct TokenRefusals<T>(Vec<(Arc<Node>, Code, Result<T>)>);
-
-impl<T> TokenRefusals<T> {
+impl<T> Round<T> {
     pub(super) const fn new() -> Self {
-        Self(Vec::new())
+        Self { failed: None, full: None, foreign: None, proxies: Vec::new(), refusals: Vec::new() }
     }
 
-    pub(super) fn add(&mut self, node: Arc<Node>, code: Code, result: Result<T>) {
-        self.0.push((node, code, result));
-    }
-
-    /// Whether the token's refusal should be reported without a wait for this node.
+    /// Whether a node is not worth a wait. A refusal that is already in hand should not wait for a node that will probably fail.
     pub(super) fn skips(&self, node: &Node, time_left: Duration) -> bool {
         // Each of them may have waited for an authorisation server.
-        let undecided = self.0.iter().filter(|(_, code, _)| *code == Code::AuthUnavailable).count();
-        (!self.0.is_empty() && node.has_failed()) || (undecided > 1 && time_left.is_zero())
+        let undecided = self.refusals.iter().filter(|(_, code, _)| *code == Code::AuthUnavailable).count();
+        node.is_out_of_reach()
+            || (node.has_failed() && (self.full.is_some() || !self.refusals.is_empty()))
+            || (node.is_down() && matches!(self.foreign, Some(Ok(_))))
+            || (undecided > 1 && time_left.is_zero())
     }
 
-    pub(super) fn avoid(self, traffic: Traffic) {
-        for (node, code, _) in self.0 {
+    /// A node has served the request, so the fault lay with the proxies and nodes that have refused it.
+    pub(super) fn blame_others(self, shared: &Shared, traffic: Traffic) {
+        leave_proxies(shared, self.proxies);
+        for (node, code, _) in self.refusals {
             if !node.is_avoided_for(traffic) {
                 let (server, code) = (node.server(), code.name());
                 tracing::info!(
@@ -74,12 +64,36 @@ impl<T> TokenRefusals<T> {
         }
     }
 
-    /// A node that has decided says more than one that could not.
-    pub(super) fn most_telling(self) -> Option<Result<T>> {
-        self.0
-            .into_iter()
-            .min_by_key(|(_, code, _)| *code == Code::AuthUnavailable)
-            .map(|(_, _, result)| result)
+    /// The result of a request that no node has served. `None` asks for another round, as even the last does if it tried no node.
+    pub(super) fn verdict(self, is_last: bool) -> Option<Result<T>> {
+        // If all are full or refuse the token, the application has to hear that. Further rounds would add to their load.
+        if matches!(self.full, Some(Ok(_))) {
+            return self.full;
+        }
+        // A node that has decided on the token says more than one that could not.
+        let refusal = self.refusals.into_iter().min_by_key(|(_, code, _)| *code == Code::AuthUnavailable);
+        if let Some((_, _, result)) = refusal {
+            return Some(result);
+        }
+
+        let failure = match self.foreign {
+            // Proxies that all refuse a request would do so again.
+            Some(result) if self.failed.is_none() && self.full.is_none() => return Some(result),
+            // An address that is down may stay so for days, and must not hold up every refusal until then.
+            Some(Ok(page)) => return Some(more_telling(self.failed, Ok(page))),
+            Some(error) => Some(more_telling(self.failed, error)),
+            None => self.failed,
+        };
+        self.full.or(failure).filter(|_| is_last)
+    }
+}
+
+/// Fail the addresses at which a proxy has responded. A proxy may refuse one request alone, for its path, its token or its
+/// content. So call this only once the same request has reached a node elsewhere.
+pub(super) fn leave_proxies(shared: &Shared, proxies: Vec<(Arc<Node>, Error)>) {
+    for (node, why) in proxies {
+        node.set_blocked(true);
+        shared.note_failure(&node, Some(&why));
     }
 }
 
