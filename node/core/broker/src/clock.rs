@@ -1,4 +1,20 @@
-//! The node's clocks: monotonic milliseconds since the start, the wall clock, and the mesh's time.
+//! The three clocks of a node. No clock is both steady and shared, so each has its own job.
+//!
+//! - **Node time** is monotonic, and measures timeouts and ages. It means nothing to another node, or after a restart.
+//! - **Wall time** outlasts a restart, so timestamps and stored due times use it. But the host's clock may be skewed, and NTP
+//!   or an operator may step it either way. [`Clock`] remembers those steps, so that no step makes a message seem old.
+//! - **Mesh time** is the wall time of most nodes, and orders the changes to the catalogue. The cluster estimates it from its
+//!   peers. It is kept as an offset from node time, which a step does not move. Within [`TOLERANCE`], wall time stands for it.
+//!
+//! On a healthy host wall and mesh time are equal, so code that mixes them passes most tests. Therefore each clock has a type,
+//! and a conversion is named after what it assumes. Spans belong to no clock, and are plain ms or a [`Duration`].
+//!
+//! ```
+//! bruit_broker::WallMs(2).since(bruit_broker::MeshMs(1).as_wall_assuming_no_skew());
+//! ```
+//! ```compile_fail,E0308
+//! bruit_broker::WallMs(2).since(bruit_broker::MeshMs(1));
+//! ```
 
 use std::{
     sync::{
@@ -10,6 +26,7 @@ use std::{
 
 use bruit_env::WallClock;
 use parking_lot::{Mutex, MutexGuard};
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 /// How far the clocks must drift apart to count as a step of the wall clock, ms.
@@ -21,7 +38,44 @@ const STEPS_MAX: usize = 16;
 /// Longest delay, ms: 292 years, the most that a setting can allow. Only a file or a peer can name a later time.
 const DELAY_MAX: u64 = i64::MAX as u64 / 1_000_000;
 
-/// Reads both clocks. Pure modules get the times as arguments.
+macro_rules! time {
+    ($name:ident, $doc:literal) => {
+        #[doc = $doc]
+        #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        pub struct $name(pub u64);
+
+        impl $name {
+            /// The time that is `span_ms` later.
+            pub const fn plus(self, span_ms: u64) -> Self {
+                Self(self.0 + span_ms)
+            }
+
+            /// The ms since an `earlier` time of the same clock. `None` if that is in fact later.
+            pub const fn since(self, earlier: Self) -> Option<u64> {
+                self.0.checked_sub(earlier.0)
+            }
+        }
+    };
+}
+time!(NodeMs, "Node time: ms since the broker's start.");
+time!(WallMs, "Wall time: ms since the epoch, by this host's clock.");
+time!(MeshMs, "Mesh time: ms since the epoch, by the clocks of most nodes.");
+
+impl WallMs {
+    /// The same number as mesh time. It is off by this host's skew.
+    pub const fn as_mesh_assuming_no_skew(self) -> MeshMs {
+        MeshMs(self.0)
+    }
+}
+
+impl MeshMs {
+    /// The same number as wall time. It is off by this host's skew.
+    pub const fn as_wall_assuming_no_skew(self) -> WallMs {
+        WallMs(self.0)
+    }
+}
+
+/// Reads the three clocks. Pure modules get the times as arguments.
 #[derive(Clone)]
 pub struct Clock {
     start: Instant,
@@ -67,9 +121,15 @@ impl Clock {
         }
     }
 
+    /// The node time.
+    #[doc(hidden)]
+    pub fn node_ms(&self) -> NodeMs {
+        NodeMs(millis(self.start.elapsed()))
+    }
+
     /// Milliseconds since the start, monotonic.
     pub fn now(&self) -> u64 {
-        millis(self.start.elapsed())
+        self.node_ms().0
     }
 
     /// The instant at which [`Self::now`] reaches `at`.
@@ -108,13 +168,19 @@ impl Clock {
     }
 
     /// The mesh's time: the wall clock, unless that is ahead of most others or behind them.
-    pub fn mesh_wall(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn mesh_ms(&self) -> MeshMs {
         let wall = self.wall();
         match self.mesh_start.load(Relaxed).saturating_add(self.now()) {
-            u64::MAX => self.wall_without_lead(),
-            mesh if mesh.abs_diff(wall) > TOLERANCE => mesh,
-            _ => wall,
+            u64::MAX => WallMs(self.wall_without_lead()).as_mesh_assuming_no_skew(),
+            mesh if mesh.abs_diff(wall) > TOLERANCE => MeshMs(mesh),
+            _ => WallMs(wall).as_mesh_assuming_no_skew(),
         }
+    }
+
+    /// The mesh's time, in ms since the epoch.
+    pub fn mesh_wall(&self) -> u64 {
+        self.mesh_ms().0
     }
 
     /// The time against which one that a client names is measured: [the mesh's](Self::mesh_wall).

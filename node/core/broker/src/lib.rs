@@ -71,6 +71,8 @@ pub use bruit_policy::{
     standing::{Pauses, PolicyTrust, SlowStamps, Standing},
 };
 
+#[doc(hidden)]
+pub use self::clock::{MeshMs, NodeMs, WallMs};
 pub use self::{
     changes::{ChangedNames, Changes},
     channel::{

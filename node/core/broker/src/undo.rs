@@ -9,16 +9,20 @@ use bruit_delivery::queue::dropped::DropPolicy;
 use bruit_journal::ranges::RangeSet;
 use bruit_policy::Policies;
 use bruit_wire::nsq::MessageView;
+use serde::{Deserialize, Serialize};
 
+use crate::clock::{NodeMs, WallMs};
 use crate::{channel::Channel, registry::Broker, topic::Topic};
 
-/// A moment in the past, by both clocks of this node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// A moment in the past, by both clocks of this node. Only the wall time is stored, since node time ends with the process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
 pub struct Moment {
     /// 0 if it was before the start.
-    pub node_ms: u64,
-    /// No message that this node has accepted since has a lower timestamp, in ms since 1970.
-    pub wall_ms: u64,
+    #[serde(skip)]
+    pub node: NodeMs,
+    /// No message that this node has accepted since has a lower timestamp.
+    pub wall: WallMs,
 }
 
 impl Broker {
@@ -27,11 +31,12 @@ impl Broker {
     pub fn moment_before(&self, age_ms: u64) -> Moment {
         let clock = self.clock();
         let wall_ms = clock.stamp_before(clock.age_beyond_doubt(age_ms));
-        match clock.now().checked_sub(age_ms) {
-            Some(node_ms) => Moment { node_ms, wall_ms },
+        let (node_ms, wall_ms) = match clock.now().checked_sub(age_ms) {
+            Some(node_ms) => (node_ms, wall_ms),
             // Only the mesh remembers that the clock of an earlier process was behind.
-            None => Moment { node_ms: 0, wall_ms: self.shared().standing.lock().lowest_stamp(None, wall_ms) },
-        }
+            None => (0, self.shared().standing.lock().lowest_stamp(None, wall_ms)),
+        };
+        Moment { node: NodeMs(node_ms), wall: WallMs(wall_ms) }
     }
 
     /// Say whether drops may have to be undone, even those after which this node has stayed in touch with most others.
@@ -73,7 +78,7 @@ impl Topic {
         before: &Policies,
         since: Moment,
     ) -> RangeSet {
-        let mut suspects = channel.take_drops(policy, since.node_ms);
+        let mut suspects = channel.take_drops(policy, since.node.0);
         if policy != DropPolicy::Only || channel.name().is_ephemeral() {
             return suspects;
         }
@@ -83,7 +88,7 @@ impl Topic {
 
         // Another node's clock has stamped the messages of a copy.
         if channel.follows() && self.is_journalled() && !self.key().is_replica() {
-            let first = self.first_since(since.wall_ms).await.max(channel.began());
+            let first = self.first_since(since.wall.0).await.max(channel.began());
             suspects.extend(self.stored(self.unseen_from()).within(first, u64::MAX));
         }
         let since_start = || RangeSet::from_iter([(self.position_at_start(None).end, u64::MAX)]);

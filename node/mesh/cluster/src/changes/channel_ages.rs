@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeMap, io, time::Duration};
 
+use bruit_broker::NodeMs;
 use bruit_gossip::{BoundaryId, NodeId};
 use bruit_wire::peer::Purpose;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -27,13 +28,13 @@ const RETRY: Duration = Duration::from_millis(50);
 #[derive(Clone, Copy)]
 pub(crate) struct ToldAge {
     pub(crate) age_ms: u64,
-    pub(crate) since_ms: u64,
+    pub(crate) since_ms: NodeMs,
 }
 
 impl ToldAge {
     /// What it is by now, at most.
     pub(crate) fn now_ms(self, core: &Core) -> u64 {
-        let waited_ms = core.broker.clock().now().saturating_sub(self.since_ms);
+        let waited_ms = core.broker.clock().node_ms().since(self.since_ms).unwrap_or(0);
         self.age_ms.saturating_add(self.age_ms / DRIFT + waited_ms + ROUNDING_MS)
     }
 }
@@ -49,7 +50,7 @@ pub(crate) async fn ask(changes: &Changes, creations: &[BoundaryId]) -> BTreeMap
     let deadline = Instant::now() + GRACE;
     loop {
         for (author, creations) in std::mem::take(&mut unasked) {
-            let since_ms = changes.core.broker.clock().now();
+            let since_ms = changes.core.broker.clock().node_ms();
             if let Ok(Some(ages)) = timeout_at(deadline, ask_author(changes, author, &creations)).await {
                 let ages = creations.into_iter().zip(ages);
                 told.extend(

@@ -24,7 +24,7 @@ pub(crate) async fn run(changes: &Changes, configured: &[Policy]) {
         let (due, count) = {
             let list = changes.drop_changes.lock();
             let (due, count) = list.due(core.now().elapsed);
-            (Vec::from_iter(due.iter().filter(|it| it.owed_from_ms.is_some()).cloned()), count)
+            (Vec::from_iter(due.iter().filter(|it| it.owed_from.is_some()).cloned()), count)
         };
         for together in due.chunk_by(is_followed_together) {
             undo(core, together, configured).await;
@@ -53,10 +53,9 @@ async fn undo(core: &Core, together: &[PolicyChange], configured: &[Policy]) {
     let before = policies_before(&core.view(), together, configured, |_| true);
     let mut earliest = BTreeMap::<DropPolicy, Moment>::new();
     for change in together {
-        if let Some((policy, from)) = DropPolicy::named(plain_key(&change.key)).zip(change.owed_from()) {
+        if let Some((policy, from)) = DropPolicy::named(plain_key(&change.key)).zip(change.owed_from) {
             let since = earliest.entry(policy).or_insert(from);
-            *since =
-                Moment { node_ms: since.node_ms.min(from.node_ms), wall_ms: since.wall_ms.min(from.wall_ms) };
+            *since = Moment { node: since.node.min(from.node), wall: since.wall.min(from.wall) };
         }
     }
 

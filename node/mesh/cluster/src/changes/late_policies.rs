@@ -1,8 +1,11 @@
-//! Keeps the lists of [changed policies](crate::changes::policy_changes): what is added to them, how it is dated, and their files.
+//! Adds to the lists of [changed policies](crate::changes::policy_changes), dates their entries, and keeps them on disk.
+//!
+//! A change arrives with a stamp in mesh time, but the messages and drops that have missed it are found by wall and node time.
+//! The way between them is an age, which belongs to no clock: first an upper bound, and later the age that the author tells.
 
 use std::{collections::BTreeMap, io};
 
-use bruit_broker::{DropPolicy, is_route, millis, plain_key};
+use bruit_broker::{DropPolicy, MeshMs, WallMs, is_route, millis, plain_key};
 use bruit_gossip::{Capability, Mesh, Now, Policy, View};
 use parking_lot::Mutex;
 
@@ -25,27 +28,36 @@ pub(crate) struct NextView<'a> {
     pub(crate) new: &'a View,
     pub(crate) contact: LastContact,
     pub(crate) now: Now,
-    /// The mesh's time, by which changes are stamped.
-    pub(crate) mesh_ms: u64,
+    pub(crate) mesh_ms: MeshMs,
 }
 
 impl NextView<'_> {
-    /// How long ago a change with this stamp may have been made, as long as nobody has told its age.
-    fn greatest_age_ms(&self, set_ms: u64) -> u64 {
-        let out_of_touch_ms = match self.contact {
+    /// An upper bound on the age of a change with this stamp, for as long as nobody has told its age.
+    fn greatest_age_ms(&self, stamp: MeshMs) -> u64 {
+        let by_contact = match self.contact {
             LastContact::Never { since_ms } => self.now.wall_ms.saturating_sub(since_ms),
             LastContact::BeforeStart => millis(self.now.elapsed) + CUT_OFF_MS,
             LastContact::Ago(age_ms) => age_ms,
         };
-        let mut members = self.new.members().iter().map(|it| it.peer.id);
+        // `None` if the stamp lies in the future, as all stamps do for a while after one fast clock.
+        let by_stamp = self.mesh_ms.plus(CLOCKS_APART_MS).since(stamp);
+
         let tells_no_ages = |id| self.new.storage(id).is_some() && self.new.lacks(id, Capability::Ages);
-        match (self.mesh_ms + CLOCKS_APART_MS).checked_sub(set_ms) {
-            // Up to 0.4.0 there is only the stamp. Each restart of an upgrade would otherwise put an hour in doubt.
-            Some(by_stamp) if members.any(tells_no_ages) => by_stamp,
-            // It may come from a node that was no member, and so was not missed. A stamp can add to what is owed, but takes nothing.
-            by_stamp => out_of_touch_ms.max(by_stamp.unwrap_or(0)),
+        match by_stamp {
+            // Releases up to 0.4.0 never tell an age. By the last contact, each restart of an upgrade would put an hour in doubt.
+            Some(age_ms) if self.new.members().iter().any(|it| tells_no_ages(it.peer.id)) => age_ms,
+            // The change is older than the last contact if its author was no member then, so the stamp may raise the bound.
+            // It must not lower the bound, because the author's clock may have been fast.
+            _ => by_contact.max(by_stamp.unwrap_or(0)),
         }
     }
+}
+
+/// Whether a later change has overruled these, so that the `view` shows none. A route that is removed by now is owed nothing.
+fn is_overruled(view: &View, (pattern, key): &PolicyName, stamps: &[MeshMs]) -> bool {
+    let history = view.policy_history(pattern, key);
+    let is_removed_route = is_route(key) && view.policy(pattern, key).is_none();
+    !is_removed_route && !stamps.iter().any(|stamp| history.contains(stamp.0))
 }
 
 impl Changes {
@@ -69,7 +81,7 @@ impl Changes {
         let add = |list: &mut PolicyChanges, belongs: fn(&str) -> bool| {
             let policies = differing.values().filter(|it| belongs(&it.key));
             let changes = policies.filter_map(|it| self.change_of(it, next, list)).collect();
-            list.add(changes, next.now.wall_ms);
+            list.add(changes, WallMs(next.now.wall_ms));
         };
         add(routes, is_route);
         add(drops, |key| DropPolicy::named(plain_key(key)).is_some());
@@ -78,45 +90,48 @@ impl Changes {
         }
     }
 
+    /// The entry for a policy that differs between the views. `None` if this node has missed no change of its value.
     fn change_of(&self, policy: &Policy, next: &NextView<'_>, list: &PolicyChanges) -> Option<PolicyChange> {
         let Policy { pattern, key, .. } = policy;
         let views = [next.old, next.new];
         let [before, after] = views.map(|view| view.policy(pattern, key).map(|it| it.value.clone()));
         let [known, history] = views.map(|view| view.policy_history(pattern, key));
-        let first_missed_ms = history.first_beyond(&known);
+        let first_missed = history.first_beyond(&known).map(MeshMs);
 
-        let (before, followed_by_ms) = if before == after {
-            // The other side of a partition may have made the same change before this side did.
-            let theirs_ms = first_missed_ms?;
-            let (before, ours_ms) = match list.last_of(pattern, key) {
-                Some(ours) => (ours.before.clone(), ours.heard_ms),
-                None => (None, known.last().filter(|ours_ms| theirs_ms < *ours_ms)?),
-            };
-            (before, Some(ours_ms + CLOCKS_APART_MS))
+        // If the value stays, both sides of a partition may have set it. This node was then late until its own side did.
+        let (before, followed_by) = if before == after {
+            let theirs = first_missed?;
+            if let Some(ours) = list.last_of(pattern, key) {
+                (ours.before.clone(), Some(ours.heard_ms))
+            } else {
+                // Our change is forgotten, as after a restart, and only its stamp is left.
+                let ours = known.last().map(MeshMs).filter(|ours| theirs < *ours)?;
+                (None, Some(ours.as_wall_assuming_no_skew()))
+            }
         } else {
             (before, None)
         };
 
-        let set_ms = first_missed_ms.or_else(|| next.mesh.policy_changed_ms(pattern, key));
-        let set_ms = set_ms.unwrap_or(next.now.wall_ms);
+        let stamp = first_missed.or_else(|| next.mesh.policy_changed_ms(pattern, key).map(MeshMs));
+        let stamp = stamp.unwrap_or(WallMs(next.now.wall_ms).as_mesh_assuming_no_skew());
+        let made = self.core.broker.moment_before(next.greatest_age_ms(stamp));
+        // Copies that a removed route has made cannot be taken back, so its removal leaves nothing to make up for.
         let is_owed = after.is_some() || !is_route(key);
-        let owed_from = self.core.broker.moment_before(next.greatest_age_ms(set_ms));
         Some(PolicyChange {
             pattern: pattern.clone(),
             key: key.clone(),
             before,
-            set_ms,
-            owed_from_ms: is_owed.then_some(owed_from.wall_ms),
-            owed_from_node_ms: owed_from.node_ms,
+            set_ms: stamp,
+            owed_from: is_owed.then_some(made),
             is_dated: !is_owed,
-            followed_by_ms,
+            followed_by_ms: followed_by.map(|time| time.plus(CLOCKS_APART_MS)),
             followed_at: None,
             heard_at: next.now.elapsed,
         })
     }
 
     /// Note when changes were made. Return those that have waited for that.
-    pub(crate) fn date_changes(&self, mut dates: BTreeMap<PolicyName, Dates>) -> Vec<(PolicyName, u64)> {
+    pub(crate) fn date_changes(&self, mut dates: BTreeMap<PolicyName, Dates>) -> Vec<(PolicyName, MeshMs)> {
         let dated = self.late_lists().map(|list| list.lock().date(&mut dates)).concat();
         if !dated.is_empty() {
             self.core.saves.ask();
@@ -128,15 +143,12 @@ impl Changes {
     /// no view shows them. Their users were answered all the same.
     pub(crate) fn hear_dates(&self, dates: BTreeMap<PolicyName, Dates>) {
         let (view, now) = (self.core.view(), self.core.now().elapsed);
-        let unseen = Vec::from_iter(dates.iter().filter_map(|((pattern, key), it)| {
-            let history = view.policy_history(pattern, key);
-            let is_removed_route = is_route(key) && view.policy(pattern, key).is_none();
-            let is_unseen = !is_removed_route && !it.changes.iter().any(|ms| history.contains(*ms));
-            Some(((pattern.clone(), key.clone()), it.made.filter(|_| is_unseen)?))
-        }));
+        let overruled = dates.iter().filter(|(name, it)| is_overruled(&view, name, &it.changes));
+        let overruled = Vec::from_iter(overruled.filter_map(|(name, it)| Some((name.clone(), it.made?))));
         let dated = self.date_changes(dates);
 
-        for (name, made) in unseen.into_iter().filter(|(name, _)| dated.iter().all(|it| it.0 != *name)) {
+        // An overruled change has no entry to date, so the next change of that policy is backdated in its place.
+        for (name, made) in overruled.into_iter().filter(|(name, _)| dated.iter().all(|it| it.0 != *name)) {
             let list = if is_route(&name.1) { &self.route_changes } else { &self.drop_changes };
             let is_owed = list.lock().backdate(&name, made, now);
             if is_owed {

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use bruit_broker::{Policies, Policy, is_route, is_source};
+use bruit_broker::{Policies, Policy, WallMs, is_route, is_source};
 
 use super::{Changes, policy_changes::policies_before};
 
 /// Routes that this node has followed too late.
 pub struct LateRoutes {
-    /// Their sources, each with the time from which its publishes are owed them, in ms since the epoch.
-    sources: BTreeMap<String, u64>,
+    /// Their sources, each with the time from which its publishes are owed them.
+    sources: BTreeMap<String, WallMs>,
     /// The routes that applied up to each timestamp, the earliest first.
     periods: Vec<(i64, Policies)>,
     /// For [`finish`].
@@ -23,7 +23,7 @@ const PERIODS_MAX: usize = 8;
 impl LateRoutes {
     /// From when on the publishes to a topic may have missed one, in ms since the epoch.
     pub fn owed_from_ms(&self, topic: &str) -> Option<u64> {
-        self.sources.iter().filter(|(source, _)| is_source(source, topic)).map(|(_, from_ms)| *from_ms).min()
+        self.sources.iter().filter(|(source, _)| is_source(source, topic)).map(|(_, from)| from.0).min()
     }
 
     /// The routes by which a publish with this timestamp has gone. `None` if it came after all these changes.
@@ -48,7 +48,7 @@ pub(crate) fn due(changes: &Changes, configured: &[Policy]) -> Option<LateRoutes
     drop(list);
 
     let mut sources = BTreeMap::new();
-    for (change, from_ms) in all[..due].iter().filter_map(|it| Some((it, it.owed_from_ms?))) {
+    for (change, from_ms) in all[..due].iter().filter_map(|it| Some((it, it.owed_from?.wall))) {
         let earliest = sources.entry(change.pattern.clone()).or_insert(from_ms);
         *earliest = from_ms.min(*earliest);
     }

@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Moment, Policies, Policy};
+use bruit_broker::{MeshMs, Moment, Policies, Policy, WallMs};
 use bruit_gossip::View;
 use serde::{Deserialize, Serialize};
 
@@ -35,7 +35,7 @@ pub(crate) type PolicyName = (String, String);
 #[derive(Debug)]
 pub(crate) struct Dates {
     /// The [`PolicyChange::set_ms`] of each.
-    pub(crate) changes: Vec<u64>,
+    pub(crate) changes: Vec<MeshMs>,
     /// The earliest. `None` if this node has followed all of them in time.
     pub(crate) made: Option<Moment>,
 }
@@ -47,28 +47,20 @@ pub(crate) struct PolicyChange {
     /// The policy's value until then.
     pub(crate) before: Option<String>,
     /// The stamp with which it first changed from that. It identifies the change.
-    pub(crate) set_ms: u64,
-    /// By this node's clock. `None` if nothing is owed, and the entry only helps to tell the policies of the past.
-    pub(crate) owed_from_ms: Option<u64>,
-    /// The same in node time.
-    #[serde(skip)]
-    pub(crate) owed_from_node_ms: u64,
+    pub(crate) set_ms: MeshMs,
+    /// `None` if nothing is owed, and the entry only helps to tell the policies of the past.
+    #[serde(rename = "owed_from_ms")]
+    pub(crate) owed_from: Option<Moment>,
     /// Whether that comes from the node that has made the change.
     #[serde(default)]
     pub(crate) is_dated: bool,
     /// If this node had the value before it heard how old that is: since when at the latest.
-    pub(crate) followed_by_ms: Option<u64>,
+    pub(crate) followed_by_ms: Option<WallMs>,
     /// No publish with a later timestamp has gone by the value before. `None` until the broker follows.
     pub(crate) followed_at: Option<i64>,
-    /// Time since the node's start.
+    /// The cluster's uptime then. That begins later than node time, so the two cannot be compared.
     #[serde(skip)]
     pub(crate) heard_at: Duration,
-}
-
-impl PolicyChange {
-    pub(crate) fn owed_from(&self) -> Option<Moment> {
-        self.owed_from_ms.map(|wall_ms| Moment { node_ms: self.owed_from_node_ms, wall_ms })
-    }
 }
 
 /// A change that this node has followed since its start.
@@ -76,8 +68,7 @@ impl PolicyChange {
 pub(crate) struct Past {
     name: PolicyName,
     pub(crate) before: Option<String>,
-    /// By this node's clock.
-    pub(crate) heard_ms: u64,
+    pub(crate) heard_ms: WallMs,
 }
 
 #[derive(Debug, Default)]
@@ -103,7 +94,7 @@ impl PolicyChanges {
     }
 
     /// Add changes that were heard together.
-    pub(crate) fn add(&mut self, mut changes: Vec<PolicyChange>, heard_ms: u64) {
+    pub(crate) fn add(&mut self, mut changes: Vec<PolicyChange>, heard_ms: WallMs) {
         for change in changes.iter().filter(|it| it.followed_by_ms.is_none()) {
             if self.past.len() == PAST_MAX {
                 self.past.pop_front();
@@ -111,7 +102,7 @@ impl PolicyChanges {
             let name = (change.pattern.clone(), change.key.clone());
             self.past.push_back(Past { name, before: change.before.clone(), heard_ms });
         }
-        changes.sort_by_key(|change| change.owed_from_ms.is_none());
+        changes.sort_by_key(|change| change.owed_from.is_none());
         self.extend(changes);
     }
 
@@ -125,8 +116,8 @@ impl PolicyChanges {
         let heard = &mut self.changes[..count.saturating_sub(self.done)];
         let first = heard.partition_point(|change| change.followed_at.is_some());
         for change in &mut heard[first..] {
-            let earlier = change.followed_by_ms.and_then(|ms| i64::try_from(ms).ok()?.checked_mul(1_000_000));
-            change.followed_at = Some(earlier.map_or(timestamp, |it| it.min(timestamp)));
+            let bound = change.followed_by_ms.and_then(|ms| i64::try_from(ms.0).ok()?.checked_mul(1_000_000));
+            change.followed_at = Some(bound.map_or(timestamp, |it| it.min(timestamp)));
         }
         first < heard.len()
     }
@@ -138,7 +129,7 @@ impl PolicyChanges {
 
     /// Take the `dates` of the changes that wait for one, and return those changes. A command that only repeats a value says
     /// nothing about the first one.
-    pub(crate) fn date(&mut self, dates: &mut BTreeMap<PolicyName, Dates>) -> Vec<(PolicyName, u64)> {
+    pub(crate) fn date(&mut self, dates: &mut BTreeMap<PolicyName, Dates>) -> Vec<(PolicyName, MeshMs)> {
         let mut dated = Vec::new();
         for change in self.changes.iter_mut().rev().filter(|it| !it.is_dated) {
             let name = (change.pattern.clone(), change.key.clone());
@@ -147,10 +138,8 @@ impl PolicyChanges {
             // While stamps are ahead of the clocks, many have the same millisecond.
             dated.push((name, changes.swap_remove(index)));
 
-            let followed_ms = change.followed_at.and_then(|at| u64::try_from(at / 1_000_000).ok());
-            let made = made.filter(|made| followed_ms.is_none_or(|followed| made.wall_ms <= followed));
-            change.owed_from_ms = made.map(|it| it.wall_ms);
-            change.owed_from_node_ms = made.map_or(0, |it| it.node_ms);
+            let followed = change.followed_at.and_then(|at| u64::try_from(at / 1_000_000).ok()).map(WallMs);
+            change.owed_from = made.filter(|made| followed.is_none_or(|followed| made.wall <= followed));
             change.is_dated = true;
         }
         self.finish(self.done);
@@ -164,24 +153,23 @@ impl PolicyChanges {
             (&it.pattern, &it.key) == (&name.0, &name.1) && !it.is_dated && now < it.heard_at + GRACE
         };
         if let Some(waiting) = self.changes.iter_mut().find(is_waiting) {
-            waiting.owed_from_ms = waiting.owed_from_ms.map(|from_ms| from_ms.min(made.wall_ms));
-            waiting.owed_from_node_ms = waiting.owed_from_node_ms.min(made.node_ms);
+            let earliest = |it: Moment| Moment { node: it.node.min(made.node), wall: it.wall.min(made.wall) };
+            waiting.owed_from = waiting.owed_from.map(earliest);
             // Its own date would be later.
             waiting.is_dated = true;
             return true;
         }
 
-        let is_next = |it: &&Past| it.name == *name && it.heard_ms >= made.wall_ms;
+        let is_next = |it: &&Past| it.name == *name && it.heard_ms >= made.wall;
         let Some(next) = self.past.iter().find(is_next) else { return false };
         self.changes.push(PolicyChange {
             pattern: name.0.clone(),
             key: name.1.clone(),
             before: next.before.clone(),
-            set_ms: made.wall_ms,
-            owed_from_ms: Some(made.wall_ms),
-            owed_from_node_ms: made.node_ms,
+            set_ms: made.wall.as_mesh_assuming_no_skew(),
+            owed_from: Some(made),
             is_dated: true,
-            followed_by_ms: Some(next.heard_ms + CLOCKS_APART_MS),
+            followed_by_ms: Some(next.heard_ms.plus(CLOCKS_APART_MS)),
             followed_at: None,
             heard_at: now,
         });
@@ -190,6 +178,7 @@ impl PolicyChanges {
 
     /// The changes that can be made up for now, and the [count](Self::count) up to them.
     pub(crate) fn due(&self, now: Duration) -> (&[PolicyChange], usize) {
+        debug_assert!(self.changes.first().is_none_or(|first| first.owed_from.is_some()));
         let is_due =
             |it: &&PolicyChange| it.followed_at.is_some() && (it.is_dated || now >= it.heard_at + GRACE);
         let due = self.changes.iter().take_while(is_due).count();
@@ -199,12 +188,12 @@ impl PolicyChanges {
     /// Forget the first `count` changes, and those behind them that are of no use then.
     pub(crate) fn finish(&mut self, count: usize) {
         let finished = count.saturating_sub(self.done);
-        let unowed = self.changes[finished..].iter().take_while(|it| it.owed_from_ms.is_none()).count();
+        let unowed = self.changes[finished..].iter().take_while(|it| it.owed_from.is_none()).count();
         self.done += self.changes.drain(..finished + unowed).len();
     }
 
-    pub(crate) fn owed_from_ms(&self) -> Option<u64> {
-        self.changes.iter().filter_map(|change| change.owed_from_ms).min()
+    pub(crate) fn owed_from_ms(&self) -> Option<WallMs> {
+        self.changes.iter().filter_map(|change| Some(change.owed_from?.wall)).min()
     }
 }
 
@@ -231,30 +220,29 @@ mod tests {
     use super::*;
 
     fn change(key: &str, owed_from_ms: Option<u64>) -> PolicyChange {
-        let heard_at = Duration::ZERO;
         PolicyChange {
             pattern: "t".into(),
             key: key.into(),
             before: None,
-            set_ms: 6,
-            owed_from_ms,
-            owed_from_node_ms: 0,
+            set_ms: MeshMs(6),
+            owed_from: owed_from_ms.map(|ms| Moment { node: Default::default(), wall: WallMs(ms) }),
             is_dated: owed_from_ms.is_none(),
             followed_by_ms: None,
             followed_at: None,
-            heard_at,
+            heard_at: Duration::ZERO,
         }
     }
 
     fn date(changes: &mut PolicyChanges, set_ms: u64, made_ms: Option<u64>) {
-        let made = made_ms.map(|wall_ms| Moment { node_ms: 0, wall_ms });
-        changes.date(&mut [(("t".into(), "added".into()), Dates { changes: vec![set_ms], made })].into());
+        let made = made_ms.map(|ms| Moment { node: Default::default(), wall: WallMs(ms) });
+        let dates = Dates { changes: vec![MeshMs(set_ms)], made };
+        changes.date(&mut [(("t".into(), "added".into()), dates)].into());
     }
 
     #[test]
     fn a_route_whose_command_has_waited_leaves_nothing() {
         let mut changes = PolicyChanges::default();
-        changes.add(vec![change("removed", None), change("added", Some(5))], 0);
+        changes.add(vec![change("removed", None), change("added", Some(5))], WallMs(0));
         date(&mut changes, 9, None);
         assert_eq!(changes.all().len(), 2, "that was another command");
         date(&mut changes, 6, None);
@@ -263,9 +251,9 @@ mod tests {
 
     #[test]
     fn a_date_replaces_the_last_contact_whether_it_is_earlier_or_later() {
-        for (made_ms, owed_ms) in [(2, Some(2)), (8, Some(8)), (11, None)] {
+        for (made_ms, owed_ms) in [(2, Some(WallMs(2))), (8, Some(WallMs(8))), (11, None)] {
             let mut changes = PolicyChanges::default();
-            changes.add(vec![change("added", Some(5))], 0);
+            changes.add(vec![change("added", Some(5))], WallMs(0));
             changes.follow(1, 10_000_000);
             date(&mut changes, 6, Some(made_ms));
             assert_eq!((changes.owed_from_ms(), changes.due(Duration::ZERO).1), (owed_ms, 1));
@@ -275,13 +263,13 @@ mod tests {
     #[test]
     fn a_change_is_due_once_the_broker_follows_it_and_no_command_has_come() {
         let mut changes = PolicyChanges::default();
-        changes.add(vec![change("a", Some(5))], 0);
+        changes.add(vec![change("a", Some(5))], WallMs(0));
         let heard = changes.count();
-        changes.add(vec![change("b", Some(7))], 0);
+        changes.add(vec![change("b", Some(7))], WallMs(0));
         assert!(changes.follow(heard, 100) && !changes.follow(heard, 200));
         assert_eq!([GRACE / 2, GRACE].map(|now| changes.due(now).1), [0, 1]);
 
         changes.finish(1);
-        assert_eq!(changes.owed_from_ms(), Some(7));
+        assert_eq!(changes.owed_from_ms(), Some(WallMs(7)));
     }
 }

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::millis;
+use bruit_broker::{MeshMs, millis};
 use bruit_gossip::{NodeId, REMEMBERED};
 use serde::{Deserialize, Serialize};
 
@@ -26,8 +26,8 @@ const CHANGES_MAX: usize = 16;
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Age {
     pub(crate) name: PolicyName,
-    /// The milliseconds of the stamps of the changes.
-    pub(crate) changes: Vec<u64>,
+    /// The stamps of the changes.
+    pub(crate) changes: Vec<MeshMs>,
     /// How long ago the first was made. `None` if no user has had an answer yet.
     pub(crate) age_ms: Option<u64>,
 }
@@ -54,7 +54,7 @@ pub(crate) struct Untold {
 #[derive(Debug)]
 struct Change {
     number: u64,
-    set_ms: u64,
+    set_ms: MeshMs,
     made_at: Duration,
     /// By how much it may be older, if it was made before the start.
     earlier_ms: u64,
@@ -67,7 +67,7 @@ impl Untold {
         self.policies.is_empty()
     }
 
-    pub(crate) fn add(&mut self, name: PolicyName, set_ms: u64, made_at: Duration) {
+    pub(crate) fn add(&mut self, name: PolicyName, set_ms: MeshMs, made_at: Duration) {
         let changes = self.policies.entry(name).or_default();
         if changes.len() == CHANGES_MAX {
             // A member that has been away for long needs the first.
@@ -86,7 +86,7 @@ impl Untold {
     }
 
     /// Add a change that was made at most `earlier_ms` before the start.
-    pub(crate) fn add_earlier(&mut self, name: PolicyName, set_ms: u64, earlier_ms: u64) {
+    pub(crate) fn add_earlier(&mut self, name: PolicyName, set_ms: MeshMs, earlier_ms: u64) {
         self.add(name.clone(), set_ms, Duration::ZERO);
         if let Some(change) = self.policies.get_mut(&name).and_then(|all| all.last_mut()) {
             (change.earlier_ms, change.has_had_barrier) = (earlier_ms, true);
@@ -174,7 +174,7 @@ mod tests {
 
     fn change(untold: &mut Untold, now: Duration) -> Subject {
         let name = ("t/c".to_owned(), "only".to_owned());
-        untold.add(name.clone(), 7, now);
+        untold.add(name.clone(), MeshMs(7), now);
         untold.begin_barrier(vec![name])
     }
 

@@ -13,7 +13,7 @@ impl Changes {
         // Under the lock, so that no older view follows a newer one.
         let mut state = core.state.lock();
         let Some(view) = state.mesh.view(now) else { return false };
-        let (old, mesh_ms) = (core.view(), core.broker.clock().mesh_wall());
+        let (old, mesh_ms) = (core.view(), core.broker.clock().mesh_ms());
         let [mut routes, mut drops] = self.late_lists().map(|list| list.lock());
         self.list_changes(
             &NextView { mesh: &state.mesh, old: &old, new: &view, contact, now, mesh_ms },

@@ -73,7 +73,7 @@ impl MeshHandle {
     #[doc(hidden)]
     pub fn has_late_drops(&self) -> bool {
         let list = self.changes.drop_changes.lock();
-        list.all().iter().any(|it| it.before.is_some() && it.owed_from_ms.is_some())
+        list.all().iter().any(|it| it.before.is_some() && it.owed_from.is_some())
     }
 
     /// Whether somebody may have added a route of which this node has not heard.

@@ -35,7 +35,7 @@ pub(crate) async fn serve(unused: &Arc<Unused>, sender: NodeId, mut stream: Peer
             let is_accepted = core.with_mesh(|mesh, now| mesh.accept_excerpt(now, sender, &news));
             timeout(STEP, unused.changes.follow_policies()).await?;
             if is_accepted {
-                let followed_ms = core.broker.clock().now();
+                let followed_ms = core.broker.clock().node_ms();
                 stream.send(&Reply::Followed(Followed::default()).encode()).await?;
                 ages::hear(&unused.changes, sender, &mut stream, &news, followed_ms).await;
                 return Ok(());

@@ -13,7 +13,7 @@
 //! The age is read after T, so a delay on the way only makes the change seem older. Both nodes use only their monotonic clocks.
 //! A member that has missed the barrier gets a [reminder](super::reminders).
 
-use bruit_broker::{DropPolicy, is_route, plain_key};
+use bruit_broker::{DropPolicy, MeshMs, NodeMs, is_route, plain_key};
 use bruit_gossip::{Capability, Excerpt, NodeId, PolicyHistory};
 
 use crate::{
@@ -31,8 +31,8 @@ use crate::{
 /// Note that policies have just been set here, each given by its pattern and key. The view has to show them.
 pub(crate) fn note_own<'a>(changes: &Changes, policies: impl Iterator<Item = (&'a str, &'a str)>) {
     let dates = policies.map(|(pattern, key)| {
-        let stamps = Vec::from_iter(changes.core.state.lock().mesh.policy_changed_ms(pattern, key));
-        ((pattern.to_owned(), key.to_owned()), Dates { changes: stamps, made: None })
+        let stamp = changes.core.state.lock().mesh.policy_changed_ms(pattern, key).map(MeshMs);
+        ((pattern.to_owned(), key.to_owned()), Dates { changes: Vec::from_iter(stamp), made: None })
     });
     for (name, set_ms) in changes.date_changes(dates.collect()) {
         changes.untold.lock().add(name, set_ms, changes.core.now().elapsed);
@@ -51,7 +51,7 @@ pub(crate) fn note_saved(changes: &Changes) {
     {
         let first = view.policy_history(&policy.pattern, &policy.key).first_beyond(&PolicyHistory::default());
         let name = (policy.pattern.clone(), policy.key.clone());
-        changes.untold.lock().add_earlier(name, first.unwrap_or(policy.set_ms), NEW_FOR_MS);
+        changes.untold.lock().add_earlier(name, MeshMs(first.unwrap_or(policy.set_ms)), NEW_FOR_MS);
     }
 }
 
@@ -70,13 +70,13 @@ pub(super) async fn tell(
     }
 }
 
-/// Take that answer. This node has followed the `news` at the node time `followed_ms`, and has said so since.
+/// Take that answer. This node has followed the `news` at `followed_ms`, and has said so since.
 pub(crate) async fn hear(
     changes: &Changes,
     sender: NodeId,
     stream: &mut PeerStream,
     news: &Excerpt,
-    followed_ms: u64,
+    followed_ms: NodeMs,
 ) {
     let core = &changes.core;
     let ages: Vec<Age> = match receive(stream).await {
@@ -86,7 +86,7 @@ pub(crate) async fn hear(
             if core.view().lacks(sender, Capability::Ages) && !changes.membership.may_news_be_held_up() =>
         {
             news.policies()
-                .map(|it| Age { name: (it.pattern, it.key), changes: vec![it.set_ms], age_ms: None })
+                .map(|it| Age { name: (it.pattern, it.key), changes: vec![MeshMs(it.set_ms)], age_ms: None })
                 .collect()
         }
         Err(_) => return,

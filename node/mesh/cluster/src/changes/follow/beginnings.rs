@@ -286,7 +286,7 @@ async fn first_by_estimate(core: &Core, log: &Topic, name: &Name, creation: Boun
 
 /// Where the messages of the last `age_ms` begin in one of the node's own topics.
 async fn first_of_last(core: &Core, log: &Topic, age_ms: u64) -> u64 {
-    let since_ms = core.broker.moment_before(age_ms).wall_ms;
+    let since_ms = core.broker.moment_before(age_ms).wall.0;
     if age_ms < core.broker.clock().now() {
         return log.first_since(since_ms).await;
     }
