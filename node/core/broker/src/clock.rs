@@ -317,16 +317,7 @@ mod tests {
 
     use super::*;
 
-    /// A wall clock that runs with tokio's and may start between two milliseconds.
-    struct Between(Instant, Duration);
-
-    impl WallClock for Between {
-        fn now(&self) -> SystemTime {
-            UNIX_EPOCH + self.1 + self.0.elapsed()
-        }
-    }
-
-    /// A wall clock that can be set.
+    /// A wall clock that runs with tokio's, and can be set.
     struct Settable(Instant, Arc<Mutex<Duration>>);
 
     impl WallClock for Settable {
@@ -373,7 +364,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn any_due_time_can_be_waited_for() {
-        let clock = Clock::start(Arc::new(Between(Instant::now(), Duration::ZERO)));
+        let clock = Clock::start(Arc::new(Settable(Instant::now(), Arc::default())));
         let never = tokio::time::sleep_until(clock.instant(clock.monotonic(u64::MAX)));
         assert!(tokio::time::timeout(Duration::from_secs(365 * 86_400), never).await.is_err());
     }
@@ -381,8 +372,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn no_delay_is_cut_short_by_the_milliseconds_that_clocks_cut() {
         for (start, published, seen) in [(100, 900, 999), (999, 0, 1), (500, 499, 501), (0, 0, 0)] {
-            let begin = Instant::now();
-            let wall = Between(begin, Duration::from_micros(1_000_000 + start));
+            let wall = Settable(Instant::now(), Arc::new(Duration::from_micros(1_000_000 + start).into()));
             let clock = Clock::start(Arc::new(wall));
             tokio::time::advance(Duration::from_micros(published)).await;
             let (published, due) = (Instant::now(), clock.wall() + 1 + 700);
