@@ -6,7 +6,7 @@ use std::future::pending;
 use tokio::{
     io::{DuplexStream, duplex, split},
     task::JoinHandle,
-    time::timeout,
+    time::{sleep, timeout},
 };
 
 use super::*;
@@ -21,14 +21,7 @@ fn end(socket: DuplexStream) -> End {
     let (mux, (reader, writer), (serve, opened)) = (Mux::new(), split(socket), mpsc::unbounded_channel());
     let (running, conn) = (Arc::clone(&mux), Conn { reader: Box::new(reader), writer: Box::new(writer) });
     let task = tokio::spawn(async move {
-        running
-            .run(
-                conn,
-                |_, stream| drop(serve.send(stream)),
-                (tokio::time::sleep, Duration::default),
-                pending(),
-            )
-            .await
+        running.run(conn, |_, stream| drop(serve.send(stream)), (sleep, Duration::default), pending()).await
     });
     End { mux, opened, task }
 }
