@@ -9,8 +9,9 @@
 //! ```
 
 const HEAD: [u8; 3] = [135, 1, 0];
-/// Longest time between two packets of FINs while they keep coming, in ms.
-const SPACING_MAX: u64 = 10;
+/// Longest time between two packets of FINs while they keep coming, in ms. A crash repeats the messages of those that
+/// wait, and at a few hundred a second a longer wait saves nothing measurable.
+const SPACING_MAX: u64 = 4;
 
 pub(super) fn tell(is_allowed: bool) -> impl Iterator<Item = u8> {
     HEAD.into_iter().chain([u8::from(is_allowed)])

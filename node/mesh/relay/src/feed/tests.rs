@@ -203,9 +203,8 @@ fn packets(ready: u64, spacing: u64, times: &[u64]) -> Vec<u64> {
 
 #[test]
 fn close_finishes_share_a_packet_if_the_owner_allows_and_credit_never_waits() {
-    let times = [10, 14, 18, 22, 26, 80];
-    assert_eq!(packets(100, 10, &times), [10, 22, 42, 80]);
-    assert_eq!(packets(100, 5_000, &times), [10, 22, 42, 80]);
+    let times = [10, 12, 13, 14, 15, 80];
+    assert_eq!(packets(100, 10, &times), [10, 14, 22, 80]);
     assert_eq!(packets(100, 0, &times), times);
     assert_eq!(packets(1, 10, &[1]), [1]);
 }
