@@ -16,7 +16,6 @@
 )]
 
 mod broadcast;
-mod capabilities;
 mod catalogue;
 mod clones;
 mod codec;
@@ -46,7 +45,7 @@ mod suspicion;
 mod timers;
 mod view;
 
-pub use capabilities::{Capabilities, Capability};
+pub use bruit_wire::{Capabilities, Capability};
 pub use catalogue::{
     Absence, Boundary, BoundaryId, Catalogue, CatalogueStats, Entry, FAILOVER_OWNERS_MAX, Heard, Home,
     HomeChange, Lag, LogEnd, Merged, NEWS_MAX, NewsKey, PAUSES_MAX, POLICIES_MAX, POLICY_MAX, Policy,

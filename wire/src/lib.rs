@@ -18,6 +18,7 @@
 //! - [`nsq`]: the V2 protocol between a node and its clients.
 //! - [`compress`]: snappy and deflate around that protocol.
 //! - `refusal`: the code, index and limit of an error.
+//! - `capabilities`: what a node says that it can do.
 //! - [`peer`]: how a stream between two nodes begins.
 //! - [`relay`], [`invitation`]: how one node consumes a channel of another, and is asked to.
 //! - [`replication`]: how one node keeps copies of another's messages.
@@ -32,6 +33,7 @@
 )]
 
 pub mod auth;
+mod capabilities;
 pub mod compress;
 mod duration;
 mod endpoint;
@@ -59,6 +61,8 @@ mod tls;
 mod topic_key;
 pub mod trunk;
 
+#[doc(hidden)]
+pub use capabilities::{Capabilities, Capability};
 pub use duration::{InvalidDuration, parse_duration, show_duration};
 pub use endpoint::{Endpoint, InvalidEndpoint, InvalidListening, Listening};
 pub use id::MessageId;

@@ -1,6 +1,6 @@
 //! What a node can do, for features that need more than one node.
 //!
-//! A node announces its capabilities in its [note](crate::Storage). Code asks for a capability, and never for a version: only
+//! A node announces its capabilities in a note of the catalogue. Code asks for a capability, and never for a version: only
 //! [`Capabilities::of_release`] knows what versions mean.
 
 /// Something that not every release can do. The values are bit positions on the wire, and are never reused.
@@ -80,7 +80,8 @@ impl Capabilities {
     /// What 0.1.0 can do.
     pub const NONE: Self = Self(0);
     /// What 0.2.0 can do. It writes a note, but lists nothing there.
-    pub(crate) const OF_0_2: Self = Self::NONE
+    #[doc(hidden)]
+    pub const OF_0_2: Self = Self::NONE
         .with(Capability::Headers)
         .with(Capability::Sqs)
         .with(Capability::Lanes)
@@ -114,7 +115,9 @@ impl Capabilities {
         .with(Capability::Saving);
 
     /// What a node without a note can do at least. Its release may write none, or the note is still on its way.
-    pub(crate) fn of_release(version: &str) -> Self {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_release(version: &str) -> Self {
         if version.starts_with("0.1.") {
             Self::NONE
         } else if version.starts_with("0.2.") {
@@ -136,11 +139,15 @@ impl Capabilities {
         Self(self.0 | (1 << capability as u8))
     }
 
-    pub(crate) const fn from_bytes(bytes: [u8; 8]) -> Self {
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn from_bytes(bytes: [u8; 8]) -> Self {
         Self(u64::from_le_bytes(bytes))
     }
 
-    pub(crate) const fn to_bytes(self) -> [u8; 8] {
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn to_bytes(self) -> [u8; 8] {
         self.0.to_le_bytes()
     }
 }
