@@ -94,9 +94,8 @@ impl Policies {
     /// The topic's `dedupe`, whatever the number of its keys.
     #[doc(hidden)]
     pub fn deduplication(&self, topic: &str) -> Option<Arc<Deduplication>> {
-        self.index.candidates(topic).find_map(|(policy, value)| match value {
-            Value::Dedupe(dedupe) if policy.is_about(topic, None) => Some(Arc::clone(dedupe)),
-            _ => None,
+        self.decided(topic, None, |it| {
+            if let Value::Dedupe(dedupe) = it { Some(Arc::clone(dedupe)) } else { None }
         })
     }
 }

@@ -84,10 +84,8 @@ impl Policies {
         if topic.ends_with(EPHEMERAL_SUFFIX) || topic == EVENTS || topic == ERRORS {
             return false;
         }
-        let is_asked_for = self.index.candidates(topic).find_map(|(policy, value)| match value {
-            Value::Home(is_one) if policy.is_about(topic, None) => Some(*is_one),
-            _ => None,
-        });
+        let is_asked_for =
+            self.decided(topic, None, |it| if let Value::Home(is_one) = it { Some(*is_one) } else { None });
         is_asked_for == Some(true) || self.is_fifo(topic)
     }
 

@@ -192,16 +192,14 @@ impl Policies {
     }
 
     pub fn order(&self, topic: &str, channel: &str) -> Option<Arc<Order>> {
-        self.index.candidates(topic).find_map(|(policy, value)| match value {
-            Value::Order(order) if policy.is_about(topic, Some(channel)) => Some(Arc::clone(order)),
-            _ => None,
+        self.decided(topic, Some(channel), |it| {
+            if let Value::Order(order) = it { Some(Arc::clone(order)) } else { None }
         })
     }
 
     pub fn only(&self, topic: &str, channel: &str) -> Option<Arc<Only>> {
-        self.index.candidates(topic).find_map(|(policy, value)| match value {
-            Value::Only(only) if policy.is_about(topic, Some(channel)) => Some(Arc::clone(only)),
-            _ => None,
+        self.decided(topic, Some(channel), |it| {
+            if let Value::Only(only) = it { Some(Arc::clone(only)) } else { None }
         })
     }
 }

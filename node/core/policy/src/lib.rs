@@ -17,6 +17,7 @@ mod home;
 mod index;
 mod key;
 mod keyed;
+mod kinds;
 mod quota;
 mod retries;
 mod routes;
@@ -30,11 +31,15 @@ mod written;
 
 use std::{cmp::Reverse, sync::Arc};
 
+use bruit_journal::matches;
 pub use bruit_journal::replay::DEAD_SUFFIX;
-use bruit_journal::{Durability, matches};
-use bruit_wire::{SharedMap, TopicName};
+use bruit_wire::SharedMap;
 
-use self::{bounds::Then, index::Index};
+use self::{
+    bounds::Then,
+    index::Index,
+    kinds::{COPIES_MAX, KINDS, Value},
+};
 
 pub use self::{
     clearance::Clearance,
@@ -59,94 +64,16 @@ pub use self::{
 pub use self::{
     declared::ALL_DECLARABLE,
     deduplication::Deduplication,
+    kinds::{Kind, Trait},
     strictness::{is_part_of, is_stricter, widened},
     unattended::{UNCLAIMED, UNUSED},
 };
 
 /// What a policy may decide, with what is to be written.
 #[doc(hidden)]
-pub const ALL_KEYS: [(&str, &str); 22] = [
-    (
-        "backoff",
-        "how long a failed message waits: \"1s 10m\" for a second at first, then twice as long each time up to ten \
-         minutes, or 30s for always the same",
-    ),
-    ("concurrency", "how many messages of a channel may be in flight in the whole mesh, such as 5"),
-    (
-        "copies",
-        "1 to keep messages only on the node that takes them, up to 7 for at least that many nodes, or \
-         default for as many nodes as --copies says",
-    ),
-    ("dead-to", "the topic to which dead letters move on, such as failures"),
-    (
-        "dedupe",
-        "for how long a publish with the same key as an earlier one adds nothing, such as \"5m by json:/id\"",
-    ),
-    (
-        "durability",
-        "what OK promises: fsync, or os to leave it to the operating system when messages reach the disk",
-    ),
-    (
-        "expire",
-        "how old a message may be: 10m to drop what is older, or \"10m dead\" to make dead letters of it",
-    ),
-    (
-        "fair",
-        "the key whose values take turns, so that none waits for another's backlog, such as \"by json:/tenant\"",
-    ),
-    (
-        "home",
-        "one to have a single node store all publishes, so that order, dedupe and max-depth apply in the whole mesh, or any \
-         to store each at the node that takes it",
-    ),
-    ("keep", "how long or how much to keep of what everybody is done with: 7d, 50GiB, or \"7d 50GiB\""),
-    ("lease", "how long a worker that consumes over HTTP has for a message, such as 5m, up to 12h"),
-    (
-        "max-attempts",
-        "after how many failed deliveries a message is a dead letter, such as 5, or \"5 drop\" to drop it",
-    ),
-    (
-        "max-depth",
-        "how many messages may wait: \"100000 refuse\" to refuse publishes then, \"100000 drop\" to drop the oldest, or \
-         \"100000 dead\" to make dead letters of them",
-    ),
-    (
-        "only",
-        "which messages a channel gets, such as \"json:/country = de,at\" or \"header:type ~ order.*\": the others are finished unseen",
-    ),
-    (
-        "order",
-        "which messages to deliver one after the other: all, or those with the same key, such as \"by json:/customer\"",
-    ),
-    (
-        "priority",
-        "where a message has a number, of which the highest is delivered first, such as \"by header:priority\"",
-    ),
-    (
-        QUOTA,
-        "how much all matching topics together may store on a node before their publishes are refused, such as 10GiB",
-    ),
-    (
-        "rate",
-        "how many deliveries a channel may make in the whole mesh, with a unit of time, such as 100/s, 30/m or 5/10s",
-    ),
-    ("start", "where a new channel begins: first, or -1h for what was published in the last hour"),
-    ("store", "off for a topic that only passes its messages on by routes, or on"),
-    (
-        UNCLAIMED,
-        "how long messages wait for a first channel while their topic has none, such as 10m (at least 1s), or off",
-    ),
-    (
-        UNUSED,
-        "after how long without a consumer a channel is deleted with its messages, such as 1h (at least 1s), or off",
-    ),
-];
+pub const ALL_KEYS: [(&str, &str); KINDS.len()] = kinds::keys();
 /// The policies of 0.5.0. Their number is part of a released type.
-pub const KEYS: [(&str, &str); 20] = *ALL_KEYS.first_chunk().expect("keys are only added");
-/// Those that are about topics. The others are about channels.
-const OF_TOPICS: [&str; 8] = ["copies", "dedupe", "durability", "home", "keep", QUOTA, STORE, UNCLAIMED];
-/// Most copies that a policy may ask for.
-const COPIES_MAX: usize = 7;
+pub const KEYS: [(&str, &str); 20] = kinds::keys();
 /// Longest time that a policy may name: ten years, in ms.
 const TIME_MAX: u64 = 3650 * 86_400_000;
 /// Units of time in ms, and of size in bytes.
@@ -184,40 +111,6 @@ pub struct Keep {
     pub bytes: Option<u64>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Value {
-    Backoff(Backoff),
-    /// Its text is for somebody else to read.
-    Carried,
-    Concurrency(u64),
-    /// How many nodes keep each message; `None` for as many as `--copies` says.
-    Copies(Option<usize>),
-    DeadTo(TopicName),
-    Dedupe(Arc<Deduplication>),
-    Durability(Durability),
-    /// In ms.
-    Expire(u64, Then),
-    /// Whether the topic has one.
-    Home(bool),
-    Keep(Keep),
-    /// In ms.
-    Lease(u32),
-    MaxAttempts(MaxAttempts),
-    MaxDepth(u64, Then),
-    Only(Arc<Only>),
-    Order(Arc<Order>),
-    /// In bytes.
-    Quota(u64),
-    Rate(Rate),
-    Sort(Arc<Sort>),
-    /// How long ago, in ms.
-    Start(u64),
-    Store(bool),
-    /// In ms, like the next. `None` if it is off.
-    Unclaimed(Option<u64>),
-    Unused(Option<u64>),
-}
-
 /// All policies.
 #[derive(Debug, Default)]
 pub struct Policies {
@@ -247,7 +140,7 @@ impl Policy {
         }
         if self.is_default() && !pattern.contains('*') {
             let plain = self.plain();
-            return match (OF_TOPICS.contains(&plain.key.as_str()), pattern.contains('/')) {
+            return match (Kind::of(key).is_some_and(Kind::is_for_topics), pattern.contains('/')) {
                 (true, true) => Err(format!("{} is for topics: declare it without a channel", plain.key)),
                 (false, false) => Err(format!("{} is for channels: name one", plain.key)),
                 _ => plain.parse(),
@@ -262,56 +155,22 @@ impl Policy {
                  characters{example}"
             ));
         }
-        let wanted = usize::from(!OF_TOPICS.contains(&key.as_str()));
-        let known = ALL_KEYS.iter().find(|(name, _)| name == key).map(|(_, what)| *what);
-        let Some(what) = known.or(carried::is_carried(key).then_some("what the SQS API has written")) else {
-            let names: Vec<&str> = ALL_KEYS.iter().map(|(name, _)| *name).collect();
+        let kind = Kind::named(key);
+        let Some(what) =
+            kind.map(|it| it.help).or(carried::is_carried(key).then_some("what the SQS API has written"))
+        else {
+            let names = ALL_KEYS.map(|(name, _)| name);
             return Err(format!("there is no policy {key:?}: there are {}", names.join(", ")));
         };
-        if slashes != wanted {
-            let example = if wanted == 1 { "orders/*" } else { "orders" };
-            let of = if wanted == 1 { "channels" } else { "topics" };
+        let is_for_topics = kind.is_some_and(Kind::is_for_topics);
+        if is_for_topics != (slashes == 0) {
+            let (of, example) = if is_for_topics { ("topics", "orders") } else { ("channels", "orders/*") };
             return Err(format!("{key} is for {of}: write a pattern such as {example}"));
         }
-        let parsed = match key.as_str() {
-            _ if known.is_none() => (!value.is_empty()).then_some(Value::Carried),
-            "backoff" => retries::backoff(value),
-            "copies" if value == "default" => Some(Value::Copies(None)),
-            "copies" => value
-                .parse()
-                .ok()
-                .filter(|copies| (1..=COPIES_MAX).contains(copies))
-                .map(|copies| Value::Copies(Some(copies))),
-            "durability" => match value.as_str() {
-                "fsync" => Some(Value::Durability(Durability::Fsync)),
-                "os" => Some(Value::Durability(Durability::Os)),
-                _ => None,
-            },
-            "home" => ["one", "any"].contains(&value.as_str()).then(|| Value::Home(value == "one")),
-            STORE => ["on", "off"].contains(&value.as_str()).then(|| Value::Store(value == "on")),
-            DEAD_TO if named_topic(pattern) == Some(value) => {
-                return Err(format!(
-                    "every channel of {value} would get those dead letters again: name another topic, or run bruit dead redrive"
-                ));
-            }
-            DEAD_TO => Some(Value::DeadTo(routes::target_of(value)?)),
-            "keep" => keep(value),
-            QUOTA => scaled(value, &SIZES).filter(|bytes| *bytes > 0).map(Value::Quota),
-            "lease" => retries::lease(value),
-            "dedupe" => Deduplication::parse(value).map(|dedupe| Value::Dedupe(Arc::new(dedupe))),
-            "order" => Order::parse(value).map(|order| Value::Order(Arc::new(order))),
-            "only" => Only::parse_filter(value).map(|only| Value::Only(Arc::new(only))),
-            "priority" => Sort::parse(Sort::Priority, value),
-            "fair" => Sort::parse(Sort::Fair, value),
-            "rate" => throttle::rate(value),
-            "concurrency" => throttle::concurrency(value),
-            "start" => start(value),
-            "expire" => bounds::expire(value),
-            "max-depth" => bounds::max_depth(value),
-            UNCLAIMED => unattended::limit(Value::Unclaimed, value),
-            UNUSED => unattended::limit(Value::Unused, value),
-            _ => max_attempts(value),
-        };
+        if key == DEAD_TO {
+            check_dead_to(pattern, value)?;
+        }
+        let parsed = kind.map_or((!value.is_empty()).then_some(Value::Carried), |kind| (kind.parse)(value));
         parsed.ok_or_else(|| format!("{key} cannot be {value:?}: write {what}"))
     }
 
@@ -329,11 +188,7 @@ impl Policy {
 
     /// Whether it makes dead letters.
     pub fn makes_dead_letters(&self) -> bool {
-        match self.parse() {
-            Ok(Value::Expire(_, then) | Value::MaxDepth(_, then)) => then == Then::Dead,
-            Ok(Value::MaxAttempts(max)) => !max.drop,
-            _ => false,
-        }
+        self.parse().is_ok_and(|value| matches!(value.dropping_limit(), Some((_, Then::Dead))))
     }
 
     /// Whether it makes a full channel refuse the publishes of its topic.
@@ -453,38 +308,14 @@ impl Policies {
 
     /// How many nodes keep a topic's messages, if a policy says so. `default` is the value of `--copies`.
     pub fn copies(&self, topic: &str, default: usize) -> Option<usize> {
-        self.index.candidates(topic).find_map(|(policy, value)| match value {
-            Value::Copies(copies) if policy.is_about(topic, None) => Some(copies.unwrap_or(default)),
-            _ => None,
+        self.decided(topic, None, |it| {
+            if let Value::Copies(copies) = it { Some(copies.unwrap_or(default)) } else { None }
         })
     }
 
     /// The most copies that any policy asks for.
     pub const fn most_copies(&self) -> usize {
         self.most_copies
-    }
-
-    pub fn durability(&self, topic: &str) -> Option<Durability> {
-        self.index.candidates(topic).find_map(|(policy, value)| match value {
-            Value::Durability(durability) if policy.is_about(topic, None) => Some(*durability),
-            _ => None,
-        })
-    }
-
-    /// How far back a new channel begins, in ms.
-    pub fn start(&self, topic: &str, channel: &str) -> Option<u64> {
-        self.index.candidates(topic).find_map(|(policy, value)| match value {
-            Value::Start(ago) if policy.is_about(topic, Some(channel)) => Some(*ago),
-            _ => None,
-        })
-    }
-
-    pub fn max_attempts(&self, topic: &str, channel: &str) -> MaxAttempts {
-        let found = self.index.candidates(topic).find_map(|(policy, value)| match value {
-            Value::MaxAttempts(max) if policy.is_about(topic, Some(channel)) => Some(*max),
-            _ => None,
-        });
-        found.unwrap_or_default()
     }
 }
 
@@ -495,35 +326,14 @@ impl MaxAttempts {
     }
 }
 
-fn max_attempts(value: &str) -> Option<Value> {
-    let (attempts, then) = value.split_once(' ').unwrap_or((value, "dead"));
-    let attempts = attempts.parse().ok().filter(|attempts| *attempts > 0)?;
-    let drop = match then {
-        "dead" => false,
-        "drop" => true,
-        _ => return None,
-    };
-    Some(Value::MaxAttempts(MaxAttempts { attempts, drop }))
-}
-
-fn start(value: &str) -> Option<Value> {
-    let ago = if value == "first" { Some(u64::MAX) } else { span(value.strip_prefix('-')?) };
-    ago.filter(|ago| *ago > 0).map(Value::Start)
-}
-
-fn keep(value: &str) -> Option<Value> {
-    let mut keep = Keep::default();
-    for part in value.split(' ') {
-        match (
-            span(part).filter(|age| (1..=TIME_MAX).contains(age)),
-            scaled(part, &SIZES).filter(|bytes| *bytes > 0),
-        ) {
-            (Some(age), _) if keep.age.is_none() => keep.age = Some(age),
-            (_, Some(bytes)) if keep.bytes.is_none() => keep.bytes = Some(bytes),
-            _ => return None,
-        }
+/// The mistakes in a value of `dead-to` that have words of their own.
+fn check_dead_to(pattern: &str, target: &str) -> Result<(), String> {
+    if named_topic(pattern) == Some(target) {
+        return Err(format!(
+            "every channel of {target} would get those dead letters again: name another topic, or run bruit dead redrive"
+        ));
     }
-    Some(Value::Keep(keep))
+    routes::target_of(target).map(drop)
 }
 
 /// The pattern that was probably meant by a regular expression: `ev*/*` for `ev.*/.*`. `None` if it looks like a pattern.

@@ -34,18 +34,18 @@ impl Backoff {
 impl Policies {
     /// How long a channel's messages wait after a failed delivery, if a policy says so.
     pub fn backoff(&self, topic: &str, channel: &str) -> Option<Backoff> {
-        self.index.candidates(topic).find_map(|(policy, value)| match value {
-            Value::Backoff(backoff) if policy.is_about(topic, Some(channel)) => Some(*backoff),
-            _ => None,
+        self.decided(topic, Some(channel), |it| {
+            if let Value::Backoff(backoff) = it { Some(*backoff) } else { None }
         })
     }
 
     /// How long an HTTP worker has for a message of a channel, in ms, if a policy says so.
     pub fn lease(&self, topic: &str, channel: &str) -> Option<u32> {
-        self.index.candidates(topic).find_map(|(policy, value)| match value {
-            Value::Lease(lease) if policy.is_about(topic, Some(channel)) => Some(*lease),
-            _ => None,
-        })
+        self.decided(
+            topic,
+            Some(channel),
+            |it| if let Value::Lease(lease) = it { Some(*lease) } else { None },
+        )
     }
 }
 

@@ -5,7 +5,7 @@ use super::{
     bounds::Then,
     deduplication,
     keyed::{EITHER, OR, alternatives},
-    plain_key,
+    kinds::{Kind, Strictness},
     written::in_units,
 };
 
@@ -15,18 +15,18 @@ pub fn is_stricter(pattern: &str, key: &str, value: Option<&str>, other: Option<
     let [value, other] = [value, other].map(|it| parse(pattern, key, it));
     let is_lower = |one: Option<u64>, other: Option<u64>| one.unwrap_or(u64::MAX) < other.unwrap_or(u64::MAX);
 
-    Some(match (plain_key(key), value.as_ref(), other.as_ref()) {
-        (_, Some(Value::Only(one)), Some(Value::Only(other))) => !one.includes(other),
-        (_, Some(Value::Dedupe(one)), Some(Value::Dedupe(other))) => one.is_stricter(other),
-        ("only" | "dedupe", one, _) => one.is_some(),
-        (_, Some(Value::Keep(one)), Some(Value::Keep(other))) => {
-            is_lower(one.age, other.age) || is_lower(one.bytes, other.bytes)
-        }
-        ("keep", _, other) => other.is_some(),
-        ("expire" | "max-depth" | "max-attempts" | "unclaimed" | "unused", one, other) => {
+    Some(match (Kind::of(key)?.strictness, value.as_ref(), other.as_ref()) {
+        (Strictness::Keeps, ..) => return None,
+        (Strictness::Limit, one, other) => {
             is_lower(dropping_limit(pattern, one), dropping_limit(pattern, other))
         }
-        _ => return None,
+        (Strictness::Filter, Some(Value::Only(one)), Some(Value::Only(other))) => !one.includes(other),
+        (Strictness::Filter, Some(Value::Dedupe(one)), Some(Value::Dedupe(other))) => one.is_stricter(other),
+        (Strictness::Filter, one, _) => one.is_some(),
+        (Strictness::History, Some(Value::Keep(one)), Some(Value::Keep(other))) => {
+            is_lower(one.age, other.age) || is_lower(one.bytes, other.bytes)
+        }
+        (Strictness::History, _, other) => other.is_some(),
     })
 }
 
@@ -81,12 +81,7 @@ fn longer_history(one: Keep, other: Keep) -> String {
 
 /// The age, depth or attempt at which messages are dropped.
 fn dropping_limit(pattern: &str, value: Option<&Value>) -> Option<u64> {
-    let (limit, then) = match value? {
-        Value::Expire(limit, then) | Value::MaxDepth(limit, then) => (*limit, *then),
-        Value::Unclaimed(limit) | Value::Unused(limit) => return *limit,
-        Value::MaxAttempts(max) => (max.attempts.into(), if max.drop { Then::Drop } else { Then::Dead }),
-        _ => return None,
-    };
+    let (limit, then) = value?.dropping_limit()?;
     // Dead letters have no dead letters.
     (then == Then::Drop || (then == Then::Dead && pattern.ends_with(DEAD_SUFFIX))).then_some(limit)
 }

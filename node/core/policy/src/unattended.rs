@@ -15,9 +15,8 @@ pub const UNUSED: &str = "unused";
 impl Policies {
     /// After how long without a consumer a channel is deleted. Ephemeral queues have limits of their own.
     pub fn unused(&self, topic: &str, channel: &str) -> Option<Duration> {
-        let limit = self.index.candidates(topic).find_map(|(policy, value)| match value {
-            Value::Unused(limit) if policy.is_about(topic, Some(channel)) => Some(*limit),
-            _ => None,
+        let limit = self.decided(topic, Some(channel), |it| {
+            if let Value::Unused(limit) = it { Some(*limit) } else { None }
         });
         let is_ephemeral = [topic, channel].iter().any(|name| name.ends_with("#ephemeral"));
         limit?.filter(|_| !is_ephemeral).map(Duration::from_millis)
@@ -30,10 +29,7 @@ impl Policies {
 
     /// How long messages wait for the first channel of a topic, in ms.
     pub fn unclaimed(&self, topic: &str) -> Option<u64> {
-        self.index.candidates(topic).find_map(|(policy, value)| match value {
-            Value::Unclaimed(limit) if policy.is_about(topic, None) => Some(*limit),
-            _ => None,
-        })?
+        self.decided(topic, None, |it| if let Value::Unclaimed(limit) = it { Some(*limit) } else { None })?
     }
 
     /// Whether any topic may have that limit.

@@ -3,7 +3,7 @@
 use bruit_wire::{parse_duration, parse_size};
 
 use super::{
-    Only, Policy, Route, SIZES, TIMES, When, doubts, is_route, keyed::EITHER, plain_key, scaled, span,
+    Kind, Only, Policy, Route, SIZES, TIMES, When, doubts, is_route, keyed::EITHER, plain_key, scaled, span,
 };
 
 /// Quotation marks that may end what another one of their line has begun.
@@ -54,36 +54,45 @@ impl Policy {
                 wrong => doubts::of_unstorable(value).map_or(wrong, Err)?,
             },
             key if is_route(key) => Route::of(&self)?.to_policy().value,
-            "expire" | "max-depth" | "max-attempts" => match value.rsplit_once(' ') {
-                Some((limit, then))
-                    if then.starts_with(char::is_alphabetic) && scaled(then, &TIMES).is_none() =>
-                {
-                    match ["drop", "dead", "refuse"].contains(&then) {
-                        true => format!("{} {then}", time(limit.trim())),
-                        false => time(value),
-                    }
-                }
-                _ => time(value),
-            },
-            "backoff" => Vec::from_iter(range(value).iter().map(|part| time(part))).join(" "),
-            "lease" | super::UNCLAIMED | super::UNUSED => time(value),
-            super::QUOTA => size(&quantities(value).join(" ")),
-            "rate" => super::throttle::written_rate(value),
-            "start" => {
-                value.strip_prefix('-').map_or_else(|| value.to_owned(), |ago| format!("-{}", time(ago)))
-            }
-            "dedupe" => match value.split_once(" by ") {
-                Some((within, key)) => format!("{} by {}", time(within.trim()), key.trim()),
-                None => value.to_owned(),
-            },
-            "keep" => {
-                let parts: Vec<String> = quantities(value).iter().map(|part| size(&time(part))).collect();
-                parts.join(" ")
-            }
-            _ => value.to_owned(),
+            key => Kind::named(key).map_or_else(|| value.to_owned(), |kind| (kind.write)(value)),
         };
         self.check()?;
         Ok(self)
+    }
+}
+
+pub(super) fn unchanged(value: &str) -> String {
+    value.to_owned()
+}
+
+/// A time or a count, and perhaps what happens beyond it.
+pub(super) fn limit(value: &str) -> String {
+    match value.rsplit_once(' ') {
+        Some((limit, then @ ("drop" | "dead" | "refuse"))) => format!("{} {then}", time(limit.trim())),
+        _ => time(value),
+    }
+}
+
+pub(super) fn range(value: &str) -> String {
+    Vec::from_iter(ends(value).iter().map(|end| time(end))).join(" ")
+}
+
+pub(super) fn one_size(value: &str) -> String {
+    size(&quantities(value).join(" "))
+}
+
+pub(super) fn times_or_sizes(value: &str) -> String {
+    Vec::from_iter(quantities(value).iter().map(|part| size(&time(part)))).join(" ")
+}
+
+pub(super) fn time_ago(value: &str) -> String {
+    value.strip_prefix('-').map_or_else(|| value.to_owned(), |ago| format!("-{}", time(ago)))
+}
+
+pub(super) fn time_and_key(value: &str) -> String {
+    match value.split_once(" by ") {
+        Some((within, key)) => format!("{} by {}", time(within.trim()), key.trim()),
+        None => value.to_owned(),
     }
 }
 
@@ -105,7 +114,7 @@ fn quantities(text: &str) -> Vec<String> {
 }
 
 /// The two ends of `1s 10m`, `1s..10m` or `1s-10m`.
-fn range(text: &str) -> Vec<String> {
+fn ends(text: &str) -> Vec<String> {
     let ends = ["..", " to ", ",", "-"].iter().find_map(|between| text.split_once(between));
     match ends.filter(|(first, _)| !first.is_empty()) {
         Some((first, last)) => [quantities(first), quantities(last)].concat(),
@@ -114,7 +123,7 @@ fn range(text: &str) -> Vec<String> {
 }
 
 /// A length of time with one unit. What is none stays as it is.
-fn time(text: &str) -> String {
+pub(super) fn time(text: &str) -> String {
     match parse_duration(text) {
         Ok(time) if span(text).is_none() && !time.is_zero() => {
             in_units(u64::try_from(time.as_millis()).unwrap_or(u64::MAX), &TIMES)

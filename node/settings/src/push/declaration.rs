@@ -1,14 +1,17 @@
 //! The keys of `/declare` in a push entry: `max-attempts=3 only="json:/country = de,at"`. A value in quotes is a JSON string.
 
-use bruit_broker::{ALL_DECLARABLE, ARRANGEMENTS, Policy, default_key};
+use bruit_broker::{ALL_DECLARABLE, ARRANGEMENTS, Policy, PolicyKind, default_key};
 use bruit_node::PushDeclaration;
 use bruit_wire::TopicName;
 
 /// The policy `concurrency`. Under its own name, that is the limit of one node or sidecar.
 const CHANNEL_CONCURRENCY: &str = "channel-concurrency";
 const FORCE: &str = "force";
+
 /// An entry subscribes to a topic that others may share, so it does not declare these.
-const OF_TOPICS: [&str; 4] = ["dedupe", "home", "keep", "unclaimed"];
+fn is_for_topics(policy: &str) -> bool {
+    PolicyKind::of(policy).is_some_and(PolicyKind::is_for_topics)
+}
 
 fn key_of(policy: &'static str) -> &'static str {
     if policy == "concurrency" { CHANNEL_CONCURRENCY } else { policy }
@@ -25,7 +28,7 @@ pub(super) fn has_key(key: &str) -> bool {
 
 /// The keys that an entry may have, for an error.
 pub(super) fn keys() -> String {
-    let policies = ALL_DECLARABLE.into_iter().filter(|policy| !OF_TOPICS.contains(policy));
+    let policies = ALL_DECLARABLE.into_iter().filter(|policy| !is_for_topics(policy));
     Vec::from_iter(policies.map(key_of).chain([FORCE])).join(", ")
 }
 
@@ -42,7 +45,7 @@ pub(super) fn set(declaration: &mut PushDeclaration, key: &str, written: &str) -
         return Ok(());
     };
 
-    if OF_TOPICS.contains(&policy) {
+    if is_for_topics(policy) {
         return Err(format!("cannot have {key}, which is a topic's policy: have its publisher declare it"));
     }
     let topic = declaration.topic.replace('*', "x");

@@ -7,8 +7,7 @@ use std::{
 };
 
 use bruit_broker::{
-    Broker, DEAD_TO, Gates, HOME, Policies, Policy, STORE, glob_for, is_route, is_stricter, named_topic,
-    plain_key,
+    Broker, Gates, Policies, Policy, PolicyKind, glob_for, is_route, is_stricter, named_topic, plain_key,
 };
 use bruit_config::Config;
 use bruit_gossip::{Capability, Mesh, Now, PolicyEdit, Step, View};
@@ -78,12 +77,8 @@ pub(crate) fn apply(membership: &Membership, broker: &Broker, configured: &[Poli
 pub fn capability_for(key: &str, value: &str) -> Option<Capability> {
     match key {
         _ if plain_key(key) != key => Some(Capability::Defaults),
-        HOME if value == "one" => Some(Capability::Homes),
-        "rate" | "concurrency" => Some(Capability::Throttles),
-        bruit_broker::QUOTA => Some(Capability::Quotas),
-        "priority" | "fair" => Some(Capability::Sorting),
-        _ if is_route(key) || key == DEAD_TO || (key, value) == (STORE, "off") => Some(Capability::Routes),
-        _ => None,
+        _ if is_route(key) => Some(Capability::Routes),
+        _ => PolicyKind::of(key)?.required(value),
     }
 }
 

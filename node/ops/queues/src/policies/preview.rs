@@ -4,7 +4,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bruit_access::http_client::escaped;
 use bruit_broker::{
-    Broker, Loss, Policies, Policy, Sifted, Topic, Trial, UNUSED, is_route, is_source, named_topic, plain_key,
+    Broker, Loss, Policies, Policy, PolicyTrait, Sifted, Topic, Trial, UNUSED, is_route, is_source,
+    named_topic, plain_key,
 };
 use bruit_cluster::{
     ask::{At, INTERACTIVE, Missing, Request, SCAN, Who},
@@ -171,8 +172,7 @@ impl Queues {
             .filter(|id| view.orphaned_replicas(*id).next().is_none())
             .count();
 
-        let can_drop =
-            ["expire", "max-depth", "keep", "only", "unclaimed", "unused"].contains(&plain_key(&setting.key));
+        let can_drop = PolicyTrait::DropsAtOnce.is_of(&setting.key);
         (can_drop && unasked > 0).then(|| {
             let nodes = counted(unasked as u64, "absent node");
             format!("{nodes} had no such topic when last heard from; what was published there since is not counted")
@@ -344,7 +344,7 @@ fn withhold_bodies(viewer: &Viewer<'_>, Setting { pattern, key, .. }: &Setting, 
             .retain(|lost| lost.value.channel.as_ref().is_some_and(|it| grant.may_subscribe(topic, it)));
         return;
     }
-    if ["only", "order", "dedupe", "priority", "fair"].contains(&plain_key(key)) {
+    if PolicyTrait::ReadsMessages.is_of(key) {
         let note = "the policy was not tried on messages: that takes the scope admin, or topics that the token may consume";
         report.notes.push(note.to_owned());
     }

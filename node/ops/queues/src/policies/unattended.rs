@@ -2,12 +2,14 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use bruit_broker::{Policies, Policy, Topic, UNCLAIMED, UNUSED, is_dead_letter_channel, plain_key};
+use bruit_broker::{
+    Policies, Policy, PolicyKind, Topic, UNCLAIMED, UNUSED, is_dead_letter_channel, plain_key,
+};
 use bruit_cluster::{
     ask::{At, NodeName},
     unused::takes_dead_letters,
 };
-use bruit_gossip::{Capability, Name, NodeId, View};
+use bruit_gossip::{Name, NodeId, View};
 use bruit_parts::NodeParts;
 use serde::{Deserialize, Serialize};
 
@@ -124,9 +126,9 @@ fn and_more(count: usize) -> String {
     if count == 0 { String::new() } else { format!(" and {count} more") }
 }
 
-/// Whether `key` is one of the two policies, and a node is too old for it. That loses nothing, so it is not refused.
+/// Whether a node is too old for a policy that can be set all the same.
 pub(super) fn ignores(view: &View, node: NodeId, key: &str) -> bool {
-    [UNUSED, UNCLAIMED].contains(&plain_key(key)) && view.lacks(node, Capability::UnusedChannels)
+    PolicyKind::of(key).and_then(PolicyKind::wished).is_some_and(|wished| view.lacks(node, wished))
 }
 
 fn notes_on_unused(

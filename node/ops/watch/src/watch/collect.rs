@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc, time::UNIX_EPOCH};
 
 use bruit_access::auth::{HttpGuard, Optional};
-use bruit_broker::{Channel, ClientStats, Topic, dead_letter_channel, millis};
+use bruit_broker::{Channel, ClientStats, PolicyTrait, Topic, dead_letter_channel, millis};
 use bruit_config::Role;
 use bruit_pull::Queue;
 use bruit_wire::{ChannelName, compress::Compression};
@@ -82,18 +82,16 @@ impl Watch {
         let (journal, rates) = (self.broker.journal_stats(), Arc::clone(&self.rates.lock()));
         let (ailment, is_stalled) = (self.broker.health().err(), self.broker.commits().stalled().is_some());
         let standing = self.broker.standing();
-        let has_policy = |keys: &[&str]| {
+        let has_policy = |wanted: PolicyTrait| {
             bruit_cluster::policies::of(&self.mesh.view(), &self.config.policies)
-                .any(|policy| keys.contains(&&*policy.key))
+                .any(|policy| !policy.is_default() && wanted.is_of(&policy.key))
         };
         let full = self.broker.full_channels().into_iter();
         let unsure_ms = standing.unsure_for(self.broker.clock().now());
         let charted_ms = Some(self.charts.lock().whole_ms(self.now_ms()));
         HostFigures {
-            unsure_ms: unsure_ms.filter(|_| {
-                has_policy(&["expire", "keep", "max-depth", "max-attempts", "only", "unclaimed"])
-            }),
-            held_by_clock_ms: standing.clock_ahead.filter(|_| has_policy(&["expire", "keep", "unclaimed"])),
+            unsure_ms: unsure_ms.filter(|_| has_policy(PolicyTrait::WaitsForTrust)),
+            held_by_clock_ms: standing.clock_ahead.filter(|_| has_policy(PolicyTrait::GoesByClock)),
             stuck_routes: self.mesh.stuck_routes().map(|(waited, why)| (waited.as_millis() as u64, why)),
             unreachable: self.unreachable(),
             uptime_s: self.started.elapsed().as_secs(),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use bruit_broker::millis;
+use bruit_broker::{PolicyKind, millis};
 use bruit_cluster::{
     ask::NodeName,
     policies::{self, capability_for},
@@ -102,10 +102,10 @@ impl Watch {
             return BTreeSet::new();
         }
         let all = policies::of(view, &self.config.policies);
-        let needs = |policy: &bruit_broker::Policy| match bruit_broker::plain_key(&policy.key) {
-            // These may be set beside such a node.
-            "unused" | "unclaimed" if policy.value != "off" => Some(Capability::UnusedChannels),
-            _ => capability_for(&policy.key, &policy.value),
+        let needs = |policy: &bruit_broker::Policy| {
+            let wished =
+                PolicyKind::of(&policy.key).filter(|_| policy.value != "off").and_then(PolicyKind::wished);
+            wished.or_else(|| capability_for(&policy.key, &policy.value))
         };
         let ignored = all.filter(|it| needs(it).is_some_and(|needed| view.lacks(id, needed)));
         ignored
