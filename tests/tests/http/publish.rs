@@ -114,6 +114,7 @@ fn mpub_names_what_is_wrong() {
     let node = Options::new().arg("--max-msg-size=1000").arg("--max-body-size=5000").start();
     let http = node.http();
     let long_line = "x".repeat(1001);
+    let long_framed = format!("\0\0\0\x01\0\0\x04\0{}", "x".repeat(1024));
     let long_body = "short\n".repeat(1000);
     for (target, body, status, code) in [
         ("/mpub", "x", 400, "MISSING_ARG_TOPIC"),
@@ -121,6 +122,7 @@ fn mpub_names_what_is_wrong() {
         ("/mpub?topic=t;", "x", 400, "INVALID_REQUEST"),
         ("/mpub?topic=t", long_line.as_str(), 413, "MSG_TOO_BIG"),
         ("/mpub?topic=t", long_body.as_str(), 413, "BODY_TOO_BIG"),
+        ("/mpub?topic=t&binary=true", long_framed.as_str(), 413, "BAD_MESSAGE"),
         ("/mpub?topic=t&binary=true", "", 413, "BAD_BODY"),
         ("/mpub?topic=t&binary=true", "\0\0", 413, "BAD_BODY"),
         ("/mpub?topic=t&binary=true", "\0\0\0\0", 413, "BAD_BODY"),

@@ -11,6 +11,7 @@ use bruit_http::{front::Front, refusal::TypedError, reply::ApiError};
 use bruit_parts::NodeParts;
 use bruit_pull::{Leased, Queue, Receipt};
 use bruit_queues::{PublishError, Queues};
+use bruit_wire::refusal::Code;
 use http::StatusCode;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -131,7 +132,11 @@ impl From<Refused> for Error {
 
 impl From<PublishError> for Error {
     fn from(PublishError { refused, refusal }: PublishError) -> Self {
-        let kind = if refused == Refused::Reserved { Kind::AccessDenied } else { Kind::ServiceUnavailable };
+        let kind = match refusal.code {
+            _ if refused == Refused::Reserved => Kind::AccessDenied,
+            Code::MessageTooLarge | Code::Invalid => Kind::InvalidParameterValue,
+            _ => Kind::ServiceUnavailable,
+        };
         kind.because(refused).typed(refusal)
     }
 }

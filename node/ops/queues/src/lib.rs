@@ -67,10 +67,13 @@ pub use self::{
 };
 
 #[doc(hidden)]
-pub use self::declare::Declaration;
-#[doc(hidden)]
 pub use self::policies::{
     preview::{Losses, Viewer},
     route_effects::{bypassed_quota, refusing_behind, topics_behind},
     sifting::Lost,
+};
+#[doc(hidden)]
+pub use self::{
+    declare::Declaration,
+    router::{PublishCheck, SizeLimit},
 };

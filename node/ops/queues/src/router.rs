@@ -6,7 +6,7 @@
 //!                                          +--> forwarded to the topic's home, whose broker does
 //! ```
 //!
-//! [`plan`] follows the routes, and asks every local topic whether it would take its part. Most publishes are then stored at
+//! Every publish passes the [`check`]. [`plan`] follows the routes, and asks every local topic whether it would take its part. Most publishes are then stored at
 //! once. But only a home can tell whether its topic is full, so a publish that goes to a home and elsewhere takes [`steps`].
 //!
 //! A node that is new or out of touch may not know all routes, and makes up for those that come [`late`].
@@ -20,6 +20,7 @@
 //!   half way, and so can one of several homes that fills up just after it was asked.
 //! - The publishes of one [`Pipeline`] reach each topic in the order in which they came.
 
+mod check;
 mod late;
 mod marks;
 mod owned;
@@ -42,7 +43,11 @@ use self::{
     steps::Turn,
 };
 
-pub use self::{marks::ORIGIN, plan::stores};
+pub use self::{
+    check::{PublishCheck, SizeLimit},
+    marks::ORIGIN,
+    plan::stores,
+};
 
 /// A message with its delay.
 pub type Message<'a> = (Content<'a>, Duration);
@@ -171,6 +176,9 @@ impl PublishRouter {
     ) -> Result<Pending, PublishError> {
         // Before any policy is read: the timestamp has to tell later which routes the publish may have missed.
         let timestamp = self.broker.clock().timestamp();
+        if charge == Charge::Publish {
+            self.check(topic).messages(messages.clone().map(|(content, _)| content))?;
+        }
         let own = match kind {
             PublishKind::FifoQueue => Destination::Home(topic.clone()),
             _ => self.destination(topic, charge)?,

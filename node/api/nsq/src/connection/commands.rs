@@ -238,7 +238,9 @@ impl Connection {
         // First the time, as in the router.
         let timestamp = self.broker.clock().timestamp();
         let is_behind = self.pipeline.as_deref().is_some_and(Pipeline::is_busy);
-        (!topic.is_routed() && !topic.has_home() && !is_behind).then_some(timestamp)
+        let needs_router =
+            topic.is_routed() || topic.has_home() || self.router.check(topic.name()).has_rules();
+        (!needs_router && !is_behind).then_some(timestamp)
     }
 
     /// Hand the messages of `count` commands to the router.

@@ -39,7 +39,7 @@ use super::{
     Message, PublishRouter,
     marks::{KEPT, Marks},
     owned::Owned,
-    plan::{Plan, check, stores, unrouted},
+    plan::{Plan, stores, unrouted},
     steps::InLine,
 };
 
@@ -316,7 +316,7 @@ impl PublishRouter {
                 parts.push(self.copy_to(target.topic, missed, messages)?);
             }
         }
-        check(&parts, messages, Admit::Owed)?;
+        self.check_room(&parts, messages, Admit::Owed)?;
         self.take_steps(&parts, messages, Admit::Owed, InLine::default()).await?;
 
         let copies = parts.iter().map(|part| part.indexes.len()).sum();

@@ -94,11 +94,34 @@ impl PublishRouter {
                 parts.push(Part::new(Destination::Here(topic), Role::Kept, it.messages, messages));
             }
         }
-        check(&parts, messages, Admit::Client)?;
+        // Messages that are only moved were acknowledged long ago.
+        for part in parts.iter().filter(|part| part.role == Role::Target && charge == Charge::Publish) {
+            let contents = part.indexes.iter().map(|index| messages[*index].0);
+            self.check(part.destination.name()).messages(contents).map_err(|mut why| {
+                why.refusal.index = why.refusal.index.map(|at| part.indexes[at as usize] as _);
+                part.explain(why)
+            })?;
+        }
+        self.check_room(&parts, messages, Admit::Client)?;
 
         self.count_dropped(&source, dropped);
         let targets = parts.iter().filter(|part| part.role == Role::Target).count();
         Ok(Plan { parts, targets: policies.is_routed(source.as_str()).then_some(targets), source, policies })
+    }
+
+    /// Whether the topics without a home would take their parts.
+    pub(super) fn check_room(
+        &self,
+        parts: &[Part],
+        messages: &[Message<'_>],
+        admit: Admit,
+    ) -> Result<(), PublishError> {
+        let longest = messages.iter().map(|(_, delay)| millis(*delay)).max().unwrap_or(0);
+        parts.iter().filter(|part| !part.has_home()).try_for_each(|part| {
+            self.check(part.destination.name())
+                .room(admit, part.charge, longest)
+                .map_err(|why| part.explain(why))
+        })
     }
 
     /// The topics that messages get to, beginning with the `source`.
@@ -192,18 +215,6 @@ impl Part {
         let why = why.into();
         if self.role == Role::Target { in_target(self.destination.name(), why) } else { why }
     }
-}
-
-/// Whether the topics without a home would take their parts.
-pub(super) fn check(parts: &[Part], messages: &[Message<'_>], admit: Admit) -> Result<(), PublishError> {
-    let longest = messages.iter().map(|(_, delay)| millis(*delay)).max().unwrap_or(0);
-    for part in parts {
-        if let Destination::Here(topic) = &part.destination {
-            let is_open = topic.check_open_for(admit).and_then(|()| topic.check_quotas(part.charge));
-            is_open.and_then(|()| topic.due(longest)).map_err(|why| part.explain(why))?;
-        }
-    }
-    Ok(())
 }
 
 /// Whether all quotas of a route's `target` are also those of the `source`. Any other must not refuse the source's publishes: whoever

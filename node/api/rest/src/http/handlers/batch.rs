@@ -9,7 +9,7 @@ use bruit_http::{
     refusal::TypedError,
     reply::{self, ApiError},
 };
-use bruit_queues::PublishKind;
+use bruit_queues::{PublishKind, SizeLimit};
 use bruit_wire::{
     TopicName,
     refusal::{Code, Refusal},
@@ -17,7 +17,9 @@ use bruit_wire::{
 use http::HeaderName;
 use serde::Serialize;
 
-use super::publish::{Published, answer, due, key_hint, schedule, too_big, unforged};
+use super::publish::{
+    Published, answer, due, key_hint, schedule, status_of, unforged, with_headers_may_have,
+};
 use crate::http::call::Call;
 
 const TRACE: &str = "traceparent";
@@ -50,13 +52,13 @@ pub(crate) async fn publish(call: Call) -> Result<axum::response::Response, Type
     let now_ms = state.broker.clock().wall_for_schedules();
     let count = entries.len();
     if call.is_check_only() {
-        let dues = admit(&call, &mut entries, |delay, at| due(delay, at, limits, now_ms))?;
+        let dues = admit(&call, &topic, &mut entries, |delay, at| due(delay, at, limits, now_ms))?;
         let list = reply::json(&Response { messages: (0..count).map(|_| Published::default()).collect() });
         let success = reply::hinted(list, header_hint(&call).or_else(|| trace_hint(&call, &entries)));
         return Ok(Checked::new(&topic, entries.iter().map(Entry::content).zip(dues)).with_response(success));
     }
 
-    let delays = admit(&call, &mut entries, |delay, at| schedule(delay, at, limits, now_ms))?;
+    let delays = admit(&call, &topic, &mut entries, |delay, at| schedule(delay, at, limits, now_ms))?;
     let hint = header_hint(&call).or_else(|| key_hint(state, &topic, entries.first()?.headers.headers()));
     let hint = hint.or_else(|| trace_hint(&call, &entries));
     let durable =
@@ -93,10 +95,12 @@ fn ignored(name: &str) -> String {
 /// Check each message as `/publish` does, and return what `when` makes of its `delay` and `at`.
 fn admit<T>(
     call: &Call,
+    topic: &TopicName,
     entries: &mut [Entry],
     when: impl Fn(Option<&str>, Option<&str>) -> Result<T, TypedError>,
 ) -> Result<Vec<T>, TypedError> {
-    let limits = &call.state.config.limits;
+    let limit = SizeLimit { bytes: call.state.config.limits.max_msg_size, sentence: with_headers_may_have };
+    let check = call.state.front.queues.router.check(topic).within(limit);
     let checked = entries.iter_mut().enumerate().map(|(index, entry)| {
         // Buffers of 0.5.0 read the number.
         let numbered = |TypedError { error, refusal }| {
@@ -104,9 +108,9 @@ fn admit<T>(
                 .typed(refusal.at(index))
         };
         entry.headers = unforged(call, std::mem::take(&mut entry.headers));
-        if entry.headers.headers().as_bytes().len() + entry.body.len() > limits.max_msg_size {
-            return Err(numbered(too_big(limits)));
-        }
+        check.messages(std::iter::once(entry.content())).map_err(|why| {
+            numbered(ApiError::sentence(status_of(why.refusal.code), why.to_string()).typed(why.refusal))
+        })?;
         when(entry.delay.as_deref(), entry.at.as_deref()).map_err(numbered)
     });
     checked.collect()

@@ -1,6 +1,6 @@
 //! Publishing over HTTP: NSQ's `/pub` and `/mpub`, and `/publish`, which also takes headers and a time.
 
-use std::{iter, time::Duration};
+use std::{fmt::Display, iter, time::Duration};
 
 use axum::response::{IntoResponse, Response};
 use bruit_access::message_headers;
@@ -12,7 +12,7 @@ use bruit_http::{
     reply::{self, ApiError},
 };
 use bruit_queues::messages::time;
-use bruit_queues::{Accepted, Caller, PublishError, PublishKind};
+use bruit_queues::{Accepted, Caller, PublishError, PublishKind, SizeLimit};
 use bruit_wire::{
     MessageId, TopicName,
     auth::Scope,
@@ -85,10 +85,17 @@ pub(crate) async fn multi_publish(call: Call) -> Result<Response, TypedError> {
         let why = "a compressed body cannot be split into messages: send it uncompressed, or as one message to /publish";
         return Err(ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, why).into());
     }
+    let limit = SizeLimit { bytes: limits.max_msg_size, sentence: message_may_have };
+    let check = state.front.queues.router.check(&topic).within(limit);
     if is_binary(query) {
-        return store(&call, &topic, framed(&body, limits)?, delay).await;
+        let messages = framed(&body, limits)?;
+        let checked = check.messages(messages.clone().map(Content::from));
+        checked.map_err(|why| bad_message(&why).typed(why.refusal))?;
+        return store(&call, &topic, messages, delay).await;
     }
-    let mut lines = lines(&body, limits)?.peekable();
+    let mut lines = lines(&body).peekable();
+    let checked = check.messages(lines.clone().map(Content::from));
+    checked.map_err(|why| ApiError::too_large("MSG_TOO_BIG").because(why.to_string()).typed(why.refusal))?;
     if lines.peek().is_none() {
         // There is nothing to store, but the topic is created, as in nsqd.
         let created = state.broker.topic_or_create(&topic);
@@ -142,9 +149,21 @@ pub(super) fn unforged(call: &Call, block: HeaderBlock) -> HeaderBlock {
     block.headers().without_vouched().filter(|_| !is_trusted).unwrap_or(block)
 }
 
-pub(super) fn too_big(limits: &Limits) -> TypedError {
-    let why = format!("headers and body may have {} bytes together (--max-msg-size)", limits.max_msg_size);
-    ApiError::sentence(StatusCode::PAYLOAD_TOO_LARGE, why)
+pub(super) fn with_headers_may_have(bytes: usize) -> String {
+    format!("headers and body may have {bytes} bytes together (--max-msg-size)")
+}
+
+fn message_may_have(bytes: usize) -> String {
+    format!("a message may have {bytes} bytes (--max-msg-size)")
+}
+
+fn bad_message(limit: &impl Display) -> ApiError {
+    ApiError::too_large("BAD_MESSAGE")
+        .because(format!("a length is 0, too large, or more than follows: {limit}"))
+}
+
+fn too_big(limits: &Limits) -> TypedError {
+    ApiError::sentence(StatusCode::PAYLOAD_TOO_LARGE, with_headers_may_have(limits.max_msg_size))
         .typed(Code::MessageTooLarge.with_limit(limits.max_msg_size as u64))
 }
 
@@ -282,9 +301,18 @@ pub(super) fn answer(
 fn refusal(PublishError { refused, refusal }: PublishError) -> Response {
     let error = match refused {
         Refused::Exiting | Refused::Reserved => ApiError::from(refused),
-        other => ApiError::sentence(StatusCode::SERVICE_UNAVAILABLE, other.to_string()),
+        other => ApiError::sentence(status_of(refusal.code), other.to_string()),
     };
     error.typed(refusal).into_response()
+}
+
+/// Sending the same again is in vain if a message itself is at fault.
+pub(super) const fn status_of(code: Code) -> StatusCode {
+    match code {
+        Code::MessageTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+        Code::Invalid => StatusCode::BAD_REQUEST,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    }
 }
 
 /// The `topic` named in the query; it need not exist.
@@ -295,14 +323,10 @@ pub(crate) fn topic_name(query: &Query) -> Result<TopicName, ApiError> {
 
 /// Name the limit on sizes that a request has exceeded. The body of the refusal has to be nsqd's, so headers do that.
 fn with_size_limit(error: ApiError, limits: &Limits) -> TypedError {
-    let message = format!("a message may have {} bytes (--max-msg-size)", limits.max_msg_size);
     match &*error.code {
-        "MSG_TOO_BIG" => {
-            error.because(message).typed(Code::MessageTooLarge.with_limit(limits.max_msg_size as u64))
-        }
-        "BAD_MESSAGE" => {
-            error.because(format!("a length is 0, too large, or more than follows: {message}")).into()
-        }
+        "MSG_TOO_BIG" => error
+            .because(message_may_have(limits.max_msg_size))
+            .typed(Code::MessageTooLarge.with_limit(limits.max_msg_size as u64)),
         "BODY_TOO_BIG" => error
             .because(format!("the body may have {} bytes (--max-body-size)", limits.max_body_size))
             .with_body_limit(limits.max_body_size),
@@ -333,12 +357,8 @@ fn is_binary(query: &Query) -> bool {
 }
 
 /// One message per line; empty lines are skipped. A `\r` belongs to its message.
-fn lines<'a>(body: &'a [u8], limits: &Limits) -> Result<impl Iterator<Item = &'a [u8]> + Clone, TypedError> {
-    let lines = body.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
-    if let Some(index) = lines.clone().position(|line| line.len() > limits.max_msg_size) {
-        return Err(with_size_limit(ApiError::too_large("MSG_TOO_BIG"), limits).at(index));
-    }
-    Ok(lines)
+fn lines(body: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
+    body.split(|byte| *byte == b'\n').filter(|line| !line.is_empty())
 }
 
 /// Messages in the format `[count]([length][bytes])*`, all numbers 32 bits, big-endian.
@@ -354,13 +374,8 @@ fn framed<'a>(body: &'a [u8], limits: &Limits) -> Result<impl Iterator<Item = &'
     }
     let mut rest = messages;
     for index in 0..count {
-        let bad_message = || with_size_limit(ApiError::too_large("BAD_MESSAGE"), limits).at(index);
-        let (message, after) =
-            split_message(rest).filter(|(message, _)| !message.is_empty()).ok_or_else(bad_message)?;
-        if message.len() > limits.max_msg_size {
-            return Err(TypedError { refusal: too_big(limits).refusal.at(index), ..bad_message() });
-        }
-        rest = after;
+        let unreadable = || TypedError::from(bad_message(&message_may_have(limits.max_msg_size))).at(index);
+        (_, rest) = split_message(rest).filter(|(message, _)| !message.is_empty()).ok_or_else(unreadable)?;
     }
     if !rest.is_empty() {
         return Err(bad_body());
@@ -447,10 +462,8 @@ mod tests {
 
     #[test]
     fn each_line_is_a_message() {
-        assert_eq!(collect(lines(b"a\n\nbc\r\n\nlast", &limits())), Ok(vec![&b"a"[..], b"bc\r", b"last"]));
-        assert_eq!(collect(lines(b"", &limits())), Ok(vec![]));
-        assert_eq!(collect(lines(b"\n\n", &limits())), Ok(vec![]));
-        assert_eq!(collect(lines(b"a\n12345\n", &limits())), Err("MSG_TOO_BIG"));
+        assert_eq!(Vec::from_iter(lines(b"a\n\nbc\r\n\nlast")), [&b"a"[..], b"bc\r", b"last"]);
+        assert_eq!(lines(b"").chain(lines(b"\n\n")).count(), 0);
     }
 
     #[test]
@@ -473,7 +486,6 @@ mod tests {
             (b"\0\0\0\x01\0\0\0\0", "BAD_MESSAGE"),
             (b"\0\0\0\x01\0\0\0\x02a", "BAD_MESSAGE"),
             (b"\0\0\0\x01\xff\xff\xff\xffa", "BAD_MESSAGE"),
-            (b"\0\0\0\x01\0\0\0\x0512345", "BAD_MESSAGE"),
             (b"\0\0\0\x02\0\0\0\x01a", "BAD_MESSAGE"),
         ] {
             assert_eq!(collect(framed(body, &limits())), Err(code), "{body:?}");

@@ -15,20 +15,24 @@ use crate::http::call::Call;
 /// `POST /publish/check?topic=`: stores and creates nothing.
 pub(crate) async fn check(call: Call) -> Answer {
     let (broker, limits) = (&call.state.broker, &call.state.config.limits);
+    let router = &call.state.front.queues.router;
     let source: TopicName = call.query.name("topic")?;
     let (policies, view) = (broker.policies(), call.state.mesh.view());
 
     let (mut refusal, mut homes) = (None, BTreeSet::new());
-    for name in std::iter::once(&source).chain(policies.downstream_of(&source)).map(TopicName::as_str) {
+    for topic in std::iter::once(&source).chain(policies.downstream_of(&source)) {
+        let name = topic.as_str();
         let home = view.home(name).filter(|_| policies.has_home(name)).and_then(|home| home.current());
-        match (home, broker.topic(name)) {
-            (Some(term), _) if term.node != view.me() => homes.extend([term.node]),
+        match home {
+            Some(term) if term.node != view.me() => homes.extend([term.node]),
             // The node that asks would store this one itself.
-            (None, _) if call.is_from_peer() => {}
-            (_, Some(topic)) if refusal.is_none() => {
-                let open =
-                    topic.check_quotas(Charge::Publish).and_then(|()| topic.check_open_for(Admit::Client));
-                refusal = open.err().map(|why| why.to_string());
+            None if call.is_from_peer() => {}
+            _ if refusal.is_none() => {
+                refusal = router
+                    .check(topic)
+                    .room(Admit::Client, Charge::Publish, 0)
+                    .err()
+                    .map(|why| why.to_string());
             }
             _ => {}
         }
