@@ -201,12 +201,48 @@ fn tail_shows_messages_and_takes_none_unless_a_channel_is_named() {
 
     let consume = ["tail", "t", "--channel", "c", "-n", "1", "--node", &named];
     let first = bruit(&consume);
-    assert_eq!((first.code, first.stderr.as_str()), (Some(0), ""), "nobody else has the channel: {first:?}");
+    assert_eq!(first.code, Some(0), "{first:?}");
+    assert!(
+        first.stderr.contains("creating the channel t/c\n") && !first.stderr.contains(" has "),
+        "{first:?}"
+    );
     node.wait_for("t", "c", "client_count", 0);
     node.wait_for("t", "c", "depth", 2);
     let second = bruit(&consume);
     assert_eq!(second.code, Some(0), "{second:?}");
-    assert!(second.stderr.contains("t/c has 2 waiting messages"), "{second:?}");
+    assert!(
+        second.stderr.contains("t/c has 2 waiting messages") && !second.stderr.contains("creating"),
+        "{second:?}"
+    );
+}
+
+#[test]
+fn tail_says_how_to_remove_a_mistyped_channel_unless_it_is_ephemeral() {
+    let node = Node::start();
+    let named = node.http_address().to_string();
+    node.http().post_ok("/topic/create?topic=calls", "");
+    node.http().post_ok("/channel/create?topic=calls&channel=billing", "");
+    let tail = |channel: &str| {
+        let running = bruit_started(&["tail", &format!("calls/{channel}"), "-n", "1", "--node", &named], b"");
+        node.wait_for("calls", channel, "client_count", 1);
+        node.client().publish("calls", "one");
+        running.end().stderr
+    };
+    let said = tail("bilng");
+    assert!(said.contains("calls/bilng; did you mean billing?"), "{said}");
+    assert!(said.ends_with("bruit channel delete calls/bilng\n"), "{said}");
+    assert_eq!(tail("bilng#ephemeral"), "");
+}
+
+#[test]
+fn the_short_help_fits_one_screen_and_common_guesses_lead_to_a_command() {
+    let (short, long) = (bruit(&["-h"]).stdout, bruit(&["--help"]).stdout);
+    assert!(short.lines().count() <= 40 && short.contains("pre-stop") && short.contains("--help"), "{short}");
+    assert!(long.contains("Drain a node if its StatefulSet"), "{long}");
+    for (typed, meant) in [("status", "'doctor', 'top'"), ("nodes", "'members'"), ("tial", "'tail'")] {
+        let ended = bruit(&[typed]);
+        assert!(ended.code == Some(2) && ended.stderr.contains(meant), "{ended:?}");
+    }
 }
 
 #[test]

@@ -217,6 +217,9 @@ pub fn main(argv: Vec<OsString>, commit: Option<&'static str>, seconds: Option<&
         return ExitCode::SUCCESS;
     }
     let argv = argv::rewrite(argv.into_iter(), &command);
+    if argv.get(1).is_some_and(|first| first == "-h") {
+        command = overview::short(command);
+    }
     let parsed = command.try_get_matches_from_mut(argv).and_then(|matches| {
         let asks =
             matches.subcommand_name().and_then(|name| command.find_subcommand(name)).is_some_and(asks_nodes);
@@ -226,7 +229,8 @@ pub fn main(argv: Vec<OsString>, commit: Option<&'static str>, seconds: Option<&
     drop(command);
     let outcome = match parsed {
         Ok((cli, asks)) => start(cli, asks),
-        Err(error) => {
+        Err(mut error) => {
+            overview::point_to_command(&mut error);
             // Help goes to standard output with code 0, a mistake to standard error with code 2. If printing
             // fails, there is no way left to report it.
             let _ = error.print();

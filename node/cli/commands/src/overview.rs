@@ -1,9 +1,12 @@
-//! The list of commands in `bruit --help`, grouped by task.
+//! The list of commands in `bruit -h` and `bruit --help`, grouped by task.
 //!
 //! clap lists commands under a single heading. So its list is hidden, and ours is put into the template of the help. A hidden
 //! command parses and is suggested like any other, but man pages leave it out: those are made from the plain command line.
 
-use clap::Command;
+use clap::{
+    Command,
+    error::{ContextKind, ContextValue},
+};
 
 /// The commands for one task, in the order in which they are listed.
 struct Group {
@@ -41,22 +44,50 @@ const GROUPS: [Group; 8] = [
     Group { task: "Replace NSQ's programs", commands: &["nsqd", "nsqlookupd", "nsqadmin"] },
 ];
 
+/// What people try first, and the commands that they mean. `stat` is only spelled like `status`.
+const MEANT: [(&str, &[&str]); 2] = [("status", &["doctor", "top"]), ("nodes", &["members"])];
+
+/// Have the error for a command that does not exist name the one that does the job.
+pub(super) fn point_to_command(error: &mut clap::Error) {
+    let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand) else { return };
+    if let Some((_, meant)) = MEANT.iter().find(|(word, _)| word == typed) {
+        let meant = Vec::from_iter(meant.iter().map(ToString::to_string));
+        error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(meant));
+    }
+}
+
+/// Have the help of `root` fit one screen. It describes the everyday commands, and only names the others.
+pub(super) fn short(root: Command) -> Command {
+    let style = root.get_styles().get_header();
+    let everyday = list(&root, &GROUPS[..1]);
+    let others = String::from_iter(
+        GROUPS[1..]
+            .iter()
+            .map(|Group { task, commands }| format!("{style}{task}:{style:#}\n  {}\n", commands.join(", "))),
+    );
+    let more = "`bruit --help` describes every command, `bruit COMMAND -h` one of them.\n\
+        `bruit help QUESTION` searches the manual.";
+    root.help_template(format!(
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n{everyday}\n{others}\n{more}"
+    ))
+}
+
 /// Have the help of `root` list its commands by task. The help of each command stays as it is.
 pub(super) fn grouped(root: Command) -> Command {
-    let list = list(&root);
+    let list = list(&root, &GROUPS);
     let template =
         format!("{{about-with-newline}}\n{{usage-heading}} {{usage}}\n{list}\n{{all-args}}{{after-help}}");
     root.help_template(template).mut_subcommands(|command| command.hide(true))
 }
 
 /// The commands of `root`, with an empty line and a heading before each group.
-fn list(root: &Command) -> String {
+fn list(root: &Command, groups: &[Group]) -> String {
     let style = root.get_styles().get_header();
-    let rows = rows(root);
+    let rows = rows(root, groups);
     let mut lines = rows.lines().peekable();
 
     let mut list = String::new();
-    for Group { task, commands } in &GROUPS {
+    for Group { task, commands } in groups {
         list += &format!("\n{style}{task}:{style:#}\n");
         for _ in *commands {
             let mut line = lines.next();
@@ -72,7 +103,7 @@ fn list(root: &Command) -> String {
 
 /// A row for each command, in the order of the groups. clap lays them out together, so they share one column, and have the
 /// terminal's width and the styles of all other help.
-fn rows(root: &Command) -> String {
+fn rows(root: &Command, groups: &[Group]) -> String {
     let row = |name: &&'static str| {
         let about = root.find_subcommand(name).and_then(Command::get_about);
         Command::new(*name).about(about.cloned().unwrap_or_default())
@@ -80,7 +111,7 @@ fn rows(root: &Command) -> String {
     let mut all = Command::new("bruit")
         .disable_help_subcommand(true)
         .help_template("{subcommands}")
-        .subcommands(GROUPS.iter().flat_map(|group| group.commands).map(row));
+        .subcommands(groups.iter().flat_map(|group| group.commands).map(row));
     all.render_help().ansi().to_string()
 }
 
@@ -120,11 +151,9 @@ mod tests {
         }
         expected += " Options:";
 
-        for flag in ["-h", "--help"] {
-            let help = grouped(command_line()).try_get_matches_from(["bruit", flag]).unwrap_err();
-            assert_eq!((help.kind(), help.exit_code()), (ErrorKind::DisplayHelp, 0));
-            assert!(words(&help.to_string()).contains(&expected), "{help}");
-        }
+        let help = grouped(command_line()).try_get_matches_from(["bruit", "--help"]).unwrap_err();
+        assert_eq!((help.kind(), help.exit_code()), (ErrorKind::DisplayHelp, 0));
+        assert!(words(&help.to_string()).contains(&expected), "{help}");
     }
 
     #[test]

@@ -178,15 +178,26 @@ impl Queues {
     }
 
     fn unknown(&self, topic: &str, channel: Option<&str>) -> String {
-        let found: Vec<&TopicRow> = self.known_topics().filter(|known| known.topic == topic).collect();
         match channel {
-            Some(channel) if !found.is_empty() => {
-                let channels = found.iter().flat_map(|topic| &topic.channels);
-                let meant = suggestion(channel, channels.map(|known| known.channel.as_str()));
-                format!("the topic {topic} has no channel {channel}{meant}")
+            Some(channel) if self.known_topics().any(|known| known.topic == topic) => {
+                format!("the topic {topic} has no channel {channel}{}", self.similar_channels(topic, channel))
             }
             _ => format!("the mesh does not know the topic {topic}{}", self.similar_topics(topic)),
         }
+    }
+
+    fn channels_of<'a>(&'a self, topic: &'a str) -> impl Iterator<Item = &'a str> {
+        let rows = self.known_topics().filter(move |known| known.topic == topic);
+        rows.flat_map(|row| &row.channels).map(|known| known.channel.as_str())
+    }
+
+    pub(crate) fn knows_channel(&self, topic: &str, channel: &str) -> bool {
+        self.channels_of(topic).any(|known| known == channel)
+    }
+
+    /// Suggest channels for a name that a topic does not have, as the end of a sentence.
+    pub(crate) fn similar_channels(&self, topic: &str, channel: &str) -> String {
+        suggestion(channel, self.channels_of(topic))
     }
 
     /// Suggest topics for a name that the mesh does not know, as the end of a sentence.

@@ -20,9 +20,22 @@ pub(super) async fn ask(http: &Http, args: &TailArgs, channel: &ChannelName) -> 
     let mut stakes = Vec::new();
     for topic in args.topics() {
         match queues::document_of(http, topic).await {
-            Ok(Some(document)) => stakes.extend(stakes_of(Queues::read(&document)?, topic, channel)),
+            Ok(Some(document)) => {
+                let queues = Queues::read(&document)?;
+                if !queues.knows_channel(topic.as_str(), channel.as_str()) {
+                    announce_creation(
+                        topic,
+                        channel,
+                        &queues.similar_channels(topic.as_str(), channel.as_str()),
+                    );
+                }
+                stakes.extend(stakes_of(queues, topic, channel));
+            }
             // It may be a typing error, and it may be a topic that this command creates.
-            Ok(None) => drop(queues::known::<()>(http, &QueueName::new(topic, None), None).await),
+            Ok(None) => {
+                drop(queues::known::<()>(http, &QueueName::new(topic, None), None).await);
+                announce_creation(topic, channel, "");
+            }
             // An nsqd cannot answer this, and is consumed from without a question.
             Err(_) => {}
         }
@@ -33,6 +46,16 @@ pub(super) async fn ask(http: &Http, args: &TailArgs, channel: &ChannelName) -> 
     let consequence =
         format!("{}. Messages printed here are finished, and nobody else gets them", stakes.join(", "));
     consent::obtain(&consequence, args.yes || !consent::can_ask())
+}
+
+/// A mistyped channel would collect every message from now on.
+fn announce_creation(topic: &TopicName, channel: &ChannelName, similar: &str) {
+    if !topic.is_ephemeral() && !channel.is_ephemeral() {
+        remark!("bruit: creating the channel {topic}/{channel}{similar}");
+        remark!(
+            "bruit: it stays, and collects messages. To remove it: bruit channel delete {topic}/{channel}"
+        );
+    }
 }
 
 /// The consumers and waiting messages of a channel, in words. `None` if it has neither.
