@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use bruit_access::auth::KeyLocation;
-use bruit_node::{AuthConfig, Config, HttpGuard, Optional, Options, TlsRequired};
+use bruit_access::auth::{AuthConfig, HttpGuard, Optional};
+use bruit_config::{Config, Options, TlsRequired};
 
 use super::{check::at_least, choice::Word, form::Form};
 

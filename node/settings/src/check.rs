@@ -3,11 +3,11 @@
 use std::{ops::RangeInclusive, time::Duration};
 
 use bruit_broker::Limits;
+use bruit_config::{Config, Options, ReplicationConfig};
 use bruit_env::ALIGNMENT;
 use bruit_gossip::{ADDRESSES_MAX, FORGET_AFTER_MAX, TEXT_MAX};
 use bruit_journal::JournalConfig;
 use bruit_lookupd::LOOKUPDS_MAX;
-use bruit_node::{Config, Options, ReplicationConfig};
 
 use super::{
     auth, figures,

@@ -1,9 +1,10 @@
 //! Settings that take one of a few words. One table of words per type serves parsing, display and error messages.
 
+use bruit_access::auth::{AuthMethod, HttpGuard, Optional};
+use bruit_config::{LogFormat, Relay, WhenAlone};
 use bruit_gossip::Profile;
 use bruit_journal::Durability;
 use bruit_layers::{ClientAuth, TlsRequired, TlsVersion};
-use bruit_node::{AuthMethod, HttpGuard, LogFormat, Optional, Relay, WhenAlone};
 
 use super::form::Form;
 

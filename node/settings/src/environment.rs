@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use bruit_node::{Config, Options};
+use bruit_config::{Config, Options};
 
 use super::{
     Given, Origin, SettingsError, Texts,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bruit_node::Config;
+use bruit_config::Config;
 
 use super::{
     check::{at_least, within},

@@ -27,7 +27,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use bruit_node::{Config, LogFormat, Options};
+use bruit_config::{Config, LogFormat, Options};
 
 use self::table::{Effect, SETTINGS, Setting, Shape};
 

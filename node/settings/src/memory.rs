@@ -1,6 +1,6 @@
 //! Fits a node's buffers to its memory: all shrink by the same factor, until their sum fits.
 
-use bruit_node::Config;
+use bruit_config::Config;
 
 const MIB: usize = 1024 * 1024;
 /// What the program, its connections and the kernel's buffers take of the memory.

@@ -3,8 +3,8 @@
 use std::{fs, net::IpAddr, os::unix::fs::PermissionsExt, path::Path};
 
 use bruit_cluster::GOSSIP_PORT;
+use bruit_config::{Config, MeshConfig, Pki, SeedSource};
 use bruit_gossip::Secret;
-use bruit_node::{Config, MeshConfig, Pki, SeedSource};
 use bruit_wire::Endpoint;
 
 use super::{Origin, SettingsError, form::parts};

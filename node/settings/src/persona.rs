@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, path::PathBuf};
 
-use bruit_node::{Config, Role};
+use bruit_config::{Config, Role};
 
 use super::Texts;
 

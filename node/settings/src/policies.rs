@@ -1,6 +1,6 @@
 //! Policies of one node: `orders/*: max-attempts=5` as a flag, and a table of tables in the file.
 
-use bruit_node::Policy;
+use bruit_config::Policy;
 use toml::de::{DeTable, DeValue};
 
 use super::form::Form;

@@ -3,7 +3,7 @@
 mod declaration;
 
 use bruit_access::http_client::Url;
-use bruit_node::{Config, Options, PushDeclaration, PushTarget};
+use bruit_config::{Config, Options, PushDeclaration, PushTarget};
 use bruit_wire::{ChannelName, is_valid_name};
 use toml::de::DeValue;
 

@@ -3,8 +3,8 @@
 //! Flags, environment, file and `config show` are all derived from this table, so that they cannot differ.
 
 use bruit_access::auth::auth_server;
+use bruit_config::{Config, Options, Pki};
 use bruit_gossip::Secret;
-use bruit_node::{Config, Options, Pki};
 
 use super::{
     choice::Word,

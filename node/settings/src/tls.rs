@@ -1,7 +1,7 @@
 //! Implied values and validation for the TLS settings.
 
+use bruit_config::Config;
 use bruit_layers::{ClientAuth, TlsConfig, TlsRequired};
-use bruit_node::Config;
 
 use super::{Texts, check::within, form::count};
 

@@ -13,7 +13,7 @@ use std::{
 };
 
 use anyhow::Context;
-use bruit_node::{LogControl, LogFormat};
+use bruit_config::{LogControl, LogFormat};
 use bruit_settings::log_level;
 use jiff::Timestamp;
 use tracing::{Event, Level, Subscriber, level_filters::LevelFilter};
