@@ -58,8 +58,8 @@ def compare(parser: ArgumentParser, options: Namespace) -> Cells:
 
     options.dir = options.dir or options.out / "data"
     if not options.bruit:
-        subprocess.run(["cargo", "build", "--release", "--locked", "-p", "bruit"], cwd=ROOT, check=True)
-        options.bruit = str(TARGET / "release/bruit")
+        subprocess.run(["cargo", "build", "--profile", "dist", "--locked", "-p", "bruit"], cwd=ROOT, check=True)
+        options.bruit = str(TARGET / "dist/bruit")
     return [(row, server) for row in options.rows for server in rows[row] if server in options.servers]
 
 
