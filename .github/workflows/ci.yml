@@ -9,7 +9,11 @@ permissions:
   contents: read
 
 jobs:
-  test:
+  check:
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [lints, tests, sweeps]
     runs-on: ubuntu-latest
     timeout-minutes: 60
     container:
@@ -21,4 +25,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - uses: taiki-e/install-action@nextest
       - run: git config --global --add safe.directory "$PWD"
-      - run: .ci/run
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.part }}
+      - run: .ci/run ${{ matrix.part }}
