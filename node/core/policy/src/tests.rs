@@ -8,6 +8,10 @@ pub(super) fn policy(text: &str) -> Policy {
     Policy { pattern: word(), key: word(), value: word() }
 }
 
+fn parsed(key: &str, value: &str) -> Option<Value> {
+    (Kind::named(key)?.parse)(value)
+}
+
 #[test]
 fn the_most_specific_pattern_decides_each_key_alone() {
     let policies = Policies::new(
@@ -36,7 +40,10 @@ fn the_most_specific_pattern_decides_each_key_alone() {
         (9, false),
         "only a pattern that says so speaks of dead letters"
     );
-    assert_eq!((policies.start("orders", "c"), start("first")), (None, Some(Value::Start(u64::MAX))));
+    assert_eq!(
+        (policies.start("orders", "c"), parsed("start", "first")),
+        (None, Some(Value::Start(u64::MAX)))
+    );
     let age = |topic| policies.keep(topic).and_then(|keep| keep.age);
     assert_eq!((age("orders"), age("o")), (Some(604_800_000), Some(86_400_000)));
     let about: Vec<&str> =
@@ -62,7 +69,7 @@ fn a_regular_expression_is_told_from_a_pattern() {
 #[test]
 fn a_value_is_read_or_the_error_says_what_to_write() {
     let keep = |value| {
-        keep(value).map(|value| match value {
+        parsed("keep", value).map(|value| match value {
             Value::Keep(Keep { age, bytes }) => (age, bytes),
             _ => unreachable!(),
         })
