@@ -49,7 +49,8 @@ pub(crate) struct FactDigest {
 }
 
 /// What a node lacks, or as much of it as fitted.
-#[derive(Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq, derive_more::Debug)]
+#[debug("Payload {{ bytes: {}, more: {more} }}", records.len())]
 pub struct Payload {
     records: Vec<u8>,
     more: bool,
@@ -88,12 +89,6 @@ impl Payload {
             rest = after;
             Some(postcard::from_bytes(record).ok())
         })
-    }
-}
-
-impl fmt::Debug for Payload {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Payload").field("bytes", &self.records.len()).field("more", &self.more).finish()
     }
 }
 

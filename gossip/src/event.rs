@@ -298,33 +298,26 @@ pub enum Command {
 }
 
 /// What a user wants of a topic or channel.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Order {
     /// Deliver nothing.
+    #[display("pause it")]
     Pause,
     /// Deliver again.
+    #[display("resume it")]
     Resume,
     /// Drop the messages published until then.
+    #[display("empty it")]
     Empty {
         /// The wall clock of the node that was asked, in milliseconds since 1970.
         until_ms: u64,
     },
     /// Give a channel the messages published since then. It was created twice, and its name has only the later time.
+    #[display("backdate it")]
     Backdate {
         /// The earlier time, in milliseconds since 1970.
         since_ms: u64,
     },
-}
-
-impl std::fmt::Display for Order {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Pause => "pause it",
-            Self::Resume => "resume it",
-            Self::Empty { .. } => "empty it",
-            Self::Backdate { .. } => "backdate it",
-        })
-    }
 }
 
 /// Something worth logging.

@@ -1,10 +1,12 @@
 //! Who a node is: a random number drawn once, and a count of its starts.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 /// A node's name for life: 64 random bits, written as 16 lower-case hex characters.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Debug, derive_more::Display)]
+#[debug("NodeId({self})")]
+#[display("{_0:016x}")]
 pub struct NodeId(u64);
 
 impl NodeId {
@@ -21,18 +23,6 @@ impl NodeId {
     /// Return the low 16 bits, which stand for the node in the ids of its messages. Two nodes may share them.
     pub const fn tag(self) -> u16 {
         self.0 as u16
-    }
-}
-
-impl fmt::Display for NodeId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
-}
-
-impl fmt::Debug for NodeId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "NodeId({self})")
     }
 }
 

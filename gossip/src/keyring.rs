@@ -4,7 +4,7 @@
 //! encrypts anything itself. Instead HKDF (RFC 5869) derives a key for each purpose from the secret and the
 //! cluster's name, so clusters with different names stay separate even if they share a secret.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 use ring::{
     aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
@@ -159,20 +159,10 @@ impl Keyring {
 }
 
 /// The public name of a secret: 8 lower-case hex characters that reveal nothing about it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Debug, derive_more::Display)]
+#[debug("{self}")]
+#[display("{_0:08x}")]
 pub struct Fingerprint(u32);
-
-impl fmt::Display for Fingerprint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:08x}", self.0)
-    }
-}
-
-impl fmt::Debug for Fingerprint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
 
 impl Serialize for Fingerprint {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {

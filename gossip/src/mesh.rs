@@ -78,6 +78,8 @@ pub struct Setup {
 }
 
 /// A node's part of the mesh. See the [module](self).
+#[derive(derive_more::Debug)]
+#[debug("Mesh {{ me: {me:?}, nodes: {:?}, .. }}", roster.nodes())]
 pub struct Mesh {
     me: Peer,
     incarnation: Incarnation,
@@ -145,15 +147,6 @@ enum Due {
 impl Due {
     const fn judges(&self) -> bool {
         matches!(self, Self::Indirect | Self::Probe | Self::Look(_) | Self::Verdict(_))
-    }
-}
-
-impl std::fmt::Debug for Mesh {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Mesh")
-            .field("me", &self.me)
-            .field("nodes", &self.roster.nodes())
-            .finish_non_exhaustive()
     }
 }
 

@@ -206,8 +206,9 @@ struct Upkeep {
 }
 
 /// The table, and what it takes to change it. A name stays as long as it has a user or a mark.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Deref)]
 pub(crate) struct Names {
+    #[deref]
     table: Table,
     upkeep: Vec<Upkeep>,
     /// Marks that are kept only for a while: those of deleted names, and of ephemeral ones.
@@ -222,14 +223,6 @@ impl Default for Names {
         let upkeep = (0..BUCKETS).map(|_| Upkeep::default()).collect();
         let table = Table::default();
         Self { table, upkeep, perishable: BTreeSet::new(), count: 0, marked: 0, limit: NAMES_MAX }
-    }
-}
-
-impl std::ops::Deref for Names {
-    type Target = Table;
-
-    fn deref(&self) -> &Table {
-        &self.table
     }
 }
 

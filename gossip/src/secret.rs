@@ -1,11 +1,12 @@
 //! The secret that all nodes of a cluster share.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 use crate::hex;
 
 /// A cluster's secret: 32 random bytes, written as 64 lower-case hex characters. Never shown by `Debug`.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("Secret(..)")]
 pub struct Secret([u8; 32]);
 
 impl Secret {
@@ -25,12 +26,6 @@ impl Secret {
     #[must_use]
     pub fn reveal(&self) -> String {
         hex::encode(&self.0)
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret(..)")
     }
 }
 

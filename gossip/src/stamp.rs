@@ -1,7 +1,5 @@
 //! When a name was made or deleted: hybrid logical clocks (Kulkarni et al., 2014).
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 use crate::Now;
@@ -62,14 +60,9 @@ impl Stamp {
 }
 
 /// Tells the deletions of one name apart: a later one is greater. The least stands for none.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("{:x}", _0.bits())]
 pub struct Deletion(pub(crate) Stamp);
-
-impl fmt::Display for Deletion {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:x}", self.0.bits())
-    }
-}
 
 /// What a node has found by comparing its clock with its peers'.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! How every reader of a file that people write reports a mistake: with its line, and in the words of the file's format.
 
-use std::{fmt, ops::Range};
+use std::ops::Range;
 
 /// Characters that word processors, chats and web pages put in place of others, each with what it should be.
 const LOOKALIKES: [(&str, &str); 4] = [
@@ -20,7 +20,8 @@ const JARGON: [(&str, &str); 5] = [
 ];
 
 /// What is wrong in a file. It is shown as `LINE: PROBLEM`, to follow the file's name and a colon.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("{line}: {problem}")]
 pub struct Mistake {
     /// From 1.
     pub line: usize,
@@ -60,12 +61,6 @@ impl Mistake {
         let written = text.lines().nth(line.saturating_sub(1));
         let cause = written.and_then(lookalike).unwrap_or_else(|| message.trim_end().to_owned());
         Self { line, problem: format!("this is not {format}: {cause}") }
-    }
-}
-
-impl fmt::Display for Mistake {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.line, self.problem)
     }
 }
 

@@ -1,6 +1,6 @@
 //! A channel that belongs to one run of a worker, and the bookmark from which any node can make it again.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bruit_env::BoxFut;
 use http::HeaderValue;
@@ -15,7 +15,8 @@ const HOST_MAX: usize = 24;
 /// A channel that is not given up within this time goes a minute later.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("OnReset")]
 pub(crate) struct OnReset(pub(crate) Arc<dyn Fn() -> BoxFut<'static, Result<(), Failure>> + Send + Sync>);
 
 pub(crate) struct OwnChannel {
@@ -90,12 +91,6 @@ fn name(host: &str, pid: u32, random: u32) -> String {
     let label = host.split('.').next().filter(|label| !label.is_empty()).unwrap_or("host");
     let plain = label.chars().map(|c| if c.is_ascii_alphanumeric() || c == '_' { c } else { '-' });
     format!("broadcast.{}.{pid}.{random:08x}#ephemeral", String::from_iter(plain.take(HOST_MAX)))
-}
-
-impl fmt::Debug for OnReset {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("OnReset")
-    }
 }
 
 #[cfg(test)]

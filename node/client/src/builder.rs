@@ -1,6 +1,6 @@
 //! The settings of a client.
 
-use std::{fmt, io, path::PathBuf, sync::Arc, time::Duration};
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use bruit_env::{BoxFut, Conn, Env, Spawn, real};
 use bruit_fetch::{Dial, Dialer, HttpClient, HttpServer, Proxy};
@@ -40,8 +40,10 @@ const RETRY: Duration = Duration::from_millis(200);
 ///     .await?;
 /// # Ok(()) }
 /// ```
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
 #[must_use]
+// The token must not appear in logs.
+#[debug("Builder {{ seeds: {seeds:?}, zone: {zone:?}, .. }}")]
 pub struct Builder {
     seeds: Vec<Result<HttpServer, String>>,
     tcp_port: Option<u16>,
@@ -242,27 +244,13 @@ impl Builder {
     }
 }
 
+#[derive(derive_more::Debug)]
+#[debug("Spawner")]
 struct Spawner<F>(F);
 
 impl<F: Fn(BoxFut<'static, ()>) + Send + Sync + 'static> Spawn for Spawner<F> {
     fn spawn(&self, task: BoxFut<'static, ()>) {
         (self.0)(task);
-    }
-}
-
-impl<F> fmt::Debug for Spawner<F> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Spawner")
-    }
-}
-
-impl fmt::Debug for Builder {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The token must not appear in logs.
-        f.debug_struct("Builder")
-            .field("seeds", &self.seeds)
-            .field("zone", &self.zone)
-            .finish_non_exhaustive()
     }
 }
 

@@ -1,6 +1,6 @@
 //! What a program calls.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use bruit_fetch::escaped;
 use bruit_wire::TopicName;
@@ -23,7 +23,8 @@ use crate::{
 const IN_FLIGHT: u64 = 16;
 
 /// The way to a mesh. Clones are cheap, and share their connections.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Client {{ nodes: {:?}, .. }}", api.nodes)]
 pub struct Client {
     api: Api,
     publisher: Publisher,
@@ -203,11 +204,5 @@ fn introduction(nodes: &Nodes, name: Option<&str>) -> Introduction {
     Introduction {
         fields: texts.chain([("headers".to_owned(), true.into())]).collect(),
         ..Introduction::default()
-    }
-}
-
-impl fmt::Debug for Client {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Client").field("nodes", &self.api.nodes).finish_non_exhaustive()
     }
 }

@@ -67,14 +67,10 @@ pub struct Connection {
 }
 
 /// The token that the node has got last.
+#[derive(derive_more::Debug)]
+// It must not appear in logs.
+#[debug("Token")]
 struct Token(Option<String>);
-
-impl std::fmt::Debug for Token {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // It must not appear in logs.
-        f.write_str("Token")
-    }
-}
 
 /// Anything that a node sends, except heartbeats.
 #[derive(Debug, PartialEq, Eq)]

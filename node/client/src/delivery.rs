@@ -1,7 +1,6 @@
 //! A delivered message, and the way back for its answer.
 
 use std::{
-    fmt,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -75,7 +74,9 @@ impl Leases {
 /// A message that this consumer has to answer for. Its lease is extended until then, up to the nodes' `--max-msg-timeout`.
 ///
 /// Dropping it, as in a panic, is a [`nack`](Self::nack).
+#[derive(derive_more::Debug)]
 #[must_use = "a delivery that is dropped comes again"]
+#[debug("Delivery {{ id: {:?}, attempts: {}, .. }}", self.id(), self.attempts())]
 pub struct Delivery {
     message: Received,
     timestamp: i64,
@@ -183,14 +184,5 @@ impl Drop for Delivery {
             Answer::Requeue { delay_ms } => nsq::put_requeue(&mut state.answers, &self.message.id, delay_ms),
             Answer::Unseen => nsq::put_unseen(&mut state.answers, &self.message.id),
         }
-    }
-}
-
-impl fmt::Debug for Delivery {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Delivery")
-            .field("id", &self.id())
-            .field("attempts", &self.attempts())
-            .finish_non_exhaustive()
     }
 }

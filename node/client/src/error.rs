@@ -17,7 +17,8 @@ use crate::response;
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
 /// A failure. It prints as a sentence for people.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
 pub struct Error {
     kind: ErrorKind,
     text: String,
@@ -220,11 +221,3 @@ impl Error {
         self.is_connection_refused
     }
 }
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
-    }
-}
-
-impl std::error::Error for Error {}

@@ -1,7 +1,6 @@
 //! A message that a worker has pulled, and its lease.
 
 use std::{
-    fmt,
     sync::{Arc, OnceLock},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -23,7 +22,8 @@ use crate::{
 pub(crate) const PAUSE: Duration = Duration::from_millis(500);
 
 /// A message for a [`Worker`](crate::Worker)'s handler. Its lease is extended while the handler runs. Clones are cheap.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Job {{ id: {:?}, attempts: {}, .. }}", self.id(), self.attempts())]
 pub struct Job(Arc<Leased>);
 
 struct Leased {
@@ -232,14 +232,5 @@ impl Job {
                 response => return response,
             }
         }
-    }
-}
-
-impl fmt::Debug for Job {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Job")
-            .field("id", &self.id())
-            .field("attempts", &self.attempts())
-            .finish_non_exhaustive()
     }
 }

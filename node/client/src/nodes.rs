@@ -84,7 +84,8 @@ pub(crate) struct Setup {
 }
 
 /// The way to a mesh. Its task ends with the last clone.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("{:?}", shared.choice.lock().nodes)]
 pub struct Nodes {
     shared: Arc<Shared>,
     _exit: Arc<Exit>,
@@ -570,10 +571,4 @@ fn get(target: &str) -> Request<Bytes> {
     let mut request = Request::new(Bytes::new());
     *request.uri_mut() = Uri::try_from(target).unwrap_or_default();
     request
-}
-
-impl std::fmt::Debug for Nodes {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_list().entries(&self.shared.choice.lock().nodes).finish()
-    }
 }

@@ -3,7 +3,7 @@
 //! Work is counted, not measured, so a seed still decides a run. A poll happens in an instant, and then keeps its thread busy for
 //! what it has cost. So the more a node does, the later it does everything, and retries can feed an overload.
 
-use std::{cell::Cell, fmt, future::poll_fn, sync::Arc, task::Poll, time::Duration};
+use std::{cell::Cell, future::poll_fn, sync::Arc, task::Poll, time::Duration};
 
 use bruit_env::{BoxFut, Env, Spawn};
 use quinn::rustls::{
@@ -55,6 +55,8 @@ pub(crate) fn env(env: Env, node: usize, board: &Arc<Board>) -> Env {
     }
 }
 
+#[derive(derive_more::Debug)]
+#[debug("{inner:?}")]
 struct Thread {
     inner: Arc<dyn Spawn>,
     queue: Arc<RunQueue>,
@@ -74,12 +76,6 @@ impl Spawn for Thread {
 
     fn for_gossip(&self) -> Option<Arc<dyn Spawn>> {
         self.gossip.clone()
-    }
-}
-
-impl fmt::Debug for Thread {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(&self.inner, f)
     }
 }
 

@@ -1,9 +1,10 @@
 //! The part of a core that a slow host's threads get. Pure.
 
-use std::{fmt, time::Duration};
+use std::time::Duration;
 
 /// In hundredths of a percent, and never zero.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("{}%", f64::from(*_0) / 100.0)]
 pub(crate) struct CpuShare(u32);
 
 impl CpuShare {
@@ -20,11 +21,5 @@ impl CpuShare {
     /// How long it takes to do what a whole core does in the time of `work`.
     pub(crate) fn time_for(self, work: Duration) -> Duration {
         work * Self::WHOLE / self.0
-    }
-}
-
-impl fmt::Display for CpuShare {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}%", f64::from(self.0) / 100.0)
     }
 }

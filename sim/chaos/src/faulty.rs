@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    fmt,
     io::{self, IoSliceMut},
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
@@ -148,6 +147,8 @@ impl Drop for BehindFaultProxy {
     }
 }
 
+#[derive(derive_more::Debug)]
+#[debug("{inner:?}")]
 struct Socket {
     inner: Arc<dyn AsyncUdpSocket>,
     node: usize,
@@ -233,12 +234,6 @@ impl AsyncUdpSocket for Socket {
 
     fn max_receive_segments(&self) -> usize {
         self.inner.max_receive_segments()
-    }
-}
-
-impl fmt::Debug for Socket {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.inner.fmt(f)
     }
 }
 

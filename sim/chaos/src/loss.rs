@@ -15,10 +15,7 @@ mod terms;
 pub(crate) mod unused;
 mod versions;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use bruit_policy::{DEAD_SUFFIX, Policy};
 
@@ -56,17 +53,25 @@ pub enum Loss<P> {
 }
 
 /// Why the losses of a channel cannot be counted.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub enum Reason {
     /// The key of a policy that removes messages on purpose.
+    #[display("its policy {_0} drops messages")]
     Policy(String),
+    #[display("it is ephemeral")]
     Ephemeral,
+    #[display("it is not among the plan's [topics], and no client was seen to make it")]
     NotInPlan,
+    #[display("the nodes were not asked what they still have")]
     NotSettled,
+    #[display("the nodes could not list all that is left in it")]
     NotListed,
+    #[display("a node did not say what it still has")]
     NoAnswer,
     /// A request to delete or empty it got no answer, and may have taken effect at any time.
+    #[display("a request to delete or empty it was not answered")]
     Removal,
+    #[display("dead letters count in the channel that they come from")]
     DeadLetters,
 }
 
@@ -89,23 +94,6 @@ impl<P> Loss<P> {
             Self::Counted(lost) => Some(lost.len() as u64),
             Self::AtLeast(count) => Some(*count),
             Self::NotCounted(_) => None,
-        }
-    }
-}
-
-impl fmt::Display for Reason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Policy(key) => write!(f, "its policy {key} drops messages"),
-            Self::Ephemeral => f.write_str("it is ephemeral"),
-            Self::NotInPlan => {
-                f.write_str("it is not among the plan's [topics], and no client was seen to make it")
-            }
-            Self::DeadLetters => f.write_str("dead letters count in the channel that they come from"),
-            Self::NotSettled => f.write_str("the nodes were not asked what they still have"),
-            Self::Removal => f.write_str("a request to delete or empty it was not answered"),
-            Self::NoAnswer => f.write_str("a node did not say what it still has"),
-            Self::NotListed => f.write_str("the nodes could not list all that is left in it"),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! A node's tasks and its wall clock, with the faults that the board names: `stall`, `slow-cpu` and `clock`.
 
-use std::{fmt, future::poll_fn, sync::Arc, task::ready, time::SystemTime};
+use std::{future::poll_fn, sync::Arc, task::ready, time::SystemTime};
 
 use bruit_env::{BoxFut, Env, Spawn, WallClock};
 
@@ -43,6 +43,8 @@ pub(crate) fn stalling<'a, T: 'a>(mut task: BoxFut<'a, T>, node: usize, board: A
     }))
 }
 
+#[derive(derive_more::Debug)]
+#[debug("{inner:?}")]
 struct Stalling {
     inner: Arc<dyn Spawn>,
     node: usize,
@@ -52,12 +54,6 @@ struct Stalling {
 impl Spawn for Stalling {
     fn spawn(&self, task: BoxFut<'static, ()>) {
         self.inner.spawn(stalling(task, self.node, Arc::clone(&self.board)));
-    }
-}
-
-impl fmt::Debug for Stalling {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.inner.fmt(f)
     }
 }
 

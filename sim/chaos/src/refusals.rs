@@ -2,10 +2,7 @@
 //!
 //! A producer retries until it gets `OK`. So one message that cannot pass ends the load, and the rest of the run tests nothing.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use bruit_client::response;
 use bruit_wire::refusal::{Code, Refusal};
@@ -15,7 +12,8 @@ use http::Response;
 use crate::plan::{Plan, Producer, SQS_CHANNEL};
 
 /// A response that is not `OK`, as opposed to none.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{sentence}")]
 pub(crate) struct Refused {
     code: Code,
     /// Whether it is about the size or content of what was sent, which no retry changes.
@@ -49,14 +47,6 @@ impl Refused {
         Self { number: Some(number), ..refused }
     }
 }
-
-impl fmt::Display for Refused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.sentence)
-    }
-}
-
-impl std::error::Error for Refused {}
 
 /// One attempt to publish some messages.
 pub(crate) struct Attempt<'a> {

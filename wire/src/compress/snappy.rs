@@ -25,17 +25,13 @@ const IDENTIFIER_BODY: &[u8] = b"sNaPpY";
 /// The chunk that begins every stream.
 const IDENTIFIER_CHUNK: [u8; 10] = *b"\xff\x06\x00\x00sNaPpY";
 
+#[derive(derive_more::Debug)]
+#[debug("Packer {{ plain: {}, .. }}", plain.len())]
 pub(super) struct Packer {
     encoder: Encoder,
     begun: bool,
     /// Bytes that no chunk holds yet; fewer than [`PLAIN_MAX`].
     plain: Vec<u8>,
-}
-
-impl std::fmt::Debug for Packer {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Packer").field("plain", &self.plain.len()).finish_non_exhaustive()
-    }
 }
 
 impl Packer {
@@ -96,7 +92,8 @@ impl Packer {
     }
 }
 
-#[derive(Default)]
+#[derive(Default, derive_more::Debug)]
+#[debug("Unpacker {{ chunk: {}, .. }}", chunk.len())]
 pub(super) struct Unpacker {
     decoder: Decoder,
     /// Whether the stream has begun with its identifier.
@@ -109,12 +106,6 @@ pub(super) struct Unpacker {
     /// Plain bytes that found no room in the caller's buffer, from `given` on; at most [`PLAIN_MAX`].
     plain: Vec<u8>,
     given: usize,
-}
-
-impl std::fmt::Debug for Unpacker {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Unpacker").field("chunk", &self.chunk.len()).finish_non_exhaustive()
-    }
 }
 
 impl Unpacker {

@@ -46,7 +46,9 @@ impl Holds {
 struct Share(usize, Arc<AtomicUsize>);
 
 /// An answer that counts as unread until its connection drops it.
+#[derive(derive_more::AsRef)]
 struct Unread {
+    #[as_ref([u8])]
     bytes: Bytes,
     _share: Share,
 }
@@ -119,12 +121,6 @@ async fn make_pieces(body: Body, sender: mpsc::Sender<Option<Result<Bytes, axum:
         // A stream may panic if it is polled after its end.
         let Some(piece) = pieces.next().await else { return room.send(None) };
         room.send(Some(piece));
-    }
-}
-
-impl AsRef<[u8]> for Unread {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
     }
 }
 

@@ -1,18 +1,15 @@
 //! Listening on the node's addresses.
 
-use std::{
-    fmt::{self, Display},
-    io,
-    net::SocketAddr,
-    path::PathBuf,
-};
+use std::{io, net::SocketAddr, path::PathBuf};
 
 use bruit_env::{Env, Listener, Spawn};
 
 /// Where to listen.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, derive_more::Display, derive_more::From)]
 pub enum Address {
+    #[from]
     Tcp(SocketAddr),
+    #[display("{}", _0.display())]
     Unix(PathBuf),
 }
 
@@ -21,21 +18,6 @@ impl Address {
     #[must_use]
     pub fn either(socket: Option<PathBuf>, address: SocketAddr) -> Self {
         socket.map_or(Self::Tcp(address), Self::Unix)
-    }
-}
-
-impl From<SocketAddr> for Address {
-    fn from(address: SocketAddr) -> Self {
-        Self::Tcp(address)
-    }
-}
-
-impl Display for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Tcp(address) => address.fmt(f),
-            Self::Unix(path) => path.display().fmt(f),
-        }
     }
 }
 

@@ -94,6 +94,8 @@ pub struct Parts {
     pub homes: Arc<bruit_homes::Homes>,
 }
 
+#[derive(derive_more::Debug)]
+#[debug("Connection {{ client: {client:?}, .. }}")]
 struct Connection {
     broker: Arc<Broker>,
     relays: Arc<Relays>,
@@ -528,12 +530,6 @@ const fn next_random(state: &mut u64) -> u64 {
     *state ^= *state >> 7;
     *state ^= *state << 17;
     *state
-}
-
-impl std::fmt::Debug for Connection {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Connection").field("client", &self.client).finish_non_exhaustive()
-    }
 }
 
 /// Whether accepting failed because the node is out of some resource; used by the listener.

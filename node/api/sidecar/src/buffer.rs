@@ -67,6 +67,8 @@ const STOP_POLL: Duration = Duration::from_millis(20);
 const LAST_TRY: Duration = Duration::from_secs(3);
 
 /// See the [module](self). It runs until it is [closed](Self::close).
+#[derive(derive_more::Debug)]
+#[debug("Buffer {{ .. }}")]
 pub struct Buffer {
     env: Env,
     local: LocalNode,
@@ -263,11 +265,5 @@ impl Buffer {
 
     fn now(&self) -> stamp::Now {
         stamp::Now { instant: Instant::now(), wall_ms: self.env.wall_ms() }
-    }
-}
-
-impl std::fmt::Debug for Buffer {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Buffer").finish_non_exhaustive()
     }
 }

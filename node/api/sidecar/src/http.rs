@@ -89,7 +89,8 @@ pub(crate) struct Front {
 
 /// A body that counts against its budget for as long as any part of it lives.
 struct Sent(Received);
-struct Unread(Bytes, Arc<AtomicUsize>);
+#[derive(derive_more::AsRef)]
+struct Unread(#[as_ref([u8])] Bytes, Arc<AtomicUsize>);
 
 impl Front {
     pub(crate) fn new(
@@ -400,12 +401,6 @@ fn is_local(host: &str) -> bool {
 }
 
 impl AsRef<[u8]> for Sent {
-    fn as_ref(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-impl AsRef<[u8]> for Unread {
     fn as_ref(&self) -> &[u8] {
         &self.0
     }

@@ -62,6 +62,8 @@ pub struct Settings {
 }
 
 /// A sidecar that runs until it is stopped or dropped.
+#[derive(derive_more::Debug)]
+#[debug("Sidecar {{ .. }}")]
 pub struct Sidecar {
     pushes: Arc<Pushes>,
     served: oneshot::Receiver<()>,
@@ -186,11 +188,5 @@ impl Sidecar {
             }
             buffer.close().await;
         }
-    }
-}
-
-impl std::fmt::Debug for Sidecar {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Sidecar").finish_non_exhaustive()
     }
 }

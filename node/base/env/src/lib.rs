@@ -55,7 +55,8 @@ pub use self::{
 pub type BoxFut<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Everything that the node needs from the outside world. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Env {{ .. }}")]
 pub struct Env {
     /// Sockets.
     pub net: Arc<dyn Net>,
@@ -76,12 +77,6 @@ pub struct Env {
     pub queries: Option<Arc<dyn Spawn>>,
     /// Threads that encrypt and compress for clients. Without them, the data plane does.
     pub client_threads: Option<Arc<dyn Spawn>>,
-}
-
-impl Debug for Env {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Env").finish_non_exhaustive()
-    }
 }
 
 impl Env {
@@ -205,6 +200,8 @@ pub trait Listener: Send + Sync + 'static {
 }
 
 /// One connection, as two halves polled by the same task.
+#[derive(derive_more::Debug)]
+#[debug("Conn {{ .. }}")]
 pub struct Conn {
     /// Bytes from the peer.
     pub reader: Box<dyn AsyncRead + Send + Sync + Unpin>,
@@ -216,12 +213,6 @@ pub struct Conn {
 impl Default for Conn {
     fn default() -> Self {
         Self { reader: Box::new(tokio::io::empty()), writer: Box::new(tokio::io::sink()) }
-    }
-}
-
-impl Debug for Conn {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Conn").finish_non_exhaustive()
     }
 }
 

@@ -44,6 +44,8 @@ impl Reload {
 ///
 /// `render > file` leaves a file empty and then half written, and a key is written after its certificate. So nothing is loaded
 /// until all of them have stopped changing, and what cannot be loaded never replaces what is in use.
+#[derive(derive_more::Debug)]
+#[debug("WatchedFiles {{ paths: {paths:?}, .. }}")]
 pub struct WatchedFiles {
     disk: Arc<dyn Disk>,
     paths: Vec<PathBuf>,
@@ -131,11 +133,5 @@ impl WatchedFiles {
             contents.push(read.await.ok());
         }
         contents
-    }
-}
-
-impl std::fmt::Debug for WatchedFiles {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("WatchedFiles").field("paths", &self.paths).finish_non_exhaustive()
     }
 }

@@ -1,7 +1,7 @@
 //! Opens connections to servers, and encrypts them.
 
 use std::{
-    fmt, io,
+    io,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -25,6 +25,8 @@ use crate::{proxy::Proxy, resolver::Resolver};
 pub type Dial = Arc<dyn Fn(Endpoint) -> BoxFut<'static, io::Result<Conn>> + Send + Sync>;
 
 /// The way to servers, and which of them to trust.
+#[derive(derive_more::Debug)]
+#[debug("Dialer {{ trust: {trust:?}, .. }}")]
 pub struct Dialer {
     pub(crate) env: Env,
     dial: Option<Dial>,
@@ -142,11 +144,5 @@ impl Dialer {
 
     pub(crate) async fn read_trust(&self) -> Result<&Arc<ClientConfig>, TlsError> {
         self.tls.get_or_try_init(|| client_config(&self.trust, &self.env)).await
-    }
-}
-
-impl fmt::Debug for Dialer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Dialer").field("trust", &self.trust).finish_non_exhaustive()
     }
 }

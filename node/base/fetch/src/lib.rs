@@ -11,14 +11,7 @@ mod redirect;
 mod resolver;
 mod url;
 
-use std::{
-    collections::BTreeMap,
-    error::Error,
-    fmt::{self, Display, Write as _},
-    io,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, error::Error, fmt::Write as _, io, sync::Arc, time::Duration};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bruit_env::Env;
@@ -58,7 +51,8 @@ pub const NSQ_MEDIA_TYPE: &str = "application/vnd.nsq; version=1.0";
 const AGENT: &str = concat!("bruit/", env!("CARGO_PKG_VERSION"));
 
 /// An HTTP server: the part of a URL before the path.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("{}://{endpoint}", if *secure { "https" } else { "http" })]
 pub struct HttpServer {
     /// Its host and port.
     pub endpoint: Endpoint,
@@ -184,13 +178,9 @@ const fn usual_port(secure: bool) -> u16 {
     if secure { 443 } else { 80 }
 }
 
-impl Display for HttpServer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}://{}", if self.secure { "https" } else { "http" }, self.endpoint)
-    }
-}
-
 /// Sends requests to any number of servers.
+#[derive(derive_more::Debug)]
+#[debug("HttpClient {{ dialer: {dialer:?}, .. }}")]
 pub struct HttpClient {
     dialer: Dialer,
     /// Idle connections, the most recently used last.
@@ -202,12 +192,6 @@ pub struct HttpClient {
 pub struct Connection {
     sender: SendRequest<Full<Bytes>>,
     tls: Option<Layered>,
-}
-
-impl fmt::Debug for HttpClient {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("HttpClient").field("dialer", &self.dialer).finish_non_exhaustive()
-    }
 }
 
 impl HttpClient {

@@ -2,7 +2,7 @@
 //!
 //! **Invariant:** no error has the proxy's password, or any text of its response, which may repeat the request.
 
-use std::{fmt, io};
+use std::io;
 
 use bruit_env::Conn;
 use bruit_wire::Endpoint;
@@ -17,7 +17,9 @@ const RESPONSE_MAX: u64 = 16 << 10;
 const BUFFER: usize = 256;
 
 /// A forward proxy. It prints as its host and port alone.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug, derive_more::Display)]
+#[debug("{self}")]
+#[display("{endpoint}")]
 pub struct Proxy {
     pub(crate) endpoint: Endpoint,
     login: Option<HeaderValue>,
@@ -109,18 +111,6 @@ async fn read_line(reader: &mut (impl AsyncBufRead + Unpin)) -> Result<Vec<u8>, 
 fn status_of(line: &[u8]) -> Option<StatusCode> {
     let code = line.strip_prefix(b"HTTP/1.")?.split(u8::is_ascii_whitespace).nth(1)?;
     StatusCode::from_bytes(code).ok()
-}
-
-impl fmt::Display for Proxy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.endpoint)
-    }
-}
-
-impl fmt::Debug for Proxy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
 }
 
 #[cfg(test)]

@@ -1,13 +1,14 @@
 //! URLs in the settings. Any part but the host may be a secret: a password, a webhook's path, a key in the query.
 
-use std::fmt::{self, Debug, Display};
+use std::fmt::{self, Display};
 
 use bruit_wire::Endpoint;
 
 use super::HttpServer;
 
 /// An authorisation server or a webhook. It prints as its scheme and host alone.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("{self}")]
 pub struct Url {
     written: String,
     server: HttpServer,
@@ -61,12 +62,6 @@ impl Url {
 impl Display for Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&without_secrets(&self.written))
-    }
-}
-
-impl Debug for Url {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        Display::fmt(self, f)
     }
 }
 

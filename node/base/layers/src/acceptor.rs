@@ -22,6 +22,8 @@ use crate::{
 };
 
 /// Begins handshakes with clients, using the certificates that were last read.
+#[derive(derive_more::Debug)]
+#[debug("TlsAcceptor {{ config: {config:?}, .. }}")]
 pub struct TlsAcceptor {
     config: TlsConfig,
     env: Env,
@@ -33,12 +35,6 @@ pub struct TlsAcceptor {
 struct Loaded {
     server: Arc<ServerConfig>,
     chain: Vec<CertificateDer<'static>>,
-}
-
-impl std::fmt::Debug for TlsAcceptor {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("TlsAcceptor").field("config", &self.config).finish_non_exhaustive()
-    }
 }
 
 impl TlsAcceptor {

@@ -307,18 +307,14 @@ pub fn invalid_file(flag: &'static str, path: &Path, reason: String) -> TlsError
 }
 
 /// The node's wall clock, which decides whether certificates have expired.
+#[derive(derive_more::Debug)]
+#[debug("Wall")]
 pub struct Wall(Arc<dyn WallClock>);
 
 impl Wall {
     /// The wall clock of `env`.
     pub fn of(env: &Env) -> Self {
         Self(Arc::clone(&env.wall))
-    }
-}
-
-impl std::fmt::Debug for Wall {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Wall")
     }
 }
 

@@ -92,6 +92,8 @@ impl Layered {
     }
 }
 
+#[derive(derive_more::Debug)]
+#[debug("Shared {{ stack: {stack:?}, .. }}")]
 struct Shared {
     stack: Stack,
     conn: Conn,
@@ -101,12 +103,6 @@ struct Shared {
     failed: Option<String>,
     /// Whether the end was announced to the peer.
     closed: bool,
-}
-
-impl std::fmt::Debug for Shared {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Shared").field("stack", &self.stack).finish_non_exhaustive()
-    }
 }
 
 impl Shared {

@@ -16,6 +16,8 @@ const HELD_MAX: usize = 64 * 1024;
 const RECORD: usize = 16 * 1024;
 
 /// The layers of one connection: TLS, if any, and compression inside it.
+#[derive(derive_more::Debug)]
+#[debug("Stack {{ pending: {}, out: {}, .. }}", pending.len(), self.waiting())]
 pub struct Stack {
     tls: Option<Box<Connection>>,
     packing: Option<(Packer, Unpacker)>,
@@ -302,13 +304,6 @@ impl Stack {
         let certificate = tls.peer_certificates().and_then(|chain| chain.first());
         let common_name = certificate.and_then(|certificate| common_name(certificate)).unwrap_or_default();
         Some(TlsSession { version, cipher_suite, common_name })
-    }
-}
-
-impl std::fmt::Debug for Stack {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (pending, out) = (self.pending.len(), self.waiting());
-        f.debug_struct("Stack").field("pending", &pending).field("out", &out).finish_non_exhaustive()
     }
 }
 

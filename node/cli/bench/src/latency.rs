@@ -46,7 +46,8 @@ impl Latencies {
 }
 
 /// Percentiles in microseconds.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, derive_more::Display)]
+#[display("p50 {p50_us:.0} p90 {p90_us:.0} p99 {p99_us:.0} p99.9 {p999_us:.0} max {max_us:.0} µs")]
 pub(super) struct LatencySummary {
     /// Number of events.
     pub(super) count: u64,

@@ -152,24 +152,6 @@ impl Display for Report {
     }
 }
 
-impl Display for LatencySummary {
-    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let Self { p50_us, p90_us, p99_us, p999_us, max_us, .. } = self;
-        write!(f, "p50 {p50_us:.0} p90 {p90_us:.0} p99 {p99_us:.0} p99.9 {p999_us:.0} max {max_us:.0} µs")
-    }
-}
-
-impl Display for Verdict {
-    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let Self { distinct, missing, repeated, damaged, foreign, .. } = self;
-        write!(
-            f,
-            "{} messages, {missing} missing, {repeated} repeated, {damaged} damaged, {foreign} of other runs",
-            grouped(*distinct as f64)
-        )
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -114,7 +114,11 @@ impl Tally {
 }
 
 /// The result for a channel.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, derive_more::Display)]
+#[display(
+    "{} messages, {missing} missing, {repeated} repeated, {damaged} damaged, {foreign} of other runs",
+    bruit_wire::human::grouped(*distinct as f64)
+)]
 pub(super) struct Verdict {
     /// All deliveries.
     pub(super) received: u64,

@@ -1,6 +1,6 @@
 //! The beginning of a connection: IDENTIFY, the layers that it agrees on, and AUTH.
 
-use std::{fmt, io, time::Duration};
+use std::{io, time::Duration};
 
 use bruit_env::Conn;
 use bruit_fetch::Dialer;
@@ -33,7 +33,9 @@ const RESPONSE: u32 = FrameType::Response as u32;
 const ERROR: u32 = FrameType::Error as u32;
 
 /// What a client says about itself, and what it asks for.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, derive_more::Debug)]
+// The token must not appear in logs.
+#[debug("Introduction {{ fields: {fields:?}, .. }}")]
 pub struct Introduction {
     /// The fields of IDENTIFY, apart from those for the layers.
     pub fields: Map<String, Value>,
@@ -72,13 +74,6 @@ impl Introduction {
             }
         }
         fields.into()
-    }
-}
-
-impl fmt::Debug for Introduction {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The token must not appear in logs.
-        f.debug_struct("Introduction").field("fields", &self.fields).finish_non_exhaustive()
     }
 }
 

@@ -62,6 +62,8 @@ pub trait Beginnings: Send + Sync {
 }
 
 /// The topics and connections of a node.
+#[derive(derive_more::Debug)]
+#[debug("Broker {{ topics: {}, .. }}", topics.len())]
 pub struct Broker {
     shared: Arc<Shared>,
     pub(super) topics: Directory,
@@ -104,12 +106,6 @@ pub struct Broker {
     checkpointed: Notify,
     /// The segment that is being written.
     pub(super) segment_begun: Rising,
-}
-
-impl std::fmt::Debug for Broker {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Broker").field("topics", &self.topics.len()).finish_non_exhaustive()
-    }
 }
 
 /// The segments from which replay starts with each of the two checkpoints on disk.

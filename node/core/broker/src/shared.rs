@@ -36,6 +36,8 @@ use crate::{
     worklist::Worklist,
 };
 
+#[derive(derive_more::Debug)]
+#[debug("Shared {{ node: {node:?}, .. }}")]
 pub(crate) struct Shared {
     /// Whether the events topic belongs to the node, so that clients may not publish to it.
     pub(crate) reserves_events: AtomicBool,
@@ -178,11 +180,5 @@ impl Shared {
             Some(copies) => copies > 1 && config.copies > 1 && !topic.is_ephemeral(),
             None => config.covers(topic),
         }
-    }
-}
-
-impl std::fmt::Debug for Shared {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Shared").field("node", &self.node).finish_non_exhaustive()
     }
 }

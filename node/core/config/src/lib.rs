@@ -204,7 +204,8 @@ pub enum LogFormat {
 }
 
 /// The log, and how its level is changed (`PUT /config/log_level`).
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("LogControl {{ level: {level:?}, .. }}")]
 pub struct LogControl {
     /// The level at start, in NSQ's words: `debug`, `info`, `warn`, `error` or `fatal`.
     pub level: String,
@@ -228,12 +229,6 @@ impl Default for LogControl {
             set: Arc::new(known),
             latest: Arc::new(Vec::new),
         }
-    }
-}
-
-impl std::fmt::Debug for LogControl {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("LogControl").field("level", &self.level).finish_non_exhaustive()
     }
 }
 
@@ -294,7 +289,12 @@ pub enum Relay {
 }
 
 /// How a node finds other nodes and talks to them.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug(
+    "MeshConfig {{ gossip_address: {gossip_address:?}, mesh_address: {mesh_address:?}, cluster_name: {cluster_name:?}, \
+     secret: {}, join: {join:?}, .. }}",
+    secret.is_some()
+)]
 pub struct MeshConfig {
     /// Where gossip datagrams are received; port 0 picks a free one. `None` turns the mesh off.
     pub gossip_address: Option<SocketAddr>,
@@ -352,19 +352,6 @@ impl MeshConfig {
     #[must_use]
     pub fn has_seeds(&self) -> bool {
         !(self.join.is_empty() && self.seed_sources.is_empty())
-    }
-}
-
-impl std::fmt::Debug for MeshConfig {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { gossip_address, mesh_address, cluster_name, secret, join, .. } = self;
-        f.debug_struct("MeshConfig")
-            .field("gossip_address", gossip_address)
-            .field("mesh_address", mesh_address)
-            .field("cluster_name", cluster_name)
-            .field("secret", &secret.is_some())
-            .field("join", join)
-            .finish_non_exhaustive()
     }
 }
 

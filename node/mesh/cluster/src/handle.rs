@@ -32,7 +32,8 @@ use crate::{
 };
 
 /// The rest of the node's interface to the mesh. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("MeshHandle({:?})", core.me)]
 pub struct MeshHandle {
     pub(crate) core: Arc<Core>,
     pub(crate) membership: Arc<Membership>,
@@ -42,12 +43,6 @@ pub struct MeshHandle {
     /// Who serves the links and copies of peers.
     pub(crate) handlers: Arc<Handlers>,
     pub(crate) refusals: Arc<Mutex<Refusals>>,
-}
-
-impl std::fmt::Debug for MeshHandle {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("MeshHandle").field(&self.core.me).finish()
-    }
 }
 
 impl MeshHandle {

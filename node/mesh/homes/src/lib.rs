@@ -64,15 +64,11 @@ pub use self::{
 const PARTING: Duration = Duration::from_secs(2);
 
 /// This node's part in the homes of topics.
+#[derive(derive_more::Debug)]
+#[debug("Homes {{ .. }}")]
 pub struct Homes {
     home_terms: Arc<HomeTerms>,
     lines: Arc<Lines>,
-}
-
-impl std::fmt::Debug for Homes {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Homes").finish_non_exhaustive()
-    }
 }
 
 impl Homes {

@@ -1,7 +1,6 @@
 //! How a publish ends that may have gone to a home.
 
 use std::{
-    fmt,
     future::poll_fn,
     pin::Pin,
     task::{Context, Poll, ready},
@@ -14,7 +13,8 @@ use tokio::sync::oneshot;
 use crate::messages::Stored;
 
 /// Why a publish is refused. [`Refused`] is released, and has no room for what only a home or a route can say.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("{refused}")]
 pub struct PublishError {
     pub refused: Refused,
     pub refusal: Refusal,
@@ -45,12 +45,6 @@ impl From<Refused> for PublishError {
 impl From<PublishError> for Refused {
     fn from(error: PublishError) -> Self {
         error.refused
-    }
-}
-
-impl fmt::Display for PublishError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.refused.fmt(f)
     }
 }
 

@@ -68,6 +68,8 @@ pub use self::{
 };
 
 /// Both sides of replication: the streams to replicas, and those from owners.
+#[derive(derive_more::Debug)]
+#[debug("Replication {{ .. }}")]
 pub struct Replication {
     env: Env,
     broker: Arc<Broker>,
@@ -197,11 +199,5 @@ impl Replication {
         env.spawn.spawn(Box::pin(Arc::clone(&replication).keep_time(exit.clone())));
         env.background.spawn(Box::pin(Arc::clone(&replication).run(exit)));
         Ok(replication)
-    }
-}
-
-impl std::fmt::Debug for Replication {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Replication").finish_non_exhaustive()
     }
 }

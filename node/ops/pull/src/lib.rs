@@ -17,7 +17,6 @@ mod resume;
 
 use std::{
     collections::BTreeMap,
-    fmt,
     sync::{Arc, OnceLock, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -51,16 +50,19 @@ pub use self::{
 const CONSUMERS_MAX: usize = 10_000;
 
 /// A channel of a topic.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("{topic}/{channel}")]
 pub struct Queue {
     pub topic: TopicName,
     pub channel: ChannelName,
 }
 
 /// How messages reach their workers. Each way has a consumer of its own, so that figures tell them apart.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub enum Via {
+    #[display("pull")]
     Pull,
+    #[display("push")]
     Push,
 }
 
@@ -117,6 +119,8 @@ impl Issuer {
 }
 
 /// A node's consumers without a socket.
+#[derive(derive_more::Debug)]
+#[debug("Pulls {{ .. }}")]
 pub struct Pulls {
     pub errors: Arc<ErrorLog>,
     env: Env,
@@ -316,26 +320,5 @@ impl Pulls {
     pub fn stop(&self) {
         let consumers = self.consumers.lock().take().unwrap_or_default();
         consumers.values().for_each(|consumer| consumer.stop());
-    }
-}
-
-impl fmt::Display for Queue {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.topic, self.channel)
-    }
-}
-
-impl fmt::Display for Via {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Pull => "pull",
-            Self::Push => "push",
-        })
-    }
-}
-
-impl fmt::Debug for Pulls {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Pulls").finish_non_exhaustive()
     }
 }

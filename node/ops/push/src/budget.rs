@@ -26,7 +26,9 @@ pub(crate) struct Budget {
 pub(crate) type Place = OwnedSemaphorePermit;
 
 /// A message that counts as waiting output until its connection has written it.
+#[derive(derive_more::AsRef)]
 struct Unsent {
+    #[as_ref([u8])]
     frame: Bytes,
     budget: Arc<Budget>,
 }
@@ -81,12 +83,6 @@ pub(crate) fn shares(total: usize, wants: &[usize]) -> Vec<usize> {
         left = left.saturating_sub(shares[index]);
     }
     shares
-}
-
-impl AsRef<[u8]> for Unsent {
-    fn as_ref(&self) -> &[u8] {
-        &self.frame
-    }
 }
 
 impl Drop for Unsent {

@@ -1,6 +1,6 @@
 //! Where pushers get their messages: from this node, or in a sidecar from the nodes of its mesh.
 
-use std::{convert::Infallible, fmt, future::pending, sync::Arc, time::Duration};
+use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
 use bruit_broker::{Backoff, Broker};
 use bruit_cluster::MeshHandle;
@@ -80,9 +80,10 @@ pub trait Declare: Send + Sync + 'static {
 }
 
 /// Why a pull or a declaration has done nothing. The texts are for the log.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
 pub enum SourceError {
     /// The channel has lost its defaults.
+    #[display("it was deleted")]
     Deleted(LastDeletion),
     /// The mesh will say the same until somebody changes a permission or a setting.
     Refused(String),
@@ -90,27 +91,13 @@ pub enum SourceError {
 }
 
 /// Orders the deletions of a channel, and prints as `Bruit-Last-Deletion` takes it. The default stands for none.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("{_0:x}")]
 pub struct LastDeletion(u64);
 
 impl LastDeletion {
     pub fn parse(text: &str) -> Option<Self> {
         u64::from_str_radix(text, 16).ok().map(Self)
-    }
-}
-
-impl fmt::Display for LastDeletion {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:x}", self.0)
-    }
-}
-
-impl fmt::Display for SourceError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Deleted(_) => f.write_str("it was deleted"),
-            Self::Refused(why) | Self::Failed(why) => f.write_str(why),
-        }
     }
 }
 

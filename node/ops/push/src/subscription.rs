@@ -2,7 +2,7 @@
 //!
 //! **Invariant:** an entry with policies pulls nothing before they are declared. A pull would create the channel without them.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use bruit_config::{PushDeclaration, PushTarget};
 use bruit_pull::Queue;
@@ -11,6 +11,8 @@ use parking_lot::Mutex;
 use crate::source::{Declare, LastDeletion, Pulled, Source, SourceError, Wanted};
 
 /// What the entries declare, and who does that for them.
+#[derive(derive_more::Debug)]
+#[debug("{entries:?}")]
 pub struct Declarations {
     pub entries: Vec<PushDeclaration>,
     pub declarer: Arc<dyn Declare>,
@@ -79,11 +81,5 @@ impl Subscription {
             SourceError::Refused(_) => state.is_refused = true,
             SourceError::Failed(_) => {}
         }
-    }
-}
-
-impl fmt::Debug for Declarations {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(&self.entries).finish()
     }
 }

@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    fmt,
     time::{Duration, SystemTime},
 };
 
@@ -16,13 +15,16 @@ use crate::{
 };
 
 /// How a request has ended, as figures name it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub enum Status {
     Http(u16),
     /// There was no connection, or no TLS session.
+    #[display("unreachable")]
     Unreachable,
+    #[display("timeout")]
     Timeout,
     /// The connection has ended without an answer, or with one that is not HTTP.
+    #[display("broken")]
     Broken,
 }
 
@@ -117,17 +119,6 @@ fn retry_after(answer: &Response<Bytes>, now: SystemTime) -> Option<Duration> {
     let text = answer.headers().get(RETRY_AFTER)?.to_str().ok()?.trim();
     let date = || Some(httpdate::parse_http_date(text).ok()?.duration_since(now).unwrap_or_default());
     text.parse().ok().map(Duration::from_secs).or_else(date)
-}
-
-impl fmt::Display for Status {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Http(code) => code.fmt(f),
-            Self::Unreachable => f.write_str("unreachable"),
-            Self::Timeout => f.write_str("timeout"),
-            Self::Broken => f.write_str("broken"),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -25,8 +25,10 @@ pub struct Answers {
     for_peers: Semaphore,
 }
 
+#[derive(derive_more::AsRef)]
 struct Unread {
     answers: Arc<Answers>,
+    #[as_ref([u8])]
     bytes: Vec<u8>,
 }
 
@@ -82,12 +84,6 @@ impl Answers {
             }
             read.await;
         }
-    }
-}
-
-impl AsRef<[u8]> for Unread {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
     }
 }
 

@@ -83,8 +83,9 @@ pub use self::handlers::{
 };
 
 /// What the handlers share. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, derive_more::AsRef)]
 pub struct HttpState {
+    #[as_ref]
     front: Front,
     ports: Ports,
     /// Set once the listeners are served.
@@ -98,12 +99,6 @@ impl Deref for HttpState {
 
     fn deref(&self) -> &NodeParts {
         self.front.node()
-    }
-}
-
-impl AsRef<Front> for HttpState {
-    fn as_ref(&self) -> &Front {
-        &self.front
     }
 }
 

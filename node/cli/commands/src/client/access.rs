@@ -93,7 +93,9 @@ impl AccessArgs {
 }
 
 /// How to connect to nodes.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, derive_more::Debug)]
+// The token must not appear in logs.
+#[debug("Access {{ tls: {tls:?}, trust: {trust:?}, .. }}")]
 pub(crate) struct Access {
     /// The token for nodes that ask for one, as it was at the start. See [`Self::current_token`].
     pub(crate) token: Option<String>,
@@ -153,12 +155,5 @@ impl Access {
     pub(super) fn new_dialer(&self) -> Dialer {
         let env = real::env(Handle::current(), Handle::current());
         Dialer::new(&env, self.trust.clone(), None).reloading_at(&HANGUPS)
-    }
-}
-
-impl std::fmt::Debug for Access {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // The token must not appear in logs.
-        f.debug_struct("Access").field("tls", &self.tls).field("trust", &self.trust).finish_non_exhaustive()
     }
 }

@@ -4,7 +4,6 @@
 mod decoded;
 
 use std::{
-    fmt::{self, Display},
     io::{self, Read},
     ops::Range,
 };
@@ -41,7 +40,8 @@ pub(crate) struct Chunk {
 }
 
 /// A line that no node takes.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("line {line} is longer than {LINE_MAX} bytes, and no node takes such a message")]
 pub(crate) struct TooLong {
     /// Its number, from 1.
     pub(crate) line: u64,
@@ -145,14 +145,6 @@ pub(crate) fn read(source: impl Read, format: Format, chunks: &mpsc::Sender<io::
         }
     }
 }
-
-impl Display for TooLong {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "line {} is longer than {LINE_MAX} bytes, and no node takes such a message", self.line)
-    }
-}
-
-impl std::error::Error for TooLong {}
 
 struct Splitter {
     format: Format,

@@ -63,6 +63,8 @@ const TENDING: Duration = Duration::from_secs(1);
 const SECRET_MAX: usize = 32 * 1024;
 
 /// Decides what secrets allow.
+#[derive(derive_more::Debug)]
+#[debug("Auth {{ .. }}")]
 pub struct Auth {
     tokens: Option<Arc<Tokens>>,
     issuer: Option<Arc<Issuer>>,
@@ -466,10 +468,4 @@ pub fn lacks(permission: &str, topic: &str, channel: Option<&str>) -> String {
 /// The decision for a secret that cannot be valid.
 fn nothing() -> Decision {
     Decision { grant: Arc::default(), holds: Holds::Until(Instant::now()) }
-}
-
-impl std::fmt::Debug for Auth {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Auth").finish_non_exhaustive()
-    }
 }

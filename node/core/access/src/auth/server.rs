@@ -30,16 +30,12 @@ const LOG_INTERVAL: Duration = Duration::from_secs(1);
 const OUTAGE_MEMORY: Duration = Duration::from_secs(60);
 
 /// Why a server has given no grant.
+#[derive(derive_more::From)]
 enum Failure {
     /// It has responded with 401 or 403, as many servers do for an unknown secret.
     Denied(StatusCode),
+    #[from]
     Other(String),
-}
-
-impl From<String> for Failure {
-    fn from(why: String) -> Self {
-        Self::Other(why)
-    }
 }
 
 pub(super) struct Servers {

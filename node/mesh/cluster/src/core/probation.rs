@@ -9,7 +9,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt::{self, Display},
+    fmt::Display,
     net::SocketAddr,
     time::Duration,
 };
@@ -25,7 +25,8 @@ const STRANGER_LASTS: Duration = Duration::from_secs(60);
 const TURNED_AWAY: u32 = 0;
 
 /// The settings that keep meshes apart.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("{name} {key}")]
 pub(crate) struct Cluster {
     name: String,
     key: Fingerprint,
@@ -44,12 +45,6 @@ impl Cluster {
     /// Any key that is held will do, since a crash may come in the middle of a rotation.
     pub(crate) fn matches(&self, name: &str, keyring: &Keyring) -> bool {
         self.name == name && keyring.holds(self.key)
-    }
-}
-
-impl Display for Cluster {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.name, self.key)
     }
 }
 
@@ -156,7 +151,12 @@ impl Probation {
 }
 
 /// The other side: a node on probation has turned this one away.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, derive_more::Display)]
+// As text, its first sentence lacks the subject.
+#[display(
+    "is turned away by {at}, which is on probation since its --cluster-name or secret has changed. `bruit doctor` on \
+     that host says which `bruit join` to run there to end that."
+)]
 pub(crate) struct TurnedAway {
     pub(crate) by: NodeId,
     at: SocketAddr,
@@ -173,18 +173,6 @@ impl TurnedAway {
 
     pub(crate) fn is_recent(&self, now: Now) -> bool {
         now.elapsed < self.last + STRANGER_LASTS
-    }
-}
-
-/// The first sentence lacks its subject.
-impl Display for TurnedAway {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "is turned away by {}, which is on probation since its --cluster-name or secret has changed. `bruit doctor` on \
-             that host says which `bruit join` to run there to end that.",
-            self.at
-        )
     }
 }
 

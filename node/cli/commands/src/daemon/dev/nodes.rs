@@ -1,7 +1,6 @@
 //! The nodes of `bruit dev`. Each runs on its own thread, as it would in its own process.
 
 use std::{
-    fmt,
     net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
@@ -28,6 +27,8 @@ const SEGMENT_SIZE: u64 = 4 << 20;
 const FREE_DISK: u64 = 16 << 20;
 
 /// Where the nodes keep their data.
+#[derive(derive_more::Display)]
+#[display("data in {}{}", path.display(), if temporary.is_some() { ", deleted when they stop" } else { "" })]
 pub(super) struct DataRoot {
     path: PathBuf,
     /// Deletes the directory and its contents when dropped.
@@ -51,13 +52,6 @@ impl DataRoot {
 
     pub(super) fn of_node(&self, number: u16) -> PathBuf {
         self.path.join(format!("node-{number}"))
-    }
-}
-
-impl fmt::Display for DataRoot {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let until = if self.temporary.is_some() { ", deleted when they stop" } else { "" };
-        write!(f, "data in {}{until}", self.path.display())
     }
 }
 

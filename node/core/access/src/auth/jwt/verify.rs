@@ -79,7 +79,8 @@ pub(in crate::auth) enum Invalid {
 }
 
 /// Text from a token, fit for a header and the log.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, derive_more::Display)]
+#[display("'{_0}'")]
 pub(in crate::auth) struct Quoted(String);
 
 #[derive(Default, Deserialize)]
@@ -94,12 +95,6 @@ struct Claims {
 impl Quoted {
     pub(super) fn new(text: &str) -> Self {
         Self(text.escape_default().take(200).collect())
-    }
-}
-
-impl std::fmt::Display for Quoted {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "'{}'", self.0)
     }
 }
 
