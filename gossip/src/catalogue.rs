@@ -132,7 +132,7 @@ pub struct CatalogueStats {
 /// through [`hear`](Self::hear) and [`merge`](Self::merge). After each of these calls, drain
 /// [`take_command`](Self::take_command). Call [`take_news`](Self::take_news) only when a packet is about to be
 /// filled, so that a burst of changes becomes one item.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Catalogue {
     me: NodeId,
     clock: Clock,
@@ -185,37 +185,11 @@ impl Catalogue {
     pub fn new(me: NodeId, generation: u64, about: About) -> Self {
         let mut catalogue = Self {
             me,
-            clock: Clock::default(),
-            names: Names::default(),
             facts: BTreeMap::from([(me, Fact::new(generation))]),
-            hosts: Hosts::default(),
             forget_after: crate::REMEMBERED,
-            local: BTreeMap::new(),
-            listing: listing::Listing::default(),
-            doomed: BTreeMap::new(),
-            hidden: Arc::default(),
-            registrants: Registrants::default(),
-            notes: Notes::default(),
-            defaults: defaults::Defaults::default(),
-            policies: Arc::default(),
-            policy_histories: Arc::default(),
-            homes: Arc::default(),
-            failovers: BTreeMap::new(),
-            storages: BTreeMap::new(),
-            lags: BTreeMap::new(),
-            log_ends: BTreeMap::new(),
-            displaced_log_ends: 0,
-            removals: VecDeque::new(),
-            outbox: Outbox::default(),
-            commands: VecDeque::new(),
-            own_orders: VecDeque::new(),
             changed: 1,
             changed_names: 1,
-            additions: None,
-            left_out: 0,
-            cursor: (0, 0),
-            started: None,
-            ticked: None,
+            ..Self::default()
         };
         catalogue.set_about(about);
         catalogue.note_release(me);

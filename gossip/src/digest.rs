@@ -162,7 +162,7 @@ pub(crate) enum Record<'a> {
 }
 
 /// Writes a payload of limited length.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Writer {
     records: Vec<u8>,
     /// Holds a record until it is known to fit.
@@ -176,13 +176,7 @@ pub(crate) struct Writer {
 impl Writer {
     pub(crate) fn new(limit: usize) -> Self {
         let limit = limit.min(LEG_MAX).saturating_sub(PAYLOAD_OVERHEAD);
-        Self {
-            records: Vec::new(),
-            scratch: vec![0; RECORD_MAX],
-            limit,
-            more: false,
-            mentioned: BTreeMap::new(),
-        }
+        Self { scratch: vec![0; RECORD_MAX], limit, ..Self::default() }
     }
 
     /// Append a record if at least `spare` bytes are left afterwards. Otherwise note that something was left out.

@@ -87,7 +87,7 @@ pub struct Holding {
 pub(crate) type Hidden = BTreeMap<(TopicName, NodeId), Hide>;
 
 /// An immutable snapshot of the mesh.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct View {
     me: NodeId,
     members: Vec<Member>,
@@ -112,21 +112,7 @@ impl View {
     /// Return the view of a node that knows nothing yet, not even itself.
     #[must_use]
     pub fn empty(me: NodeId) -> Self {
-        Self {
-            me,
-            members: Vec::new(),
-            held: Vec::new(),
-            missed: Vec::new(),
-            complete: BTreeSet::new(),
-            registrants: Vec::new(),
-            names: Table::default(),
-            hidden: Arc::default(),
-            policies: Arc::default(),
-            policy_histories: Arc::default(),
-            homes: Arc::default(),
-            failover_nodes: FailoverNodes::new(),
-            storages: BTreeMap::new(),
-        }
+        Self { me, ..Self::default() }
     }
 
     /// Create a view. `members` are sorted by id, each with what it holds if it is live; `registrants` are those

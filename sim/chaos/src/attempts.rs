@@ -19,6 +19,7 @@ use crate::plan::Plan;
 const KEPT_MAX: usize = 64 << 20;
 
 /// The attempts to publish to one topic.
+#[derive(Default)]
 pub(crate) struct Attempts {
     /// Each policy `only` that may apply to a channel of the topic, with its value.
     filters: Vec<(String, Arc<Only>)>,
@@ -124,13 +125,9 @@ impl Attempts {
             filters: matching.chain(changes).filter_map(|it| Some((it.value.clone(), it.only()?))).collect(),
             lasting: lasting(&dedupes),
             dedupes: dedupes.into_iter().flatten().collect(),
-            all: BTreeMap::new(),
-            by_key: BTreeMap::new(),
             kept: plan.tests_program().then(Vec::new),
-            kept_bytes: 0,
-            adopted: Vec::new(),
-            has_unread: false,
             count: Some(0),
+            ..Self::default()
         }
     }
 

@@ -14,7 +14,7 @@ pub(crate) const ANSWER_TIMEOUT_MS: u64 = 30_000;
 pub(crate) const REJOIN_MS: u64 = 10_000;
 
 /// One request to a node, for the whole mesh. Times are milliseconds since the plan began.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Operation {
     pub(crate) verb: Verb,
     pub(crate) topic: String,
@@ -69,9 +69,10 @@ impl PolicyChange {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Verb {
     /// A declaration is one too.
+    #[default]
     Create,
     Delete,
     Empty,
@@ -92,19 +93,7 @@ impl Verb {
 
 impl Operation {
     pub(crate) fn new(verb: Verb, Queue { topic, channel }: Queue, node: usize, sent: u64) -> Self {
-        Self {
-            verb,
-            topic,
-            channel,
-            node,
-            sent,
-            answered: None,
-            refused: None,
-            missing: Vec::new(),
-            dead_letters: None,
-            policies: Vec::new(),
-            is_forced: false,
-        }
+        Self { verb, topic, channel, node, sent, ..Self::default() }
     }
 
     /// Record what the node has `said`.

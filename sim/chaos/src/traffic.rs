@@ -39,7 +39,7 @@ pub(crate) struct Counts {
 }
 
 /// The part of a report about that.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Default)]
 pub(crate) struct Traffic {
     /// Within one region.
     between_zones: u64,
@@ -89,13 +89,7 @@ impl Meter {
     /// `None` if a node runs from another binary, whose packets nobody sees.
     pub(crate) fn report(&self, plan: &Plan) -> Option<Traffic> {
         let scaled = plan.disk_scale() > 1;
-        let mut traffic = Traffic {
-            between_zones: 0,
-            between_regions: 0,
-            scaled,
-            sent: BTreeMap::new(),
-            dials: self.dials,
-        };
+        let mut traffic = Traffic { scaled, dials: self.dials, ..Traffic::default() };
         for ([from, to], bytes) in self.totals(plan) {
             let [(sender, its_zone), (receiver, other_zone)] =
                 [from, to].map(|node| plan.nodes[node].clone());

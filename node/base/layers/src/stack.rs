@@ -16,7 +16,7 @@ const HELD_MAX: usize = 64 * 1024;
 const RECORD: usize = 16 * 1024;
 
 /// The layers of one connection: TLS, if any, and compression inside it.
-#[derive(derive_more::Debug)]
+#[derive(derive_more::Debug, Default)]
 #[debug("Stack {{ pending: {}, out: {}, .. }}", pending.len(), self.waiting())]
 pub struct Stack {
     tls: Option<Box<Connection>>,
@@ -89,17 +89,7 @@ impl Stack {
             tls.set_buffer_limit(None);
             Box::new(tls)
         });
-        Self {
-            tls,
-            packing,
-            unpacker_full: false,
-            pending: BytesMut::new(),
-            out: BytesMut::new(),
-            encrypted: 0,
-            record: Vec::new(),
-            held: 0,
-            ended: false,
-        }
+        Self { tls, packing, ..Self::default() }
     }
 
     /// Where to append bytes from the socket. Do so only after [`Stack::read`] found nothing.

@@ -20,6 +20,7 @@ const WASTE_MAX: u64 = 2 * 1024 * 1024;
 pub(crate) const BULK_WAIT: Duration = Duration::from_secs(5);
 pub(crate) const INTERACTIVE_WAIT: Duration = Duration::from_millis(500);
 
+#[derive(Default)]
 pub(crate) struct Regrouping {
     waste_max: u64,
     segments: Mutex<BTreeMap<u64, Waste>>,
@@ -37,12 +38,7 @@ struct Waste {
 
 impl Regrouping {
     pub(crate) fn new(segment_size: u64) -> Self {
-        Self {
-            waste_max: WASTE_MAX.min(segment_size),
-            segments: Mutex::default(),
-            requested: Notify::new(),
-            answers: Rising::default(),
-        }
+        Self { waste_max: WASTE_MAX.min(segment_size), ..Self::default() }
     }
 
     /// Call this before a run is read. Return true if its messages may have moved meanwhile, and have to be looked up again.

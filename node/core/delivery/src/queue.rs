@@ -359,9 +359,8 @@ impl Queue {
         let parked = self.parked.iter().map(|(&first, &attempts)| HeldRange {
             first,
             count: 1,
-            due: 0,
             attempts,
-            length: 0,
+            ..HeldRange::default()
         });
         // A new dead letter usually has a higher number than all earlier ones, which may be millions.
         let redeliveries =

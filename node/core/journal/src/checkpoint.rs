@@ -162,7 +162,7 @@ pub struct ChannelState {
 }
 
 /// Consecutive messages that a channel has not finished.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Default)]
 pub struct HeldRange {
     /// The first sequence number.
     pub first: u64,

@@ -71,6 +71,7 @@ struct Bucket {
     filled: u64,
 }
 
+#[derive(Default)]
 struct Participant {
     owner: NodeId,
     demand: Demand,
@@ -137,21 +138,7 @@ impl Ledger {
     /// Add a participant with its first demand. It answers for what an earlier participant of its owner has left in flight.
     pub(crate) fn join(&mut self, now: u64, id: ParticipantId, owner: NodeId, demand: Demand) {
         self.lingering.remove(&owner);
-        let (told, is_owed_an_answer) = Default::default();
-        let participant = Participant {
-            owner,
-            demand: Demand::default(),
-            sent: 0,
-            tokens: 0,
-            told,
-            reserved: 0,
-            lowered_by: 0,
-            tokens_turn: 0,
-            permits_turn: 0,
-            raised_at: 0,
-            is_owed_an_answer,
-        };
-        self.participants.insert(id, participant);
+        self.participants.insert(id, Participant { owner, ..Participant::default() });
         self.hear(now, id, demand);
     }
 

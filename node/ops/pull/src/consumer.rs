@@ -277,14 +277,7 @@ impl PullConsumer {
             return self.changed.notify_one();
         }
         self.client.ready.store((self.in_flight() + state.expected).min(LEASES_MAX), Relaxed);
-        let nothing = Want {
-            client: self.client.id,
-            messages: 0,
-            bytes: 0,
-            timeout: 0,
-            sample: None,
-            whole_keys: false,
-        };
+        let nothing = Want { client: self.client.id, ..Want::default() };
         self.subscription.take(nothing, &mut Output::new());
     }
 

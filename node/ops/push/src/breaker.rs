@@ -90,7 +90,7 @@ const SORTING: Duration = Duration::from_secs(5);
 const RENEW_EVERY: Duration = Duration::from_secs(1);
 
 /// Identifies one delivery of a message to this pusher.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(crate) struct Delivery(u64);
 
 /// Orders requests by when they were sent. The first is 1.
@@ -190,7 +190,7 @@ struct Outage {
 }
 
 /// One channel's requests to its application, as one state machine. See the [module](self).
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Breaker {
     concurrency: usize,
     /// Whether the channel has the policies `order` and `concurrency`.
@@ -222,23 +222,9 @@ impl Breaker {
     pub(crate) fn new(concurrency: usize, grace_period: Duration) -> Self {
         Self {
             concurrency,
-            is_ordered: false,
-            limits_flight: false,
-            outage: None,
-            evidence: Evidence::default(),
             grace: Grace::new(grace_period),
             limit: Limit::new(concurrency),
-            is_withdrawn: false,
-            sorting_until: None,
-            line: Vec::new(),
-            open: BTreeMap::new(),
-            doubts: Vec::new(),
-            kept: BTreeMap::new(),
-            shelf: Shelf::default(),
-            renew_at: None,
-            last_delivery: Delivery(0),
-            last_serial: Serial::default(),
-            actions: Vec::new(),
+            ..Self::default()
         }
     }
 

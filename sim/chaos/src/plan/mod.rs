@@ -109,8 +109,9 @@ pub(crate) enum Intensity {
 }
 
 /// How a client and a node talk.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Protocol {
+    #[default]
     Nsq,
     /// The client publishes or pulls over HTTP.
     Http,
@@ -148,7 +149,7 @@ pub(crate) struct Producer {
     pub(crate) buffer: Option<u64>,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Consumer {
     pub(crate) name: String,
     /// `topic/channel`. In a group with [`broadcast`], a star stands for what differs among its processes.
@@ -179,23 +180,7 @@ impl Consumer {
     /// One consumer with the default settings.
     pub(crate) fn new(name: &str, queue: &str) -> Self {
         let (name, queue) = (name.to_owned(), queue.to_owned());
-        Self {
-            name,
-            queue,
-            count: 1,
-            preferred: Vec::new(),
-            takes: Duration::ZERO,
-            ready: 25,
-            reconnect: Duration::from_secs(1),
-            replaced_after: None,
-            fails: 0,
-            poison: 0,
-            has_health: false,
-            is_broadcast: false,
-            down: Down::Refuses,
-            has_sidecar: false,
-            protocol: Protocol::Nsq,
-        }
+        Self { name, queue, count: 1, ready: 25, reconnect: Duration::from_secs(1), ..Self::default() }
     }
 }
 

@@ -8,8 +8,9 @@ use bruit_node::PushTarget;
 use super::{Consumer, Plan, Protocol};
 
 /// What a node meets while a fault has stopped the consumers that it pushes to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Down {
+    #[default]
     Refuses,
     HangsUp,
     /// A proxy answers with this status.

@@ -22,6 +22,7 @@ use super::Connection;
 const MULTI_PUBLISH: &[u8] = b"MPUB ";
 
 /// A connection's secret, and what it allows.
+#[derive(Default)]
 pub(super) struct Authorization {
     /// `None` when everybody may do everything.
     auth: Option<Arc<Auth>>,
@@ -85,17 +86,7 @@ impl Offence {
 
 impl Authorization {
     pub(super) fn new(auth: Option<Arc<Auth>>) -> Self {
-        let secret = Arc::from(Vec::new());
-        Self {
-            auth,
-            secret,
-            next_secret: None,
-            decision: None,
-            asking: None,
-            recheck: None,
-            topic: String::new(),
-            tolerated: None,
-        }
+        Self { auth, ..Self::default() }
     }
 
     /// Whether commands have to wait for an answer.

@@ -17,7 +17,7 @@ use super::dedupe::DedupeWindow;
 const RECORD_SOFT_MAX: usize = 256 * 1024;
 
 /// The staging buffer.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Stage {
     node: u16,
     /// The records that are complete, and their size in bytes.
@@ -62,21 +62,7 @@ pub(crate) struct Staged {
 
 impl Stage {
     pub(crate) fn new(node: u16, next: u64) -> Self {
-        Self {
-            node,
-            parts: Vec::new(),
-            parts_len: 0,
-            frames: BytesMut::new(),
-            first: next,
-            kind: RecordKind::default(),
-            expected_len: 0,
-            next,
-            batch: 0,
-            waiters: Vec::new(),
-            deferrable: 0,
-            closed: false,
-            dedupe: None,
-        }
+        Self { node, first: next, next, ..Self::default() }
     }
 
     /// Leave out publishes that repeat an earlier one, or no longer.

@@ -21,6 +21,7 @@ use crate::{
 const AGAIN_MAX: usize = 1_000_000;
 
 /// What a consumer can take now.
+#[derive(Default)]
 pub struct Want<'a> {
     /// The client's number.
     pub client: u64,

@@ -48,9 +48,8 @@ impl Failed {
         let held = |(first, end, (attempts, _))| HeldRange {
             first,
             count: end - first,
-            due: 0,
             attempts,
-            length: 0,
+            ..HeldRange::default()
         };
         self.parts().map(held)
     }

@@ -27,7 +27,7 @@ const TURN: usize = 256 * 1024;
 const ASIDE_MAX: usize = 50_000;
 
 /// What a channel looks for in messages.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Rules {
     /// The messages that it wants; `None` for all.
     only: Option<Arc<Only>>,
@@ -65,15 +65,7 @@ impl Rules {
         let is_needed = only.is_some() || order.is_some();
         let gate = order.as_ref().and_then(|_| policies.gate(topic, channel));
         let key_order = order.map(KeyOrder::new);
-        is_needed.then(|| Self {
-            only,
-            key_order,
-            gate,
-            unwanted: Vec::new(),
-            sets_aside: false,
-            may_lack_headers,
-            room: 0,
-        })
+        is_needed.then(|| Self { only, key_order, gate, may_lack_headers, ..Self::default() })
     }
 
     /// Decide about a message. One that the channel `has_passed` cannot stay where it is.

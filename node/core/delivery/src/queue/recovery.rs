@@ -59,8 +59,7 @@ impl Queue {
             first: deferred.start,
             count: deferred.end - deferred.start,
             due: tail.due(deferred.start),
-            attempts: 0,
-            length: 0,
+            ..HeldRange::default()
         });
         let message_count = tail.existing(numbers).iter().map(|range| range.end - range.start).sum();
         let state =

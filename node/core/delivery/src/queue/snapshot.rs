@@ -38,9 +38,7 @@ impl Snapshot {
             held.extend(unknown.iter().map(|(first, end)| HeldRange {
                 first,
                 count: end - first,
-                due: 0,
-                attempts: 0,
-                length: 0,
+                ..HeldRange::default()
             }));
         }
 

@@ -100,9 +100,6 @@ pub(crate) async fn save(membership: &Membership, to_recall: &[Known], saved: &m
     let mut peers = Peers {
         members: alive.map(|member| (member.peer.gossip, Some(member.peer.id))).take(REMEMBERED).collect(),
         awaited: membership.seeds.awaited(),
-        own: None,
-        was_offline: false,
-        member_since: None,
         began_empty: saved.began_empty,
         cluster: saved.cluster.clone(),
         seeds: saved.seeds,
@@ -112,6 +109,7 @@ pub(crate) async fn save(membership: &Membership, to_recall: &[Known], saved: &m
             !membership.has_joined()
                 || membership.joining.lock().seniority(core.now()) != Seniority::Established
         }),
+        ..Peers::default()
     };
     if peers.members.is_empty() {
         // The remembered addresses may still be right.

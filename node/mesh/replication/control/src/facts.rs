@@ -10,7 +10,7 @@ use bruit_gossip::{About, Capabilities, Capability, MemberState, NodeId, Peer, S
 use crate::Time;
 
 /// The mesh and this node at one moment.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Facts {
     pub me: NodeId,
     pub now: Time,

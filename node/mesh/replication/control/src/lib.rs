@@ -76,7 +76,7 @@ pub type Time = Duration;
 const RETURNING: Duration = Duration::from_secs(2);
 
 /// What the settings ask for.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub struct Wishes {
     /// Other nodes that should keep each message.
     pub others: usize,
@@ -156,7 +156,7 @@ pub enum Action {
 }
 
 /// Both sides of replication, as one state machine. See the [crate].
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Control {
     wishes: Wishes,
     /// As of the last step.
@@ -205,24 +205,12 @@ impl Control {
         Self {
             wishes,
             facts: Facts::alone(me),
-            arrivals: BTreeMap::new(),
             lanes: [(me, Lane { holders, ..Lane::default() })].into(),
-            streams: BTreeMap::new(),
-            turn: None,
-            congestion: None,
-            distances: BTreeMap::new(),
             owners: owners.into_iter().map(|owner| (owner, Owner::default())).collect(),
-            inbound: BTreeMap::new(),
-            last_number: 0,
             short_since: Some(Time::ZERO),
             is_refusing,
             returning_since: Some(Time::ZERO),
-            draining_since: None,
-            stops: Stops::default(),
-            extra_time: Duration::ZERO,
-            overload: Duration::ZERO,
-            latencies: Latencies::default(),
-            is_confined: false,
+            ..Self::default()
         }
     }
 

@@ -28,7 +28,7 @@ pub(super) enum Blame {
     Yes,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Grace {
     period: Duration,
     /// For how long failures have been spared since the last success, and when the last one was.
@@ -50,15 +50,8 @@ struct Suspect {
 }
 
 impl Grace {
-    pub(super) const fn new(period: Duration) -> Self {
-        Self {
-            period,
-            used: Duration::ZERO,
-            last_failure: None,
-            suspect: None,
-            gone_early: 0,
-            unvouched: Vec::new(),
-        }
+    pub(super) fn new(period: Duration) -> Self {
+        Self { period, ..Self::default() }
     }
 
     pub(super) const fn succeeded(&mut self) {

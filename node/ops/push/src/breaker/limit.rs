@@ -20,7 +20,7 @@ const STEPS: usize = 16;
 /// How often a ramp doubles while nothing fails, so that long jobs do not make it long.
 const DOUBLES_EVERY: Duration = Duration::from_secs(1);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Limit {
     setting: usize,
     most: usize,
@@ -53,14 +53,7 @@ pub(super) struct Load {
 
 impl Limit {
     pub(super) fn new(setting: usize) -> Self {
-        Self {
-            setting,
-            most: setting,
-            in_round: 0,
-            halved_after: Serial::default(),
-            shortest: None,
-            ramp: None,
-        }
+        Self { setting, most: setting, ..Self::default() }
     }
 
     pub(super) const fn most(&self) -> usize {
