@@ -32,6 +32,7 @@ use ring::{
 
 use crate::{
     DATAGRAM_MAX, Identity, Keyring, NodeId, Secret,
+    codec::put_varint,
     keyring::name_length,
     replay::{Position, SENDERS_MAX, Taken},
 };
@@ -372,9 +373,9 @@ impl Header {
         out.push(VERSION);
         out.extend_from_slice(&self.key);
         out.extend_from_slice(&self.sender.bits().to_be_bytes());
-        put_number(out, self.place.generation);
+        put_varint(out, self.place.generation);
         out.extend_from_slice(&self.place.salt.to_be_bytes());
-        put_number(out, self.place.counter);
+        put_varint(out, self.place.counter);
     }
 
     /// Read the header of a packet. Return it with its length.
@@ -395,14 +396,6 @@ impl Header {
         let header = Self { key: *key, sender: NodeId::new(u64::from_be_bytes(*sender)), place };
         Ok((header, packet.len() - rest.len()))
     }
-}
-
-fn put_number(out: &mut Vec<u8>, mut number: u64) {
-    while number > 0x7f {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
 }
 
 /// Read a number of at most `last`, in its shortest form. Return it with the bytes behind it.

@@ -279,7 +279,7 @@ fn no_number_is_used_twice_under_one_key() {
 fn numbers_have_one_spelling_and_an_end() {
     for number in [0, 1, 0x7f, 0x80, 0x3fff, 0x4000, COUNTER_LAST, GENERATION_LAST] {
         let mut bytes = Vec::new();
-        put_number(&mut bytes, number);
+        put_varint(&mut bytes, number);
         assert_eq!(take_number(&bytes, GENERATION_LAST), Ok((number, &[][..])));
     }
     for bad in [&[0x80, 0][..], &[0x80], &[], &[0xff; 6], &[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1]] {

@@ -41,6 +41,18 @@ impl dyn Spawn {
         result.await.map_err(|_| io::Error::other("the node is stopping"))
     }
 
+    /// Start a task. The returned receiver resolves when the task ends, with an error if it panicked.
+    #[doc(hidden)]
+    pub fn watched(&self, task: impl Future<Output = ()> + Send + 'static) -> oneshot::Receiver<()> {
+        let (done, ended) = oneshot::channel();
+        self.spawn(Box::pin(async move {
+            task.await;
+            // Sending fails if the receiver was dropped. Then the end of the task does not matter.
+            let _ = done.send(());
+        }));
+        ended
+    }
+
     /// Like `run`, but cancelling the call never blocks: `work` ends when this runtime next gets to it.
     ///
     /// # Errors

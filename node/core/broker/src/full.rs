@@ -30,13 +30,9 @@ impl Full {
     }
 
     pub(super) fn list(&self) -> Vec<(TopicName, ChannelName, Duration)> {
-        let mut all = Vec::new();
-        for (topic, channels) in &*self.channels.lock() {
-            all.extend(
-                channels.iter().map(|(channel, since)| (topic.clone(), channel.clone(), since.elapsed())),
-            );
-        }
-        all
+        let channels = self.channels.lock();
+        let all = channels.iter().flat_map(|(topic, channels)| channels.iter().map(move |it| (topic, it)));
+        all.map(|(topic, (channel, since))| (topic.clone(), channel.clone(), since.elapsed())).collect()
     }
 
     pub(super) fn set(&self, topic: &TopicName, channel: &ChannelName, is_full: bool) {

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bruit_delivery::{meter::Meters, read_cache::ReadCache};
-use bruit_env::{Env, Spawn, exit::Exiting};
+use bruit_env::{Env, exit::Exiting};
 use bruit_journal::{
     JournalConfig, OpenError, RecoveryReport, admission::Admission, numbering::Numbering, upkeep,
 };
@@ -66,17 +66,6 @@ pub struct Tasks {
     pub committed: oneshot::Receiver<()>,
     /// Resolve when the background tasks that use the data directory have ended.
     pub helpers: [oneshot::Receiver<()>; 3],
-}
-
-/// Start a task. The returned receiver resolves when the task ends, with an error if it panicked.
-fn watched(spawn: &Arc<dyn Spawn>, task: impl Future<Output = ()> + Send + 'static) -> oneshot::Receiver<()> {
-    let (done, ended) = oneshot::channel();
-    spawn.spawn(Box::pin(async move {
-        task.await;
-        // Sending fails if the receiver was dropped. Then the end of the task does not matter.
-        let _ = done.send(());
-    }));
-    ended
 }
 
 impl Broker {
@@ -165,7 +154,7 @@ impl Broker {
             ));
         }
         let committer = Committer::new(Arc::clone(&broker), writer, exit.clone());
-        let committed = watched(&env.spawn, committer.run());
+        let committed = env.spawn.watched(committer.run());
         env.spawn.spawn(Box::pin(Arc::clone(&shared.timer).run(clock)));
         env.background.spawn(Box::pin(dead_lettering::run(Arc::clone(&broker), exit.clone())));
         env.background.spawn(Box::pin(bounds::run(Arc::clone(&broker), exit.clone())));
@@ -177,9 +166,9 @@ impl Broker {
         let (min_free, changed) = (shared.journal.min_free_bytes, Arc::clone(&shared.commits.changed));
         let upkeep = upkeep::keep(store, admission, min_free, changed, exit.clone());
         let helpers = [
-            watched(&env.background, upkeep),
-            watched(&env.background, checkpoints::run(Arc::clone(&broker), exit.clone())),
-            watched(&env.background, reclaim::run(Arc::clone(&broker), exit)),
+            env.background.watched(upkeep),
+            env.background.watched(checkpoints::run(Arc::clone(&broker), exit.clone())),
+            env.background.watched(reclaim::run(Arc::clone(&broker), exit)),
         ];
         Ok((broker, Tasks { committed, helpers }, report))
     }

@@ -97,26 +97,16 @@ pub(crate) struct Answer {
 impl Http {
     /// A node, or an nsqlookupd.
     pub(crate) fn new(server: HttpServer) -> Self {
-        Self {
-            server,
-            role: "node",
-            prefix: "",
-            access: Access::chosen(),
-            client: Arc::default(),
-            https: Arc::default(),
-        }
+        Self::of(server, "node", Access::chosen())
     }
 
     /// A server that is not a node, and gets no token.
     pub(crate) fn stranger(server: HttpServer) -> Self {
-        Self {
-            server,
-            role: "server",
-            prefix: "",
-            access: Access::of_strangers(),
-            client: Arc::default(),
-            https: Arc::default(),
-        }
+        Self::of(server, "server", Access::of_strangers())
+    }
+
+    fn of(server: HttpServer, role: &'static str, access: Access) -> Self {
+        Self { server, role, prefix: "", access, client: Arc::default(), https: Arc::default() }
     }
 
     /// Accept any certificate of a node at a loopback address, unless the user has named authorities. Nobody can get in

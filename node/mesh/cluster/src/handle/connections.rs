@@ -66,12 +66,6 @@ impl MeshHandle {
         self.core.distance(node)
     }
 
-    /// How late this node, or most of its peers, have lately been. It is zero unless they are overloaded.
-    #[doc(hidden)]
-    pub fn slowness(&self) -> Duration {
-        self.core.pacing.slowness()
-    }
-
     /// What that adds to a timeout at this moment. A wait takes a [`Delay`] instead, which ends with the slowness.
     #[doc(hidden)]
     pub fn extra_time(&self) -> Duration {

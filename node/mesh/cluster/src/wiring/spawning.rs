@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bruit_env::{Env, exit::Exiting};
+use bruit_env::exit::Exiting;
 use tokio::sync::oneshot;
 
 use super::streams;
@@ -62,18 +62,8 @@ pub(super) fn spawn(
     let seeding = seeds::run(Arc::clone(membership), remembered.members.clone(), exit.clone());
     let saving = saved::run(Arc::clone(changes), remembered, late, exit.clone());
     [
-        watched(&core.env, gossip::run(Arc::clone(changes), socket, local, exit.clone())),
-        watched(&core.env, saving),
-        watched(&core.env, seeding),
+        core.env.background.watched(gossip::run(Arc::clone(changes), socket, local, exit.clone())),
+        core.env.background.watched(saving),
+        core.env.background.watched(seeding),
     ]
-}
-
-fn watched(env: &Env, task: impl Future<Output = ()> + Send + 'static) -> oneshot::Receiver<()> {
-    let (done, ended) = oneshot::channel();
-    env.background.spawn(Box::pin(async move {
-        task.await;
-        // The receiver is gone if the start was abandoned.
-        let _ = done.send(());
-    }));
-    ended
 }
