@@ -155,7 +155,7 @@ test('abandoned handlers stop the pulls until they return', async ({ bruitNode }
   const onError = (error: unknown, message?: Message) => message ?? said.push(String(error))
   await started(worker(QUEUE, { timeout: 5, maxAttempts: 1, onError }, () => new Promise((end) => ends.push(end))))
   await expect.poll(() => said).toEqual([expect.stringContaining('takes no more jobs'), expect.stringContaining('is stuck')])
-  expect([ends.length, (await stats(bruitNode)).depth]).toEqual([8, 4])
+  await expect.poll(async () => [ends.length, (await stats(bruitNode)).depth]).toEqual([8, 4])
   for (const end of ends) end(null)
   await expect.poll(() => ends).toHaveLength(12)
 })

@@ -182,7 +182,7 @@ async fn finishes_are_urgent_under_the_policies_that_count_messages_in_flight() 
         ("max-attempts", "5", false),
         ("concurrency", "2", true),
         ("fair", "by json:/key", true),
-        ("max-depth", "10", true),
+        ("max-depth", "10 refuse", true),
         ("backoff", "1s", false),
     ] {
         node.follow("t/c", key, value);

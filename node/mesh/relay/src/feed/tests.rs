@@ -179,7 +179,7 @@ fn packets(ready: u64, spacing: u64, times: &[u64]) -> Vec<u64> {
     feed.join(&client);
     feed.space_acks(id(1), spacing);
     feed.balance(0);
-    model.backlog = times.len() as u64;
+    model.backlog = times.len() as u64 + 1;
     for _ in 0..2 {
         model.turn(&feed, 1);
         model.arrive(&feed, 1);
