@@ -98,7 +98,7 @@ impl PublishRouter {
         for part in parts.iter().filter(|part| part.role == Role::Target && charge == Charge::Publish) {
             let contents = part.indexes.iter().map(|index| messages[*index].0);
             self.check(part.destination.name()).messages(contents).map_err(|mut why| {
-                why.refusal.index = why.refusal.index.map(|at| part.indexes[at as usize] as _);
+                why.refusal.index = why.refusal.index.map(|at| part.indexes[at]);
                 part.explain(why)
             })?;
         }
