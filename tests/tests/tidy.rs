@@ -229,7 +229,7 @@ const ORDERED: [&str; 10] = [
 #[test]
 fn modules_do_not_import_in_circles() {
     for folder in crates().iter().filter(|it| {
-        (it.starts_with("node") || *it == "sim/chaos")
+        (it.starts_with("node") || ["sim/chaos", "sim/plans"].contains(&it.as_str()))
             && !["node/cli/bench", "node/settings"].contains(&it.as_str())
     }) {
         let imports = Modules::of(&format!("{folder}/src")).imports();
@@ -273,9 +273,12 @@ fn the_clusters_shared_types_keep_their_methods_together() {
     }
 }
 
+/// The code that also runs on real hosts.
+const PRODUCT: [&str; 5] = ["wire/", "gossip/", "node/", "sim/chaos/", "sim/plans/"];
+
 #[test]
 fn only_the_simulation_names_turmoil() {
-    let found = mentions(&["wire/", "gossip/", "node/", "sim/chaos/", "benches/"], &["turmoil"], |_| false);
+    let found = mentions(&[&PRODUCT[..], &["benches/"]].concat(), &["turmoil"], |_| false);
     assert_none(&found, "the node must not know that it is simulated; use the traits of bruit_env");
 }
 
@@ -303,20 +306,16 @@ fn only_the_real_environment_and_the_clients_of_the_command_line_open_sockets_an
 #[test]
 fn only_the_command_line_reads_environment_variables() {
     let programs = ["node/cli/commands/src/", "node/cli/commit/", "node/cli/log/", "node/manual/examples/"];
-    let found = mentions(
-        &["wire/", "gossip/", "node/", "sim/chaos/"],
-        &["std::env::var", "env::var(", "env::vars"],
-        |path| programs.iter().any(|it| path.starts_with(it)),
-    );
+    let found = mentions(&PRODUCT, &["std::env::var", "env::var(", "env::vars"], |path| {
+        programs.iter().any(|it| path.starts_with(it))
+    });
     assert_none(&found, "settings come in through bruit_node::Config");
 }
 
 #[test]
 fn only_the_environment_knows_the_operating_system() {
     let words = ["target_os", "os::linux", "\"/proc", "\"/sys", "rustix::fs", "rustix::thread"];
-    let found = mentions(&["wire/", "gossip/", "node/", "sim/chaos/"], &words, |path| {
-        path.starts_with("node/base/env/")
-    });
+    let found = mentions(&PRODUCT, &words, |path| path.starts_with("node/base/env/"));
     assert_none(&found, "add it to bruit_env::real::Platform, with a way for macOS");
 }
 
@@ -460,7 +459,7 @@ fn every_section_of_the_protocols_that_is_cited_exists() {
 
 #[test]
 fn the_invariants_say_why_each_excuse_is_sound() {
-    let source = tree::text("sim/chaos/src/excuse.rs");
+    let source = tree::text("sim/plans/src/excuse.rs");
     let table = tree::text("sim/INVARIANTS.md");
     let variants =
         source.lines().skip_while(|line| *line != "pub enum Excuse {").take_while(|line| *line != "}");

@@ -14,9 +14,9 @@ use crate::{
     application,
     board::{Board, Client, Conditions},
     conduct::{Moment, Probe, time_to_notice},
-    outside::{Phase, Sigterm, UNTIL_KILLED, Via},
+    outside::{GRACE_PERIOD, Phase, Sigterm, UNTIL_KILLED, Via},
     plan::Intensity,
-    program::{GRACE_PERIOD, Program, Reach},
+    program::{Program, Reach},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

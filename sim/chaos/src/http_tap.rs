@@ -23,7 +23,7 @@ use crate::{
     operations::{Operation, Subscription, Verb},
     outside::{KEY_HEADER, Phase, Redelivery, Via},
     sqs::{
-        Call,
+        Call, partial,
         tap::{Asked, Recorder},
     },
     tap::{HELD_MAX, Tap},
@@ -105,7 +105,7 @@ impl HttpTap {
             let Some(call) = Call::of(request) else { return false };
             if self.is_of_program() && !self.has_passed_part {
                 let batches = &mut self.board.ledger.lock().outside.partial_batches;
-                self.spoiled = batches.spoil(&call, request).map(Spoiled::Request);
+                self.spoiled = partial::spoil(batches, &call, request).map(Spoiled::Request);
             }
             return self.call(&call);
         };
@@ -331,7 +331,8 @@ impl HttpTap {
         let json = || serde_json::from_slice::<serde_json::Value>(answer.body()).unwrap_or_default();
         let mut ledger = self.board.ledger.lock();
         if self.spoiled.is_some() {
-            self.spoiled = Some(Spoiled::Response(ledger.outside.partial_batches.respond(answer)));
+            let response = partial::respond(&mut ledger.outside.partial_batches, answer);
+            self.spoiled = Some(Spoiled::Response(response));
         }
         for name in self.keys.drain(..) {
             ledger

@@ -1,7 +1,5 @@
 //! What the consumers of a plan or a Rust test work on.
 
-use std::time::Duration;
-
 use bruit_wire::nsq::MessageView;
 
 use crate::{
@@ -9,17 +7,8 @@ use crate::{
     plan::{Consumer, Plan},
 };
 
-/// A node that is silent for this long is given up.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a publish waits at a node while its topic has no home.
-pub(crate) const HOME_WAIT: Duration = Duration::from_secs(10);
 /// After how long a message that a consumer has failed at comes again.
 const REQUEUE_MS: u64 = 100;
-
-/// How long a producer waits for the answer to a publish.
-pub(crate) fn publish_timeout(plan: &Plan, topic: &str) -> Duration {
-    if plan.has_home(plan.destination(topic)) { HOME_WAIT + TIMEOUT } else { TIMEOUT }
-}
 
 /// The delay that a consumer names when it gives a message back, in ms. One with `poison` leaves that to the policy `backoff`.
 pub(crate) fn requeue_ms(plan: &Plan, consumer: &Consumer) -> u64 {

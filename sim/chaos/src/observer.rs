@@ -19,7 +19,7 @@ use http::{Method, Request, Response};
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use crate::{binary, board::Board, fault::Kind, json::list, plan::Plan};
+use crate::{binary, board::Board, fault::Kind, json::list};
 
 /// How long the nodes may take to find each other.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -86,11 +86,6 @@ impl Observer {
         binary::rename_hosts(&self.board, &mut answer);
         Ok(answer)
     }
-}
-
-/// How often the nodes are asked about their replicas. An audit of the clients alone is meant to be cheap.
-pub(crate) const fn sample_ms(plan: &Plan) -> u64 {
-    if plan.is_audited && !plan.is_inspected { 3000 } else { 500 }
 }
 
 fn complete_replicas(copies: &Value) -> usize {

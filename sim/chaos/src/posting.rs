@@ -17,9 +17,8 @@ use crate::{
     fault_proxy::FaultProxy,
     leased::{CHECK_HEADER, check_value},
     ledger::fingerprint,
-    message::publish_timeout,
     outside::KEY_HEADER,
-    plan::Producer,
+    plan::{Producer, publish_timeout},
     refusals::Refused,
 };
 

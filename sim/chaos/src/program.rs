@@ -16,11 +16,9 @@ use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, getpgid, kill_process, kill_process_group};
 use tokio::time::{Instant, sleep};
 
-use crate::trap::Freeze;
+use crate::{outside::GRACE_PERIOD, trap::Freeze};
 
-/// How long the program has to exit after SIGTERM, as in Kubernetes.
-pub(crate) const GRACE_PERIOD: Duration = Duration::from_secs(30);
-/// The same for the commands of a shell. Nobody may reap those, so their end may never show.
+/// Like [`GRACE_PERIOD`], for the commands of a shell. Nobody may reap those, so their end may never show.
 const WRAPPED_GRACE_PERIOD: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 

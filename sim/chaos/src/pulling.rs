@@ -15,10 +15,10 @@ use crate::{
     json::list,
     leased::Leased,
     ledger::Party,
-    message::{Message, TIMEOUT, requeue_ms},
+    message::{Message, requeue_ms},
     observer::Observer,
     operations::Subscription,
-    plan::Consumer,
+    plan::{Consumer, TIMEOUT},
     staying::Staying,
 };
 

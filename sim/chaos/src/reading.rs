@@ -10,8 +10,8 @@ use crate::{
     board::Board,
     json::{list, text},
     ledger::fingerprint,
-    message::TIMEOUT,
     observer::Observer,
+    plan::TIMEOUT,
 };
 
 const INTERVAL: Duration = Duration::from_millis(700);

@@ -1,7 +1,7 @@
 //! Amazon SQS's API in a run: [`call`] reads requests and answers, and [`tap`] records them. Pure.
 
 mod call;
-mod partial;
+pub(crate) mod partial;
 pub(crate) mod tap;
 
-pub(crate) use self::call::{Call, short_id};
+pub(crate) use self::call::Call;

@@ -4,7 +4,7 @@ use http::Method;
 use tokio::time::timeout;
 
 use super::Observer;
-use crate::{fault::Queue, message::TIMEOUT, outside::Ending};
+use crate::{fault::Queue, outside::Ending, plan::TIMEOUT};
 
 impl Observer {
     /// One that no node takes ends by itself.

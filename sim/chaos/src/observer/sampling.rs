@@ -13,13 +13,14 @@ use http::Method;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use super::{COPIES, DOCTOR, Observer, complete_replicas, sample_ms};
+use super::{COPIES, DOCTOR, Observer, complete_replicas};
 use crate::{
     audit::INTERVAL_MS,
     board::Addresses,
     evidence::{Takeover, Verdict},
     json::{list, number, text},
     ledger::Ledger,
+    plan::sample_ms,
 };
 
 /// A node that takes longer to answer is left out of that sample.

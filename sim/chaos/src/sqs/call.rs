@@ -8,7 +8,6 @@ use serde_json::{Map, Value, json};
 
 use crate::{
     json::{list, text},
-    ledger::Id,
     lost_ack::LostAck,
     plan::SQS_CHANNEL,
 };
@@ -18,7 +17,6 @@ const DEPTH_MAX: usize = 8;
 /// A queue with a longer name has a topic of another name, and is not followed.
 const NAME_MAX: usize = 64;
 const ACCOUNT_LEN: usize = 12;
-const UUID_LEN: usize = 36;
 const NAMESPACE: &str = "http://queue.amazonaws.com/doc/2012-11-05/";
 
 /// A request about a queue.
@@ -122,11 +120,6 @@ pub(super) fn answer(body: &[u8]) -> Value {
         "Successful": Vec::from_iter(sent),
         "message": field(&xml, "Message"),
     })
-}
-
-/// The id under which the ledger has a message. That of SQS is a UUID, of which the beginning is enough.
-pub(crate) fn short_id(id: &str) -> &str {
-    id.get(..size_of::<Id>()).filter(|_| id.len() == UUID_LEN).unwrap_or(id)
 }
 
 /// The `topic/channel` that a queue's name or URL stands for.

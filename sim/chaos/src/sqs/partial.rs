@@ -16,39 +16,41 @@ const INTERVAL: usize = 3;
 const CODE: &str = "InternalError";
 const MESSAGE: &str = "The chaos test has failed this entry. Send it again.";
 
-impl PartialBatches {
-    /// The request that the node gets in place of this one, if its turn has come.
-    pub(crate) fn spoil(&mut self, call: &Call, request: &Request<Vec<u8>>) -> Option<Vec<u8>> {
-        if !self.are_wanted || call.action != "SendMessageBatch" {
-            return None;
-        }
-        let is_turn = self.seen.is_multiple_of(INTERVAL) && self.failures < FAILURES_MAX;
-        self.seen += 1;
-        let last = fingerprint(text(&call.entries().last()?["MessageBody"]).as_bytes());
-        if !is_turn || !self.bodies.insert(last) {
-            return None;
-        }
-
-        let body = if call.is_json {
-            let mut parameters = call.parameters.clone();
-            let entry = parameters.get_mut("Entries")?.as_array_mut()?.last_mut()?;
-            *entry.get_mut("MessageBody")? = "\0".into();
-            parameters.to_string()
-        } else {
-            let (before, after) = str::from_utf8(request.body()).ok()?.rsplit_once(".MessageBody=")?;
-            format!("{before}.MessageBody=%00{after}")
-        };
-        Some(written(&format!("{} {} HTTP/1.1", request.method(), request.uri()), request.headers(), body))
+/// The request that the node gets in place of this one, if its turn has come.
+pub(crate) fn spoil(
+    batches: &mut PartialBatches,
+    call: &Call,
+    request: &Request<Vec<u8>>,
+) -> Option<Vec<u8>> {
+    if !batches.are_wanted || call.action != "SendMessageBatch" {
+        return None;
+    }
+    let is_turn = batches.seen.is_multiple_of(INTERVAL) && batches.failures < FAILURES_MAX;
+    batches.seen += 1;
+    let last = fingerprint(text(&call.entries().last()?["MessageBody"]).as_bytes());
+    if !is_turn || !batches.bodies.insert(last) {
+        return None;
     }
 
-    /// The response that the program gets to such a request.
-    pub(crate) fn respond(&mut self, response: &Response<Vec<u8>>) -> Vec<u8> {
-        let body = String::from_utf8_lossy(response.body());
-        let changed = with_internal_error(&body);
-        self.failures += usize::from(changed.is_some());
-        let body = changed.unwrap_or_else(|| body.into_owned());
-        written(&format!("HTTP/1.1 {}", response.status()), response.headers(), body)
-    }
+    let body = if call.is_json {
+        let mut parameters = call.parameters.clone();
+        let entry = parameters.get_mut("Entries")?.as_array_mut()?.last_mut()?;
+        *entry.get_mut("MessageBody")? = "\0".into();
+        parameters.to_string()
+    } else {
+        let (before, after) = str::from_utf8(request.body()).ok()?.rsplit_once(".MessageBody=")?;
+        format!("{before}.MessageBody=%00{after}")
+    };
+    Some(written(&format!("{} {} HTTP/1.1", request.method(), request.uri()), request.headers(), body))
+}
+
+/// The response that the program gets to such a request.
+pub(crate) fn respond(batches: &mut PartialBatches, response: &Response<Vec<u8>>) -> Vec<u8> {
+    let body = String::from_utf8_lossy(response.body());
+    let changed = with_internal_error(&body);
+    batches.failures += usize::from(changed.is_some());
+    let body = changed.unwrap_or_else(|| body.into_owned());
+    written(&format!("HTTP/1.1 {}", response.status()), response.headers(), body)
 }
 
 /// `None` if no entry has failed, as when the whole batch has.
@@ -86,7 +88,7 @@ mod tests {
             let form =
                 format!("Action=SendMessageBatch&{entry}.1.MessageBody=x&{entry}.2.MessageBody={last}");
             let request = Request::post("/000000000000/q").body(form.into_bytes()).unwrap();
-            let sent = batches.spoil(&Call::of(&request).unwrap(), &request);
+            let sent = spoil(&mut batches, &Call::of(&request).unwrap(), &request);
             sent.is_some_and(|it| it.ends_with(format!("=x&{entry}.2.MessageBody=%00{last}").as_bytes()))
         });
         assert_eq!(spoiled, [true, false, false, false, false, false, true]);

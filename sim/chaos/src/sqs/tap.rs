@@ -8,10 +8,11 @@ use bruit_wire::nsq::{Content, HeaderBlock, Headers, MessageView};
 use http::Response;
 use serde_json::Value;
 
-use super::call::{self, Call, attributes, count, short_id};
+use super::call::{self, Call, attributes, count};
 use crate::{
     attempts::{DedupeKey, FifoKeys},
     fault::Queue,
+    id::short_id,
     json::{list, text},
     ledger::{Id, Ledger, Party, Publish, fingerprint},
     lost_ack::LostAck,
