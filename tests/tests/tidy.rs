@@ -305,7 +305,13 @@ fn only_the_real_environment_and_the_clients_of_the_command_line_open_sockets_an
 
 #[test]
 fn only_the_command_line_reads_environment_variables() {
-    let programs = ["node/cli/commands/src/", "node/cli/commit/", "node/cli/log/", "node/manual/examples/"];
+    let programs = [
+        "node/cli/commands/src/",
+        "node/cli/commit/",
+        "node/cli/log/",
+        "node/cli/tools/",
+        "node/manual/examples/",
+    ];
     let found = mentions(&PRODUCT, &["std::env::var", "env::var(", "env::vars"], |path| {
         programs.iter().any(|it| path.starts_with(it))
     });

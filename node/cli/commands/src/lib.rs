@@ -7,29 +7,23 @@
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 #[macro_use]
-mod terminal;
+extern crate bruit_tools;
 
 mod argv;
 mod classic;
-mod client;
 mod daemon;
-#[cfg(test)]
-mod fake_node;
 mod generate;
 mod manual;
 mod offline;
-mod operate;
 mod overview;
 mod runtime;
-mod system;
-mod tools;
-mod version;
 
 use std::{ffi::OsString, io, process::ExitCode};
 
 use bruit_log as log;
 use bruit_settings as settings;
 use bruit_settings::text;
+use bruit_tools::{client, operate, system, terminal, tools, version};
 use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use self::{

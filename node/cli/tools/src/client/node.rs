@@ -1,0 +1,172 @@
+//! `--node`: the one way to name a node, whatever the protocol that a command speaks with it.
+
+use std::{
+    collections::BTreeMap,
+    env,
+    net::{Ipv4Addr, SocketAddr},
+    sync::OnceLock,
+};
+
+use anyhow::{anyhow, bail};
+use bruit_access::http_client::HttpServer;
+use bruit_client::node_address as address;
+use bruit_wire::Endpoint;
+use clap::Args;
+use parking_lot::Mutex;
+
+use super::http::{HTTP_PORT, Http};
+use crate::text::plain;
+
+/// Environment variable that names the node, unless the flag does.
+const VARIABLE: &str = "BRUIT_NODE";
+/// The port of a node for clients that speak NSQ's protocol, by default.
+const TCP_PORT: u16 = 4150;
+
+/// The node that the environment names, read once per process.
+static NAMED: OnceLock<HttpServer> = OnceLock::new();
+
+/// The address for clients that a node has named, with that node's id, until a connection has shown that they belong together.
+/// Later ones are not checked: a command that runs for long outlives a node that is replaced.
+static UNCHECKED: Mutex<BTreeMap<String, String>> = Mutex::new(BTreeMap::new());
+
+/// Which node to ask.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct NodeArgs {
+    /// Any node of the mesh, with its HTTP port if that is not 4151, or its Unix socket [default: 127.0.0.1] [env: BRUIT_NODE]
+    #[arg(long, value_name = "HOST[:PORT]", alias = "http-address", value_parser = address)]
+    node: Option<HttpServer>,
+}
+
+impl NodeArgs {
+    fn named(&self) -> Option<&HttpServer> {
+        self.node.as_ref().or_else(|| NAMED.get())
+    }
+
+    /// The HTTP side of the node.
+    pub(crate) fn http(&self) -> Http {
+        let usual = || HttpServer::plain(local(HTTP_PORT));
+        Http::new(self.named().cloned().unwrap_or_else(usual))
+    }
+
+    /// Where the node accepts clients that speak NSQ's protocol. A node that was named is asked for the port.
+    ///
+    /// # Errors
+    /// The node cannot be reached, does not tell, or has no such port.
+    pub(crate) async fn tcp_address(&self) -> anyhow::Result<Endpoint> {
+        let Some(server) = self.named() else { return Ok(local(TCP_PORT)) };
+        let http = self.http();
+        let answer = http.get("/info").await?;
+        if answer.status == 403 {
+            // Another node may have the usual port.
+            bail!(
+                "the node at {} tells its port for clients only to tokens that may read, as older versions do: name \
+                 that port with --nsqd-tcp-address in place of --node, such as --nsqd-tcp-address {}",
+                http.address(),
+                Endpoint::new(server.endpoint.host(), TCP_PORT).unwrap_or_else(|| local(TCP_PORT))
+            );
+        }
+        let info = answer.json()?;
+        let host = if server.endpoint.path().is_some() { "127.0.0.1" } else { server.endpoint.host() };
+        if let Some(socket) = info["tcp_socket"].as_str().and_then(Endpoint::unix) {
+            if !["127.0.0.1", "::1", "localhost"].contains(&host) {
+                bail!("the node at {} takes clients only on its own host, at a Unix socket", http.address());
+            }
+            return Ok(socket);
+        }
+        let port = info["tcp_port"].as_u64().and_then(|port| u16::try_from(port).ok());
+        let address = port.and_then(|port| Endpoint::new(host, port)).ok_or_else(|| {
+            anyhow!(
+                "what responds at {} has no port for clients: is it an nsqlookupd? name a node",
+                http.address()
+            )
+        })?;
+        UNCHECKED.lock().extend(info["node_id"].as_str().map(|id| (address.to_string(), id.to_owned())));
+        Ok(address)
+    }
+}
+
+/// The id of the node whose mesh has yet to be found at `address`. If its ports are forwarded, another one may be there.
+pub(super) fn expected_at(address: &Endpoint) -> Option<String> {
+    UNCHECKED.lock().get(&address.to_string()).cloned()
+}
+
+pub(super) fn note_connected(address: &Endpoint) {
+    UNCHECKED.lock().remove(&address.to_string());
+}
+
+/// Read the node that the environment names.
+///
+/// # Errors
+/// The variable holds no address.
+pub fn read_variable() -> anyhow::Result<()> {
+    let text = env::var_os(VARIABLE).unwrap_or_default();
+    let text = text.to_string_lossy();
+    let text = plain(&text);
+    if !text.is_empty() {
+        let server = address(text).map_err(|error| anyhow!("{VARIABLE}: {text:?} {error}"))?;
+        // Only the first reading counts, and there is only one.
+        let _ = NAMED.set(server);
+    }
+    Ok(())
+}
+
+/// The HTTP side of the node where clients connect to `address`. `None` if that is not the usual port, so that the
+/// port for HTTP is anybody's guess.
+pub(crate) fn beside(address: &Endpoint) -> Option<HttpServer> {
+    let endpoint = Endpoint::new(address.host(), HTTP_PORT).filter(|_| address.port() == TCP_PORT)?;
+    Some(HttpServer::plain(endpoint))
+}
+
+fn local(port: u16) -> Endpoint {
+    SocketAddr::from((Ipv4Addr::LOCALHOST, port)).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fake_node::FakeNode;
+
+    fn named(flags: &[&str]) -> NodeArgs {
+        #[derive(clap::Parser)]
+        struct Line {
+            #[command(flatten)]
+            node: NodeArgs,
+        }
+        let line: Line = clap::Parser::try_parse_from(["x"].iter().chain(flags)).unwrap();
+        line.node
+    }
+
+    #[test]
+    fn a_node_is_a_host_and_the_port_of_clients_is_understood() {
+        for (text, expected) in [
+            ("a", "http://a:4151"),
+            ("a:5151", "http://a:5151"),
+            ("a:4150", "http://a:4151"),
+            ("::1", "http://[::1]:4151"),
+            ("https://a:4152", "https://a:4152"),
+        ] {
+            assert_eq!(address(text).unwrap().to_string(), expected, "{text}");
+        }
+        assert!(address("a b").unwrap_err().ends_with("write host:port, or a host alone for port 4151"));
+        for flag in ["--node", "--http-address"] {
+            assert_eq!(named(&[flag, "10.0.0.1"]).http().address().to_string(), "10.0.0.1:4151");
+        }
+        assert_eq!(named(&[]).http().address().to_string(), "127.0.0.1:4151");
+    }
+
+    #[tokio::test]
+    async fn a_node_that_is_named_tells_its_port_for_clients() {
+        assert_eq!(named(&[]).tcp_address().await.unwrap().to_string(), "127.0.0.1:4150");
+        let node = FakeNode::start().await;
+        let args = named(&["--node", &node.address.to_string()]);
+        for (status, info, expected) in [
+            (200, r#"{"version":"1.3.0","tcp_port":5150}"#, Some("127.0.0.1:5150")),
+            (403, r#"{"message":"FORBIDDEN"}"#, None),
+            (200, r#"{"version":"1.3.0"}"#, None),
+        ] {
+            let (found, asked) = tokio::join!(args.tcp_address(), node.answer(status, info));
+            assert_eq!(asked, "GET /info");
+            assert_eq!(found.ok().map(|address| address.to_string()).as_deref(), expected, "{info}");
+        }
+    }
+}

@@ -1,0 +1,17 @@
+//! The commands that are clients of nodes: [`tools`] and [`operate`]. They compile beside the node and the simulator.
+
+#![doc(hidden)]
+#![warn(clippy::print_stdout, clippy::print_stderr)]
+
+#[macro_use]
+pub mod terminal;
+
+pub mod client;
+#[cfg(test)]
+mod fake_node;
+pub mod operate;
+pub mod system;
+pub mod tools;
+pub mod version;
+
+use bruit_settings::{self as settings, text};

@@ -1,0 +1,159 @@
+//! `bruit route`: which topics get copies of what is published to others.
+
+use std::process::ExitCode;
+
+use anyhow::{Context, bail};
+use bruit_access::{http_client::escaped, message_headers};
+use bruit_admin::http::{Explained, ReachedRow, RouteRow, Routes};
+use bruit_broker::AND;
+use bruit_wire::TopicName;
+use bytes::Bytes;
+use clap::{Args, Subcommand};
+use http::Request;
+
+use super::policy::{author, reach};
+use crate::{
+    client::{headers::header_block, http::read, node::NodeArgs, show::ShowArgs},
+    terminal::{
+        exit::{NOT_FOUND, stop},
+        table::{self, Table, local_time},
+    },
+};
+
+/// Arguments of `bruit route`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "A route applies on all nodes, to what is published from then on. `bruit help routes` says more."
+)]
+pub struct RouteArgs {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Add a route: `bruit route add 'shop.*' audit`
+    Add {
+        #[command(flatten)]
+        route: Named,
+        /// Accept a condition that looks like a mistake
+        #[arg(long)]
+        force: bool,
+    },
+    /// Remove a route
+    Rm(Named),
+    /// List all routes, or those to and from a topic
+    Ls {
+        /// The topic
+        topic: Option<TopicName>,
+        #[command(flatten)]
+        show: ShowArgs,
+    },
+    /// Show which topics a message would reach, without publishing it
+    Explain {
+        /// The topic of the publish
+        topic: TopicName,
+        /// The body of the message
+        #[arg(default_value = "", hide_default_value = true)]
+        body: String,
+        /// A header of the message; may be repeated
+        #[arg(short = 'H', long = "header", value_name = "NAME: VALUE")]
+        headers: Vec<String>,
+        #[command(flatten)]
+        show: ShowArgs,
+    },
+}
+
+#[derive(Debug, Args)]
+struct Named {
+    /// The topic that messages are published to, with * for any characters
+    source: String,
+    /// The topic that gets copies
+    target: String,
+    /// Only messages that meet this condition, such as 'header:type ~ invoice.*'; if repeated, all have to match
+    #[arg(long, value_name = "CONDITION")]
+    only: Vec<String>,
+    /// Only messages that take no route with --only
+    #[arg(long, conflicts_with = "only")]
+    otherwise: bool,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+/// Add, remove or show routes.
+///
+/// # Errors
+/// The node cannot be reached, or refuses.
+pub async fn run(args: &RouteArgs) -> anyhow::Result<ExitCode> {
+    match &args.action {
+        Action::Add { route, force } => {
+            change(route, if *force { "add?force=true&" } else { "add?" }, "added").await
+        }
+        Action::Rm(route) => change(route, "remove?", "removed").await,
+        Action::Ls { topic, show } => {
+            let topic =
+                topic.as_ref().map(|topic| format!("?topic={}", escaped(topic.as_str()))).unwrap_or_default();
+            let document = show.node.http().json(&format!("/routes{topic}")).await?;
+            let Routes { routes } = read(&document, "shows its routes")?;
+            show.print(&document, |_| listed(&routes))
+        }
+        Action::Explain { topic, body, headers, show } => explain(topic, body, headers, show).await,
+    }
+}
+
+async fn change(route: &Named, verb: &str, done: &str) -> anyhow::Result<ExitCode> {
+    let Named { source, target, only, otherwise, node } = route;
+    let only = if only.is_empty() { String::new() } else { format!("&only={}", escaped(only.join(AND))) };
+    let named = format!("source={}&target={}{only}&otherwise={otherwise}", escaped(source), escaped(target));
+    let answer = node.http().post(&format!("/routes/{verb}{named}{}&format=json", author()), b"").await?;
+    match answer.status {
+        400 => bail!("{}", answer.message()),
+        404 if answer.message() != "NOT_FOUND" => return Err(stop(NOT_FOUND, answer.message())),
+        _ => answer.ensure_success()?,
+    }
+    table::print(&format!("the route from {source} to {target} is {done}{}\n", reach(&answer)?))
+}
+
+async fn explain(
+    topic: &TopicName,
+    body: &str,
+    headers: &[String],
+    show: &ShowArgs,
+) -> anyhow::Result<ExitCode> {
+    let target = format!("/routes/explain?topic={}", escaped(topic.as_str()));
+    let mut request =
+        Request::post(target).body(Bytes::from(body.to_owned())).context("the topic cannot be sent")?;
+    message_headers::to_http(header_block(headers)?.headers(), request.headers_mut());
+    let document = show.node.http().send(request).await?.json()?;
+    let Explained { topics } = read(&document, "explains its routes")?;
+
+    let mut table = Table::new(&["TOPIC", "STORED", "BY THE ROUTE FROM", "MESSAGES"]);
+    for ReachedRow { topic, stores, route } in &topics {
+        let (from, which) =
+            route.as_ref().map(|route| (route.source.clone(), which(route))).unwrap_or_default();
+        table.row([topic.to_string(), if *stores { "yes" } else { "no" }.to_owned(), from, which]);
+    }
+    let dropped = if topics.iter().any(|it| it.stores) { "" } else { "no topic would store this message\n" };
+    show.print(&document, |_| table.render() + dropped)
+}
+
+fn which(route: &RouteRow) -> String {
+    route.only.clone().unwrap_or_else(|| if route.otherwise { "otherwise" } else { "all" }.to_owned())
+}
+
+fn listed(routes: &[RouteRow]) -> String {
+    if routes.is_empty() {
+        return "no routes\n".to_owned();
+    }
+    let mut table = Table::new(&["FROM", "TO", "MESSAGES", "SET", "BY"]);
+    for route in routes {
+        table.row([
+            route.source.clone(),
+            route.target.clone(),
+            which(route),
+            route.set_ms.map(local_time).unwrap_or_default(),
+            route.by.clone(),
+        ]);
+    }
+    table.render()
+}

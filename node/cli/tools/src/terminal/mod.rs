@@ -1,0 +1,9 @@
+//! What commands print, what they ask, and how they end.
+
+#[macro_use]
+pub mod lines;
+
+pub(crate) mod consent;
+pub mod escapes;
+pub mod exit;
+pub mod table;

@@ -1,0 +1,477 @@
+//! `bruit pub`: publish messages or lines, and keep track of which ones are acknowledged.
+
+mod input;
+mod scheduled;
+
+use std::{
+    collections::VecDeque,
+    ffi::OsString,
+    io::{self, Write},
+    num::NonZeroUsize,
+    path::PathBuf,
+    pin::pin,
+    process::ExitCode,
+    time::Duration,
+};
+
+use anyhow::{Context, anyhow, bail};
+use bruit_wire::{
+    Encoding, Endpoint, TopicName,
+    nsq::{self, Content, HeaderBlock},
+    parse_duration,
+    refusal::{Code, Refusal},
+};
+use clap::Args;
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use tokio::{select, sync::mpsc, time::Instant};
+
+use self::input::Input;
+use super::lines::{Chunk, Format, TooLong};
+use crate::client::{
+    self, Connection, Introduction, Options, Renewal, Reply, headers::header_block, node::NodeArgs,
+};
+
+/// Most unacknowledged messages in flight.
+const WINDOW: usize = 4096;
+/// Largest content of one MPUB, bytes: well below the 5 MiB that a node accepts by default.
+const BATCH_SIZE: usize = 1 << 20;
+/// No further commands are created while this many bytes are unsent.
+const UNSENT_MAX: usize = 1 << 20;
+/// Furthest that `--rate` may fall behind and still catch up at once.
+const CATCH_UP: Duration = Duration::from_millis(100);
+/// Exit code after SIGINT, by the shell's rule.
+const INTERRUPTED: u8 = 130;
+
+/// Arguments of `bruit pub`.
+#[derive(Debug, Args)]
+#[command(after_help = "bruit pub orders hello          one message\n\
+    bruit pub orders < lines.txt    each line is a message; empty lines are skipped\n\n\
+    The number of acknowledged messages is printed at the end. If some were not acknowledged, the exit code is \
+    1 and the error names the first line of them, so that --skip can continue from there.")]
+pub struct PublishArgs {
+    /// The topic; created if missing
+    #[arg(required_unless_present = "named_topic")]
+    topic: Option<TopicName>,
+    /// The messages. Without any, or with - alone, the lines of standard input are published
+    #[arg(value_name = "MESSAGE", conflicts_with = "file")]
+    messages: Vec<OsString>,
+    /// The topic, as with to_nsq
+    #[arg(long = "topic", value_name = "TOPIC", conflicts_with = "topic", hide_short_help = true)]
+    named_topic: Option<TopicName>,
+    /// Publish the lines of this file
+    #[arg(long)]
+    file: Option<PathBuf>,
+    /// Skip the first N lines, to continue a publish that was interrupted
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    skip: u64,
+    /// Messages a second; 0 is as fast as possible, which is also what happens without --rate
+    #[arg(long, value_name = "N", value_parser = rate)]
+    rate: Option<f64>,
+    /// Deliver the messages after this time, such as 30s or 10m; at most the node's --max-defer-timeout
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    defer: Option<Duration>,
+    /// Deliver the messages at this time: +2d, 17:30, "tomorrow 9:00", 2027-01-04T09:00. Prints their ids, for `bruit cancel`
+    #[arg(long, value_name = "TIME", conflicts_with_all = ["defer", "rate", "nsqd_tcp_address", "producer_opt"])]
+    at: Option<String>,
+    /// Deliver the messages after this time, such as 90s or 3d. Like --at, it reaches a year and prints their ids
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, conflicts_with_all = ["at", "defer", "rate", "nsqd_tcp_address", "producer_opt"])]
+    delay: Option<Duration>,
+    /// A header for every message; may be repeated
+    #[arg(short = 'H', long = "header", value_name = "NAME: VALUE")]
+    headers: Vec<String>,
+    /// Most messages in one MPUB, which is stored completely or not at all; 1 sends a PUB for each
+    #[arg(long, value_name = "N", default_value = "200", hide_short_help = true)]
+    batch: NonZeroUsize,
+    /// The byte that ends a message, instead of a newline with or without \r before it
+    #[arg(long, value_name = "BYTE", value_parser = delimiter, hide_short_help = true)]
+    delimiter: Option<u8>,
+    #[command(flatten)]
+    node: NodeArgs,
+    /// A node or an nsqd to publish to, by its port for clients
+    #[arg(
+        long,
+        value_name = "HOST:PORT",
+        value_parser = client::address,
+        hide_short_help = true,
+        conflicts_with = "node"
+    )]
+    nsqd_tcp_address: Option<Endpoint>,
+    /// An option of NSQ's client library, such as snappy,true or auth_secret,SECRET
+    #[arg(long, value_name = "OPTION,VALUE", hide_short_help = true)]
+    producer_opt: Vec<String>,
+    /// Keep every byte of a line, as to_nsq does
+    #[arg(long, hide = true)]
+    classic: bool,
+}
+
+fn delimiter(text: &str) -> Result<u8, String> {
+    match text.as_bytes() {
+        [byte] => Ok(*byte),
+        _ => Err("write a single byte".to_owned()),
+    }
+}
+
+fn rate(text: &str) -> Result<f64, String> {
+    let rate: f64 = text.parse().map_err(|_| "write a number of messages a second".to_owned())?;
+    if rate >= 0.0 && rate.is_finite() { Ok(rate) } else { Err("write a number of 0 or more".to_owned()) }
+}
+
+/// Publish until the input ends or an error occurs.
+///
+/// # Errors
+/// What went wrong, and how to continue.
+pub async fn run(args: &PublishArgs) -> anyhow::Result<ExitCode> {
+    let input = match (&args.messages[..], &args.file) {
+        ([], None) => Input::standard(),
+        ([], Some(path)) if path.as_os_str() == "-" => Input::standard(),
+        ([], Some(path)) => Input::file(path)?,
+        ([only], _) if only == "-" => Input::standard(),
+        (messages, _) => Input::arguments(messages, args.skip)?,
+    };
+    let topic = args.topic.as_ref().or(args.named_topic.as_ref()).context("name a topic")?;
+    if let Some(due_ms) = scheduled::due_ms(args)? {
+        return scheduled::publish(args, topic, due_ms, input).await;
+    }
+    let options = Options::of_producer(&args.producer_opt)?;
+    let is_https = args.nsqd_tcp_address.is_none() && args.node.http().is_secure();
+    let mut introduction = Introduction::new(concat!("bruit-pub/", env!("CARGO_PKG_VERSION")))
+        .following_https(is_https)
+        .with(&options)?;
+    let headers = header_block(&args.headers)?;
+    if !args.headers.is_empty() {
+        introduction = introduction.with_headers();
+    }
+    let address = match &args.nsqd_tcp_address {
+        Some(address) => address.clone(),
+        None => args.node.tcp_address().await?,
+    };
+    let client = introduction.connect(&address).await.map_err(|error| name_permission(error, topic))?;
+    if !args.headers.is_empty() && !client.has_headers {
+        bail!(
+            "the node at {address} is an nsqd or an earlier release, and would lose the headers: upgrade it, or leave out -H"
+        );
+    }
+    let (name, size, chunks) = (input.name.clone(), input.size, input.read(args.format()));
+
+    let defer_ms = args.defer.map_or(0, bruit_broker::millis);
+    let mut publisher = Publisher {
+        client,
+        topic: topic.clone(),
+        headers,
+        // The protocol has no command that defers several messages.
+        batch: if defer_ms > 0 { 1 } else { args.batch.get() },
+        defer_ms,
+        pace: args.rate.filter(|rate| *rate > 0.0).map(|rate| Pace::new(rate, Instant::now())),
+        chunk: Chunk::default(),
+        source: name,
+        failure: None,
+        sent: VecDeque::new(),
+        in_flight: 0,
+        acknowledged: 0,
+        through: args.skip,
+        bar: progress_bar(size),
+    };
+    let outcome = select! {
+        biased;
+        interrupted = tokio::signal::ctrl_c() => interrupted.map(|()| INTERRUPTED).map_err(anyhow::Error::from),
+        outcome = publisher.run(chunks, introduction.renewal()) => outcome.map(|()| 0).map_err(|error| name_permission(error, topic)),
+    };
+    publisher.bar.finish_and_clear();
+    // Whether anybody reads the count must not affect the exit code: a script would publish all of it again.
+    let _ = writeln!(io::stdout(), "{} acknowledged", publisher.acknowledged);
+    publisher.tell_changes();
+    match outcome {
+        Ok(0) => {
+            if let Some(source) = publisher.source.filter(|_| publisher.acknowledged == 0) {
+                let after = if args.skip > 0 { format!(" after line {}", args.skip) } else { String::new() };
+                remark!("bruit: nothing was published: {source} has no line with text in it{after}");
+            }
+            Ok(ExitCode::SUCCESS)
+        }
+        Ok(code) => {
+            remark!("bruit: interrupted{}", publisher.how_to_go_on("; "));
+            Ok(ExitCode::from(code))
+        }
+        Err(error) => Err(anyhow!("{error:#}{}", publisher.how_to_go_on("\n"))),
+    }
+}
+
+/// If the node has refused the token, add the permission that is needed. NSQ's errors do not name it.
+fn name_permission(error: impl Into<anyhow::Error>, topic: &TopicName) -> anyhow::Error {
+    let error: anyhow::Error = error.into();
+    let text = format!("{error:#}");
+    let why = match text.find("E_UNAUTHORIZED ").map(|frame| Refusal::of_frame(&text[frame..]).code) {
+        Some(Code::Unauthorized) => "is unknown, or lacks",
+        Some(Code::Forbidden) => "lacks",
+        _ => return error,
+    };
+    anyhow!("{text}; the token {why} the permission publish for {} (bruit help permissions)", topic.as_str())
+}
+
+impl PublishArgs {
+    fn format(&self) -> Format {
+        Format {
+            delimiter: self.delimiter.unwrap_or(b'\n'),
+            is_text: self.delimiter.is_none() && !self.classic,
+            skip: self.skip,
+        }
+    }
+}
+
+fn progress_bar(size: Option<u64>) -> ProgressBar {
+    let template = match size {
+        Some(_) => "{wide_bar} {bytes}/{total_bytes} {msg}, {eta} left",
+        None => "{spinner} {msg} in {elapsed}",
+    };
+    let bar = ProgressBar::with_draw_target(size, ProgressDrawTarget::stderr());
+    // The templates are fixed; if one were wrong, a plain bar would do.
+    match ProgressStyle::with_template(template) {
+        Ok(style) => bar.with_style(style),
+        Err(_) => bar,
+    }
+}
+
+struct Publisher {
+    client: Connection,
+    topic: TopicName,
+    headers: HeaderBlock,
+    batch: usize,
+    defer_ms: u64,
+    pace: Option<Pace>,
+    /// Lines that are read but not sent, and what was noticed about all lines so far.
+    chunk: Chunk,
+    /// Where the lines come from; `None` if the messages are arguments.
+    source: Option<String>,
+    /// Why the lines cannot be read to their end.
+    failure: Option<io::Error>,
+    /// Unanswered commands, oldest first.
+    sent: VecDeque<Sent>,
+    /// Messages in `sent`.
+    in_flight: usize,
+    acknowledged: u64,
+    /// Every line up to this one is acknowledged, empty, or skipped.
+    through: u64,
+    bar: ProgressBar,
+}
+
+struct Sent {
+    messages: usize,
+    size: usize,
+    /// The last line in the command.
+    through: u64,
+}
+
+impl Publisher {
+    /// Publish all chunks, and return when the last one is acknowledged. May be dropped at any time.
+    async fn run(
+        &mut self,
+        mut chunks: mpsc::Receiver<io::Result<Chunk>>,
+        mut renewal: Renewal,
+    ) -> anyhow::Result<()> {
+        let mut ended = false;
+        loop {
+            self.take_answers()?;
+            if ended && self.chunk.is_empty() && self.sent.is_empty() {
+                return self.end();
+            }
+            let due = self.send();
+            let mut due = pin!(tokio::time::sleep_until(due.unwrap_or_else(Instant::now)));
+            let (wants_lines, is_paced) = (!ended && self.chunk.is_empty(), !self.chunk.is_empty());
+            select! {
+                biased;
+                token = renewal.next() => self.client.renew_token(token),
+                chunk = chunks.recv(), if wants_lines => match chunk {
+                    Some(Ok(mut chunk)) => {
+                        chunk.follow(&self.chunk);
+                        self.chunk = chunk;
+                    }
+                    Some(Err(error)) => (self.failure, ended) = (Some(error), true),
+                    None => ended = true,
+                },
+                () = &mut due, if is_paced && self.has_room() && self.pace.is_some() => {}
+                moved = self.client.progress() => moved?,
+            }
+        }
+    }
+
+    /// End when everything that could be read is acknowledged.
+    fn end(&mut self) -> anyhow::Result<()> {
+        let Some(failure) = self.failure.take() else { return Ok(()) };
+        if let Some(TooLong { line }) = failure.get_ref().and_then(|error| error.downcast_ref()) {
+            self.through = *line;
+        }
+        Err(failure).context("cannot read on")
+    }
+
+    /// Say how the messages differ from the lines that they were.
+    fn tell_changes(&self) {
+        let source = self.source.as_deref().unwrap_or_default();
+        let keeps = "; --delimiter $'\\n' keeps every byte";
+        match self.chunk.mark {
+            Some(Encoding::Utf16 { .. }) => {
+                remark!("bruit: {source} is in UTF-16; its messages are in UTF-8")
+            }
+            Some(Encoding::Utf8) => {
+                remark!("bruit: {source} begins with a byte-order mark, which is left out{keeps}")
+            }
+            None => {}
+        }
+        if self.chunk.was_joined {
+            remark!("bruit: byte-order marks at the start of later lines of {source} are left out{keeps}");
+        }
+        if let Some((line, byte)) = self.chunk.odd {
+            let what = match byte {
+                0 => "a NUL byte: if it is UTF-16 without a byte-order mark, save it as UTF-8",
+                _ => "a \\r without \\n: if that ends its lines, add --delimiter $'\\r'",
+            };
+            remark!("bruit: {source} is published as it is, but line {line} has {what}");
+        }
+        if let Some(foreign) = self.chunk.foreign {
+            remark!("bruit: {source} is published as it is, but {foreign}");
+        }
+        if self.chunk.was_stripped {
+            remark!("bruit: the lines of {source} end in \\r\\n, as on Windows; the \\r is left out{keeps}");
+        }
+    }
+
+    fn take_answers(&mut self) -> anyhow::Result<()> {
+        while let Some(reply) = self.client.take()? {
+            let oldest = self.sent.pop_front();
+            match (reply, oldest) {
+                (Reply::Ok, Some(sent)) => {
+                    self.in_flight -= sent.messages;
+                    self.acknowledged += sent.messages as u64;
+                    self.through = sent.through;
+                    self.bar.inc(sent.size as u64);
+                    self.bar.set_message(format!("{} acknowledged", self.acknowledged));
+                }
+                (Reply::Error(text), Some(sent)) => {
+                    let unit = if self.source.is_some() { "line" } else { "message" };
+                    let is_its_fault = text.starts_with("E_BAD_MESSAGE") || text.starts_with("E_BAD_BODY");
+                    if sent.messages > 1 {
+                        let hint = if is_its_fault { "; --batch 1 shows which" } else { "" };
+                        return Err(anyhow!(
+                            "the node refuses a {unit} up to {unit} {}: {text}{hint}",
+                            sent.through
+                        ));
+                    }
+                    if is_its_fault {
+                        // The node would refuse it again.
+                        self.through = sent.through;
+                    }
+                    let is_too_late = Refusal::of_frame(&text).code == Code::DelayTooLong;
+                    let hint = if is_too_late {
+                        "; that is in ms, and the node's --max-defer-timeout raises it. --at reaches further"
+                    } else {
+                        ""
+                    };
+                    return Err(anyhow!("the node refuses {unit} {}: {text}{hint}", sent.through));
+                }
+                (Reply::Error(text), None) => return Err(anyhow!("the node reports {text}")),
+                (other, _) => return Err(anyhow!("the node responds to a publish with {other:?}")),
+            }
+        }
+        Ok(())
+    }
+
+    fn has_room(&self) -> bool {
+        self.in_flight < WINDOW && self.client.unsent() < UNSENT_MAX
+    }
+
+    /// Put as many lines into commands as may be in flight. If the pace is the limit, return when it allows the
+    /// next line.
+    fn send(&mut self) -> Option<Instant> {
+        while !self.chunk.is_empty() && self.has_room() {
+            let mut count = self.batch.min(WINDOW - self.in_flight);
+            if let Some(pace) = &mut self.pace {
+                let now = Instant::now();
+                count = count.min(pace.allows(now));
+                if count == 0 {
+                    return Some(pace.next);
+                }
+            }
+            let (messages, size) = self.put(count);
+            if let Some(pace) = &mut self.pace {
+                pace.spend(messages);
+            }
+            self.in_flight += messages;
+            self.sent.push_back(Sent { messages, size, through: self.chunk.remove(messages) });
+        }
+        None
+    }
+
+    /// Put at most `count` lines into one command, and return their number and their bytes.
+    fn put(&mut self, count: usize) -> (usize, usize) {
+        let headers = self.headers.headers();
+        // Each message repeats the headers.
+        let count = count.min(BATCH_SIZE / headers.as_bytes().len().max(1));
+        let bodies = self.chunk.peek(count, BATCH_SIZE);
+        let sent = (bodies.len(), bodies.clone().map(|body| body.len() + 1).sum());
+        if self.client.has_headers {
+            let published = Vec::from_iter(bodies.map(|body| Content { headers, body }.to_published()));
+            put_command(self.client.out(), &self.topic, self.defer_ms, published.iter().map(Vec::as_slice));
+        } else {
+            put_command(self.client.out(), &self.topic, self.defer_ms, bodies);
+        }
+        sent
+    }
+
+    /// After `separator`, say which line to continue from. Arguments are few enough to be given again.
+    fn how_to_go_on(&self, separator: &str) -> String {
+        if self.source.is_none() {
+            return String::new();
+        }
+        format!(
+            "{separator}line {} is the first that was not acknowledged: go on with --skip {} (lines after it that were on \
+             their way may have been stored, and would be twice)",
+            self.through + 1,
+            self.through
+        )
+    }
+}
+
+/// Append the command that publishes `bodies`.
+fn put_command<'a>(
+    out: &mut Vec<u8>,
+    topic: &TopicName,
+    defer_ms: u64,
+    bodies: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
+) {
+    match bodies.clone().next() {
+        Some(body) if defer_ms > 0 => nsq::put_deferred_publish(out, topic.as_str(), defer_ms, body),
+        Some(body) if bodies.len() == 1 => nsq::put_publish(out, topic.as_str(), body),
+        _ => nsq::put_multi_publish(out, topic.as_str(), bodies),
+    }
+}
+
+/// Spreads messages evenly over time.
+struct Pace {
+    interval: Duration,
+    /// When the next message is due.
+    next: Instant,
+}
+
+impl Pace {
+    fn new(rate: f64, now: Instant) -> Self {
+        // One message a day is slow enough for any use.
+        let interval = Duration::from_secs_f64((1.0 / rate).min(86_400.0)).max(Duration::from_nanos(1));
+        Self { interval, next: now }
+    }
+
+    /// How many messages may be sent now.
+    fn allows(&mut self, now: Instant) -> usize {
+        let Some(late) = now.checked_duration_since(self.next) else { return 0 };
+        if late > CATCH_UP {
+            self.next = now - CATCH_UP;
+        }
+        let late = late.min(CATCH_UP);
+        usize::try_from(late.as_nanos() / self.interval.as_nanos()).unwrap_or(usize::MAX - 1) + 1
+    }
+
+    fn spend(&mut self, messages: usize) {
+        self.next += self.interval.saturating_mul(u32::try_from(messages).unwrap_or(u32::MAX));
+    }
+}
+
+#[cfg(test)]
+mod tests;
