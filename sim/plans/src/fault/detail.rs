@@ -14,7 +14,7 @@
 //! | `partition` | `only=quic` |
 //! | `delay all` | any of `lost=50/1000 doubled=5/1000 damaged=5/1000 longest=1300` |
 
-use std::{fmt, time::Duration};
+use std::time::Duration;
 
 use bruit_wire::show_duration;
 
@@ -26,31 +26,35 @@ const DATAGRAM_MAX: u64 = 1472;
 pub(super) const LONE_OKS_EXCUSED: &str = "lone_oks=excused";
 pub(super) const STRANDED_EXCUSED: &str = "stranded=excused";
 
-/// How exactly a fault goes.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// How exactly a fault goes. As text it is the whole clause, with a space before it.
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub enum Detail {
     /// As the manual has it.
+    #[display("")]
     Plain,
     /// The process ends in the middle of this disk operation from now, counted from 1.
+    #[display(" with operation={_0}")]
     Operation(u64),
     /// It ends now, and each of the next ones at one of these disk operations of its recovery.
+    #[display(" with recoveries={}", Vec::from_iter(_0.iter().map(u64::to_string)).join(","))]
     Recoveries(Vec<u64>),
     /// The process is killed, and this many bits flip anywhere in its files.
+    #[display(" with bits={_0}")]
     Bits(u64),
+    #[display(" with {}={_1}", ACCESSES.iter().find(|it| it.1 == *_0).map_or("", |it| it.0))]
     Failing(Access, Rate),
     /// This many bytes still fit on the disk.
+    #[display(" with room={_0}")]
     Room(u64),
     /// Reads and writes take up to this long, and the fault's `by` is the longest that a sync takes.
+    #[display(" with transfers={}", show_duration(*_0))]
     Transfers(Duration),
     /// Gossip and TCP still pass.
+    #[display(" with only=quic")]
     QuicOnly,
     /// What happens to a thousand datagrams, and the length above which all are lost.
-    Datagrams {
-        lost: u64,
-        doubled: u64,
-        damaged: u64,
-        longest: u64,
-    },
+    #[display(" with lost={lost}/1000 doubled={doubled}/1000 damaged={damaged}/1000 longest={longest}")]
+    Datagrams { lost: u64, doubled: u64, damaged: u64, longest: u64 },
 }
 
 /// What a disk is asked to do.
@@ -62,11 +66,14 @@ pub enum Access {
 }
 
 /// How often it fails.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
 pub enum Rate {
     /// The next time, whenever that is.
+    #[display("once")]
     Once,
+    #[display("always")]
     Always,
+    #[display("{_0}/1000")]
     PerMille(u64),
 }
 
@@ -123,41 +130,6 @@ fn datagrams(text: &str) -> Option<Detail> {
         }
     }
     Some(Detail::Datagrams { lost, doubled, damaged, longest })
-}
-
-/// The whole clause, with a space before it.
-impl fmt::Display for Detail {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Plain => Ok(()),
-            Self::Operation(operation) => write!(f, " with operation={operation}"),
-            Self::Recoveries(operations) => {
-                write!(
-                    f,
-                    " with recoveries={}",
-                    Vec::from_iter(operations.iter().map(u64::to_string)).join(",")
-                )
-            }
-            Self::Bits(bits) => write!(f, " with bits={bits}"),
-            Self::Failing(access, rate) => {
-                let name = ACCESSES.iter().find(|(_, it)| it == access).map_or("", |(name, _)| name);
-                match rate {
-                    Rate::Once => write!(f, " with {name}=once"),
-                    Rate::Always => write!(f, " with {name}=always"),
-                    Rate::PerMille(times) => write!(f, " with {name}={times}/1000"),
-                }
-            }
-            Self::Room(bytes) => write!(f, " with room={bytes}"),
-            Self::Transfers(longest) => write!(f, " with transfers={}", show_duration(*longest)),
-            Self::QuicOnly => f.write_str(" with only=quic"),
-            Self::Datagrams { lost, doubled, damaged, longest } => {
-                write!(
-                    f,
-                    " with lost={lost}/1000 doubled={doubled}/1000 damaged={damaged}/1000 longest={longest}"
-                )
-            }
-        }
-    }
 }
 
 #[cfg(test)]
