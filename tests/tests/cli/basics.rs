@@ -222,16 +222,18 @@ fn tail_says_how_to_remove_a_mistyped_channel_unless_it_is_ephemeral() {
     let named = node.http_address().to_string();
     node.http().post_ok("/topic/create?topic=calls", "");
     node.http().post_ok("/channel/create?topic=calls&channel=billing", "");
-    let tail = |channel: &str| {
-        let running = bruit_started(&["tail", &format!("calls/{channel}"), "-n", "1", "--node", &named], b"");
-        node.wait_for("calls", channel, "client_count", 1);
-        node.client().publish("calls", "one");
+    let tail = |topic: &str, channel: &str| {
+        let running =
+            bruit_started(&["tail", &format!("{topic}/{channel}"), "-n", "1", "--node", &named], b"");
+        node.wait_for(topic, channel, "client_count", 1);
+        node.client().publish(topic, "one");
         running.end().stderr
     };
-    let said = tail("bilng");
+    let said = tail("calls", "bilng");
     assert!(said.contains("calls/bilng; did you mean billing?"), "{said}");
     assert!(said.ends_with("bruit channel delete calls/bilng\n"), "{said}");
-    assert_eq!(tail("bilng#ephemeral"), "");
+    assert_eq!(tail("calls", "bilng#ephemeral"), "");
+    assert!(tail("cals", "billing").ends_with("bruit topic delete cals\n"));
 }
 
 #[test]

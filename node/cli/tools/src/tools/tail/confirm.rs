@@ -23,18 +23,15 @@ pub(super) async fn ask(http: &Http, args: &TailArgs, channel: &ChannelName) -> 
             Ok(Some(document)) => {
                 let queues = Queues::read(&document)?;
                 if !queues.knows_channel(topic.as_str(), channel.as_str()) {
-                    announce_creation(
-                        topic,
-                        channel,
-                        &queues.similar_channels(topic.as_str(), channel.as_str()),
-                    );
+                    let similar = queues.similar_channels(topic.as_str(), channel.as_str());
+                    announce_creation(topic, channel, &similar, &format!("channel delete {topic}/{channel}"));
                 }
                 stakes.extend(stakes_of(queues, topic, channel));
             }
             // It may be a typing error, and it may be a topic that this command creates.
             Ok(None) => {
                 drop(queues::known::<()>(http, &QueueName::new(topic, None), None).await);
-                announce_creation(topic, channel, "");
+                announce_creation(topic, channel, "", &format!("topic delete {topic}"));
             }
             // An nsqd cannot answer this, and is consumed from without a question.
             Err(_) => {}
@@ -49,12 +46,10 @@ pub(super) async fn ask(http: &Http, args: &TailArgs, channel: &ChannelName) -> 
 }
 
 /// A mistyped channel would collect every message from now on.
-fn announce_creation(topic: &TopicName, channel: &ChannelName, similar: &str) {
+fn announce_creation(topic: &TopicName, channel: &ChannelName, similar: &str, removal: &str) {
     if !topic.is_ephemeral() && !channel.is_ephemeral() {
         remark!("bruit: creating the channel {topic}/{channel}{similar}");
-        remark!(
-            "bruit: it stays, and collects messages. To remove it: bruit channel delete {topic}/{channel}"
-        );
+        remark!("bruit: it stays, and collects messages. To remove it: bruit {removal}");
     }
 }
 
