@@ -61,6 +61,23 @@ fn a_rate_holds_for_all_nodes_together_and_retries_count() {
 }
 
 #[test]
+fn a_limit_in_one_nodes_settings_holds_whichever_node_coordinates() {
+    let mut mesh = Mesh::start(2);
+    mesh.push(Options::new().arg("--policy=t/*: concurrency=1").join(&mesh[0]).start());
+    mesh.wait_until_whole();
+    // The name of a channel chooses its coordinator.
+    let channels = Vec::from_iter((0..8).map(|number| format!("c{number}")));
+    let mut consumers = Vec::from_iter(channels.iter().map(|channel| mesh[2].consumer("t", channel, 10)));
+    mesh[2].client().publish_all("t", &["one", "two"]);
+    for consumer in &mut consumers {
+        let first = consumer.message();
+        consumer.expect_silence();
+        consumer.finish(&first.id);
+        consumer.finish_messages(1);
+    }
+}
+
+#[test]
 fn a_pull_under_a_rate_gets_what_all_nodes_have_saved_up() {
     let mesh = throttled(Mesh::start(3), "rate=10/s");
     wait::until("a batch is full", || {

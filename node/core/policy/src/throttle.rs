@@ -31,6 +31,22 @@ impl Rate {
     }
 }
 
+impl Throttle {
+    /// The rate's count and time, and the concurrency, with 0 for what is not set.
+    pub fn to_numbers(self) -> [u64; 3] {
+        let rate = self.rate.unwrap_or(Rate { count: 0, per_ms: 0 });
+        [rate.count, rate.per_ms, self.concurrency.unwrap_or(0)]
+    }
+
+    /// The reverse of [`Self::to_numbers`]. A limit that no policy could set counts as not set.
+    pub fn from_numbers([count, per_ms, concurrency]: [u64; 3]) -> Option<Self> {
+        let is_count = |count: &u64| (1..=COUNT_MAX).contains(count);
+        let rate = (is_count(&count) && (1..=PER_MAX).contains(&per_ms)).then_some(Rate { count, per_ms });
+        let concurrency = Some(concurrency).filter(is_count);
+        (rate.is_some() || concurrency.is_some()).then_some(Self { rate, concurrency })
+    }
+}
+
 impl Policies {
     pub fn throttle(&self, topic: &str, channel: &str) -> Option<Throttle> {
         let (mut rate, mut concurrency) = (None, None);

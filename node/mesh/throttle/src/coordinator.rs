@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use bruit_broker::{Broker, millis};
+use bruit_broker::{Broker, Throttle, millis};
 use bruit_cluster::{
     MeshHandle,
     framed::{Framed, frame_of},
@@ -50,9 +50,16 @@ pub(crate) struct Coordinator {
 }
 
 enum Event {
-    Join { participant: ParticipantId, owner: NodeId, demand: Demand, grants: mpsc::Sender<Grant> },
+    Join { participant: ParticipantId, owner: NodeId, demand: Demand, link: Link },
     Demand(ParticipantId, Demand),
     Leave(ParticipantId),
+}
+
+/// A keeper, as its ledger knows it.
+struct Link {
+    grants: mpsc::Sender<Grant>,
+    /// The limits at its node. 0.6.0 does not say.
+    throttle: Option<Throttle>,
 }
 
 /// The nodes that can be coordinators.
@@ -198,11 +205,13 @@ impl Coordinator {
             return self.forward(link, &hello, coordinator).await;
         }
         let Hello { topic, channel, owner, .. } = hello;
+        let throttle = hello.throttle.and_then(Throttle::from_numbers);
         let demand = timeout(SILENCE, link.input.message()).await??;
         let (participant, (grants, mut granted)) =
             (self.next_participant.fetch_add(1, Relaxed), mpsc::channel(QUEUED_MAX));
-        let ledger = self.ledger((topic, channel));
-        ledger.send(Event::Join { participant, owner, demand, grants }).await.map_err(io::Error::other)?;
+        let ledger = self.ledger((topic, channel), throttle);
+        let join = Event::Join { participant, owner, demand, link: Link { grants, throttle } };
+        ledger.send(join).await.map_err(io::Error::other)?;
 
         let talking = async {
             let mut heard = Instant::now();
@@ -243,12 +252,12 @@ impl Coordinator {
         }
     }
 
-    fn ledger(self: &Arc<Self>, queue: Queue) -> mpsc::Sender<Event> {
+    fn ledger(self: &Arc<Self>, queue: Queue, offered: Option<Throttle>) -> mpsc::Sender<Event> {
         let mut ledgers = self.ledgers.lock();
         let ledger = ledgers.entry(queue.clone()).or_insert_with(|| {
             let (coordinator, (ledger, mut events)) = (Arc::clone(self), mpsc::channel(QUEUED_MAX));
             self.spawn(async move {
-                coordinator.keep_ledger(&queue, &mut events).await;
+                coordinator.keep_ledger(&queue, offered, &mut events).await;
                 // A keeper that has just found this ledger loses its link, and tries again.
                 coordinator.ledgers.lock().remove(&queue);
             });
@@ -258,11 +267,18 @@ impl Coordinator {
     }
 
     /// Return once the ledger has nothing to remember, or another node or another policy takes its place. That closes the links.
-    async fn keep_ledger(&self, queue: &Queue, events: &mut mpsc::Receiver<Event>) {
+    ///
+    /// Where this node knows no limits for the channel, those that the oldest keeper has `offered` apply.
+    async fn keep_ledger(
+        &self,
+        queue: &Queue,
+        mut offered: Option<Throttle>,
+        events: &mut mpsc::Receiver<Event>,
+    ) {
         let throttle = || self.broker.policies().throttle(queue.0.as_str(), queue.1.as_str());
         let mut handover = self.handover_began();
         let opens = handover.map_or(0, |began| began + HANDOVER);
-        let Some(mut ledger) = throttle().map(|it| Ledger::new(it, self.now(), opens)) else {
+        let Some(mut ledger) = throttle().or(offered).map(|it| Ledger::new(it, self.now(), opens)) else {
             return;
         };
         if ledger.throttle().concurrency.is_some() && self.awaits_owner(queue) {
@@ -283,8 +299,8 @@ impl Coordinator {
             handover = handover.filter(|began| self.await_handover(&mut ledger, *began, now));
             for event in first.into_iter().chain(std::iter::from_fn(|| events.try_recv().ok())) {
                 match event {
-                    Event::Join { participant, owner, demand, grants } => {
-                        links.insert(participant, grants);
+                    Event::Join { participant, owner, demand, link } => {
+                        links.insert(participant, link);
                         ledger.join(now, participant, owner, demand);
                     }
                     Event::Demand(participant, demand) => ledger.hear(now, participant, demand),
@@ -295,13 +311,17 @@ impl Coordinator {
                 }
             }
 
+            if !links.is_empty() {
+                offered = links.values().find_map(|link| link.throttle);
+            }
+
             // Choosing takes a hash for each member.
             let (shown, me) = (Some(self.mesh.views_shown()), self.mesh.node_id());
             if std::mem::replace(&mut checked, shown) != shown {
                 chosen = self.of(queue);
             }
             let is_in_charge = chosen.is_some_and(|chosen| chosen == me || self.substitute(queue) == me);
-            if !is_in_charge || throttle() != Some(ledger.throttle()) {
+            if !is_in_charge || throttle().or(offered) != Some(ledger.throttle()) {
                 return;
             }
             if ledger.is_unsure(now) && self.awaits_owner(queue) {
@@ -314,7 +334,7 @@ impl Coordinator {
                 }
             }
             for (participant, grant) in ledger.step(now) {
-                if links.get(&participant).is_some_and(|link| link.try_send(grant).is_err()) {
+                if links.get(&participant).is_some_and(|link| link.grants.try_send(grant).is_err()) {
                     links.remove(&participant);
                 }
             }

@@ -126,7 +126,8 @@ impl Keeper {
             Route::Substitute => (self.coordinator.substitute(queue), None),
         };
         let owner = self.channel.topic_key().owner().map_or(mesh.node_id(), NodeId::new);
-        let hello = Hello { topic: queue.0.clone(), channel: queue.1.clone(), owner, forward_to };
+        let throttle = Some(need.throttle.to_numbers());
+        let hello = Hello { topic: queue.0.clone(), channel: queue.1.clone(), owner, forward_to, throttle };
         let (mut shown, changed_at) = (None, self.coordinator.changed_at());
         let mut link = self.coordinator.open(next).await?;
 

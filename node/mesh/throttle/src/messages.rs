@@ -24,6 +24,9 @@ pub(crate) struct Hello {
     /// The coordinator, if the receiver is only to pass the frames on. 0.4.0 closes such a link.
     #[serde(deserialize_with = "appended")]
     pub(crate) forward_to: Option<NodeId>,
+    /// The limits at the keeper's node, as numbers. They apply if the coordinator has none: they may come from that node's settings.
+    #[serde(deserialize_with = "appended")]
+    pub(crate) throttle: Option<[u64; 3]>,
 }
 
 /// Tokens are counted since the link was opened, so that a demand and a grant that cross do no harm.
