@@ -220,9 +220,13 @@ fn a_topic_can_give_up_its_home_and_get_one_again() {
     said(other, &["policy", "set", "t", "home=one"]);
     other.client().publish("t", "new");
     let mut consumer = other.consumer("t", "c", 5);
-    let old = [(); 2].map(|()| consumer.message());
-    assert_eq!(texts(&old), ["old"; 2]);
-    old.iter().for_each(|message| consumer.finish(&message.id));
+    // If the first home had not yet found the other node empty, its message waits until the other node's is finished.
+    let first = consumer.message();
+    consumer.finish(&first.id);
+    let second = consumer.message();
+    consumer.expect_silence();
+    consumer.finish(&second.id);
+    assert_eq!(texts(&[first, second]), ["old"; 2]);
     consumer.collect(["new"]);
 }
 
