@@ -1,5 +1,7 @@
 //! A stall or a restart costs only its own time, and a node that stays frozen is still taken over.
 
+use tokio::time::Instant;
+
 use crate::{
     doubts::{story, story_on},
     overload::{number, report_of},
@@ -64,5 +66,18 @@ fn a_far_node_applies_the_policies_that_it_has_missed_to_its_first_publish() {
         user.at(15).await.ask("n2", dedupe, "").await;
         user.at(19).await.once_up("n1").await.ask("n1", "POST /mpub?topic=t", "same\nsame").await;
         assert_eq!(user.at(30).await.waiting("n1").await, 1);
+    });
+}
+
+#[test]
+fn the_first_publish_to_a_far_home_does_not_wait_for_a_trunk() {
+    let mesh = "nodes = 2\nround_trips.n2.all = '200ms'\nsettings = { copies = 1, n2.hold_copies = false }";
+    story_on(mesh, "far-home", &[], async |user| {
+        user.ask("n1", "POST /policies/set?pattern=t&key=home&value=one", "").await;
+        user.at(5).await.ask("n1", "POST /pub?topic=t", "first").await;
+        user.at(20).await;
+        let began = Instant::now();
+        user.ask("n2", "POST /pub?topic=t", "second").await;
+        assert!((200..5 * 200).contains(&began.elapsed().as_millis()), "{:?}", began.elapsed());
     });
 }

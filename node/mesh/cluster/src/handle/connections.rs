@@ -33,7 +33,7 @@ impl MeshHandle {
     #[bruit_env::compiled_once]
     pub async fn open_bulk(&self, peer: &Peer, purpose: Purpose) -> io::Result<BulkStream> {
         // Boxed, or every link would keep the memory of a handshake.
-        Box::pin(routing::open(&self.trunks, peer, purpose)).await
+        Box::pin(routing::open(&self.trunks, &self.core.distances, peer, purpose)).await
     }
 
     /// The same for a stream that is too short to be worth a trunk.

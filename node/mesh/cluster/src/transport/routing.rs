@@ -3,6 +3,7 @@
 //! | stream | begins on |
 //! |---|---|
 //! | copies and forwarded publishes | a trunk: a publisher waits for them, and TCP reports a killed peer at once |
+//! | forwarded publishes to a far peer | QUIC, and moves at once: a publisher would wait six round trips for a trunk |
 //! | to a peer to which those go anyway | their trunk |
 //! | to a peer of an earlier release, or one that has many streams already | a trunk |
 //! | any other, and all where no trunk can be had | QUIC, and [moves](super::moves) once its connection carries much |
@@ -21,6 +22,7 @@ use tokio::time::Instant;
 use super::{
     bulk::BulkStream,
     moves::Continuation,
+    patience::Distances,
     trunk::{self, Trunks},
 };
 
@@ -30,11 +32,18 @@ const OVER_QUIC_MAX: usize = 256;
 const RETRY: Duration = Duration::from_secs(5);
 
 /// See [`MeshHandle::open_bulk`](crate::MeshHandle::open_bulk).
-pub(crate) async fn open(trunks: &Arc<Trunks>, peer: &Peer, purpose: Purpose) -> io::Result<BulkStream> {
+pub(crate) async fn open(
+    trunks: &Arc<Trunks>,
+    distances: &Distances,
+    peer: &Peer,
+    purpose: Purpose,
+) -> io::Result<BulkStream> {
     let pool = trunks.pool()?;
-    let takes_trunk = trunk::is_for_publishers(purpose) || trunks.serves_publishers(peer) || {
+    let takes_trunk = purpose == Purpose::Copy || trunks.serves_publishers(peer) || {
+        // The handshake measures the distance.
         let connection = pool.connect(peer).await?;
-        connection.version < MOVES || connection.bulk_streams.count() >= OVER_QUIC_MAX
+        let is_near_home = purpose == Purpose::Home && distances.to(peer.id).is_zero();
+        is_near_home || connection.version < MOVES || connection.bulk_streams.count() >= OVER_QUIC_MAX
     };
     if takes_trunk && let Some((stream, version)) = trunk::open(trunks, peer, purpose).await? {
         return Ok(BulkStream::of_trunk(stream, version));
@@ -48,6 +57,9 @@ pub(crate) async fn open(trunks: &Arc<Trunks>, peer: &Peer, purpose: Purpose) ->
         continuation: Arc::downgrade(&continuation),
         due: Mutex::new((stream.connection.version >= MOVES).then(Instant::now)),
     });
+    if purpose == Purpose::Home && !takes_trunk {
+        mover.begin(Instant::now());
+    }
     Ok(BulkStream::of_quic(stream, continuation, Some(Box::new(move |now| mover.begin(now)))))
 }
 
