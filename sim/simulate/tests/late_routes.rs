@@ -84,3 +84,16 @@ fn a_route_that_comes_in_time_takes_nothing_from_before_although_a_member_is_dow
         assert_eq!(user.at(70).await.bodies("t").await, ["after"]);
     });
 }
+
+#[test]
+fn a_route_that_both_sides_add_is_made_up_for_after_a_restart_and_with_a_fast_clock() {
+    for clock in ["1s clock n1 by 1ms", "1s clock n1 by 1h"] {
+        story("both-add", 3, &["10s partition n1 for 40s", "35s kill n1 for 2s", clock], async |user| {
+            user.at(15).await.add_route().await;
+            user.at(20).await.send("missed").await;
+            user.at(25).await.post("n1", "/routes/add?source=source&target=t").await;
+            user.at(30).await.send("routed").await;
+            assert_eq!(user.at(80).await.bodies("t").await, ["missed", "routed"]);
+        });
+    }
+}

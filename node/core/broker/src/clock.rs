@@ -227,6 +227,14 @@ impl Clock {
         lowest.and_then(|stamp| u64::try_from(stamp).ok()).unwrap_or_default()
     }
 
+    /// The highest stamp that a message can have got here at a time of the mesh. Ask only once peers could tell their time.
+    #[doc(hidden)]
+    pub fn highest_stamp_at(&self, time: MeshMs) -> WallMs {
+        let (_, ahead, steps) = self.steps();
+        let set_back = steps.iter().filter_map(|step| u64::try_from(step.ahead - ahead).ok()).max();
+        time.as_wall_assuming_no_skew().plus(self.greatest_lead() + set_back.unwrap_or(0))
+    }
+
     /// The lowest due time of messages that have become due in the last `age` ms, given their
     /// [lowest stamp](Self::stamp_before). Timers do not follow the wall clock, so a message whose timer is from before the
     /// clock was set forward seems old at the moment that it comes.

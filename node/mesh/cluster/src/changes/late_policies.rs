@@ -99,17 +99,17 @@ impl Changes {
         let first_missed = history.first_beyond(&known).map(MeshMs);
 
         // If the value stays, both sides of a partition may have set it. This node was then late until its own side did.
-        let (before, followed_by) = if before == after {
+        let (before, followed_by, followed_by_stamp) = if before == after {
             let theirs = first_missed?;
             if let Some(ours) = list.last_of(pattern, key) {
-                (ours.before.clone(), Some(ours.heard_ms))
+                (ours.before.clone(), Some(ours.heard_ms), None)
             } else {
                 // Our change is forgotten, as after a restart, and only its stamp is left.
                 let ours = known.last().map(MeshMs).filter(|ours| theirs < *ours)?;
-                (None, Some(ours.as_wall_assuming_no_skew()))
+                (None, None, Some(ours))
             }
         } else {
-            (before, None)
+            (before, None, None)
         };
 
         let stamp = first_missed.or_else(|| next.mesh.policy_changed_ms(pattern, key).map(MeshMs));
@@ -125,6 +125,7 @@ impl Changes {
             owed_from: is_owed.then_some(made),
             is_dated: !is_owed,
             followed_by_ms: followed_by.map(|time| time.plus(CLOCKS_APART_MS)),
+            followed_by_stamp,
             followed_at: None,
             heard_at: next.now.elapsed,
         })

@@ -4,7 +4,11 @@ use std::collections::BTreeMap;
 
 use bruit_broker::{Policies, Policy, WallMs, is_route, is_source};
 
-use super::{Changes, policy_changes::policies_before};
+use super::{
+    Changes,
+    policy_changes::{no_later_than, policies_before},
+};
+use crate::membership::lateness::CLOCKS_APART_MS;
 
 /// Routes that this node has followed too late.
 pub struct LateRoutes {
@@ -56,7 +60,8 @@ pub(crate) fn due(changes: &Changes, configured: &[Policy]) -> Option<LateRoutes
     let routes_before = |first: usize| policies_before(&view, &all[first..], configured, is_route);
     let mut periods: Vec<(i64, Policies)> = Vec::new();
     for (index, change) in all[..due].iter().enumerate() {
-        let followed_at = change.followed_at?;
+        let by_stamp = change.followed_by_stamp.map(|it| changes.core.broker.clock().highest_stamp_at(it));
+        let followed_at = no_later_than(change.followed_at?, by_stamp.map(|it| it.plus(CLOCKS_APART_MS)));
         let is_full = periods.len() == PERIODS_MAX;
         match periods.last_mut() {
             Some((until, _)) if is_full || followed_at <= *until => *until = followed_at.max(*until),

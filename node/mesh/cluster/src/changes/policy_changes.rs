@@ -56,6 +56,9 @@ pub(crate) struct PolicyChange {
     pub(crate) is_dated: bool,
     /// If this node had the value before it heard how old that is: since when at the latest.
     pub(crate) followed_by_ms: Option<WallMs>,
+    /// The same if only the stamp of this side's change is left. It becomes wall time after [`GRACE`], in which the clocks are compared.
+    #[serde(default)]
+    pub(crate) followed_by_stamp: Option<MeshMs>,
     /// No publish with a later timestamp has gone by the value before. `None` until the broker follows.
     pub(crate) followed_at: Option<i64>,
     /// The cluster's uptime then. That begins later than node time, so the two cannot be compared.
@@ -95,7 +98,9 @@ impl PolicyChanges {
 
     /// Add changes that were heard together.
     pub(crate) fn add(&mut self, mut changes: Vec<PolicyChange>, heard_ms: WallMs) {
-        for change in changes.iter().filter(|it| it.followed_by_ms.is_none()) {
+        for change in
+            changes.iter().filter(|it| it.followed_by_ms.is_none() && it.followed_by_stamp.is_none())
+        {
             if self.past.len() == PAST_MAX {
                 self.past.pop_front();
             }
@@ -116,8 +121,7 @@ impl PolicyChanges {
         let heard = &mut self.changes[..count.saturating_sub(self.done)];
         let first = heard.partition_point(|change| change.followed_at.is_some());
         for change in &mut heard[first..] {
-            let bound = change.followed_by_ms.and_then(|ms| i64::try_from(ms.0).ok()?.checked_mul(1_000_000));
-            change.followed_at = Some(bound.map_or(timestamp, |it| it.min(timestamp)));
+            change.followed_at = Some(no_later_than(timestamp, change.followed_by_ms));
         }
         first < heard.len()
     }
@@ -170,6 +174,7 @@ impl PolicyChanges {
             owed_from: Some(made),
             is_dated: true,
             followed_by_ms: Some(next.heard_ms.plus(CLOCKS_APART_MS)),
+            followed_by_stamp: None,
             followed_at: None,
             heard_at: now,
         });
@@ -179,8 +184,9 @@ impl PolicyChanges {
     /// The changes that can be made up for now, and the [count](Self::count) up to them.
     pub(crate) fn due(&self, now: Duration) -> (&[PolicyChange], usize) {
         debug_assert!(self.changes.first().is_none_or(|first| first.owed_from.is_some()));
+        let is_complete = |it: &PolicyChange| it.is_dated && it.followed_by_stamp.is_none();
         let is_due =
-            |it: &&PolicyChange| it.followed_at.is_some() && (it.is_dated || now >= it.heard_at + GRACE);
+            |it: &&PolicyChange| it.followed_at.is_some() && (is_complete(it) || now >= it.heard_at + GRACE);
         let due = self.changes.iter().take_while(is_due).count();
         (&self.changes[..due], self.done + due)
     }
@@ -195,6 +201,12 @@ impl PolicyChanges {
     pub(crate) fn owed_from_ms(&self) -> Option<WallMs> {
         self.changes.iter().filter_map(|change| Some(change.owed_from?.wall)).min()
     }
+}
+
+/// The earlier of a timestamp in ns and a bound.
+pub(crate) fn no_later_than(timestamp: i64, bound: Option<WallMs>) -> i64 {
+    let bound = bound.and_then(|ms| i64::try_from(ms.0).ok()?.checked_mul(1_000_000));
+    bound.map_or(timestamp, |it| it.min(timestamp))
 }
 
 /// The policies with the wanted keys, as they would be without these changes.
@@ -228,6 +240,7 @@ mod tests {
             owed_from: owed_from_ms.map(|ms| Moment { node: Default::default(), wall: WallMs(ms) }),
             is_dated: owed_from_ms.is_none(),
             followed_by_ms: None,
+            followed_by_stamp: None,
             followed_at: None,
             heard_at: Duration::ZERO,
         }
