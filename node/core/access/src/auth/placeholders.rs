@@ -18,6 +18,8 @@ const NOTHING: &str = "(?:$.)";
 const STRANGER: &str = "q0zq";
 /// What follows a name that nothing else ends.
 const END: &str = "(?:$|[._#])";
+/// What stands between two [`neighbours`].
+const BETWEEN: &str = ")|(?:";
 
 /// A placeholder's name, and what it stands for.
 pub(super) type Binding<'a> = (&'a str, &'a str);
@@ -45,15 +47,16 @@ pub(super) fn without_names(pattern: &str) -> String {
     put_all(pattern, NOTHING)
 }
 
-/// The pattern with a beginning and an end for the placeholder `name`, as far as it lacks them.
-pub(super) fn delimited(pattern: &str, name: &str) -> String {
+/// The pattern with a beginning and an end for the placeholder `name`, as far as it lacks them. `None` if it would then match nothing.
+pub(super) fn delimited(pattern: &str, name: &str) -> Option<String> {
     let is_loose = |pattern: &String| {
         let with = |value| put_all(&put(pattern, name, value), "x");
         ["z", "qq"].into_iter().any(|other| overlap(&with("q"), &with(other), &with(NOTHING)))
     };
     let between = |before, after| put(pattern, name, &format!("{before}{{{name}}}{after}"));
     let least = [between("", ""), between("", END), between("^", "")].into_iter().find(|it| !is_loose(it));
-    least.unwrap_or_else(|| between("^", END))
+    let can_match = |pattern: &String| overlap(&put_all(pattern, "x"), "", NOTHING);
+    Some(least.unwrap_or_else(|| between("^", END))).filter(can_match)
 }
 
 /// Those `others` of an entry's patterns that are meant for other queues than `pattern`, as one expression.
@@ -89,14 +92,22 @@ pub(super) fn contains_rival(pattern: &str, binding: Binding<'_>, bindings: &[Bi
 fn part_overlaps(pattern: &str, rivals: &str, (name, value): Binding<'_>, bindings: &[Binding<'_>]) -> bool {
     let own = fill(pattern, bindings, regex::escape);
     let shared = fill(&put(&format!("(?:{pattern})|{rivals}"), name, NOTHING), bindings, regex::escape);
-    let with = |part| put(rivals, name, &regex::escape(part));
+    let with = |text, part| fill(&put(text, name, &regex::escape(part)), bindings, regex::escape);
+    let open = Vec::from_iter(rivals.split(BETWEEN).map(|one| open_behind(one, name))).join(BETWEEN);
 
     value.match_indices(['.', '_', '-']).any(|(at, _)| {
         let (head, tail) = (&value[..at], &value[at + 1..]);
-        // The rest of the name may become the beginning of the next placeholder.
-        let rivals = [(head, put_all(&with(head), NAME)), (tail, fill(&with(tail), bindings, regex::escape))];
+        let rivals = [(head, with(&open, head)), (tail, with(rivals, tail))];
         rivals.iter().any(|(part, rival)| !part.is_empty() && overlap(&own, rival, &shared))
     })
+}
+
+/// The pattern with any name for the placeholders behind `name`, since the rest of a long name may become the beginning of those.
+fn open_behind(pattern: &str, name: &str) -> String {
+    let placeholder = format!("{{{name}}}");
+    let Some((before, behind)) = pattern.split_once(&placeholder) else { return pattern.to_owned() };
+    let behind = Vec::from_iter(behind.split(&placeholder).map(|part| put_all(part, NAME)));
+    format!("{before}{placeholder}{}", behind.join(&placeholder))
 }
 
 #[cfg(test)]
@@ -106,11 +117,12 @@ mod tests {
     #[test]
     fn only_a_loose_placeholder_is_delimited() {
         for tight in [r"^{n}[._]", r"^{n}$", r"^{n}(\..*)?$", r"^(news|{n}\..*)$", r"\.{n}$", r"^{m}\.{n}$"] {
-            assert_eq!(delimited(tight, "n"), tight);
+            assert_eq!(delimited(tight, "n").unwrap(), tight);
         }
-        assert_eq!(delimited("^{n}.*", "n"), format!("^{{n}}{END}.*"));
-        assert_eq!(delimited("{n}$", "n"), "^{n}$");
-        assert_eq!(delimited("{n}", "n"), format!("^{{n}}{END}"));
+        assert_eq!(delimited("^{n}.*", "n").unwrap(), format!("^{{n}}{END}.*"));
+        assert_eq!(delimited("{n}$", "n").unwrap(), "^{n}$");
+        assert_eq!(delimited("{n}", "n").unwrap(), format!("^{{n}}{END}"));
+        assert_eq!([r"\.{n}\.", r"^.*\.{n}\..*$"].map(|it| delimited(it, "n")), [None, None]);
     }
 
     #[test]
@@ -123,9 +135,12 @@ mod tests {
             (r"^{n}\.", r"^shared\.{n}$", "shop", false),
             (r"^shared\.{n}$", r"^{n}\.", "shop", false),
             (r"^{n}\.", r"\.{n}$", "shop-eu", false),
+            (r"^replies\.{m}\.{n}$", r"^{m}\.", "my-api", false),
             (r"^{n}\.", r"^(shop\.news|{n}-x)$", "shop", false),
         ] {
-            let meets = |others: String| meets_neighbour(pattern, &others, ("n", value), &[("n", value)]);
+            let meets = |others: String| {
+                meets_neighbour(pattern, &others, ("n", value), &[("n", value), ("m", "web")])
+            };
             let neighbours = neighbours(pattern, [pattern, other].into_iter());
             assert_eq!(neighbours.is_some_and(meets), expected, "{pattern} {other} {value}");
         }
@@ -145,6 +160,8 @@ mod tests {
             (r"^{n}-{m}$", "shop-eu", true),
             (r"^{m}-{n}$", "shop-eu", false),
             (r"^{n}\.{m}$", "shop-eu", false),
+            (r"^{m}\.{n}\.", "my-api", false),
+            (r"^{m}[._]{n}[._]", "my_api", true),
         ] {
             let bindings = [("n", value), ("m", "web")];
             assert_eq!(contains_rival(pattern, bindings[0], &bindings), expected, "{pattern} {value}");

@@ -136,20 +136,23 @@ impl Allowed {
         self.topic.text().into_iter().flat_map(placeholders).map(str::to_owned).collect()
     }
 
-    /// Delimit its loose placeholders. Return each pattern that has changed, before and after.
-    fn delimit(&mut self) -> Vec<(String, String)> {
+    /// Delimit its loose placeholders. Return each loose pattern, and what has become of it if anything has.
+    fn delimit(&mut self) -> Vec<(String, Option<String>)> {
         let topic_names = self.topic_names();
         let channels = self.channels.iter_mut().flatten().map(|it| (it, &topic_names[..]));
         let mut changes = Vec::new();
         for (template, exempt) in [(&mut self.topic, &[][..])].into_iter().chain(channels) {
             let Template::WithPlaceholders(text) = template else { continue };
-            let names = placeholders(text).filter(|name| !exempt.iter().any(|it| it == name));
-            let tight = names.fold(text.clone(), |text, name| delimited(&text, name));
-            if tight != *text {
-                changes.push((std::mem::replace(text, tight.clone()), tight));
+            let mut names = placeholders(text).filter(|name| !exempt.iter().any(|it| it == name));
+            let tight = names.try_fold(text.clone(), |text, name| delimited(&text, name));
+            drop(names);
+            match tight {
+                Some(tight) if tight == *text => {}
+                Some(tight) => changes.push((std::mem::replace(text, tight.clone()), Some(tight))),
+                None => changes.push((text.clone(), None)),
             }
         }
-        self.was_loose = !changes.is_empty();
+        self.was_loose = changes.iter().any(|(_, tight)| tight.is_some());
         changes
     }
 
@@ -264,7 +267,12 @@ impl SubjectEntry {
         sample.identity = format!("{subject} {}", rights.identity).trim_end().to_owned();
 
         let changes = rights.authorizations.iter_mut().flat_map(Allowed::delimit);
-        let warning = |(loose, tight)| format!("'{loose}' counts as '{tight}' for {subject}. {LOOSE}");
+        let warning = |(loose, tight)| match tight {
+            Some(tight) => format!("'{loose}' counts as '{tight}' for {subject}. {LOOSE}"),
+            None => format!(
+                "'{loose}' can give one queue to two names of {subject}: begin it with ^ and fixed text"
+            ),
+        };
         let warnings = changes.map(warning).collect();
 
         let topics =
