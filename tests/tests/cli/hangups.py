@@ -1,6 +1,9 @@
 """SIGHUP reloads the commands that run as a service, and ends those that belong to a terminal."""
 
+import os
+import pty
 import signal
+import subprocess
 import unittest
 
 from harness import BRUIT, TIMEOUT, Case, Process, request, until
@@ -60,6 +63,21 @@ class Hangups(Case):
         node.post("/pub?topic=t", "after")
         until("the message is passed on", lambda: posted and "copy" in admin.get("/api/topics")["topics"])
         self.assertEqual([process.stop() for process in [*tools, admin, lookupd, node]], [0] * 6)
+
+    def test_a_service_ends_with_its_terminal(self) -> None:
+        node = self.node()
+        tool = ["to-http", "--topic=t", f"--nsqd-tcp-address={node.tcp}", f"--post=http://{node.address()}/pub?topic=copy"]
+        for command, sign in [(tool, "'client_count': 1"), (["sidecar", f"--node={node.address()}", *PORTS], "")]:
+            ours, terminal = pty.openpty()
+            process = subprocess.Popen(["setsid", "--ctty", BRUIT, *command], stdin=terminal, stdout=terminal, stderr=terminal)
+            self.addCleanup(process.kill)
+            os.close(terminal)
+            shown = b""
+            while not sign and b"listening" not in shown:
+                shown += os.read(ours, 4096)
+            until("it runs", lambda sign=sign: sign in str(node.get("/stats?format=json")))
+            os.close(ours)
+            self.assertEqual(process.wait(TIMEOUT), -signal.SIGHUP)
 
     def test_new_connections_use_new_tls_files_unless_those_are_unusable(self) -> None:
         self.certify("node")

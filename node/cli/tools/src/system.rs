@@ -2,6 +2,7 @@
 
 use std::{
     hash::{BuildHasher, RandomState},
+    io::{self, IsTerminal},
     time::UNIX_EPOCH,
 };
 
@@ -45,6 +46,11 @@ pub fn pass_on(kind: SignalKind, request: Reload, answer: &'static str) -> anyho
         }
     });
     Ok(())
+}
+
+/// Whether this process belongs to a terminal, which sends SIGHUP when it closes. `nohup` redirects all three.
+pub fn has_terminal() -> bool {
+    io::stdin().is_terminal() || io::stdout().is_terminal() || io::stderr().is_terminal()
 }
 
 /// SIGTERM and SIGINT.

@@ -24,7 +24,7 @@ use crate::{
     client::Access,
     log,
     settings::{self, PushEntries, SettingsError},
-    system::{RELOADING, StopSignals, hostname, pass_on},
+    system::{RELOADING, StopSignals, has_terminal, hostname, pass_on},
 };
 
 /// Arguments of `bruit sidecar`.
@@ -115,7 +115,9 @@ pub(crate) async fn run(args: &SidecarArgs) -> anyhow::Result<ExitCode> {
     }
     let builder = args.builder(&access, &seeds, proxy.clone()).map_err(wrong)?;
     let (mut signals, reload) = (StopSignals::listen()?, Reload::default());
-    pass_on(SignalKind::hangup(), reload.clone(), RELOADING)?;
+    if !has_terminal() {
+        pass_on(SignalKind::hangup(), reload.clone(), RELOADING)?;
+    }
     // Each connection of the application takes two descriptors, and systemd grants 1,024 until it is asked for more.
     let _ = real::Platform::NATIVE.raise_descriptor_limit();
     log_route(&seeds, proxy.as_ref(), &access);
