@@ -91,7 +91,7 @@ class Reachable(unittest.TestCase):
 
     def test_a_node_of_a_daemonset_has_the_grace_period_to_pass_its_copies_on(self) -> None:
         cases = [([], "290s"), (["--set=terminationGracePeriodSeconds=30"], "20s"), (["--set=settings.stop_timeout=1m"], "1m")]
-        for flags, limit in cases:
+        for flags, limit in [*cases, (["--set=terminationGracePeriodSeconds=10"], "15s")]:
             self.assertEqual(setting(render({"mode": "daemonset"}, *flags), "stop-timeout"), {limit})
 
     def test_the_headless_service_declares_the_tcp_ports_of_a_node(self) -> None:
@@ -160,6 +160,7 @@ class Manual(unittest.TestCase):
         for values in [
             {},
             ACCOUNTS | {"settings": {"auth-tokens-file": "/own/tokens.toml"}},
+            {"serviceAccounts": ACCOUNTS["serviceAccounts"] | {"keys": "issuer"}},
             ACCOUNTS | {"settings": {"tls_client_auth_policy": "require"}},
             ACCOUNTS | {"extraEnv": [{"name": "BRUIT_HTTP_ADDRESS", "value": "$(POD_IP):4151"}]},
         ]:

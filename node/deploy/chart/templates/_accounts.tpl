@@ -60,11 +60,12 @@ auth-jwt-keys: {{ quote $keys }}
 {{- end }}
 
 {{/*
-Not empty if a command in a node's pod is sure to get in with the pod's token: the chart has granted that, and the node listens on
-loopback and wants no certificate. Takes the chart's context as `root`, and the node's `settings`.
+Not empty if a command in a node's pod is sure to get in with the pod's token: the chart has granted that, the keys are this cluster's,
+and the node listens on loopback and wants no certificate. Takes the chart's context as `root`, and the node's `settings`.
 */}}
 {{- define "bruit.probesWithToken" -}}
 {{- $isSure := include "bruit.writesTokens" .root }}
+{{- if ne ((.root.Values.serviceAccounts).keys | default "cluster") "cluster" }}{{ $isSure = "" }}{{ end }}
 {{- range $name := list "http-address" "https-address" "tls-client-auth-policy" }}
 {{- if or (hasKey $.settings $name) (include "bruit.isSetElsewhere" (dict "root" $.root "name" $name)) }}{{ $isSure = "" }}{{ end }}
 {{- end }}

@@ -3,7 +3,7 @@
 {{- /* The host may go with its disk, so the node gets the grace period to pass on its last copies. */}}
 {{- $settings := dict }}
 {{- if not (include "bruit.isSetElsewhere" (dict "root" . "name" "stop-timeout")) }}
-{{- $_ := set $settings "stop-timeout" (printf "%ds" (max 1 (sub (int .Values.terminationGracePeriodSeconds) 10))) }}
+{{- $_ := set $settings "stop-timeout" (printf "%ds" (max 15 (sub (int .Values.terminationGracePeriodSeconds) 10))) }}
 {{- end }}
 {{- $node := dict "root" . "user" 0 "settings" $settings }}
 {{- /* Clients have no other node to go to, so one that refuses publishes stays in the Service, for its consumers. */}}
