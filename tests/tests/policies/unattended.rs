@@ -82,7 +82,9 @@ fn the_preview_of_unused_goes_by_the_consumers_that_the_nodes_have_now() {
     });
 
     mesh[0].client().publish_all("t", &["1", "2"]);
-    let preview = asked(&mesh[0], &["policy", "set", "t/*", "unused=1h", "--dry-run"]);
+    let lenient = asked(&mesh[0], &["policy", "set", "t/*", "unused=1h", "--dry-run"]);
+    let preview = asked(&mesh[0], &["policy", "set", "t/*", "unused=5m", "--dry-run"]);
+    assert!(lenient.stderr.contains("bruit: t/left will be deleted"), "{}", lenient.stderr);
     assert_eq!(preview.stdout, "unused: 2 messages of t/left will be deleted with the channel\n");
     assert!(preview.stderr.contains("bruit: t/left will be deleted"), "{}", preview.stderr);
 }

@@ -1,6 +1,6 @@
 //! What the policies `unused` and `unclaimed` would do, for a preview.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bruit_broker::{
     Policies, Policy, PolicyKind, Topic, UNCLAIMED, UNUSED, is_dead_letter_channel, plain_key,
@@ -19,6 +19,8 @@ use super::notes::matching_topics;
 
 /// How many older nodes a note names. It counts the rest.
 const NAMED_MAX: usize = 10;
+/// A consumer that has only just left is expected back within this time. Scripts stop their workers, and then set policies.
+const DEPLOY: Duration = Duration::from_secs(10 * 60);
 
 /// One node's part in a preview of `unused`, beyond the losses of which it is sure.
 #[derive(Default, Serialize, Deserialize)]
@@ -84,7 +86,11 @@ pub(super) fn losses(
                 let lost =
                     Lost { topic: topic.to_owned(), channel: Some(name.to_owned()), messages, dead: false };
                 let is_announced = stats.relay_client_count > 0 || !view.consumers(topic, name).is_empty();
-                if is_announced { &mut attendance.doubtful } else { &mut losses }.push(lost);
+                if !is_announced {
+                    losses.push(lost);
+                } else if limit < DEPLOY {
+                    attendance.doubtful.push(lost);
+                }
             }
         }
     }
