@@ -34,7 +34,8 @@ impl Scene {
 
     pub(crate) fn in_mode(mode: Mode, more: &str) -> Self {
         let text = format!("length = '1h'\ntopics.orders.channels = ['billing', 'mail']\n{more}");
-        let plan = Plan::parse(&text, "plan".as_ref(), mode).unwrap();
+        let mut plan = Plan::parse(&text, "plan".as_ref(), mode).unwrap();
+        plan.judges_recovery = true;
         let party = Arc::new(Party { client: "a client".to_owned(), node: "n1".to_owned() });
         let mut ledger = Ledger::default();
         for (position, fault) in plan.faults.iter().enumerate() {

@@ -65,9 +65,14 @@ pub(crate) fn plan(seed: u64, size: Size) -> Result<Plan> {
     plan_on(seed, size, Slow::default())
 }
 
-/// The text of a seed's plan. Every fifth long one is simulated on slow links anyway, every seventh with slow CPUs, every fourth
-/// with stalls, and every eleventh with replacements. Of eight narrow ones, one is only about stalls and one about replacements.
+/// The text of a seed's plan, with every check on.
 pub(crate) fn draw_on(seed: u64, size: Size, hosts: Hosts, slow: Slow) -> Result<String> {
+    Ok(format!("recovery = true\n{}", draw_with_trouble(seed, size, hosts, slow)?))
+}
+
+/// Every fifth long plan is simulated on slow links anyway, every seventh with slow CPUs, every fourth
+/// with stalls, and every eleventh with replacements. Of eight narrow ones, one is only about stalls and one about replacements.
+fn draw_with_trouble(seed: u64, size: Size, hosts: Hosts, slow: Slow) -> Result<String> {
     if size == Size::Narrow && (slow.replacements || (seed % 8 == 4 && !slow.stalls)) {
         return Ok(replacements::draw(seed));
     }

@@ -40,7 +40,8 @@ fn plans_in(folder: &Path) -> BTreeSet<PathBuf> {
 fn test(module: &str, path: PathBuf, check: Check) -> Trial {
     let name = path.file_stem().unwrap().to_str().unwrap().to_owned();
     Trial::test(format!("{module}::{name}"), move || {
-        let plan = Plan::load(&path, Mode::Simulation)?;
+        let mut plan = Plan::load(&path, Mode::Simulation)?;
+        plan.judges_recovery = true;
         // Nobody reads this log, but the code that writes it has to run as on a real node.
         let log = tracing_subscriber::fmt().with_writer(io::sink).finish();
         let run = with_default(log, || command::run(&plan, plan.seed.unwrap_or(1), None))?;

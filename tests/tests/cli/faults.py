@@ -222,7 +222,6 @@ class Waiting(Plans):
 
     def test_a_fault_queues_up_behind_one_that_has_waited(self):
         # Nodes that have just started are not safe for 20 s.
-        self.COMMAND = (*self.COMMAND, "--cold-start")
         faults = ["1s kill n1 for 10s when safe", "22s restart n1", "1s kill n2 for 1m when safe", "25s kill n2"]
         run = self.play("40s", *faults)
         (_, _, back), (_, again, _) = (outage for outage in run.outages if outage[0] == "n1")

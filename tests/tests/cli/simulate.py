@@ -83,6 +83,14 @@ class Simulate(Case):
 
         self.assertEqual((zones(), zones("--cold-start")), ({"a", "c"}, {"a"}))
 
+    def test_the_check_of_recovery_runs_only_if_a_plan_asks_for_it(self):
+        def checks(*more):
+            return self.report(plan("12s", "2s stall a1 for 3s", more="\n".join(["audit = 'clients'", *more])))["checks"]
+
+        self.assertNotIn("recovery", checks())
+        self.assertIn("recovery", checks("recovery = true"))
+        self.assertIn("needs audit", self.simulate(plan("3s", more="recovery = true"), code=2))
+
     def test_events_tell_of_full_disks_in_the_sizes_of_the_plan(self):
         text = plan("1m", "1s pause orders/billing", more='hosts.disk = "768MiB"').replace('"24/s"', '"30/s", size = 1000000')
         said = self.simulate(text, "--no-shrink", code=5)

@@ -42,7 +42,7 @@ pub(super) struct Recovery {
 
 /// The recoveries of a run. Real hosts have none, since their times depend on what else the machine does.
 pub(super) fn of(schedule: &Schedule<'_>) -> Vec<Recovery> {
-    if !schedule.plan.is_simulated() || !schedule.is_quick() {
+    if !schedule.plan.judges_recovery || !schedule.plan.is_simulated() || !schedule.is_quick() {
         return Vec::new();
     }
     let stalls = schedule.during(&(0..=u64::MAX)).filter(|(fault, _)| fault.kind == Kind::Stall);

@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// The keys that a plan has besides `topics` and `policies`, separated by spaces.
-pub const KEYS: &str = "length settle seed faults expect audit nodes regions round_trips hosts settings producers consumers readers";
+pub const KEYS: &str = "length settle seed faults expect audit recovery nodes regions round_trips hosts settings producers consumers readers";
 
 /// A node that is silent for this long is given up.
 pub const TIMEOUT: Duration = Duration::from_secs(5);
@@ -49,8 +49,8 @@ pub struct Plan {
     pub settle: Duration,
     /// Whether that is the user's word, and not the default.
     pub names_settle: bool,
-    /// For how long its nodes run before it begins.
-    pub(crate) warm_up: Duration,
+    /// Whether its nodes may [run for a while](Self::warm_up) before it begins.
+    pub(crate) may_warm_up: bool,
     /// The seed to use if the user names none.
     pub seed: Option<u64>,
     /// The name and the zone of each node.
@@ -71,6 +71,9 @@ pub struct Plan {
     pub is_audited: bool,
     /// Whether that audit also reads the disks and asks `bruit doctor`, every few seconds.
     pub is_inspected: bool,
+    /// Whether that audit has the check `recovery`. It is off unless asked for, since it fails plans that passed with 0.6.0.
+    #[doc(hidden)]
+    pub judges_recovery: bool,
     /// The topics that exist from the start.
     pub(crate) topics: Vec<String>,
     /// Its channels, as `topic/channel`. They exist from the start, unless a fault is to create them.

@@ -102,20 +102,19 @@ impl Plan {
     }
 
     /// The same plan, which begins only once its copies are where they stay. Until then, they are on the nodes that started first.
-    ///
-    /// Real nodes take real time for that, so only plans about zones wait there.
     #[doc(hidden)]
     #[must_use]
     pub fn warmed_up(self) -> Self {
-        let has_choice = |node| (1..self.first_candidates(node)).contains(&self.first_replicas(node));
-        let has_zones = self.nodes.len() > 3 && self.nodes.iter().any(|(_, zone)| *zone != self.nodes[0].1);
-        let is_worth_it = (0..self.nodes.len()).any(has_choice) && (self.is_simulated() || has_zones);
-        Self { warm_up: if is_worth_it { PLACEMENT } else { Duration::ZERO }, ..self }
+        Self { may_warm_up: true, ..self }
     }
 
-    /// For how long its nodes run before it begins.
+    /// For how long its nodes run before it begins. That changes every figure of a seed, so only early faults among zones ask for it.
     #[doc(hidden)]
-    pub const fn warm_up(&self) -> Duration {
-        self.warm_up
+    pub fn warm_up(&self) -> Duration {
+        let has_choice = |node| (1..self.first_candidates(node)).contains(&self.first_replicas(node));
+        let has_zones = self.nodes.len() > 3 && self.nodes.iter().any(|(_, zone)| *zone != self.nodes[0].1);
+        let has_early_fault = self.random.is_some() || self.faults.iter().any(|fault| fault.at < PLACEMENT);
+        let is_worth_it = has_zones && has_early_fault && (0..self.nodes.len()).any(has_choice);
+        if self.may_warm_up && is_worth_it { PLACEMENT } else { Duration::ZERO }
     }
 }

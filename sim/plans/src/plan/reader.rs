@@ -115,6 +115,10 @@ impl<'a> Reader<'a> {
         self.plan.names_settle = top.contains_key("settle");
         self.plan.seed = self.field(&top, "seed", number(0..=u64::MAX));
         (self.plan.is_audited, self.plan.is_inspected) = self.field(&top, "audit", audit).unwrap_or_default();
+        self.plan.judges_recovery = self.field(&top, "recovery", switch).unwrap_or_default();
+        if self.plan.judges_recovery && !self.plan.is_audited {
+            self.complain(top["recovery"], "the check of recovery needs audit = true".to_owned());
+        }
         self.nodes(part("nodes"));
         self.regions(part("regions"));
         self.round_trips(part("round_trips"));

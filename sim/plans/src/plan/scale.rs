@@ -75,7 +75,7 @@ impl Plan {
     pub fn cost(&self) -> Duration {
         let nodes = self.nodes.len() as u32;
         let second = (NODE_SECOND + PEER_SECOND * nodes) * nodes;
-        second.mul_f64((self.warm_up + self.length).as_secs_f64())
+        second.mul_f64((self.warm_up() + self.length).as_secs_f64())
             + DELIVERY.mul_f64(self.deliveries() as f64)
     }
 }
