@@ -36,7 +36,7 @@ async fn read(user: &User) {
 #[test]
 fn nothing_is_gone_because_an_owner_is_cut_off_again_before_its_replica_has_caught_up() {
     // The second partition has to hit a short moment, which any change to the node can move.
-    let has_hit = (10_000..12_000).step_by(100).any(|again| {
+    let has_hit = (9_600..12_000).step_by(50).any(|again| {
         let again = format!("{again}ms partition n1 for 20s");
         story(
             "flapping",

@@ -81,3 +81,20 @@ fn the_first_publish_to_a_far_home_does_not_wait_for_a_trunk() {
         assert!((200..5 * 200).contains(&began.elapsed().as_millis()), "{:?}", began.elapsed());
     });
 }
+
+#[test]
+fn a_far_node_copies_again_soon_after_its_stall() {
+    let report = report_of(
+        "
+        length = '20s'
+        audit = 'clients'
+        recovery = true
+        nodes = 3
+        round_trips.n3.all = '150ms'
+        faults = '10s stall n3 for 3s'
+        producers.p = { topic = 't', rate = '20/s' }
+        consumers.c.channel = 't/c'
+        ",
+    );
+    assert!(number(&report["checks"]["recovery"]["judged"]) > 0, "{report}");
+}

@@ -3,8 +3,8 @@
 //! | stream | begins on |
 //! |---|---|
 //! | copies and forwarded publishes | a trunk: a publisher waits for them, and TCP reports a killed peer at once |
-//! | forwarded publishes to a far peer | QUIC, and moves at once: a publisher would wait six round trips for a trunk |
-//! | to a peer to which those go anyway | their trunk |
+//! | the same to a far peer | QUIC, and moves at once: a publisher would wait six round trips for a trunk |
+//! | to a peer to which such a stream has begun on a trunk | that trunk |
 //! | to a peer of an earlier release, or one that has many streams already | a trunk |
 //! | any other, and all where no trunk can be had | QUIC, and [moves](super::moves) once its connection carries much |
 
@@ -39,11 +39,13 @@ pub(crate) async fn open(
     purpose: Purpose,
 ) -> io::Result<BulkStream> {
     let pool = trunks.pool()?;
-    let takes_trunk = purpose == Purpose::Copy || trunks.serves_publishers(peer) || {
+    let is_for_publishers = trunk::is_for_publishers(purpose);
+    let takes_trunk = trunks.serves_publishers(peer) || {
         // The handshake measures the distance.
         let connection = pool.connect(peer).await?;
-        let is_near_home = purpose == Purpose::Home && distances.to(peer.id).is_zero();
-        is_near_home || connection.version < MOVES || connection.bulk_streams.count() >= OVER_QUIC_MAX
+        (is_for_publishers && distances.to(peer.id).is_zero())
+            || connection.version < MOVES
+            || connection.bulk_streams.count() >= OVER_QUIC_MAX
     };
     if takes_trunk && let Some((stream, version)) = trunk::open(trunks, peer, purpose).await? {
         return Ok(BulkStream::of_trunk(stream, version));
@@ -57,7 +59,7 @@ pub(crate) async fn open(
         continuation: Arc::downgrade(&continuation),
         due: Mutex::new((stream.connection.version >= MOVES).then(Instant::now)),
     });
-    if purpose == Purpose::Home && !takes_trunk {
+    if is_for_publishers && !takes_trunk {
         mover.begin(Instant::now());
     }
     Ok(BulkStream::of_quic(stream, continuation, Some(Box::new(move |now| mover.begin(now)))))

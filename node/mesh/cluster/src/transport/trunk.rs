@@ -152,7 +152,7 @@ impl Trunks {
 }
 
 /// Whether a publisher's `OK` waits for a stream of this kind.
-const fn is_for_publishers(purpose: Purpose) -> bool {
+pub(super) const fn is_for_publishers(purpose: Purpose) -> bool {
     matches!(purpose, Purpose::Copy | Purpose::Home)
 }
 
