@@ -14,6 +14,8 @@ use crate::{api::Api, failure::Failure};
 const HOST_MAX: usize = 24;
 /// A channel that is not given up within this time goes a minute later.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The work in a batch. What has been pulled is beyond the reach of a pause, a removal or `expire`.
+const BATCH_TIME: Duration = Duration::from_millis(100);
 
 #[derive(Clone, derive_more::Debug)]
 #[debug("OnReset")]
@@ -33,6 +35,8 @@ struct State {
     failures_at_old_node: Option<u64>,
     needs_reset: bool,
     has_warned: bool,
+    /// A moving average. A handler counts as slow until it has proved quick.
+    job_time: Duration,
 }
 
 impl OwnChannel {
@@ -40,13 +44,24 @@ impl OwnChannel {
     pub(crate) fn new(api: &Api, topic: &str, on_reset: Option<OnReset>) -> Self {
         let system = rustix::system::uname();
         let name = name(&system.nodename().to_string_lossy(), std::process::id(), api.nodes.random() as u32);
-        let state = Mutex::new(State { needs_reset: true, ..State::default() });
+        let state = Mutex::new(State { needs_reset: true, job_time: BATCH_TIME, ..State::default() });
         Self { queue: format!("{topic}&channel={}", bruit_fetch::escaped(name)), on_reset, state }
     }
 
     /// The value of the header `Bruit-Bookmark`.
     pub(crate) fn bookmark(&self) -> HeaderValue {
         self.state.lock().bookmark.clone().unwrap_or(HeaderValue::from_static("new"))
+    }
+
+    /// How many messages the handler gets through in [`BATCH_TIME`], and at least one for each of its places.
+    pub(crate) fn batch_size(&self, concurrency: usize) -> usize {
+        let jobs_per_place = BATCH_TIME.div_duration_f64(self.state.lock().job_time).max(1.0);
+        (concurrency as f64 * jobs_per_place) as usize
+    }
+
+    pub(crate) fn note_job(&self, took: Duration) {
+        let mut state = self.state.lock();
+        state.job_time = (3 * state.job_time + took) / 4;
     }
 
     pub(crate) fn note(&self, pulled: &Value, failed_attempts: u64) {

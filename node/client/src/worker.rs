@@ -166,7 +166,9 @@ impl Worker {
         let mut upkeep = pin!(sleep(upkeep_every));
         let outcome = loop {
             let starting = line.len().min(self.concurrency.saturating_sub(running.len()));
-            running.extend(line.drain(..starting).map(|job| self.work(job, Arc::clone(&handler))));
+            running.extend(
+                line.drain(..starting).map(|job| self.work(job, Arc::clone(&handler), own_channel.as_ref())),
+            );
             if line.is_empty() {
                 acks.extend(acks_of(&mut finished));
                 if pulls.is_empty() && running.len() < self.concurrency {
@@ -222,7 +224,7 @@ impl Worker {
     ) -> Result<Vec<Admitted<'_>>, Error> {
         let queue = self.queue.as_ref().map_err(Error::clone)?;
         let queue = own_channel.map_or(queue, |it| &it.queue);
-        let count = if self.is_broadcast { BATCH_MAX } else { room.min(BATCH_MAX) };
+        let count = own_channel.map_or(room, |it| it.batch_size(self.concurrency)).min(BATCH_MAX);
         let target =
             format!("/pull?{queue}&n={count}&wait={}s&lease={}ms", WAIT.as_secs(), self.lease.as_millis());
         let mut request = post(&target, Bytes::new())?;
@@ -302,6 +304,7 @@ impl Worker {
         &self,
         (job, place): Admitted<'_>,
         handler: Arc<impl Fn(Job) -> F + Send + Sync + 'static>,
+        own_channel: Option<&OwnChannel>,
     ) -> Option<Job>
     where
         F: Future<Output = Result<(), Failure>> + Send + 'static,
@@ -317,7 +320,7 @@ impl Worker {
 
         // In another task, a handler that panics or computes does not keep leases from being extended.
         let (mut sender, result) = oneshot::channel();
-        let given = job.clone();
+        let (given, began) = (job.clone(), Instant::now());
         self.api.nodes.spawn(Box::pin(async move {
             select! {
                 biased;
@@ -333,6 +336,9 @@ impl Worker {
             },
             never = keeping => match never {},
         };
+        if let Some(own_channel) = own_channel {
+            own_channel.note_job(began.elapsed());
+        }
 
         let _answering = self.isolation.answering();
         let settled = match &result {

@@ -9,9 +9,9 @@ import re
 import signal
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
-from urllib.parse import quote
+from urllib.parse import parse_qs, quote, urlsplit
 
 from behaviours import SHORT_LEASE, behaviour, numbered, same
 from harness import BRUIT, Node, Process, request, until
@@ -38,9 +38,24 @@ def wait_for_figures(node: Node, **figures: int) -> None:
     until(f"the channel has {figures}", lambda: figures.items() <= own_channels(node)[0].items())
 
 
+def proxy_that_edits(stage: Stage, edit: Callable[[str], str]) -> str:
+    """It passes each request on with the target that `edit` returns, and tells of no way around itself."""
+    def respond(target: str, method: str, body: str) -> tuple[int, Any]:
+        if target.startswith("/mesh/"):
+            return 404, {}
+        return request(stage.nodes[0].http, edit(target), method, body, headers={"Bruit-Bookmark": "new"})
+
+    return stage.proxy(respond)
+
+
+def with_full_batches(stage: Stage) -> Driver:
+    """A driver that gets the batches of a quick handler, however long the test holds its jobs."""
+    return stage.driver(proxy_that_edits(stage, lambda target: re.sub(r"(?<=[?&]n=)\d+", "100", target)))
+
+
 def in_batch(stage: Stage, bodies: list[str], concurrency: int = 1, **fields: object) -> Driver:
     """Start a worker that finds all `bodies` waiting. Its first jobs, one for each slot, have kept it from pulling until then."""
-    node, driver = stage.start(), stage.driver()
+    node, driver = stage.start(), with_full_batches(stage)
     driver.work(concurrency, channel=None, **fields)
     driver.until("the subscription stands", lambda: driver.resets)
     publish(node, *["opener"] * concurrency)
@@ -110,6 +125,36 @@ def own_failures(stage: Stage) -> None:
 
 
 @behaviour
+def own_batch_size(stage: Stage) -> None:
+    node, concurrency, published = stage.start(), 2, 0
+    sizes: list[int] = []
+
+    def note(target: str) -> str:
+        sizes.extend(map(int, parse_qs(urlsplit(target).query).get("n", [])))
+        return target
+
+    def work_until(what: str, condition: Callable[[], object], seconds_per_job: float) -> None:
+        def step() -> object:
+            nonlocal published
+            if published < len(driver.finished) + 10:
+                publish(node, *numbered(20))
+                published += 20
+            jobs = driver.jobs[len(driver.finished):]
+            time.sleep(seconds_per_job)
+            for job in jobs:
+                driver.finish(job)
+            return condition()
+
+        driver.until(what, step, every=0.001)
+
+    driver = subscribed(stage.driver(proxy_that_edits(stage, note)), concurrency)
+    work_until("slow jobs have run", lambda: len(driver.finished) >= 10, seconds_per_job=0.1)
+    same(set(sizes), {concurrency})
+    work_until("the batches grow", lambda: sizes[-1] >= 3 * concurrency, seconds_per_job=0)
+    work_until("the batches shrink", lambda: sizes[-1] == concurrency, seconds_per_job=0.1)
+
+
+@behaviour
 def own_batch(stage: Stage) -> None:
     bodies = numbered(110)
     driver = in_batch(stage, bodies)
@@ -160,7 +205,7 @@ def own_batch_failures(stage: Stage) -> None:
 @behaviour
 def own_batch_unanswered(stage: Stage) -> None:
     node = stage.start()
-    driver = subscribed(stage.driver(), concurrency=1)
+    driver = subscribed(with_full_batches(stage), concurrency=1)
     publish(node, "opener")
     driver.job(1)
     publish(node, *numbered(10))

@@ -243,12 +243,14 @@ def test_a_batch_waits_at_max_abandoned_until_a_handler_returns(
     may_return = threading.Event()
 
     def publish() -> None:
-        bruit_node.client.publish_many("prices", ["hangs", "waits"])
+        # Quick jobs make the batches grow.
+        bruit_node.client.publish_many("prices", ["quick"] * 30 + ["hangs", "waits"])
 
     @bruit.worker("prices", broadcast=True, on_reset=publish, timeout=1, max_abandoned=1)
     def handle(message: bruit.Message) -> None:
-        bodies.append(message.text())
-        may_return.wait()
+        if message.text() != "quick":
+            bodies.append(message.text())
+            may_return.wait()
 
     with handle.running():
         until(lambda: "It has no other jobs left" in caplog.text)

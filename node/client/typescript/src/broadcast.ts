@@ -3,6 +3,7 @@
 import { crypto, os } from './builtins.js'
 import type { Connection } from './connection.js'
 import { BruitError, InvalidRequestError, reason } from './errors.js'
+import { BATCH_MAX } from './leases.js'
 import type { Queue } from './queue.js'
 
 /** With this, a name has at most 64 characters. */
@@ -11,6 +12,8 @@ const HOST_MAX = 24
 const NEW = 'new'
 /** A channel that is not given up within this time goes a minute later. */
 const LEAVE_TIMEOUT = 2000
+/** The work in a batch. What has been pulled is beyond the reach of a pause, a removal or `expire`. */
+const BATCH_TIME = 100
 const TOPIC_POLICIES = ['copies', 'dedupe', 'durability', 'home', 'keep', 'quota', 'store', 'unclaimed']
 
 /** What a worker's options say of it. */
@@ -47,6 +50,8 @@ export class OwnChannel {
   private bookmark = NEW
   private needsReset = true
   private hasWarned = false
+  /** A moving average. A handler counts as slow until it has proved quick. */
+  private jobTime = BATCH_TIME
   /** The connection's count of failed attempts at the last response, if that had no bookmark. */
   private failuresAtOldNode?: number
   /** Pulls overlap, but resets must not. */
@@ -64,6 +69,14 @@ export class OwnChannel {
 
   get headers(): Record<string, string> {
     return { 'bruit-bookmark': this.bookmark }
+  }
+
+  batchSize(concurrency: number): number {
+    return Math.min(Math.floor(concurrency * Math.max(BATCH_TIME / this.jobTime, 1)), BATCH_MAX)
+  }
+
+  noteJob(milliseconds: number): void {
+    this.jobTime = (3 * this.jobTime + milliseconds) / 4
   }
 
   /** Resolves once `onReset` has ended, if that is due, or the worker stops. */

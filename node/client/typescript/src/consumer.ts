@@ -1,5 +1,5 @@
 // One run of a worker, from its start to its stop: pulls as many messages as it has free slots, and runs the handler.
-// A broadcast worker pulls a whole batch, since nobody else wants the messages of its channel.
+// A broadcast worker pulls a batch, since nobody else wants the messages of its channel.
 
 import { Abandoned } from './abandoned.js'
 import { type Broadcast, OwnChannel, type Progress } from './broadcast.js'
@@ -48,7 +48,7 @@ interface Job {
   message: Message
   /** Of a suspect. */
   seat?: Seat
-  hasStarted: boolean
+  startedAt?: number
   timer?: NodeJS.Timeout
 }
 
@@ -247,7 +247,7 @@ export class Consumer {
 
   /** A finished job frees a slot, so its ack usually rides on the pull that fills it again. No ack waits for a pull. */
   private dispatch(): void {
-    if (this.ownChannel) return this.dispatchBroadcast()
+    if (this.ownChannel) return this.dispatchBroadcast(this.ownChannel)
     if (this.failures > 0) this.sendAcks()
     while (!this.isStopping && !this.abandoned.isFull && this.pulls < (this.acks.length > 0 ? PULLS_MAX : 1)) {
       const count = Math.min(this.settings.concurrency - this.jobs.size - this.reserved, BATCH_MAX)
@@ -258,10 +258,10 @@ export class Consumer {
   }
 
   /** Its acks never ride on a pull. That would wait for them, and so for a publisher's node that has just died. */
-  private dispatchBroadcast(): void {
+  private dispatchBroadcast(channel: OwnChannel): void {
     if (this.ready.length === 0) {
       this.sendAcks()
-      if (!this.isStopping && this.pulls === 0 && this.hasFreeSlot) void this.pull(BATCH_MAX, [])
+      if (!this.isStopping && this.pulls === 0 && this.hasFreeSlot) void this.pull(channel.batchSize(this.settings.concurrency), [])
     } else if (this.acks.length > 0) {
       this.ackTimer ??= setTimeout(() => this.sendAcks(), GATHER)
     }
@@ -354,7 +354,7 @@ export class Consumer {
   }
 
   private hold(raw: Delivery, seat?: Seat): Job {
-    const job = { receipt: raw.receipt, message: new Message(raw), seat, hasStarted: false }
+    const job = { receipt: raw.receipt, message: new Message(raw), seat }
     this.jobs.add(job)
     this.leases.hold(job.receipt, job.message)
     return job
@@ -364,7 +364,7 @@ export class Consumer {
     // Its lease was lost while it waited, so another worker may have it.
     if (!this.ownChannel && !this.leases.holds(job.receipt)) return this.giveBack([job])
     const { timeout } = this.settings
-    job.hasStarted = true
+    job.startedAt = performance.now()
     if (timeout < Infinity) job.timer = after(timeout, () => this.timeOut(job, working))
     // A copy for each job, since `enterWith` changes the context that it is called in.
     const context = this.context.runInAsyncScope(() => new asyncHooks.AsyncResource('bruit.job'))
@@ -393,7 +393,7 @@ export class Consumer {
   /** A deploy is not the message's fault, so this uses no attempt. */
   private interrupt(): void {
     const error = new BruitError('the worker stopped before the job was done, which uses no attempt: raise stopTimeout')
-    const running = [...this.jobs].filter(({ hasStarted }) => hasStarted)
+    const running = [...this.jobs].filter(({ startedAt }) => startedAt !== undefined)
     this.giveBack([...this.jobs])
     for (const job of running) {
       job.message.abort(error)
@@ -417,6 +417,7 @@ export class Consumer {
   private end(job: Job): boolean {
     if (!this.jobs.delete(job)) return false
     clearTimeout(job.timer)
+    if (job.startedAt !== undefined) this.ownChannel?.noteJob(performance.now() - job.startedAt)
     if (job.seat) leaveSeat(job.seat)
     this.leases.release(job.receipt)
     this.wake()

@@ -34,11 +34,13 @@ test('a batch waits at maxAbandoned until a handler returns', async ({ bruitNode
   const bodies: string[] = []
   let letReturn = () => {}
   const mayReturn = new Promise<void>((resolve) => (letReturn = resolve))
-  const onReset = () => client.publishMany('prices', ['hangs', 'waits'])
+  // Quick jobs make the batches grow.
+  const onReset = () => client.publishMany('prices', [...Array<string>(30).fill('quick'), 'hangs', 'waits'])
   const onError = vi.fn()
   const options = { client, broadcast: true, onReset, onError, timeout: 100, maxAbandoned: 1 }
   const forget = await started(
     worker('prices', options, (message) => {
+      if (message.text() === 'quick') return
       bodies.push(message.text())
       return mayReturn
     }),

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from . import _django
 from ._errors import BruitError
 from ._log import Log
-from ._requests import Request, names
+from ._requests import BATCH_MAX, Request, names
 from ._threads import fulfil, is_done_within, start
 from ._transport import Response, Transport
 from ._wrapping import check_done
@@ -29,6 +29,8 @@ NEW = "new"
 LEAVE_TIMEOUT = 2.0
 # Between two looks for a stop, while `on_reset` runs:
 STOP_POLL = 0.25
+# The work in a batch. What has been pulled is beyond the reach of a pause, a removal or `expire`.
+BATCH_TIME = 0.1
 
 
 def _random_hex() -> str:
@@ -58,8 +60,17 @@ class OwnChannel:
         self._loop = loop
         self._needs_reset = True
         self._has_warned = False
+        # A moving average. A handler counts as slow until it has proved quick.
+        self._job_time = BATCH_TIME
         # The transport's count of failed attempts at the last response, if that had no bookmark.
         self._failures_at_old_node: int | None = None
+
+    def batch_size(self, concurrency: int) -> int:
+        jobs_per_slot = BATCH_TIME / max(self._job_time, 1e-6)
+        return min(int(concurrency * max(jobs_per_slot, 1)), BATCH_MAX)
+
+    def note_job(self, seconds: float) -> None:
+        self._job_time = (3 * self._job_time + seconds) / 4
 
     def note(self, pulled: Response, failed_attempts: int) -> None:
         if "bookmark" in pulled:

@@ -211,7 +211,8 @@ class Consumer:
     def _pull(self, room: int, wait: float) -> bool:
         """Return whether any message has come."""
         # Nobody else wants the messages of its own channel, so those may wait here.
-        leases = self._leases.pull(_requests.BATCH_MAX if self.own_channel else room, wait, self._stopping)
+        count = self.own_channel.batch_size(self._options.concurrency) if self.own_channel else room
+        leases = self._leases.pull(count, wait, self._stopping)
         if not leases:
             return False
         if self._stopping.is_set() or self._jobs.is_at_bound:
@@ -247,6 +248,8 @@ class Consumer:
 
     def _conclude(self, lease: Lease, outcome: Outcome) -> None:
         """This may run on the program's event loop, so it waits for no request."""
+        if self.own_channel and lease.began is not None:
+            self.own_channel.note_job(now() - lease.began)
         if self._options.observe:
             self._options.observe(lease.message, outcome)
         if outcome is None:

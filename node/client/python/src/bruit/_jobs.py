@@ -85,7 +85,8 @@ class Jobs:
         with self._changed:
             if self._waiting.pop(lease, None) is None:
                 return False
-            self._running[lease] = now() + self._timeout
+            lease.began = now()
+            self._running[lease] = lease.began + self._timeout
             self._tell_of_room()
         return True
 

@@ -28,6 +28,8 @@ class Lease:
     ends: float
     was_unanswered: bool
     """Whether the delivery before this one has ended without an ack or a nack."""
+    began: float | None = None
+    """When its handler was called."""
 
 
 class Leases:
