@@ -28,13 +28,23 @@ def tell_pid(response):
     return response
 """
 UWSGI_APP = """
-import os, threading, uwsgi, bruit
+import os, sys, uwsgi, bruit
 def note(what): os.write(1, f"<{{what}} in {{os.getpid()}}>\\n".encode())
 def application(environ, start): return []
 {before}
 bruit.worker("prices", broadcast=True, on_reset=lambda: note("reset"))(lambda message: note(message.text())).start()
 {after}
-note(f"loaded with {{threading.active_count()}} thread")
+note(f"loaded with {{len(sys._current_frames())}} thread")
+"""
+UWSGI_JOBS = """
+import os, sys, bruit
+def note(what): os.write(1, f"<{what} in {os.getpid()}>\\n".encode())
+def application(environ, start): return []
+bruit.Client().publish("orders", "early")
+bill = bruit.worker("orders/billing")(lambda message: note(f"{message.text()} {message.attempts}"))
+bill.start()
+bill.start()
+note(f"loaded with {len(sys._current_frames())} thread")
 """
 OWN_HOOK = "uwsgi.post_fork_hook = lambda: note('hook')"
 DECORATED_HOOK = "import uwsgidecorators; uwsgidecorators.postfork(lambda: note('hook'))"
@@ -145,7 +155,7 @@ def test_the_manuals_cache_is_invalidated_in_each_worker_of_uwsgi(
     [code] = examples("broadcast.md")
     (programs.folder / "prices.py").write_text(code + TELL_PID)
     start_uwsgi(programs, unused_address, "prices:app", flags)
-    until(lambda: len(channels(bruit_node)) >= WORKERS and len(uwsgi_workers(programs)) == WORKERS)
+    until(lambda: len(uwsgi_workers(programs)) == WORKERS and len(channels(bruit_node)) >= WORKERS)
     change_price(unused_address, b"10")
     change_price(unused_address, b"11")
     assert sorted(int(name.split(".")[2]) for name in channels(bruit_node)) == uwsgi_workers(programs)
@@ -160,12 +170,13 @@ def test_uwsgis_master_has_no_thread_and_the_applications_hook_still_runs(
     master = start_uwsgi(programs, unused_address, "app", "--master")
     until(lambda: noted(programs, r"loaded with \d+ thread"))
     assert noted(programs, "loaded with 1 thread") == [master.pid]
-    until(lambda: len(noted(programs, "reset")) == len(uwsgi_workers(programs)) == WORKERS)
-    assert noted(programs, "hook") == noted(programs, "reset") == uwsgi_workers(programs)
+    until(lambda: len(noted(programs, "reset")) - 1 == len(uwsgi_workers(programs)) == WORKERS)
+    assert noted(programs, "hook") == uwsgi_workers(programs)
+    assert noted(programs, "reset") == sorted([master.pid, *uwsgi_workers(programs)])
 
     killed = uwsgi_workers(programs)[0]
     os.kill(killed, signal.SIGKILL)
-    until(lambda: len(noted(programs, "reset")) == len(uwsgi_workers(programs)) == WORKERS + 1)
+    until(lambda: len(noted(programs, "reset")) - 1 == len(uwsgi_workers(programs)) == WORKERS + 1)
     bruit_node.client.publish("prices", "changed")
     until(lambda: noted(programs, "changed") == [pid for pid in uwsgi_workers(programs) if pid != killed])
 
@@ -173,19 +184,74 @@ def test_uwsgis_master_has_no_thread_and_the_applications_hook_still_runs(
 def test_a_process_of_uwsgi_whose_start_fails_keeps_trying(
     bruit_node: Node, programs: Programs, unused_address: str
 ) -> None:
-    # The first request of each process finds no token.
+    # The first request of each serving process finds no token.
     before = """
 import functools
 tokens = [bruit.PermissionDeniedError("not yet")]
 def token():
-    if tokens: raise tokens.pop()
+    if uwsgi.worker_id() and tokens: raise tokens.pop()
     return "any"
+bruit._credentials.TOKEN_MAX_AGE = 0
 bruit.worker = functools.partial(bruit.worker, client=bruit.Client(token=token))
 """
     (programs.folder / "app.py").write_text(UWSGI_APP.format(before=before, after=""))
     start_uwsgi(programs, unused_address, "app", "--master")
-    until(lambda: len(noted(programs, "reset")) == WORKERS)
+    until(lambda: len(noted(programs, "reset")) == 1 + WORKERS)
     assert programs.log().count("cannot start yet, and will keep trying") == WORKERS
+
+
+def test_the_start_in_uwsgis_master_waits_for_on_reset(
+    bruit_node: Node, programs: Programs, unused_address: str
+) -> None:
+    (programs.folder / "app.py").write_text(UWSGI_APP.format(before="", after="note('started')"))
+    master = start_uwsgi(programs, unused_address, "app", "--master")
+    until(lambda: noted(programs, "started"))
+    assert re.findall(rf"<(\w+) in {master.pid}>", programs.log()) == ["reset", "started"]
+
+
+@pytest.mark.parametrize("worker", ["'prices', broadcast=True", "'orders/billing'"])
+@pytest.mark.parametrize("fail_fast", [True, False])
+def test_the_start_in_uwsgis_master_fails_without_a_node(
+    programs: Programs, unused_address: str, worker: str, fail_fast: bool
+) -> None:
+    (programs.folder / "app.py").write_text(
+        f"import bruit\nbruit.worker({worker}, client=bruit.Client(timeout=1), fail_fast={fail_fast})(print).start()"
+    )
+    start_uwsgi(programs, str(programs.folder / "socket"), "app", "--master")
+    until(lambda: uwsgi_workers(programs))
+    assert ("UnavailableError" in programs.log()) == fail_fast
+
+
+@pytest.mark.parametrize("flags", ["--master", "--master --py-call-uwsgi-fork-hooks", ""])
+def test_one_process_of_uwsgi_runs_the_jobs_and_another_takes_over(
+    bruit_node: Node, programs: Programs, unused_address: str, flags: str
+) -> None:
+    bruit_node.client.declare("orders/billing")
+    (programs.folder / "app.py").write_text(UWSGI_JOBS)
+    master = start_uwsgi(programs, unused_address, "app", flags)
+    until(lambda: noted(programs, r"early \d") and len(uwsgi_workers(programs)) == WORKERS)
+    assert noted(programs, "loaded with 1 thread") == [master.pid]
+    [first] = noted(programs, "early 1")
+    assert first in uwsgi_workers(programs)
+
+    bruit_node.client.publish_many("orders", ["before"] * 200)
+    until(lambda: len(noted(programs, "before 1")) == 200)
+    assert set(noted(programs, "before 1")) == {first}
+
+    os.kill(first, signal.SIGKILL)
+    bruit_node.client.publish_many("orders", ["after"] * 200)
+    # The dead process's last pull may have taken one.
+    until(lambda: len(noted(programs, r"after \d")) >= 199)
+    [second] = set(noted(programs, r"after \d"))
+    assert second in uwsgi_workers(programs)
+
+
+def test_a_mule_of_uwsgi_starts_no_worker(bruit_node: Node, programs: Programs, unused_address: str) -> None:
+    (programs.folder / "app.py").write_text(UWSGI_APP.format(before="", after=""))
+    (programs.folder / "mule.py").write_text("import app, time\napp.note('mule')\ntime.sleep(600)")
+    start_uwsgi(programs, unused_address, "app", "--master --mule=mule.py")
+    until(lambda: noted(programs, "mule"))
+    assert noted(programs, "mule")[0] not in noted(programs, "reset")
 
 
 def test_a_child_gets_no_locked_lock_and_goes_on_where_its_parent_was(bruit_node: Node, programs: Programs) -> None:

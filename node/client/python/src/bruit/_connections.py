@@ -7,6 +7,7 @@ import ssl
 import threading
 from contextlib import suppress
 
+from . import _uwsgi
 from ._http import Connection, Reply
 from ._nodes import Address
 from ._resolver import Target, resolve
@@ -43,6 +44,12 @@ class Connections:
             connection.close()
         return reply
 
+    def close_idle(self) -> None:
+        with self._lock:
+            while self._idle:
+                for connection, _ in self._idle.popitem()[1]:
+                    connection.close()
+
     def _take(self, key: Key) -> Connection | None:
         while True:
             with self._lock:
@@ -56,7 +63,8 @@ class Connections:
     def _keep(self, key: Key, connection: Connection) -> None:
         with self._lock:
             self._idle.setdefault(key, []).append((connection, now() + IDLE_MAX))
-            self._is_sweeping = self._is_sweeping or try_start(self._sweep)
+            if not (self._is_sweeping or _uwsgi.is_about_to_fork()):
+                self._is_sweeping = try_start(self._sweep)
 
     def _sweep(self) -> None:
         while True:

@@ -138,6 +138,8 @@ class Consumer:
             self._start_or_fail(steps)
         self._has_started = True
         on_start()
+        if self._options.is_trial:
+            return
         if not self._options.fail_fast:
             for step in steps:
                 self._keep_trying(step)
@@ -201,6 +203,12 @@ class Consumer:
 
     def _pull_first(self) -> None:
         queue, policies, concurrency = self._options.queue, self._options.policies, self._options.concurrency
+        if self._options.is_trial:
+            # Only a pull proves the token and creates the channel, and no pull can ask for nothing.
+            if leases := self._leases.pull(1, 0, self._stopping):
+                self._leases.nack(leases, unseen="true")
+            return
+
         self._pull(concurrency, wait=0)
         if self._stopping.is_set() and not self._options.fail_fast:
             return

@@ -30,6 +30,8 @@ class Options:
     fail_fast: bool
     broadcast: Broadcast | None = None
     """With this, `queue` is `TOPIC/broadcast`, as in logs and spans. Each run adds the rest of its channel's name."""
+    is_trial: bool = False
+    """Whether the run ends after its start, without a job."""
     wait: float = 1.0
     """How long a pull waits. A stop waits for it too: hanging up could cost messages on their way an attempt."""
     observe: Callable[[Message, Outcome], None] | None = None

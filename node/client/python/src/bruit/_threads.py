@@ -13,14 +13,18 @@ import os
 import queue
 import threading
 import time
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Iterator
 from concurrent import futures
+from contextlib import contextmanager
 from typing import Any, TypeVar
 
 T = TypeVar("T")
 
 # Wrapped, so that freezegun does not find it. It would give some of our threads the real time, and others not.
 now: Callable[[], float] = functools.partial(time.monotonic)
+
+# A mark for each thread of this package that has not ended.
+_alive: set[object] = set()
 
 
 def sleep(seconds: float) -> None:
@@ -45,9 +49,33 @@ def halt_if_forked(pid: int) -> None:
         threading.Event().wait()
 
 
+def alive() -> set[object]:
+    return _alive.copy()
+
+
+@contextmanager
+def _marked(work: Callable[[], object]) -> Iterator[Callable[[], None]]:
+    """Yields what a new thread has to run. It counts as alive from now on, unless its start fails."""
+    mark = object()
+
+    def run() -> None:
+        try:
+            work()
+        finally:
+            _alive.discard(mark)
+
+    _alive.add(mark)
+    try:
+        yield run
+    except RuntimeError:
+        _alive.discard(mark)
+        raise
+
+
 def start(name: str, work: Callable[[], object]) -> threading.Thread:
-    thread = threading.Thread(target=work, name=name, daemon=True)
-    thread.start()
+    with _marked(work) as run:
+        thread = threading.Thread(target=run, name=name, daemon=True)
+        thread.start()
     return thread
 
 
@@ -55,7 +83,8 @@ def try_start(work: Callable[[], object]) -> bool:
     """Start a short-lived thread, which Python refuses in `atexit`."""
     try:
         # A `threading.Thread` ends with a KeyError if gevent has patched meanwhile.
-        _thread.start_new_thread(contextvars.copy_context().run, (work,))
+        with _marked(work) as run:
+            _thread.start_new_thread(contextvars.copy_context().run, (run,))
     except RuntimeError:
         return False
     return True

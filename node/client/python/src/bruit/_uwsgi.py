@@ -1,19 +1,32 @@
 """uWSGI loads an application once, and then forks without running Python's fork hooks.
 
-No thread survives that fork, and a lock that one has held stays locked. So workers start in uWSGI's own hook.
+No thread survives that fork, and a lock that one has held stays locked. So workers start in uWSGI's own hook,
+and the master only tries whether they can.
 """
 
 from __future__ import annotations
 
+import atexit
+import errno
 import os
 import sys
-from collections.abc import Callable
+import tempfile
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from types import ModuleType
+
+from . import _threads
 
 Hook = Callable[[], object]
 
 # uWSGI reads this from its module's dictionary after each fork.
 HOOK = "post_fork_hook"
+# All in seconds. For threads to end, since the application's function for a token may never return:
+THREADS_TIMEOUT = 30.0
+THREADS_POLL = 0.01
+# Between two looks whether the process that runs a worker has gone:
+TAKEOVER_POLL = 0.25
 
 _starts: list[Hook] = []
 # What the application has set as its hook, under the same key.
@@ -40,8 +53,62 @@ def is_about_to_fork() -> bool:
     return uwsgi.worker_id() == 0 and uwsgi.masterpid() in (0, os.getpid())
 
 
-def after_fork(start: Hook) -> None:
-    """Call `start` in each process that uWSGI makes, after the application's own hook."""
+@contextmanager
+def leaving_no_thread() -> Iterator[None]:
+    """In the end, wait for the threads that this package has started meanwhile."""
+    earlier = _threads.alive()
+    try:
+        yield
+    finally:
+        deadline = _threads.now() + THREADS_TIMEOUT
+        while _threads.alive() - earlier and _threads.now() < deadline:
+            _threads.sleep(THREADS_POLL)
+        # The last one still has to leave the interpreter.
+        _threads.sleep(THREADS_POLL)
+
+
+def in_one_process(start: Hook) -> None:
+    """Call `start` in one serving process, and in another whenever that has gone.
+
+    No worker id will do, since `--cheaper` may stop any. The system frees a lock however its process ends.
+    """
+    import fcntl  # Windows has none.
+
+    file = _nameless_file()
+
+    def try_to_start() -> bool:
+        try:
+            fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError as error:
+            if error.errno in (errno.EACCES, errno.EAGAIN):
+                return False
+            raise
+        start()
+        return True
+
+    def stand_by(exiting: threading.Event) -> None:
+        # Waiting in `lockf` would block all of gevent's greenlets.
+        while not (exiting.wait(TAKEOVER_POLL) or try_to_start()):
+            pass
+
+    def compete() -> None:
+        if not try_to_start():
+            exiting = threading.Event()
+            atexit.register(exiting.set)
+            _threads.try_start(lambda: stand_by(exiting))
+
+    in_each_process(compete)
+
+
+def _nameless_file() -> int:
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create("bruit")  # A container may have no folder to write in.
+    with tempfile.TemporaryFile() as file:
+        return os.dup(file.fileno())
+
+
+def in_each_process(start: Hook) -> None:
+    """Call `start` in each serving process, after the application's own hook."""
     uwsgi = sys.modules["uwsgi"]
     if not _starts:
         if HOOK in vars(uwsgi):
@@ -52,9 +119,11 @@ def after_fork(start: Hook) -> None:
 
 
 def _run_hooks() -> None:
+    uwsgi = sys.modules["uwsgi"]
     try:
-        sys.modules["uwsgi"].post_fork_hook()
+        uwsgi.post_fork_hook()
     finally:
         # uWSGI only prints an error of its hook, and the process serves requests all the same.
-        for start in _starts:
-            start()
+        if uwsgi.worker_id() != 0:
+            for start in _starts:
+                start()

@@ -16,6 +16,7 @@ from typing import Any, Generic, TypeVar
 from . import _exit, _uwsgi
 from ._broadcast import Broadcast
 from ._client import AsyncClient, Client
+from ._connections import connections
 from ._consumer import Consumer
 from ._errors import BruitError, InvalidRequestError
 from ._executor import TrackingExecutor
@@ -47,6 +48,7 @@ class Worker(Generic[R]):
         self._options = options
         self._client = client
         self._background: _Background | None = None
+        self._awaits_fork = False
 
     def __call__(self, message: Message) -> R:
         return self.handler(message)
@@ -63,14 +65,26 @@ class Worker(Generic[R]):
         """Work beside the rest of the program until it exits, as in a WSGI application.
 
         With `broadcast`, each process that this thread forks later gets a worker and a channel of its own.
-        In uWSGI's master it returns at once, and the worker starts in each process that uWSGI forks.
+        In uWSGI's master it starts and stops again. It then runs in one serving process, or with `broadcast` in each.
         """
         if is_async(self.handler):
             raise InvalidRequestError("an async handler needs an event loop: write `async with worker.running()`")
-        if _uwsgi.is_about_to_fork():
-            _uwsgi.after_fork(self._start_under_uwsgi)
-        else:
+        if not _uwsgi.is_about_to_fork():
             self._start_once(self._options)
+        elif not self._awaits_fork:
+            if self._options.fail_fast:
+                self._try_start()
+            after_fork = _uwsgi.in_each_process if self._options.broadcast else _uwsgi.in_one_process
+            after_fork(self._start_under_uwsgi)
+            self._awaits_fork = True
+
+    def _try_start(self) -> None:
+        """The application's next line may count on the channel, on `on_reset`, or on an error."""
+        try:
+            with _uwsgi.leaving_no_thread(), Running(self.handler, replace(self._options, is_trial=True), self._client):
+                pass
+        finally:
+            connections().close_idle()
 
     def _start_once(self, options: Options) -> None:
         if not (self._background and self._background.pid == os.getpid()):
