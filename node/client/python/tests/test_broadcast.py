@@ -246,6 +246,17 @@ def test_one_process_of_uwsgi_runs_the_jobs_and_another_takes_over(
     assert second in uwsgi_workers(programs)
 
 
+@pytest.mark.parametrize("flags", ["--cheap", "--mount /jobs=jobs.py"])
+def test_uwsgis_master_runs_the_jobs_that_no_serving_process_would(
+    bruit_node: Node, programs: Programs, unused_address: str, flags: str
+) -> None:
+    bruit_node.client.declare("orders/billing")
+    (programs.folder / "jobs.py").write_text(UWSGI_JOBS)
+    (programs.folder / "app.py").write_text(UWSGI_JOBS if flags == "--cheap" else "def application(*_): return []")
+    master = start_uwsgi(programs, unused_address, "app", f"--master {flags}")
+    until(lambda: noted(programs, r"early \d") == [master.pid])
+
+
 def test_a_mule_of_uwsgi_starts_no_worker(bruit_node: Node, programs: Programs, unused_address: str) -> None:
     (programs.folder / "app.py").write_text(UWSGI_APP.format(before="", after=""))
     (programs.folder / "mule.py").write_text("import app, time\napp.note('mule')\ntime.sleep(600)")

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import atexit
 import errno
+import importlib
 import os
 import sys
 import tempfile
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from types import ModuleType
 
 from . import _threads
@@ -51,6 +52,23 @@ def is_about_to_fork() -> bool:
         return False
     # Mules and spoolers have no worker id either. Without `--master`, the master's pid is 0.
     return uwsgi.worker_id() == 0 and uwsgi.masterpid() in (0, os.getpid())
+
+
+def can_wait_for_fork(is_broadcast: bool) -> bool:
+    """Whether a worker that the master leaves to the serving processes will run. If not, it has to run in the master."""
+    if not is_about_to_fork() or not _is_first_interpreter():
+        return False
+    # With these, there is no serving process between requests. Nobody then needs a broadcast, but jobs would wait.
+    options = getattr(sys.modules["uwsgi"], "opt", {})
+    return is_broadcast or not ("cheap" in options or "idle" in options)
+
+
+def _is_first_interpreter() -> bool:
+    """Each further application gets an interpreter of its own, whose hook uWSGI never calls."""
+    with suppress(ImportError):
+        interpreters = importlib.import_module("_interpreters" if sys.version_info >= (3, 13) else "_xxsubinterpreters")
+        return bool(interpreters.get_current() == interpreters.get_main())
+    return True
 
 
 @contextmanager

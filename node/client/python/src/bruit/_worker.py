@@ -69,7 +69,7 @@ class Worker(Generic[R]):
         """
         if is_async(self.handler):
             raise InvalidRequestError("an async handler needs an event loop: write `async with worker.running()`")
-        if not _uwsgi.is_about_to_fork():
+        if not _uwsgi.can_wait_for_fork(bool(self._options.broadcast)):
             self._start_once(self._options)
         elif not self._awaits_fork:
             if self._options.fail_fast:
