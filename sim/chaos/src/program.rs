@@ -2,9 +2,9 @@
 
 use std::{
     collections::BTreeSet,
-    fs, mem,
+    fs,
     ops::Range,
-    os::unix::process::{CommandExt, ExitStatusExt},
+    os::unix::process::CommandExt,
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
     sync::atomic::{AtomicBool, Ordering::Relaxed},
@@ -13,13 +13,11 @@ use std::{
 
 use anyhow::{Context, Result};
 use parking_lot::Mutex;
-use rustix::process::{Pid, Signal, getpgid, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 use tokio::time::{Instant, sleep};
 
 use crate::{outside::GRACE_PERIOD, trap::Freeze};
 
-/// Like [`GRACE_PERIOD`], for the commands of a shell. Nobody may reap those, so their end may never show.
-const WRAPPED_GRACE_PERIOD: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A program that faults can stop and start. Dropping it kills it.
@@ -31,22 +29,10 @@ pub struct Program {
     /// Its log of work, and the bytes of that which it has written after each SIGTERM.
     log: Option<PathBuf>,
     last_words: Mutex<Vec<Range<usize>>>,
-    /// Those of its first process, if they were looked up for the next stop.
-    children: Mutex<Vec<Pid>>,
 }
 
 #[derive(Debug)]
 struct Group(Child);
-
-/// Who gets a SIGTERM.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reach {
-    /// All processes, as under systemd.
-    Group,
-    /// The first one, as in Kubernetes, so that a pool's processes finish their jobs. If it dies of the signal, as a shell
-    /// does, its children are next.
-    Main,
-}
 
 impl Program {
     /// Start `command`.
@@ -61,7 +47,6 @@ impl Program {
             has_ignored_sigterm: false.into(),
             log: None,
             last_words: Mutex::default(),
-            children: Mutex::default(),
         };
         program.start().map(|()| program)
     }
@@ -101,38 +86,23 @@ impl Program {
 
     /// Send SIGTERM, and SIGKILL if that does not end it. Return how it exited, unless it had to be killed.
     pub async fn terminate(&self) -> Option<ExitStatus> {
-        self.stop(Reach::Group).await
+        self.stop(Duration::ZERO).await
     }
 
-    /// Prepare for [`Reach::Main`]. This may take longer than a job. Without `pgrep`, the children are just killed.
-    pub(crate) fn look_up_children(&self) {
-        let Some(first) = self.running.lock().as_ref().map(|group| group.0.id()) else { return };
-        let listed = Command::new("pgrep").args(["-P", &first.to_string()]).output().map(|it| it.stdout);
-        let listed = String::from_utf8(listed.unwrap_or_default()).unwrap_or_default();
-        *self.children.lock() = listed.lines().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)).collect();
-    }
-
-    pub(crate) async fn stop(&self, reach: Reach) -> Option<ExitStatus> {
+    /// The same, but the processes that outlive the first one have until `others_grace` after the signal.
+    pub(crate) async fn stop(&self, others_grace: Duration) -> Option<ExitStatus> {
         let mut group = self.running.lock().take()?;
         let logged = self.logged_bytes();
-        let children = mem::take(&mut *self.children.lock());
-        match reach {
-            Reach::Group => group.signal(Signal::TERM),
-            Reach::Main => group.terminate(Pid::from_child(&group.0)),
-        }
+        group.signal(Signal::TERM);
         // It is frozen if the run has ended just before a kill.
         group.signal(Signal::CONT);
         let began = Instant::now();
         while group.status().is_none() && began.elapsed() < GRACE_PERIOD {
-            // A shell dies at once, and the job of its command is still to be met.
-            sleep(began.elapsed().min(POLL_INTERVAL)).await;
+            sleep(POLL_INTERVAL).await;
         }
         let status = group.status();
-        if reach == Reach::Main && status.is_some_and(|it| it.signal().is_some()) {
-            children.iter().for_each(|child| group.terminate(*child));
-            while children.iter().any(|child| group.has(*child)) && began.elapsed() < WRAPPED_GRACE_PERIOD {
-                sleep(POLL_INTERVAL).await;
-            }
+        while group.has_processes() && began.elapsed() < others_grace {
+            sleep(POLL_INTERVAL).await;
         }
         self.last_words.lock().push(logged..self.logged_bytes());
         self.has_ignored_sigterm.fetch_or(status.is_none(), Relaxed);
@@ -180,15 +150,8 @@ impl Group {
         self.0.try_wait().ok().flatten()
     }
 
-    fn has(&self, process: Pid) -> bool {
-        getpgid(Some(process)) == Ok(Pid::from_child(&self.0))
-    }
-
-    fn terminate(&self, process: Pid) {
-        if self.has(process) {
-            // It may have exited just now.
-            let _ = kill_process(process, Signal::TERM);
-        }
+    fn has_processes(&self) -> bool {
+        test_kill_process_group(Pid::from_child(&self.0)).is_ok()
     }
 
     fn signal(&self, signal: Signal) {

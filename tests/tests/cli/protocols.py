@@ -174,22 +174,24 @@ class Waits(Runs):
         self.ends(unaimed, 0, "(?s)kill n1 for 1s.*only a run with --check aims it")
         self.assertNotIn("aims it", self.ends(aimed, 1, "kill n3 for 1s"))
 
-    def test_a_deploy_reaches_the_worker_behind_a_shell_and_spares_its_children(self) -> None:
+    def test_a_deploy_reaches_the_worker_behind_any_launcher_and_lets_it_stop(self) -> None:
         program = """
-import subprocess, time
-child = subprocess.Popen(["sleep", "600"])
+import time
 while not signals:
     try:
         poll(1)
     except Exception:
         time.sleep(0.1)
 time.sleep(0.3)
-print("its child has", "gone" if child.poll() else "stayed", flush=True)
+print("it has stopped by itself", flush=True)
 """
-        shells = [[], ["sh", "-c", 'until "$@"; do :; done', "sh"]]
-        runs = [self.begin('faults = "jobs"\n' + LOAD, *shell, sys.executable, "-c", POLLER + program) for shell in shells]
+        shell = ["sh", "-c", '"$@"; exit', "sh"]
+        # `npm start` has a shell between itself and the worker. The last launcher waits, and passes no signal on.
+        launchers = [shell, shell * 2, ["sh", "-c", 'trap : TERM; "$@"; exit', "sh"]]
+        runs = [self.begin('faults = "jobs"\n' + LOAD, *it, sys.executable, "-c", POLLER + program) for it in launchers]
         for run in runs:
-            self.assertEqual(self.ends(run, 0, "passed").count("its child has stayed"), 2)
+            during_faults = self.ends(run, 0, "passed").partition("the faults are over")[0]
+            self.assertEqual(during_faults.count("it has stopped by itself"), 2, run.log())
 
 
 if __name__ == "__main__":
