@@ -193,6 +193,33 @@ print("it has stopped by itself", flush=True)
             during_faults = self.ends(run, 0, "passed").partition("the faults are over")[0]
             self.assertEqual(during_faults.count("it has stopped by itself"), 2, run.log())
 
+    def test_no_job_meets_two_stops(self) -> None:
+        program = """
+import threading, time
+signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
+def work(message):
+    if message["Body"] not in open("done").read():
+        # A retry lasts until the next stop is due.
+        time.sleep(0.1 if message["Attributes"]["ApproximateReceiveCount"] == "1" else 1.2)
+        print(message["Body"], file=open("done", "a"), flush=True)
+    sqs("DeleteMessage", ReceiptHandle=message["ReceiptHandle"])
+open("done", "a")
+while True:
+    try:
+        got = sqs("ReceiveMessage", WaitTimeSeconds=1, VisibilityTimeout=10, MaxNumberOfMessages=10, AttributeNames=["All"])
+        for message in got.get("Messages", []):
+            threading.Thread(target=work, args=[message]).start()
+    except Exception:
+        time.sleep(0.1)
+"""
+        text = f'faults = "jobs"\npolicies."orders/billing".max-attempts = 2\n{LOAD}'
+        (self.dir / "check.py").write_text("""
+import json, os
+assert {json.loads(it)["body"] for it in open(os.environ["CHAOS_PUBLISHED_FILE"])} <= set(open("done").read().split())
+""")
+        run = self.begin(text, sys.executable, "-c", POLLER + program, check="python3 check.py")
+        self.ends(run, 0, "\ntested: .*interrupted job.*SIGTERM")
+
 
 if __name__ == "__main__":
     unittest.main()

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bruit_env::exit::Exiting;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     Nemesis,
@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     fault::{Fault, Kind, Target},
-    ledger::Ledger,
+    ledger::{Delivered, Ledger},
     outside::{Redelivery, Sigterm, Via},
     plan::Intensity,
     trap::Trap,
@@ -21,6 +21,8 @@ use crate::{
 const WHOLE_ROUND: Duration = Duration::from_secs(30);
 /// The time between the last kill of the program and that of a node, as `jobs` schedules them.
 const NODE_KILL_GAP_MS: u64 = 2500;
+/// How long a fault waits for the jobs that earlier stops have interrupted.
+const RETRY_WAIT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Nodes look at their free space once a second.
 const UNTIL_FULL: Duration = Duration::from_millis(1200);
@@ -88,6 +90,28 @@ impl Nemesis {
         }
     }
 
+    /// Let the program finish the jobs that its stops have interrupted. A stop costs every job in flight an attempt, not only
+    /// the one that it is aimed at, and a right worker may have few attempts.
+    pub(super) async fn await_retries(&self, strike: &Strike<'_>) {
+        let Some(stop) = self.board.ledger.lock().outside.stops.last().copied() else { return };
+        let is_interrupted = |job: &Delivered| {
+            let Some((first, last)) = job.steps.first().zip(job.steps.last()) else { return false };
+            let is_answered = job.finished.is_some() || job.setbacks.iter().any(|(at, _)| *at >= last.at);
+            first.at <= stop && !is_answered
+        };
+        let has_retries = || {
+            let ledger = self.board.ledger.lock();
+            let durable = ledger.outside.consumed.keys().filter(|queue| !queue.ends_with("#ephemeral"));
+            durable.flat_map(|queue| ledger.messages(queue)).any(is_interrupted)
+        };
+        let deadline = Instant::now() + RETRY_WAIT;
+        while has_retries() && Instant::now() < deadline {
+            if timeout(POLL_INTERVAL, strike.stage.cut_short.told()).await.is_ok() {
+                return;
+            }
+        }
+    }
+
     /// No job arrives while the disks are full. So a worker that publishes has to be in the middle of one when they fill up.
     async fn aim_at_follow_up(&self, strike: &mut Strike<'_>) -> Result<(), Skipped> {
         if !self.is_worker() || !self.board.ledger.lock().outside.has_published {
@@ -127,6 +151,7 @@ impl Nemesis {
             return self.begin_now(strike);
         }
         self.await_start(strike).await?;
+        self.await_retries(strike).await;
         // One of its workers may be up while another still declares its channel.
         let acked = self.board.ledger.lock().outside.acked;
         self.await_program(strike, |outside| outside.acked > acked).await;

@@ -76,6 +76,7 @@ impl Nemesis {
         }
         if self.is_of_jobs() {
             self.await_start(strike).await?;
+            self.await_retries(strike).await;
         }
 
         if is_restart {
