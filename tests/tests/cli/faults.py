@@ -308,6 +308,24 @@ class Real(Plans):
     COMMAND = ("dev", "--chaos=plan.toml", "--once")
     NODES = 'nodes.a = ["n1", "n2", "n3", "n4"]'
 
+    def test_only_a_plan_that_takes_a_disk_or_a_zone_waits_for_its_copies(self) -> None:
+        for fault, waits in {"restart a1": False, "kill a1": False, "kill all": False, "kill a": True, "destroy b1": True}.items():
+            (self.dir / "plan.toml").write_text(f'faults = "2s {fault}"\nnodes = {{ a = 2, b = 2 }}\n{LOAD}')
+            run = self.start(BRUIT, *self.COMMAND)
+            self.assertEqual(run.says("waiting|NSQD_TCP_ADDRESS")[0] == "waiting", waits, fault)
+            run.stop()
+
+    def test_the_address_of_the_map_follows_the_lines_that_scripts_read(self) -> None:
+        for flags, before in ([], "Ctrl-C ends the mesh"), (["--chaos=demo"], "NSQD_TCP_ADDRESS"):
+            run = self.start(BRUIT, "dev", *flags)
+            run.says(f"{before}.*\nThe map of the mesh is at ")
+            run.stop()
+
+    def test_nodes_ask_to_keep_no_disk_that_is_deleted(self) -> None:
+        # Whether a node would warn depends on the order in which they stop.
+        for _ in range(5):
+            self.assertNotIn("Keep its disk", self.call(BRUIT, "dev", "--once", "--nodes=5"))
+
     def test_regions_and_lines_apply_unless_a_node_is_another_binary(self) -> None:
         run = self.play("5s", "0s throttle n1 to 2Mbit/s", "1s throttle n1 to 9Mbit/s", more=[PAIR, REGIONS, LARGE])
         self.assertGreater(run.report["slowest_publish_ms"], 560)

@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
-use bruit_chaos::{Mode, Nemesis, Plan, Ports, Program, Report};
+use bruit_chaos::{Fault, Mode, Nemesis, Plan, Ports, Program, Report, fault::Kind};
 use bruit_env::exit;
 use bruit_wire::{
     human::{count, counted, span},
@@ -81,8 +81,9 @@ pub(super) async fn run(
     mut signal: oneshot::Receiver<()>,
 ) -> Result<ExitCode> {
     let plan =
-        Plan::load(path, Mode::Real { nodes: args.nodes.into(), has_program: !args.command.is_empty() })?
-            .warmed_up();
+        Plan::load(path, Mode::Real { nodes: args.nodes.into(), has_program: !args.command.is_empty() })?;
+    let plan =
+        if plan.faults.iter().any(|it| depends_on_placement(&plan, it)) { plan.warmed_up() } else { plan };
     if plan.destroys_data() && args.data_path.is_some() {
         return Err(SettingsError(vec![format!(
             "{} destroys a data directory: leave out --data-path",
@@ -100,10 +101,6 @@ pub(super) async fn run(
     say(&format!("{} in one process, {root}", counted(plan.nodes.len() as u64, "node")));
     let (length, msg_timeout) = (show_duration(plan.length), show_duration(plan.config.limits.msg_timeout));
     say(&format!("{}, {length}, seed {seed}. A message times out after {msg_timeout} here.", path.display()));
-    match nemesis.serve_viewers().await {
-        Ok(address) => say(&super::map_at(address)),
-        Err(error) => say(&format!("there is no map of this run: {error}")),
-    }
     if args.chaos.check.is_some() {
         nemesis.examiner().note_check();
     }
@@ -112,13 +109,15 @@ pub(super) async fn run(
     }
     let outcome = async {
         if !plan.warm_up().is_zero() {
-            say(&format!(
-                "waiting {} for the copies to spread over the zones",
-                show_duration(plan.warm_up())
-            ));
+            remark!("waiting {} for the copies to spread over the zones", show_duration(plan.warm_up()));
             ensure!(timeout(plan.warm_up(), &mut signal).await.is_err(), "interrupted before the plan began");
         }
         nemesis.prepare().await?;
+        say(&format!("NSQD_TCP_ADDRESS={} NSQLOOKUPD_HTTP_ADDRESS={}", ports[0].tcp, ports[0].http));
+        match nemesis.serve_viewers().await {
+            Ok(address) => say(&super::map_at(address)),
+            Err(error) => say(&format!("there is no map of this run: {error}")),
+        }
         exercise(args, &plan, &nemesis, &ports, signal).await
     };
     let outcome = outcome.await;
@@ -133,6 +132,19 @@ pub(super) async fn run(
     }
     simulate::save(&plan, &report, &args.chaos.report)?;
     Ok(code.unwrap_or(if report.findings.is_empty() { 0 } else { UNHEALTHY }).into())
+}
+
+/// Whether a fault takes a disk, or a whole zone while other nodes go on. Only that is worth a minute's wait for the copies.
+fn depends_on_placement(plan: &Plan, fault: &Fault) -> bool {
+    let is_hit = |node: usize| fault.nodes().contains(&node);
+    let spared = Vec::from_iter((0..plan.nodes.len()).filter(|it| !is_hit(*it)).map(|it| &plan.nodes[it].1));
+    match fault.kind {
+        Kind::Destroy | Kind::Restore => true,
+        Kind::Kill | Kind::PowerOff | Kind::Partition => {
+            !spared.is_empty() && plan.nodes.iter().any(|(_, zone)| !spared.contains(&zone))
+        }
+        _ => false,
+    }
 }
 
 /// Run the program through the faults. Return the report, and how the program exited.
@@ -234,7 +246,6 @@ async fn exercise(
 }
 
 fn start_program(words: &[OsString], ports: &[Ports], done: &Path) -> Result<Option<Program>> {
-    say(&format!("NSQD_TCP_ADDRESS={} NSQLOOKUPD_HTTP_ADDRESS={}", ports[0].tcp, ports[0].http));
     let Some(mut command) = command::with_addresses(words, ports) else { return Ok(None) };
     command.env("CHAOS_DONE_FILE", done);
     Ok(Some(Program::new(command)?.logging_to(done)))

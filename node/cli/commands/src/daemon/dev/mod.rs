@@ -93,6 +93,10 @@ pub(crate) fn run(args: &DevArgs) -> anyhow::Result<ExitCode> {
             shown = show(args, &ready, &root), if args.command.is_empty() => shown,
             code = command::run(&args.command, &ready), if !args.command.is_empty() => code,
         };
+        if args.data_path.is_none() && args.log_level.is_none() {
+            // The nodes would warn of unfinished messages, and ask to keep disks that are about to be deleted.
+            set_level("error");
+        }
         nodes.stop().await;
         outcome
     });
@@ -145,13 +149,13 @@ fn ideas(nodes: &[Ready]) -> anyhow::Result<String> {
     let [first, http] = [first, last].map(|node| node.http_address.ok_or_else(nothing_there));
     let (first, http, topic) = (first?, http?, demonstration::TOPIC);
     Ok(format!(
-        "\n{}\nOpen http://{first}/ in a browser to see the mesh and publish, or try, in another terminal:\n\
+        "\nOpen http://{first}/ in a browser to see the mesh and publish, or try, in another terminal:\n\
         \x20 bruit members --node {http}\n\
         \x20 seq 1000 | bruit pub {topic} --node {first}\n\
         \x20 bruit lookup {topic} --node {http}\n\
         \x20 bruit tail {topic} -n 5 --node {http}\n\
         \x20 curl 'http://{http}/lookup?topic={topic}'\n\
-         or give {http} to any NSQ consumer as its lookupd address. Ctrl-C ends the mesh.\n",
+         or give {http} to any NSQ consumer as its lookupd address. Ctrl-C ends the mesh.\n{}\n",
         map_at(first)
     ))
 }
