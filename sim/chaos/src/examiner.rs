@@ -193,17 +193,17 @@ impl<'a> Examiner<'a> {
     /// [Terminate](Program::terminate) the program, and record how it takes that.
     #[doc(hidden)]
     pub async fn terminate(self, program: &Program) -> Option<ExitStatus> {
-        self.stop(program, Duration::ZERO).await
+        self.stop(program, false).await
     }
 
-    pub(crate) async fn stop(self, program: &Program, others_grace: Duration) -> Option<ExitStatus> {
+    pub(crate) async fn stop(self, program: &Program, is_deploy: bool) -> Option<ExitStatus> {
         if !program.is_running() {
             return program.terminate().await;
         }
         let now = self.board.clock();
         self.board.ledger.lock().outside.sigterms.push(now);
         let too_late = now + GRACE_PERIOD.saturating_sub(LONG_POLL).as_millis() as u64;
-        let mut ending = pin!(program.stop(others_grace));
+        let mut ending = pin!(program.stop(is_deploy));
         // Its connections have to be looked at before it is killed.
         let (goes_on, status) = match timeout(GRACE_PERIOD.saturating_sub(POLL_INTERVAL), &mut ending).await {
             Ok(status) => (false, status),

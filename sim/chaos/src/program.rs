@@ -1,7 +1,7 @@
 //! The user's program, in a process group of its own so that signals reach whatever it has started.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs,
     ops::Range,
     os::unix::process::CommandExt,
@@ -13,11 +13,15 @@ use std::{
 
 use anyhow::{Context, Result};
 use parking_lot::Mutex;
-use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process_group};
 use tokio::time::{Instant, sleep};
 
 use crate::{outside::GRACE_PERIOD, trap::Freeze};
 
+/// Like [`GRACE_PERIOD`], for a worker whose shell or `npm` has died. Nobody may reap it, so its end may never show.
+const WRAPPED_GRACE_PERIOD: Duration = Duration::from_secs(5);
+/// Linux's flag for a process that has not called `exec` since its fork.
+const FORKED: i32 = 0x40;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A program that faults can stop and start. Dropping it kills it.
@@ -86,22 +90,29 @@ impl Program {
 
     /// Send SIGTERM, and SIGKILL if that does not end it. Return how it exited, unless it had to be killed.
     pub async fn terminate(&self) -> Option<ExitStatus> {
-        self.stop(Duration::ZERO).await
+        self.stop(false).await
     }
 
-    /// The same, but the processes that outlive the first one have until `others_grace` after the signal.
-    pub(crate) async fn stop(&self, others_grace: Duration) -> Option<ExitStatus> {
+    /// The same. A deploy leaves it to a pool to stop its children, and gives time to the processes that outlive the first one.
+    pub(crate) async fn stop(&self, is_deploy: bool) -> Option<ExitStatus> {
         let mut group = self.running.lock().take()?;
         let logged = self.logged_bytes();
-        group.signal(Signal::TERM);
+        let mut spared = if is_deploy { Vec::from_iter(group.members().into_keys()) } else { Vec::new() };
+        if spared.len() < 2 {
+            spared.clear();
+            group.signal(Signal::TERM);
+        }
+        group.terminate_outside_pools(&mut spared);
         // It is frozen if the run has ended just before a kill.
         group.signal(Signal::CONT);
         let began = Instant::now();
         while group.status().is_none() && began.elapsed() < GRACE_PERIOD {
             sleep(POLL_INTERVAL).await;
+            group.terminate_outside_pools(&mut spared);
         }
         let status = group.status();
-        while group.has_processes() && began.elapsed() < others_grace {
+        while is_deploy && group.has_processes() && began.elapsed() < WRAPPED_GRACE_PERIOD {
+            group.terminate_outside_pools(&mut spared);
             sleep(POLL_INTERVAL).await;
         }
         self.last_words.lock().push(logged..self.logged_bytes());
@@ -152,6 +163,29 @@ impl Group {
 
     fn has_processes(&self) -> bool {
         test_kill_process_group(Pid::from_child(&self.0)).is_ok()
+    }
+
+    /// Its processes, each with its parent if it is a mere fork of that. Only Linux tells.
+    fn members(&self) -> BTreeMap<i32, Option<i32>> {
+        let member = |entry: fs::DirEntry| {
+            let pid = entry.file_name().to_str()?.parse().ok()?;
+            let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
+            let field = |n| stat.rsplit(')').next()?.split_whitespace().nth(n)?.parse::<i32>().ok();
+            let (parent, group, flags) = (field(1)?, field(2)?, field(6)?);
+            (group.unsigned_abs() == self.0.id()).then_some((pid, (flags & FORKED != 0).then_some(parent)))
+        };
+        fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(member).collect()
+    }
+
+    /// Send SIGTERM to `processes`, and leave in that list the forks whose parent still runs.
+    fn terminate_outside_pools(&self, processes: &mut Vec<i32>) {
+        let members = if processes.is_empty() { return } else { self.members() };
+        processes.retain(|pid| members.contains_key(pid));
+        let is_pooled = |pid: &i32| members[pid].is_some_and(|parent| members.contains_key(&parent));
+        for process in processes.extract_if(.., |pid| !is_pooled(pid)).filter_map(Pid::from_raw) {
+            // It may have exited just now.
+            let _ = kill_process(process, Signal::TERM);
+        }
     }
 
     fn signal(&self, signal: Signal) {

@@ -174,16 +174,18 @@ class Waits(Runs):
         self.ends(unaimed, 0, "(?s)kill n1 for 1s.*only a run with --check aims it")
         self.assertNotIn("aims it", self.ends(aimed, 1, "kill n3 for 1s"))
 
-    def test_a_deploy_reaches_the_worker_behind_any_launcher_and_lets_it_stop(self) -> None:
+    def test_a_deploy_reaches_the_worker_behind_any_launcher_and_spares_its_pool(self) -> None:
         program = """
-import time
+import multiprocessing, time
+child = multiprocessing.get_context("fork").Process(target=signal.pause, daemon=True)
+child.start()
 while not signals:
     try:
         poll(1)
     except Exception:
         time.sleep(0.1)
 time.sleep(0.3)
-print("it has stopped by itself", flush=True)
+print("its child has", "stayed" if child.is_alive() else "gone", flush=True)
 """
         shell = ["sh", "-c", '"$@"; exit', "sh"]
         # `npm start` has a shell between itself and the worker. The last launcher waits, and passes no signal on.
@@ -191,7 +193,7 @@ print("it has stopped by itself", flush=True)
         runs = [self.begin('faults = "jobs"\n' + LOAD, *it, sys.executable, "-c", POLLER + program) for it in launchers]
         for run in runs:
             during_faults = self.ends(run, 0, "passed").partition("the faults are over")[0]
-            self.assertEqual(during_faults.count("it has stopped by itself"), 2, run.log())
+            self.assertEqual(during_faults.count("its child has stayed"), 2, run.log())
 
     def test_no_job_meets_two_stops(self) -> None:
         program = """

@@ -31,8 +31,6 @@ const SHORTEST_JOB_MS: u64 = 5;
 const USUAL_JOB_MS: u64 = 100;
 /// How long an ack takes to reach its node.
 const ACK_TRANSIT: Duration = Duration::from_millis(100);
-/// How long a worker has to stop under `jobs`, if its shell or `npm` dies of SIGTERM. Nobody may reap it, so its end may never show.
-const WRAPPED_GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// How long a node may take to notice that a connection has closed.
 const HANG_UP: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -235,8 +233,7 @@ impl Nemesis {
         self.board.ledger.lock().outside.phase = Phase::Down;
         if strike.fault.kind == Kind::Restart {
             let before = self.board.ledger.lock().outside.sigterm;
-            let others_grace = if self.is_of_jobs() { WRAPPED_GRACE_PERIOD } else { Duration::ZERO };
-            self.examiner().stop(program, others_grace).await;
+            self.examiner().stop(program, self.is_of_jobs()).await;
             // It may be working until its channel is empty. Under `jobs`, the SIGTERM at the end shows whether it ignores them.
             if self.is_of_jobs() {
                 let sigterm = &mut self.board.ledger.lock().outside.sigterm;
