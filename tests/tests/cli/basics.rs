@@ -231,9 +231,9 @@ fn tail_says_how_to_remove_a_mistyped_channel_unless_it_is_ephemeral() {
     };
     let said = tail("calls", "bilng");
     assert!(said.contains("calls/bilng; did you mean billing?"), "{said}");
-    assert!(said.ends_with("bruit channel delete calls/bilng\n"), "{said}");
+    assert!(said.ends_with(&format!("bruit channel delete calls/bilng --node {named}\n")), "{said}");
     assert_eq!(tail("calls", "bilng#ephemeral"), "");
-    assert!(tail("cals", "billing").ends_with("bruit topic delete cals\n"));
+    assert!(tail("cals", "billing").ends_with(&format!("bruit topic delete cals --node {named}\n")));
 }
 
 #[test]

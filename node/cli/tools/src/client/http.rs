@@ -139,6 +139,15 @@ impl Http {
         &self.server.endpoint
     }
 
+    /// The flag that leads another command to this node, with a space before it. Empty for the usual node.
+    pub(crate) fn node_flag(&self) -> String {
+        match self.address() {
+            _ if self.is_secure() => format!(" --node {}", self.server),
+            usual if usual.host() == "127.0.0.1" && usual.port() == HTTP_PORT => String::new(),
+            address => format!(" --node {address}"),
+        }
+    }
+
     /// Send `GET target`.
     ///
     /// # Errors
