@@ -12,6 +12,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
+use bruit_env::real::Platform;
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process_group};
 use tokio::time::{Instant, sleep};
@@ -20,8 +21,6 @@ use crate::{outside::GRACE_PERIOD, trap::Freeze};
 
 /// Like [`GRACE_PERIOD`], for a worker whose shell or `npm` has died. Nobody may reap it, so its end may never show.
 const WRAPPED_GRACE_PERIOD: Duration = Duration::from_secs(5);
-/// Linux's flag for a process that has not called `exec` since its fork.
-const FORKED: i32 = 0x40;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A program that faults can stop and start. Dropping it kills it.
@@ -165,16 +164,8 @@ impl Group {
         test_kill_process_group(Pid::from_child(&self.0)).is_ok()
     }
 
-    /// Its processes, each with its parent if it is a mere fork of that. Only Linux tells.
     fn members(&self) -> BTreeMap<i32, Option<i32>> {
-        let member = |entry: fs::DirEntry| {
-            let pid = entry.file_name().to_str()?.parse().ok()?;
-            let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
-            let field = |n| stat.rsplit(')').next()?.split_whitespace().nth(n)?.parse::<i32>().ok();
-            let (parent, group, flags) = (field(1)?, field(2)?, field(6)?);
-            (group.unsigned_abs() == self.0.id()).then_some((pid, (flags & FORKED != 0).then_some(parent)))
-        };
-        fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(member).collect()
+        Platform::NATIVE.process_group(self.0.id())
     }
 
     /// Send SIGTERM to `processes`, and leave in that list the forks whose parent still runs.

@@ -1,6 +1,6 @@
 //! What a process gets from the kernel, and what it has used.
 
-use std::{io, process::Command, time::Duration};
+use std::{collections::BTreeMap, io, process::Command, time::Duration};
 
 use rustix::{
     process::{Resource, Rlimit, getrlimit, setrlimit},
@@ -89,6 +89,17 @@ impl Platform {
                 let cpu = clock_gettime(ClockId::ProcessCPUTime).try_into().map_err(io::Error::other)?;
                 Ok(Usage { cpu, ..ask_ps(std::process::id())? })
             }
+        }
+    }
+
+    /// The processes of a group, each with its parent if it is a mere fork of that. Empty if the platform does not tell.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn process_group(self, group: u32) -> BTreeMap<i32, Option<i32>> {
+        match (self, group) {
+            #[cfg(target_os = "linux")]
+            (Self::Linux, group) => procfs::process_group(group),
+            (Self::Portable, _) => BTreeMap::new(),
         }
     }
 

@@ -1,6 +1,6 @@
 //! What Linux tells under `/proc`.
 
-use std::{fs, io, time::Duration};
+use std::{collections::BTreeMap, fs, io, time::Duration};
 
 /// CPU time and resident bytes of the process `pid`, or of this one.
 pub(super) fn usage(pid: Option<u32>) -> io::Result<(Duration, u64)> {
@@ -37,6 +37,19 @@ fn keep_alive_in(row: &str, local_port: u16, remote_port: u16) -> Option<Duratio
     let is_wanted = has_port(local, local_port) && has_port(remote, remote_port);
     let ticks = timer.strip_prefix(KEEP_ALIVE).filter(|_| is_wanted)?;
     Some(TICK * u32::from_str_radix(ticks, 16).ok()?)
+}
+
+pub(super) fn process_group(wanted: u32) -> BTreeMap<i32, Option<i32>> {
+    /// The flag of a process that has not called `exec` since its fork.
+    const FORKED: i32 = 0x40;
+    let member = |entry: fs::DirEntry| {
+        let pid = entry.file_name().to_str()?.parse().ok()?;
+        let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
+        let field = |n| stat.rsplit(')').next()?.split_whitespace().nth(n)?.parse::<i32>().ok();
+        let (parent, group, flags) = (field(1)?, field(2)?, field(6)?);
+        (group.unsigned_abs() == wanted).then_some((pid, (flags & FORKED != 0).then_some(parent)))
+    };
+    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(member).collect()
 }
 
 /// The load averages of the machine, as `/proc/loadavg` gives them.
