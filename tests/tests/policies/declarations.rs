@@ -6,7 +6,7 @@ use bruit_tests::{
     Mesh, Node, Options,
     command::said,
     copies::{copying, start_again},
-    pull::{answer, pull_one},
+    pull::{answer, pull, pull_one},
     sqs::sqs,
     wait,
 };
@@ -265,7 +265,10 @@ fn an_operator_sees_what_a_default_drops_and_unsets_it_by_its_plain_name() {
         answer(node, "/ack", &[pull_one(node, "")]);
     }
     let channels = || said(&mesh[1], &["channels", "-o", "table"]);
-    wait::until("both nodes' drops are shown", || channels().contains("4 dropped by policy only"));
+    // A node that has just started sets unwanted messages aside, and drops them at a later pull.
+    wait::until("both nodes' drops are shown", || {
+        mesh.iter().all(|node| pull(node, "").is_empty()) && channels().contains("4 dropped by policy only")
+    });
     wait::until("the page has them", || {
         let data = mesh[1].http().get("/ui/data?topic=t&channel=c").json();
         data["topics"][0]["channels"][0]["dropped_by"]["only"] == 4
