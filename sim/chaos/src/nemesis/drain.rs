@@ -24,6 +24,9 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long it may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const LEAVE: &str = "/mesh/leave?for_good=1&if_safe=1";
+/// A node first waits for its open pushes. It leaves even if nobody waits for the response, and would then run on outside the mesh.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long it may take to accept that its drain is cancelled.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -74,7 +77,7 @@ impl Nemesis {
                     && self.knows_other(position, process).await
                     && let Ok(node) = self.nodes[position].try_lock()
                     && self.process_of(position) == Some(process)
-                    && self.post_to(process, "/mesh/leave?for_good=1&if_safe=1").await
+                    && self.ask(Method::POST, process, LEAVE, LEAVE_TIMEOUT).await.is_ok()
                 {
                     return node;
                 }
