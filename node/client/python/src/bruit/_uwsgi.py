@@ -55,7 +55,7 @@ def is_about_to_fork() -> bool:
 
 
 def can_wait_for_fork(is_broadcast: bool) -> bool:
-    """Whether a worker that the master leaves to the serving processes will run. If not, it has to run in the master."""
+    """Whether a worker that the master leaves to the serving processes will run. If not, the master has to run it."""
     if not is_about_to_fork() or not _is_first_interpreter():
         return False
     # With these, there is no serving process between requests. Nobody then needs a broadcast, but jobs would wait.
