@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
+    fs, mem,
     ops::Range,
     os::unix::process::CommandExt,
     path::{Path, PathBuf},
@@ -14,7 +14,7 @@ use std::{
 use anyhow::{Context, Result};
 use bruit_env::real::Platform;
 use parking_lot::Mutex;
-use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process_group};
+use rustix::process::{Pid, Signal, getpgid, kill_process, kill_process_group, test_kill_process_group};
 use tokio::time::{Instant, sleep};
 
 use crate::{outside::GRACE_PERIOD, trap::Freeze};
@@ -32,7 +32,12 @@ pub struct Program {
     /// Its log of work, and the bytes of that which it has written after each SIGTERM.
     log: Option<PathBuf>,
     last_words: Mutex<Vec<Range<usize>>>,
+    /// Its processes, if they were looked up for a deploy.
+    members: Mutex<Members>,
 }
+
+/// See [`Platform::process_group`].
+type Members = BTreeMap<i32, Option<i32>>;
 
 #[derive(Debug)]
 struct Group(Child);
@@ -50,6 +55,7 @@ impl Program {
             has_ignored_sigterm: false.into(),
             log: None,
             last_words: Mutex::default(),
+            members: Mutex::default(),
         };
         program.start().map(|()| program)
     }
@@ -92,26 +98,33 @@ impl Program {
         self.stop(false).await
     }
 
-    /// The same. A deploy leaves it to a pool to stop its children, and gives time to the processes that outlive the first one.
+    /// Look up its processes ahead of the stop, because that may take longer than the job which the stop is aimed at.
+    pub(crate) fn prepare_deploy(&self) {
+        *self.members.lock() = self.running.lock().as_ref().map(Group::members).unwrap_or_default();
+    }
+
+    /// Terminate it. A deploy leaves it to a pool to stop its children, and gives time to the processes that outlive the first one.
     pub(crate) async fn stop(&self, is_deploy: bool) -> Option<ExitStatus> {
         let mut group = self.running.lock().take()?;
         let logged = self.logged_bytes();
-        let mut spared = if is_deploy { Vec::from_iter(group.members().into_keys()) } else { Vec::new() };
-        if spared.len() < 2 {
-            spared.clear();
+        let members = mem::take(&mut *self.members.lock());
+        let mut spared = Vec::new();
+        if is_deploy && members.len() > 1 {
+            spared.extend(members.keys());
+            group.terminate_outside_pools(&mut spared, |_| members);
+        } else {
             group.signal(Signal::TERM);
         }
-        group.terminate_outside_pools(&mut spared);
         // It is frozen if the run has ended just before a kill.
         group.signal(Signal::CONT);
         let began = Instant::now();
         while group.status().is_none() && began.elapsed() < GRACE_PERIOD {
             sleep(POLL_INTERVAL).await;
-            group.terminate_outside_pools(&mut spared);
+            group.terminate_outside_pools(&mut spared, Group::members);
         }
         let status = group.status();
         while is_deploy && group.has_processes() && began.elapsed() < WRAPPED_GRACE_PERIOD {
-            group.terminate_outside_pools(&mut spared);
+            group.terminate_outside_pools(&mut spared, Group::members);
             sleep(POLL_INTERVAL).await;
         }
         self.last_words.lock().push(logged..self.logged_bytes());
@@ -164,14 +177,17 @@ impl Group {
         test_kill_process_group(Pid::from_child(&self.0)).is_ok()
     }
 
-    fn members(&self) -> BTreeMap<i32, Option<i32>> {
+    fn members(&self) -> Members {
         Platform::NATIVE.process_group(self.0.id())
     }
 
     /// Send SIGTERM to `processes`, and leave in that list the forks whose parent still runs.
-    fn terminate_outside_pools(&self, processes: &mut Vec<i32>) {
-        let members = if processes.is_empty() { return } else { self.members() };
-        processes.retain(|pid| members.contains_key(pid));
+    fn terminate_outside_pools(&self, processes: &mut Vec<i32>, look_up: impl FnOnce(&Self) -> Members) {
+        let members = if processes.is_empty() { return } else { look_up(self) };
+        // An id may have gone to another process since.
+        processes.retain(|pid| {
+            members.contains_key(pid) && getpgid(Pid::from_raw(*pid)) == Ok(Pid::from_child(&self.0))
+        });
         let is_pooled = |pid: &i32| members[pid].is_some_and(|parent| members.contains_key(&parent));
         for process in processes.extract_if(.., |pid| !is_pooled(pid)).filter_map(Pid::from_raw) {
             // It may have exited just now.

@@ -78,7 +78,7 @@ impl Nemesis {
         }
 
         if is_restart {
-            self.await_moment_of_restart(strike).await;
+            self.await_moment_of_restart(strike, program).await;
         } else {
             self.await_moment_of_kill(strike, program).await;
         }
@@ -92,11 +92,14 @@ impl Nemesis {
     }
 
     /// A new process begins with repeats, so let it finish one first.
-    async fn await_moment_of_restart(&self, strike: &Strike<'_>) {
+    async fn await_moment_of_restart(&self, strike: &Strike<'_>, program: &Program) {
         if self.is_worker() {
             let acked = self.board.ledger.lock().outside.acked;
             self.await_program(strike, |outside| outside.acked > acked).await;
+            program.prepare_deploy();
             self.await_job(strike).await;
+        } else {
+            program.prepare_deploy();
         }
     }
 
