@@ -219,7 +219,8 @@ mod tests {
                        message-body no-overwrite-dir now open path print-architecture profile queue-name queue-url reuse-values set \
                        omit pack-destination save-dev save-optional strip-components backend concurrency no-tasks queue worker \
                        workers preload nocapture raw namespace values audience hosts \
-                       http master processes module lazy-apps enable-threads harakiri max-requests";
+                       http master processes module lazy-apps enable-threads harakiri max-requests \
+                       cheap cheaper idle mount single-interpreter";
         let mut flags: BTreeSet<String> = foreign.split(' ').map(str::to_owned).collect();
         // clap adds these when it parses.
         flags.extend(["help", "version"].map(str::to_owned));
