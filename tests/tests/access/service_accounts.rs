@@ -456,7 +456,7 @@ fn open_connections_of_commands_move_to_a_renewed_token() {
     token_file(&files.0, &key.token(&json!({ "sub": "renewed" })));
     wait::until("both have moved", || stats().matches(r#""auth_identity":"renewed""#).count() == 2);
     for tool in [tail, publisher] {
-        tool.signal("INT");
+        tool.signal("TERM");
         assert!(!tool.end().stderr.contains("E_"));
     }
 }
