@@ -46,6 +46,14 @@ bill.start()
 bill.start()
 note(f"loaded with {len(sys._current_frames())} thread")
 """
+# Tracing libraries wrap `run`, so a thread outlives its work.
+SLOW_THREAD_END = """
+import threading, time
+run = threading.Thread.run
+threading.Thread.run = lambda self: (run(self), time.sleep(1))
+"""
+# A request that has returned may leave a lookup behind.
+EARLIER_THREAD = "import time; bruit._threads.spawn(lambda: time.sleep(2))"
 OWN_HOOK = "uwsgi.post_fork_hook = lambda: note('hook')"
 DECORATED_HOOK = "import uwsgidecorators; uwsgidecorators.postfork(lambda: note('hook'))"
 FORK_DURING_JOB = """
@@ -179,6 +187,16 @@ def test_uwsgis_master_has_no_thread_and_the_applications_hook_still_runs(
     until(lambda: len(noted(programs, "reset")) - 1 == len(uwsgi_workers(programs)) == WORKERS + 1)
     bruit_node.client.publish("prices", "changed")
     until(lambda: noted(programs, "changed") == [pid for pid in uwsgi_workers(programs) if pid != killed])
+
+
+@pytest.mark.parametrize("before", [SLOW_THREAD_END, EARLIER_THREAD], ids=["slow end", "earlier"])
+def test_the_start_in_uwsgis_master_waits_until_its_threads_have_gone(
+    bruit_node: Node, programs: Programs, unused_address: str, before: str
+) -> None:
+    (programs.folder / "app.py").write_text(UWSGI_APP.format(before=before, after=""))
+    master = start_uwsgi(programs, unused_address, "app", "--master")
+    until(lambda: noted(programs, r"loaded with \d+ thread"))
+    assert noted(programs, "loaded with 1 thread") == [master.pid], programs.log()
 
 
 def test_a_process_of_uwsgi_whose_start_fails_keeps_trying(

@@ -13,6 +13,7 @@ import os
 import queue
 import threading
 import time
+import weakref
 from collections.abc import Callable, Hashable, Iterator
 from concurrent import futures
 from contextlib import contextmanager
@@ -23,8 +24,12 @@ T = TypeVar("T")
 # Wrapped, so that freezegun does not find it. It would give some of our threads the real time, and others not.
 now: Callable[[], float] = functools.partial(time.monotonic)
 
-# A mark for each thread of this package that has not ended.
-_alive: set[object] = set()
+# Its result is true until a thread has run its last line of Python, which comes a while after its work.
+IsAlive = Callable[[], object]
+
+_short_lived: set[IsAlive] = set()
+# Each learns of every new thread.
+_watchers: list[list[IsAlive]] = []
 
 
 def sleep(seconds: float) -> None:
@@ -49,42 +54,37 @@ def halt_if_forked(pid: int) -> None:
         threading.Event().wait()
 
 
-def alive() -> set[object]:
-    return _alive.copy()
-
-
 @contextmanager
-def _marked(work: Callable[[], object]) -> Iterator[Callable[[], None]]:
-    """Yields what a new thread has to run. It counts as alive from now on, unless its start fails."""
-    mark = object()
-
-    def run() -> None:
-        try:
-            work()
-        finally:
-            _alive.discard(mark)
-
-    _alive.add(mark)
+def watching() -> Iterator[list[IsAlive]]:
+    """Yields a list that has the short-lived threads, and grows by all that this package starts meanwhile."""
+    threads: list[IsAlive] = []
+    _watchers.append(threads)
+    threads.extend(_short_lived.copy())
     try:
-        yield run
-    except RuntimeError:
-        _alive.discard(mark)
-        raise
+        yield threads
+    finally:
+        _watchers.pop()
 
 
 def start(name: str, work: Callable[[], object]) -> threading.Thread:
-    with _marked(work) as run:
-        thread = threading.Thread(target=run, name=name, daemon=True)
-        thread.start()
+    thread = threading.Thread(target=work, name=name, daemon=True)
+    thread.start()
+    for watcher in _watchers:
+        watcher.append(thread.is_alive)
     return thread
 
 
 def try_start(work: Callable[[], object]) -> bool:
     """Start a short-lived thread, which Python refuses in `atexit`."""
+    # Only the thread keeps `run`, and lets go of it in its end.
+    run = functools.partial(contextvars.copy_context().run, work)
+    is_alive = weakref.ref(run, _short_lived.discard)
+    _short_lived.add(is_alive)
+    for watcher in _watchers:
+        watcher.append(is_alive)
     try:
         # A `threading.Thread` ends with a KeyError if gevent has patched meanwhile.
-        with _marked(work) as run:
-            _thread.start_new_thread(contextvars.copy_context().run, (run,))
+        _thread.start_new_thread(run, ())
     except RuntimeError:
         return False
     return True

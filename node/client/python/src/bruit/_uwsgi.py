@@ -73,16 +73,16 @@ def _is_first_interpreter() -> bool:
 
 @contextmanager
 def leaving_no_thread() -> Iterator[None]:
-    """In the end, wait for the threads that this package has started meanwhile."""
-    earlier = _threads.alive()
-    try:
-        yield
-    finally:
-        deadline = _threads.now() + THREADS_TIMEOUT
-        while _threads.alive() - earlier and _threads.now() < deadline:
-            _threads.sleep(THREADS_POLL)
-        # The last one still has to leave the interpreter.
-        _threads.sleep(THREADS_POLL)
+    """In the end, wait for the threads that this package has started meanwhile, or for earlier requests."""
+    with _threads.watching() as threads:
+        try:
+            yield
+        finally:
+            deadline = _threads.now() + THREADS_TIMEOUT
+            # A thread adds those that it starts to the list before it ends.
+            for is_alive in threads:
+                while is_alive() and _threads.now() < deadline:
+                    _threads.sleep(THREADS_POLL)
 
 
 def in_one_process(start: Hook) -> None:
