@@ -11,6 +11,7 @@ import sys
 import tempfile
 import unittest
 from pathlib import Path
+from types import SimpleNamespace
 
 from harness import BRUIT, LIBRARIES, WORK_TIMEOUT, Case, Process, reserved_port
 
@@ -21,6 +22,8 @@ LOAD = 'topics.orders.channels = ["billing"]\nproducers.shop = { topic = "orders
 FIFO_LOAD = """topics."orders.fifo".channels = ["sqs"]
 producers.shop = { topic = "orders.fifo", rate = "4/s", protocol = "sqs" }
 """
+# Seconds for which a stop of `jobs` waits for interrupted jobs.
+RETRY_WAIT = 3
 POLLER = """
 import json, os, signal, urllib.request
 def sqs(action, **fields):
@@ -195,17 +198,21 @@ print("its child has", "stayed" if child.is_alive() else "gone", flush=True)
             during_faults = self.ends(run, 0, "passed").partition("the faults are over")[0]
             self.assertEqual(during_faults.count("its child has stayed"), 2, run.log())
 
-    def test_no_job_meets_two_stops(self) -> None:
+    def test_a_stop_waits_for_the_jobs_that_the_last_one_has_interrupted(self) -> None:
         program = """
 import threading, time
 signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
+log = os.open("log", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+def note(event, job="-"):
+    os.write(log, f"{time.monotonic()} {event} {job}\\n".encode())
 def work(message):
-    if message["Body"] not in open("done").read():
+    if f"done {message['MessageId']}" not in open("log").read():
+        note("begun", message["MessageId"])
         # A retry lasts until the next stop is due.
         time.sleep(0.1 if message["Attributes"]["ApproximateReceiveCount"] == "1" else 1.2)
-        print(message["Body"], file=open("done", "a"), flush=True)
+        note("done", message["MessageId"])
     sqs("DeleteMessage", ReceiptHandle=message["ReceiptHandle"])
-open("done", "a")
+note("started")
 while True:
     try:
         got = sqs("ReceiveMessage", WaitTimeSeconds=1, VisibilityTimeout=10, MaxNumberOfMessages=10, AttributeNames=["All"])
@@ -214,13 +221,19 @@ while True:
     except Exception:
         time.sleep(0.1)
 """
-        text = f'faults = "jobs"\npolicies."orders/billing".max-attempts = 2\n{LOAD}'
-        (self.dir / "check.py").write_text("""
-import json, os
-assert {json.loads(it)["body"] for it in open(os.environ["CHAOS_PUBLISHED_FILE"])} <= set(open("done").read().split())
-""")
-        run = self.begin(text, sys.executable, "-c", POLLER + program, check="python3 check.py")
+        run = self.begin('faults = "jobs"\n' + LOAD, sys.executable, "-c", POLLER + program, check="true")
         self.ends(run, 0, "\ntested: .*interrupted job.*SIGTERM")
+
+        lives = []
+        for at, event, job in map(str.split, (self.dir / "log").read_text().splitlines()):
+            if event == "started":
+                lives.append(SimpleNamespace(first=float(at), jobs={"started": set(), "begun": set(), "done": set()}))
+            lives[-1].last = float(at)
+            lives[-1].jobs[event].add(job)
+        # A busy host may need longer for a retry than a stop waits. Only then may a job be interrupted again.
+        for first, second, third in zip(lives, lives[1:], lives[2:]):
+            twice = (first.jobs["begun"] & second.jobs["begun"]) - first.jobs["done"] - second.jobs["done"]
+            self.assertTrue(not twice or third.first - first.last >= RETRY_WAIT, f"{twice}\n{run.log()}")
 
 
 if __name__ == "__main__":

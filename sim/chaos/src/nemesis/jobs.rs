@@ -7,6 +7,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     Nemesis,
+    moments::HANG_UP,
     strike::{Skipped, Stage, Strike},
 };
 use crate::{
@@ -97,7 +98,7 @@ impl Nemesis {
         let is_interrupted = |job: &Delivered| {
             let Some((first, last)) = job.steps.first().zip(job.steps.last()) else { return false };
             let is_answered = job.finished.is_some() || job.setbacks.iter().any(|(at, _)| *at >= last.at);
-            first.at <= stop && !is_answered
+            first.at <= stop + HANG_UP.as_millis() as u64 && !is_answered
         };
         let has_retries = || {
             let ledger = self.board.ledger.lock();

@@ -32,7 +32,7 @@ const USUAL_JOB_MS: u64 = 100;
 /// How long an ack takes to reach its node.
 const ACK_TRANSIT: Duration = Duration::from_millis(100);
 /// How long a node may take to notice that a connection has closed.
-const HANG_UP: Duration = Duration::from_millis(100);
+pub(super) const HANG_UP: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Nemesis {
