@@ -70,6 +70,7 @@ fn a_queue_is_changed_wherever_it_is_from_any_node() {
     let mesh = Mesh::start(2);
     fill(&mesh[0]);
     mesh[1].wait_for_channel_name("t", "c");
+    mesh.wait_for_producers("t", &[0]);
     let held = |key: &str| mesh[0].channel_stats("t", "c").expect("the channel exists")[key].clone();
 
     let shown = asked(&mesh[1], &["channel", "show", "t", "c", "-o", "table"]);

@@ -4,7 +4,7 @@ import os
 import signal
 import unittest
 
-from harness import BRUIT, Case, Node, request, until
+from harness import BRUIT, TIMEOUT, Case, Node, request, until
 
 OLD = os.environ.get("OLD_BRUIT", "")
 
@@ -96,6 +96,17 @@ class OneRelease(Channels):
         for _ in range(2):
             status, answer = request(stays.http, "/channel/delete?topic=orders&channel=before&format=json", "POST")
             self.assertEqual((status, len(answer["missing"])), (200, 1))
+
+    def test_a_command_can_pause_a_known_queue_that_no_node_holds(self) -> None:
+        node = self.join("x")
+        self.create("a")
+        node.post("/topic/delete?topic=orders&nodes=here")
+        until("nobody has it", lambda: not holders(node, "a"))
+
+        command = self.start(BRUIT, "channel", "pause", "orders/a", "--node", node.http)
+        self.assertEqual((command.wait(TIMEOUT), command.log()), (0, "no node that responded has orders/a\n"))
+        # As with nsqd, there is no body unless it is asked for.
+        self.assertFalse(request(node.http, "/channel/pause?topic=orders&channel=a", "POST")[1])
 
 
 @unittest.skipUnless(OLD, "OLD_BRUIT is not set")

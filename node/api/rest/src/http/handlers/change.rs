@@ -82,7 +82,7 @@ pub(crate) async fn apply(call: Call, action: Action) -> Answer {
 fn answer(call: &Call, changed: &Changed, action: Action) -> Response {
     let report = &changed.report;
     let me = call.state.mesh.node_id();
-    if call.query.is("format", "json") && !report.is_empty() {
+    if call.query.is("format", "json") {
         reply::json(changed)
     } else if report.done.iter().any(|part| part.at.node != me) || !report.missing.is_empty() {
         reply::text(sentence(report, action))
