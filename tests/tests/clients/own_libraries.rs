@@ -30,9 +30,9 @@ const RELEASES: [Release; 3] = [
 const PYTHON_FILTER: &str = "not test_each_job_starts_from_the_context_of_the_workers_start[False] \
     and not test_a_failing_repeat_fails_the_drain[Reject-None] \
     and not test_the_dead_letters_of_a_misspelt_queue_are_an_error";
-/// This one also leaves out a count of requests that depends on the host's speed. Today's test of it has a fake clock.
+/// This one also leaves out two counts that depend on the host's speed. Today's tests of them have a fake clock, or wait.
 const TYPESCRIPT_FILTER: &str =
-    "^(?!.*(a failing repeat fails the drain: 2|quick jobs share their requests))";
+    "^(?!.*(a failing repeat fails the drain: 2|quick jobs share their requests|abandoned handlers stop))";
 
 /// These programs limit each of their waits themselves.
 fn passes(command: &mut Command) {
