@@ -18,9 +18,23 @@ const consume = (host, topic, channel, ms, ready) => consumer(host.tcp, channel,
 
 const drawn = (page, { name }, kind = 'card') => page.locator(`.map .${kind}`, { hasText: new RegExp(`^${name},`) })
 
-/** Where on the screen each host is. */
+/** Where on the screen each host is. While the page's own node is late, a notice pushes the whole map down. */
 const places = (page, kind) =>
-  page.locator(`.map .${kind}`).evaluateAll((all) => all.map((one) => `${one.dataset.host} ${one.getScreenCTM().e.toFixed()} ${(one.getScreenCTM().f + globalThis.scrollY).toFixed()}`))
+  until('the page is up to date', () =>
+    page.evaluate((kind) => {
+      const place = (one) => `${one.dataset.host} ${one.getScreenCTM().e.toFixed()} ${(one.getScreenCTM().f + globalThis.scrollY).toFixed()}`
+      return !document.querySelector('main.gone') && [...document.querySelectorAll(`.map .${kind}`)].map(place)
+    }, kind),
+  )
+
+/** A style of the first arrow of a kind. It is found and read in one step, since the page reuses an element for another arrow. */
+const styleOf = (page, kind, property) =>
+  until(`an arrow of the kind ${kind} is drawn`, () =>
+    page.evaluate(([kind, property]) => {
+      const line = document.querySelector(`.map .${kind} .shaft`)
+      return line && getComputedStyle(line)[property]
+    }, [kind, property]),
+  )
 
 async function assertKept(page, kind, before) {
   const now = await places(page, kind)
@@ -54,8 +68,7 @@ async function few() {
   await shows(page, '.map .label.copy', /copies [1-9]/)
   await shows(page, '.map .label.deliver', /delivers [1-9]/)
   await shows(page, STORY, /A backlog waits: [\d., k]+ at web-2/)
-  const dashes = (kind) => page.locator(`.map .${kind} .shaft`).first().evaluate((line) => getComputedStyle(line).strokeDasharray)
-  assert.notEqual(await dashes('copy'), await dashes('deliver'))
+  assert.notEqual(await styleOf(page, 'copy', 'strokeDasharray'), await styleOf(page, 'deliver', 'strokeDasharray'))
   const before = await places(page, 'card')
 
   const flow = await open(first, 'topics/orders')
@@ -93,7 +106,7 @@ async function few() {
   await examine(page, 'failover')
   const animation = async (reducedMotion) => {
     await page.emulateMedia({ reducedMotion })
-    return page.locator('.map .serve .shaft').first().evaluate((line) => getComputedStyle(line).animationName)
+    return styleOf(page, 'serve', 'animationName')
   }
   assert.deepEqual([await animation('no-preference'), await animation('reduce')], ['serving', 'none'])
   await onOtherScreens(page, first, 'failover')
