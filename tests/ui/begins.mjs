@@ -12,8 +12,14 @@ page.setDefaultTimeout(60_000)
 const complaints = []
 page.on('console', (message) => complaints.push(message.text()))
 page.on('pageerror', (error) => complaints.push(`${error}`))
-const press = (name) => page.getByRole('button', { name, exact: true }).click()
-const follow = (name) => page.getByRole('link', { name, exact: true }).first().click()
+
+/** The test that runs this has a time limit from one line to the next. */
+async function click(name, found) {
+  await found.click()
+  console.log(`clicked ${name}`)
+}
+const press = (name) => click(name, page.getByRole('button', { name, exact: true }))
+const follow = (name) => click(name, page.getByRole('link', { name, exact: true }).first())
 
 await page.goto(address)
 await follow('greetings')

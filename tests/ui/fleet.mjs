@@ -52,7 +52,8 @@ export class Host {
     // The program `hostname` would refuse a name with markup.
     const script = 'import os, socket, sys; socket.sethostname(sys.argv[1]); os.execv(sys.argv[2], sys.argv[2:])'
     const named = ['--map-root-user', '--uts', 'python3', '-ISc', script, this.name, process.env.BRUIT_BIN]
-    this.process = spawn('unshare', [...named, ...addresses, ...place, ...small, ...this.flags], { stdio: ['ignore', 'ignore', 'inherit'] })
+    // Standard error is kept for the reason of a failure, which the banners of a hundred nodes would bury.
+    this.process = spawn('unshare', [...named, ...addresses, ...place, ...small, ...this.flags], { stdio: ['ignore', 'ignore', process.stdout] })
   }
 
   async kill(signal = 'SIGKILL') {
