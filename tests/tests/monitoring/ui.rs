@@ -176,6 +176,16 @@ fn program(name: &str) -> Command {
     command
 }
 
+fn run_script(name: &str, args: impl IntoIterator<Item = impl ToString>) {
+    if lacks(&[Need::Browser]) {
+        return;
+    }
+    let mut browser = program(name);
+    browser.args(args.into_iter().map(|arg| arg.to_string())).env("BRUIT_BIN", binary::bruit());
+    let ended = run_in_steps(browser);
+    assert_eq!(ended.code, Some(0), "{}\n{}", ended.stderr, ended.stdout);
+}
+
 /// Run a part of `tests/ui/browser.mjs` against three nodes under load.
 fn browse_under_load(part: &str) {
     if lacks(&[Need::Browser]) {
@@ -189,14 +199,9 @@ fn browse_under_load(part: &str) {
 }
 
 fn browse(part: &str, nodes: &[&Node]) {
-    if lacks(&[Need::Browser]) {
-        return;
-    }
-    let mut browser = program("browser.mjs");
-    browser.args([part, &nodes.last().map(|node| node.pid().to_string()).unwrap_or_default()]);
-    browser.args(nodes.iter().map(|node| node.http_address().to_string()));
-    let ended = run_in_steps(browser);
-    assert_eq!(ended.code, Some(0), "{}\n{}", ended.stderr, ended.stdout);
+    let pid = nodes.last().map(|node| node.pid().to_string()).unwrap_or_default();
+    let addresses = nodes.iter().map(|node| node.http_address().to_string());
+    run_script("browser.mjs", [part.to_owned(), pid].into_iter().chain(addresses));
 }
 
 #[test]
@@ -211,24 +216,13 @@ fn what_is_done_in_a_browser_is_done_on_all_nodes() {
 
 #[test]
 fn a_bad_deploy_shows_on_the_page_and_an_order_is_found_there() {
-    if lacks(&[Need::Browser]) {
-        return;
-    }
-    let (mesh, mut browser) = (Mesh::start(2), program("bad_deploy.mjs"));
-    browser.args(mesh.iter().map(|node| node.http_address().to_string()));
-    let ended = run_in_steps(browser);
-    assert_eq!(ended.code, Some(0), "{}\n{}", ended.stderr, ended.stdout);
+    run_script("bad_deploy.mjs", Mesh::start(2).iter().map(Node::http_address));
 }
 
 #[test]
 fn long_and_foreign_names_can_be_read_on_the_page() {
-    if lacks(&[Need::Browser]) {
-        return;
-    }
-    let (node, mut browser) = (Node::start(), program("names.mjs"));
-    browser.args([node.http_address(), node.tcp_address()].map(|address| address.to_string()));
-    let ended = run_in_steps(browser);
-    assert_eq!(ended.code, Some(0), "{}\n{}", ended.stderr, ended.stdout);
+    let node = Node::start();
+    run_script("names.mjs", [node.http_address(), node.tcp_address()]);
 }
 
 #[test]
@@ -249,10 +243,7 @@ fn browse_dev(args: &[&str], words: &str, script: &str) {
     let mut told = BufReader::new(dev.0.stdout.take().expect("standard output is piped")).lines();
     let address = |line: String| Some(line.strip_prefix(words)?.split(' ').next()?.to_owned());
     let address = told.by_ref().map_while(Result::ok).find_map(address).expect("it names the web UI");
-    let mut browser = program(script);
-    browser.arg(address);
-    let ended = run_in_steps(browser);
-    assert_eq!(ended.code, Some(0), "{}\n{}", ended.stderr, ended.stdout);
+    run_script(script, [address]);
 }
 
 #[test]
@@ -267,13 +258,9 @@ fn a_new_user_watches_a_takeover_on_the_map() {
 
 /// Run a script that starts its own nodes.
 fn browse_fleet(script: &str, part: &str) {
-    if lacks(&[Need::Browser, Need::Namespaces]) {
-        return;
+    if !lacks(&[Need::Browser, Need::Namespaces]) {
+        run_script(script, [part]);
     }
-    let mut browser = program(script);
-    browser.arg(part).env("BRUIT_BIN", binary::bruit());
-    let ended = run_in_steps(browser);
-    assert_eq!(ended.code, Some(0), "{}\n{}", ended.stderr, ended.stdout);
 }
 
 #[test]
