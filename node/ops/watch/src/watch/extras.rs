@@ -127,8 +127,7 @@ impl Watch {
         let charts = self.charts.lock();
         let rates = Arc::clone(&self.rates.lock());
         let counts = if channel.is_empty() { &rates.counts } else { &rates.succeeded };
-        let count =
-            charts.count_since(number, measure, since_ms) + total.saturating_sub(counts.total(number));
+        let count = charts.count_since(number, measure, since_ms) + rates.risen(counts, number, total);
         let counter = format!("{}.{:x}.{number:x}", self.mesh.node_id(), self.started_ms);
         Some(Tile {
             per_s: counts.rate(number),

@@ -73,6 +73,11 @@ impl Rates {
         self.seconds.is_some()
     }
 
+    /// By how much one of these `counts` has risen since. Before the first measurement, its total may stem from an earlier process.
+    pub(super) fn risen(&self, counts: &Counts, number: u64, total: u64) -> u64 {
+        self.measured.map_or(0, |_| total.saturating_sub(counts.total(number)))
+    }
+
     /// Begin the next measurement. Unless it is a full scan, it inherits the values of unchanged queues.
     pub(super) fn next(&self, now: Instant, is_full_scan: bool) -> Self {
         let mut next = if is_full_scan { Self::default() } else { self.clone() };
@@ -165,7 +170,7 @@ impl Counts {
         self.rates.get(&number).copied().unwrap_or_default()
     }
 
-    pub(super) fn total(&self, number: u64) -> u64 {
+    fn total(&self, number: u64) -> u64 {
         self.totals.get(&number).copied().unwrap_or_default()
     }
 
@@ -204,6 +209,15 @@ mod tests {
         let mut last = next.next(now + Duration::from_secs(20), false);
         last.answers(&next, 1, &[(10, 600, 6), (11, 1, 3), (12, 81, 9)], 10);
         assert!(last.failing.is_empty() && last.failed.is_empty());
+    }
+
+    #[test]
+    fn what_a_topic_has_from_before_a_restart_is_not_new() {
+        let start = Rates::default();
+        assert_eq!(start.risen(&start.counts, 1, 1001), 0);
+        let mut first = start.next(Instant::now(), true);
+        first.count(&start, 1, 1001, false);
+        assert_eq!((first.risen(&first.counts, 1, 1007), first.risen(&first.counts, 2, 5)), (6, 5));
     }
 
     #[test]
