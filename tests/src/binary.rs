@@ -38,7 +38,7 @@ fn built() -> PathBuf {
     let directory = target::profile();
     let mut build = target::cargo();
     build.args(["build", "--quiet", "--locked", "--target-dir"]).arg(target::root());
-    build.args(["--bin=bruit", "--bin=behaviour-driver*", "--bin=shop", "--bin=billing"]);
+    build.args(["--bin=bruit", "--bin=behaviour-driver", "--bin=shop", "--bin=billing"]);
     if !directory.ends_with("debug") {
         build.arg("--profile").args(directory.file_name());
     }

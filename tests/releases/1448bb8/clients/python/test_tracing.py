@@ -1,1 +1,0 @@
-../../../83b3bd1/clients/python/test_tracing.py
