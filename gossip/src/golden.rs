@@ -5,6 +5,9 @@
 //!
 //! `golden/sealed-*.txt` has datagrams as they went over the cable between two nodes of each release: the ports of both, and
 //! the packet. In that of `5d12dc6`, a policy is set, a channel is paused, a third node dies, and one of the two leaves.
+//! In that of `00aabd7`, a policy is set, a channel is paused, and a node with `--forget-after 15m` stops.
+//!
+//! `golden/stored-00aabd7.txt` is the file `catalogue` of the data directory that is recorded of 0.7.0.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -19,7 +22,7 @@ use crate::{
 
 const FIRST: &str = include_str!("golden/first.txt");
 const SECOND: &str = include_str!("golden/second.txt");
-const SEALED: [&str; 8] = [
+const SEALED: [&str; 9] = [
     include_str!("golden/sealed-3d1ae9f.txt"),
     include_str!("golden/sealed-b85ef82.txt"),
     include_str!("golden/sealed-5d12dc6.txt"),
@@ -28,7 +31,9 @@ const SEALED: [&str; 8] = [
     include_str!("golden/sealed-40b4e93.txt"),
     include_str!("golden/sealed-83b3bd1.txt"),
     include_str!("golden/sealed-1448bb8.txt"),
+    include_str!("golden/sealed-00aabd7.txt"),
 ];
+const STORED: &str = include_str!("golden/stored-00aabd7.txt");
 const NOW: Now = Now { elapsed: Duration::from_secs(1), wall_ms: 1_800_000_000_000 };
 
 /// Node 1 speaks, node 2 listens, and they talk about the others.
@@ -226,22 +231,46 @@ fn bytes(hex: &str) -> Vec<u8> {
     hex.as_bytes().chunks(2).map(byte).collect()
 }
 
+/// Return a mesh that has been given these sealed datagrams.
+fn having_heard(recorded: &str) -> Mesh {
+    let keyring = Keyring::new(Secret::new([7; 32]));
+    let mut sealer = Sealer::new("bruit", &keyring, peer(2).id, 1, 1);
+    let mut mesh = mesh(2);
+    for line in recorded.lines() {
+        let (port, rest) = line.split_once(' ').unwrap();
+        let from = SocketAddr::from(([127, 0, 0, 1], port.parse().unwrap()));
+        let mut packet = bytes(rest.split_once(' ').unwrap().1);
+        let opened = sealer.open(from, &mut packet).unwrap();
+        mesh.handle(NOW, Input::Datagram { from, sender: opened.sender, bytes: opened.bytes });
+    }
+    mesh
+}
+
 #[test]
 fn sealed_datagrams_of_released_versions_are_read() {
-    for recorded in SEALED {
-        let keyring = Keyring::new(Secret::new([7; 32]));
-        let mut sealer = Sealer::new("bruit", &keyring, peer(2).id, 1, 1);
-        let mut mesh = mesh(2);
-        for line in recorded.lines() {
-            let (port, rest) = line.split_once(' ').unwrap();
-            let from = SocketAddr::from(([127, 0, 0, 1], port.parse().unwrap()));
-            let mut packet = bytes(rest.split_once(' ').unwrap().1);
-            let opened = sealer.open(from, &mut packet).unwrap();
-            mesh.handle(NOW, Input::Datagram { from, sender: opened.sender, bytes: opened.bytes });
-        }
+    for mesh in SEALED.map(having_heard) {
         assert!(mesh.stats(NOW).refused.is_empty(), "{:?}", mesh.stats(NOW).refused);
         assert!(mesh.stats(NOW).fact_owners >= 2);
     }
+}
+
+#[test]
+fn the_policy_in_the_datagrams_of_the_tenth_release_is_understood() {
+    let view = having_heard(SEALED[8]).view(NOW).unwrap();
+    assert_eq!(view.policy("orders/*", "max-attempts").unwrap().value, "5");
+}
+
+#[test]
+fn the_catalogue_that_the_tenth_release_stored_is_restored() {
+    let saved = Some(STORED.lines().flat_map(bytes).collect());
+    let setup = Setup { peer: peer(2), about: about(2), profile: Profile::Lan, random: [2; 32], saved };
+    let view = Mesh::new(setup, NOW).view(NOW).unwrap();
+
+    assert!(view.was_deleted("removed") && view.channel_was_deleted("plain", "removed"));
+    assert!(view.was_made(&name("plain", Some("stopped"))));
+    assert_eq!(view.policies().len(), 12);
+    let dedupe = view.policy("twice", "default:dedupe").unwrap();
+    assert_eq!(dedupe.value, "both 1h by json:/key && 1h by json:/id");
 }
 
 #[test]

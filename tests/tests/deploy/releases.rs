@@ -29,8 +29,10 @@ use bruit_tests::{
 use flate2::read::GzDecoder;
 use serde_json::Value;
 
-const RELEASES: [&str; 9] =
-    ["3d1ae9f", "b85ef82", "3795c73", "5d12dc6", "8e7a05d", "2e00695", "40b4e93", "83b3bd1", "1448bb8"];
+const RELEASES: [&str; 10] = [
+    "3d1ae9f", "b85ef82", "3795c73", "5d12dc6", "8e7a05d", "2e00695", "40b4e93", "83b3bd1", "1448bb8",
+    "00aabd7",
+];
 /// What a node has before each command.
 const UNCHANGED: &str = "billing:3, reports:3, stale";
 
@@ -182,6 +184,12 @@ fn a_directory_of_the_ninth_release_opens_whole() {
     opens_whole(RELEASES[8]);
 }
 
+/// It has a `dedupe` with two keys, the write-off of a forgotten host, and a spare segment.
+#[test]
+fn a_directory_of_the_tenth_release_opens_whole() {
+    opens_whole(RELEASES[9]);
+}
+
 /// A message and the creation of a channel are damaged. 0.5.0 has started on that without its replica, so its checkpoints mark all
 /// topics as in doubt.
 #[test]
@@ -209,12 +217,24 @@ fn a_buffer_of_the_eighth_release_opens_whole() {
 /// Two of its messages were taken by a clock that was 400 days behind. Only the file `clock` has the times that 0.6.0 gave them.
 #[test]
 fn a_buffer_of_the_ninth_release_keeps_the_times_of_its_publishes() {
+    forwards_all("1448bb8/buffer");
+}
+
+/// Two runs of the sidecar have filled it, over HTTP and NSQ. The second was killed.
+#[test]
+fn a_buffer_of_the_tenth_release_opens_whole() {
+    forwards_all("00aabd7/buffer");
+}
+
+/// Start a sidecar on a recorded buffer, all of whose messages are for the topic `t`.
+fn forwards_all(buffer: &str) {
     let directory = tempfile::tempdir().unwrap();
-    unpack("1448bb8/buffer", &directory.path().join("buffer"));
+    unpack(buffer, &directory.path().join("buffer"));
     let node = Node::start();
     let sidecar = ready(beside(&node).arg(format!("--buffer={}", directory.path().display())));
-    wait::until("all are forwarded", || sidecar.http().get("/buffer").json()["forwarded"] == 3);
-    has_forwards(&node, "1448bb8/buffer", &["t"]);
+    let count = lines(buffer, "forwards.txt").len();
+    wait::until("all are forwarded", || sidecar.http().get("/buffer").json()["forwarded"] == count);
+    has_forwards(&node, buffer, &["t"]);
 }
 
 /// Compare the messages of `topics` with the `forwards.txt` of a recorded buffer.
@@ -356,6 +376,7 @@ fn commands_of_released_manuals_do_what_they_did() {
         shell.env("BRUIT_NODE", node.http_address().to_string());
         // The first release knows no variable, so its commands name the node.
         shell.env("TCP", node.tcp_address().to_string()).env("DATA", node.data_path());
+        shell.env("MANUAL", tree::root().join("tests/releases/00aabd7/manual"));
         let ended = run(shell, b"");
         assert_eq!(ended.code, code.parse().ok(), "{line}: {ended:?}");
         let document: Value = serde_json::from_str(&ended.stdout).unwrap_or_default();

@@ -348,6 +348,7 @@ mod tests {
             include_str!("../../../../tests/releases/40b4e93/accepts.txt"),
             include_str!("../../../../tests/releases/83b3bd1/accepts.txt"),
             include_str!("../../../../tests/releases/1448bb8/accepts.txt"),
+            include_str!("../../../../tests/releases/00aabd7/accepts.txt"),
         ];
         let mut root = command_line();
         root.build();
