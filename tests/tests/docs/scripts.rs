@@ -1,4 +1,4 @@
-//! The tutorial, README's recording and the recipe for live updates: runs the Python tests of this folder.
+//! The tutorial, README's recording, the recipe for live updates and the released manual: runs the Python tests of this folder.
 
 use bruit_tests::{
     needs::{Need, lacks},
@@ -32,4 +32,24 @@ fn the_tutorial_in_go() {
 #[test]
 fn the_recording_of_readme_can_be_remade() {
     python(&["docs/recording.py"], &[Need::Namespaces]);
+}
+
+#[test]
+fn the_released_manual_in_python() {
+    python(&["docs/released.py", "Python"], &[Need::Python, Need::Namespaces]);
+}
+
+#[test]
+fn the_released_manual_in_django() {
+    python(&["docs/released.py", "Django"], &[Need::Django, Need::Namespaces]);
+}
+
+#[test]
+fn the_released_manual_in_typescript() {
+    python(&["docs/released.py", "TypeScript"], &[Need::JavaScript, Need::Namespaces]);
+}
+
+#[test]
+fn the_released_manual_without_our_clients() {
+    python(&["docs/released.py", "WithoutOurClients"], &[Need::Python, Need::JavaScript, Need::Namespaces]);
 }
