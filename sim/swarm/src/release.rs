@@ -35,8 +35,8 @@ impl Release {
         match self {
             Self::First => "0.0.1",
             Self::Second => "0.0.2",
-            Self::Current | Self::Upgraded => "0.6.0",
-            Self::Next => "0.7.0",
+            Self::Current | Self::Upgraded => env!("CARGO_PKG_VERSION"),
+            Self::Next => "9.0.0",
         }
     }
 
