@@ -53,6 +53,7 @@ pub mod needs;
 mod node;
 pub mod pull;
 pub mod push;
+pub mod releases;
 pub mod script;
 pub mod sidecars;
 pub mod sqs;

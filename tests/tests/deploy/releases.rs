@@ -1,4 +1,5 @@
-//! What released versions have promised: their data directories open whole, and what they accept stays accepted.
+//! What released versions have promised: their data directories open whole, and what they accept stays accepted,
+//! unless `breaks.txt` lists it with its upgrade step.
 //!
 //! `releases` holds what their own binaries wrote or listed. The nodes had ended without warning. `holds.txt` is what such
 //! a binary then made of its directory, and `requests.txt` are its answers to requests, in this order.
@@ -23,6 +24,7 @@ use bruit_tests::{
     pull::pull_one,
     push::http_server,
     read_reply,
+    releases::{BREAKABLE, breaks, lines, recorded},
     sidecars::{beside, ready},
     tree, wait,
 };
@@ -35,10 +37,6 @@ const RELEASES: [&str; 10] = [
 ];
 /// What a node has before each command.
 const UNCHANGED: &str = "billing:3, reports:3, stale";
-
-fn lines(release: &str, file: &str) -> Vec<String> {
-    tree::text(&format!("tests/releases/{release}/{file}")).lines().map(str::to_owned).collect()
-}
 
 /// Put the release's data directory at `path`.
 fn unpack(release: &str, path: &Path) {
@@ -295,6 +293,27 @@ fn policies_outlive_a_release_that_does_not_know_them() {
     fs::remove_file(node.data_path().join("catalogue")).unwrap();
     node.start_again();
     assert_eq!(node.http().get("/policies").json()["policies"][0]["value"], "7d");
+}
+
+#[test]
+fn each_deliberate_break_has_its_upgrade_step_in_the_changelog() {
+    let changelog = tree::text("CHANGELOG.md");
+    let steps = Vec::from_iter(changelog.split("\n##").filter(|it| it.starts_with("# Upgrade steps for ")));
+    assert!(!steps.is_empty());
+    let files = RELEASES.iter().flat_map(|release| BREAKABLE.map(|file| recorded(release, file)));
+    let known: BTreeSet<String> = files.flatten().collect();
+
+    for it in breaks() {
+        let is_told = !it.step.is_empty() && steps.iter().any(|section| section.contains(&it.step));
+        assert!(is_told, "no section \"Upgrade steps\" of the changelog says: {}", it.step);
+        for (line, _) in &it.replaced {
+            assert!(known.contains(line), "no release has recorded: {line}");
+        }
+        for path in &it.edited {
+            let is_there = tree::root().join("tests/releases").join(path).is_file();
+            assert!(is_there && path.contains("/manual/"), "{path} is no file of a recorded manual");
+        }
+    }
 }
 
 #[test]

@@ -353,7 +353,11 @@ mod tests {
         let mut root = command_line();
         root.build();
         let mut missing = Vec::new();
-        for line in released.iter().flat_map(|list| list.lines()) {
+        let breaks = include_str!("../../../../tests/releases/breaks.txt");
+        let marked = |mark| Vec::from_iter(breaks.lines().filter_map(|line| line.strip_prefix(mark)));
+        let (dropped, added) = (marked("- "), marked("+ "));
+        let kept = released.iter().flat_map(|list| list.lines()).filter(|line| !dropped.contains(line));
+        for line in kept.chain(added) {
             let mut words = line.split(' ');
             let Some(kind @ ("command" | "flag")) = words.next() else { continue };
             let words: Vec<&str> = words.collect();
