@@ -153,9 +153,9 @@ tests:
         eval_time: 15m
         exp_alerts:
           - exp_labels: {severity: warning, job: shop/queue, container: bruit, instance: a}
-            exp_annotations: {summary: "Prometheus cannot scrape a, so its alerts cannot fire. Check the token and mTLS."}
+            exp_annotations: {summary: "Prometheus cannot scrape a, so its alerts cannot fire. Check its token, --trust and mTLS."}
           - exp_labels: {severity: warning, job: bruit, instance: b}
-            exp_annotations: {summary: "Prometheus cannot scrape b, so its alerts cannot fire. Check the token and mTLS."}
+            exp_annotations: {summary: "Prometheus cannot scrape b, so its alerts cannot fire. Check its token, --trust and mTLS."}
   # The authorisation server fails once at minute 4, and for good from minute 11. Then one node loses the issuer too.
   - interval: 1m
     input_series:

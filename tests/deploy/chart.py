@@ -1,12 +1,15 @@
 """What the chart renders, also beside releases that a stand-in for the API server shows to helm."""
 
+import contextlib
 import json
 import os
 import re
+import shutil
 import subprocess
+import tempfile
 import threading
 import unittest
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
@@ -15,11 +18,12 @@ import yaml
 ROOT = Path(__file__).resolve().parents[2]
 ENV = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")} | {"KUBECONFIG": "/dev/null"}
 SIDECAR = {"mode": "sidecar", "app": {"podSpec": {"containers": [{"name": "app", "image": "app"}]}}}
-TOKEN_SIDECAR = SIDECAR | {"app": SIDECAR["app"] | {"tokenSecretName": "shop"}}
+TOKEN_SIDECAR = SIDECAR | {"app": SIDECAR["app"] | {"tokenSecretName": "shop", "tls": False}}
 ACCOUNTS = {"serviceAccounts": {"enabled": True, "issuer": "https://issuer.test"}}
 KINDS = {
-    "v1": ["Service", "ServiceAccount"],
+    "v1": ["Namespace", "Service", "ServiceAccount"],
     "apps/v1": ["DaemonSet", "Deployment", "StatefulSet"],
+    "networking.istio.io/v1": ["Sidecar"],
     "policy/v1": ["PodDisruptionBudget"],
     "rbac.authorization.k8s.io/v1": ["Role", "RoleBinding"],
 }
@@ -27,11 +31,30 @@ KINDS = {
 Release = dict[str, dict]
 
 
+def chosen(values: dict) -> dict:
+    """The values with the choices that the chart demands, for tests of something else."""
+    choices = {"app": {"tls": False}} | ({} if values.get("mode") == "app" else {"settings": {"trust": "any"}})
+    return values | {key: choice | values.get(key, {}) for key, choice in choices.items()}
+
+
 def render(values: dict, *flags: str, name: str = "queue") -> Release:
+    return render_exactly(chosen(values), *flags, name=name)
+
+
+def render_exactly(values: dict, *flags: str, name: str = "queue") -> Release:
     command = ["helm", "template", name, ROOT / "node/deploy/chart", "--namespace=shop", "--values=-", *flags]
     ended = subprocess.run(command, input=json.dumps(values), env=ENV, capture_output=True, text=True)
     assert ended.returncode == 0, ended.stderr
     return {f"{found['kind']}/{found['metadata']['name']}": found for found in yaml.safe_load_all(ended.stdout) if found}
+
+
+def notes(values: dict, *flags: str) -> str:
+    """`helm template` prints no notes, so a copy of the chart has them in an object."""
+    with tempfile.TemporaryDirectory() as folder:
+        chart = shutil.copytree(ROOT / "node/deploy/chart", Path(folder, "chart"))
+        (chart / "templates/notes.yaml").write_text('notes: {{ include (print .Template.BasePath "/NOTES.txt") . | trim | toJson }}')
+        command = ["helm", "template", chart, "--values=-", "--show-only=templates/notes.yaml", *flags]
+        return yaml.safe_load(subprocess.check_output(command, input=json.dumps(values), env=ENV, text=True))["notes"]
 
 
 def pods(release: Release) -> dict[str, dict]:
@@ -58,13 +81,39 @@ def api(objects: Iterable[dict]) -> dict[str, dict]:
     }
     for version, kinds in KINDS.items():
         root = "/api/v1" if version == "v1" else f"/apis/{version}"
-        resources = [{"name": f"{kind.lower()}s", "kind": kind, "namespaced": True, "verbs": ["get", "list"]} for kind in kinds]
+        resources = [{"name": f"{it.lower()}s", "kind": it, "namespaced": it != "Namespace", "verbs": ["get", "list"]} for it in kinds]
         answers[root] = {"groupVersion": version, "resources": resources}
         for kind in kinds:
-            path, items = f"{root}/namespaces/shop/{kind.lower()}s", [found for found in objects if found["kind"] == kind]
+            path = f"{root}/namespaces" if kind == "Namespace" else f"{root}/namespaces/shop/{kind.lower()}s"
+            items = [found for found in objects if found["kind"] == kind]
             answers[path] = {"apiVersion": version, "kind": f"{kind}List", "items": items}
             answers |= {f"{path}/{found['metadata']['name']}": found for found in items}
     return answers
+
+
+@contextlib.contextmanager
+def api_server(objects: Iterable[dict]) -> Iterator[list[str]]:
+    """Serve these objects. Yields the flags with which helm asks for them."""
+    answers = api(objects)
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            answer = answers.get(self.path.split("?")[0])
+            self.send_response(200 if answer else 404)
+            self.send_header("Content-Type", "application/json")
+            self.end_headers()
+            self.wfile.write(json.dumps(answer or {}).encode())
+
+        def log_message(self, *_: object) -> None:
+            pass
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=[0.05], daemon=True).start()
+        try:
+            address = f"--kube-apiserver=http://127.0.0.1:{server.server_port}"
+            yield ["--dry-run=server", "--disable-openapi-validation", "--take-ownership", address]
+        finally:
+            server.shutdown()
 
 
 class Scaling(unittest.TestCase):
@@ -141,7 +190,7 @@ class Manual(unittest.TestCase):
         self.assertIn("--push=t/c=http://127.0.0.1:1/ concurrency=16", node(pod)["args"])
 
     def test_a_sidecar_with_a_token_has_limits_a_liveness_probe_and_metrics(self) -> None:
-        app = SIDECAR["app"] | {"tokenSecretName": "shop", "sidecarResources": {"limits": {"cpu": 1}}}
+        app = SIDECAR["app"] | {"tokenSecretName": "shop", "sidecarResources": {"limits": {"cpu": 1}}, "sidecarArgs": ["--trust=any"]}
         release = render({"mode": "sidecar", "app": app, "monitoring": {"prometheus": True}})
         sidecar = node(pods(release)["Deployment"])
         self.assertEqual(sidecar["resources"]["limits"], {"cpu": 1, "memory": "512Mi"})
@@ -161,7 +210,7 @@ class Manual(unittest.TestCase):
             {},
             ACCOUNTS | {"settings": {"auth-tokens-file": "/own/tokens.toml"}},
             {"serviceAccounts": ACCOUNTS["serviceAccounts"] | {"keys": "issuer"}},
-            ACCOUNTS | {"settings": {"tls_client_auth_policy": "require"}},
+            ACCOUNTS | {"settings": {"tls_client_auth_policy": "require", "tls_root_ca_file": "/ca.pem"}},
             ACCOUNTS | {"extraEnv": [{"name": "BRUIT_HTTP_ADDRESS", "value": "$(POD_IP):4151"}]},
         ]:
             self.assertIn("/health/startup", probe(values))
@@ -222,7 +271,8 @@ class ServiceMeshes(unittest.TestCase):
 
     def test_nodes_and_sidecars_can_be_scraped_under_strict_mtls(self) -> None:
         example = re.search("```yaml\n(monitoring.*?)```", (ROOT / "node/manual/kubernetes.md").read_text(), re.DOTALL)[1]
-        release = render(SIDECAR | ACCOUNTS | yaml.safe_load(example))
+        values = yaml.safe_load(example)
+        release = render(SIDECAR | ACCOUNTS | values | {"app": SIDECAR["app"] | values["app"]})
         for spec in [release[f"PodMonitor/{name}"]["spec"] for name in ["queue", "queue-sidecars"]]:
             self.assertEqual((spec["scrapeClass"], spec["podMetricsEndpoints"][0]["scheme"]), ("istio", "https"))
         self.assertEqual({node(pod)["name"] for pod in pods(release).values()}, {"bruit"}, "BruitNotScraped goes by this name")
@@ -261,27 +311,8 @@ class Buffer(unittest.TestCase):
 
 class ClusterNames(unittest.TestCase):
     def beside(self, installed: Release, values: dict, *flags: str, name: str = "queue") -> Release:
-        answers = api(installed.values())
-
-        class Handler(BaseHTTPRequestHandler):
-            def do_GET(self) -> None:
-                answer = answers.get(self.path.split("?")[0])
-                self.send_response(200 if answer else 404)
-                self.send_header("Content-Type", "application/json")
-                self.end_headers()
-                self.wfile.write(json.dumps(answer or {}).encode())
-
-            def log_message(self, *_: object) -> None:
-                pass
-
-        with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-            threading.Thread(target=server.serve_forever, args=[0.05], daemon=True).start()
-            try:
-                address = f"--kube-apiserver=http://127.0.0.1:{server.server_port}"
-                asking = ["--dry-run=server", "--disable-openapi-validation", "--take-ownership", address]
-                return render(values, *asking, *flags, name=name)
-            finally:
-                server.shutdown()
+        with api_server(installed.values()) as asking:
+            return render(values, *asking, *flags, name=name)
 
     def test_a_second_release_with_the_same_secret_gets_a_name_and_keeps_it(self) -> None:
         second = self.beside(render({"mode": "daemonset"}, name="first"), SIDECAR)

@@ -4,14 +4,9 @@ import base64
 import hashlib
 import json
 import re
-import shutil
-import subprocess
-import tempfile
 import unittest
-from pathlib import Path
 
-import yaml
-from chart import ACCOUNTS, ENV, ROOT, SIDECAR, Release, node, pods, render, setting
+from chart import ACCOUNTS, SIDECAR, Release, chosen, node, notes, pods, render, setting
 
 APP = SIDECAR | {"mode": "app", "mesh": {"namespace": "messaging"}}
 
@@ -21,14 +16,15 @@ class Application(unittest.TestCase):
         return node(pods(render(mode | {"app": mode["app"] | app}))["Deployment"])["args"]
 
     def test_it_comes_alone_with_a_token_that_outlasts_its_stop(self) -> None:
-        release = render(APP | {"monitoring": {"prometheus": True}, "terminationGracePeriodSeconds": 1000})
+        values = APP | {"monitoring": {"prometheus": True}, "terminationGracePeriodSeconds": 1000}
+        release = render(values, "--set=app.sidecarArgs={--trust=any}")
         self.assertEqual(set(release), {"Deployment/queue-app", "PodMonitor/queue-sidecars"})
         pod = pods(release)["Deployment"]
         [volume] = pod["spec"]["volumes"]
         token = {"path": "token", "audience": "bruit", "expirationSeconds": 6000}
         self.assertEqual(volume["projected"]["sources"], [{"serviceAccountToken": token}])
-        self.assertIn("--node=bruit-consumers.messaging.svc:4151", node(pod)["args"])
-        self.assertIn("--node=near-consumers:4151", self.args(APP | {"mesh": {"release": "near"}}))
+        self.assertIn("--node=http://bruit-consumers.messaging.svc:4151", node(pod)["args"])
+        self.assertIn("--node=http://near-consumers:4151", self.args(APP | {"mesh": {"release": "near"}}))
 
     def test_its_token_lasts_as_long_as_the_values_say(self) -> None:
         [volume] = pods(render(APP | {"serviceAccounts": {"tokenSeconds": 86400}}))["Deployment"]["spec"]["volumes"]
@@ -69,21 +65,16 @@ class IgnoredValues(unittest.TestCase):
     LIST = "app.push.t/c.url=http://a/,app.push.t/c.only={a,b}"
 
     def notes(self, values: dict, *flags: str) -> str:
-        """`helm template` prints no notes, so a copy of the chart has them in an object."""
-        with tempfile.TemporaryDirectory() as folder:
-            chart = shutil.copytree(ROOT / "node/deploy/chart", Path(folder, "chart"))
-            (chart / "templates/notes.yaml").write_text('notes: {{ include (print .Template.BasePath "/NOTES.txt") . | trim | toJson }}')
-            command = ["helm", "template", chart, "--values=-", "--show-only=templates/notes.yaml", *flags]
-            return yaml.safe_load(subprocess.check_output(command, input=json.dumps(values), env=ENV, text=True))["notes"]
+        return notes(chosen(values), *flags)
 
     def test_the_charts_own_values_are_all_known(self) -> None:
         for values in [{}, APP, SIDECAR | ACCOUNTS]:
-            self.assertEqual(self.notes(values, "--set=app.replicas=1"), "")
+            self.assertNotIn("WARNING", self.notes(values, "--set=app.replicas=1"))
 
     def test_those_that_were_accepted_get_a_warning(self) -> None:
         for value, warning in [
-            ("serviceAccount.enabled=true", r"did you mean serviceAccounts\?\n.* open to every client"),
-            ("serviceAccounts.enable=true", "open to every client"),
+            ("serviceAccount.enabled=true", r"(?s)ask for no token.*did you mean serviceAccounts\?"),
+            ("serviceAccounts.enable=true", "(?s)ask for no token.*serviceAccounts.enable is no value"),
             ("mesh.namepsace=a", "mesh.namepsace is no value"),
             ("app.push.t/c.url=http://a/,app.push.t/c.expire=1h", "needs app.declarePolicies=true"),
             (self.LIST, "one text or number as only"),
@@ -95,7 +86,7 @@ class IgnoredValues(unittest.TestCase):
         istio = "--api-versions=networking.istio.io/v1beta1"
         self.assertIn("no mTLS", self.notes({}, istio))
         for values in [ACCOUNTS, {"service": {"inspectHttp": True}}]:
-            self.assertEqual(self.notes(values, istio), "")
+            self.assertNotIn("WARNING", self.notes(values, istio))
 
     def test_new_ones_are_refused(self) -> None:
         for values, value, advice in [
@@ -135,10 +126,10 @@ class ServiceAccounts(unittest.TestCase):
             self.assertEqual((setting(release, "auth-jwt-keys"), setting(release, "auth-jwt-token-file")), (flags, set()))
 
     def test_prometheus_gets_a_token_unless_it_has_one(self) -> None:
-        release = render(ACCOUNTS | {"monitoring": {"prometheus": True}})
+        release = render(ACCOUNTS | {"monitoring": {"prometheus": True, "endpoint": {"scheme": "http"}}})
         token = base64.b64decode(release["Secret/queue-prometheus-token"]["data"]["token"])
         self.assertEqual(self.entries(release)["bruit.prometheus"]["sha256"], hashlib.sha256(token).hexdigest())
-        own = {"prometheus": True, "endpoint": {"authorization": {"credentials": {"name": "own", "key": "k"}}}}
+        own = {"prometheus": True, "endpoint": {"scheme": "http", "authorization": {"credentials": {"name": "own", "key": "k"}}}}
         self.assertNotIn("prometheus-token", json.dumps(render(ACCOUNTS | {"monitoring": own})))
 
     def test_the_users_own_tokens_stay(self) -> None:

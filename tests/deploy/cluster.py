@@ -19,6 +19,7 @@ from release import SCRATCH, SHIP, until
 IPV6 = sys.argv[3] == "6"
 ADDRESSES = (f"fd00:9::{number}" if IPV6 else f"10.9.0.{number}" for number in itertools.count(1))
 PREFIX = "/64 nodad" if IPV6 else "/24"
+NETWORK = "fd00:9::/64" if IPV6 else "10.9.0.0/24"
 GATEWAY = next(ADDRESSES)
 DOMAIN = "svc.cluster.local"
 API_SERVER = f"kubernetes.default.{DOMAIN}"

@@ -4,13 +4,17 @@ import signal
 import time
 
 import teams
-from cluster import Cluster, Pod
-from harness import sh
+from cluster import NETWORK, Cluster, Pod
+from harness import Failed, sh
 from load import Load, connect, publish
 from release import until
 
 cluster = Cluster()
 pods = cluster.pods
+
+
+def helm(settings: dict | None = None, **values: object) -> None:
+    cluster.helm(settings={"trust": NETWORK} | (settings or {}), **values)
 
 
 def replica(ordinal):
@@ -35,7 +39,7 @@ def expect(pod, topic, count):
 
 
 def install():
-    cluster.helm()
+    helm()
     first, *_ = map(replica, range(3))
     wait_until_whole()
     assert sh(f"grep NSpid /proc/{first.pid}/status").split()[-1] == "1"
@@ -44,8 +48,18 @@ def install():
     print(first.exec("bruit members -o table"))
 
 
+def upgrade_without_a_choice() -> None:
+    before = cluster.api("apis/apps/v1", "statefulsets/bruit")
+    try:
+        said = cluster.helm(replicas=2)
+    except Failed as error:
+        said = str(error)
+    assert "Choose tokens" in said and cluster.api("apis/apps/v1", "statefulsets/bruit") == before, said
+    print("an upgrade without tokens or trust changes nothing")
+
+
 def rolling_upgrade():
-    cluster.helm(settings={"join": "dns+srv://_gossip._udp.bruit-mesh"})
+    helm(settings={"join": "dns+srv://_gossip._udp.bruit-mesh"})
     with Load(cluster, "rolling-upgrade"):
         for ordinal in [2, 1, 0]:
             said = pods[f"bruit-{ordinal}"].delete()
@@ -65,28 +79,30 @@ def all_addresses_change():
 
 def scale_down_and_up():
     with Load(cluster, "scale-down"):
-        cluster.helm(replicas=1)
+        helm(replicas=1)
         for ordinal in [2, 1]:
             said = pods[f"bruit-{ordinal}"].delete()
             assert "has left the mesh" in said and "may not come back" not in said, said
-    cluster.helm(replicas=2)
+    helm(replicas=2)
     replica(1)
     wait_until_whole()
     print("scaled up with a drained volume:", alive(pods["bruit-0"]))
 
 
 def sidecar():
-    cluster.helm(mode="sidecar", replicas=2, app={"podSpec": {"containers": [{"name": "app", "image": "app"}]}})
+    helm(mode="sidecar", replicas=2, app={"podSpec": {"containers": [{"name": "app", "image": "app"}]}})
     pod = Pod(cluster, "deployments/bruit-app", "app").ready()
     assert pod.container["restartPolicy"] == "Always"
-    publish(connect(pod.address), "sidecar", range(500))
+    assert pod.probe("liveness")
+    with pod.network():
+        publish(connect("127.0.0.1"), "sidecar", range(500))
     pod.delete()
     expect(pods["bruit-0"], "sidecar", 500)
     print("a sidecar's 500 messages outlived its pod")
 
 
 def daemon_set():
-    cluster.helm(mode="daemonset")
+    helm(mode="daemonset")
     for pod in list(pods.values()):
         said = pod.delete()
         assert "keeps its messages" in said, said
@@ -101,7 +117,7 @@ def daemon_set():
     print("a DaemonSet restarted a retired node:", going.exec("bruit health", check=False))
 
 
-for step in [install, rolling_upgrade, all_addresses_change, scale_down_and_up, sidecar, daemon_set]:
+for step in [install, upgrade_without_a_choice, rolling_upgrade, all_addresses_change, scale_down_and_up, sidecar, daemon_set]:
     step()
 for remaining in list(pods.values()):
     remaining.delete(signal.SIGKILL)

@@ -74,7 +74,7 @@ def mesh_values(cluster: Cluster) -> dict:
     cluster.api("api/v1", "secrets", {"metadata": {"name": "tls"}, "stringData": files}, NAMESPACE)
     return yaml.safe_load(MESH) | {
         "replicas": 2,
-        "monitoring": {"prometheus": True},
+        "monitoring": {"prometheus": True, "endpoint": {"scheme": "http"}},
         "settings": {"tls-cert": "/tls/tls.crt", "tls-key": "/tls/tls.key"},
         "extraVolumes": [{"name": "tls", "secret": {"secretName": "tls"}}],
         "extraVolumeMounts": [{"name": "tls", "mountPath": "/tls"}],

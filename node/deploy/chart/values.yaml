@@ -1,3 +1,7 @@
+# The chart needs a choice of who gets in: serviceAccounts, or one of these below `settings`. See `bruit help kubernetes`.
+#   auth-tokens-file, auth-http-address: your own tokens, or an authorisation server.
+#   trust: the networks whose clients need no token, such as that of your pods. Behind a service mesh's proxy, only `any`.
+
 # statefulset: a cluster of nodes, each with a volume.
 # daemonset:   a node on every host, for the pods of that host.
 # sidecar:     the cluster, and your application with a sidecar in each of its pods. See `bruit help sidecars`.
@@ -20,7 +24,7 @@ secretName: bruit
 
 # Settings by the names of their flags, such as `max-msg-size: 4MiB`. See `bruit help settings`.
 settings: {}
-# For certificates and tokens. With --http-auth and without serviceAccounts, the hooks need an admin's token in BRUIT_TOKEN.
+# For certificates and tokens. With tokens that are not those of serviceAccounts, the hook needs an admin's token in BRUIT_TOKEN.
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
@@ -78,9 +82,11 @@ app:
   # A Secret whose key `token` is the application's token. Without it, the sidecar uses the pod's service account
   # in the mode app or with serviceAccounts.enabled. Otherwise it is a member of the mesh, and no `bruit sidecar`.
   tokenSecretName: ""
-  # For `bruit sidecar`: whether it uses TLS, with the authority in the key `ca.crt` of a ConfigMap or else of that Secret, and more flags.
-  tls: false
+  # `bruit sidecar` needs this to be written: true for TLS, or false to send its token in clear text, as under Istio.
+  tls: null
+  # The authority is in the key `ca.crt` of this ConfigMap, or else of that Secret.
   caConfigMapName: ""
+  # For `bruit sidecar`: more flags.
   sidecarArgs: []
   # For `bruit sidecar`: variables, as in a container's `env`, such as BRUIT_PROXY from a Secret.
   sidecarEnv: []
@@ -94,14 +100,16 @@ app:
   sidecarResources:
     requests: {cpu: 10m, memory: 32Mi}
     limits: {memory: 512Mi}
-  # Where it serves metrics, with monitoring.prometheus.
+  # Where it serves metrics, with monitoring.prometheus. Name Prometheus' network in sidecarArgs, with --trust=NETWORK.
   sidecarMetricsPort: 4153
   podLabels: {}
   podSpec: {}
   # Channels that each sidecar posts to its application, such as `orders/billing: {url: "http://127.0.0.1:8080/orders"}`.
   # An entry can declare the channel's policies too, such as `max-attempts: 3`. See `bruit help push`.
   push: {}
-  # Whether those policies apply. They always do in the mode app, and with serviceAccounts.enabled.
+  # For URLs with a password: a Secret whose key `push` has more entries, written as in --push, with commas between them.
+  pushSecretName: ""
+  # Whether the policies in `push` apply. They always do in the mode app, and with serviceAccounts.enabled.
   declarePolicies: false
 
 monitoring:
@@ -109,6 +117,7 @@ monitoring:
   prometheus: false
   labels: {}
   # Fields of the PodMonitor's endpoint, such as `authorization`, or `port: bruit-https` with `scheme` and `tlsConfig`.
+  # If Prometheus sends a token, as with serviceAccounts, `scheme` has to be written: https, or http for clear text.
   endpoint: {}
   # The same for `bruit sidecar`.
   sidecarEndpoint: {}

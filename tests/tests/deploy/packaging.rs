@@ -6,7 +6,7 @@ use bruit_tests::{
     Node, Options, binary,
     command::{Ended, bruit, run},
     deploy_tools,
-    needs::{is_left_to_all, skip},
+    needs::{self, Need, is_left_to_all, skip},
     sidecars::{beside, ready},
     tree,
 };
@@ -48,8 +48,10 @@ fn lacks(programs: &[&str]) -> bool {
 fn python(file: &str) {
     let mut command = Command::new(deploy_tools().join("py/bin/python"));
     command.arg("-B").arg(format!("tests/deploy/{file}")).env("PATH", &*PATH).current_dir(tree::root());
-    let Ended { code, stdout, stderr } = run(command, b"");
-    assert_eq!(code, Some(0), "{stdout}{stderr}");
+    command.env("BRUIT_BIN", binary::bruit());
+    // Each wait in there has its own time limit.
+    let ended = command.output().unwrap();
+    assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));
 }
 
 #[test]
@@ -148,7 +150,7 @@ fn the_chart_fits_the_schema_of_kubernetes_and_the_flags_of_a_node() {
     {
         let mut values = json!({
             "mode": mode,
-            "settings": { "max_msg_size": 2_097_152, "ui-host": ["a", "b"], "snappy": false },
+            "settings": { "max_msg_size": 2_097_152, "ui-host": ["a", "b"], "snappy": false, "trust": "any" },
             "app": { "podSpec": { "containers": [{ "name": "app", "image": "app" }] } },
             "monitoring": { "dashboard": true },
         });
@@ -176,8 +178,9 @@ fn the_chart_with_a_buffer_fits_the_schema_and_the_flags_of_a_sidecar() {
     if lacks(&["helm", "kubernetes-validate"]) {
         return;
     }
-    let values = json!({ "mode": "sidecar", "app": {
+    let values = json!({ "mode": "sidecar", "settings": { "trust": "any" }, "app": {
         "tokenSecretName": "shop",
+        "tls": false,
         "buffer": { "enabled": true, "size": 20_000_000 },
         "podSpec": { "containers": [{ "name": "app", "image": "app" }] },
     } });
@@ -203,6 +206,20 @@ fn the_chart_keeps_nodes_reachable_and_meshes_whole_and_apart() {
 fn the_chart_gives_teams_the_tokens_of_their_service_accounts() {
     if !lacks(&["helm", "kubernetes-validate"]) {
         python("chart_teams.py");
+    }
+}
+
+#[test]
+fn the_chart_demands_a_choice_of_who_gets_in() {
+    if !lacks(&["helm", "kubernetes-validate"]) {
+        python("chart_access.py");
+    }
+}
+
+#[test]
+fn the_charts_containers_serve_only_those_that_were_let_in() {
+    if !lacks(&["helm", "kubernetes-validate", "curl"]) && !needs::lacks(&[Need::Namespaces]) {
+        python("chart_nodes.py");
     }
 }
 

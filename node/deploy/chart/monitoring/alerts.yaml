@@ -23,7 +23,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Prometheus cannot scrape {{ $labels.instance }}, so its alerts cannot fire. Check the token and mTLS."
+          summary: "Prometheus cannot scrape {{ $labels.instance }}, so its alerts cannot fire. Check its token, --trust and mTLS."
       - alert: BruitFewerNodes
         # A node that was evicted or stopped has left, and is not down.
         expr: max by (job) (bruit_mesh_members{state="alive"}) < max by (job) (max_over_time(bruit_mesh_members{state="alive"}[1h]))

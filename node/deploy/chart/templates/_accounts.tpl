@@ -17,21 +17,25 @@ The kubelet renews a token when a fifth of its time is left. That fifth should l
 
 {{/* Not empty if the nodes' file of tokens comes from the chart, and not from the user. */}}
 {{- define "bruit.writesTokens" -}}
-{{- $isGiven := include "bruit.isSetElsewhere" (dict "root" . "name" "auth-tokens-file") }}
-{{- range $name, $_ := .Values.settings }}{{ if eq (replace "_" "-" $name) "auth-tokens-file" }}{{ $isGiven = true }}{{ end }}{{ end }}
+{{- $isGiven := pick (include "bruit.given" . | fromJson) "auth-tokens-file" "config" }}
 {{- if and (.Values.serviceAccounts).enabled (ne .Values.mode "app") (not $isGiven) }}yes{{ end }}
+{{- end }}
+
+{{/* Not empty if the user has given Prometheus a token. */}}
+{{- define "bruit.scrapeHasToken" -}}
+{{- if pick (.Values.monitoring.endpoint | default dict) "authorization" "bearerTokenSecret" "oauth2" }}yes{{ end }}
 {{- end }}
 
 {{/* Not empty if the chart makes a token for Prometheus. A PodMonitor can send only one from a Secret. */}}
 {{- define "bruit.makesScrapeToken" -}}
-{{- $isGiven := pick (.Values.monitoring.endpoint | default dict) "authorization" "bearerTokenSecret" "oauth2" }}
-{{- if and (include "bruit.writesTokens" .) .Values.monitoring.prometheus (not $isGiven) }}yes{{ end }}
+{{- if and (include "bruit.writesTokens" .) .Values.monitoring.prometheus (not (include "bruit.scrapeHasToken" .)) }}yes{{ end }}
 {{- end }}
 
 {{/* The settings with which nodes verify tokens. */}}
 {{- define "bruit.authSettings" -}}
 {{- $accounts := .Values.serviceAccounts | default dict }}
 {{- if $accounts.enabled }}
+{{- /* That is the default, but not for an `image.tag` before 0.8.0. */}}
 http-auth: all
 {{- if include "bruit.writesTokens" . }}
 auth-tokens-file: /accounts/tokens.json

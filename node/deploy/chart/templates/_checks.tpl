@@ -16,7 +16,7 @@
 {{- define "bruit.ignoredValues" -}}
 {{- $app := .Values.app | default dict }}
 {{- range $section, $known := dict
-  "app" "replicas tokenSecretName tls caConfigMapName sidecarArgs sidecarEnv buffer sidecarResources sidecarMetricsPort podLabels podSpec push declarePolicies"
+  "app" "replicas tokenSecretName tls caConfigMapName sidecarArgs sidecarEnv buffer sidecarResources sidecarMetricsPort podLabels podSpec push pushSecretName declarePolicies"
   "image" "repository tag"
   "mesh" "release namespace"
   "monitoring" "prometheus labels endpoint sidecarEndpoint scrapeClass dashboard"

@@ -83,16 +83,25 @@ securityContext:
   seccompProfile: {type: RuntimeDefault}
 {{- end }}
 
-{{/* A node's container. Takes the chart's context as `root`, `settings` of the mode, a `user`, a `preStop` command and a `forgetAfter`. */}}
+{{/*
+A node's container. Takes the chart's context as `root`, `settings` of the mode, a `user`, a `preStop` command and a `forgetAfter`.
+`overrides` and `trust` replace what the user has set.
+*/}}
 {{- define "bruit.container" -}}
 {{- $values := .root.Values -}}
 {{- $settings := dict "cluster-secret-file" "/secret/secret" "log-format" "json" "gossip-address" "$(POD_IP):4160" -}}
 {{- $_ := set $settings "join" (printf "%s-mesh" .root.Release.Name) -}}
 {{- $_ := set $settings "topology-zone" "$(POD_ZONE)" -}}
 {{- with include "bruit.clusterName" .root }}{{ $_ := set $settings "cluster-name" . }}{{ end -}}
-{{- range $given := list (include "bruit.authSettings" .root | fromYaml) .settings $values.settings }}
-{{- range $name, $value := $given }}{{ $_ := set $settings (replace "_" "-" $name) $value }}{{ end }}
+{{- range $given := list (include "bruit.authSettings" .root | fromYaml) .settings $values.settings .overrides }}
+{{- range $name, $value := $given }}
+{{- /* `--set settings.NAME=null` takes a setting out of values that are reused. */}}
+{{- if not (kindIs "invalid" $value) }}{{ $_ := set $settings (replace "_" "-" $name) $value }}{{ end }}
+{{- end }}
 {{- end -}}
+{{- /* A variable, so that a release can make its choice while its image is of 0.7.0, which would not start with the flag. */ -}}
+{{- $trust := .trust | default (join "," (get $settings "trust")) -}}
+{{- $_ := unset $settings "trust" -}}
 {{- /* RELEASE.NAMESPACE is left out: it may be somebody's domain, such as bruit.dev. */ -}}
 {{- if not (include "bruit.isSetElsewhere" (dict "root" .root "name" "ui-host")) }}
 {{- $given := get $settings "ui-host" | default list }}
@@ -123,7 +132,12 @@ env:
   - {name: BRUIT_FORGET_AFTER, value: {{ .forgetAfter }}}
   {{- end }}
   {{- range $values.extraEnv }}
+  {{- if not (and $trust (eq .name "BRUIT_TRUST")) }}
   - {{ toJson . }}
+  {{- end }}
+  {{- end }}
+  {{- with $trust }}
+  - {name: BRUIT_TRUST, value: {{ quote . }}}
   {{- end }}
 ports:
   - {name: bruit-tcp, containerPort: 4150}
@@ -185,6 +199,23 @@ So by default it happens only where tokens are known to cross that port.
 {{- else if not $inspects }}yes{{ end }}
 {{- end }}
 
+{{/*
+The probes of both kinds of sidecar. They are commands, since the kubelet cannot reach a pod's loopback.
+There is none for readiness: a sidecar that refuses publishes must not take the application out of its own Services.
+*/}}
+{{- define "bruit.sidecarProbes" -}}
+startupProbe:
+  exec: {command: [bruit, health, startup]}
+  periodSeconds: 1
+  timeoutSeconds: 10
+  failureThreshold: 600
+{{- /* It passes while the mesh is away, which a restart would not mend. */}}
+livenessProbe:
+  exec: {command: [bruit, health, live]}
+  periodSeconds: 20
+  timeoutSeconds: 10
+{{- end }}
+
 {{/* The container of `bruit sidecar`. Takes the chart's context as `root`, the entries to `push`, its `buffer` and the pod's `grace` period. */}}
 {{- define "bruit.tokenSidecar" -}}
 {{- $app := .root.Values.app -}}
@@ -207,7 +238,7 @@ args:
   - --tls-ca-file=/token/ca.crt
   {{- end }}
   {{- else }}
-  - --node={{ $service }}:4151
+  - --node=http://{{ $service }}:4151
   {{- end }}
   - --token-file=/token/token
   - --topology-zone=$(POD_ZONE)
@@ -227,8 +258,10 @@ args:
   {{- end }}
   {{- end }}
   {{- end }}
+  {{- if not $app.pushSecretName }}
   {{- range .push }}
   - {{ printf "--push=%s" . | quote }}
+  {{- end }}
   {{- end }}
   {{- range $app.sidecarArgs }}
   - {{ quote . }}
@@ -239,17 +272,10 @@ env:
   {{- range $app.sidecarEnv }}
   - {{ toJson . }}
   {{- end }}
-{{- /* It listens on loopback, which the kubelet cannot reach. */}}
-startupProbe:
-  exec: {command: [bruit, health, startup]}
-  periodSeconds: 1
-  timeoutSeconds: 10
-  failureThreshold: 600
-{{- /* It passes while the mesh is away, which a restart would not mend. */}}
-livenessProbe:
-  exec: {command: [bruit, health, live]}
-  periodSeconds: 20
-  timeoutSeconds: 10
+  {{- range include "bruit.pushVariables" . | fromYamlArray }}
+  - {{ toJson . }}
+  {{- end }}
+{{ include "bruit.sidecarProbes" . }}
 {{- if .root.Values.monitoring.prometheus }}
 ports:
   - {name: bruit-metrics, containerPort: {{ $metricsPort }}}

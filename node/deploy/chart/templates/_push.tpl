@@ -22,3 +22,22 @@ backoff, channel-concurrency, expire, fair, force, lease, max-attempts, max-dept
   {{- end }}
 {{- end }}
 {{- end }}
+
+{{/*
+The variables of a sidecar that takes pushes from a Secret, as a YAML list. Takes the `root`, and the other entries to `push`.
+Those go into BRUIT_PUSH too, since a flag would replace it. Kubernetes puts the two parts together.
+*/}}
+{{- define "bruit.pushVariables" -}}
+{{- with .root.Values.app.pushSecretName }}
+{{- $isGiven := hasKey (include "bruit.given" $.root | fromJson) "push" }}
+{{- if include "bruit.hasTokenSidecar" $.root }}
+{{- $isGiven = regexMatch "(^| )--?push([= ]|$)" (join " " $.root.Values.app.sidecarArgs) }}
+{{- range $.root.Values.app.sidecarEnv }}{{ if eq .name "BRUIT_PUSH" }}{{ $isGiven = true }}{{ end }}{{ end }}
+{{- end }}
+{{- if $isGiven }}{{ fail "app.pushSecretName and your own --push or BRUIT_PUSH would replace each other: move those entries to app.push" }}{{ end }}
+- name: PUSH_FROM_SECRET
+  valueFrom: {secretKeyRef: {name: {{ quote . }}, key: push}}
+- name: BRUIT_PUSH
+  value: {{ append $.push "$(PUSH_FROM_SECRET)" | join "," | quote }}
+{{- end }}
+{{- end }}

@@ -13,8 +13,9 @@ spec:
   {{- with .Values.monitoring.scrapeClass }}
   scrapeClass: {{ quote . }}
   {{- end }}
+  # Without member sidecars, which serve only their own pod.
   selector:
-    matchLabels: {{- include "bruit.labels" . | nindent 6 }}
+    matchLabels: {{- include "bruit.selector" . | nindent 6 }}
   podMetricsEndpoints:
     - {{ mergeOverwrite $endpoint (.Values.monitoring.endpoint | default dict) | toJson }}
 ---

@@ -30,14 +30,7 @@
 
 {{- else }}
 {{- if $buffer.enabled }}{{ fail "app.buffer needs app.tokenSecretName or serviceAccounts.enabled: a member has a disk already" }}{{ end }}
-{{- /* The disk goes with the pod, so the node always drains, and keeps no copies for others.
-       A preStop hook would be too early: it runs while the application may still publish. */}}
-{{- $settings := dict "hold-copies" false "remember-drain" false "drain-on-stop" true }}
-{{- if $push }}{{ $_ := set $settings "push" $push }}{{ end }}
-{{- $node := dict "root" . "user" 65532 "settings" $settings "forgetAfter" "15m" }}
-{{- $sidecar = set (include "bruit.container" $node | fromYaml) "restartPolicy" "Always" }}
-{{- /* A node that refuses publishes must not take the application out of its own Services. */}}
-{{- $_ := unset $sidecar "readinessProbe" }}
+{{- $sidecar = include "bruit.member" (dict "root" . "push" $push) | fromYaml }}
 {{- $volumes = append $pod.volumes (dict "name" "bruit-data" "emptyDir" dict) }}
 {{- end }}
 
