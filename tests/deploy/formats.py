@@ -46,6 +46,10 @@ class Formats(unittest.TestCase):
         changelog = gzip.decompress((self.dir / "root/usr/share/doc/bruit/changelog.gz").read_bytes()).decode()
         self.assertRegex(changelog, r"(?s)^bruit \(1.0\) .*\n -- .*>  \w{3}, \d\d \w{3} \d{4} [\d:]{8} \+0000\n$")
 
+    def test_other_users_cannot_read_the_packages_settings(self) -> None:
+        self.write("bruit.deb", next(PACK["debian"](FILES, "1.0", "arm64", "A queue."))[1])
+        self.assertRegex(self.sh("dpkg-deb -c bruit.deb | grep etc/bruit/bruit.toml"), "^-rw-r----- ")
+
     def test_the_manuals_tar_command_keeps_links_and_modes(self) -> None:
         self.write("bruit-1-linux-amd64.tar.gz", gz(tar(FILES, "bruit-1/")))
         self.sh("mkdir -p local/bin local/man local/share; chmod 775 local/bin; ln -s ../man local/share/man")

@@ -12,7 +12,7 @@ import crates
 import deb
 import image
 import manual
-from archive import Executable, Link, below, gz, read_tree, tar
+from archive import Executable, Link, Private, below, gz, read_tree, tar
 
 DEPLOY = Path(__file__).resolve().parents[1]
 ROOT = DEPLOY.parents[1]
@@ -63,7 +63,7 @@ def debian(files, version, architecture, description):
     glibc = max(map(int, re.findall(rb"\0GLIBC_2\.(\d+)", files["bin/bruit"])))
     files = {path.replace("zsh/site-functions", "zsh/vendor-completions"): content for path, content in files.items()}
     files = below("usr", files) | {
-        "etc/bruit/bruit.toml": read("systemd/bruit.toml"),
+        "etc/bruit/bruit.toml": Private(read("systemd/bruit.toml")),
         "usr/share/doc/bruit/copyright": files["share/doc/bruit/LICENSE-MIT"],
         "usr/share/doc/bruit/changelog.gz": deb.changelog(version),
     }

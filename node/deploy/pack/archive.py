@@ -14,6 +14,10 @@ class Executable(bytes):
     """The content of a program."""
 
 
+class Private(bytes):
+    """The content of a file that only its owner and its group may read."""
+
+
 class Link(str):
     """The target of a symbolic link."""
 
@@ -53,6 +57,6 @@ def tar(files, prefix=""):
             elif isinstance(content, Link):
                 entry.type, entry.mode, entry.linkname = tarfile.SYMTYPE, 0o777, content
             else:
-                entry.size, entry.mode = len(content), 0o755 if isinstance(content, Executable) else 0o644
+                entry.size, entry.mode = len(content), {Executable: 0o755, Private: 0o640}.get(type(content), 0o644)
             archive.addfile(entry, io.BytesIO(content) if entry.isfile() else None)
     return output.getvalue()
