@@ -28,6 +28,7 @@ pub mod query;
 #[doc(hidden)]
 pub mod refusal;
 pub mod reply;
+pub mod rights;
 pub mod serve;
 pub mod sidecar;
 pub mod timeouts;

@@ -11,11 +11,11 @@ use bruit_cluster::ask::ANSWER_MAX;
 use bruit_env::BoxFut;
 use bruit_http::{
     extension::{Extension, FromPeer},
-    guard::Right,
     origin::Origins,
     page::protect,
     query::Query,
     reply::{self, ApiError},
+    rights::Right,
     serve::claim_place,
 };
 use bruit_wire::auth::Grant;

@@ -4,9 +4,9 @@
 
 use bruit_broker::ALL_DECLARABLE;
 use bruit_http::{
-    guard::Right::{Admin, Anyone, Consume, LookUp, Publish, Read, Screen, Token},
     own::Own,
     reply,
+    rights::Right::{Admin, Anyone, Consume, LookUp, Publish, Read, Screen, Token},
 };
 use bruit_queues::Action;
 

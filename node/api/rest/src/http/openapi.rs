@@ -5,7 +5,7 @@
 
 use bruit_broker::ALL_KEYS;
 use bruit_config::BRUIT_VERSION;
-use bruit_http::guard::Right;
+use bruit_http::rights::Right;
 use serde_json::{Map, Value, json};
 
 use super::route::Route;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::response::{IntoResponse, Response};
 use bruit_env::BoxFut;
-use bruit_http::{guard::Right, own::Own, reply::ApiError};
+use bruit_http::{own::Own, reply::ApiError, rights::Right};
 use futures_util::FutureExt;
 use http::{Method, StatusCode, request::Parts};
 
