@@ -89,13 +89,22 @@ class Upgrade(Values):
     def test_removed_settings_name_their_replacements(self) -> None:
         for values in [{"settings": {"http_auth": "off"}}, {"settings": {"http-auth": False}}, variable("BRUIT_HTTP_AUTH", "OFF")]:
             self.refused("http-auth=off is gone.*settings.trust", ACCOUNTS | values)
-        for values in [{"settings": {"auth_optional": "http"}}, variable("BRUIT_AUTH_OPTIONAL")]:
+        for values in [{"settings": {"auth_optional": "http"}}, {"settings": {"auth-optional": ""}}, variable("BRUIT_AUTH_OPTIONAL")]:
             self.refused("auth-optional is gone.*settings.trust=any", ACCOUNTS | values)
         self.refused("--allow-remote is gone.*--trust", APP, "app.sidecarArgs={--allow-remote}")
         self.assertIn("--http-auth=changes", self.render(ACCOUNTS, "settings.http-auth=changes")["StatefulSet"]["args"])
 
+    def test_a_topic_pattern_that_nodes_refuse_is_named(self) -> None:
+        entry = "serviceAccounts.tokens[0].subject=s,serviceAccounts.tokens[0].authorizations[0].topic="
+        self.refused("topic orders in serviceAccounts.tokens", ACCOUNTS, f"{entry}orders")
+        for pattern in ["^orders$", ".*orders"]:
+            self.assertIn("StatefulSet", self.render(ACCOUNTS, entry + pattern))
+
     def test_null_removes_one(self) -> None:
         self.assertEqual(self.render(ACCOUNTS | {"settings": {"auth-optional": None}}), self.render(ACCOUNTS))
+
+    def test_an_empty_trust_replaces_a_variable(self) -> None:
+        self.assertEqual(self.trust(ACCOUNTS | variable("BRUIT_TRUST", "any"), "settings.trust="), {"StatefulSet": []})
 
     def test_one_run_lists_all_problems(self) -> None:
         sets = [FILE, "settings.auth-optional=all", "settings.tls-client-auth-policy=require", "monitoring.prometheus=true"]

@@ -106,11 +106,18 @@ Not every installer may read its namespace, so that is tried only in a cluster t
 {{- if has (get $given "http-auth" | lower) (list "off" "false") }}
 - The setting http-auth=off is gone: with tokens, HTTP needs them too. Remove it, and name clients that have none in settings.trust.
 {{- end }}
-{{- if get $given "auth-optional" }}
+{{- if hasKey $given "auth-optional" }}
 - The setting auth-optional is gone. Remove it. settings.trust=any serves clients without a token, and lists them.
 {{- end }}
 {{- if and (get $given "tls-client-auth-policy") (not (or (get $given "tls-root-ca-file") (get $given "config"))) }}
 - The setting tls-client-auth-policy needs the clients' CA in settings.tls-root-ca-file.
+{{- end }}
+{{- range (.Values.serviceAccounts).tokens }}
+  {{- range .authorizations }}
+    {{- if and .topic (not (regexMatch "^(\\^|[.][*])" (toString .topic))) }}
+- The topic {{ .topic }} in serviceAccounts.tokens would match inside other names. Begin it with ^, or with .* if you mean that.
+    {{- end }}
+  {{- end }}
 {{- end }}
 {{- end }}
 

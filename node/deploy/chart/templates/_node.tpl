@@ -95,12 +95,13 @@ A node's container. Takes the chart's context as `root`, `settings` of the mode,
 {{- with include "bruit.clusterName" .root }}{{ $_ := set $settings "cluster-name" . }}{{ end -}}
 {{- range $given := list (include "bruit.authSettings" .root | fromYaml) .settings $values.settings .overrides }}
 {{- range $name, $value := $given }}
-{{- /* `--set settings.NAME=null` takes a setting out of values that are reused. */}}
+{{- /* `--set settings.NAME=null` removes a setting, and Helm may leave its key. */}}
 {{- if not (kindIs "invalid" $value) }}{{ $_ := set $settings (replace "_" "-" $name) $value }}{{ end }}
 {{- end }}
 {{- end -}}
 {{- /* A variable, so that a release can make its choice while its image is of 0.7.0, which would not start with the flag. */ -}}
 {{- $trust := .trust | default (join "," (get $settings "trust")) -}}
+{{- $setsTrust := or $trust (hasKey $settings "trust") -}}
 {{- $_ := unset $settings "trust" -}}
 {{- /* RELEASE.NAMESPACE is left out: it may be somebody's domain, such as bruit.dev. */ -}}
 {{- if not (include "bruit.isSetElsewhere" (dict "root" .root "name" "ui-host")) }}
@@ -132,7 +133,7 @@ env:
   - {name: BRUIT_FORGET_AFTER, value: {{ .forgetAfter }}}
   {{- end }}
   {{- range $values.extraEnv }}
-  {{- if not (and $trust (eq .name "BRUIT_TRUST")) }}
+  {{- if not (and $setsTrust (eq .name "BRUIT_TRUST")) }}
   - {{ toJson . }}
   {{- end }}
   {{- end }}
