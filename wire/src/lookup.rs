@@ -80,6 +80,9 @@ pub struct Producer<'a> {
     pub version: &'a str,
     pub topology_zone: &'a str,
     pub topology_region: &'a str,
+    /// Whether it has the mesh's secret, and has not only registered. Clients send a token to no other producer unchecked.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub bruit_member: bool,
 }
 
 /// A node and its topics, as `/nodes` lists it.
@@ -136,11 +139,12 @@ mod tests {
             version: "1.3.0",
             topology_zone: "",
             topology_region: "",
+            bruit_member: false,
         }
     }
 
     #[test]
-    fn a_producer_has_the_keys_of_nsqlookupd_and_no_others() {
+    fn a_registered_producer_has_the_keys_of_nsqlookupd_and_no_others() {
         assert_eq!(
             serde_json::to_string(&producer()).unwrap(),
             r#"{"remote_address":"127.0.0.1:38108","hostname":"vm","broadcast_address":"127.0.0.1","tcp_port":4150,"http_port":4151,"version":"1.3.0","topology_zone":"","topology_region":""}"#

@@ -79,6 +79,9 @@ pub fn node_address(text: &str) -> Result<HttpServer, String> {
 
 impl Builder {
     /// Begin with any node of the mesh: `host`, `host:4151` with its port for HTTP, or `https://host:4152` to encrypt everything.
+    ///
+    /// A token goes to another host only after `https://`, or after `http://` where a service mesh or the network encrypts. The
+    /// first address decides that for the nodes that the client discovers.
     pub fn new(node: &str) -> Self {
         Self::of_servers([]).node(node)
     }
@@ -240,6 +243,12 @@ impl Builder {
             (env.spawn, env.background) = (Arc::clone(&spawn), spawn);
         }
         let http = HttpClient::over(Dialer::new(&env, trust, dial).remembering_addresses().through(proxy));
+        // Every seed is checked, so that a wrong one shows now and not in the first failover.
+        if token.as_ref().is_some_and(|current| !current().trim().is_empty()) {
+            for seed in &seeds {
+                http.dialer().check_token_for(seed).map_err(|why| Error::withheld(&seed.endpoint, why))?;
+            }
+        }
         Ok(Nodes::start(Setup { env, http, seeds, tcp_port, token, zone, spread, patience }))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{fmt, io};
 
-use bruit_fetch::RequestError;
+use bruit_fetch::{RequestError, TokenWithheld};
 use bruit_wire::{
     Endpoint,
     nsq::HEADER_LENGTH_LEN,
@@ -34,7 +34,7 @@ pub struct Error {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// A name, an address or a message is invalid. Nothing was sent.
+    /// A name, an address or a message is invalid, or the token may not go to an address. Nothing was sent.
     Invalid,
     /// No node could be reached, or none could serve. A publish may have been stored all the same.
     Unreachable,
@@ -100,6 +100,10 @@ impl Error {
             is_connection_refused: is_refused,
             ..Self::new(ErrorKind::Unreachable, format!("cannot reach a node at {address} ({why})"))
         }
+    }
+
+    pub(crate) fn withheld(address: &Endpoint, why: TokenWithheld) -> Self {
+        Self::new(ErrorKind::Invalid, format!("cannot use the node at {address}: {why}"))
     }
 
     pub(crate) fn lost(address: &Endpoint, why: &str) -> Self {
@@ -208,6 +212,11 @@ impl Error {
 
     pub(crate) fn has_code(&self, code: Code) -> bool {
         self.refusal.is_some_and(|refusal| refusal.code == code)
+    }
+
+    /// Whether a node refuses the address that this client comes from.
+    pub(crate) fn is_about_host(&self) -> bool {
+        self.has_code(Code::Forbidden) && self.answer().is_some_and(Refusal::is_about_host)
     }
 
     /// Whether this is a response over HTTP that is no node's.

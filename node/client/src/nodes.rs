@@ -10,8 +10,10 @@
 //! A host without power closes no connection. So whoever waits for a node also [watches](Nodes::until_silent) it.
 //!
 //! **Invariant:** having failed only changes a node's place in the order. While all have failed, all are tried, but for
-//! addresses that the mesh has named and that have never answered. Those are only probed, so no request waits for them.
+//! addresses that the mesh has named and that have never answered. Those are only probed, so no request waits for them. Nor
+//! does one wait for a node that has refused its `admission`.
 
+mod admission;
 mod choice;
 mod connect;
 mod discovery;
@@ -271,6 +273,7 @@ impl Nodes {
         let attempt = |node: Arc<Node>| async move {
             let answer = match self.send_with_current_token(&node, request).await {
                 Ok(answer) => answer,
+                Err(error) if error.kind() == ErrorKind::Invalid => return Attempt::Final(Err(error)),
                 Err(error) => return Attempt::Failed(Err(error)),
             };
             // The caller has to send less, wherever it goes.
@@ -358,7 +361,9 @@ impl Nodes {
                     }
                     Attempt::Failed(result) => {
                         self.shared.note_failure(&node, result.as_ref().err());
-                        round.failed = Some(more_telling(round.failed, result));
+                        if !node.is_out_of_reach() {
+                            round.failed = Some(more_telling(round.failed, result));
+                        }
                         if Instant::now() >= deadline && !self.shared.has_other(&node) {
                             break;
                         }
@@ -460,7 +465,8 @@ impl Shared {
 
     /// Whether a node other than this one is worth trying.
     fn has_other(&self, node: &Node) -> bool {
-        self.choice.lock().nodes.iter().any(|other| !std::ptr::eq(&**other, node) && !other.has_failed())
+        let is_usable = |other: &Node| !other.has_failed() && !other.is_out_of_reach();
+        self.choice.lock().nodes.iter().any(|other| !std::ptr::eq(&**other, node) && is_usable(other))
     }
 
     fn end_pauses(&self) {
@@ -531,12 +537,8 @@ impl Shared {
         if request.method() == Method::POST && request.body().is_empty() {
             request.headers_mut().insert(CONTENT_LENGTH, 0.into());
         }
-        if let Some(token) = token {
-            let shown = HeaderValue::try_from(format!("Bearer {token}"));
-            request.headers_mut().insert(
-                AUTHORIZATION,
-                shown.map_err(|_| Error::new(ErrorKind::Invalid, "a token is one line of text"))?,
-            );
+        if let Some(token) = &token {
+            request.headers_mut().insert(AUTHORIZATION, self.authorization(node, token)?);
         }
         if let Some(id) = node.id.lock().as_ref().and_then(|id| HeaderValue::try_from(id).ok()) {
             request.headers_mut().insert("bruit-mesh-of", id);
@@ -551,6 +553,7 @@ impl Shared {
             Ok(answer) if is_from_node(target.path(), answer) => {
                 node.hear();
                 node.set_blocked(false);
+                self.check_answer(node, answer, token.is_some_and(|it| !it.is_empty()))?;
             }
             // The proxy cannot reach the node.
             Ok(page) if matches!(page.status().as_u16(), 502..=504) => {

@@ -141,7 +141,8 @@ impl Task {
         // The search for a node ends a moment before its time.
         let patience = self.nodes.patience().saturating_sub(PAUSE * 3);
         let is_over = |publish: &mut Publish| {
-            why.kind() == ErrorKind::WrongToken
+            matches!(why.kind(), ErrorKind::WrongToken | ErrorKind::Invalid)
+                || why.is_about_host()
                 || publish.stalled.is_some_and(|since| since.elapsed() >= patience)
         };
         while self.open.front_mut().is_some_and(is_over) {

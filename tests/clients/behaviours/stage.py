@@ -159,12 +159,17 @@ class Stage(contextlib.ExitStack):
         driver.call("connect", nodes=nodes, token_file=token_file and str(token_file), timeout_ms=timeout * 1000)
         return driver
 
-    def proxy(self, respond: Callable[[str, str, str], tuple[int, Any]]) -> str:
-        """Serve what `respond` makes of each target, method and body, and return the address."""
+    def proxy(self, respond: Callable[[str, str, str], tuple[int, Any]], tokens: list[str] | None = None) -> str:
+        """Serve what `respond` makes of each target, method and body, and return the address.
+
+        The tokens that arrive are added to `tokens`.
+        """
 
         class Handler(BaseHTTPRequestHandler):
             def do_POST(self) -> None:
                 body = self.rfile.read(int(self.headers.get("Content-Length", 0))).decode()
+                if tokens is not None:
+                    tokens.extend(self.headers.get_all("Authorization", []))
                 status, document = respond(self.path, self.command, body)
                 self.send_response_only(status)
                 self.end_headers()

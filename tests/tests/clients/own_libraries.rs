@@ -33,7 +33,7 @@ fn python_behaves(style: &str) {
 #[test]
 fn the_rust_client_behaves() {
     passes(
-        behaviours(&["behaviours", "jobs", "broadcast"])
+        behaviours(&["behaviours", "access", "jobs", "broadcast"])
             .arg(binary::bruit().with_file_name("behaviour-driver")),
     );
 }

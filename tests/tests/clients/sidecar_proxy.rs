@@ -148,7 +148,7 @@ fn the_usual_variables_change_nothing_and_are_named() {
 }
 
 #[test]
-fn the_variable_takes_a_list_of_nodes_and_clear_text_gets_its_warning() {
+fn the_variable_takes_a_list_of_nodes() {
     let (node, proxy) = (Node::start(), Proxy::start());
     let sidecar = ready(
         Options::new()
@@ -156,10 +156,13 @@ fn the_variable_takes_a_list_of_nodes_and_clear_text_gets_its_warning() {
             .arg("sidecar")
             .arg("--tcp-address=127.0.0.1:0")
             .arg("--http-address=127.0.0.1:0")
-            .variable("BRUIT_NODE", format!("other.invalid,{HUB}:{}", node.http_address().port()))
+            .variable(
+                "BRUIT_NODE",
+                format!("http://other.invalid,http://{HUB}:{}", node.http_address().port()),
+            )
             .variable("BRUIT_PROXY", proxy.url(LOGIN))
             .variable("BRUIT_TOKEN", "any".to_owned()),
     );
     sidecar.http().post_ok("/pub?topic=t", "x");
-    wait_for_log(&sidecar, "in clear text");
+    node.consumer("t", "c", 1).collect(["x"]);
 }

@@ -35,7 +35,7 @@ fn a_lookup_has_the_keys_of_nsqlookupd_and_no_others() {
     let expected = json!({
         "remote_address": heard, "hostname": hostname, "broadcast_address": "127.0.0.1",
         "tcp_port": node.tcp_address().port(), "http_port": node.http_address().port(),
-        "version": "1.3.0", "topology_zone": "", "topology_region": "",
+        "version": "1.3.0", "topology_zone": "", "topology_region": "", "bruit_member": true,
     });
     assert_json(&reply, &json!({"channels": ["c"], "producers": [expected]}), "/lookup");
     let mut listed = expected;

@@ -52,6 +52,11 @@ impl Refusal {
             .unwrap_or_else(|| Code::of_nsq(code).unwrap_or(Code::Other).into())
     }
 
+    /// Whether a sentence refuses the caller's address. A missing permission has the same code.
+    pub fn is_about_host(text: &str) -> bool {
+        text.contains("--trust")
+    }
+
     /// A sentence without the number of its message, which means nothing outside the batch.
     pub fn without_number(text: &str) -> &str {
         numbered(text).map_or(text, |(_, rest)| rest)

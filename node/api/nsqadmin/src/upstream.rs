@@ -2,17 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bruit_access::http_client::{Bounds, HttpClient, HttpServer, NSQ_MEDIA_TYPE, escaped};
+use bruit_access::http_client::{Bounds, HttpClient, HttpServer, NSQ_MEDIA_TYPE, TokenWithheld, escaped};
 use bruit_http::reply::HINT;
 use bruit_wire::Endpoint;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use http::{
-    HeaderMap, HeaderValue, Method, Request, StatusCode,
+    HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode,
     header::{ACCEPT, AUTHORIZATION, COOKIE},
 };
 use parking_lot::Mutex;
 use serde_json::{Value, json};
+
+/// The headers in which a caller's token comes. The web UI keeps it in a cookie.
+pub(crate) const CREDENTIALS: [HeaderName; 2] = [AUTHORIZATION, COOKIE];
 
 /// The servers to ask, and how.
 #[derive(Debug)]
@@ -30,6 +33,18 @@ pub struct Upstreams {
 impl Upstreams {
     pub(crate) fn all(&self) -> impl Iterator<Item = &HttpServer> {
         self.nsqds.iter().chain(&self.lookupds)
+    }
+
+    /// Why a caller's token may not go to `server`, if so.
+    pub(crate) fn withheld_from(&self, server: &HttpServer) -> Option<TokenWithheld> {
+        self.client.dialer().check_token_for(server).err()
+    }
+
+    /// Take out the credentials that may not go to `server`, and return why if there were any. The request is still worth
+    /// sending: a browser has cookies for other reasons too, and the server may need no token.
+    pub(crate) fn withhold(&self, server: &HttpServer, headers: &mut HeaderMap) -> Option<TokenWithheld> {
+        let why = self.withheld_from(server)?;
+        CREDENTIALS.map(|name| headers.remove(name)).iter().any(Option::is_some).then_some(why)
     }
 }
 
@@ -58,7 +73,7 @@ pub(crate) struct Producer {
     pub(crate) about: Value,
 }
 
-/// The upstream requests for one call of the API. They carry the caller's credentials.
+/// The upstream requests for one call of the API. They carry the caller's credentials, where those may go.
 pub(crate) struct Round<'a> {
     pub(crate) upstreams: &'a Upstreams,
     headers: HeaderMap,
@@ -67,9 +82,8 @@ pub(crate) struct Round<'a> {
 
 impl<'a> Round<'a> {
     pub(crate) fn new(upstreams: &'a Upstreams, caller: &HeaderMap) -> Self {
-        let credentials = [AUTHORIZATION, COOKIE]
-            .into_iter()
-            .filter_map(|name| Some((name.clone(), caller.get(name)?.clone())));
+        let credentials =
+            CREDENTIALS.into_iter().filter_map(|name| Some((name.clone(), caller.get(name)?.clone())));
         let headers = credentials.chain([(ACCEPT, HeaderValue::from_static(NSQ_MEDIA_TYPE))]).collect();
         Self { upstreams, headers, warnings: Mutex::default() }
     }
@@ -111,6 +125,7 @@ impl<'a> Round<'a> {
         let request = Request::builder().method(method).uri(target).body(Bytes::new());
         let mut request = request.map_err(Failure::upstream)?;
         request.headers_mut().clone_from(&self.headers);
+        let withheld = self.upstreams.withhold(server, request.headers_mut());
         let answer = self.upstreams.client.fetch(server, request, self.upstreams.bounds).await;
         let answer = answer.map_err(Failure::upstream)?;
         let body: Value = serde_json::from_slice(answer.body()).unwrap_or_default();
@@ -121,6 +136,9 @@ impl<'a> Round<'a> {
                 let message = format!("{} {}", status.as_u16(), body["message"].as_str().unwrap_or_default());
                 if !matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
                     return Err(Failure::upstream(message));
+                }
+                if let Some(why) = withheld.filter(|_| status == StatusCode::UNAUTHORIZED) {
+                    return Err(Failure::new(status, format!("{message} ({why})")));
                 }
                 let hint = answer.headers().get(HINT).and_then(|hint| hint.to_str().ok());
                 Err(Failure { status, message, hint: hint.map(str::to_owned) })
@@ -159,10 +177,13 @@ impl<'a> Round<'a> {
         for (lookupd, answer) in lookupds.iter().zip(self.ask(lookupds, Method::GET, target).await?) {
             for about in list(&answer["producers"]) {
                 let Some(mut server) = http_endpoint(about).map(HttpServer::plain) else { continue };
-                server.secure = lookupd.secure;
+                let rule = self.upstreams.client.dialer().rule_of_producer(lookupd, about);
+                (server.secure, server.token_rule) = (lookupd.secure, rule);
                 let known = found
                     .entry(server.endpoint.clone())
                     .or_insert_with(|| Producer { server, about: about.clone() });
+                // One lookup may know it as a member, and another only as registered.
+                known.server.token_rule = rule.max(known.server.token_rule);
                 let seen =
                     format!("{}/{}", lookupd.endpoint, about["remote_address"].as_str().unwrap_or("N/A"));
                 known.about["remote_addresses"] =

@@ -30,7 +30,7 @@ pub type Dial = Arc<dyn Fn(Endpoint) -> BoxFut<'static, io::Result<Conn>> + Send
 pub struct Dialer {
     pub(crate) env: Env,
     dial: Option<Dial>,
-    trust: Trust,
+    pub(crate) trust: Trust,
     /// The configuration made from `trust` on first use.
     tls: OnceCell<Arc<ClientConfig>>,
     /// Replaces it once the files have changed.
@@ -39,7 +39,7 @@ pub struct Dialer {
     reload: Reload,
     reloads_followed: AtomicU64,
     resolver: Option<Resolver>,
-    proxy: Option<Proxy>,
+    pub(crate) proxy: Option<Proxy>,
 }
 
 impl Dialer {

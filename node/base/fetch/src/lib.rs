@@ -9,6 +9,7 @@ pub mod message_headers;
 mod proxy;
 mod redirect;
 mod resolver;
+mod token_rule;
 mod url;
 
 use std::{collections::BTreeMap, error::Error, fmt::Write as _, io, sync::Arc, time::Duration};
@@ -37,6 +38,7 @@ use tokio::time::timeout;
 pub use self::proxy::Proxy;
 pub use self::{
     dialer::{Dial, Dialer},
+    token_rule::{TokenRule, TokenWithheld, is_loopback},
     url::{Url, without_secrets},
 };
 
@@ -58,6 +60,8 @@ pub struct HttpServer {
     pub endpoint: Endpoint,
     /// Whether to use HTTPS.
     pub secure: bool,
+    /// What it takes to send it a token.
+    pub token_rule: TokenRule,
     /// The user and password from the URL, as an `Authorization` header.
     login: Option<HeaderValue>,
     /// The name in its certificate, if that is not its host.
@@ -119,7 +123,7 @@ impl HttpServer {
     /// A server that speaks HTTP without TLS.
     #[must_use]
     pub const fn plain(endpoint: Endpoint) -> Self {
-        Self { endpoint, secure: false, login: None, certified_as: None }
+        Self { endpoint, secure: false, token_rule: TokenRule::Encrypted, login: None, certified_as: None }
     }
 
     /// The same server, with a certificate that is for another `host`.
@@ -151,7 +155,8 @@ impl HttpServer {
         };
         let endpoint = Endpoint::parse(address, Some(usual_port(secure))).ok()?;
         let target = uri.path_and_query().map_or_else(|| "/".to_owned(), ToString::to_string);
-        Some((Self { endpoint, secure, login, certified_as: None }, target))
+        let token_rule = if secure { TokenRule::Encrypted } else { TokenRule::ClearText };
+        Some((Self { endpoint, secure, token_rule, login, certified_as: None }, target))
     }
 
     /// The value of the `Host` header.

@@ -49,7 +49,13 @@ fn next_hop(
 ) -> Result<Option<(HttpServer, Uri)>, RequestError> {
     if let Some(endpoint) = https_endpoint(server, answer) {
         return Ok(Some((
-            HttpServer { endpoint, secure: true, login: None, certified_as: None },
+            HttpServer {
+                endpoint,
+                secure: true,
+                token_rule: server.token_rule,
+                login: None,
+                certified_as: None,
+            },
             request.uri().clone(),
         )));
     }

@@ -78,10 +78,15 @@ fn accepted(input: &[u8]) -> Result<Option<usize>> {
     let Some(body) = input.get(head_len..end) else { return Ok(None) };
 
     let status = answer.code.unwrap_or_default();
+    let hint = || {
+        let hint = answer.headers.iter().find(|header| header.name.eq_ignore_ascii_case("x-bruit-hint"));
+        hint.map(|hint| format!(": {}", hint.value.escape_ascii())).unwrap_or_default()
+    };
     ensure!(
         status == 200 && body == b"OK",
-        "the server responded with {status} {:?} where OK was due",
-        String::from_utf8_lossy(body)
+        "the server responded with {status} {:?} where OK was due{}",
+        String::from_utf8_lossy(body),
+        hint()
     );
     Ok(Some(end))
 }

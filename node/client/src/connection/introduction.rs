@@ -3,7 +3,7 @@
 use std::{io, time::Duration};
 
 use bruit_env::Conn;
-use bruit_fetch::Dialer;
+use bruit_fetch::{Dialer, TokenRule};
 use bruit_layers::{Stack, wrap};
 use bruit_wire::{
     Endpoint,
@@ -41,6 +41,8 @@ pub struct Introduction {
     pub fields: Map<String, Value>,
     /// Shown if the node asks for one.
     pub token: Option<String>,
+    /// What it takes to show the token at this address.
+    pub token_rule: TokenRule,
     pub tls: Tls,
     /// The host that the node's certificate has to be for, if that is not the one in its address.
     pub certified_as: Option<String>,
@@ -97,15 +99,19 @@ pub(super) async fn introduce(
         Opening { conn: conn.map_err(|error| Error::unreachable(address, &error))?, address, introduction };
 
     // Missing fields mean off: a server other than nsqd may omit them.
-    let granted = opening.identify().await?;
+    let mut granted = opening.identify().await?;
     let has_tls = opening.agree(dialer, &granted).await?;
     let has_token = introduction.token.is_some();
+    let way_of_token = opening.check_token(dialer, has_tls);
+    if way_of_token.is_err()
+        && let Some(fields) = granted.as_object_mut()
+    {
+        // A server could ask for no token now, and wait for the renewed one.
+        fields.remove("reauth");
+    }
     if granted["auth_required"] == true || (granted["auth_optional"] == true && has_token) {
-        if introduction.tls == Tls::ForToken && !has_tls && has_token {
-            let why = format!(
-                "the node at {address} has no TLS, so the token would go unencrypted despite https://"
-            );
-            return Err(Error::new(ErrorKind::NoTls, why));
+        if has_token {
+            way_of_token?;
         }
         opening.authenticate().await?;
     }
@@ -196,6 +202,18 @@ impl Opening<'_> {
             Err(_) => (ErrorKind::Lost, format!("the node at {address} does not say whether {layer} works")),
         };
         Err(Error::new(kind, why))
+    }
+
+    /// Check that a token may go over this connection.
+    fn check_token(&self, dialer: &Dialer, has_tls: bool) -> Result<()> {
+        let (address, Introduction { tls, token_rule, .. }) = (self.address, self.introduction);
+        if *tls == Tls::ForToken && !has_tls {
+            let why = format!(
+                "the node at {address} has no TLS, so the token would go unencrypted despite https://"
+            );
+            return Err(Error::new(ErrorKind::NoTls, why));
+        }
+        dialer.check_token(address, *token_rule, has_tls).map_err(|why| Error::withheld(address, why))
     }
 
     /// Send the token, and wait until the node accepts it.

@@ -5,8 +5,9 @@
 //!
 //! **Invariant:** a newly found node takes no publisher from another of its zone. Messages have no order across nodes.
 
-use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
+use bruit_fetch::is_loopback;
 use bruit_wire::lookup::{NamedEntrance, Reached};
 
 use super::{node::Node, traffic::Traffic};
@@ -135,10 +136,6 @@ impl Choice {
     }
 }
 
-fn is_loopback(host: &str) -> bool {
-    host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
-}
-
 #[cfg(test)]
 mod tests {
     use bruit_wire::lookup::Entrance;
@@ -174,7 +171,7 @@ mod tests {
         let mut choice = Choice::new(vec![Node::seed(seed.clone())], None, Spread::Always);
         for (host, number) in [("a", 3), ("b", 2), ("late", 1)] {
             choice.has_published = host == "late";
-            let node = Node::named(&entrance(host), &seed, None).unwrap();
+            let node = Node::named(&entrance(host), &seed, None, seed.token_rule).unwrap();
             node.hear();
             choice.add(vec![node]);
             choice.draw_lots(|| number);

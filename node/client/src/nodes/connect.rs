@@ -37,6 +37,15 @@ impl Nodes {
         self.insist(Traffic::Connection, deadline, Urgency::Awaited, |node| async move {
             match self.open(&node, introduction.clone()).await {
                 Ok(connection) => Attempt::Final(Ok((connection, node))),
+                Err(error)
+                    if (error.is_about_host() || error.kind() == ErrorKind::NoToken)
+                        && !self.shared.is_first(&node) =>
+                {
+                    Attempt::Failed(Err(self.shared.set_aside(&node, &error)))
+                }
+                Err(error) if error.is_about_host() || error.kind() == ErrorKind::Invalid => {
+                    Attempt::Final(Err(error))
+                }
                 Err(error) if error.has_code(Code::Busy) => Attempt::Full(Err(error)),
                 Err(error) if error.kind() == ErrorKind::WrongToken && error.is_of_proxy() => {
                     Attempt::Foreign(Err(error.clone()), error)
@@ -61,7 +70,7 @@ impl Nodes {
     #[bruit_env::compiled_once]
     async fn open(&self, node: &Arc<Node>, mut introduction: Introduction) -> Result<Connection> {
         let (address, server) = (discovery::tcp_address(&self.shared, node).await?, node.server());
-        introduction.token = self.token();
+        (introduction.token, introduction.token_rule) = (self.token(), server.token_rule);
         introduction.fields.extend(introduction.token.is_some().then(|| ("reauth".to_owned(), true.into())));
         introduction.fields.extend(node.named_by().map(|id| ("mesh_of".to_owned(), id.into())));
         if server.secure {

@@ -147,7 +147,8 @@ async fn ask(shared: &Shared, node: &Arc<Node>) -> Result<()> {
             others.push(own);
         }
     }
-    choice.add(others.iter().filter_map(|it| Node::named(it, &server, node_id.as_deref())).collect());
+    let rule = choice.nodes.first().map(|first| first.server().token_rule).unwrap_or_default();
+    choice.add(others.iter().filter_map(|it| Node::named(it, &server, node_id.as_deref(), rule)).collect());
     choice.draw_lots(|| u64::from_le_bytes(shared.env.random()));
     Ok(())
 }

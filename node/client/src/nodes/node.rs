@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::OnceLock, time::Duration};
 
-use bruit_fetch::HttpServer;
+use bruit_fetch::{HttpServer, TokenRule};
 use bruit_wire::{Endpoint, lookup::NamedEntrance};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -12,6 +12,8 @@ use crate::error::Error;
 
 /// How long other nodes are preferred to one that was full, or has not taken the token. No probe tells when that ends.
 const AVOIDED_FOR: Duration = Duration::from_secs(30);
+/// How long a node that does not serve this host is left alone. It is ready, so no probe tells when that ends.
+const SET_ASIDE_FOR: Duration = Duration::from_secs(60);
 /// A failed node that still responds to probes is heard more often than this.
 const DOWN_AFTER: Duration = Duration::from_secs(5);
 
@@ -45,6 +47,8 @@ struct State {
     /// Whether it was left because a proxy responds in its place, and no node has responded there since.
     is_blocked: bool,
     avoided_until: BTreeMap<Traffic, Instant>,
+    /// Set once it has refused this host.
+    aside_until: Option<Instant>,
     heard: Instant,
 }
 
@@ -58,12 +62,13 @@ impl Node {
         named: &NamedEntrance,
         teller: &HttpServer,
         tellers_id: Option<&str>,
+        token_rule: TokenRule,
     ) -> Option<Self> {
         let NamedEntrance { id, entrance } = named;
         let port = if teller.secure { entrance.https_port } else { entrance.http_port };
         let mut server =
             HttpServer::plain(Endpoint::new(&entrance.host, port)?).certified_as(teller.certified_host());
-        server.secure = teller.secure;
+        (server.secure, server.token_rule) = (teller.secure, token_rule);
         let node = Self::new(server, false, Some(entrance.host.clone()));
         node.describe(Endpoint::new(&entrance.host, entrance.tcp_port), &entrance.zone, tellers_id);
         node.id.lock().clone_from(id);
@@ -98,6 +103,7 @@ impl Node {
             has_answered: false,
             is_blocked: false,
             avoided_until: BTreeMap::new(),
+            aside_until: None,
             heard: Instant::now(),
         };
         Self {
@@ -130,9 +136,17 @@ impl Node {
         self.state.lock().has_answered
     }
 
-    /// Whether the mesh has named it, and it was tried, but has never answered. Such an address is probably internal to the mesh.
+    /// Whether it is set aside, or the mesh has named it, and it was tried, but has never answered. Such an address is probably
+    /// internal to the mesh, or may not get the token.
     pub(super) fn is_out_of_reach(&self) -> bool {
-        !self.is_seed && self.has_failed() && !self.has_answered()
+        let aside_until = self.state.lock().aside_until;
+        aside_until.is_some_and(|until| Instant::now() < until)
+            || (!self.is_seed && self.has_failed() && !self.has_answered())
+    }
+
+    /// Note that it does not serve this host.
+    pub(super) fn set_aside(&self) {
+        self.state.lock().aside_until = Some(Instant::now() + SET_ASIDE_FOR);
     }
 
     /// Whether it does not respond at all. One that is only not ready may still serve a request.

@@ -7,15 +7,18 @@ import { BruitError, InvalidRequestError, reason, UnavailableError } from './err
 import type { Response } from './http/response.js'
 import type { Request } from './http/socket.js'
 import { inLine } from './line.js'
-import { type Address, Nodes } from './nodes.js'
-import { interpret, NodeUnavailable, ProxyRefusal, TokenRefusal } from './responses.js'
+import { type Address, mayGetToken, Nodes } from './nodes.js'
+import { hostRefusal, interpret, NodeUnavailable, ProxyRefusal, TokenRefusal } from './responses.js'
 import { Token, type TokenSource } from './token.js'
 import { type TlsOptions, Transport } from './transport.js'
 
 export interface ClientOptions extends TlsOptions {
   /** `HOST:PORT` or `https://HOST:PORT`. By default `BRUIT_NODE` and `BRUIT_NODES`, or else `127.0.0.1:4151`. */
   nodes?: string | readonly string[]
-  /** By default `BRUIT_TOKEN`. A function is asked again after a minute, and after a refusal. */
+  /**
+   * By default `BRUIT_TOKEN`. A function is asked again after a minute, and after a refusal.
+   * It goes to another host only if the address begins with `https://` or `http://`.
+   */
   token?: TokenSource
   /** A file with the token, which is read again as often. */
   tokenFile?: string
@@ -107,7 +110,7 @@ export class Connection {
       this.discovery.afterFailure(traffic, node)
 
       // Every node gets its turn before a pause.
-      const rounds = attempt / this.nodes.all.length
+      const rounds = attempt / this.nodes.usable.length
       const pause = Number.isInteger(rounds) ? Math.min(10 * 2 ** rounds, 500) * (0.5 + Math.random()) : 0
       const isHopeless = rounds >= 1 && errors.every(isUntrusted)
       if (options.once || isHopeless || performance.now() + pause + 1 >= deadline) throw unserved(endpoint, failures)
@@ -123,7 +126,10 @@ export class Connection {
   private async send(node: Address, request: Request, deadline: number): Promise<Response> {
     const sendWith = (token: string) => {
       const headers: Request['headers'] = { ...request.headers, 'user-agent': 'bruit-typescript', 'bruit-client': this.name }
-      if (token) headers.authorization = `Bearer ${token}`
+      if (token) {
+        this.checkWayOfToken(node)
+        headers.authorization = `Bearer ${token}`
+      }
       if (node.id) headers['bruit-mesh-of'] = node.id
       const timeout = Math.max(1, Math.min(request.timeout, deadline - performance.now()))
       return this.transport.send(node, { ...request, headers, timeout })
@@ -132,7 +138,23 @@ export class Connection {
     const response = await sendWith(token)
     if (response.status !== 401 && response.status !== 403) return response
     const renewed = await this.token.renew(deadline)
-    return renewed === token ? response : sendWith(renewed)
+    const last = renewed === token ? response : await sendWith(renewed)
+
+    // The program's own node may only be restarting, so what another one thinks of this host fails no call.
+    const why = node.url !== this.nodes.first.url && hostRefusal(last, renewed !== '')
+    if (!why) return last
+    this.nodes.setAside(node)
+    throw new Error(why)
+  }
+
+  private checkWayOfToken(node: Address): void {
+    // Every configured address is checked, so that a wrong one shows now and not in the first failover.
+    const { configured } = this.nodes
+    const exposed = [...configured, node].find((it) => !mayGetToken(it))
+    if (!exposed) return
+    const remedy = 'write https://HOST:4152, or http://HOST:4151 where a service mesh or the network encrypts'
+    const why = `the token is not sent to ${exposed.url.replace('http://', '')} in clear text: ${remedy}`
+    throw configured.includes(exposed) ? new InvalidRequestError(why) : new Error(why)
   }
 
   private async get(node: Address, path: string): Promise<string | undefined> {

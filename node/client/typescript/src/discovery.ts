@@ -65,7 +65,7 @@ export class Discovery {
   private async moveToBest(traffic: Traffic): Promise<void> {
     const { nodes } = this
     for (const better of nodes.all.slice(0, nodes.placeOf(nodes.current[traffic]))) {
-      if ((await this.get(better, '/health/ready')) === undefined) continue
+      if (!nodes.usable.includes(better) || (await this.get(better, '/health/ready')) === undefined) continue
       nodes.current[traffic] = better
       return
     }

@@ -11,6 +11,8 @@ export interface Address {
   via?: string
   /** Of such a node. From this host, its address may lead to another mesh, which then refuses. */
   id?: string
+  /** Whether the program has written `http://` before it, or before the first address if another node has named it. */
+  allowsClearText?: boolean
 }
 
 interface Entrance {
@@ -36,6 +38,8 @@ const LOOPBACK = ['127.0.0.1', '::1', 'localhost']
 const LATE = 1
 /** Beyond this many lots, those of absent nodes are dropped. */
 const LOTS_MAX = 256
+/** For how long a node that does not serve this host is left alone. It is ready, so no probe tells when that ends. */
+const SET_ASIDE_FOR = 60_000
 const FORM = /^(?:(https?):\/\/)?(?:\[([\da-f:.]+)\]|([\w.-]*))(?::(\d+))?\/?$/i
 
 function address(tls: boolean, host: string, port: number, via?: string): Address {
@@ -49,7 +53,19 @@ function parse(text: string): Address {
     throw new InvalidRequestError(`'${text}' is not a node's address: write HOST:4151 or https://HOST:4152`)
   }
   const tls = scheme?.toLowerCase() === 'https'
-  return address(tls, ipv6 || name || '127.0.0.1', Number(port ?? (tls ? 4152 : 4151)))
+  const allowsClearText = scheme?.toLowerCase() === 'http'
+  return { ...address(tls, ipv6 || name || '127.0.0.1', Number(port ?? (tls ? 4152 : 4151))), allowsClearText }
+}
+
+/** A token leaves this host only over TLS, unless the program has said otherwise. */
+export function mayGetToken({ tls, allowsClearText, host }: Address): boolean {
+  return tls || allowsClearText || isOwnHost(host.toLowerCase())
+}
+
+/** No other name counts, since DNS may lead elsewhere next time. A Unix socket has the host `localhost`. */
+function isOwnHost(host: string): boolean {
+  const ipv4 = host.replace(/^::ffff:/, '')
+  return LOOPBACK.includes(host) || (ipv4.startsWith('127.') && net.isIPv4(ipv4))
 }
 
 function distinct(addresses: Address[]): Address[] {
@@ -73,7 +89,8 @@ export class Nodes {
   /** The configured nodes and the named ones that have responded, the best first. The others may be out of this host's reach. */
   all: Address[]
   hasPublished = false
-  private readonly configured: Address[]
+  readonly configured: Address[]
+  private readonly asideUntil = new Map<string, number>()
   private readonly entrances = new Map<string, Entrance>()
   private readonly lots = new Map<string | undefined, number>()
 
@@ -91,6 +108,20 @@ export class Nodes {
     return (this.spread ?? !LOOPBACK.includes(this.first.host)) || this.zone !== undefined
   }
 
+  /** `all` without those that are set aside. The first address never is. */
+  get usable(): Address[] {
+    return this.all.filter(({ url }) => (this.asideUntil.get(url) ?? 0) <= performance.now())
+  }
+
+  /** Notes that a node other than the first does not serve this host. */
+  setAside({ url }: Address): void {
+    for (const [other, until] of this.asideUntil) if (until <= performance.now()) this.asideUntil.delete(other)
+    this.asideUntil.set(url, performance.now() + SET_ASIDE_FOR)
+    for (const traffic of ['publish', 'other'] as const) {
+      if (this.current[traffic].url === url) this.current[traffic] = this.usable[0]!
+    }
+  }
+
   /** Its place in `all`, or -1. */
   placeOf({ url }: Address): number {
     return this.all.findIndex((node) => node.url === url)
@@ -101,8 +132,8 @@ export class Nodes {
     const current = this.current[traffic]
     if (tried.size === 0) return current
 
-    const { all, entrances } = this
-    const place = this.placeOf(current)
+    const { usable: all, entrances } = this
+    const place = all.findIndex(({ url }) => url === current.url)
     // If this host is cut off, each remote node would take a whole timeout.
     const local = all.slice(0, 1).filter(({ host }) => LOOPBACK.includes(host))
     const untried = [...local, ...all.slice(place), ...all.slice(0, place)].filter(({ url }) => !tried.has(url))
@@ -120,7 +151,8 @@ export class Nodes {
       for (const [id, lot] of this.lots) this.lots.set(id, lot % LATE)
       this.rank(this.all)
     }
-    this.current[traffic] = this.all[(this.placeOf(node) + 1) % this.all.length]!
+    const { usable } = this
+    this.current[traffic] = usable[(usable.findIndex(({ url }) => url === node.url) + 1) % usable.length]!
   }
 
   learn(from: Address, { node: own, others, reached }: Entrances): void {
@@ -132,7 +164,7 @@ export class Nodes {
 
     const named = (isBalancer && this.spread ? [...others, own] : others).flatMap((entrance) => {
       const { id, host, http_port, https_port = 0 } = entrance
-      const node = { ...address(tls, host, tls ? https_port : http_port, via), id }
+      const node = { ...address(tls, host, tls ? https_port : http_port, via), id, allowsClearText: this.first.allowsClearText }
       this.entrances.set(node.url, entrance)
       return node.port === 0 ? [] : [node]
     })

@@ -3,7 +3,7 @@
 import { type BruitError, InvalidMessageError, InvalidRequestError, PermissionDeniedError, QueueFullError } from './errors.js'
 import type { Response } from './http/response.js'
 import type { Address } from './nodes.js'
-import { isOlderThanClient, ofSentence, type Refusal } from './sentences.js'
+import { isAboutHost, isOlderThanClient, ofSentence, type Refusal } from './sentences.js'
 
 /** How much of a proxy's page is quoted. */
 const QUOTE_MAX = 200
@@ -33,7 +33,7 @@ export class TokenRefusal extends Error {
 
 /** Throws a `BruitError` if every node would refuse the request, and any other error if it is worth another attempt. */
 export function interpret(node: Address, endpoint: string, response: Response): unknown {
-  const { status, headers, text } = response
+  const { status, text } = response
   const document = parsed(text)
   const isOfNode = isFromNode(endpoint, response, document)
   if (status === 200) {
@@ -41,7 +41,7 @@ export function interpret(node: Address, endpoint: string, response: Response): 
     return document
   }
 
-  const said = [document?.message ?? summary(response), headers.get('x-bruit-hint')].filter(Boolean).join(': ')
+  const said = saidIn(response, document)
   const refusal = isOfNode ? refusalOf(response, String(document?.message)) : undefined
   if (refusal?.code === 'full') {
     throw Object.assign(new QueueFullError(`${said}. Publish again later, add workers, or raise max-depth`), refusal)
@@ -58,8 +58,20 @@ export function interpret(node: Address, endpoint: string, response: Response): 
   throw isOfNode || status === 413 ? error : new ProxyRefusal(`${status} ${said}`, { cause: error })
 }
 
+/** Why a node does not serve this host, if it says so. One that has tokens only asks for the missing one. */
+export function hostRefusal(response: Response, hasToken: boolean): string | undefined {
+  const said = `${response.status} ${saidIn(response, parsed(response.text))}`
+  const isRefused = response.status === 403 ? isAboutHost(said) : response.status === 401 && !hasToken
+  return isRefused ? said : undefined
+}
+
+function saidIn(response: Response, document?: { message?: string }): string {
+  return [document?.message ?? summary(response), response.headers.get('x-bruit-hint')].filter(Boolean).join(': ')
+}
+
 function finalError(node: Address, status: number, said: string): BruitError {
   if (status === 413) return new InvalidMessageError(`too large: ${said}. Publish less at a time`)
+  if (status === 403 && isAboutHost(said)) return new PermissionDeniedError(`${node.url} does not serve this host: ${said}`)
   if (status === 401 || status === 403) {
     const advice = "Check token, tokenFile or BRUIT_TOKEN. Behind a sidecar, only the sidecar's token counts: check its --token-file"
     return new PermissionDeniedError(`${node.url} denies access: ${said}. ${advice}`)

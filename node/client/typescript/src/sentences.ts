@@ -31,6 +31,11 @@ export function isOlderThanClient(text: string): boolean {
   return /^there is no parameter "(ack|backoff)"/.test(text)
 }
 
+/** Whether a node refuses the caller's address. A missing permission has the same status and code. */
+export function isAboutHost(text: string): boolean {
+  return text.includes('--trust')
+}
+
 function limit({ bytes, time }: Record<string, string>): number | undefined {
   if (!time) return bytes ? Number(bytes) : undefined
   const parts = [...time.matchAll(/([\d.]{1,20})(ms|[smhd])/g)]

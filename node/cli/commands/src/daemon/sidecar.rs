@@ -33,7 +33,7 @@ use crate::{
     The application uses 127.0.0.1 as if a node ran there, and needs neither token nor TLS. The sidecar is no member of the mesh, \
     and stores nothing without --buffer. See `bruit help sidecars`, `bruit help buffering`, and `bruit help pull` for consuming over HTTP.")]
 pub(crate) struct SidecarArgs {
-    /// Any node of the mesh, with its HTTP port if that is not 4151; https://HOST:4152 encrypts everything. May be repeated, or a list with commas [env: BRUIT_NODE]
+    /// Any node of the mesh, with its HTTP port if that is not 4151; https://HOST:4152 encrypts everything, and http:// lets the token go to another host unencrypted. May be repeated, or a list with commas [env: BRUIT_NODE]
     #[arg(long, value_name = "HOST[:PORT]", value_parser = node_address, value_delimiter = ',')]
     node: Vec<HttpServer>,
     /// That node's port for NSQ's protocol, if it is forwarded under another number
@@ -61,7 +61,7 @@ pub(crate) struct SidecarArgs {
     /// Serve only /metrics and the probes here too, such as 0.0.0.0:4153 for Prometheus
     #[arg(long, value_name = "ADDR", value_parser = address)]
     metrics_address: Option<Address>,
-    /// Post a channel's messages to the application, and declare its policies, as a node's --push does; may be repeated
+    /// Post a channel's messages to the application, and declare its policies, as a node's --push does; may be repeated [env: BRUIT_PUSH]
     #[arg(long, value_name = "TOPIC/CHANNEL=URL")]
     push: Vec<String>,
     /// How long all pushes of a channel may fail before they use attempts, one message at a time
@@ -105,8 +105,7 @@ pub(crate) async fn run(args: &SidecarArgs) -> anyhow::Result<ExitCode> {
     let variables = Environment::new(std::env::vars_os());
     let seeds = variables.nodes(&args.node).map_err(anyhow::Error::msg)?;
     let proxy = variables.proxy(args.proxy.as_deref()).map_err(wrong)?;
-    let PushEntries { targets, declarations } =
-        PushEntries::parse(&args.push.join(",")).map_err(|why| wrong(format!("--push: {why}")))?;
+    let PushEntries { targets, declarations } = variables.push(&args.push).map_err(wrong)?;
     let settings = args.settings(targets).map_err(wrong)?;
     log::start(&bruit_node::LogControl::default())?;
     // Before a missing node is refused: a misspelt variable may be why.
@@ -120,7 +119,9 @@ pub(crate) async fn run(args: &SidecarArgs) -> anyhow::Result<ExitCode> {
     }
     // Each connection of the application takes two descriptors, and systemd grants 1,024 until it is asked for more.
     let _ = real::Platform::NATIVE.raise_descriptor_limit();
-    log_route(&seeds, proxy.as_ref(), &access);
+    if let Some(proxy) = &proxy {
+        tracing::info!("connecting to nodes through the proxy at {proxy}");
+    }
 
     let nodes = builder.start(env.clone()).map_err(|why| wrong(why.to_string()))?;
     let credentials = Credentials::load(&access, &env, &nodes).await?;
@@ -175,30 +176,12 @@ pub(crate) async fn run(args: &SidecarArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Say what is unusual about the way to the nodes.
-fn log_route(seeds: &[HttpServer], proxy: Option<&Proxy>, access: &Access) {
-    if let Some(proxy) = proxy {
-        tracing::info!("connecting to nodes through the proxy at {proxy}");
-    }
-    let is_far = |node: &HttpServer| {
-        node.endpoint.path().is_none() && !["127.0.0.1", "::1", "localhost"].contains(&node.endpoint.host())
-    };
-    if let Some(node) = seeds
-        .iter()
-        .find(|node| proxy.is_some() || is_far(node))
-        .filter(|node| !node.secure && access.token.is_some())
-    {
-        tracing::warn!(
-            "the token goes to {node} in clear text: write https://HOST:4152, unless a service mesh encrypts"
-        );
-    }
-}
-
 impl SidecarArgs {
     fn given_flags(&self, access: &Access) -> GivenFlags {
         GivenFlags {
             node: !self.node.is_empty(),
             proxy: self.proxy.is_some(),
+            push: !self.push.is_empty(),
             token_file: access.token_file.is_some(),
         }
     }

@@ -148,7 +148,7 @@ impl Access {
         Self { trust, dialer: Arc::default(), ..self }
     }
 
-    pub(super) fn dialer(&self) -> &Dialer {
+    pub(crate) fn dialer(&self) -> &Dialer {
         self.dialer.get_or_init(|| self.new_dialer())
     }
 

@@ -2,22 +2,25 @@
 
 use std::{
     io,
-    net::IpAddr,
-    sync::{Arc, OnceLock},
+    sync::{Arc, Once, OnceLock},
     time::Duration,
 };
 
 use anyhow::{Context, anyhow, bail};
 use bruit_access::http_client::{Bounds, HttpClient, HttpServer, RequestError};
 use bruit_admin::http::reply::HINT;
-use bruit_wire::{Endpoint, parse_duration, refusal::Code};
+use bruit_fetch::{TokenRule, TokenWithheld, is_loopback};
+use bruit_wire::{
+    Endpoint, parse_duration,
+    refusal::{Code, Refusal},
+};
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, header::AUTHORIZATION};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::OnceCell;
 
-use super::Access;
+use super::{Access, Unusable};
 
 /// Limits of a request to a node.
 pub const NODE_BOUNDS: Bounds =
@@ -29,6 +32,9 @@ const HTTPS_PORT: u16 = 4152;
 
 /// The limits that the command line sets instead.
 static CHOSEN_BOUNDS: OnceLock<Bounds> = OnceLock::new();
+
+/// The remark that a request has gone without the token.
+static WITHOUT_TOKEN: Once = Once::new();
 
 /// The timeouts that nsq_to_file and nsq_stat take.
 #[derive(Debug, clap::Args)]
@@ -49,7 +55,8 @@ impl TimeoutArgs {
     }
 }
 
-/// Parse the HTTP address of a node: `host:port`, alone or in a URL. A URL that begins with `https://` means TLS.
+/// Parse the HTTP address of a node: `host:port`, alone or in a URL. A URL that begins with `https://` means TLS, and
+/// `http://` lets a token go there without.
 ///
 /// # Errors
 /// The text is not an address. The error completes a sentence that begins with the text.
@@ -112,10 +119,8 @@ impl Http {
     /// Accept any certificate of a node at a loopback address, unless the user has named authorities. Nobody can get in
     /// between, and a certificate for clients seldom names that address.
     pub(crate) fn trusting_loopback(self) -> Self {
-        let host = self.address().host();
-        let is_loopback = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
         let mut trust = self.access.trust.clone();
-        trust.anyone |= is_loopback && trust.authorities.is_none();
+        trust.anyone |= is_loopback(self.address().host()) && trust.authorities.is_none();
         Self { access: self.access.trusting(trust), client: Arc::default(), ..self }
     }
 
@@ -135,6 +140,20 @@ impl Http {
         self
     }
 
+    pub(crate) const fn server(&self) -> &HttpServer {
+        &self.server
+    }
+
+    /// Whether it is on this host.
+    pub(crate) fn is_here(&self) -> bool {
+        self.access.dialer().stays_here(self.address())
+    }
+
+    /// What it takes to send the token to a `producer` that this lookup has named.
+    pub(crate) fn rule_of(&self, producer: &Value) -> TokenRule {
+        self.access.dialer().rule_of_producer(&self.server, producer)
+    }
+
     pub(crate) const fn address(&self) -> &Endpoint {
         &self.server.endpoint
     }
@@ -144,6 +163,7 @@ impl Http {
         match self.address() {
             _ if self.is_secure() => format!(" --node {}", self.server),
             usual if usual.host() == "127.0.0.1" && usual.port() == HTTP_PORT => String::new(),
+            _ if self.server.token_rule == TokenRule::ClearText => format!(" --node {}", self.server),
             address => format!(" --node {address}"),
         }
     }
@@ -221,7 +241,9 @@ impl Http {
             return self.client().fetch(&self.server, request, bounds).await.map_err(explain);
         };
 
-        if let Some(server) = self.server_for_token(bounds).await.map_err(explain)? {
+        let server = self.server_for_token(bounds).await.map_err(explain)?;
+        let withheld = server.and_then(|server| self.client().dialer().check_token_for(server).err());
+        if let Some(server) = server.filter(|_| withheld.is_none()) {
             let token =
                 HeaderValue::try_from(format!("Bearer {token}")).context("the token cannot be sent")?;
             request.headers_mut().insert(AUTHORIZATION, token);
@@ -230,12 +252,20 @@ impl Http {
 
         // Lookups and the like are often open, and only NSQ's protocol needs the token.
         let answer = self.client().fetch(&self.server, request, bounds).await.map_err(explain)?;
-        if answer.status() == 401 {
-            bail!(
-                "the node at {} wants a token, but TLS was asked for and this port has none: name its port for HTTPS, as in \
-                 https://HOST:{HTTPS_PORT}",
-                self.address()
-            );
+        let address = self.address();
+        match (answer.status().as_u16(), withheld) {
+            (401, Some(why)) => {
+                bail!(Unusable::Token(format!("the node at {address} wants a token, but {why}")))
+            }
+            (401, None) => bail!(
+                "the node at {address} wants a token, but TLS was asked for and this port has none: name its port for HTTPS, \
+                 as in https://HOST:{HTTPS_PORT}"
+            ),
+            // The node may trust this host only until all clients show their tokens.
+            (_, Some(why @ TokenWithheld::Unencrypted)) => {
+                WITHOUT_TOKEN.call_once(|| remark!("bruit: asking {address} without the token, since {why}"));
+            }
+            _ => {}
         }
         Ok(answer)
     }
@@ -244,7 +274,7 @@ impl Http {
         self.client.get_or_init(|| HttpClient::over(self.access.new_dialer()))
     }
 
-    /// Where the token may go. `None` if TLS was asked for, and no port of the node is known to have it.
+    /// Where to ask with the token. `None` if TLS was asked for, and no port of the node is known to have it.
     async fn server_for_token(&self, bounds: Bounds) -> Result<Option<&HttpServer>, RequestError> {
         if !self.access.tls || self.server.secure || self.address().path().is_some() {
             return Ok(Some(&self.server));
@@ -337,11 +367,19 @@ impl Answer {
                 ": is it a node of bruit, and a recent one? If an nsqd has that port, name the node with --node"
             }
             401 => ": it wants a token that it knows, in a file that --token-file names, or in BRUIT_TOKEN",
-            403 => ": the token does not allow this",
+            403 if !self.is_about_host() => ": the token does not allow this",
             _ => "",
         };
         let more = self.hint.as_ref().map(|more| format!(" ({more})")).unwrap_or_default();
-        anyhow!("the node at {} refuses with {} {}{hint}{more}", self.from, self.status, self.message())
+        let text =
+            format!("the node at {} refuses with {} {}{hint}{more}", self.from, self.status, self.message());
+        if self.is_about_host() { Unusable::Host(text).into() } else { anyhow::Error::msg(text) }
+    }
+
+    /// Whether the node refuses the address that this command comes from.
+    pub(crate) fn is_about_host(&self) -> bool {
+        self.status == 403
+            && self.hint.iter().chain([&self.message()]).any(|text| Refusal::is_about_host(text))
     }
 
     /// Print the body of a success that is normally empty.

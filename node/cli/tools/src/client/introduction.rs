@@ -7,11 +7,11 @@ use bruit_client::{
     ErrorKind,
     connection::{self, Connection, Tls},
 };
-use bruit_wire::Endpoint;
+use bruit_fetch::TokenRule;
 use serde_json::{Map, Value};
 use tokio::time::{Instant, sleep_until};
 
-use super::{Access, node, options::Options};
+use super::{Access, TcpAddress, Unusable, node, options::Options};
 use crate::system::hostname;
 
 /// How often the token's file is read for an open connection.
@@ -87,8 +87,9 @@ impl Introduction {
     ///
     /// # Errors
     /// A sentence for the user, if nothing answers there, the answer is not NSQ's protocol, or the node refuses.
-    pub async fn connect(&self, address: &Endpoint) -> anyhow::Result<Connection> {
-        let mut introduction = self.in_full();
+    pub async fn connect(&self, address: &TcpAddress) -> anyhow::Result<Connection> {
+        let TcpAddress { endpoint: address, token_rule } = address;
+        let mut introduction = connection::Introduction { token_rule: *token_rule, ..self.in_full() };
         introduction.fields.extend(node::expected_at(address).map(|id| ("mesh_of".to_owned(), id.into())));
         introduction
             .fields
@@ -97,12 +98,21 @@ impl Introduction {
         opened.inspect(|_| node::note_connected(address)).map_err(|error| {
             let text = error.to_string();
             let remedy = match error.kind() {
+                ErrorKind::Invalid => {
+                    let flags = match token_rule {
+                        TokenRule::Certified => {
+                            "The flags are --nsqd-tcp-address, or --tls with --tls-ca-file"
+                        }
+                        _ => "For a port for clients, add --tls, or write tcp://HOST:4150",
+                    };
+                    return Unusable::Token(format!("{text}. {flags}")).into();
+                }
                 ErrorKind::Unreachable if error.is_connection_refused() => {
                     "is one running? start it with `bruit serve`"
                 }
                 ErrorKind::NoTls if self.access.tls => "give it --tls-cert and --tls-key, or leave out --tls",
                 ErrorKind::NoTls => &format!(
-                    "give it --tls-cert and --tls-key, or accept that with --nsqd-tcp-address {address}"
+                    "give it --tls-cert and --tls-key, or accept that with --nsqd-tcp-address tcp://{address}"
                 ),
                 ErrorKind::NoToken => "name a file that contains it with --token-file, or set BRUIT_TOKEN",
                 _ if error.answer().is_some_and(|it| it.starts_with("E_OTHER_MESH")) => {
@@ -111,7 +121,7 @@ impl Introduction {
                 _ if text.contains("UnknownIssuer") => {
                     "name the CA that its certificate comes from with --tls-ca-file"
                 }
-                _ => return error.into(),
+                _ => return Unusable::or_refusal(text),
             };
             anyhow!("{text}: {remedy}")
         })
@@ -128,7 +138,13 @@ impl Introduction {
             (false, false) => Tls::Off,
         };
         let (token, compression) = (self.access.current_token(), self.access.compression);
-        connection::Introduction { fields: self.fields.clone(), token, tls, certified_as: None, compression }
+        connection::Introduction {
+            fields: self.fields.clone(),
+            token,
+            tls,
+            compression,
+            ..Default::default()
+        }
     }
 }
 
@@ -167,7 +183,8 @@ mod tests {
     #[tokio::test]
     async fn nobody_there_is_said_with_what_to_do() {
         let address = crate::fake_node::FakeNode::start().await.address;
-        let error = Introduction::new("test/1").connect(&address).await.unwrap_err().to_string();
+        let error =
+            Introduction::new("test/1").connect(&address.clone().into()).await.unwrap_err().to_string();
         let remedy = "is one running? start it with `bruit serve`";
         assert_eq!(error, format!("cannot reach a node at {address} (connection refused): {remedy}"));
     }

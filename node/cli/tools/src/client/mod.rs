@@ -17,7 +17,8 @@ pub(crate) mod show;
 mod token;
 
 pub use bruit_client::connection::{Connection, Received, Reply};
-use bruit_wire::{Endpoint, InvalidEndpoint};
+use bruit_fetch::TokenRule;
+use bruit_wire::{Endpoint, InvalidEndpoint, refusal::Refusal};
 
 pub use self::{
     access::{Access, AccessArgs},
@@ -25,10 +26,46 @@ pub use self::{
     options::Options,
 };
 
-/// Parse the address where clients connect to a node.
+/// Where a node takes clients that speak NSQ's protocol.
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("{endpoint}")]
+pub struct TcpAddress {
+    pub endpoint: Endpoint,
+    pub token_rule: TokenRule,
+}
+
+impl From<Endpoint> for TcpAddress {
+    fn from(endpoint: Endpoint) -> Self {
+        Self { endpoint, token_rule: TokenRule::default() }
+    }
+}
+
+/// Parse the address where clients connect to a node. `tcp://` lets a token go there in clear text, as `http://` does for HTTP.
 ///
 /// # Errors
 /// The text is not `host:port`.
-pub(super) fn address(text: &str) -> Result<Endpoint, InvalidEndpoint> {
-    Endpoint::unix(text).map_or_else(|| Endpoint::parse(text, None), Ok)
+pub(super) fn address(text: &str) -> Result<TcpAddress, InvalidEndpoint> {
+    if let Some(bare) = text.strip_prefix("tcp://") {
+        return Ok(TcpAddress { endpoint: Endpoint::parse(bare, None)?, token_rule: TokenRule::ClearText });
+    }
+    Endpoint::unix(text).map_or_else(|| Endpoint::parse(text, None), Ok).map(TcpAddress::from)
+}
+
+/// Why a node that is well cannot be used from here. No retry helps, so at the first node that the user has named, this ends
+/// even a command that runs as a service.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Unusable {
+    /// It does not serve this host.
+    #[error("{0}")]
+    Host(String),
+    /// It wants a token, which may not go there.
+    #[error("{0}")]
+    Token(String),
+}
+
+impl Unusable {
+    /// The error for a refusal with this `text`. It is [`Unusable`] if the node refuses this host.
+    pub(crate) fn or_refusal(text: String) -> anyhow::Error {
+        if Refusal::is_about_host(&text) { Self::Host(text).into() } else { anyhow::Error::msg(text) }
+    }
 }

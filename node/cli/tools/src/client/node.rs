@@ -14,7 +14,10 @@ use bruit_wire::Endpoint;
 use clap::Args;
 use parking_lot::Mutex;
 
-use super::http::{HTTP_PORT, Http};
+use super::{
+    TcpAddress,
+    http::{HTTP_PORT, Http},
+};
 use crate::text::plain;
 
 /// Environment variable that names the node, unless the flag does.
@@ -52,16 +55,28 @@ impl NodeArgs {
     ///
     /// # Errors
     /// The node cannot be reached, does not tell, or has no such port.
-    pub(crate) async fn tcp_address(&self) -> anyhow::Result<Endpoint> {
-        let Some(server) = self.named() else { return Ok(local(TCP_PORT)) };
-        let http = self.http();
-        let answer = http.get("/info").await?;
-        if answer.status == 403 {
+    pub(crate) async fn tcp_address(&self) -> anyhow::Result<TcpAddress> {
+        if self.named().is_none() {
+            return Ok(local(TCP_PORT).into());
+        }
+        self.http().tcp_address().await
+    }
+}
+
+impl Http {
+    /// Ask the node where it accepts clients that speak NSQ's protocol.
+    ///
+    /// # Errors
+    /// As [`NodeArgs::tcp_address`].
+    pub(crate) async fn tcp_address(&self) -> anyhow::Result<TcpAddress> {
+        let server = self.server();
+        let answer = self.get("/info").await?;
+        if answer.status == 403 && !answer.is_about_host() {
             // Another node may have the usual port.
             bail!(
                 "the node at {} tells its port for clients only to tokens that may read, as older versions do: name \
                  that port with --nsqd-tcp-address in place of --node, such as --nsqd-tcp-address {}",
-                http.address(),
+                self.address(),
                 Endpoint::new(server.endpoint.host(), TCP_PORT).unwrap_or_else(|| local(TCP_PORT))
             );
         }
@@ -69,19 +84,19 @@ impl NodeArgs {
         let host = if server.endpoint.path().is_some() { "127.0.0.1" } else { server.endpoint.host() };
         if let Some(socket) = info["tcp_socket"].as_str().and_then(Endpoint::unix) {
             if !["127.0.0.1", "::1", "localhost"].contains(&host) {
-                bail!("the node at {} takes clients only on its own host, at a Unix socket", http.address());
+                bail!("the node at {} takes clients only on its own host, at a Unix socket", self.address());
             }
-            return Ok(socket);
+            return Ok(socket.into());
         }
         let port = info["tcp_port"].as_u64().and_then(|port| u16::try_from(port).ok());
         let address = port.and_then(|port| Endpoint::new(host, port)).ok_or_else(|| {
             anyhow!(
                 "what responds at {} has no port for clients: is it an nsqlookupd? name a node",
-                http.address()
+                self.address()
             )
         })?;
         UNCHECKED.lock().extend(info["node_id"].as_str().map(|id| (address.to_string(), id.to_owned())));
-        Ok(address)
+        Ok(TcpAddress { endpoint: address, token_rule: server.token_rule })
     }
 }
 
@@ -112,9 +127,12 @@ pub fn read_variable() -> anyhow::Result<()> {
 
 /// The HTTP side of the node where clients connect to `address`. `None` if that is not the usual port, so that the
 /// port for HTTP is anybody's guess.
-pub(crate) fn beside(address: &Endpoint) -> Option<HttpServer> {
-    let endpoint = Endpoint::new(address.host(), HTTP_PORT).filter(|_| address.port() == TCP_PORT)?;
-    Some(HttpServer::plain(endpoint))
+pub(crate) fn beside(address: &TcpAddress) -> Option<HttpServer> {
+    let TcpAddress { endpoint, token_rule } = address;
+    let endpoint = Endpoint::new(endpoint.host(), HTTP_PORT).filter(|_| endpoint.port() == TCP_PORT)?;
+    let mut server = HttpServer::plain(endpoint);
+    server.token_rule = *token_rule;
+    Some(server)
 }
 
 fn local(port: u16) -> Endpoint {

@@ -8,7 +8,7 @@ use clap::Args;
 use serde_json::Value;
 
 use crate::{
-    client::{http::Http, queue_name::QueueName, queues, show::ShowArgs},
+    client::{TcpAddress, http::Http, queue_name::QueueName, queues, show::ShowArgs},
     terminal::table::{self, Table},
 };
 
@@ -44,16 +44,20 @@ pub async fn lookup(http: &Http, topic: &TopicName) -> anyhow::Result<Option<Val
     http.json_if_known(&format!("/lookup?topic={}", escaped(topic.as_str()))).await
 }
 
-/// The client addresses of the producers in an answer of [`lookup`].
-pub fn producers(found: &Value) -> impl Iterator<Item = Endpoint> {
-    found["producers"].as_array().into_iter().flatten().filter_map(|producer| at(producer, "tcp_port"))
+/// The client addresses of the producers that the [`lookup`] at `http` has `found`.
+pub fn producers(http: &Http, found: &Value) -> impl Iterator<Item = TcpAddress> {
+    found["producers"].as_array().into_iter().flatten().filter_map(|producer| {
+        Some(TcpAddress { endpoint: at(producer, "tcp_port")?, token_rule: http.rule_of(producer) })
+    })
 }
 
-/// The HTTP addresses of the producers in an answer of [`lookup`].
-pub(crate) fn http_of_producers(found: &Value) -> impl Iterator<Item = HttpServer> {
-    let producers = found["producers"].as_array().into_iter().flatten();
-    let endpoints = producers.filter_map(|producer| at(producer, "http_port"));
-    endpoints.map(HttpServer::plain)
+/// Their HTTP addresses.
+pub(crate) fn http_of_producers(http: &Http, found: &Value) -> impl Iterator<Item = HttpServer> {
+    found["producers"].as_array().into_iter().flatten().filter_map(|producer| {
+        let mut server = HttpServer::plain(at(producer, "http_port")?);
+        server.token_rule = http.rule_of(producer);
+        Some(server)
+    })
 }
 
 fn at(producer: &Value, port: &str) -> Option<Endpoint> {
@@ -101,11 +105,12 @@ mod tests {
         ]})
     }
 
-    #[test]
-    fn producers_are_addresses_to_connect_to() {
-        let shown: Vec<String> = producers(&found()).map(|address| address.to_string()).collect();
+    #[tokio::test]
+    async fn producers_are_addresses_to_connect_to() {
+        let http = Http::new(crate::client::http::address("lookup:4161").unwrap());
+        let shown: Vec<String> = producers(&http, &found()).map(|address| address.to_string()).collect();
         assert_eq!(shown, ["10.0.0.1:4150", "[fd00::1]:4150"]);
-        assert_eq!(producers(&Value::Null).count(), 0);
+        assert_eq!(producers(&http, &Value::Null).count(), 0);
     }
 
     #[test]

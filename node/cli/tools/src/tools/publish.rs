@@ -16,7 +16,7 @@ use std::{
 
 use anyhow::{Context, anyhow, bail};
 use bruit_wire::{
-    Encoding, Endpoint, TopicName,
+    Encoding, TopicName,
     nsq::{self, Content, HeaderBlock},
     parse_duration,
     refusal::{Code, Refusal},
@@ -28,7 +28,8 @@ use tokio::{select, sync::mpsc, time::Instant};
 use self::input::Input;
 use super::lines::{Chunk, Format, TooLong};
 use crate::client::{
-    self, Connection, Introduction, Options, Renewal, Reply, headers::header_block, node::NodeArgs,
+    self, Connection, Introduction, Options, Renewal, Reply, TcpAddress, headers::header_block,
+    node::NodeArgs,
 };
 
 /// Most unacknowledged messages in flight.
@@ -87,7 +88,7 @@ pub struct PublishArgs {
     delimiter: Option<u8>,
     #[command(flatten)]
     node: NodeArgs,
-    /// A node or an nsqd to publish to, by its port for clients
+    /// A node or an nsqd to publish to, by its port for clients; tcp:// before it lets the token go there unencrypted
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -95,7 +96,7 @@ pub struct PublishArgs {
         hide_short_help = true,
         conflicts_with = "node"
     )]
-    nsqd_tcp_address: Option<Endpoint>,
+    nsqd_tcp_address: Option<TcpAddress>,
     /// An option of NSQ's client library, such as snappy,true or auth_secret,SECRET
     #[arg(long, value_name = "OPTION,VALUE", hide_short_help = true)]
     producer_opt: Vec<String>,
@@ -202,7 +203,7 @@ fn name_permission(error: impl Into<anyhow::Error>, topic: &TopicName) -> anyhow
     let text = format!("{error:#}");
     let why = match text.find("E_UNAUTHORIZED ").map(|frame| Refusal::of_frame(&text[frame..]).code) {
         Some(Code::Unauthorized) => "is unknown, or lacks",
-        Some(Code::Forbidden) => "lacks",
+        Some(Code::Forbidden) if !Refusal::is_about_host(&text) => "lacks",
         _ => return error,
     };
     anyhow!("{text}; the token {why} the permission publish for {} (bruit help permissions)", topic.as_str())

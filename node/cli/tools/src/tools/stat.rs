@@ -1,6 +1,11 @@
 //! `bruit stat`: show the rates and depths of a channel, line by line.
 
-use std::{collections::BTreeSet, io::Write, process::ExitCode, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::Write,
+    process::ExitCode,
+    time::Duration,
+};
 
 use anyhow::bail;
 use bruit_access::http_client::HttpServer;
@@ -117,6 +122,9 @@ pub async fn watch(args: &StatArgs, output: &mut impl Write) -> anyhow::Result<E
 /// Read the current figures. `None` if no node has the channel. Nodes that do not answer although messages wait there
 /// are told to the user and put into `named`, once.
 async fn figures(args: &StatArgs, named: &mut BTreeSet<NodeId>) -> anyhow::Result<Option<Figures>> {
+    if let Some(document) = document_of_own_lookup(args).await {
+        return of_mesh(args, &document, named);
+    }
     if !args.nsqd_http_address.is_empty() || !args.lookupd_http_address.is_empty() {
         // Lookups name the plain ports.
         let is_https = args.lookupd_http_address.iter().any(|lookup| lookup.secure);
@@ -130,6 +138,18 @@ async fn figures(args: &StatArgs, named: &mut BTreeSet<NodeId>) -> anyhow::Resul
         // An nsqd knows only itself. If nothing answers at all, this reports the error.
         Err(_) => of_nodes(args, [http]).await,
     }
+}
+
+/// The queues of the whole mesh, if the one lookup is a node on this host, and only members have the topic. The others may not
+/// serve this host, or may not get the token.
+async fn document_of_own_lookup(args: &StatArgs) -> Option<Value> {
+    let [server] = &args.lookupd_http_address[..] else { return None };
+    let http = Some(Http::new(server.clone())).filter(Http::is_here)?;
+    let found = lookup::lookup(&http, &args.topic).await.ok()??;
+    if !found["producers"].as_array()?.iter().all(|producer| producer["bruit_member"] == true) {
+        return None;
+    }
+    queues::document_of(&http, &args.topic).await.ok()?
 }
 
 /// Take the figures from the queues of the whole mesh.
@@ -186,13 +206,16 @@ async fn servers(args: &StatArgs) -> anyhow::Result<BTreeSet<HttpServer>> {
     if args.lookupd_http_address.is_empty() {
         return Ok(args.nsqd_http_address.iter().cloned().collect());
     }
-    let (mut found, mut failed) = (BTreeSet::new(), Vec::new());
-    for server in &args.lookupd_http_address {
-        match lookup::lookup(&Http::new(server.clone()), &args.topic).await {
-            Ok(answer) => found.extend(answer.iter().flat_map(lookup::http_of_producers)),
+    let (mut named, mut failed) = (BTreeSet::new(), Vec::new());
+    for http in args.lookupd_http_address.iter().cloned().map(Http::new) {
+        match lookup::lookup(&http, &args.topic).await {
+            Ok(answer) => named.extend(answer.iter().flat_map(|it| lookup::http_of_producers(&http, it))),
             Err(error) => failed.push(error),
         }
     }
+    // A node that several lookups name counts once, under its most lenient rule. That is sorted last.
+    let by_address = BTreeMap::from_iter(named.into_iter().map(|server| (server.endpoint.clone(), server)));
+    let found = by_address.into_values().collect();
     match failed.pop() {
         Some(error) if failed.len() + 1 == args.lookupd_http_address.len() => Err(error),
         Some(error) => {

@@ -141,7 +141,7 @@ async fn consume(args: &TailArgs, channel: &ChannelName, output: &mut impl Write
 async fn ask(lookup: &Http, topics: &[&TopicName]) -> anyhow::Result<()> {
     for topic in topics {
         let found = lookup::lookup(lookup, topic).await?;
-        if found.iter().flat_map(lookup::producers).next().is_none() {
+        if found.iter().flat_map(|it| lookup::producers(lookup, it)).next().is_none() {
             remark!("bruit: no node has the topic {topic} now; waiting for one");
         }
     }

@@ -38,6 +38,7 @@ class BaseClient:
         Args:
             nodes: HTTP addresses. By default `BRUIT_NODE` and `BRUIT_NODES`, or else 127.0.0.1:4151.
             token: The token, or a function that returns the current one. By default `BRUIT_TOKEN`.
+                It goes to another host only if the address begins with `https://` or `http://`.
             token_file: A file with the token. It is read again every minute, and after a refusal.
             ca_file: The authorities to trust, instead of the system's.
             cert_file: A certificate for nodes that ask for one.

@@ -8,6 +8,7 @@ first publish comes behind the others.
 from __future__ import annotations
 
 import functools
+import ipaddress
 import os
 import random
 from collections.abc import Collection, Sequence
@@ -16,11 +17,14 @@ from typing import Any, Literal
 from urllib.parse import urlsplit
 
 from ._errors import InvalidRequestError
+from ._threads import now
 
 PORTS = {"http": 4151, "https": 4152}
 LOOPBACK = ("127.0.0.1", "::1", "localhost")
 # Beyond this many lots, those of absent nodes are dropped.
 LOTS_MAX = 256
+# Seconds for which a node that does not serve this host is left alone. It is ready, so no probe tells when that ends.
+SET_ASIDE_FOR = 60.0
 
 # Each fails over by itself: a node that has too many pulls must not lose its publishers.
 Traffic = Literal["publish", "other"]
@@ -36,6 +40,13 @@ class Address:
     """The name that its certificate has to have, if not `host`."""
     node_id: str | None = field(default=None, compare=False)
     """Of a discovered node. From this host, its address may lead to another mesh, which then refuses."""
+    allows_clear_text: bool = field(default=False, compare=False)
+    """Whether the program has written `http://` before it, or before the first seed if it is a discovered node."""
+
+    @property
+    def may_get_token(self) -> bool:
+        """A token leaves this host only over TLS, unless the program has said otherwise."""
+        return self.scheme == "https" or self.allows_clear_text or _is_own_host(self.host)
 
     @property
     def authority(self) -> str:
@@ -51,13 +62,24 @@ class Address:
         return self.unix_socket or self.url
 
 
+@functools.lru_cache(maxsize=256)
+def _is_own_host(host: str) -> bool:
+    """No other name counts, since DNS may lead elsewhere next time. A Unix socket has the host `localhost`."""
+    try:
+        ip = ipaddress.ip_address(host)
+    except ValueError:
+        return host == "localhost"
+    return (getattr(ip, "ipv4_mapped", None) or ip).is_loopback
+
+
 def parse_address(text: str) -> Address:
     if text.startswith(("/", "./", "unix:")):
         return Address("http", "localhost", PORTS["http"], unix_socket=text.removeprefix("unix:"))
     try:
         url = urlsplit(text if "://" in text else f"http://{text}")
         if url.scheme in PORTS and url.hostname and url.path in ("", "/") and not url.username and " " not in text:
-            return Address(url.scheme, url.hostname.encode("idna").decode(), url.port or PORTS[url.scheme])
+            host, port = url.hostname.encode("idna").decode(), url.port or PORTS[url.scheme]
+            return Address(url.scheme, host, port, allows_clear_text=text.lower().startswith("http://"))
     except ValueError:
         pass
     raise InvalidRequestError(f"{text!r} is no address: write HOST, HOST:PORT, https://HOST:PORT or a socket's path")
@@ -86,6 +108,20 @@ class Nodes:
         self._entrances: dict[Address, dict[str, Any]] = {}
         # By id: whether it was drawn after the first publish, and its number.
         self._lots: dict[str, tuple[bool, float]] = {}
+        self._aside_until: dict[Address, float] = {}
+
+    @property
+    def usable(self) -> list[Address]:
+        """`all` without those that are set aside. The first seed never is."""
+        return [node for node in self.all if self._aside_until.get(node, 0.0) <= now()]
+
+    def set_aside(self, node: Address) -> None:
+        """Note that a node other than the first seed does not serve this host."""
+        still_aside = {other: until for other, until in self._aside_until.items() if until > now()}
+        self._aside_until = still_aside | {node: now() + SET_ASIDE_FOR}
+        for traffic, current in list(self.current.items()):
+            if current == node:
+                self.current[traffic] = self.usable[0]
 
     def may_prefer_others(self) -> bool:
         """Whether the mesh may name a better node than the first seed."""
@@ -98,7 +134,7 @@ class Nodes:
         if not tried:
             return current
 
-        ranked = self.all
+        ranked = self.usable
         place = ranked.index(current) if current in ranked else 0
         # If this host is cut off, each remote node would take a whole timeout.
         local = ranked[:1] if ranked[0].host in LOOPBACK else []
@@ -119,7 +155,8 @@ class Nodes:
             # Publishes have to move anyway, so nodes that have joined since get their share.
             self._lots = {node_id: (False, number) for node_id, (_, number) in self._lots.items()}
             self.all = sorted(self.all, key=self._rank)
-        self.current[traffic] = self.all[(self.all.index(failed) + 1) % len(self.all)]
+        usable, place = self.usable, self.all.index(failed) + 1
+        self.current[traffic] = next(node for node in self.all[place:] + self.all[:place] if node in usable)
 
     def move_to(self, traffic: Traffic, node: Address) -> None:
         if node in self.all:
@@ -139,8 +176,9 @@ class Nodes:
 
         # A mesh's certificate is often for the name of its service, and not for each node.
         names = [self.seeds[0].host, None] if teller.scheme == "https" else [None]
+        discovered = functools.partial(Address, teller.scheme, allows_clear_text=self.seeds[0].allows_clear_text)
         found = {
-            Address(teller.scheme, entrance["host"], port, certified_as=name, node_id=entrance.get("id")): entrance
+            discovered(entrance["host"], port, certified_as=name, node_id=entrance.get("id")): entrance
             for entrance in others
             if (port := entrance.get(f"{teller.scheme}_port"))
             for name in names

@@ -19,7 +19,7 @@ from ._errors import (
 from ._http import Reply
 from ._nodes import Address
 from ._requests import Request
-from ._sentences import Refusal, is_older_than_client, of_sentence
+from ._sentences import Refusal, is_about_host, is_older_than_client, of_sentence
 
 Response = dict[str, Any]
 
@@ -69,6 +69,15 @@ def interpret(node: Address, request: Request, reply: Reply) -> Response:
     raise error if reply.status == 413 or isinstance(error, UnavailableError) else ProxyError(error)
 
 
+def host_refusal(reply: Reply, *, has_token: bool) -> str | None:
+    """Why a node does not serve this host, if it says so. One that has tokens only asks for the missing one."""
+    if reply.status not in (401, 403):
+        return None
+    said = _said(reply, _json_object(reply.body) or {})
+    is_refused = is_about_host(said) if reply.status == 403 else not has_token
+    return said if is_refused else None
+
+
 def _json_object(body: bytes) -> Response | None:
     try:
         document = json.loads(body)
@@ -115,12 +124,13 @@ def _summary(reply: Reply) -> str:
     return f"HTTP status {reply.status} {why}".rstrip()
 
 
-def _error(node: Address, request: Request, reply: Reply, document: Response, code: str | None) -> BruitError:
-    status, headers = reply.status, reply.headers
+def _said(reply: Reply, document: Response) -> str:
     said = str(document.get("message") or _summary(reply))
-    if hint := headers.get("x-bruit-hint"):
-        said += f" ({hint})"
+    return f"{said} ({hint})" if (hint := reply.headers.get("x-bruit-hint")) else said
 
+
+def _error(node: Address, request: Request, reply: Reply, document: Response, code: str | None) -> BruitError:
+    status, said = reply.status, _said(reply, document)
     if code == "full":
         return QueueFullError(f"{said}: publish again later, add workers, or raise the policy max-depth")
     if status >= 500 or status in (408, 429):
@@ -133,6 +143,8 @@ def _error(node: Address, request: Request, reply: Reply, document: Response, co
         said = f"{node}: {said}"
     if "https_port" in document:
         return InvalidRequestError(f"the node requires TLS: write https://HOST:{document['https_port']}")
+    if status == 403 and is_about_host(said):
+        return PermissionDeniedError(f"{node} does not serve this host: {said}")
     if status in (401, 403):
         return PermissionDeniedError(
             f"{said}: check that the token in token_file, token or BRUIT_TOKEN is current and allows {request.path}. "

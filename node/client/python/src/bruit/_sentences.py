@@ -40,6 +40,11 @@ def is_older_than_client(text: str) -> bool:
     return text.startswith(('there is no parameter "ack"', 'there is no parameter "backoff"'))
 
 
+def is_about_host(text: str) -> bool:
+    """Whether a node refuses the caller's address. A missing permission has the same status and code."""
+    return "--trust" in text
+
+
 def _limit(found: dict[str, str]) -> int | None:
     if "time" in found:
         parts = re.findall(r"([0-9]{1,18}(?:\.[0-9]+)?)(ms|[smhd])", found["time"])

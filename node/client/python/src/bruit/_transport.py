@@ -16,11 +16,11 @@ from urllib.parse import quote
 
 from ._connections import connections
 from ._credentials import Tls, Token
-from ._errors import BruitError, UnavailableError
+from ._errors import BruitError, InvalidRequestError, UnavailableError
 from ._http import Reply
 from ._nodes import Address, Nodes, Traffic
 from ._requests import Request
-from ._responses import ProxyError, TokenRefusedError, interpret
+from ._responses import ProxyError, TokenRefusedError, host_refusal, interpret
 from ._responses import Response as Response
 from ._threads import halt_if_forked, is_done_within, now, per_process, single_flight, sleep, spawn
 
@@ -92,7 +92,7 @@ class Transport:
             if is_refused and self.nodes.next_after(traffic, failures) in failures:
                 break
             tries += 1
-            if tries % len(self.nodes.all) == 0:
+            if tries % len(self.nodes.usable) == 0:
                 if all(isinstance(it.__cause__, ssl.SSLCertVerificationError) for it in failures.values()):
                     break
                 sleep(min(pause * random.uniform(0.5, 1), deadline - now()))
@@ -104,11 +104,17 @@ class Transport:
         reply = self._exchange(node, request, token, timeout)
         if reply.status in (401, 403) and (renewed := self.token.read(timeout, fresh=True)) != token:
             reply = self._exchange(node, request, renewed, timeout)
+        # The program's own node may only be restarting, so what another one thinks of this host fails no call.
+        if node != self.nodes.seeds[0] and (why := host_refusal(reply, has_token=bool(token))):
+            with _lock():
+                self.nodes.set_aside(node)
+            raise UnavailableError(why)
         return interpret(node, request, reply)
 
     def _exchange(self, node: Address, request: Request, token: str, timeout: float) -> Reply:
         headers = {"Host": node.authority, "User-Agent": "bruit-python", "Bruit-Client": self.name, **request.headers}
         if token:
+            self._check_way_of_token(node)
             headers["Authorization"] = f"Bearer {token}"
         if node.node_id:
             headers["Bruit-Mesh-Of"] = node.node_id
@@ -123,6 +129,16 @@ class Transport:
             raise UnavailableError(f"{error}; pass its authority as ca_file") from error
         except OSError as error:
             raise UnavailableError(str(error)) from error
+
+    def _check_way_of_token(self, node: Address) -> None:
+        # Every seed is checked, so that a wrong one shows now and not in the first failover.
+        for address in [*self.nodes.seeds, node]:
+            if not address.may_get_token:
+                kind = InvalidRequestError if address in self.nodes.seeds else UnavailableError
+                raise kind(
+                    f"the token is not sent to {address.authority} in clear text: write https://HOST:4152, "
+                    "or http://HOST:4151 where a service mesh or the network encrypts"
+                )
 
     def _start(self, job: str, work: Callable[[], None]) -> Future[None]:
         """Start a job that all requests share, unless it is running."""
@@ -170,7 +186,7 @@ class Transport:
             with _lock():
                 candidates = nodes.all[: nodes.all.index(nodes.current[traffic])]
             for better in candidates:
-                if self._passes(better, "/health/ready"):
+                if better in nodes.usable and self._passes(better, "/health/ready"):
                     with _lock():
                         nodes.move_to(traffic, better)
                     break

@@ -127,6 +127,7 @@ impl Directory {
             version: version(about),
             topology_zone: &about.topology_zone,
             topology_region: &about.topology_region,
+            bruit_member: about.registered_from.is_none(),
         }
     }
 

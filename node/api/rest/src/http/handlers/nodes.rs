@@ -145,7 +145,7 @@ mod tests {
         let node = Fixture::start().await;
         let listed = |tombstones, topics| {
             format!(
-                r#"{{"producers":[{{"remote_address":"127.0.0.1:0","hostname":"vm","broadcast_address":"127.0.0.1","tcp_port":4150,"http_port":4151,"version":"1.3.0","topology_zone":"","topology_region":"","tombstones":{tombstones},"topics":{topics}}}]}}"#
+                r#"{{"producers":[{{"remote_address":"127.0.0.1:0","hostname":"vm","broadcast_address":"127.0.0.1","tcp_port":4150,"http_port":4151,"version":"1.3.0","topology_zone":"","topology_region":"","bruit_member":true,"tombstones":{tombstones},"topics":{topics}}}]}}"#
             )
         };
         assert_eq!(node.read("/nodes").await, ok(&listed("[]", "[]")));

@@ -101,9 +101,9 @@ async fn publish(node: &Ready, topic: &TopicName, body: &[u8]) -> anyhow::Result
 async fn until_found(node: &Http, topic: &TopicName, wanted: Endpoint) -> anyhow::Result<Endpoint> {
     loop {
         if let Some(found) = lookup(node, topic).await?
-            && let Some(address) = producers(&found).find(|address| *address == wanted)
+            && let Some(address) = producers(node, &found).find(|address| address.endpoint == wanted)
         {
-            return Ok(address);
+            return Ok(address.endpoint);
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -130,5 +130,5 @@ async fn receive(address: &Endpoint, topic: &TopicName, body: &[u8]) -> anyhow::
 }
 
 async fn connect(address: &Endpoint) -> anyhow::Result<Connection> {
-    Introduction::new(concat!("bruit-dev/", env!("CARGO_PKG_VERSION"))).connect(address).await
+    Introduction::new(concat!("bruit-dev/", env!("CARGO_PKG_VERSION"))).connect(&address.clone().into()).await
 }

@@ -196,7 +196,7 @@ mod tests {
     use crate::client::{Connection, Introduction, Reply};
 
     async fn connect(node: &Ready) -> Connection {
-        Introduction::new("test").connect(&node.tcp_address.into()).await.unwrap()
+        Introduction::new("test").connect(&Endpoint::from(node.tcp_address).into()).await.unwrap()
     }
 
     /// Take one message of the first node through a link, finish it when `may_finish` says so, and stay connected.

@@ -10,11 +10,12 @@ use std::{collections::BTreeMap, ffi::OsString};
 use bruit_client::node_address;
 use bruit_fetch::{HttpServer, Proxy};
 
-use crate::text::plain;
+use crate::{settings::PushEntries, text::plain};
 
 const PREFIX: &str = "BRUIT_";
 const NODE: &str = "BRUIT_NODE";
 const PROXY: &str = "BRUIT_PROXY";
+const PUSH: &str = "BRUIT_PUSH";
 const TOKEN: &str = "BRUIT_TOKEN";
 /// These are for the client libraries, in an application that may share the environment.
 const OF_CLIENTS: [&str; 2] = ["BRUIT_BIN", "BRUIT_STRICT_NAMES"];
@@ -27,6 +28,7 @@ pub(super) struct Environment(BTreeMap<String, String>);
 pub(super) struct GivenFlags {
     pub(super) node: bool,
     pub(super) proxy: bool,
+    pub(super) push: bool,
     pub(super) token_file: bool,
 }
 
@@ -63,6 +65,15 @@ impl Environment {
         Proxy::parse(url).map(Some).map_err(|why| format!("{name} {why}"))
     }
 
+    /// The entries of `--push`, or else those of the variable, which keeps a password out of the process list.
+    pub(super) fn push(&self, flag: &[String]) -> Result<PushEntries, String> {
+        let (name, list) = match self.0.get(PUSH).filter(|_| flag.is_empty()) {
+            Some(list) => (PUSH, list.clone()),
+            None => ("--push", flag.join(",")),
+        };
+        PushEntries::parse(&list).map_err(|why| format!("{name}: {why}"))
+    }
+
     /// A sentence for each variable that looks as if it had an effect, and has none.
     pub(super) fn ignored(&self, given: GivenFlags, has_proxy: bool) -> Vec<String> {
         let warning = |name: &String| {
@@ -76,12 +87,13 @@ impl Environment {
         match name {
             NODE => given.node.then_some("--node overrides it"),
             PROXY => given.proxy.then_some("--proxy overrides it"),
+            PUSH => given.push.then_some("--push overrides it"),
             TOKEN => given.token_file.then_some("--token-file overrides it"),
             _ if !name.starts_with(PREFIX) || OF_CLIENTS.contains(&name) || self.is_service_link(name) => {
                 None
             }
             _ => Some(
-                "a sidecar reads only BRUIT_NODE, BRUIT_PROXY and BRUIT_TOKEN. Use a flag of `bruit sidecar --help`, \
+                "a sidecar reads only BRUIT_NODE, BRUIT_PROXY, BRUIT_PUSH and BRUIT_TOKEN. Use a flag of `bruit sidecar --help`, \
                  which the systemd unit takes in SIDECAR_FLAGS",
             ),
         }
@@ -132,6 +144,19 @@ mod tests {
         assert_eq!(count("/run/a,b/http.sock"), Ok(1));
         assert!(count("a,b:c").unwrap_err().starts_with("BRUIT_NODE: \"b:c\""));
         assert!(count(",").unwrap_err().contains("names no node"));
+    }
+
+    #[test]
+    fn pushes_come_from_the_variable_unless_a_flag_has_some() {
+        let variables = of(&[(PUSH, "a/c=http://u:s3cret@app/a concurrency=2,b/c=http://app/b")]);
+        let count = |flag: &[String]| variables.push(flag).unwrap().targets.len();
+        assert_eq!((count(&[]), count(&["x/c=http://app/x".to_owned()])), (2, 1));
+        assert_eq!(variables.ignored(GivenFlags::default(), false), [""; 0]);
+        let given = GivenFlags { push: true, ..GivenFlags::default() };
+        assert_eq!(variables.ignored(given, false), ["BRUIT_PUSH has no effect: --push overrides it"]);
+
+        let why = of(&[(PUSH, "a=http://u:s3cret@app/a")]).push(&[]).unwrap_err();
+        assert!(why.starts_with("BRUIT_PUSH: entry 1") && !why.contains("s3cret"), "{why}");
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use anyhow::{anyhow, bail};
-use bruit_wire::{ChannelName, Endpoint, TopicName, nsq};
+use bruit_wire::{ChannelName, TopicName, nsq};
 use tokio::{
     select,
     sync::mpsc,
@@ -14,7 +14,7 @@ use super::{
     Answer, Message,
     pace::{Pace, READY_MAX},
 };
-use crate::client::{Connection, Introduction, Received, Reply};
+use crate::client::{Connection, Introduction, Received, Reply, TcpAddress, Unusable};
 
 /// Factor by which unanswered messages may exceed the requested number. A message that times out no longer counts
 /// at the node, but counts here until it is answered.
@@ -49,12 +49,14 @@ impl Drop for PaceEntry<'_> {
 ///
 /// # Errors
 /// Why the connection ended.
-pub(super) async fn run(address: &Endpoint, topic: &TopicName, shared: &Shared) -> anyhow::Result<()> {
+pub(super) async fn run(address: &TcpAddress, topic: &TopicName, shared: &Shared) -> anyhow::Result<()> {
     let mut client = shared.introduction.connect(address).await?;
     nsq::put_subscribe(client.out(), topic.as_str(), shared.channel.as_str());
     match client.next().await? {
         Reply::Ok => {}
-        Reply::Error(text) => bail!("the node refuses the subscription: {text}"),
+        Reply::Error(text) => {
+            return Err(Unusable::or_refusal(format!("the node refuses the subscription: {text}")));
+        }
         other => bail!("the node responds to the subscription with {other:?}"),
     }
     let (answers, mut answered) = mpsc::unbounded_channel();

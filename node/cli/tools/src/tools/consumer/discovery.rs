@@ -1,4 +1,7 @@
 //! The nodes that a consumer connects to: given ones, or those that lookups name.
+//!
+//! A lookup may name nodes that are [`Unusable`] from here. They are tried again only at the usual interval. Meanwhile a lookup
+//! on this host stands in for them, if it is a node: it relays their messages.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,6 +11,7 @@ use std::{
 
 use anyhow::bail;
 use bruit_env::Backoff;
+use bruit_fetch::TokenRule;
 use bruit_wire::{Endpoint, TopicName};
 use tokio::{
     select,
@@ -20,7 +24,11 @@ use super::{
     connection::{self, Shared},
     targets::Targets,
 };
-use crate::{client::http::Http, operate::lookup, system::random_fraction};
+use crate::{
+    client::{TcpAddress, Unusable, http::Http},
+    operate::lookup,
+    system::random_fraction,
+};
 
 /// How long to wait before replacing a lost connection, at first and at most.
 const BACKOFF: Backoff = Backoff::millis(1_000, 30_000);
@@ -30,7 +38,7 @@ const TURN: Duration = Duration::from_secs(5);
 /// Where to find nodes.
 #[derive(Debug)]
 pub(super) struct Discovery {
-    pub(super) fixed: Vec<Endpoint>,
+    pub(super) fixed: Vec<TcpAddress>,
     pub(super) lookups: Vec<Http>,
     /// How often to ask lookups, shortened at random by up to 30%.
     pub(super) interval: Duration,
@@ -43,10 +51,18 @@ pub(super) struct Discovery {
 /// A topic at a node.
 type Source = (TopicName, Endpoint);
 
+/// What has become of a connection.
+struct Ended {
+    topic: TopicName,
+    address: TcpAddress,
+    began: Instant,
+    outcome: anyhow::Result<()>,
+}
+
 /// Keep a connection for each wanted topic to each node that is known to hold it, until the consumer is closed.
 ///
 /// # Errors
-/// A connection was lost, and [`Discovery::gives_up`] is set, or a given node is also a target.
+/// A connection was lost, and [`Discovery::gives_up`] is set, or a given node is also a target, or the first is [`Unusable`].
 pub(super) async fn run(
     discovery: Discovery,
     shared: Shared,
@@ -56,6 +72,7 @@ pub(super) async fn run(
     let (mut topics, mut open, mut connections) = (BTreeSet::new(), BTreeSet::new(), JoinSet::new());
     let mut lost: BTreeMap<Source, Duration> = BTreeMap::new();
     let (mut look, mut turn) = (Instant::now(), Instant::now() + TURN);
+    let mut unusable: BTreeMap<Source, Instant> = BTreeMap::new();
     // One lookup at a time; a lookup that hangs delays nothing else.
     let mut looking = JoinSet::new();
     loop {
@@ -70,29 +87,38 @@ pub(super) async fn run(
                 look = Instant::now();
             }
             Some(ended) = connections.join_next(), if !connections.is_empty() => {
-                let Ok((source, began, outcome)) = ended else { continue };
-                let (source, began, outcome): (Source, Instant, anyhow::Result<()>) = (source, began, outcome);
+                let Ok(Ended { topic, address, began, outcome }) = ended else { continue };
+                let source = (topic, address.endpoint.clone());
                 open.remove(&source);
                 let before = lost.get(&source).copied().filter(|_| began.elapsed() < BACKOFF.max);
                 let next = before.map_or(BACKOFF.first, |before| BACKOFF.after(before));
-                if let Err(error) = outcome {
-                    if discovery.gives_up {
-                        return Err(error);
+                match outcome {
+                    Ok(()) => {}
+                    Err(error) if discovery.ends_with(&error, &address) => return Err(error),
+                    Err(error) if error.is::<Unusable>() => {
+                        if unusable.insert(source.clone(), Instant::now() + BACKOFF.max).is_some() {
+                            continue;
+                        }
+                        remark!("bruit: {} at {}: {error:#}; going on without that node", source.0, source.1);
                     }
-                    remark!("bruit: {} at {}: {error:#}; looking again in {next:?}", source.0, source.1);
+                    Err(error) => remark!("bruit: {} at {}: {error:#}; looking again in {next:?}", source.0, source.1),
                 }
                 lost.insert(source, next);
                 look = look.min(Instant::now() + next);
             }
             Some(found) = looking.join_next(), if !looking.is_empty() => {
                 let Ok(found) = found else { continue };
-                for source in found? {
-                    if open.insert(Source::clone(&source)) {
+                let found: BTreeMap<Source, TokenRule> = found?;
+                unusable.retain(|source, _| found.contains_key(source));
+                for (source, token_rule) in found {
+                    let is_due = unusable.get(&source).is_none_or(|due| *due <= Instant::now());
+                    if is_due && open.insert(source.clone()) {
+                        let address = TcpAddress { endpoint: source.1.clone(), token_rule };
                         let shared = shared.clone();
                         connections.spawn(async move {
                             let began = Instant::now();
-                            let outcome = connection::run(&source.1, &source.0, &shared).await;
-                            (source, began, outcome)
+                            let outcome = connection::run(&address, &source.0, &shared).await;
+                            Ended { topic: source.0, address, began, outcome }
                         });
                     }
                 }
@@ -101,7 +127,8 @@ pub(super) async fn run(
                 let (discovery, topics) = (Arc::clone(&discovery), topics.clone());
                 // Consumers that start together should not keep asking together.
                 look = Instant::now() + discovery.interval.mul_f64(0.7 + 0.3 * random_fraction());
-                looking.spawn(async move { discovery.find(&topics).await });
+                let unserved = BTreeSet::from_iter(unusable.keys().map(|(topic, _)| topic.clone()));
+                looking.spawn(async move { discovery.find(&topics, &unserved).await });
             }
             () = sleep_until(pause.unwrap_or(turn)), if pause.is_some() => {}
             () = shared.pace.changed_after(seen) => {}
@@ -113,43 +140,80 @@ pub(super) async fn run(
     }
     // Wait for all connections to end, including those still being opened.
     while let Some(ended) = connections.join_next().await {
-        if let Ok((source, _, Err(error))) = ended {
+        if let Ok(Ended { topic, address, outcome: Err(error), .. }) = ended {
             if discovery.gives_up {
                 return Err(error);
             }
-            remark!("bruit: {} at {}: {error:#}", source.0, source.1);
+            remark!("bruit: {topic} at {address}: {error:#}");
         }
     }
     Ok(())
 }
 
 impl Discovery {
-    async fn find(&self, topics: &BTreeSet<TopicName>) -> anyhow::Result<BTreeSet<Source>> {
-        let mut sources = BTreeSet::new();
+    /// Whether the consumer ends with this `error` of the node at `address`.
+    fn ends_with(&self, error: &anyhow::Error, address: &TcpAddress) -> bool {
+        let is_first = self.fixed.first() == Some(address);
+        // Then it is the same at every member. A host that has only registered must not be able to end the consumer.
+        let lacks_scheme =
+            address.token_rule == TokenRule::Encrypted && !self.lookups.iter().any(Http::is_here);
+        match error.downcast_ref() {
+            Some(Unusable::Token(_)) if lacks_scheme => true,
+            Some(_) if is_first => true,
+            _ => self.gives_up,
+        }
+    }
+
+    /// The sources of `topics`, with what it takes to send each the token. Some nodes of the `unserved` topics are unusable.
+    async fn find(
+        &self,
+        topics: &BTreeSet<TopicName>,
+        unserved: &BTreeSet<TopicName>,
+    ) -> anyhow::Result<BTreeMap<Source, TokenRule>> {
+        let mut sources: BTreeMap<Source, TokenRule> = BTreeMap::new();
         for topic in topics {
             for address in &self.fixed {
-                if self.targets.include(topic, address).await {
+                if self.targets.include(topic, &address.endpoint).await {
                     bail!(
                         "{address} is both source and destination, so the messages of {topic} would go in circles: \
                          name another destination, or another topic with --destination-topic"
                     );
                 }
-                sources.insert((topic.clone(), address.clone()));
             }
-            for http in &self.lookups {
-                match lookup::lookup(http, topic).await {
-                    Ok(found) => {
-                        let found: Vec<Endpoint> = found.iter().flat_map(lookup::producers).collect();
-                        for address in found {
-                            if !self.targets.leave_out(topic, &address).await {
-                                sources.insert((topic.clone(), address));
-                            }
-                        }
-                    }
+            let mut addresses = self.fixed.clone();
+            for (place, http) in self.lookups.iter().enumerate() {
+                match self.named_by(http, topic, unserved.contains(topic)).await {
+                    Ok(named) => addresses.extend(named),
+                    Err(error) if place == 0 && error.is::<Unusable>() => return Err(error),
                     Err(error) => remark!("bruit: {error:#}; asking again"),
                 }
             }
+            for TcpAddress { endpoint, token_rule } in addresses {
+                // One lookup may know it as a member, and another only as registered.
+                let known = sources.entry((topic.clone(), endpoint)).or_insert(token_rule);
+                *known = token_rule.max(*known);
+            }
         }
         Ok(sources)
+    }
+
+    async fn named_by(
+        &self,
+        http: &Http,
+        topic: &TopicName,
+        needs_relay: bool,
+    ) -> anyhow::Result<Vec<TcpAddress>> {
+        let found = lookup::lookup(http, topic).await?.unwrap_or_default();
+        let mut named = Vec::new();
+        for address in lookup::producers(http, &found) {
+            if !self.targets.leave_out(topic, &address.endpoint).await {
+                named.push(address);
+            }
+        }
+        if needs_relay && self.targets.is_empty() && http.is_here() {
+            // An nsqlookupd has no port for clients.
+            named.extend(http.tcp_address().await.ok());
+        }
+        Ok(named)
     }
 }

@@ -5,8 +5,8 @@
 //! when the consumer is dropped. RDY is divided among the connections, and withheld for a while when messages are
 //! requeued ([`pace`]).
 //!
-//! A node that the user names brings the messages of its whole mesh. Nodes that a lookup names bring only their own,
-//! and so does every node if the messages are published again ([`Targets`]).
+//! Each node brings the messages of its whole mesh, since a lookup leaves out the nodes that would not serve this host.
+//! It brings only its own if the messages are published again ([`Targets`]).
 
 mod connection;
 mod discovery;
@@ -18,7 +18,7 @@ mod targets;
 use std::{sync::Arc, time::Duration};
 
 use bruit_access::http_client::HttpServer;
-use bruit_wire::{ChannelName, Endpoint, TopicName};
+use bruit_wire::{ChannelName, TopicName};
 use bytes::Bytes;
 use clap::Args;
 use tokio::{
@@ -35,7 +35,7 @@ use self::{
 };
 pub(crate) use self::{forward::forward, targets::Targets};
 use crate::client::{
-    self, Introduction, Options,
+    self, Introduction, Options, TcpAddress, Unusable,
     http::{self, Http},
     node::{self, NodeArgs},
 };
@@ -50,7 +50,8 @@ const REQUEUED_FOR: Duration = Duration::from_secs(90);
 pub(crate) struct FromArgs {
     #[command(flatten)]
     node: NodeArgs,
-    /// A node or an nsqd to read from, by its port for clients; may be given several times
+    /// A node or an nsqd to read from, by its port for clients; may be given several times. tcp:// before it lets the
+    /// token go there unencrypted
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -59,7 +60,7 @@ pub(crate) struct FromArgs {
         hide_short_help = true,
         conflicts_with = "node"
     )]
-    nsqd_tcp_address: Vec<Endpoint>,
+    nsqd_tcp_address: Vec<TcpAddress>,
     /// HTTP address of a node of the mesh or of an nsqlookupd; all nodes that it names are read from. May be
     /// given several times
     #[arg(
@@ -87,11 +88,6 @@ impl FromArgs {
     /// The same places, for messages that are published again at `targets`.
     pub(crate) fn towards(self, targets: Targets) -> Self {
         Self { targets: Arc::new(targets), ..self }
-    }
-
-    /// Whether each node brings only the messages that it holds itself.
-    fn is_without_relay(&self) -> bool {
-        !self.lookupd_http_address.is_empty() || !self.targets.is_empty()
     }
 
     /// The given lookups.
@@ -145,7 +141,7 @@ impl FromArgs {
     ///
     /// # Errors
     /// The node that `--node` names does not tell its port for clients.
-    pub(crate) async fn nodes(&self) -> anyhow::Result<Vec<Endpoint>> {
+    pub(crate) async fn nodes(&self) -> anyhow::Result<Vec<TcpAddress>> {
         match (&self.nsqd_tcp_address[..], &self.lookupd_http_address[..]) {
             ([], []) => Ok(vec![self.node.tcp_address().await?]),
             (named, _) => Ok(named.to_vec()),
@@ -158,7 +154,7 @@ impl FromArgs {
         let fixed = loop {
             match self.nodes().await {
                 Ok(nodes) => break nodes,
-                Err(error) if behaviour.gives_up => return Err(error),
+                Err(error) if behaviour.gives_up || error.is::<Unusable>() => return Err(error),
                 Err(error) => remark!("bruit: {error:#}; asking again in {RETRY_DELAY:?}"),
             }
             sleep(RETRY_DELAY).await;
@@ -234,7 +230,7 @@ impl Consumer {
         options.warn_of_idle(&[]);
         let is_https = from.catalogues().iter().any(Http::is_secure);
         let mut introduction = introduction.following_https(is_https).with(&options)?;
-        if from.is_without_relay() {
+        if !from.targets.is_empty() {
             introduction = introduction.without_relay();
         }
         if behaviour.headers {

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use bruit_env::Backoff;
 use bruit_wire::{
-    Endpoint, TopicName,
+    TopicName,
     nsq::{self, Content, Headers},
     refusal::{Code, Refusal},
 };
@@ -17,7 +17,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::client::{Connection, Introduction, Reply};
+use crate::client::{Connection, Introduction, Reply, TcpAddress, Unusable};
 
 /// How long to wait before reconnecting, at first and at most.
 const BACKOFF: Backoff = Backoff::millis(100, 10_000);
@@ -49,13 +49,21 @@ struct Sender {
     /// Those that are taken and have no response yet, oldest first.
     open: VecDeque<Request>,
     has_warned: bool,
+    /// Gets the error if the node is [`Unusable`].
+    unusable: Option<mpsc::Sender<anyhow::Error>>,
 }
 
 impl Destination {
     /// Connect to the node at `address`. Call this on a runtime.
-    pub(super) fn start(address: &Endpoint, topic: &TopicName, introduction: &Introduction) -> Self {
+    pub(super) fn start(
+        address: &TcpAddress,
+        topic: &TopicName,
+        introduction: &Introduction,
+        unusable: Option<mpsc::Sender<anyhow::Error>>,
+    ) -> Self {
         let (queue, requests) = mpsc::unbounded_channel();
-        let sender = Sender { topic: topic.clone(), requests, open: VecDeque::new(), has_warned: false };
+        let sender =
+            Sender { topic: topic.clone(), requests, open: VecDeque::new(), has_warned: false, unusable };
         Handle::current().spawn(sender.keep(address.clone(), introduction.clone()));
         Self(queue)
     }
@@ -77,7 +85,7 @@ impl Request {
 
 impl Sender {
     /// Keep a connection until the [`Destination`] is dropped. While none can be made, messages are refused.
-    async fn keep(mut self, address: Endpoint, introduction: Introduction) {
+    async fn keep(mut self, address: TcpAddress, introduction: Introduction) {
         let mut delay = BACKOFF.first;
         while !self.requests.is_closed() {
             let ended = match introduction.connect(&address).await {
@@ -88,7 +96,12 @@ impl Sender {
                 Err(error) => Err(error),
             };
             if let Err(error) = ended {
-                let _ = timeout(delay, self.refuse(&error.to_string())).await;
+                let why = error.to_string();
+                if let Some(unusable) = self.unusable.as_ref().filter(|_| error.is::<Unusable>()) {
+                    // One error is enough to end the command.
+                    drop(unusable.try_send(error));
+                }
+                let _ = timeout(delay, self.refuse(&why)).await;
                 delay = BACKOFF.after(delay);
             }
         }
@@ -111,7 +124,9 @@ impl Sender {
                 let outcome = match reply {
                     Reply::Ok if sent > 0 => Ok(()),
                     Reply::Error(text) if sent > 0 && is_about_message(&text) => Err(Failure::Invalid(text)),
-                    Reply::Error(text) => anyhow::bail!("the node refuses: {text}"),
+                    Reply::Error(text) => {
+                        return Err(Unusable::or_refusal(format!("the node refuses: {text}")));
+                    }
                     other => anyhow::bail!("the node responds to a publish with {other:?}"),
                 };
                 let is_closed = outcome.is_err();

@@ -7,10 +7,10 @@ mod filter;
 use std::{collections::BTreeMap, process::ExitCode, sync::Arc, time::Duration};
 
 use anyhow::bail;
-use bruit_wire::{ChannelName, Endpoint, TopicName};
+use bruit_wire::{ChannelName, TopicName};
 use bytes::Bytes;
 use clap::Args;
-use tokio::time::Instant;
+use tokio::{select, sync::mpsc, time::Instant};
 
 use self::{
     destination::{Destination, Failure},
@@ -20,7 +20,7 @@ use super::{
     consumer::{Behaviour, Consumer, FromArgs, Message, Targets, forward},
     upstreams::{Mode, Upstreams},
 };
-use crate::client::{self, Introduction, Options};
+use crate::client::{self, Introduction, Options, TcpAddress};
 
 /// Arguments of `bruit to-mesh`.
 #[derive(Debug, Args)]
@@ -42,9 +42,9 @@ pub struct ToMeshArgs {
     /// Topic to publish to; by default the same one
     #[arg(long, value_name = "TOPIC")]
     destination_topic: Option<TopicName>,
-    /// A node to publish to; may be given several times
+    /// A node to publish to; may be given several times. tcp:// before it lets the token go there unencrypted
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', required = true, value_parser = client::address)]
-    destination_nsqd_tcp_address: Vec<Endpoint>,
+    destination_nsqd_tcp_address: Vec<TcpAddress>,
     /// Which of several nodes gets a message
     #[arg(long, value_enum, default_value = "hostpool", hide_short_help = true)]
     mode: Mode,
@@ -63,7 +63,7 @@ pub struct ToMeshArgs {
 /// Publish messages until a signal arrives.
 ///
 /// # Errors
-/// Invalid flags.
+/// Invalid flags, or a destination that cannot be used from this host.
 pub async fn run(args: &ToMeshArgs) -> anyhow::Result<ExitCode> {
     if args.mode == Mode::Multicast {
         bail!(
@@ -73,19 +73,26 @@ pub async fn run(args: &ToMeshArgs) -> anyhow::Result<ExitCode> {
     let introduction = Introduction::new(concat!("nsq_to_nsq/", env!("CARGO_PKG_VERSION")));
     let introduction = introduction.with(&Options::of_producer(&args.producer_opt)?)?.with_headers();
     let topics = args.destination_topic.as_ref().map_or(&args.topics[..], std::slice::from_ref);
+    let (unusable, mut first_unusable) = mpsc::channel(1);
+    let pool = |topic| Pool::start(args, topic, &introduction, &unusable);
     let publisher = Arc::new(Publisher {
-        pools: topics.iter().map(|topic| (topic.clone(), Pool::start(args, topic, &introduction))).collect(),
+        pools: topics.iter().map(|topic| (topic.clone(), pool(topic))).collect(),
         filter: args.filter.clone(),
         topic: args.destination_topic.clone(),
         requeued_for: args.from.requeue_delay()?,
     });
-    let targets = Targets::new(&args.destination_nsqd_tcp_address, args.destination_topic.as_ref());
+    let nodes = Vec::from_iter(args.destination_nsqd_tcp_address.iter().map(|it| it.endpoint.clone()));
+    let targets = Targets::new(&nodes, args.destination_topic.as_ref());
     let from = args.from.clone().towards(targets);
     let behaviour = Behaviour { headers: true, ..Behaviour::SERVICE };
     let consumer = Consumer::start(&from, &args.channel, "nsq_to_nsq", behaviour).await?;
     let publish = |message| Arc::clone(&publisher).publish(message);
-    // Take as many messages as the nodes deliver.
-    forward(consumer, &args.topics, usize::MAX, args.status_every, publish).await
+    select! {
+        biased;
+        Some(error) = first_unusable.recv() => Err(error),
+        // Take as many messages as the nodes deliver.
+        ended = forward(consumer, &args.topics, usize::MAX, args.status_every, publish) => ended,
+    }
 }
 
 /// The destinations, and the choice of messages for them.
@@ -127,10 +134,19 @@ struct Pool {
 }
 
 impl Pool {
-    fn start(args: &ToMeshArgs, topic: &TopicName, introduction: &Introduction) -> Self {
+    /// If the first destination cannot be used from this host, `unusable` gets the error.
+    fn start(
+        args: &ToMeshArgs,
+        topic: &TopicName,
+        introduction: &Introduction,
+        unusable: &mpsc::Sender<anyhow::Error>,
+    ) -> Self {
         let addresses = &args.destination_nsqd_tcp_address;
+        let start = |(place, address)| {
+            Destination::start(address, topic, introduction, (place == 0).then(|| unusable.clone()))
+        };
         Self {
-            destinations: addresses.iter().map(|it| Destination::start(it, topic, introduction)).collect(),
+            destinations: addresses.iter().enumerate().map(start).collect(),
             upstreams: Upstreams::new(args.mode, addresses.len()),
         }
     }
