@@ -106,9 +106,10 @@ impl Choice for TlsRequired {
     ];
 }
 
+/// Under `require`, nsqd takes a certificate that anybody has signed. Here both words verify.
 impl Choice for ClientAuth {
     const WORDS: &'static [(&'static str, Self)] =
-        &[("require", Self::Require), ("require-verify", Self::RequireVerify), ("", Self::None)];
+        &[("require-verify", Self::RequireVerify), ("require", Self::RequireVerify), ("", Self::None)];
 }
 
 /// nsqd also accepts the older versions, and its example file has an empty one.
@@ -149,7 +150,7 @@ mod tests {
         all::<AuthMethod>("get or post");
         all::<HttpGuard>("off, changes or all");
         all::<TlsRequired>("true, tcp-https or false");
-        all::<ClientAuth>("require, require-verify or nothing");
+        all::<ClientAuth>("require-verify or nothing");
         all::<TlsVersion>("tls1.2 or tls1.3");
     }
 }

@@ -27,6 +27,13 @@ pub(super) fn settle(tls: &mut TlsConfig, texts: &Texts, warnings: &mut Vec<Stri
 pub(super) fn check(config: &Config, problems: &mut Vec<String>) {
     let tls = &config.tls;
     problems.extend(within(count, "max-deflate-level", config.limits.max_deflate_level, DEFLATE_LEVELS));
+    if tls.client_auth != ClientAuth::None && tls.root_ca.is_none() {
+        problems.push(
+            "--tls-client-auth-policy needs --tls-root-ca-file: name the CA that issues your clients' certificates, or a file with \
+             their self-signed ones. The system's CAs would admit strangers"
+                .to_owned(),
+        );
+    }
     let (one, other) = match (&tls.cert, &tls.key) {
         (Some(_), Some(_)) => return,
         (None, None) => {
@@ -77,10 +84,12 @@ mod tests {
     #[test]
     fn a_policy_for_clients_requires_tls_unless_that_is_decided() {
         let flag = "--tls-client-auth-policy=require";
-        assert_eq!(tls(&[flag]).required, TlsRequired::Everywhere);
-        assert_eq!(tls(&[flag, "--tls-required=tcp-https"]).required, TlsRequired::TcpOnly);
-        assert_eq!(tls(&[flag, "--tls-required=false"]).required, TlsRequired::No);
-        refusal(&["--tls-client-auth-policy=verify"], "write require, require-verify or nothing");
+        let ca = "--tls-root-ca-file=ca.pem";
+        assert_eq!(tls(&[flag, ca]).required, TlsRequired::Everywhere);
+        assert_eq!(tls(&[flag, ca, "--tls-required=tcp-https"]).required, TlsRequired::TcpOnly);
+        assert_eq!(tls(&[flag, ca, "--tls-required=false"]).required, TlsRequired::No);
+        refusal(&["--tls-client-auth-policy=verify"], "write require-verify or nothing");
+        refusal(&[&PAIR[..], &[flag]].concat(), "--tls-client-auth-policy needs --tls-root-ca-file");
     }
 
     #[test]

@@ -62,6 +62,7 @@ fn identify_says_that_auth_is_due_and_a_good_secret_opens_everything() {
 fn a_server_is_told_of_tls_and_whose_certificate_was_shown() {
     let (server, authority) = (AuthServer::allowing(BOTH), Authority::new("authority"));
     let options = authority.options().arg(format!("--auth-http-address={}", server.address()));
+    let options = options.arg(format!("--tls-root-ca-file={}", authority.file().display()));
     let node = options.arg("--tls-client-auth-policy=require").start();
     let certified = authority.certify("billing service");
     let mut client = node.client();

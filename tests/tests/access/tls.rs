@@ -165,38 +165,35 @@ fn a_client_that_stops_in_the_middle_of_its_handshake_is_given_up() {
 }
 
 #[test]
-fn any_certificate_will_do_where_one_is_required() {
-    let (authority, stranger) = (Authority::new("authority"), Authority::new("stranger"));
-    let node = authority.options().arg("--tls-client-auth-policy=require").start();
-    for versions in [&[&rustls::version::TLS12], &[&rustls::version::TLS13]] {
-        let mut known = node.client();
-        let certified = stranger.certify("client");
-        known.negotiate(Some(&authority.client_of(versions, Some(&certified))), Packing::None);
-        known.publish("t", "with a certificate");
-        refused(&node, &authority.client_of(versions, None));
-    }
-    // The policy implies that TLS is required.
-    let mut plain = node.client();
-    plain.send("NOP\n");
-    plain.expect_fatal("E_INVALID cannot NOP in current state (TLS required)");
-}
+fn both_policies_admit_only_the_named_authority() {
+    let (authority, public) = (Authority::new("authority"), Authority::new("public"));
+    for policy in ["require", "require-verify"] {
+        let options = || {
+            let options = authority.options().arg(format!("--tls-client-auth-policy={policy}"));
+            options.variable("SSL_CERT_FILE", public.file().display().to_string())
+        };
+        let data = tempfile::tempdir().unwrap();
+        let (status, said) = options().data_path(data.path()).start_refused();
+        assert!(!status.success() && said.contains("needs --tls-root-ca-file"), "{said}");
 
-#[test]
-fn a_certificate_has_to_come_from_the_authority_where_it_is_verified() {
-    let (authority, stranger) = (Authority::new("authority"), Authority::new("stranger"));
-    let options = authority.options().arg("--tls-client-auth-policy=require-verify");
-    let node = options.arg(format!("--tls-root-ca-file={}", authority.file().display())).start();
-    for versions in [&[&rustls::version::TLS12], &[&rustls::version::TLS13]] {
-        let mut known = node.client();
-        let certified = authority.certify("client");
-        known.negotiate(Some(&authority.client_of(versions, Some(&certified))), Packing::None);
-        known.publish("t", "with a good certificate");
-        refused(&node, &authority.client_of(versions, None));
-        refused(&node, &authority.client_of(versions, Some(&stranger.certify("client"))));
+        let node = options().arg(format!("--tls-root-ca-file={}", authority.file().display())).start();
+        for versions in [&[&rustls::version::TLS12], &[&rustls::version::TLS13]] {
+            let mut known = node.client();
+            let certified = authority.certify("client");
+            known.negotiate(Some(&authority.client_of(versions, Some(&certified))), Packing::None);
+            known.publish("t", "with a good certificate");
+            refused(&node, &authority.client_of(versions, None));
+            refused(&node, &authority.client_of(versions, Some(&public.certify("customer"))));
+        }
+        wait::until("the log says so", || {
+            node.log().contains("TLS handshakes failed: 1, the last one with 127.")
+        });
+
+        // The policy implies that TLS is required.
+        let mut plain = node.client();
+        plain.send("NOP\n");
+        plain.expect_fatal("E_INVALID cannot NOP in current state (TLS required)");
     }
-    wait::until("the log says so", || {
-        node.log().contains("TLS handshakes failed: 1, the last one with 127.")
-    });
 }
 
 /// `openssl x509 -req` makes certificates of version 1 by default.
@@ -212,9 +209,7 @@ fn certificates_of_version_1_are_shown_and_taken() {
             let mut client = node.client();
             client.negotiate(Some(&trusting_client(versions, &known)), Packing::None);
             client.publish("t", "m");
-            if policy == "require-verify" {
-                refused(&node, &trusting_client(versions, &stranger.certify_of_version_1("client")));
-            }
+            refused(&node, &trusting_client(versions, &stranger.certify_of_version_1("client")));
             let stolen = known.stolen_by(authority.certify("thief"));
             refused(&node, &trusting_client(versions, &stolen));
         }

@@ -1,5 +1,7 @@
 //! The certificates that a node shows and asks for in TLS handshakes with clients. They come from the operator's
 //! files, which are read again when they change, and on request.
+//!
+//! **Invariant:** where clients' certificates are asked for, a handshake completes only with one that the named authorities vouch for.
 
 use std::{path::Path, sync::Arc};
 
@@ -18,7 +20,6 @@ use crate::{
         validity, verifier,
     },
     config::{ClientAuth, TlsConfig, TlsVersion},
-    verifier::Verifier,
 };
 
 /// Begins handshakes with clients, using the certificates that were last read.
@@ -168,12 +169,14 @@ fn is_key_of(key: &dyn SigningKey, chain: &[CertificateDer<'_>]) -> bool {
 
 /// Choose how to verify clients' certificates.
 async fn clients(config: &TlsConfig, env: &Env) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
-    match config.client_auth {
-        ClientAuth::None => Ok(WebPkiClientVerifier::no_client_auth()),
-        ClientAuth::Require => Ok(Arc::new(Verifier::anyone(&env.crypto))),
-        ClientAuth::RequireVerify => {
-            let named = config.root_ca.clone().map(|path| FlagFile { flag: "tls-root-ca-file", path });
-            Ok(Arc::new(verifier(named.as_ref(), env).await?))
+    match (config.client_auth, config.root_ca.clone()) {
+        (ClientAuth::None, _) => Ok(WebPkiClientVerifier::no_client_auth()),
+        (ClientAuth::RequireVerify, Some(path)) => {
+            Ok(Arc::new(verifier(Some(&FlagFile { flag: "tls-root-ca-file", path }), env).await?))
+        }
+        // The system's authorities would admit every customer of a public CA.
+        (ClientAuth::RequireVerify, None) => {
+            Err(TlsError::Setup { reason: "--tls-client-auth-policy needs --tls-root-ca-file".to_owned() })
         }
     }
 }

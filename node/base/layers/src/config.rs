@@ -9,7 +9,7 @@ pub struct TlsConfig {
     pub cert: Option<PathBuf>,
     /// The certificate's key, PEM.
     pub key: Option<PathBuf>,
-    /// Authorities whose client certificates are accepted, PEM. `None` means those that the system trusts.
+    /// Authorities whose client certificates are accepted, PEM. The system's never count for clients.
     pub root_ca: Option<PathBuf>,
     pub client_auth: ClientAuth,
     pub required: TlsRequired,
@@ -28,9 +28,7 @@ impl TlsConfig {
 pub enum ClientAuth {
     #[default]
     None,
-    /// Any certificate, from any issuer.
-    Require,
-    /// A certificate issued by a known authority.
+    /// A certificate issued by an authority in [`TlsConfig::root_ca`].
     RequireVerify,
 }
 

@@ -33,7 +33,7 @@ use x509_parser::{
 #[derive(Debug)]
 pub struct Verifier {
     algorithms: WebPkiSupportedAlgorithms,
-    /// `None` accepts every certificate.
+    /// `None` accepts every server's certificate, and no client's.
     authorities: Option<Authorities>,
     checks_names: bool,
 }
@@ -46,7 +46,7 @@ struct Authorities {
 }
 
 impl Verifier {
-    /// Accept any certificate whose key the peer holds.
+    /// Accept any certificate whose key the server holds.
     pub fn anyone(crypto: &CryptoProvider) -> Self {
         Self { algorithms: crypto.signature_verification_algorithms, authorities: None, checks_names: true }
     }
@@ -226,7 +226,7 @@ impl ClientCertVerifier for Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let Some(authorities) = &self.authorities else { return Ok(ClientCertVerified::assertion()) };
+        let Some(authorities) = &self.authorities else { return Err(CertificateError::UnknownIssuer.into()) };
         let trusted = match (authorities.pinned(certificate), version_1(certificate)) {
             (Some(pinned), _) => pinned,
             (None, Some(old)) if authorities.have_signed(&old) => old,
