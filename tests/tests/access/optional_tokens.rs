@@ -256,7 +256,7 @@ fn a_token_that_is_wrong_or_too_weak_is_listed_and_stops_nothing() {
     assert_eq!(listed(&node), [unknown.clone(), lacking(1)].into());
     assert!(node.http().get("/metrics").text().contains("\nbruit_auth_tolerated_total 3\n"));
 
-    std::fs::write(path.with_extension("new"), TOKENS.replace("^orders$", "")).unwrap();
+    std::fs::write(path.with_extension("new"), TOKENS.replace("^orders$", ".*")).unwrap();
     std::fs::rename(path.with_extension("new"), path).unwrap();
     wait::until("a mended token counts for an open connection", || {
         weak.publish("orders", "x");

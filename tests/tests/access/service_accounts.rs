@@ -384,9 +384,11 @@ fn no_placeholder_gives_one_queue_to_two_names_or_the_nodes_topics_to_any() {
     for (subject, request, refusal) in [
         ("repo:shop", "pull?topic=shop.js.builds&channel=eu-shop", ""),
         ("repo:shop.js", "pull?topic=shop.js.builds&channel=shop.js", "an entry without placeholders"),
-        ("repo:shop.js", "pull?topic=jobs-shop.js&channel=c", ""),
+        ("repo:shop-js", "pull?topic=jobs-shop-js&channel=c", ""),
+        ("repo:jobs-shop", "pull?topic=jobs-shop.js&channel=jobs-shop", ""),
+        ("repo:shop.js", "pull?topic=jobs-shop.js&channel=c", "an entry without placeholders"),
         ("app:shop", "pull?topic=shop-dlq&channel=c", ""),
-        ("app:shop-dlq", "pull?topic=shop-dlq&channel=c", "another pattern of its entry"),
+        ("app:shop-dlq", "pull?topic=shop-dlq&channel=c", "another pattern of that file"),
         ("app:shop-eu", "pull?topic=shop-eu&channel=c", ""),
         ("repo:shop-eu", "pull?topic=news&channel=shop-eu", ""),
         ("repo:shop", "pull?topic=news&channel=shop", ""),

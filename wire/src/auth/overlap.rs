@@ -2,7 +2,7 @@
 //!
 //! This walks their automata side by side, as [`cover`](super::cover) does with one.
 //!
-//! **Invariant:** in doubt the answer is no.
+//! **Invariant:** the work is bounded, so a question may stay open.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -19,39 +19,45 @@ enum Progress {
     In(BTreeSet<StateID>),
 }
 
-/// Whether there is a name that `one` and `other` match, and `unless` does not.
-#[doc(hidden)]
+/// Whether there is a name that `one` and `other` match, and `unless` does not. In doubt the answer is no.
 #[must_use]
 pub fn overlap(one: &str, other: &str, unless: &str) -> bool {
-    let [Some(one), Some(other), Some(unless)] = [one, other, unless].map(compile) else { return false };
+    have_common_name(one, other, unless) == Some(true)
+}
+
+/// The same, or `None` if that cannot be told.
+pub(super) fn have_common_name(one: &str, other: &str, unless: &str) -> Option<bool> {
+    let [Some(one), Some(other), Some(unless)] = [one, other, unless].map(compile) else { return None };
     let first = [&one, &other, &unless].map(|nfa| Progress::In([nfa.start_unanchored()].into()));
     // Most bytes are alike to all three, and one of each kind stands for the rest.
     let kind = |byte: u8| [&one, &other, &unless].map(|nfa| nfa.byte_classes().get(byte));
     let bytes = BTreeMap::from_iter(NAME_BYTES.iter().map(|byte| (kind(*byte), *byte)));
 
     let (mut open, mut seen) = (VecDeque::from([(first, None)]), BTreeSet::new());
-    while let Some(([in_one, in_other, in_unless], last)) =
-        open.pop_front().filter(|_| seen.len() < WALKS_MAX)
-    {
+    while let Some(([in_one, in_other, in_unless], last)) = open.pop_front() {
+        if seen.len() >= WALKS_MAX {
+            return None;
+        }
         for &byte in bytes.values() {
             let next = [(&in_one, &one), (&in_other, &other), (&in_unless, &unless)];
             let next = next.map(|(progress, nfa)| progress.after(nfa, last, byte));
             // Of the byte before them, assertions ask only whether it belongs to a word.
             let last = Some(if byte.is_ascii_alphanumeric() || byte == b'_' { b'a' } else { b'.' });
             let [in_one, in_other, in_unless] = &next;
-            if in_one.is_over() || in_other.is_over() || !seen.insert((next.clone(), last)) {
+            let is_hopeless = in_one.is_over() || in_other.is_over() || *in_unless == Progress::Matched;
+            if is_hopeless || !seen.insert((next.clone(), last)) {
                 continue;
             }
             if in_one.may_end(&one, last)
                 && in_other.may_end(&other, last)
                 && !in_unless.may_end(&unless, last)
             {
-                return true;
+                return Some(true);
             }
             open.push_back((next, last));
         }
     }
-    false
+    Some(false)
 }
 
 impl Progress {

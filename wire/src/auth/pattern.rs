@@ -8,6 +8,8 @@ use std::fmt;
 use regex::bytes::{Regex, RegexBuilder};
 use serde::{Deserialize, Deserializer, de::Error};
 
+use super::{cover, overlap::have_common_name};
+
 /// Longest pattern in bytes: four times the longest name.
 const PATTERN_MAX: usize = 256;
 /// Largest compiled expression in bytes: with ASCII letters only, and with Unicode.
@@ -70,7 +72,25 @@ impl Pattern {
 
     /// Whether the pattern matches every name that `glob` stands for, in which `*` is any characters.
     pub(super) fn covers(&self, glob: &str) -> bool {
-        if glob.contains('*') { super::cover::covers(&self.expression(), glob) } else { self.matches(glob) }
+        match &self.0 {
+            _ if !glob.contains('*') => self.matches(glob),
+            Form::Text { begins, ends, text } if text.is_empty() => !(*begins && *ends),
+            _ => cover::covers(&self.expression(), glob),
+        }
+    }
+
+    /// Whether the pattern may match any of those names. In doubt it does.
+    pub(super) fn meets(&self, glob: &str) -> bool {
+        if !glob.contains('*') {
+            return self.matches(glob);
+        }
+        let names = format!("^{}$", regex::escape(glob).replace(r"\*", ".*"));
+        have_common_name(&self.expression(), &names, "^$") != Some(false)
+    }
+
+    /// Whether the pattern can match only at the beginning of a name.
+    pub fn is_anchored(&self) -> bool {
+        cover::compile(&self.expression()).is_some_and(|nfa| nfa.is_always_start_anchored())
     }
 
     /// The pattern as a regular expression.
@@ -189,6 +209,20 @@ mod tests {
             ("^\\pL+$", "abc", true),
         ] {
             assert_eq!(matches(pattern, name), expected, "{pattern} {name}");
+        }
+    }
+
+    #[test]
+    fn a_pattern_meets_a_glob_unless_it_surely_does_not() {
+        for (pattern, glob, expected) in [
+            ("^eu$", "eu", true),
+            ("^eu$", "e*", true),
+            ("^eu-", "*-mail", true),
+            ("^billing$", "eu*", false),
+            ("^eu$", "*.eu", false),
+            (r"^\pL$", "eu*", true),
+        ] {
+            assert_eq!(Pattern::new(pattern).unwrap().meets(glob), expected, "{pattern} {glob}");
         }
     }
 

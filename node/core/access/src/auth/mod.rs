@@ -6,8 +6,11 @@
 //!
 //! **Invariant:** only the connection that asked waits for a server. Questions run on the background runtime.
 
+mod anchors;
 mod config;
+mod entries;
 mod jwt;
+mod neighbours;
 mod outage;
 mod placeholders;
 mod server;
@@ -122,6 +125,14 @@ pub enum AuthError {
         path: PathBuf,
         /// The line, and what is wrong with it.
         problem: String,
+    },
+    /// The file of tokens has mistakes.
+    #[error("{}; the node does not start with this file, since it could not authorise clients", mistakes.join("\n"))]
+    Mistakes {
+        /// Each with the file, the line, and what to write.
+        mistakes: Vec<String>,
+        /// The patterns of its other entries that do not count as they are written.
+        warnings: Vec<String>,
     },
     /// Authorisation servers are asked by HTTPS, and the trusted authorities cannot be read.
     #[error(transparent)]

@@ -4,7 +4,8 @@
 //! |---|---|---|
 //! | `^{name}` | any two of which one begins with the other | the pattern is [`delimited`] for all |
 //! | `^{name}[._]` | `shop` and `shop.js` | the longer name, which [`contains_rival`], gets nothing from it |
-//! | `^{name}$` and `^{name}-dlq$` | `shop` and `shop-dlq` | the same, for the patterns that are [`neighbours`] |
+//! | `^{name}$` and `^{name}-dlq$` | `shop` and `shop-dlq` | the same, for patterns that are [neighbours](super::neighbours) |
+//! | `\.{name}\.` | `shop` and `bank`, in `eu.shop.bank.x` | the file is refused |
 //!
 //! What a pattern matches whatever the name, as `news` in `^(news|{name})$`, is shared on purpose.
 
@@ -13,13 +14,11 @@ use bruit_wire::auth::overlap;
 /// What a placeholder matches: only characters of topic names, so that a subject cannot bring an expression of its own.
 pub(super) const NAME: &str = "[A-Za-z0-9._-]+";
 /// An expression that matches nothing.
-const NOTHING: &str = "(?:$.)";
+pub(super) const NOTHING: &str = "(?:$.)";
 /// A name that is nobody's.
-const STRANGER: &str = "q0zq";
+pub(super) const STRANGER: &str = "q0zq";
 /// What follows a name that nothing else ends.
 const END: &str = "(?:$|[._#])";
-/// What stands between two [`neighbours`].
-const BETWEEN: &str = ")|(?:";
 
 /// A placeholder's name, and what it stands for.
 pub(super) type Binding<'a> = (&'a str, &'a str);
@@ -34,11 +33,11 @@ pub(super) fn fill(text: &str, bindings: &[Binding<'_>], write: fn(&str) -> Stri
     bindings.iter().fold(text.to_owned(), |text, (name, value)| put(&text, name, &write(value)))
 }
 
-fn put(text: &str, name: &str, expression: &str) -> String {
+pub(super) fn put(text: &str, name: &str, expression: &str) -> String {
     text.replace(&format!("{{{name}}}"), expression)
 }
 
-fn put_all(text: &str, expression: &str) -> String {
+pub(super) fn put_all(text: &str, expression: &str) -> String {
     placeholders(text).fold(text.to_owned(), |text, name| put(&text, name, expression))
 }
 
@@ -59,46 +58,29 @@ pub(super) fn delimited(pattern: &str, name: &str) -> Option<String> {
     Some(least.unwrap_or_else(|| between("^", END))).filter(can_match)
 }
 
-/// Those `others` of an entry's patterns that are meant for other queues than `pattern`, as one expression.
-///
-/// Two patterns that overlap for any two names, as `^{name}\.` and `\.{name}$` do, share their queues on purpose.
-pub(super) fn neighbours<'a>(pattern: &str, others: impl Iterator<Item = &'a str>) -> Option<String> {
-    let (own, shared) = (put_all(pattern, "z"), without_names(pattern));
-    let apart =
-        others.filter(|other| *other != pattern && !overlap(&own, &put_all(other, STRANGER), &shared));
-    apart.map(|other| format!("(?:{other})")).reduce(|all, other| format!("{all}|{other}"))
-}
-
-/// Whether another name would get some of the same queues from the pattern's [`neighbours`].
-pub(super) fn meets_neighbour(
-    pattern: &str,
-    neighbours: &str,
-    binding: Binding<'_>,
-    bindings: &[Binding<'_>],
-) -> bool {
-    let own = fill(pattern, bindings, regex::escape);
-    // As the name `shared` does with `^{name}\.` beside `^shared\.{name}$`.
-    let has_everybodys =
-        overlap(&own, &put_all(neighbours, STRANGER), &without_names(&format!("{pattern}|{neighbours}")));
-    has_everybodys || part_overlaps(pattern, neighbours, binding, bindings)
-}
-
 /// Whether a part of what `name` stands for, up to or after a separator, would get some of the same queues.
 pub(super) fn contains_rival(pattern: &str, binding: Binding<'_>, bindings: &[Binding<'_>]) -> bool {
-    part_overlaps(pattern, pattern, binding, bindings)
+    part_overlaps(pattern, pattern, binding, bindings, |_| true)
 }
 
-/// The same, where that part fills the `rivals` pattern.
-fn part_overlaps(pattern: &str, rivals: &str, (name, value): Binding<'_>, bindings: &[Binding<'_>]) -> bool {
-    let own = fill(pattern, bindings, regex::escape);
-    let shared = fill(&put(&format!("(?:{pattern})|{rivals}"), name, NOTHING), bindings, regex::escape);
-    let with = |text, part| fill(&put(text, name, &regex::escape(part)), bindings, regex::escape);
-    let open = Vec::from_iter(rivals.split(BETWEEN).map(|one| open_behind(one, name))).join(BETWEEN);
+/// The same, where that part fills the `rival` pattern and `counts`. Placeholders that are not bound stand for a stranger's name.
+pub(super) fn part_overlaps(
+    pattern: &str,
+    rival: &str,
+    (name, value): Binding<'_>,
+    bindings: &[Binding<'_>],
+    counts: impl Fn(&str) -> bool,
+) -> bool {
+    let filled = |text: &str| put_all(&fill(text, bindings, regex::escape), STRANGER);
+    let (own, shared) = (filled(pattern), filled(&put(&format!("(?:{pattern})|(?:{rival})"), name, NOTHING)));
+    let open = open_behind(rival, name);
 
     value.match_indices(['.', '_', '-']).any(|(at, _)| {
-        let (head, tail) = (&value[..at], &value[at + 1..]);
-        let rivals = [(head, with(&open, head)), (tail, with(rivals, tail))];
-        rivals.iter().any(|(part, rival)| !part.is_empty() && overlap(&own, rival, &shared))
+        [(&value[..at], &*open), (&value[at + 1..], rival)].into_iter().any(|(part, rival)| {
+            !part.is_empty()
+                && overlap(&own, &filled(&put(rival, name, &regex::escape(part))), &shared)
+                && counts(part)
+        })
     })
 }
 
@@ -123,27 +105,6 @@ mod tests {
         assert_eq!(delimited("{n}$", "n").unwrap(), "^{n}$");
         assert_eq!(delimited("{n}", "n").unwrap(), format!("^{{n}}{END}"));
         assert_eq!([r"\.{n}\.", r"^.*\.{n}\..*$"].map(|it| delimited(it, "n")), [None, None]);
-    }
-
-    #[test]
-    fn a_name_meets_a_neighbour_only_where_that_is_not_the_patterns_purpose() {
-        for (pattern, other, value, expected) in [
-            (r"^{n}$", r"^{n}-dlq$", "shop-dlq", true),
-            (r"^{n}$", r"^{n}-dlq$", "shop-eu", false),
-            (r"^{n}-dlq$", r"^{n}$", "shop", false),
-            (r"^{n}\.", r"^shared\.{n}$", "shared", true),
-            (r"^{n}\.", r"^shared\.{n}$", "shop", false),
-            (r"^shared\.{n}$", r"^{n}\.", "shop", false),
-            (r"^{n}\.", r"\.{n}$", "shop-eu", false),
-            (r"^replies\.{m}\.{n}$", r"^{m}\.", "my-api", false),
-            (r"^{n}\.", r"^(shop\.news|{n}-x)$", "shop", false),
-        ] {
-            let meets = |others: String| {
-                meets_neighbour(pattern, &others, ("n", value), &[("n", value), ("m", "web")])
-            };
-            let neighbours = neighbours(pattern, [pattern, other].into_iter());
-            assert_eq!(neighbours.is_some_and(meets), expected, "{pattern} {other} {value}");
-        }
     }
 
     #[test]

@@ -8,12 +8,17 @@ use std::{
     time::Duration,
 };
 
-use bruit_wire::auth::{Authorization, ERRORS, EVENTS, Grant, Pattern, Scope};
+use bruit_wire::auth::{Authorization, ERRORS, EVENTS, Grant, Pattern, Scope, overlap};
 use regex::Regex;
 use serde::{Deserialize, Deserializer, de};
 
-use super::placeholders::{
-    Binding, NAME, contains_rival, delimited, fill, meets_neighbour, neighbours, placeholders, without_names,
+use super::{
+    anchors::unanchored,
+    neighbours::{Neighbours, Origin},
+    placeholders::{
+        Binding, NAME, NOTHING, STRANGER, contains_rival, delimited, fill, placeholders, put_all,
+        without_names,
+    },
 };
 
 const SUBJECT_MAX: usize = 512;
@@ -23,7 +28,7 @@ const LOOSE: &str = "A pattern in --auth-tokens-file would give one queue to two
                      each placeholder, and $ or a separator such as [._] behind it";
 const RIVAL: &str = "A pattern in --auth-tokens-file is withheld, since this subject's name contains its separator, and a \
                      shorter name has the same queues: give the subject an entry without placeholders";
-const NEIGHBOUR: &str = "A pattern in --auth-tokens-file is withheld, since another pattern of its entry gives the same \
+const NEIGHBOUR: &str = "A pattern in --auth-tokens-file is withheld, since another pattern of that file gives the same \
                          queues to another name: give the subject an entry without placeholders";
 const OWN_TOPICS: &str =
     "No placeholder in --auth-tokens-file gives bruit.events or bruit.errors: name them in an entry";
@@ -48,25 +53,47 @@ pub(super) struct Allowed {
     /// Whether a placeholder has been [`delimited`].
     #[serde(skip)]
     was_loose: bool,
-    /// The [`neighbours`] of its topic.
-    #[serde(skip)]
-    neighbours: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(try_from = "String")]
 enum Template {
-    Fixed(Pattern),
+    /// With the text that was written.
+    Fixed(Pattern, String),
     WithPlaceholders(String),
+}
+
+/// What is wrong in an entry, and what to write.
+#[derive(Debug)]
+pub(super) struct Fault {
+    pub(super) place: Place,
+    pub(super) problem: String,
+}
+
+/// A whole entry, or a part of its authorization with this index.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Place {
+    Entry,
+    Topic(usize),
+    Channels(usize),
+}
+
+impl From<String> for Fault {
+    fn from(problem: String) -> Self {
+        Self { place: Place::Entry, problem }
+    }
 }
 
 #[derive(Debug)]
 pub(super) struct SubjectEntry {
+    line: usize,
+    /// The subject as it is written.
+    written: String,
     subject: Regex,
     ends: Ends,
     rights: Rights,
     /// What is said of each pattern that does not count as it is written.
-    pub(super) warnings: Vec<String>,
+    warnings: Vec<String>,
 }
 
 /// What a subject has before the first part that varies, and after the last.
@@ -79,9 +106,9 @@ pub(super) struct Subjects {
     /// The places in `entries`.
     by_ends: BTreeMap<Ends, Vec<usize>>,
     lengths: BTreeSet<(usize, usize)>,
+    topics: Neighbours,
+    channels: Neighbours,
 }
-
-type Authorize = fn(&Allowed, &[Binding<'_>]) -> Result<Authorization, String>;
 
 /// Refuse a wrong permission while the parser still knows its line.
 fn known_permissions<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
@@ -99,7 +126,7 @@ impl TryFrom<String> for Template {
     fn try_from(text: String) -> Result<Self, String> {
         // A placeholder is not valid in a regular expression, so no pattern has both meanings.
         let error = match Pattern::new(&text) {
-            Ok(pattern) => return Ok(Self::Fixed(pattern)),
+            Ok(pattern) => return Ok(Self::Fixed(pattern, text)),
             Err(error) => error.to_string(),
         };
         let has_placeholders = placeholders(&text).next().is_some();
@@ -111,16 +138,22 @@ impl TryFrom<String> for Template {
 }
 
 impl Template {
+    fn written(&self) -> &str {
+        let (Self::Fixed(_, text) | Self::WithPlaceholders(text)) = self;
+        text
+    }
+
+    /// Its text, if it has placeholders.
     fn text(&self) -> Option<&str> {
         match self {
-            Self::Fixed(_) => None,
+            Self::Fixed(..) => None,
             Self::WithPlaceholders(text) => Some(text),
         }
     }
 
     fn pattern(&self, bindings: &[Binding<'_>]) -> Result<Pattern, String> {
         let text = match self {
-            Self::Fixed(pattern) => return Ok(pattern.clone()),
+            Self::Fixed(pattern, _) => return Ok(pattern.clone()),
             Self::WithPlaceholders(text) => fill(text, bindings, regex::escape),
         };
         Pattern::new(&text).map_err(|error| match placeholders(&text).next() {
@@ -136,23 +169,40 @@ impl Allowed {
         self.topic.text().into_iter().flat_map(placeholders).map(str::to_owned).collect()
     }
 
-    /// Delimit its loose placeholders. Return each loose pattern, and what has become of it if anything has.
-    fn delimit(&mut self) -> Vec<(String, Option<String>)> {
+    /// The patterns of its channels in which a placeholder has to keep names apart, since the topic's does not.
+    fn named_channels(&self) -> impl Iterator<Item = &str> {
         let topic_names = self.topic_names();
-        let channels = self.channels.iter_mut().flatten().map(|it| (it, &topic_names[..]));
+        let channels = self.channels.iter().flatten().filter_map(Template::text);
+        channels.filter(move |text| placeholders(text).any(|name| !topic_names.iter().any(|it| it == name)))
+    }
+
+    /// Delimit the loose placeholders of the authorization at `index`. Return each loose pattern with what has become of it, or
+    /// else why nothing can.
+    fn delimit(&mut self, index: usize) -> Vec<Result<(String, String), Fault>> {
+        let topic_names = self.topic_names();
+        let channels =
+            self.channels.iter_mut().flatten().map(|it| (it, &topic_names[..], Place::Channels(index)));
         let mut changes = Vec::new();
-        for (template, exempt) in [(&mut self.topic, &[][..])].into_iter().chain(channels) {
+        for (template, exempt, place) in
+            [(&mut self.topic, &[][..], Place::Topic(index))].into_iter().chain(channels)
+        {
             let Template::WithPlaceholders(text) = template else { continue };
             let mut names = placeholders(text).filter(|name| !exempt.iter().any(|it| it == name));
             let tight = names.try_fold(text.clone(), |text, name| delimited(&text, name));
             drop(names);
             match tight {
                 Some(tight) if tight == *text => {}
-                Some(tight) => changes.push((std::mem::replace(text, tight.clone()), Some(tight))),
-                None => changes.push((text.clone(), None)),
+                Some(tight) => changes.push(Ok((std::mem::replace(text, tight.clone()), tight))),
+                None => {
+                    let problem = format!(
+                        "'{text}' would give one queue to two names: say where the name begins, with ^ and fixed text, or as in \
+                         '^[^.]+\\.{{name}}\\.'"
+                    );
+                    changes.push(Err(Fault { place, problem }));
+                }
             }
         }
-        self.was_loose = changes.iter().any(|(_, tight)| tight.is_some());
+        self.was_loose = !changes.is_empty();
         changes
     }
 
@@ -174,21 +224,32 @@ impl Allowed {
             .map_err(|name| format!("{name:?} is no permission"))
     }
 
-    /// Without what belongs to another name, or to the nodes.
-    fn kept_apart(&self, bindings: &[Binding<'_>]) -> Result<Authorization, String> {
+    /// Without what belongs to another name of the `file`, or to the nodes.
+    fn kept_apart(
+        &self,
+        bindings: &[Binding<'_>],
+        entry: &SubjectEntry,
+        file: &Subjects,
+    ) -> Result<Authorization, String> {
         let mut why = self.was_loose.then_some(LOOSE);
-        let mut pattern = |template: &Template, exempt: &[String], neighbours: Option<&str>| {
+        // `topics` is given for a channel, whose neighbours count only in the same topics.
+        let mut pattern = |template: &Template, exempt: &[String], topics: Option<&str>| {
             // First, since it limits the length of a name.
             let whole = template.pattern(bindings)?;
             let Some(text) = template.text() else { return Ok(whole) };
             let mut decisive = bindings.iter().filter(|(name, _)| {
                 placeholders(text).any(|it| it == *name) && !exempt.iter().any(|it| it == name)
             });
-            let Some(reason) = decisive.find_map(|&binding| match contains_rival(text, binding, bindings) {
-                true => Some(RIVAL),
-                false => {
-                    neighbours.filter(|it| meets_neighbour(text, it, binding, bindings)).and(Some(NEIGHBOUR))
+            let neighbours = if topics.is_some() { &file.channels } else { &file.topics };
+            let Some(reason) = decisive.find_map(|&(name, value)| {
+                if contains_rival(text, (name, value), bindings) {
+                    return Some(RIVAL);
                 }
+                let counts = |origin: &Origin| {
+                    entry.fixed_name(name, &origin.subject).as_deref() != Some(value)
+                        && topics.is_none_or(|topics| overlap(topics, &origin.topics, NOTHING))
+                };
+                neighbours.take_away(text, (name, value), bindings, counts).then_some(NEIGHBOUR)
             }) else {
                 return Ok(whole);
             };
@@ -196,15 +257,15 @@ impl Allowed {
             Pattern::new(&without_names(text)).map_err(|error| error.to_string())
         };
 
-        let (topic, topic_names) =
-            (pattern(&self.topic, &[], self.neighbours.as_deref())?, self.topic_names());
+        let (topic, topic_names) = (pattern(&self.topic, &[], None)?, self.topic_names());
         let is_by_name = |own: &&str| {
             let is_written = |text| Pattern::new(&without_names(text)).is_ok_and(|it| it.matches(own));
             topic.matches(own) && self.topic.text().is_some_and(|text| !is_written(text))
         };
         let without = Vec::from_iter([EVENTS, ERRORS].into_iter().filter(is_by_name));
 
-        let authorization = self.with(topic, |channel| pattern(channel, &topic_names, None))?;
+        let topics = fill(self.topic.written(), bindings, regex::escape);
+        let authorization = self.with(topic, |channel| pattern(channel, &topic_names, Some(&topics)))?;
         Ok(match if without.is_empty() { why } else { Some(OWN_TOPICS) } {
             Some(why) => authorization.narrowed(without, why),
             None => authorization,
@@ -213,12 +274,24 @@ impl Allowed {
 }
 
 impl Rights {
+    /// The topics that do not say where they begin.
+    pub(super) fn unanchored_topics(&self) -> Vec<Fault> {
+        let fault = |(index, allowed): (usize, &Allowed)| {
+            Some(Fault { place: Place::Topic(index), problem: unanchored(allowed.topic.written())? })
+        };
+        self.authorizations.iter().enumerate().filter_map(fault).collect()
+    }
+
     /// What a token without placeholders allows.
     pub(super) fn grant(&self) -> Result<Grant, String> {
         self.grant_by(&[], Allowed::as_written)
     }
 
-    fn grant_by(&self, bindings: &[Binding<'_>], authorize: Authorize) -> Result<Grant, String> {
+    fn grant_by(
+        &self,
+        bindings: &[Binding<'_>],
+        authorize: impl Fn(&Allowed, &[Binding<'_>]) -> Result<Authorization, String>,
+    ) -> Result<Grant, String> {
         let authorization = |allowed| authorize(allowed, bindings);
         Ok(Grant {
             identity: fill(&self.identity, bindings, str::to_owned),
@@ -231,8 +304,27 @@ impl Rights {
 }
 
 impl SubjectEntry {
-    /// The entry, and a sample of its grants by which two files are compared.
-    pub(super) fn new(subject: &str, mut rights: Rights) -> Result<(Self, Grant), String> {
+    /// The entry in this `line`, and a sample of its grants by which two files are compared.
+    pub(super) fn new(line: usize, subject: &str, mut rights: Rights) -> Result<(Self, Grant), Vec<Fault>> {
+        let (matcher, sample) = Self::read(subject, &rights).map_err(|problem| vec![problem.into()])?;
+        let (mut warnings, mut faults) = (Vec::new(), Vec::new());
+        for change in rights.authorizations.iter_mut().enumerate().flat_map(|(index, it)| it.delimit(index)) {
+            match change {
+                Ok((loose, tight)) => {
+                    warnings.push(format!("'{loose}' counts as '{tight}' for {subject}. {LOOSE}"))
+                }
+                Err(fault) => faults.push(fault),
+            }
+        }
+        if !faults.is_empty() {
+            return Err(faults);
+        }
+        let (written, ends) = (subject.to_owned(), ends_of(subject));
+        Ok((Self { line, written, subject: matcher, ends, rights, warnings }, sample))
+    }
+
+    /// The expression for a subject, and the sample.
+    fn read(subject: &str, rights: &Rights) -> Result<(Regex, Grant), String> {
         if !(1..=SUBJECT_MAX).contains(&subject.len()) {
             return Err(format!("a subject has from 1 to {SUBJECT_MAX} bytes"));
         }
@@ -243,15 +335,6 @@ impl SubjectEntry {
         if subject.starts_with('^') || subject.contains(":.*") || subject.matches('{').count() != names.len()
         {
             return Err("a subject is no regular expression: write * or {name} for what varies".to_owned());
-        }
-
-        let is_loose =
-            |it: &Allowed| matches!(&it.topic, Template::WithPlaceholders(text) if text.starts_with('{'));
-        if rights.authorizations.iter().any(is_loose) {
-            return Err(
-                "a topic that begins with a placeholder needs ^ before it, or it matches other teams' topics"
-                    .to_owned(),
-            );
         }
 
         let mut expression = regex::escape(subject).replace(r"\*", "[^:]*");
@@ -265,31 +348,24 @@ impl SubjectEntry {
         let samples = Vec::from_iter(names.iter().map(|name| (*name, *name)));
         let mut sample = rights.grant_by(&samples, Allowed::as_written)?;
         sample.identity = format!("{subject} {}", rights.identity).trim_end().to_owned();
+        Ok((matcher, sample))
+    }
 
-        let changes = rights.authorizations.iter_mut().flat_map(Allowed::delimit);
-        let warning = |(loose, tight)| match tight {
-            Some(tight) => format!("'{loose}' counts as '{tight}' for {subject}. {LOOSE}"),
-            None => format!(
-                "'{loose}' can give one queue to two names of {subject}: begin it with ^ and fixed text"
-            ),
-        };
-        let warnings = changes.map(warning).collect();
-
-        let topics =
-            Vec::from_iter(rights.authorizations.iter().filter_map(|it| it.topic.text()).map(str::to_owned));
-        for allowed in &mut rights.authorizations {
-            allowed.neighbours =
-                allowed.topic.text().and_then(|it| neighbours(it, topics.iter().map(String::as_str)));
-        }
-        Ok((Self { subject: matcher, ends: ends_of(subject), rights, warnings }, sample))
+    /// What the placeholder `name` stands for in all subjects of an `other` entry, if that is always the same.
+    ///
+    /// Beside `sa:{namespace}:*`, an entry for `sa:shop:{account}` only divides what belongs to `shop`, and takes nothing from it.
+    fn fixed_name(&self, name: &str, other: &str) -> Option<String> {
+        let example = put_all(other, STRANGER).replace('*', STRANGER);
+        let value = self.subject.captures(&example)?.name(name)?.as_str();
+        (!value.contains(STRANGER)).then(|| value.to_owned())
     }
 
     /// `None` for another subject, and for one whose names make a pattern too long.
-    fn grant(&self, subject: &str) -> Option<Grant> {
+    fn grant(&self, subject: &str, file: &Subjects) -> Option<Grant> {
         let found = self.subject.captures(subject)?;
         let names = self.subject.capture_names().flatten();
         let bindings = Vec::from_iter(names.filter_map(|name| Some((name, found.name(name)?.as_str()))));
-        self.rights.grant_by(&bindings, Allowed::kept_apart).ok()
+        self.rights.grant_by(&bindings, |allowed, bindings| allowed.kept_apart(bindings, self, file)).ok()
     }
 }
 
@@ -304,7 +380,37 @@ impl Subjects {
         let (head, tail) = &entry.ends;
         self.lengths.insert((head.len(), tail.len()));
         self.by_ends.entry(entry.ends.clone()).or_default().push(self.entries.len());
+        for allowed in &entry.rights.authorizations {
+            let topics = put_all(allowed.topic.written(), NAME);
+            let origin = Origin { line: entry.line, subject: entry.written.clone(), topics };
+            allowed.named_channels().for_each(|channel| self.channels.add(channel, origin.clone()));
+            if let Some(topic) = allowed.topic.text() {
+                self.topics.add(topic, origin);
+            }
+        }
         self.entries.push(entry);
+    }
+
+    /// What is said of each pattern that does not count as it is written, or not for every name.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for entry in &self.entries {
+            warnings.extend(entry.warnings.iter().cloned());
+            for topic in entry.rights.authorizations.iter().filter_map(|it| it.topic.text()) {
+                let is_of_others = |origin: &Origin| {
+                    (origin.line, &origin.subject) != (entry.line, &entry.written)
+                        && placeholders(topic).any(|name| entry.fixed_name(name, &origin.subject).is_none())
+                };
+                warnings.extend(self.topics.within(topic, is_of_others).map(|(inner, origin)| {
+                    format!(
+                        "'{topic}' in the entry of line {} gives nothing to a name whose topics would include those of '{inner}' in \
+                         that of line {}: if that name is in use, give its subject an entry without placeholders",
+                        entry.line, origin.line
+                    )
+                }));
+            }
+        }
+        warnings
     }
 
     /// The entries that begin and end as a subject does, in the order of the file.
@@ -318,7 +424,7 @@ impl Subjects {
 
     /// What all entries for a subject allow together. The first identity among them counts, or else the subject.
     pub(super) fn grant_of(&self, subject: &str) -> Option<Grant> {
-        let mut grants = self.candidates(subject).filter_map(|entry| entry.grant(subject));
+        let mut grants = self.candidates(subject).filter_map(|entry| entry.grant(subject, self));
         let mut all = grants.next()?;
         for more in grants {
             if all.identity.is_empty() {
@@ -344,7 +450,6 @@ mod tests {
             channels: None,
             permissions: vec!["publish".into()],
             was_loose: false,
-            neighbours: None,
         };
         let rights = Rights {
             identity: identity.into(),
@@ -352,7 +457,9 @@ mod tests {
             authorizations: vec![allowed],
             scopes: vec![],
         };
-        Ok(SubjectEntry::new(subject, rights)?.0)
+        SubjectEntry::new(1, subject, rights)
+            .map(|(entry, _)| entry)
+            .map_err(|faults| faults[0].problem.clone())
     }
 
     fn subjects(entries: impl IntoIterator<Item = Result<SubjectEntry, String>>) -> Subjects {
@@ -394,6 +501,30 @@ mod tests {
     }
 
     #[test]
+    fn entries_take_nothing_from_a_name_but_the_queues_of_other_names() {
+        let file = subjects([
+            entry("sa:{ns}:*", "", "^{ns}[._]"),
+            entry("sa:shop:{account}", "", r"^shop\.{account}$"),
+            entry("sa:audit:worker", "", r"^shop\.orders$"),
+            entry("repo:{name}", "", r"^ci\.{name}$"),
+            entry("zone:{name}", "", r"^zone\.[^.]+\.{name}\."),
+        ]);
+        for (subject, topic, expected) in [
+            ("sa:shop:web", "shop.orders", true),
+            ("sa:audit:worker", "shop.orders", true),
+            ("repo:shop", "ci.shop", true),
+            ("repo:ci-tools", "ci.ci-tools", true),
+            ("sa:ci:web", "ci.shop", false),
+            ("zone:shop", "zone.eu.shop.bank.x", true),
+            ("zone:bank", "zone.eu.shop.bank.x", false),
+        ] {
+            assert_eq!(file.grant_of(subject).unwrap().may_publish(topic), expected, "{subject} {topic}");
+        }
+        let warnings = file.warnings();
+        assert!(warnings.len() == 1 && warnings[0].contains(r"those of '^ci\.{name}$'"), "{warnings:?}");
+    }
+
+    #[test]
     fn a_mistake_is_found_before_any_token_comes() {
         for (subject, identity, topic, expected) in [
             ("sa:{ns}", "", "^{namespace}", "{namespace} is not in"),
@@ -403,7 +534,7 @@ mod tests {
             ("sa:{ns", "", "", "write * or {name}"),
             ("sa:shop:.*", "", "", "write * or {name}"),
             ("sa:{ns}", "", "^${ns}", "without $"),
-            ("sa:{ns}", "", "{ns}[._]", "needs ^"),
+            ("sa:{ns}", "", r".*\.{ns}\.", "one queue to two names"),
             ("", "", "", "from 1 to"),
         ] {
             let problem = entry(subject, identity, topic).unwrap_err();

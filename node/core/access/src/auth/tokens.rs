@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt, io,
+    io,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -16,31 +16,20 @@ use std::{
 };
 
 use bruit_env::{Disk, Env, Open, Reload, WatchedFiles, exit::Exiting};
-use bruit_wire::{
-    auth::{Grant, Scope},
-    decode_text,
-    mistake::{Mistake, line_at},
-};
+use bruit_wire::{auth::Grant, decode_text};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use ring::{digest, hmac};
-use serde::{
-    Deserialize, Deserializer,
-    de::{self, SeqAccess, Visitor},
-};
 use tokio::time::Instant;
-use toml::de::DeTable;
 
 use super::{
     AuthError,
-    subjects::{Allowed, Rights, SubjectEntry, Subjects},
+    entries::{self, Entry},
+    subjects::Subjects,
 };
 
 /// Maximum size of the file, in bytes.
 const FILE_MAX: u64 = 4 * 1024 * 1024;
-/// Longest token, in bytes.
-const TOKEN_MAX: usize = 4096;
-const ACCESS_KEY_MAX: usize = 128;
 /// Most changes that wait to become events, and most identities that each names.
 const CHANGES_MAX: usize = 100;
 const NAMED_MAX: usize = 10;
@@ -74,10 +63,21 @@ struct Table {
     /// What each token allows, by its keyed digest.
     grants: BTreeMap<[u8; 32], Arc<Grant>>,
     subjects: Subjects,
+    /// What is said of each pattern that does not count as it is written.
+    warnings: Vec<String>,
     /// An old and a new token may share an access key.
     signers: BTreeMap<String, Vec<Signer>>,
     /// By identity, a digest of each token with what it allows.
     identities: BTreeMap<String, BTreeSet<[u8; 32]>>,
+}
+
+/// Why a file is not used.
+#[derive(Debug)]
+struct Refused {
+    /// Each begins with its place, to follow the file's name.
+    mistakes: Vec<String>,
+    /// Those of its sound entries.
+    warnings: Vec<String>,
 }
 
 /// A token with an access key. Clients sign their requests with it, so it has to be kept as it is.
@@ -97,7 +97,10 @@ impl Tokens {
         let cannot = |problem: String| AuthError::Tokens { path: path.clone(), problem };
         let file = WatchedFiles::open(env, vec![path.clone()]).await;
         let content = read(&*env.disk, &path).await.map_err(|error| cannot(format!(": {error}")))?;
-        let table = table(&key, &content).map_err(&cannot)?;
+        let table = table(&key, &content).map_err(|Refused { mistakes, warnings }| AuthError::Mistakes {
+            mistakes: mistakes.iter().map(|mistake| format!("{}{mistake}", path.display())).collect(),
+            warnings,
+        })?;
         let tokens = Self {
             path,
             key,
@@ -131,7 +134,7 @@ impl Tokens {
 
     /// What is said of each pattern that does not count as it is written.
     pub(super) fn warnings(&self) -> Vec<String> {
-        self.table.lock().subjects.entries.iter().flat_map(|entry| entry.warnings.clone()).collect()
+        self.table.lock().warnings.clone()
     }
 
     pub(super) fn has_subjects(&self) -> bool {
@@ -172,7 +175,12 @@ impl Tokens {
 
     async fn replacement(&self, env: &Env) -> Result<Table, String> {
         let content = read(&*env.disk, &self.path).await.map_err(|error| format!(": {error}"))?;
-        let table = table(&self.key, &content)?;
+        let table = table(&self.key, &content).map_err(|Refused { mistakes, .. }| match &mistakes[..] {
+            [first, more @ ..] if !more.is_empty() => {
+                format!("{first} (and {} more, which `bruit config check` lists)", more.len())
+            }
+            one => one.concat(),
+        })?;
         // A program that fails to write the file leaves nothing. Comments are left by somebody who revokes the last token.
         let is_blank = |text: String| text.trim().is_empty();
         if decode_text(&content).is_ok_and(is_blank) && self.table.lock().len() > 0 {
@@ -245,10 +253,14 @@ pub(super) async fn read(disk: &dyn Disk, path: &Path) -> io::Result<Bytes> {
     file.read_at(0, FILE_MAX as usize).await
 }
 
-/// Build the table from a file's content. An error begins with its place in the file.
-fn table(key: &hmac::Key, content: &[u8]) -> Result<Table, String> {
+/// Build the table from a file's content. A file counts as a whole or not at all.
+fn table(key: &hmac::Key, content: &[u8]) -> Result<Table, Refused> {
+    let text = decode_text(content)
+        .map_err(|error| Refused { mistakes: vec![format!(": {error}")], warnings: Vec::new() })?;
+    let (entries, mistakes) = entries::parse(&text);
+
     let mut table = Table::default();
-    for Entry { digest, grant, signs_as, subject } in parse(content)?.tokens {
+    for Entry { digest, grant, signs_as, subject } in entries {
         let grant = Arc::new(grant);
         match subject {
             Some(entry) => table.subjects.add(entry),
@@ -263,49 +275,14 @@ fn table(key: &hmac::Key, content: &[u8]) -> Result<Table, String> {
             .insert(sha256([&digest[..], allows.as_bytes()]));
 
         if let Some((access_key, secret)) = signs_as {
-            let signers = table.signers.entry(access_key.clone()).or_default();
-            if signers.iter().any(|other| other.grant.identity != grant.identity) {
-                return Err(format!(
-                    ": two tokens have the access key {access_key:?}, and different identities"
-                ));
-            }
-            signers.push(Signer { secret, grant });
+            table.signers.entry(access_key).or_default().push(Signer { secret, grant });
         }
     }
-    Ok(table)
-}
-
-/// Parse TOML, or JSON if the content begins with a brace.
-fn parse(content: &[u8]) -> Result<File, String> {
-    let text = decode_text(content).map_err(|error| format!(": {error}"))?;
-    let parsed = match text.trim_start().starts_with('{') {
-        true => serde_json::from_str(&text).map_err(|error| Mistake::in_json(&text, &error)),
-        false => parse_toml(&text),
-    };
-    parsed.map_err(|mistake| format!(":{mistake}"))
-}
-
-fn parse_toml(text: &str) -> Result<File, Mistake> {
-    let root =
-        DeTable::parse(text).map_err(|error| Mistake::not_toml(text, error.span(), error.message()))?;
-    let file = TomlFile::deserialize(toml::de::Deserializer::from(root))
-        .map_err(|error| Mistake::in_toml(text, error.span(), error.message()))?;
-    let mut tokens = Vec::with_capacity(file.tokens.len());
-    let mut seen = BTreeSet::new();
-    for written in file.tokens {
-        let span = written.span();
-        let wrong = |problem| Mistake { line: line_at(text, span.start), problem };
-        let entry = Entry::try_from(written.into_inner()).map_err(wrong)?;
-        if entry.subject.is_none() && !seen.insert(entry.digest) {
-            return Err(wrong(same(tokens.len(), &entry)));
-        }
-        tokens.push(entry);
+    table.warnings = table.subjects.warnings();
+    if mistakes.is_empty() {
+        return Ok(table);
     }
-    Ok(File { tokens })
-}
-
-fn same(index: usize, entry: &Entry) -> String {
-    format!("token {} ({:?}) is the same as one before it", index + 1, entry.grant.identity)
+    Err(Refused { mistakes: mistakes.iter().map(|it| format!(":{it}")).collect(), warnings: table.warnings })
 }
 
 fn tag(key: &hmac::Key, digest: &[u8]) -> [u8; 32] {
@@ -314,125 +291,10 @@ fn tag(key: &hmac::Key, digest: &[u8]) -> [u8; 32] {
     tag
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct File {
-    #[serde(default, deserialize_with = "different")]
-    tokens: Vec<Entry>,
-}
-
-/// Like [`File`], but with the place of each token, which TOML's errors would not tell.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct TomlFile {
-    #[serde(default)]
-    tokens: Vec<toml::Spanned<Written>>,
-}
-
-/// A token and what it allows.
-#[derive(Debug, Deserialize)]
-#[serde(try_from = "Written")]
-struct Entry {
-    /// SHA-256 of the token.
-    digest: [u8; 32],
-    grant: Grant,
-    /// Its access key, and the token itself.
-    signs_as: Option<(String, Arc<str>)>,
-    /// Set if it names a subject instead. It then has no digest, and its grant is only a sample.
-    subject: Option<SubjectEntry>,
-}
-
-/// A token as the file gives it.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Written {
-    token: Option<String>,
-    sha256: Option<String>,
-    subject: Option<String>,
-    access_key: Option<String>,
-    #[serde(default)]
-    identity: String,
-    #[serde(default)]
-    identity_url: String,
-    #[serde(default)]
-    authorizations: Vec<Allowed>,
-    #[serde(default)]
-    scopes: Vec<Scope>,
-}
-
-impl TryFrom<Written> for Entry {
-    type Error = String;
-
-    fn try_from(written: Written) -> Result<Self, String> {
-        let Written { token, sha256, subject, access_key, identity, identity_url, authorizations, scopes } =
-            written;
-        let rights = Rights { identity, identity_url, authorizations, scopes };
-        let signs_as = access_key.map(|key| signs_as(key, token.as_deref())).transpose()?;
-        let mut digest = [0; 32];
-        match (token, sha256, subject) {
-            (Some(token), None, None) if (1..=TOKEN_MAX).contains(&token.len()) => {
-                digest.copy_from_slice(digest::digest(&digest::SHA256, token.as_bytes()).as_ref());
-            }
-            (Some(_), None, None) => return Err(format!("a token has from 1 to {TOKEN_MAX} bytes")),
-            (None, Some(hexadecimal), None) => digest = from_hex(&hexadecimal)?,
-            (None, None, Some(subject)) => {
-                let (entry, grant) = SubjectEntry::new(&subject, rights)?;
-                return Ok(Self { digest, grant, signs_as, subject: Some(entry) });
-            }
-            _ => return Err("this needs either token or sha256 or subject".to_owned()),
-        }
-        Ok(Self { digest, grant: rights.grant()?, signs_as, subject: None })
-    }
-}
-
-fn signs_as(access_key: String, token: Option<&str>) -> Result<(String, Arc<str>), String> {
-    // Signatures separate their parts by slashes, commas and spaces.
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-    if !(1..=ACCESS_KEY_MAX).contains(&access_key.len()) || !access_key.chars().all(is_allowed) {
-        return Err(format!("an access_key has 1 to {ACCESS_KEY_MAX} letters, digits, or any of ._-"));
-    }
-    let token =
-        token.ok_or("access_key needs token: a signature cannot be checked with sha256 or subject")?;
-    Ok((access_key, token.into()))
-}
-
-fn from_hex(text: &str) -> Result<[u8; 32], String> {
-    let wrong = || "sha256 has 64 hexadecimal digits, as sha256sum prints them".to_owned();
-    let digits: Option<Vec<u32>> = text.chars().map(|c| c.to_digit(16)).collect();
-    let digits = digits.filter(|digits| digits.len() == 64).ok_or_else(wrong)?;
-    let mut bytes = [0; 32];
-    for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
-        *byte = pair.iter().fold(0, |value, digit| value << 4 | *digit as u8);
-    }
-    Ok(bytes)
-}
-
-/// Read the tokens. Reject duplicates: it would be unclear which of the two holds.
-fn different<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Entry>, D::Error> {
-    struct Different;
-    impl<'de> Visitor<'de> for Different {
-        type Value = Vec<Entry>;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("a list of tokens")
-        }
-
-        fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Vec<Entry>, A::Error> {
-            let (mut entries, mut seen) = (Vec::new(), BTreeSet::new());
-            while let Some(entry) = list.next_element::<Entry>()? {
-                if entry.subject.is_none() && !seen.insert(entry.digest) {
-                    return Err(de::Error::custom(same(entries.len(), &entry)));
-                }
-                entries.push(entry);
-            }
-            Ok(entries)
-        }
-    }
-    deserializer.deserialize_seq(Different)
-}
-
 #[cfg(test)]
 mod tests {
+    use bruit_wire::auth::Scope;
+
     use super::*;
 
     const TOML: &str = r#"
@@ -464,8 +326,8 @@ scopes = ["admin"]
         table.grants.get(&tag(&key(), digest.as_ref())).cloned()
     }
 
-    fn problem(content: &str) -> String {
-        parse(content.as_bytes()).unwrap_err()
+    fn problem(content: impl AsRef<[u8]>) -> String {
+        table(&key(), content.as_ref()).err().unwrap().mistakes.join("\n")
     }
 
     #[test]
@@ -483,7 +345,7 @@ scopes = ["admin"]
     #[test]
     fn json_of_the_same_shape_is_the_same() {
         let json = r#"{"tokens": [{"token": "t", "identity": "me",
-            "authorizations": [{"topic": "a", "channels": [".*"], "permissions": ["publish", "subscribe"]}]}]}"#;
+            "authorizations": [{"topic": "^a$", "channels": [".*"], "permissions": ["publish", "subscribe"]}]}]}"#;
         let table = table(&key(), json.as_bytes()).unwrap();
         assert!(grant(&table, "t").unwrap().may_publish("a"));
     }
@@ -527,7 +389,40 @@ scopes = ["admin"]
         }
         let twice = problem("[[tokens]]\ntoken = \"a\"\n[[tokens]]\ntoken = \"a\"\nidentity = \"x\"\n");
         assert_eq!(twice, ":3: token 2 (\"x\") is the same as one before it");
-        assert!(parse(b"a\n\xff").unwrap_err().starts_with(": line 2 has the byte 0xFF"));
-        assert!(parse(b"\xef\xbb\xbf{\"tokens\": []}").is_ok());
+        assert!(problem(b"a\n\xff").starts_with(": line 2 has the byte 0xFF"));
+        assert!(table(&key(), b"\xef\xbb\xbf{\"tokens\": []}").is_ok());
+    }
+
+    #[test]
+    fn all_mistakes_are_told_at_once_in_both_formats() {
+        let toml = r"tokens = [
+            { token = 'a', authorizations = [
+                { topic = 'orders', permissions = [] },
+                { topic = '^a$|b', permissions = [] }] },
+            { token = 'b', scope = [] },
+            { subject = 's:{n}', authorizations = [
+                { topic = '\.{n}\.', permissions = [] }] },
+            { token = 'c', access_key = 'k' },
+            { token = 'd', access_key = 'k', identity = 'other' }]";
+        let json = r#"{"tokens": [
+            { "token": "a", "authorizations": [
+                { "topic": "orders", "permissions": [] },
+                { "topic": "^a$|b", "permissions": [] }] },
+            { "token": "b", "scope": [] },
+            { "subject": "s:{n}", "authorizations": [{ "topic": "^a$", "permissions": [],
+                "channels": ["\\.{n}\\."] }] },
+            { "token": "c", "access_key": "k" },
+            { "token": "d", "access_key": "k", "identity": "other" }]}"#;
+        let expected = [
+            ":3: the topic 'orders'",
+            ":4: the topic '^a$|b'",
+            ":5: unknown field",
+            r":7: '\.{n}\.' would",
+            ":9: two tokens",
+        ];
+        for told in [toml, json].map(problem) {
+            assert_eq!(told.lines().count(), expected.len(), "{told}");
+            assert!(told.lines().zip(expected).all(|(line, start)| line.starts_with(start)), "{told}");
+        }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{fs, io::Write, path::Path, process::ExitCode};
 
-use bruit_access::auth::Auth;
+use bruit_access::auth::{Auth, AuthError};
 use bruit_env::{Env, exit, real};
 use bruit_layers::{
     TlsAcceptor,
@@ -42,7 +42,7 @@ pub(super) async fn run(config: &Config, options: &Options) -> anyhow::Result<Ex
     for verdict in &verdicts {
         match verdict {
             Ok(what) => writeln!(out, "ok     {what}")?,
-            Err(why) => writeln!(out, "error  {why}")?,
+            Err(why) => why.to_string().lines().try_for_each(|line| writeln!(out, "error  {line}"))?,
         }
     }
     for warning in warnings {
@@ -60,8 +60,12 @@ async fn tokens(
 ) -> anyhow::Result<String> {
     let (_exit, exiting) = exit::channel();
     let auth =
-        Auth::open_with(&config.auth, &options.auth(None), config.tls.root_ca.as_deref(), env, exiting)
-            .await?;
+        Auth::open_with(&config.auth, &options.auth(None), config.tls.root_ca.as_deref(), env, exiting).await;
+    if let Err(AuthError::Mistakes { mistakes, warnings: of_file }) = auth {
+        warnings.extend(of_file);
+        anyhow::bail!(mistakes.join("\n"));
+    }
+    let auth = auth?;
     warnings.extend(auth.iter().flat_map(|auth| auth.warnings()));
     let count = auth.and_then(|auth| auth.tokens_status()).map_or(0, |tokens| tokens.count);
     if count == 0 {
