@@ -299,6 +299,7 @@ fn guesses_about_bodies_are_confirmed_only_to_those_who_may_read_them() {
             ("", only("orders/*")),
             ("", only("orders/*") + "&nodes=here"),
             ("reader", only("orders/*")),
+            ("admin", only("orders/*")),
             ("europe", only("*/*")),
             ("producer", dedupe.to_owned()),
         ] {
@@ -311,7 +312,7 @@ fn guesses_about_bodies_are_confirmed_only_to_those_who_may_read_them() {
             assert!(notes.contains("was not tried") && !notes.contains("finds its key"), "{told}");
         }
         for (token, pattern, channels) in
-            [("admin", "*/*", 2), ("consumer", "orders/*", 2), ("europe", "orders/*", 1)]
+            [("shop", "orders/*", 2), ("consumer", "orders/*", 2), ("europe", "orders/*", 1)]
         {
             let told = losses(token, &only(pattern));
             assert_eq!(
@@ -323,7 +324,7 @@ fn guesses_about_bodies_are_confirmed_only_to_those_who_may_read_them() {
     }
     let node = format!("--node={}", holder.node.http_address());
     let skip = ["skip", "orders/billing", "--contains=x", "--yes", &node];
-    assert_eq!(bruit_with(&skip, &[("BRUIT_TOKEN", "admin")], b"").code, Some(0));
+    assert_eq!(bruit_with(&skip, &[("BRUIT_TOKEN", "shop")], b"").code, Some(0));
     wait::until("the audit trail has the count without the text", || {
         holder
             .node

@@ -8,9 +8,8 @@ mod overlap;
 mod pattern;
 mod reply;
 
-#[doc(hidden)]
-pub use self::overlap::overlap;
 pub use self::{
+    overlap::overlap,
     pattern::{InvalidPattern, Pattern},
     reply::GrantError,
 };
@@ -205,6 +204,13 @@ impl Grant {
         self.authorizations.iter().any(|allowed| allowed.reads(topic))
     }
 
+    /// Whether the owner may consume any of the channels that a pattern with `*` stands for, or their dead letters.
+    pub fn may_subscribe_to_any(&self, topic: &str, channels: &str) -> bool {
+        let dead = format!("{channels}{DEAD_SUFFIX}");
+        let mut own = self.authorizations.iter().filter(|it| it.reads(topic)).flat_map(|it| &it.channels);
+        own.any(|pattern| pattern.meets(channels) || pattern.meets(&dead))
+    }
+
     /// Whether the owner has the permission `manage` for a channel, or else for a topic with all its channels. Both may be patterns
     /// with `*`. The scope `admin` does not count here.
     pub fn manages(&self, topic: &str, channel: Option<&str>) -> bool {
@@ -235,15 +241,6 @@ impl Grant {
     fn managed(&self, topics: &str) -> impl Iterator<Item = &Authorization> {
         let is_of_nodes = [ERRORS, EVENTS].contains(&topics);
         self.authorizations.iter().filter(move |it| it.manage && !is_of_nodes && it.topic.covers(topics))
-    }
-
-    /// Whether the owner may have messages of the `source` moved or copied to the topic `target`. An administrator may, unless that
-    /// would let it read them. Others need the rights to do it by hand.
-    pub fn may_pass_on(&self, source: &str, target: &str) -> bool {
-        match self.may(Scope::Admin) {
-            true => self.may_consume(source) || !self.may_consume(target),
-            false => self.may_consume(source) && self.may_publish(target),
-        }
     }
 
     /// Whether the owner may look up the producers of `topic`: those who may consume it, or look at everything.

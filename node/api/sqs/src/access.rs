@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use bruit_access::auth::lacks;
+use bruit_broker::Policies;
 use bruit_http::serve::has_tls;
+use bruit_queues::Reader;
 use bruit_wire::auth::{Grant, Scope};
 use http::request::Parts;
 
@@ -93,7 +95,7 @@ impl Right<'_> {
     }
 
     /// Fail unless a token allows it.
-    pub(crate) fn check(self, grant: &Grant) -> Result<()> {
+    pub(crate) fn check(self, grant: &Grant, policies: &Policies) -> Result<()> {
         let may_receive = |name: &QueueName| grant.may_subscribe(name.topic(), name.channel());
         let manages = |name: &QueueName| grant.manages(name.topic(), None);
         let lacks_both = |scope, name: &QueueName| match grant.is_manager() {
@@ -115,11 +117,13 @@ impl Right<'_> {
             }
             Self::Inspect(name) if !grant.may(Scope::Read) && !manages(name) => lacks_both("read", name),
             Self::Manage(name) if !grant.may(Scope::Admin) && !manages(name) => lacks_both("admin", name),
-            Self::PassOn(source, target) if !grant.may_pass_on(source.topic(), target.topic()) => {
-                match grant.may_consume(source.topic()) {
-                    true => lacks("publish", target.topic(), None),
-                    false => lacks("subscribe", source.topic(), None),
-                }
+            Self::PassOn(source, target) => {
+                let checked = Reader { grant, policies }.check_passing_on(
+                    source.topic(),
+                    Some(source.channel()),
+                    target.topic(),
+                );
+                return checked.map_err(|why| Kind::AccessDenied.because(why));
             }
             Self::Admin if !grant.may(Scope::Admin) => "the token lacks the scope admin".to_owned(),
             _ => return Ok(()),

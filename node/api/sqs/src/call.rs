@@ -108,7 +108,7 @@ impl Call {
             right.only_reads() && self.api.front.guard().is_some_and(|guard| !guard.guards_reading());
         match self.identity.as_ref().filter(|_| !is_open) {
             None => Ok(()),
-            Some(Ok(identity)) => right.check(&identity.grant),
+            Some(Ok(identity)) => right.check(&identity.grant, &self.api.node().broker.policies()),
             Some(Err(refusal)) => Err(refusal.clone()),
         }
     }
@@ -124,7 +124,7 @@ impl Call {
             return Box::pin(pending());
         };
         let name = name.clone();
-        let allows = move |grant: &Grant| Right::Receive(&name).check(grant).is_ok();
+        let allows = move |grant: &Grant| grant.may_subscribe(name.topic(), name.channel());
         guard.until_revoked(&self.request, known.signed_with.as_deref(), allows)
     }
 

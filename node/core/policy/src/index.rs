@@ -167,6 +167,12 @@ impl Index {
         self.of_operators(topic).chain(defaults)
     }
 
+    /// Those about any topic, in no order.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Entry> {
+        let lists = self.named.values().chain(self.declared.values()).chain([&self.general]);
+        lists.flat_map(|entries| entries.iter())
+    }
+
     /// Whether an operator has chosen another of the [`ARRANGEMENTS`] for the channel of a default.
     fn has_rival(&self, default: &Policy) -> bool {
         let arranges = |policy: &Policy| ARRANGEMENTS.contains(&policy.key.as_str());

@@ -6,7 +6,7 @@ use bruit_journal::matches;
 use bruit_wire::nsq::{Content, Headers};
 use siphasher::sip::SipHasher13;
 
-use super::{DEAD_ID, Policies, Policy, TIME_MAX, Value, doubts, key::Key, span};
+use super::{DEAD_ID, Policies, Policy, TIME_MAX, Value, doubts, index::Entry, key::Key, span};
 
 /// How a channel's filter with several conditions is written: `either A || B`. Releases up to 0.5.0 find no key in that, and so
 /// deliver all messages.
@@ -202,11 +202,57 @@ impl Policies {
             if let Value::Only(only) = it { Some(Arc::clone(only)) } else { None }
         })
     }
+
+    /// The policies `only` for any of the topics that a name, or a pattern with `*`, stands for. For a name, those that decide
+    /// first come first.
+    pub fn filters(&self, topics: &str) -> Vec<&Policy> {
+        let is_filter = |(policy, value): &&Entry| {
+            let own = policy.pattern.split_once('/').map_or(&*policy.pattern, |(topics, _)| topics);
+            matches!(value, Value::Only(_)) && have_common_name(own, topics)
+        };
+        match topics.contains('*') {
+            true => self.index.all().filter(is_filter).map(|(policy, _)| policy).collect(),
+            false => self.index.candidates(topics).filter(is_filter).map(|(policy, _)| policy).collect(),
+        }
+    }
+}
+
+/// Whether some name matches both patterns.
+fn have_common_name(one: &str, other: &str) -> bool {
+    fn ends(pattern: &str) -> Option<(&str, &str)> {
+        Some((pattern.split_once('*')?.0, pattern.rsplit_once('*')?.1))
+    }
+    match (ends(one), ends(other)) {
+        (None, _) => matches(other, one),
+        (_, None) => matches(one, other),
+        // Each `*` can take whatever the other pattern has between its ends.
+        (Some((head, tail)), Some((other_head, other_tail))) => {
+            (head.starts_with(other_head) || other_head.starts_with(head))
+                && (tail.ends_with(other_tail) || other_tail.ends_with(tail))
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_filters_of_a_pattern_are_those_of_any_of_its_topics() {
+        let policy = |(pattern, key): (&str, &str)| Policy {
+            pattern: pattern.into(),
+            key: key.into(),
+            value: "body = a".into(),
+        };
+        let declared = crate::default_key("only");
+        let all =
+            [("shop.a/eu", "only"), ("shop.b/us", &*declared), ("*.log/*", "only"), ("pay*/eu", "only")];
+        let policies = Policies::new(all.map(policy).into_iter());
+        let filters =
+            |topics| Vec::from_iter(policies.filters(topics).iter().map(|it| it.pattern.as_str())).join(" ");
+        assert_eq!(filters("shop.*"), "shop.a/eu shop.b/us *.log/*");
+        assert_eq!(["shop.b", "*.c", "shop.*.c"].map(filters), ["shop.b/us", "pay*/eu", ""]);
+    }
 
     #[test]
     fn messages_of_one_key_are_ordered_together() {

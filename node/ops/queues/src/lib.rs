@@ -4,7 +4,7 @@
 //! Messages go through [`publish`], [`router`] and [`pull`], workers answer through [`bruit_pull`], and [`moving`] takes dead letters on.
 //! [`messages`] finds, reads, skips and replays stored ones. Queues begin in [`create`] or [`declare`], and are paused, emptied and deleted in
 //! [`change`]. [`exists`], [`survey`] and [`count`] ask about them, and [`policies`] configures them. [`audit`] records who
-//! changed what.
+//! changed what, and [`reader`] says which messages a token may read.
 //!
 //! Other nodes get typed [requests](bruit_cluster::ask::Request).
 //!
@@ -25,6 +25,7 @@ mod policies;
 mod publish;
 mod pull;
 mod queues;
+mod reader;
 mod recent_changes;
 mod released;
 mod router;
@@ -58,6 +59,7 @@ pub use self::{
     },
     publish::Publisher,
     queues::Queues,
+    reader::{Among, Reader},
     released::{MESSAGE_OVERHEAD, Published, ROUTED_GROUP_MAX, Routed, Router, Taken},
     router::{Accepted, Message, ORIGIN, Pending, Pipeline, PublishKind, PublishRouter, stores},
     sqs_id::SqsId,

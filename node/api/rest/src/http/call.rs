@@ -17,7 +17,7 @@ use bruit_http::{
     reply::{self, ApiError},
     serve::ClientAddress,
 };
-use bruit_queues::{Author, Caller, Queues, messages::Reach};
+use bruit_queues::{Author, Caller, Queues, Reader, messages::Reach};
 use bruit_watch::watch::team::Team;
 use bruit_wire::auth::{Grant, Scope};
 use http::{StatusCode, request::Parts};
@@ -91,6 +91,20 @@ impl Call {
     /// What the client's token allows, if it showed one.
     pub(super) fn grant(&self) -> Option<&Grant> {
         self.request.extensions.get::<Arc<Grant>>().map(|grant| &**grant)
+    }
+
+    /// Refuse the request if its token fails a `check` of what it may read. That depends on policies, which the guard does not know.
+    pub(super) fn require(
+        &self,
+        check: impl FnOnce(Reader<'_>) -> Result<(), String>,
+    ) -> Result<(), ApiError> {
+        let Some((grant, guard)) = self.grant().zip(self.state.front.guard()) else { return Ok(()) };
+        match check(Reader { grant, policies: &self.state.broker.policies() }) {
+            Err(why) if !guard.tolerates(&self.request, Some(grant), &why) => {
+                Err(ApiError::new(StatusCode::FORBIDDEN, "FORBIDDEN").because(why))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// The client's token, if it may see only the topics that it manages.

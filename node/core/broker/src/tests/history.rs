@@ -5,7 +5,8 @@ use std::sync::Arc;
 use super::{Consumer, Fixture};
 use crate::{Limits, MessageState, Picked, Selector, Topic, Whereabouts};
 
-const ALL: Selector = Selector { from_ms: 0, to_ms: None, numbers: None, contains: Vec::new(), only: None };
+const ALL: Selector =
+    Selector { from_ms: 0, to_ms: None, numbers: None, contains: Vec::new(), only: None, filter: None };
 
 fn numbers(numbers: &[u64]) -> Selector {
     Selector { numbers: Some(numbers.to_vec()), ..ALL }

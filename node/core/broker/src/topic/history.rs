@@ -4,7 +4,7 @@ use std::{io, sync::Arc};
 
 use bruit_delivery::{dead_letters::Cause, queued_at::QueuedAt};
 use bruit_journal::{LEFT_OUT, ranges::RangeSet};
-use bruit_policy::{Conditions, Keep};
+use bruit_policy::{Conditions, Keep, Only};
 use bruit_wire::nsq::MessageView;
 use bytes::Bytes;
 use memchr::memmem::Finder;
@@ -37,6 +37,8 @@ pub struct Selector {
     pub contains: Vec<u8>,
     /// With headers and a body that meet these conditions.
     pub only: Option<Arc<Conditions>>,
+    /// That this filter of a channel lets through.
+    pub filter: Option<Arc<Only>>,
 }
 
 /// How many messages were picked.
@@ -83,12 +85,13 @@ impl Selector {
                 && self.to_ms.is_none_or(|to| at < to)
                 && text.as_ref().is_none_or(|text| text.find(message.body).is_some())
                 && self.only.as_ref().is_none_or(|only| only.fit(message.content()))
+                && self.filter.as_ref().is_none_or(|filter| filter.fits(message.content()))
         }
     }
 
     /// Whether messages have to be read to tell which are meant.
     const fn needs_content(&self) -> bool {
-        !self.contains.is_empty() || self.only.is_some()
+        !self.contains.is_empty() || self.only.is_some() || self.filter.is_some()
     }
 }
 

@@ -13,7 +13,7 @@ mod story;
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use bruit_access::{auth::lacks, http_client::escaped};
+use bruit_access::http_client::escaped;
 use bruit_broker::is_source;
 use bruit_cluster::ask::{Answers, At, Missing, Request, SCAN, Who};
 use bruit_gossip::{Capability, NodeId};
@@ -32,7 +32,7 @@ use super::{
     selection::{Selection, capability_for, is_ambiguous},
     target::Gone,
 };
-use crate::{error::Error, queues::Queues};
+use crate::{error::Error, queues::Queues, reader::Reader};
 
 /// Most topics in one request. Their names have to fit the URL that other nodes get.
 const TOPICS_MAX: usize = 200;
@@ -125,7 +125,7 @@ impl Request for SearchRequest<'_> {
 }
 
 impl Queues {
-    /// Search the topics that match `pattern`. With a `grant`, only those that it may consume.
+    /// Search the topics that match `pattern`. With a `grant`, only those that it may read whole.
     ///
     /// # Errors
     /// There is no such topic, or this node cannot read its disk.
@@ -188,7 +188,8 @@ async fn topics_of(
     cursor: &Cursor,
     grant: Option<&Grant>,
 ) -> Result<(Vec<TopicName>, bool), MessagesError> {
-    let is_allowed = |topic: &str| grant.is_none_or(|grant| grant.may_consume(topic));
+    let policies = &node.broker.policies();
+    let check = |topic: &str| grant.map_or(Ok(()), |grant| Reader { grant, policies }.check_topic(topic));
     let wrong = |_| {
         MessagesError::Invalid(format!(
             "no topic can match {pattern:?}: write the name of one, with * for any characters"
@@ -198,12 +199,9 @@ async fn topics_of(
     let mut topics = match pattern.contains('*') {
         true => node.mesh.current_view().await.topics(),
         // It may be so new that this node has not heard of it.
-        false if is_allowed(pattern) => vec![name],
-        false => {
-            return Err(MessagesError::Forbidden(lacks("subscribe", pattern, None)));
-        }
+        false => check(pattern).map(|()| vec![name]).map_err(MessagesError::Forbidden)?,
     };
-    topics.retain(|topic| is_source(pattern, topic.as_str()) && is_allowed(topic.as_str()));
+    topics.retain(|topic| is_source(pattern, topic.as_str()) && check(topic.as_str()).is_ok());
     if topics.is_empty() {
         return Err(Error::NoTopic.into());
     }

@@ -1,6 +1,7 @@
 //! Shows the oldest messages of a selection. Nothing is consumed or created.
 
-use bruit_broker::{Cause, MessageState, is_dead_letter_channel};
+use bruit_access::http_client::escaped;
+use bruit_broker::{Cause, MessageState, Policy, Selector, is_dead_letter_channel};
 use bruit_cluster::ask::{Answers, At, Missing, Request};
 use bruit_parts::NodeParts;
 use bruit_wire::MessageId;
@@ -11,7 +12,7 @@ use super::{
     message::{BYTES_MAX, MESSAGES_MAX, Message},
     reach::{MessagesError, Reach, add_missing, here, unreadable},
     selection::Selection,
-    target::{Gone, Queue, Target, gone, selector},
+    target::{Gone, Queue, TOPIC_WITH_FILTER, Target, gone, selector},
 };
 use crate::queues::Queues;
 
@@ -26,13 +27,21 @@ pub struct Peek {
     pub target: Target,
     pub state: Option<MessageState>,
     pub count: usize,
+    /// The value of a policy `only`, if the client may see no more than that lets through.
+    pub filter: Option<String>,
 }
 
 impl Request for Peek {
     type Response = Messages;
 
     fn target(&self) -> (impl AsRef<str> + Send, String) {
-        let mut query = format!("{}&n={}", self.target.query(), self.count);
+        let target = match &self.filter {
+            Some(filter) => {
+                format!("{}&filter={}", self.target.query_with(TOPIC_WITH_FILTER), escaped(filter))
+            }
+            None => self.target.query(),
+        };
+        let mut query = format!("{target}&n={}", self.count);
         query.extend(
             STATES.iter().find(|(_, it)| Some(*it) == self.state).map(|(name, _)| format!("&state={name}")),
         );
@@ -91,8 +100,9 @@ impl Queues {
             let selection = Selection { ids: Some(ids.take(MESSAGES_MAX).collect()), ..Selection::default() };
             let target =
                 Target { topic: queue.topic.clone(), channel: Some(queue.channel.clone()), selection };
-            let found =
-                self.peek_everywhere(reach, &Peek { target, state: None, count: MESSAGES_MAX }).await?;
+            let found = self
+                .peek_everywhere(reach, &Peek { target, state: None, count: MESSAGES_MAX, filter: None })
+                .await?;
             add_missing(&mut missing, found.missing);
 
             let before = texts.len();
@@ -119,7 +129,14 @@ impl Queues {
 
 /// This node's part. `None` if it does not have the queue.
 pub(super) async fn peek_here(node: &NodeParts, peek: &Peek) -> Result<Option<Messages>, MessagesError> {
-    let Peek { ref target, state, count } = *peek;
+    let Peek { ref target, state, count, ref filter } = *peek;
+    let read = |value: &String| {
+        let filter =
+            Policy { pattern: "*/*".to_owned(), key: "only".to_owned(), value: value.clone() }.only();
+        filter.ok_or_else(|| MessagesError::Invalid("this node cannot read the channel's filter".to_owned()))
+    };
+    let filter = filter.as_ref().map(read).transpose()?;
+
     // Several nodes may serve a message, but only one shows it.
     let mut topics = node.broker.topics_named(target.topic.as_str());
     topics.retain(|topic| node.replication.answers_for(topic));
@@ -143,7 +160,8 @@ pub(super) async fn peek_here(node: &NodeParts, peek: &Peek) -> Result<Option<Me
         }
 
         let channel = channel.as_deref().map(|channel| (channel, state));
-        let seen = topic.look(channel, &selector(node, &topic, &target.selection), (count, BYTES_MAX)).await;
+        let wanted = Selector { filter: filter.clone(), ..selector(node, &topic, &target.selection) };
+        let seen = topic.look(channel, &wanted, (count, BYTES_MAX)).await;
         let (seen, next_ms) = seen.map_err(|error| unreadable(&topic, error))?;
         let messages = seen.iter().filter_map(Message::with_state).map(|message| here(node, message));
         mine.add(Messages { messages: messages.collect(), next_ms, ..Messages::default() }, count);

@@ -25,6 +25,8 @@ pub const TOPIC_WITH_CONDITIONS: &str = "only_in";
 /// The same if only retries are to be promoted. An earlier release would promote the scheduled messages too.
 #[doc(hidden)]
 pub const TOPIC_WITH_RETRIES: &str = "retries_in";
+/// The same if a channel's filter has to apply. An earlier release would show what it withholds.
+pub const TOPIC_WITH_FILTER: &str = "filtered_in";
 
 /// A topic, or one of its channels.
 pub(super) type Queue = (Arc<Topic>, Option<Arc<Channel>>);
@@ -132,5 +134,6 @@ pub(super) fn selector(node: &NodeParts, topic: &Topic, selection: &Selection) -
         numbers,
         contains: contains.unwrap_or_default().into(),
         only,
+        filter: None,
     }
 }

@@ -25,7 +25,7 @@ use super::{
     source::Source,
     unattended::{self, Attendance, Consumers},
 };
-use crate::{error::Error, messages::Reach, queues::Queues};
+use crate::{error::Error, messages::Reach, queues::Queues, reader::Reader};
 
 /// What a change would cost.
 #[derive(Default, Serialize, Deserialize)]
@@ -120,7 +120,7 @@ impl Queues {
             ));
         }
         report.notes.extend(unasked);
-        withhold_bodies(viewer, &setting, &mut report);
+        withhold_bodies(viewer, &self.node.broker.policies(), &setting, &mut report);
         if let Some(trial) = setting.policy().filter(|it| !is_route(&it.key)).as_ref().and_then(Trial::of) {
             report.notes.extend(notes_on_trial(&setting.key, &trial, &report));
         }
@@ -329,23 +329,26 @@ fn notes_on_trial(key: &str, trial: &Trial, report: &Losses) -> Vec<String> {
     found.into_iter().chain(trial.hint().filter(|_| fits_none)).collect()
 }
 
-/// Take out what would confirm guesses about bodies that the caller may not read. An administrator has to see what a filter
-/// does, and can count messages by their text anyway.
-fn withhold_bodies(viewer: &Viewer<'_>, Setting { pattern, key, .. }: &Setting, report: &mut Losses) {
-    let grant = viewer.grant;
-    if viewer.is_open || grant.is_some_and(|grant| grant.may(Scope::Admin)) {
+/// Take out what would confirm guesses about bodies that the caller may not read.
+fn withhold_bodies(
+    viewer: &Viewer<'_>,
+    policies: &Policies,
+    Setting { pattern, key, .. }: &Setting,
+    report: &mut Losses,
+) {
+    if viewer.is_open {
         return;
     }
     // Nodes sum over all topics that match, so it has to have the right to all of them.
     let topic = topics_of(pattern);
-    if let Some(grant) = grant.filter(|grant| grant.may_consume(topic)) {
-        report
-            .filtered
-            .retain(|lost| lost.value.channel.as_ref().is_some_and(|it| grant.may_subscribe(topic, it)));
+    if let Some(grant) = viewer.grant.filter(|grant| Reader { grant, policies }.check_topic(topic).is_ok()) {
+        let is_shown = |channel: &str| grant.may(Scope::Admin) || grant.may_subscribe(topic, channel);
+        report.filtered.retain(|lost| lost.value.channel.as_deref().is_some_and(is_shown));
         return;
     }
     if PolicyTrait::ReadsMessages.is_of(key) {
-        let note = "the policy was not tried on messages: that takes the scope admin, or topics that the token may consume";
+        let note =
+            "the policy was not tried on messages: that takes a token which may read the whole of its topics";
         report.notes.push(note.to_owned());
     }
     (report.only, report.keyed, report.filtered, report.filtered_more) = (None, None, Vec::new(), false);

@@ -5,13 +5,16 @@ use bruit_http::{
     query::Query,
     reply::{self, Answer, ApiError},
 };
-use bruit_queues::messages::{
-    change::{Change, Verb},
-    message::MESSAGES_MAX,
-    peek::{Peek, STATES},
-    selection::{Selection, SelectionInput},
-    target::{TOPIC_WITH_CONDITIONS, TOPIC_WITH_RETRIES, Target},
-    time,
+use bruit_queues::{
+    Among, Reader,
+    messages::{
+        change::{Change, Verb},
+        message::MESSAGES_MAX,
+        peek::{Peek, STATES},
+        selection::{Selection, SelectionInput},
+        target::{TOPIC_WITH_CONDITIONS, TOPIC_WITH_FILTER, TOPIC_WITH_RETRIES, Target},
+        time,
+    },
 };
 use bruit_wire::{ChannelName, MessageId};
 use jiff::tz::TimeZone;
@@ -59,8 +62,28 @@ pub(crate) async fn peek(call: Call) -> Answer {
     let count = call.query.number("n").unwrap_or(SHOWN).min(MESSAGES_MAX);
     let state = call.query.text("state").as_deref().map(state_of).transpose().map_err(ApiError::invalid)?;
     let (target, period) = target(&call, true)?;
-    let result = call.queues().peek(call.reach(), &Peek { target, state, count }).await?;
+    let filter = binding_filter(&call, &target, state)?;
+    let result = call.queues().peek(call.reach(), &Peek { target, state, count, filter }).await?;
     Ok(reply::json(&Echoed { result, period }))
+}
+
+/// The filter through which the client has to look at a channel. Without a channel, it has to be allowed the whole topic.
+fn binding_filter(
+    call: &Call,
+    target: &Target,
+    state: Option<MessageState>,
+) -> Result<Option<String>, ApiError> {
+    if call.is_from_peer() {
+        return Ok(call.query.text("filter"));
+    }
+    let topic = target.topic.as_str();
+    let Some(channel) = &target.channel else {
+        return call.require(|reader| reader.check_topic(topic)).map(|()| None);
+    };
+    let Some(grant) = call.grant().filter(|_| !call.state.is_open()) else { return Ok(None) };
+    let among = if state == Some(MessageState::Done) { Among::Done } else { Among::Unfinished };
+    let policies = &call.state.broker.policies();
+    Ok(Reader { grant, policies }.filter_of(topic, channel.as_str(), among).map(|it| it.value.clone()))
 }
 
 /// `POST /messages/finish?topic=&channel=&from=&to=&zone=&id=&contains=&dry=`: messages in flight are left alone.
@@ -85,6 +108,7 @@ pub(crate) async fn promote(call: Call) -> Answer {
 
 async fn change(call: Call, verb: Verb) -> Answer {
     let (change, period) = parse_change(&call, verb)?;
+    call.require(|reader| check_reading(reader, &change))?;
     call.refuse_body().await?;
     let mut which = which(&call, &change);
     let mut result = if verb == Verb::Promote && call.query.flag("retrying", false) {
@@ -104,10 +128,33 @@ async fn change(call: Call, verb: Verb) -> Answer {
     Ok(response)
 }
 
+/// Fail if a change would tell a token of messages that it may not read. A count of those with some content does, dry or not.
+fn check_reading(reader: Reader<'_>, Change { verb, target, out_of, .. }: &Change) -> Result<(), String> {
+    let (topic, channel) = (target.topic.as_str(), target.channel.as_ref());
+    if let Some(channel) = channel.filter(|_| *verb == Verb::Redeliver) {
+        reader.check_redelivery(topic, channel.as_str())?;
+    }
+    if !target.selection.needs_content() {
+        return Ok(());
+    }
+    let checked = match (verb, out_of, channel) {
+        (Verb::Cancel, ..) | (.., None) => reader.check_topic(topic),
+        (Verb::Redeliver, None, Some(channel)) => reader.check_channel(topic, channel.as_str(), Among::Done),
+        (Verb::Redeliver, Some(channel), _) | (Verb::Skip | Verb::Promote, _, Some(channel)) => {
+            reader.check_channel(topic, channel.as_str(), Among::Unfinished)
+        }
+    };
+    checked.map_err(|why| format!("contains and only read the messages: {why}. Select them by id or time"))
+}
+
 fn parse_change(call: &Call, verb: Verb) -> Result<(Change, Period), ApiError> {
     let query = &call.query;
     let (target, period) = target(call, false)?;
-    let out_of = query.text("out_of").map(|name| ChannelName::new(&name)).transpose();
+    let out_of = query
+        .text("out_of")
+        .filter(|_| verb == Verb::Redeliver)
+        .map(|name| ChannelName::new(&name))
+        .transpose();
     let out_of = out_of.map_err(|error| ApiError::invalid(format!("out_of: {error}")))?;
     if out_of.is_some() && out_of == target.channel {
         return Err(ApiError::bad("a channel cannot hand messages over to itself"));
@@ -135,7 +182,9 @@ fn parse_change(call: &Call, verb: Verb) -> Result<(Change, Period), ApiError> {
 
 fn target(call: &Call, is_peek: bool) -> Result<(Target, Period), ApiError> {
     let query = &call.query;
-    let key = [TOPIC_WITH_CONDITIONS, TOPIC_WITH_RETRIES].into_iter().find(|key| query.text(key).is_some());
+    let key = [TOPIC_WITH_CONDITIONS, TOPIC_WITH_FILTER, TOPIC_WITH_RETRIES]
+        .into_iter()
+        .find(|key| query.text(key).is_some());
     let topic = match key.filter(|_| call.is_from_peer()) {
         Some(key) => query.name(key)?,
         None => topic_name(query)?,

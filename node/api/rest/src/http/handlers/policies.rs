@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use bruit_access::auth::lacks;
 use bruit_broker::{ALL_KEYS, DEAD_TO, Policies, Policy, QUOTA, Route, default_key, is_route, plain_key};
 use bruit_cluster::{
     ask::NodeName,
@@ -12,7 +11,6 @@ use bruit_gossip::{Term, View};
 use bruit_http::reply::{self, Answer, ApiError};
 use bruit_queues::{Applied, Source, Viewer};
 use bruit_wire::{ChannelName, auth::Scope};
-use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -209,8 +207,7 @@ fn topics_of(pattern: &str) -> &str {
 
 /// Whoever sends messages on to another topic could read them there, and writes to it.
 fn check_may_pass_on(call: &Call, Policy { pattern, key, value }: &Policy) -> Result<(), ApiError> {
-    let Some(grant) = call.grant().filter(|_| !call.state.is_open()) else { return Ok(()) };
-    let (sources, is_of_sqs) = (topics_of(pattern), key == SQS_REDRIVE);
+    let (sources, channels) = (topics_of(pattern), pattern.split_once('/').map(|(_, channels)| channels));
     let of_sqs = bruit_queues::topic_of_sqs(topics_of(value.trim()));
     let target = match key.as_str() {
         DEAD_TO => value.trim(),
@@ -218,17 +215,15 @@ fn check_may_pass_on(call: &Call, Policy { pattern, key, value }: &Policy) -> Re
         key if is_route(key) => key.split(':').nth(1).unwrap_or_default(),
         _ => return Ok(()),
     };
-    // The exports of 0.2.0 have SQS's policy, and an administrator has to import them as before.
-    if grant.may_pass_on(sources, target) && (is_of_sqs || grant.may_consume(sources)) {
-        return Ok(());
-    }
-    let why = match grant.may_consume(sources) {
-        true => lacks("publish", target, None),
-        false => format!(
-            "that would pass on the messages of {sources}: use a token that may also subscribe to all of them"
-        ),
-    };
-    Err(ApiError::new(StatusCode::FORBIDDEN, "FORBIDDEN").because(why))
+    call.require(|reader| {
+        // The exports of 0.2.0 have SQS's policy, and an administrator has to import them as before.
+        if key != SQS_REDRIVE {
+            // A route takes the whole topic, whatever its pattern says of channels.
+            let read = reader.check_source(sources, channels.filter(|_| key == DEAD_TO));
+            read.map_err(|why| format!("that would pass on the messages of {sources}, and {why}"))?;
+        }
+        reader.check_passing_on(sources, channels, target)
+    })
 }
 
 #[cfg(test)]

@@ -34,7 +34,12 @@ pub(crate) async fn read(call: Call) -> Answer {
         return Ok(call.queues().read_for_peer(&read, wait, reply::json).await?);
     }
 
+    let topic = call.query.required("topic")?;
+    let check = || call.require(|reader| reader.check_topic(&topic));
+    check()?;
     let encode = |reading: &Reading| {
+        // One of the token's channels may have got a filter while the request waited.
+        check()?;
         let json = serde_json::to_vec(reading).map_err(|_| ApiError::internal())?;
         Ok(reply::json_bytes(call.state.front.output(json)))
     };

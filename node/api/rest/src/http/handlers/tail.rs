@@ -16,6 +16,7 @@ pub(crate) async fn tail(call: Call) -> Answer {
         last: query.number("last").unwrap_or(0),
         cut: query.number("cut"),
     };
+    call.require(|reader| reader.check_topic(&tail.topic))?;
     if call.is_local() {
         return Ok(reply::json(&call.queues().tail_here(&tail).await?.ok_or(TOPIC_NOT_FOUND)?));
     }

@@ -91,7 +91,7 @@ async fn origins(
 ) -> Result<BTreeSet<String>, MessagesError> {
     let mut origins = BTreeSet::new();
     let topic = wanted.topic.as_str();
-    let mut peek = Peek { target: wanted.clone(), state: None, count: MESSAGES_MAX };
+    let mut peek = Peek { target: wanted.clone(), state: None, count: MESSAGES_MAX, filter: None };
     loop {
         let others = node.mesh.request_widely(Who::Messages(topic, None), &peek, SCAN).await;
         let mine = peek_here(node, &peek).await?;
