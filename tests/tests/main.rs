@@ -9,7 +9,10 @@ mod access {
     mod auth_servers;
     mod http_guard;
     mod https;
+    mod narrow_tokens;
     mod optional_tokens;
+    mod placeholders;
+    mod private_files;
     mod rotations;
     mod scripts;
     mod service_accounts;

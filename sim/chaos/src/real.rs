@@ -3,10 +3,10 @@
 
 use std::{
     fs::{self, OpenOptions},
-    io,
+    io::{self, Write},
     net::{Ipv4Addr, SocketAddr},
     os::fd::AsFd,
-    os::unix::fs::FileExt,
+    os::unix::fs::{FileExt, OpenOptionsExt},
     path::PathBuf,
     sync::Arc,
     thread,
@@ -174,7 +174,15 @@ impl Drive for Directory {
             fs::remove_dir_all(&self.0)?;
         }
         fs::create_dir_all(&self.0)?;
-        image.iter().try_for_each(|(name, content)| fs::write(self.0.join(name), content))
+        image.iter().try_for_each(|(name, content)| {
+            // As private as the node's own files.
+            OpenOptions::new()
+                .write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(self.0.join(name))?
+                .write_all(content)
+        })
     }
 }
 

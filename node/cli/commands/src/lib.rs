@@ -17,6 +17,7 @@ mod manual;
 mod offline;
 mod overview;
 mod runtime;
+mod secret_flags;
 
 use std::{ffi::OsString, io, process::ExitCode};
 
@@ -185,7 +186,7 @@ fn command_line() -> clap::Command {
         let access: Vec<Arg> = access.get_arguments().map(|flag| flag.clone().hide(true)).collect();
         command.args(access)
     }
-    Cli::command().mut_subcommands(hide)
+    Cli::command().mut_subcommands(hide).mut_subcommands(secret_flags::from_files)
 }
 
 /// Whether `command`, or one below it, is an ordinary client of nodes: these take `--node`.

@@ -10,6 +10,7 @@ pub mod client;
 #[cfg(test)]
 mod fake_node;
 pub mod operate;
+pub mod private;
 pub mod system;
 pub mod tools;
 pub mod version;

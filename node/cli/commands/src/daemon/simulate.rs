@@ -1,7 +1,6 @@
 //! `bruit simulate`: run a plan on simulated hosts, and report what its faults did.
 
 use std::{
-    fs,
     path::{Path, PathBuf},
     process::ExitCode,
     sync::atomic::{AtomicU64, Ordering},
@@ -13,6 +12,7 @@ use anyhow::{Context, Result, anyhow};
 use bruit_chaos::{Mode, Plan, Report, annotations};
 use bruit_settings::SettingsError;
 use bruit_simulate::command::{self, Effort, Outcome};
+use bruit_tools::private;
 use bruit_wire::{human::counted, show_duration};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -145,7 +145,8 @@ pub(crate) fn save(plan: &Plan, report: &Report, paths: &[PathBuf]) -> Result<()
 }
 
 fn write(path: &Path, text: &str) -> Result<()> {
-    fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))
+    // A report can quote bodies.
+    private::write(path, text.as_bytes()).with_context(|| format!("cannot write {}", path.display()))
 }
 
 /// Run `count` seeds. Return the first report that is not `dull`, or else the first, with the spread of all.

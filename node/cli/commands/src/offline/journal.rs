@@ -16,6 +16,7 @@ use bruit_journal::{
     record::stamp_of_first, segment::FIRST_RECORD, segment::FORMATS, segment::FileKind, segment::Front,
     segment::SegmentHeader, segment::kind_of,
 };
+use bruit_tools::private;
 use bruit_wire::{TopicName, nsq::message_frame_len};
 use clap::{Args, Subcommand};
 
@@ -69,6 +70,9 @@ pub(crate) fn run(args: &JournalArgs) -> anyhow::Result<ExitCode> {
         remark!("bruit: there is no journal in {}", dir.display());
         return Ok(ExitCode::from(NOT_FOUND));
     };
+    if matches!(args.command, JournalCommand::Dump { bodies: true, .. }) {
+        private::restrict_output(private::MESSAGES);
+    }
     let mut output = crate::terminal::escapes::guarded(BufWriter::new(io::stdout()));
     let outcome = match &args.command {
         JournalCommand::Verify { .. } => verify(&files, &mut output),

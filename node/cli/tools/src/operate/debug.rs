@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::{
     client::{http::Http, node::NodeArgs},
+    private,
     terminal::{exit::IN_PART, table},
     version,
 };
@@ -77,10 +78,11 @@ pub async fn run(args: &DebugArgs) -> anyhow::Result<ExitCode> {
     }
     redact(&mut bundle, &Regex::new(URL)?);
     if file.as_os_str() == "-" {
+        private::restrict_output(private::SECRET);
         table::print(&format!("{bundle:#}\n"))?;
         return Ok(code);
     }
-    let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(file);
+    let created = OpenOptions::new().write(true).create_new(true).mode(private::SECRET).open(file);
     created
         .and_then(|mut file| file.write_all(format!("{bundle:#}\n").as_bytes()))
         .with_context(|| format!("cannot write {}", file.display()))?;

@@ -18,6 +18,7 @@ use crate::{
         http::{Answer, Http},
         node::NodeArgs,
     },
+    private,
     settings::{parse_secret, read_secret},
     terminal::{
         exit::{FAILED, IN_PART},
@@ -50,7 +51,7 @@ pub struct KeyArgs {
 
 #[derive(Debug, Subcommand)]
 enum KeyCommand {
-    /// Print a new random secret
+    /// Print a new random secret; a file that it goes to gets the mode 0600
     Generate,
     /// Show which keys the nodes have and use
     List(MeshArgs),
@@ -100,7 +101,10 @@ struct MeshArgs {
 /// The node cannot be reached, or refuses.
 pub async fn run(args: &KeyArgs) -> anyhow::Result<ExitCode> {
     let (mesh, operation) = match &args.command {
-        KeyCommand::Generate => return table::print(&format!("{}\n", Secret::new(random()?).reveal())),
+        KeyCommand::Generate => {
+            private::restrict_output(private::SECRET);
+            return table::print(&format!("{}\n", Secret::new(random()?).reveal()));
+        }
         KeyCommand::List(mesh) => (mesh, Operation::List),
         KeyCommand::Install { key, mesh } => (mesh, Operation::Install { key: given(key)? }),
         KeyCommand::Use(key) => {

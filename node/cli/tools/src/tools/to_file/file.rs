@@ -2,7 +2,7 @@
 #![expect(clippy::disallowed_types, reason = "client code, beside the node and not within it")]
 
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::{self, File},
     io::{self, BufWriter, Write},
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
@@ -17,6 +17,7 @@ use super::{
     ToFileArgs,
     names::{Names, numbered},
 };
+use crate::private;
 
 /// The files of one topic, one after the other.
 pub(super) struct TopicFile<'a> {
@@ -64,13 +65,13 @@ impl<'a> TopicFile<'a> {
             let path = self.work_dir().join(numbered(&name, number));
             let cannot = || format!("cannot write {}", path.display());
             let dir = path.parent().map_or_else(PathBuf::new, Path::to_owned);
-            fs::create_dir_all(&dir).with_context(cannot)?;
+            private::create_dir_all(&dir).with_context(cannot)?;
             let is_finished = || self.args.output_dir.join(numbered(&name, number)).exists();
             if can_number && self.moves() && is_finished() {
                 number += 1;
                 continue;
             }
-            let mut options = OpenOptions::new();
+            let mut options = private::options();
             let options = match exclusive && can_number {
                 true => options.write(true).create_new(true),
                 false => options.append(true).create(true),
@@ -148,7 +149,7 @@ impl<'a> TopicFile<'a> {
             let target = self.args.output_dir.join(numbered(name, number));
             let cannot = || format!("cannot move {} to {}", path.display(), target.display());
             let dir = target.parent().map_or_else(PathBuf::new, Path::to_owned);
-            fs::create_dir_all(&dir).with_context(cannot)?;
+            private::create_dir_all(&dir).with_context(cannot)?;
             // Unlike a rename, a link never replaces a file.
             match fs::hard_link(&path, &target) {
                 Ok(()) => {
