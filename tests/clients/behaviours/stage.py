@@ -162,7 +162,7 @@ class Stage(contextlib.ExitStack):
     def proxy(self, respond: Callable[[str, str, str], tuple[int, Any]], tokens: list[str] | None = None) -> str:
         """Serve what `respond` makes of each target, method and body, and return the address.
 
-        The tokens that arrive are added to `tokens`.
+        The tokens that arrive are added to `tokens`. A 401 or 403 passes for a node's.
         """
 
         class Handler(BaseHTTPRequestHandler):
@@ -172,6 +172,8 @@ class Stage(contextlib.ExitStack):
                     tokens.extend(self.headers.get_all("Authorization", []))
                 status, document = respond(self.path, self.command, body)
                 self.send_response_only(status)
+                if status in (401, 403):
+                    self.send_header("X-NSQ-Content-Type", "nsq; version=1.0")
                 self.end_headers()
                 with contextlib.suppress(OSError):
                     self.wfile.write(json.dumps(document).encode())

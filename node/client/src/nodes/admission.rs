@@ -26,10 +26,10 @@ impl Shared {
     }
 
     /// Set a node aside if `answer` says that it does not serve this host, and return why. One that has tokens only asks for the
-    /// missing one.
+    /// missing one. If that is a seed, the user has to hear it.
     pub(super) fn check_answer(&self, node: &Node, answer: &Response<Bytes>, has_token: bool) -> Result<()> {
         let is_refused = match answer.status() {
-            StatusCode::UNAUTHORIZED => !has_token,
+            StatusCode::UNAUTHORIZED => !has_token && !node.is_seed,
             StatusCode::FORBIDDEN => Error::of_answer(answer).is_about_host(),
             _ => false,
         };

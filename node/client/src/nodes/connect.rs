@@ -38,8 +38,8 @@ impl Nodes {
             match self.open(&node, introduction.clone()).await {
                 Ok(connection) => Attempt::Final(Ok((connection, node))),
                 Err(error)
-                    if (error.is_about_host() || error.kind() == ErrorKind::NoToken)
-                        && !self.shared.is_first(&node) =>
+                    if (error.is_about_host() && !self.shared.is_first(&node))
+                        || (error.kind() == ErrorKind::NoToken && !node.is_seed) =>
                 {
                     Attempt::Failed(Err(self.shared.set_aside(&node, &error)))
                 }

@@ -140,8 +140,10 @@ export class Connection {
     const renewed = await this.token.renew(deadline)
     const last = renewed === token ? response : await sendWith(renewed)
 
+    // If a configured node wants a token, the program has to hear that.
+    const isAnonymous = !renewed && !this.nodes.configured.includes(node)
     // The program's own node may only be restarting, so what another one thinks of this host fails no call.
-    const why = node.url !== this.nodes.first.url && hostRefusal(last, renewed !== '')
+    const why = node.url !== this.nodes.first.url && hostRefusal(last, isAnonymous)
     if (!why) return last
     this.nodes.setAside(node)
     throw new Error(why)

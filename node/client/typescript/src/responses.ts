@@ -59,9 +59,9 @@ export function interpret(node: Address, endpoint: string, response: Response): 
 }
 
 /** Why a node does not serve this host, if it says so. One that has tokens only asks for the missing one. */
-export function hostRefusal(response: Response, hasToken: boolean): string | undefined {
+export function hostRefusal(response: Response, isAnonymous: boolean): string | undefined {
   const said = `${response.status} ${saidIn(response, parsed(response.text))}`
-  const isRefused = response.status === 403 ? isAboutHost(said) : response.status === 401 && !hasToken
+  const isRefused = response.status === 403 ? isAboutHost(said) : response.status === 401 && isAnonymous
   return isRefused ? said : undefined
 }
 

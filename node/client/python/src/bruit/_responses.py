@@ -69,12 +69,12 @@ def interpret(node: Address, request: Request, reply: Reply) -> Response:
     raise error if reply.status == 413 or isinstance(error, UnavailableError) else ProxyError(error)
 
 
-def host_refusal(reply: Reply, *, has_token: bool) -> str | None:
+def host_refusal(reply: Reply, *, is_anonymous: bool) -> str | None:
     """Why a node does not serve this host, if it says so. One that has tokens only asks for the missing one."""
     if reply.status not in (401, 403):
         return None
     said = _said(reply, _json_object(reply.body) or {})
-    is_refused = is_about_host(said) if reply.status == 403 else not has_token
+    is_refused = is_about_host(said) if reply.status == 403 else is_anonymous
     return said if is_refused else None
 
 

@@ -104,8 +104,10 @@ class Transport:
         reply = self._exchange(node, request, token, timeout)
         if reply.status in (401, 403) and (renewed := self.token.read(timeout, fresh=True)) != token:
             reply = self._exchange(node, request, renewed, timeout)
+        # If a seed wants a token, the program has to hear that.
+        is_anonymous = not token and node not in self.nodes.seeds
         # The program's own node may only be restarting, so what another one thinks of this host fails no call.
-        if node != self.nodes.seeds[0] and (why := host_refusal(reply, has_token=bool(token))):
+        if node != self.nodes.seeds[0] and (why := host_refusal(reply, is_anonymous=is_anonymous)):
             with _lock():
                 self.nodes.set_aside(node)
             raise UnavailableError(why)
