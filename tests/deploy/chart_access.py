@@ -97,7 +97,7 @@ class Upgrade(Values):
     def test_a_topic_pattern_that_nodes_refuse_is_named(self) -> None:
         entry = "serviceAccounts.tokens[0].subject=s,serviceAccounts.tokens[0].authorizations[0].topic="
         self.refused("topic orders in serviceAccounts.tokens", ACCOUNTS, f"{entry}orders")
-        for pattern in ["^orders$", ".*orders"]:
+        for pattern in ["^orders$", ".*orders", "(^a$|^b$)"]:
             self.assertIn("StatefulSet", self.render(ACCOUNTS, entry + pattern))
 
     def test_null_removes_one(self) -> None:

@@ -57,6 +57,7 @@ def tar(files, prefix=""):
             elif isinstance(content, Link):
                 entry.type, entry.mode, entry.linkname = tarfile.SYMTYPE, 0o777, content
             else:
-                entry.size, entry.mode = len(content), {Executable: 0o755, Private: 0o640}.get(type(content), 0o644)
+                entry.size = len(content)
+                entry.mode = 0o755 if isinstance(content, Executable) else 0o640 if isinstance(content, Private) else 0o644
             archive.addfile(entry, io.BytesIO(content) if entry.isfile() else None)
     return output.getvalue()

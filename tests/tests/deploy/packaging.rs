@@ -122,7 +122,8 @@ fn alerts_and_dashboard_use_only_metrics_that_a_node_or_sidecar_exports() {
     let _consumer = node.consumer("t", "c", 1);
     // No client and no message comes, so nothing is sent to this address.
     let unused = node.http_address();
-    let guarded = Options::new().arg(format!("--auth-http-address={unused}")).start();
+    let guarded =
+        Options::new().arg(format!("--auth-http-address={unused}")).arg("--http-auth=changes").start();
     let sidecar = ready(beside(&node).arg(format!("--push=t/pushed=http://{unused}/")));
     let metrics = [&node, &guarded, &sidecar].map(|it| it.http().get("/metrics").text()).concat();
     for file in [ALERTS, DASHBOARD] {

@@ -114,7 +114,8 @@ Not every installer may read its namespace, so that is tried only in a cluster t
 {{- end }}
 {{- range (.Values.serviceAccounts).tokens }}
   {{- range .authorizations }}
-    {{- if and .topic (not (regexMatch "^(\\^|[.][*])" (toString .topic))) }}
+    {{- /* Only the plain cases: the node parses the pattern, and has the last word. */}}
+    {{- if and .topic (not (regexMatch `\^|\\A|^[(?:]*[.][*]` (toString .topic))) }}
 - The topic {{ .topic }} in serviceAccounts.tokens would match inside other names. Begin it with ^, or with .* if you mean that.
     {{- end }}
   {{- end }}
